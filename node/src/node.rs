@@ -202,6 +202,8 @@ impl Node {
     ) -> Result<Self> {
         let Belonging { kept: Kept { admission, founded }, membership, founded_now, .. } = belonging;
         let keyring = Keyring::from(membership.clone());
+        // Before the network starts: the first connection may bring a new key.
+        let key_changes = keyring.changes();
         // Whoever was let in is no stranger.
         let newcomer = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer };
         let duty = duty::Settings { newcomer, ..settings.duty };
@@ -263,10 +265,9 @@ impl Node {
         .await?;
         if membership.is_private() {
             keys::start(network.clone(), keyring.clone(), &rooms.top).await?;
-            let (directory, name, changes) =
-                (settings.data_dir.clone(), admission.name().to_owned(), keyring.changes());
+            let (directory, name) = (settings.data_dir.clone(), admission.name().to_owned());
             let local = network.local();
-            rooms.top.spawn("writing keys", |work| rotating::keep(directory, (local, name), changes, work));
+            rooms.top.spawn("writing keys", |work| rotating::keep(directory, (local, name), key_changes, work));
         }
         let sources = journal::Sources {
             network: network.clone(),

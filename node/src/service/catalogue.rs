@@ -5,6 +5,7 @@
 //! need; the bytes are read from the log ([`kept`], [`list`]).
 
 mod changes;
+mod conflicts;
 mod keep;
 mod kept;
 pub(in crate::service) mod ledger;

@@ -197,12 +197,14 @@ impl World<CatchUp> for Sessions {
         let (compared, timing, begun) = (self.compared.clone(), self.timing.clone(), now());
         let session = async move {
             let outcome = open(&ledger, &refused, &blocking, &network, peer, &protocol).await;
-            if outcome.is_ok() {
+            // Chunks are freed after a comparison: none counts until the peer has published again what it got back.
+            let returned = outcome.as_ref().is_ok_and(|summary| summary.returned);
+            if outcome.is_ok() && !returned {
                 timing.ended(begun);
                 // Nobody may be listening.
                 let _ = compared.send(Compared { peer, begun });
             }
-            Input::Ended { peer, again: settle(&ledger, &network, peer, outcome).await }
+            Input::Ended { peer, again: settle(&ledger, &network, peer, outcome).await || returned }
         };
         self.sessions.push(session.boxed());
     }
@@ -214,7 +216,11 @@ impl World<CatchUp> for Sessions {
                 Some(Input::Peers(capable(&self.peers.borrow_and_update(), &self.protocol)))
             }
             () = self.ledger.fresh() => Some(Input::Fresh),
-            Some(peer) = self.serves.recv() => Some(Input::Served(peer)),
+            Some(peer) = self.serves.recv() => {
+                // Only the side that opens a session can return publications.
+                Some(if self.ledger.conflicts_of(&peer).is_empty() { Input::Served(peer) } else { Input::Compare(peer) })
+            }
+            Some(peer) = self.ledger.next_conflict() => Some(Input::Compare(peer)),
             Some(peer) = self.asks.recv() => Some(Input::Compare(peer)),
             Some(ended) = self.sessions.next() => Some(ended),
         }
@@ -327,7 +333,9 @@ impl Service for Serving {
         if good {
             // One that is lost costs a session that finds nothing.
             let _ = self.served.try_send(peer);
-            let _ = self.compared.send(Compared { peer, begun });
+            if self.ledger.conflicts_of(&peer).is_empty() {
+                let _ = self.compared.send(Compared { peer, begun });
+            }
         }
     }
 }

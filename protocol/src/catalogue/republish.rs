@@ -6,9 +6,8 @@
 //!
 //! # Bounds
 //!
-//! Content that stands in any version is not published again, and no floor rises by it. Where two copies publish again at
-//! once and use a number twice, the greater root stands and is contested no more: so it ends after as many rounds as there
-//! are contents.
+//! Content that stands in any version is published again only to make the latest add the current version, and no floor
+//! rises by it. A publication keeps its time, so two copies that publish again at once agree on which one that is.
 
 use super::Publication;
 
@@ -24,8 +23,6 @@ pub struct Lost {
 /// What is known of when a lost publication was made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// By a copy that runs beside another one. Any order will do.
-    Apart,
     /// Before or after what stands: the clocks decide which version is the current one.
     ByTime,
     /// After all that stands. So many versions are kept from it on, itself included; 0: all.
@@ -44,20 +41,20 @@ pub fn republish(standing: &[Publication], floor: u64, mut lost: Vec<Lost>) -> V
     lost.sort_by_key(|lost| age(&lost.publication));
     let current = standing.first();
     let mut again = Again { version: current.map_or(0, |current| current.version), floor, made: Vec::new() };
-    let mut by_time = false;
-    for Lost { publication, order } in lost.iter().filter(|lost| !matches!(lost.order, Order::Newest(_))) {
-        let stands = |other: &Publication| !other.removed && other.has_content_of(publication);
+    // A removal whose place in the order is not known removes nothing.
+    let by_time = lost.iter().filter(|lost| lost.order == Order::ByTime && !lost.publication.removed);
+    let by_time = by_time.map(|lost| &lost.publication);
+    for publication in by_time.clone() {
+        let stands = |other: &Publication| other.has_content_of(publication);
         let removed_since = current.is_some_and(|current| current.removed && age(current) > age(publication));
-        // A removal whose place in the order is not known removes nothing.
-        if !publication.removed && !removed_since && !standing.iter().chain(&again.made).any(stands) {
+        if !removed_since && !standing.iter().chain(&again.made).any(stands) {
             again.push(publication, 0);
-            by_time |= *order == Order::ByTime;
         }
     }
-    if let (true, Some(current), Some(last)) = (by_time, current, again.made.last())
-        && age(current) > age(last)
+    if let Some(latest) = by_time.chain(current).max_by_key(|publication| age(publication))
+        && again.made.last().or(current).is_some_and(|top| !top.has_content_of(latest))
     {
-        again.push(current, 0);
+        again.push(latest, 0);
     }
     lost.sort_by_key(|lost| lost.publication.version);
     for Lost { publication, order } in &lost {
@@ -182,7 +179,7 @@ mod tests {
                 Merged::Known => None,
                 Merged::Older => parted.map(|_| theirs.clone()),
             };
-            self.lost.extend(gone.map(|publication| Lost { publication, order: Order::Apart }));
+            self.lost.extend(gone.map(|publication| Lost { publication, order: Order::ByTime }));
         }
 
         fn add(&mut self, content: u8, time: u64, keep: u64) {

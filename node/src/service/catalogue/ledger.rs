@@ -18,7 +18,9 @@ use p2p_protocol::{
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 
 use super::{
-    Change, Event, Live, PublishError, keep,
+    Change, Event, Live, PublishError,
+    conflicts::Conflicts,
+    keep,
     keep::{Item, Made, Progress, Queue, Then},
     kept::{self, Lookup, Pending},
     own::Own,
@@ -57,6 +59,7 @@ pub(in crate::service) struct Ledger {
     queued: Notify,
     progress: watch::Receiver<Progress>,
     pub(super) own: Own,
+    pub(super) conflicts: Conflicts,
     changes: broadcast::Sender<Change>,
     live: broadcast::Sender<Live>,
     fresh: Notify,
@@ -121,6 +124,7 @@ impl Ledger {
         let network_tag = records::network_tag(network_name);
         let (position, last_own) = read(&store, network_tag, (&local, &mut map)).await?;
         let own = Own::load(&store, network_tag, (position, last_own)).await?;
+        let conflicts = Conflicts::load(&store, network_tag)?;
         Ok(Self {
             network,
             store,
@@ -140,6 +144,7 @@ impl Ledger {
             queued: Notify::new(),
             progress,
             own,
+            conflicts,
             changes: broadcast::Sender::new(CHANGES),
             live: broadcast::Sender::new(CHANGES),
             fresh: Notify::new(),
@@ -324,6 +329,7 @@ impl Ledger {
         if signed.publication().publisher == self.local {
             return self.take_own(signed).await;
         }
+        self.save_conflict(signed.publication()).await;
         self.merge(signed).0
     }
 
@@ -358,18 +364,20 @@ impl Ledger {
         if self.has_yielded() {
             return Err(PublishError::Copied);
         }
-        let publication = {
-            let state = self.state();
-            let current = state.map.get(&self.local, &key, &self.lookup(&state.pending));
-            let publication = match next(current, state.map.floor(&self.local, &key))? {
-                Next::Stands(publication) => return Ok(publication),
-                Next::Publish(publication) => publication,
-            };
-            if !state.map.has_room(&self.local, &key, publication.version, publication.floor) {
-                return Err(PublishError::Share(state.map.limits().entries_per_publisher));
+        let (current, floor) = self.look(|map, kept| (map.get(&self.local, &key, kept), map.floor(&self.local, &key)));
+        let publication = match next(current.clone(), floor)? {
+            Next::Stands(publication) => {
+                self.note_repeated(&mut unsettled, &publication, keep).await;
+                return Ok(publication);
             }
-            publication
+            Next::Publish(publication) => publication,
         };
+        if !self.map().has_room(&self.local, &key, publication.version, publication.floor) {
+            return Err(PublishError::Share(self.map().limits().entries_per_publisher));
+        }
+        if let Some(current) = &current {
+            self.forget_repeated(&mut unsettled, current).await?;
+        }
         let published = self.issue(publication).await?;
         unsettled.made(&published, keep, self.position());
         Ok(published)

@@ -3,8 +3,8 @@
 //! Such a directory does not know what was published with it elsewhere, and would use version numbers twice. So until the
 //! node has compared catalogues with a peer since its start, what it publishes is *held back*: it stands here, and no peer
 //! gets it. Where the network then turns out to be ahead, what was held back is taken out and published again after all that
-//! stands. Where two copies run at once and publish apart, whichever sees both publications of one version publishes the
-//! one that lost again ([`republish`]).
+//! stands. A number is still used twice where that peer is behind too, or two copies run at once: peers then return both
+//! publications ([`conflicts`](super::conflicts)), and this node publishes the one that lost again ([`republish`]).
 //!
 //! What was lost is on disk before the catalogue changes, and until it is published again.
 
@@ -15,6 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use p2p_protocol::{
     PeerId,
     catalogue::{EntryKey, Kept as _, Lost, Order, Outcome, Publication, SignedPublication, VersionKey, republish},
@@ -29,6 +30,7 @@ use super::{
     keep::{Item, Then},
     ledger::{Ledger, PAGE},
     payload,
+    publish::{now_milliseconds, shown},
     records::{self, Value},
 };
 use crate::store::{Store, StoreError};
@@ -61,7 +63,7 @@ pub(super) struct Unsettled {
     /// Positions of those that no peer is known to have.
     unknown: BTreeSet<u64>,
     /// What is to be published again after the next comparison.
-    lost: Vec<Lost>,
+    lost: BTreeMap<EntryKey, Vec<Lost>>,
 }
 
 #[derive(Debug)]
@@ -84,6 +86,15 @@ impl Unsettled {
         (recent.keep, recent.position) = (keep, position);
         self.unknown.insert(position);
     }
+
+    fn add_lost(&mut self, lost: impl IntoIterator<Item = Lost>) {
+        for lost in lost {
+            let of_entry = self.lost.entry(lost.publication.key()).or_default();
+            if !of_entry.contains(&lost) {
+                of_entry.push(lost);
+            }
+        }
+    }
 }
 
 impl Own {
@@ -101,15 +112,15 @@ impl Own {
                 loaded
             }
         };
-        let (mut lost, mut after) = (Vec::new(), None::<Bytes>);
+        let (mut unsettled, mut after) = (Unsettled::default(), None::<Bytes>);
         loop {
             let page = store.records(records::LOST, after.as_deref(), PAGE)?;
             let Some((end, _)) = page.last() else { break };
             after = Some(end.clone());
-            lost.extend(page.iter().filter_map(|(_, value)| records::read_lost(network, value)));
+            unsettled.add_lost(page.iter().filter_map(|(_, value)| records::read_lost(network, value)));
         }
         Ok(Self {
-            publishing: Mutex::new(Unsettled { lost, ..Unsettled::default() }),
+            publishing: Mutex::new(unsettled),
             compared: watch::Sender::new(false),
             settled: AtomicU64::new(settled),
             loaded,
@@ -178,12 +189,14 @@ impl Ledger {
     pub(super) async fn take_own(&self, signed: SignedPublication) -> Outcome {
         let mut unsettled = self.own.publishing.lock().await;
         let key = signed.publication().key();
-        let Parted { taken_out, mut lost } = self.parted(&unsettled, signed.publication());
+        let Parted { taken_out, lost } = self.parted(&unsettled, signed.publication());
         if !lost.is_empty() {
             let notes = lost.iter().filter_map(|lost| records::lost(self.network_tag(), lost));
             let notes = notes.map(|(key, value)| (key, Some(value))).collect();
             if let Err(error) = self.store().change_records(notes).await {
                 tracing::warn!(%error, "a publication that replaces others of this node was left out");
+                // A peer returns a publication only once.
+                unsettled.add_lost(lost.into_iter().filter(|lost| lost.publication == *signed.publication()));
                 return Outcome::Beyond;
             }
             self.take_out(&key, &taken_out);
@@ -196,9 +209,7 @@ impl Ledger {
             self.own.gave(self.position());
         }
         if !lost.is_empty() {
-            let standing = self.look(|map, kept| map.history(&self.local(), &key, kept));
-            lost.retain(|lost| !standing.contains(&lost.publication));
-            unsettled.lost.extend(lost);
+            unsettled.add_lost(lost);
             // They are published again after the next comparison.
             self.set_fresh();
         }
@@ -228,26 +239,67 @@ impl Ledger {
         let goes = |version: &u64| {
             first.is_some_and(|first| first <= *version) && (held_back || replaced(version)) && made_here(version)
         };
-        let going: Vec<u64> = versions.into_iter().filter(goes).collect();
+        let going: Vec<u64> = versions.iter().copied().filter(goes).collect();
         let mut parted = Parted::default();
         for version in &going {
             let ours = self.look(|map, kept| map.version(&local, &key, *version, kept));
             let order = match recent {
-                _ if !held_back => Order::Apart,
-                Some(recent) if made_now(version) => Order::Newest(recent.keep),
+                Some(recent) if held_back && made_now(version) => Order::Newest(recent.keep),
                 _ => Order::ByTime,
             };
             parted.lost.extend(ours.map(|publication| Lost { publication, order }));
         }
+        // In one history a higher number has a later time. A version that is later than `theirs` in spite of a lower number
+        // was added after a restore, beside a peer that was behind. A time in the future is that of a wrong clock.
+        let later = theirs.time_milliseconds + 1..=now_milliseconds();
+        let overtaken = versions.iter().rev().filter(|version| **version < theirs.version && !going.contains(version));
+        let overtaken = overtaken
+            .filter(|version| made_now(version) || position(**version).is_some_and(|at| at <= self.own.loaded))
+            .filter_map(|version| self.look(|map, kept| map.version(&local, &key, *version, kept)))
+            .take_while(|ours| later.contains(&ours.time_milliseconds));
+        parted.lost.extend(overtaken.map(|publication| Lost { publication, order: Order::ByTime }));
         if held_back {
             parted.taken_out = going;
         }
         if let Some(ours) = same.filter(|ours| !parted.taken_out.contains(&ours.version)) {
             // Which of the two stands is the catalogue's to say.
             parted.lost.retain(|lost| lost.publication != ours);
-            parted.lost.extend([ours, theirs.clone()].map(|publication| Lost { publication, order: Order::Apart }));
+            parted.lost.extend([ours, theirs.clone()].map(|publication| Lost { publication, order: Order::ByTime }));
         }
         parted
+    }
+
+    /// Notes an add that made no version, because `current` has its content. The network may have later versions, or a
+    /// removal: the content is then published again.
+    pub(super) async fn note_repeated(&self, unsettled: &mut Unsettled, current: &Publication, keep: u64) {
+        if self.own.has_compared() || unsettled.recent.contains_key(&current.key()) {
+            return;
+        }
+        let repeated = Lost { publication: current.clone(), order: Order::Newest(keep) };
+        if let Some((key, value)) = records::lost(self.network_tag(), &repeated)
+            && let Err(error) = self.store().put_record(key, value).await
+        {
+            tracing::debug!(%error, "a repeated add is noted in memory only");
+        }
+        unsettled.add_lost([repeated]);
+    }
+
+    /// Drops the notes on `current`, which is about to be superseded: they would put it above its successor.
+    pub(super) async fn forget_repeated(
+        &self,
+        unsettled: &mut Unsettled,
+        current: &Publication,
+    ) -> Result<(), StoreError> {
+        let Some(of_entry) = unsettled.lost.get_mut(&current.key()) else { return Ok(()) };
+        let notes = of_entry.iter().filter(|lost| lost.publication == *current);
+        self.remove_notes(notes).await?;
+        of_entry.retain(|lost| lost.publication != *current);
+        Ok(())
+    }
+
+    fn remove_notes<'a>(&self, notes: impl Iterator<Item = &'a Lost>) -> BoxFuture<'_, Result<(), StoreError>> {
+        let removals = notes.filter_map(|lost| records::lost(self.network_tag(), lost)).map(|(key, _)| (key, None));
+        Box::pin(self.store().change_records(removals.collect()))
     }
 
     /// Has versions of this node not stand any more, as if they had never been published.
@@ -323,8 +375,9 @@ impl Ledger {
     /// Publishes what the identity that this node had before made, and no peer has.
     pub(super) async fn adopt(&self) {
         let mut unsettled = self.own.publishing.lock().await;
-        let own = |lost: &mut Lost| lost.publication.publisher == self.local();
-        let own: Vec<Lost> = unsettled.lost.extract_if(.., own).collect();
+        let own =
+            |_: &EntryKey, lost: &mut Vec<Lost>| lost.iter().all(|lost| lost.publication.publisher == self.local());
+        let own: Vec<_> = unsettled.lost.extract_if(.., own).collect();
         self.publish_lost(&mut unsettled).await;
         unsettled.lost.extend(own);
     }
@@ -335,7 +388,7 @@ impl Ledger {
         }
         let local = self.local();
         let mut entries: BTreeMap<EntryKey, Vec<Lost>> = BTreeMap::new();
-        for Lost { publication, order } in unsettled.lost.clone() {
+        for Lost { publication, order } in unsettled.lost.values().flatten().cloned() {
             // Made by the identity that this node had before: the new one publishes what nobody else has of it.
             let elsewhere = publication.publisher != local
                 && self
@@ -350,7 +403,7 @@ impl Ledger {
         for (key, lost) in entries {
             let (standing, floor) = self.look(|map, kept| (map.history(&local, &key, kept), map.floor(&local, &key)));
             for publication in republish(&standing, floor, lost) {
-                let (shown, version) = (super::publish::shown(&publication), publication.version);
+                let (shown, version) = (shown(&publication), publication.version);
                 match self.issue(publication).await {
                     Ok(publication) => unsettled.made(&publication, 0, self.position()),
                     Err(error) => {
@@ -363,9 +416,7 @@ impl Ledger {
                 );
             }
         }
-        let notes = unsettled.lost.iter().filter_map(|lost| records::lost(self.network_tag(), lost));
-        let notes = notes.map(|(key, _)| (key, None)).collect();
-        if let Err(error) = self.store().change_records(notes).await {
+        if let Err(error) = self.remove_notes(unsettled.lost.values().flatten()).await {
             // What stands by then is not published again.
             tracing::debug!(%error, "notes of what was published again are still there");
         }

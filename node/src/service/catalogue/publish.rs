@@ -225,7 +225,7 @@ pub(super) fn removal_of(current: Option<Publication>) -> Result<Publication> {
 }
 
 /// For people: a clock before 1970 or after 9999 shows the nearest time that can be written.
-fn now_milliseconds() -> u64 {
+pub(super) fn now_milliseconds() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     u64::try_from(now).unwrap_or(u64::MAX).min(MAX_TIME_MILLISECONDS)
 }

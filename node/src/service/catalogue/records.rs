@@ -15,6 +15,9 @@ pub(super) const SETTLED: &[u8] = b"catalogue/settled";
 /// What the keys of publications begin with that this node is to publish again; then come the entry's place, the version
 /// and the beginning of the value's hash.
 pub(super) const LOST: &[u8] = b"catalogue/lost/";
+/// What the keys of publications begin with that are to be returned to their publisher; then come the network, the
+/// publisher and the beginning of the value's hash.
+pub(super) const CONFLICT: &[u8] = b"catalogue/conflict/";
 /// Position, event and network.
 const HEAD_BYTES: usize = 8 + 1 + 8;
 
@@ -88,7 +91,6 @@ pub(super) fn lost(network: NetworkTag, lost: &Lost) -> Option<(Bytes, Bytes)> {
     let (order, keep) = match lost.order {
         Order::ByTime => (0, 0),
         Order::Newest(keep) => (1, keep),
-        Order::Apart => (2, 0),
     };
     let publication = lost.publication.to_unsigned_bytes().ok()?;
     let value = [&network[..], &[order], &keep.to_be_bytes(), &publication].concat();
@@ -103,7 +105,6 @@ pub(super) fn read_lost(network: NetworkTag, value: &[u8]) -> Option<Lost> {
     let order = match order {
         0 => Order::ByTime,
         1 => Order::Newest(u64::from_be_bytes(*keep)),
-        2 => Order::Apart,
         _ => return None,
     };
     Some(Lost { publication: Publication::from_unsigned_bytes(publication).ok()?, order })
@@ -157,11 +158,9 @@ mod tests {
         };
         let body = publication.to_unsigned_bytes().expect("it is valid");
         let network = network_tag("main");
-        for (order, bytes) in [
-            (Order::ByTime, [0, 0, 0, 0, 0, 0, 0, 0, 0]),
-            (Order::Newest(10), [1, 0, 0, 0, 0, 0, 0, 0, 10]),
-            (Order::Apart, [2, 0, 0, 0, 0, 0, 0, 0, 0]),
-        ] {
+        for (order, bytes) in
+            [(Order::ByTime, [0, 0, 0, 0, 0, 0, 0, 0, 0]), (Order::Newest(10), [1, 0, 0, 0, 0, 0, 0, 0, 10])]
+        {
             let noted = Lost { publication: publication.clone(), order };
             let (key, value) = lost(network, &noted).expect("it is valid");
             assert_eq!(value, [&network[..], &bytes, &body].concat());

@@ -2,6 +2,7 @@
 
 mod hostile;
 mod large;
+mod restored;
 mod versions;
 
 use std::time::Duration;

@@ -56,6 +56,8 @@ pub(super) struct Summary {
     pub(super) pushed: usize,
     /// The two catalogues were compared, and not only something asked or handed over.
     pub(super) compared: bool,
+    /// The peer got publications back that it is about to publish again.
+    pub(super) returned: bool,
 }
 
 type Asker = turns::Asker<Frame>;
@@ -92,8 +94,29 @@ pub(super) async fn catch_up(
             Step::Done => break,
         }
     }
+    taking_part(return_conflicts(ledger, peer, &mut asker, &mut summary).await)?;
     asker.end().await;
     Ok(summary)
+}
+
+/// Sends a peer those of its own publications whose number it used twice.
+async fn return_conflicts(
+    ledger: &Ledger,
+    peer: PeerId,
+    asker: &mut Asker,
+    summary: &mut Summary,
+) -> Result<(), SessionError> {
+    let mut conflicts = ledger.conflicts_of(&peer).into_iter().peekable();
+    while conflicts.peek().is_some() {
+        let mut packed = 0;
+        let entries: Vec<_> = std::iter::from_fn(|| conflicts.next_if(|next| pack(&mut packed, next.len()))).collect();
+        let Frame::Taken(_) = asker.ask(&Frame::Push(entries.clone())).await? else {
+            return Err(out_of_turn());
+        };
+        ledger.forget_conflicts(&peer, &entries).await;
+        summary.returned = true;
+    }
+    Ok(())
 }
 
 /// Gives a peer one signed publication; whether it stands there now, on disk, and what the peer then says to `ask`, where
