@@ -20,8 +20,9 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use libp2p::{Multiaddr, identity::Keypair, multiaddr::Protocol};
+use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
 use p2p_protocol::{
+    Label,
     admission::{Admission, InvalidRotation, JoinCode},
     catalogue::{Limits, MAX_ENTRIES, PRIVATE_ENTRIES},
     duty,
@@ -47,6 +48,7 @@ use crate::{
     net::{self, Driver, Keyring, Listen, NetError, Network, TransportKind, address},
     service::{
         catalogue::{Catalogue, StartError},
+        clocks::{self, WrongClock},
         copies::{self, Copies},
         keys,
         locate::Locate,
@@ -128,6 +130,8 @@ struct Inner {
     admission: Admission,
     keyring: Keyring,
     copies: Copies,
+    expected_peers: Option<ExpectedPeers>,
+    wrong_clock: watch::Receiver<Option<WrongClock>>,
     /// It is to be stopped, and to start as another one.
     renewing: CancellationToken,
     data_dir: PathBuf,
@@ -148,6 +152,15 @@ struct Inner {
 const ANNOUNCE_EVERY: Duration = Duration::from_secs(12 * 60 * 60);
 /// Between two of them: a peer hears a hundred a second of all that its DHT is told, and no more.
 const ANNOUNCE_APART: Duration = Duration::from_millis(20);
+
+/// Where a node looked for the other machines of its network when it started.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ExpectedPeers {
+    /// Machines of earlier runs that are still members.
+    pub remembered: Vec<PeerId>,
+    /// Addresses from the settings or the join code.
+    pub addresses: Vec<Multiaddr>,
+}
 
 /// What a daemon says when it serves.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -224,11 +237,18 @@ impl Node {
         } else {
             Listen::Exact(settings.listen.clone())
         };
+        let labels = known.iter().filter_map(|known| Some((known.peer, Label::new(known.label.as_ref()?)))).collect();
+        let expected = ExpectedPeers {
+            remembered: known.iter().map(|known| known.peer).filter(|peer| !membership.is_out(peer)).collect(),
+            addresses: bootstrap(settings, &admission, known.is_empty()),
+        };
+        let has_others =
+            (membership.is_private() && !founded) || !expected.remembered.is_empty() || !settings.bootstrap.is_empty();
         let (network, driver) = net::start(net::Config {
             keypair: keypair.clone(),
             keyring: keyring.clone(),
             listen,
-            bootstrap: bootstrap(settings, &admission, known.is_empty()),
+            bootstrap: expected.addresses.clone(),
             known: known.into_iter().map(|known| (known.peer, known.addresses)).collect(),
             mdns: settings.mdns,
             transport: TransportKind::Real,
@@ -254,6 +274,7 @@ impl Node {
         rooms.catalogue.know(storing.iter().map(|(peer, _)| *peer));
         rooms.keep.met(known_for_long);
         rooms.locate.recall(storing);
+        rooms.locate.recall_labels(labels);
         let name = membership.id().to_owned();
         let (locate, catalogue) = (rooms.locate.clone(), rooms.catalogue.clone());
         let copies = copies::start(
@@ -269,6 +290,7 @@ impl Node {
             let local = network.local();
             rooms.top.spawn("writing keys", |work| rotating::keep(directory, (local, name), key_changes, work));
         }
+        let wrong_clock = clocks::start(network.clone(), &name, membership.is_private(), &rooms.top).await?;
         let sources = journal::Sources {
             network: network.clone(),
             keyring: keyring.clone(),
@@ -285,6 +307,8 @@ impl Node {
                 admission,
                 keyring,
                 copies,
+                expected_peers: has_others.then_some(expected),
+                wrong_clock,
                 renewing: CancellationToken::new(),
                 data_dir: settings.data_dir.clone(),
                 network_id: membership.id().to_owned(),
@@ -333,6 +357,16 @@ impl Node {
     /// What is known of other machines with this node's identity.
     pub fn copies(&self) -> &Copies {
         &self.inner.copies
+    }
+
+    /// Where it looked for other machines. `None`: as far as it knew at its start, its network had no other.
+    pub fn expected_peers(&self) -> Option<&ExpectedPeers> {
+        self.inner.expected_peers.as_ref()
+    }
+
+    /// What is wrong with this machine's clock, now and as it changes.
+    pub fn wrong_clock(&self) -> watch::Receiver<Option<WrongClock>> {
+        self.inner.wrong_clock.clone()
     }
 
     /// Whether an add takes the rest of a tree where something in it cannot be read, if its caller does not say.

@@ -161,7 +161,7 @@ fn the_reader_of_imports_sees_groups_and_paths() {
 }
 
 /// Which services each service may use: what stands below it. One that is not named here may use none.
-const SERVICES_BELOW: [(&str, &[&str]); 26] = [
+const SERVICES_BELOW: &[(&str, &[&str])] = &[
     ("worker", &[]),
     ("foreground", &[]),
     ("blocking", &["worker"]),
@@ -169,6 +169,7 @@ const SERVICES_BELOW: [(&str, &[&str]); 26] = [
     ("progress", &[]),
     ("reason", &[]),
     ("wanted", &[]),
+    ("clocks", &["worker"]),
     ("keys", &["worker"]),
     ("turns", &["worker"]),
     ("transfer", &["foreground", "wanted", "worker"]),
@@ -198,7 +199,7 @@ const SERVICES_BELOW: [(&str, &[&str]); 26] = [
 
 #[test]
 fn services_use_only_those_below_them() {
-    let below = BTreeMap::from(SERVICES_BELOW);
+    let below = BTreeMap::from_iter(SERVICES_BELOW.iter().copied());
     let source = root().join("node/src/service");
     let mut wrong = Vec::new();
     for (path, text) in sources(&source) {

@@ -5,6 +5,7 @@ pub mod api;
 pub mod cli;
 mod embed;
 pub mod http;
+mod isolation;
 pub mod packaged;
 pub mod recent;
 pub mod verbs;

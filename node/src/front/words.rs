@@ -69,7 +69,7 @@ impl From<ReadError> for Error {
                 .hint("earlier versions go with `p2p-node add --keep`, all of them with `p2p-node rm NAME`"),
             ReadError::OneOfHistory { name, .. } => Self::usage(message).hint(format!("run `p2p-node history {name}`")),
             ReadError::Foreign { .. } => Self::refused(message).hint(
-                "run the same command on the machine that published it; what a lost one left can be removed once it is \
+                "run the same command on that machine; what a lost machine left can be removed once it is \
                  shut out (`p2p-node network rotate --without`)",
             ),
             ReadError::OnlyEarlier { .. } => {

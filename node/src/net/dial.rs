@@ -174,6 +174,12 @@ pub(super) fn outsider(error: &DialError) -> Option<&Outsider> {
     outsiders(error).map(|(_, outsider)| outsider).find(|outsider| !member(outsider))
 }
 
+/// The address at which the network key was refused, if the attempt failed for that reason.
+pub(super) fn refused_at(error: &DialError) -> Option<Multiaddr> {
+    let refusal = outsiders(error).find(|(_, why)| matches!(why, Outsider::Cut | Outsider::Refused(_)));
+    refusal.map(|(address, _)| address::bare(address))
+}
+
 /// Whether the peer was a member by an older key, and can be dialled again at once.
 pub(super) fn exchanged(error: &DialError) -> bool {
     outsiders(error).any(|(_, outsider)| matches!(outsider, Outsider::Exchanged))

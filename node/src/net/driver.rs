@@ -245,6 +245,8 @@ impl Loop {
                     && self.discovery.machine().source(&peer) == Some(Source::Mdns)
                 {
                     self.peers.on_stranger(peer);
+                } else if let Some(address) = dial::refused_at(&error) {
+                    self.peers.on_refused(address);
                 }
                 self.discovery.on_failed(connection_id, peer_id, &error);
                 let open = peer_id.is_some_and(|peer| self.peers.is_open(&peer));

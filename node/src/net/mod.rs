@@ -191,6 +191,10 @@ pub struct PeerTable {
     pub complete: bool,
     /// Peers on the local network that are of another one, as far as they were dialled.
     pub strangers: usize,
+    /// A peer of this network was connected at some time since the start.
+    pub met_any: bool,
+    /// The first configured or remembered address at which a node refused this one's network key.
+    pub refused_by: Option<Multiaddr>,
 }
 
 /// What a subscriber thinks of a gossiped message.

@@ -232,6 +232,7 @@ impl Peers {
         };
         if old != Some(&entry) {
             self.table.peers.insert(peer, Arc::new(entry));
+            self.table.met_any = true;
             self.changed = true;
         }
         self.gone.remove(&peer);
@@ -265,6 +266,12 @@ impl Peers {
             self.table.strangers = self.strangers.len();
             self.changed = true;
         }
+    }
+
+    /// The node at `address` did not accept this one's network key.
+    pub fn on_refused(&mut self, address: Multiaddr) {
+        self.changed |= self.table.refused_by.is_none();
+        self.table.refused_by.get_or_insert(address);
     }
 
     /// How a peer was found became known after it had connected.

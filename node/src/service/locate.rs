@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -63,6 +63,8 @@ struct Shared {
     transfer: Transfer,
     started: Instant,
     table: Mutex<Table>,
+    /// Labels from earlier runs, for peers that have not been greeted in this one.
+    remembered_labels: OnceLock<BTreeMap<PeerId, Label>>,
     /// One lookup at a time: chunks come in bursts, and most of a burst needs the same few.
     looking: tokio::sync::Mutex<()>,
     changes: watch::Sender<u64>,
@@ -274,7 +276,15 @@ impl Locate {
         let table = Mutex::new(Table::new(network.local(), storing));
         let (started, looking) = (Instant::now(), tokio::sync::Mutex::default());
         let heard = transfer.heard();
-        let shared = Arc::new(Shared { network, transfer, started, table, looking, changes });
+        let shared = Arc::new(Shared {
+            network,
+            transfer,
+            started,
+            table,
+            remembered_labels: OnceLock::new(),
+            looking,
+            changes,
+        });
         let (world, telling) = (shared.clone(), shared.clone());
         workers.spawn("greeting", |work| {
             let (early, inputs, running) = (Vec::new(), VecDeque::new(), FuturesUnordered::new());
@@ -351,15 +361,32 @@ impl Locate {
         if *peer == self.local() {
             return Some(self.shared.transfer.own_label()).filter(|label| !label.is_empty());
         }
-        self.shared.table().label(peer)
+        self.shared.table().label(peer).or_else(|| self.shared.remembered_labels.get()?.get(peer).cloned())
     }
 
     /// The peers that people call so (this node too).
     pub fn called(&self, label: &str) -> Vec<PeerId> {
-        let own = (self.shared.transfer.own_label().as_str() == label).then(|| self.local());
-        own.into_iter()
-            .chain(self.shared.table().called(label).into_iter().filter(|peer| *peer != self.local()))
-            .collect()
+        let mut peers = self.shared.table().called(label);
+        peers.push(self.local());
+        peers.extend(self.shared.remembered_labels.get().into_iter().flat_map(BTreeMap::keys));
+        peers.retain(|peer| self.label(peer).is_some_and(|own| own.as_str() == label));
+        peers.sort_unstable();
+        peers.dedup();
+        peers
+    }
+
+    /// A peer in a message: its label, with its id where the label is missing or shared.
+    pub fn display_name(&self, peer: &PeerId) -> String {
+        match self.label(peer) {
+            Some(label) if self.called(label.as_str()) == [*peer] => label.to_string(),
+            Some(label) => format!("{label} ({peer})"),
+            None => peer.to_string(),
+        }
+    }
+
+    /// Takes the labels that earlier runs knew. Only the first call counts.
+    pub fn recall_labels(&self, labels: BTreeMap<PeerId, Label>) {
+        self.shared.remembered_labels.get_or_init(|| labels);
     }
 
     /// Storing peers connected now, this node not counted.

@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod blocking;
 pub mod catalogue;
+pub mod clocks;
 pub mod copies;
 pub mod distinct;
 pub mod export;

@@ -46,7 +46,8 @@ fn machines_and_repair_have_a_line_each_time_and_nothing_else_has_one() {
         let known = |line: &&String| {
             let begins =
                 ["p2p-node ", "Repair begins: ", "Repair has ended: "].iter().any(|begin| line.starts_with(begin));
-            !begins && !labels.iter().any(|label| line.contains(label))
+            // The first machine may have run for some seconds before the second.
+            !begins && !line.contains("was reached") && !labels.iter().any(|label| line.contains(label))
         };
         let lines = lines(node);
         assert_eq!(lines.iter().filter(known).collect::<Vec<_>>(), [""; 0]);

@@ -22,6 +22,7 @@ mod gateway;
 mod healing;
 mod homes;
 mod hostile;
+mod isolation;
 mod journal;
 mod large_catalogue;
 mod metrics;
@@ -35,6 +36,7 @@ mod retrieval;
 mod scrub;
 mod space;
 mod sybil;
+mod typed;
 mod upgrade;
 mod web;
 

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod alarms;
+mod clocks;
 mod disks;
 mod faults;
 mod full;
@@ -30,6 +31,7 @@ fn main() -> ExitCode {
         disks::trials(),
         namespaces::trials(),
         faults::trials(),
+        clocks::trials(),
         addresses::trials(),
         reach::trials(),
     ];

@@ -169,6 +169,8 @@ fn status_and_peers() {
             catalogue_full: true,
             complete: true,
             strangers: 11,
+            alone: None,
+            wrong_clock: None,
             identity: None,
             disk: Some(DiskStatus {
                 state: DiskState::ReadOnly,

@@ -33,7 +33,7 @@ use crate::{
     front::{
         api::server::{Stop, serve},
         http::{self, DashboardNames, Machine},
-        packaged,
+        isolation, packaged,
         recent::Recent,
     },
     identity::network::{Kept, RECOVERY_FILE},
@@ -333,6 +333,7 @@ async fn serve_node(
             say_ready(&ready, data_dir, listeners.addresses(), json);
             tell_systemd(NotifyState::Ready);
             let _others = AbortOnDropHandle::new(tokio::spawn(say_others(node.rooms().network.peers())));
+            let _alone = AbortOnDropHandle::new(tokio::spawn(isolation::log(node.clone())));
             let stop = stop.for_one_listener();
             let mut serving = std::pin::pin!(serve_all(listeners, settings, &node, recent, &stop));
             let renewing = node.is_renewing();

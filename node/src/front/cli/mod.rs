@@ -112,6 +112,7 @@ fn talk(command: Command, global: &Global) -> Result<(), Failure> {
     let outcome = runtime.block_on(async {
         let mut output = Output::new(global.json);
         let client = || daemon_dir(global).map(|dir| Client::new(&dir));
+        let shows_network = matches!(command, Command::Get(_) | Command::Ls(_) | Command::Peers(_));
         let outcome = match command {
             Command::Add(verb) => add::run(verb, client, global, &mut output).await,
             Command::Get(verb) => get::run(verb, &client()?, global, &mut output).await,
@@ -138,7 +139,12 @@ fn talk(command: Command, global: &Global) -> Result<(), Failure> {
         };
         // What was said before a failure stands before it, and a result that cannot be written is a failure.
         let written = output.flush();
-        outcome.and(written)
+        let outcome = outcome.and(written);
+        let may_be_outdated = match &outcome {
+            Ok(()) => shows_network && global.quiet == 0,
+            Err(failure) => matches!(failure, Failure::Error(error) if error.kind == Kind::NotFound),
+        };
+        if may_be_outdated { status::with_isolation(outcome, &client()?).await } else { outcome }
     });
     // A read of standard input that will never end must not hold the exit.
     runtime.shutdown_background();

@@ -31,7 +31,7 @@ pub(super) async fn run(client: &Client, output: &mut Output) -> Result<(), Fail
     // Who is alone may have been meant to be with them.
     if alone {
         let status: Status = one(client.call(&StatusRequest {}).await?, |_| {}).await?;
-        if status.strangers > 0 {
+        if status.strangers > 0 && status.alone.is_none() {
             note(OTHERS);
         }
     }

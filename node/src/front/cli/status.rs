@@ -1,10 +1,11 @@
 //! `status`.
 
 use super::{
-    output::{Failure, Output, one, warn_of_version},
+    output::{Failure, Output, one, warn, warn_of_version},
     text,
 };
 use crate::{
+    error::Kind,
     front::{api::client::Client, verbs::status::StatusRequest},
     report::{IdentityFault, Status, Work},
     settings::units::{show_seconds, show_size},
@@ -19,6 +20,23 @@ pub(super) async fn run(client: &Client, output: &mut Output) -> Result<(), Fail
     if output.is_json() { output.json(&status) } else { output.text(&page(&status)) }
 }
 
+/// Adds to the outcome of a command that this machine is alone or has a wrong clock: its answer may be outdated then.
+pub(super) async fn with_isolation(mut outcome: Result<(), Failure>, client: &Client) -> Result<(), Failure> {
+    let Ok(answer) = client.call(&StatusRequest {}).await else { return outcome };
+    let Ok(Status { alone, wrong_clock, .. }) = one(answer, |_| {}).await else { return outcome };
+    if let Some(wrong_clock) = wrong_clock {
+        warn(&wrong_clock);
+    }
+    match (alone, &mut outcome) {
+        (Some(alone), Err(Failure::Error(error))) if error.kind == Kind::NotFound => {
+            error.hint = Some(error.hint.take().map_or_else(|| alone.clone(), |hint| format!("{hint}; {alone}")));
+        }
+        (Some(alone), _) => warn(&alone),
+        (None, _) => {}
+    }
+    outcome
+}
+
 fn page(status: &Status) -> String {
     let mut rows = vec![
         ("Peer", text::peer(&status.peer_id, status.label.as_deref())),
@@ -28,10 +46,13 @@ fn page(status: &Status) -> String {
     if let Some(fault) = status.identity {
         rows.push(("Identity", identity(fault).to_owned()));
     }
+    rows.extend(status.alone.as_deref().map(|why| ("Alone", text::shown(why))));
+    rows.extend(status.wrong_clock.as_deref().map(|why| ("Clock", text::shown(why))));
     for (index, address) in status.listen.iter().enumerate() {
         rows.push((if index == 0 { "Listens on" } else { "" }, text::shown(address)));
     }
     let health = match status.replication.under_replicated {
+        0 if status.alone.is_some() => "those on other machines cannot be checked".to_owned(),
         0 => "every chunk here has its copies, as far as is known".to_owned(),
         1 => "1 chunk here has too few copies".to_owned(),
         some => format!("{some} chunks here have too few copies"),
@@ -207,6 +228,8 @@ mod tests {
             catalogue_full: true,
             complete: false,
             strangers: 0,
+            alone: None,
+            wrong_clock: None,
             identity: None,
             disk: Some(DiskStatus {
                 state: DiskState::Failing,

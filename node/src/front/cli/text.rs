@@ -2,6 +2,8 @@
 
 use std::{collections::VecDeque, fmt::Write as _, path::Path};
 
+use p2p_protocol::label::visible;
+
 use super::output::{Failure, Output};
 
 /// Rows that are looked at for the widths of columns; longer ones after them push the rest of their line.
@@ -13,8 +15,8 @@ const MAX_WIDTH: usize = 100;
 /// of writing or hide.
 pub(super) fn shown(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        if acts(c) {
+    for (c, visible) in visible(text) {
+        if !visible {
             out.extend(c.escape_default());
         } else {
             out.push(c);
@@ -46,17 +48,12 @@ pub(super) fn path(path: &Path) -> String {
     shown(&path.to_string_lossy())
 }
 
-fn acts(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
-}
-
 /// JSON in which every character that [`shown`] would escape is escaped too; `json` is valid, so such characters stand
 /// only inside its strings.
 pub(super) fn shown_json(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
-    for c in json.chars() {
-        if acts(c) {
+    for (c, visible) in visible(json) {
+        if !visible {
             let mut units = [0; 2];
             for unit in c.encode_utf16(&mut units) {
                 // Writing to a String does not fail.
@@ -154,7 +151,7 @@ mod tests {
         fn json_stays_the_same_value_and_holds_nothing_that_acts(text: String) {
             let json = serde_json::to_string(&text).expect("a string encodes");
             let safe = shown_json(&json);
-            prop_assert!(!safe.chars().any(acts));
+            prop_assert!(visible(&safe).all(|(_, shown)| shown));
             prop_assert_eq!(serde_json::from_str::<String>(&safe).expect("it is still JSON"), text);
         }
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures::{FutureExt as _, future::ready};
-use libp2p::PeerId;
 use p2p_protocol::{
     Cid, Codec,
     admission::Membership,
@@ -218,8 +217,9 @@ pub(super) async fn conclude(
             tracing::debug!(%root, %error, "the root was not announced as a provider record");
         }
     }));
-    let missing = rooms.locate.missing();
-    let (mut warnings, short) = assess(&ingested.report, &missing, wanted, options);
+    let name = |peer: &_| rooms.locate.display_name(peer);
+    let because = publish::because(&ingested.report.failures, &rooms.locate.missing(), name);
+    let (mut warnings, short) = assess(&ingested.report, &because, wanted, options);
     let short = short.or(unconfirmed.short);
     warnings.extend(unconfirmed.warning);
     Ok(Added {
@@ -260,14 +260,13 @@ fn known_label(rooms: &Rooms, root: &Cid) -> String {
 }
 
 /// What is to be said of the copies: warnings, or what makes the exit code 5.
-/// `missing` are the storing peers seen lately that cannot be reached now.
-fn assess(report: &Report, missing: &[PeerId], wanted: u8, options: &AddOptions) -> (Vec<String>, Option<String>) {
+/// `because` names the machines that did not take a copy.
+fn assess(report: &Report, because: &str, wanted: u8, options: &AddOptions) -> (Vec<String>, Option<String>) {
     if options.local {
         return (Vec::new(), None);
     }
     let asked = options.wait.unwrap_or(wanted);
     let there = u8::try_from(report.seen).unwrap_or(u8::MAX);
-    let because = publish::because(&report.failures, missing);
     let min = report.min;
     if options.wait.is_some_and(|wait| wait > there) {
         let short = format!(
@@ -309,34 +308,30 @@ mod tests {
 
     #[test]
     fn fewer_peers_than_copies_is_a_warning() {
-        let (warnings, short) = assess(&report(1, 1), &[], 3, &AddOptions::default());
+        let (warnings, short) = assess(&report(1, 1), "", 3, &AddOptions::default());
         assert_eq!((warnings.len(), short), (1, None));
         assert!(warnings.iter().all(|warning| warning.contains("1 of 3 copies")), "{warnings:?}");
     }
 
     #[test]
     fn a_peer_that_did_not_take_its_copy_is_exit_code_5() {
-        let away = PeerId::random();
-        let (warnings, short) = assess(&report(2, 3), &[away], 3, &AddOptions::default());
+        let away = " (laptop: no room)";
+        let (warnings, short) = assess(&report(2, 3), away, 3, &AddOptions::default());
         assert!(warnings.is_empty());
-        assert!(short.is_some_and(|short| short.contains(&away.to_string())), "it says who");
-        let enough = assess(&report(3, 5), &[], 3, &AddOptions::default());
+        assert!(short.is_some_and(|short| short.contains(away)), "it says who");
+        let enough = assess(&report(3, 5), "", 3, &AddOptions::default());
         assert_eq!(enough, (Vec::new(), None));
     }
 
     #[test]
     fn wait_asks_for_what_it_says() {
         let waiting = |wait| AddOptions { wait: Some(wait), ..AddOptions::default() };
-        assert!(assess(&report(2, 2), &[], 3, &waiting(4)).1.is_some(), "more than there are");
-        assert_eq!(
-            assess(&report(2, 5), &[], 3, &waiting(2)),
-            (Vec::new(), None),
-            "the rest goes on in the background"
-        );
-        assert!(assess(&report(1, 5), &[], 3, &waiting(2)).1.is_some(), "fewer than asked");
-        let short = assess(&report(3, 5), &[], 3, &waiting(4)).1.expect("nobody makes four");
+        assert!(assess(&report(2, 2), "", 3, &waiting(4)).1.is_some(), "more than there are");
+        assert_eq!(assess(&report(2, 5), "", 3, &waiting(2)), (Vec::new(), None), "the rest goes on in the background");
+        assert!(assess(&report(1, 5), "", 3, &waiting(2)).1.is_some(), "fewer than asked");
+        let short = assess(&report(3, 5), "", 3, &waiting(4)).1.expect("nobody makes four");
         assert!(short.contains("--replicas 4") && !short.contains("did not take"), "{short}");
-        let short = assess(&report(3, 5), &[], 3, &waiting(9)).1.expect("there are five");
+        let short = assess(&report(3, 5), "", 3, &waiting(9)).1.expect("there are five");
         assert!(short.contains("storing peers (5)"), "{short}");
     }
 }

@@ -27,7 +27,8 @@ pub(super) async fn confirm(rooms: &Rooms, publication: &Publication, wanted: u8
     let there = u8::try_from(rooms.locate.seen()).unwrap_or(u8::MAX);
     let expected = wanted.min(there);
     let confirmed = rooms.sync.confirm(publication, candidates, expected).await;
-    Told { short: short(&confirmed, &rooms.locate.missing(), expected), warning: unsettled(&confirmed) }
+    let because = because(&confirmed.failures, &rooms.locate.missing(), |peer| rooms.locate.display_name(peer));
+    Told { short: short(&confirmed, &because, expected), warning: unsettled(&confirmed) }
 }
 
 fn unsettled(confirmed: &Confirmed) -> Option<String> {
@@ -44,24 +45,27 @@ fn unsettled(confirmed: &Confirmed) -> Option<String> {
 
 /// Who did not take a copy and why, in parentheses; `missing` are the storing peers seen lately that cannot be reached
 /// now, whom nobody asked. Nothing where there is nobody.
-pub(super) fn because<R: std::fmt::Display>(failures: &[(PeerId, R)], missing: &[PeerId]) -> String {
+pub(super) fn because<R: std::fmt::Display>(
+    failures: &[(PeerId, R)],
+    missing: &[PeerId],
+    name: impl Fn(&PeerId) -> String,
+) -> String {
     let failed = failures.iter().map(|(peer, reason)| {
-        let (peer, reason) = (peer.to_string(), reason.to_string());
+        let (id, reason) = (peer.to_string(), reason.to_string());
         // Many a reason names the peer itself.
-        if reason.contains(&peer) { reason } else { format!("{peer}: {reason}") }
+        if reason.contains(&id) { reason.replace(&id, &name(peer)) } else { format!("{}: {reason}", name(peer)) }
     });
     let away = missing.iter().filter(|peer| failures.iter().all(|(failed, _)| failed != *peer));
-    let away = away.take(MAX_NAMED).map(|peer| format!("{peer}: seen within the last hour, not reachable now"));
+    let away = away.take(MAX_NAMED).map(|peer| format!("{}: seen within the last hour, not reachable now", name(peer)));
     let reasons: Vec<String> = failed.chain(away).collect();
     if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) }
 }
 
-fn short(confirmed: &Confirmed, missing: &[PeerId], expected: u8) -> Option<String> {
-    let Confirmed { copies, failures, .. } = confirmed;
+fn short(confirmed: &Confirmed, because: &str, expected: u8) -> Option<String> {
+    let Confirmed { copies, .. } = confirmed;
     if *copies >= expected {
         return None;
     }
-    let because = because(failures, missing);
     Some(format!(
         "only {copies} of {expected} peers that are to answer for it have the entry of the catalogue on disk{because}; \
          the others get it from these"
@@ -76,13 +80,16 @@ mod tests {
     fn who_did_not_take_it_is_named() {
         let (peer, away) = (PeerId::random(), PeerId::random());
         let confirmed = |copies| Confirmed { copies, failures: vec![(peer, "no room".to_owned())], unsettled: 0 };
-        assert_eq!((short(&confirmed(3), &[away], 3), short(&confirmed(0), &[], 0)), (None, None));
-        let told = short(&confirmed(1), &[away, peer], 3).expect("two are missing");
+        assert_eq!((short(&confirmed(3), "", 3), short(&confirmed(0), "", 0)), (None, None));
+        let name = |of: &PeerId| if *of == peer { "nas" } else { "laptop" }.to_owned();
+        assert_eq!(because(&[(peer, format!("{peer} has no room"))], &[], name), " (nas has no room)");
+        let told =
+            short(&confirmed(1), &because(&confirmed(1).failures, &[away, peer], name), 3).expect("two are missing");
         assert_eq!(unsettled(&confirmed(1)), None);
         let told_of_two = unsettled(&Confirmed { unsettled: 2, ..confirmed(3) }).expect("two are missing");
         assert!(told_of_two.contains("2 storing peers more"), "{told_of_two}");
-        assert!(told.contains("1 of 3") && told.contains(&format!("{peer}: no room")), "{told}");
-        assert!(told.contains(&format!("{away}: seen within the last hour")), "{told}");
-        assert_eq!(told.matches(&peer.to_string()).count(), 1, "{told}");
+        assert!(told.contains("1 of 3") && told.contains("nas: no room"), "{told}");
+        assert!(told.contains("laptop: seen within the last hour"), "{told}");
+        assert_eq!(told.matches("nas").count(), 1, "{told}");
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Answering, Call, Verb, ls::label, one};
 use crate::{
+    front::isolation,
     node::Node,
     report::{IdentityFault, Replication, Status, Transfers, Work},
     service::worker::{Standing, State},
@@ -70,6 +71,8 @@ pub(in crate::front) fn status(node: &Node) -> Status {
         strangers: table.strangers,
         disk: Some(rooms.store.disk()),
         identity: identity(node),
+        alone: isolation::alone(node),
+        wrong_clock: isolation::wrong_clock(node),
     }
 }
 

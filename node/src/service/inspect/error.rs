@@ -40,7 +40,7 @@ pub enum ReadError {
     OneVersion(String),
     #[error("{reference} names one version, and a history is that of all which are kept")]
     OneOfHistory { reference: String, name: String },
-    #[error("{reference} was published by {}: nobody else can change it", publishers.join(", "))]
+    #[error("{reference} was added on {}, and can be changed only there", publishers.join(", "))]
     Foreign { reference: String, publishers: Vec<String> },
     #[error("nothing of this node is current under {reference}: it has it only as {}", earlier.join(", "))]
     OnlyEarlier { reference: String, earlier: Vec<String> },

@@ -1,12 +1,13 @@
 //! Labels in references: a machine's stands for its id; that of something without a name is answered with its CID.
 
 use futures::StreamExt as _;
-use p2p_protocol::Cid;
+use p2p_protocol::{Cid, PeerId};
 
 use super::{
     Inspect, ReadError, Result,
     resolve::{Reference, What, parse, versioned},
 };
+use crate::plain_text;
 
 /// Entries of the catalogue that are looked through for a label, there being no index of labels: as many as it holds by
 /// default, which takes some tenths of a second.
@@ -22,18 +23,15 @@ impl Inspect {
     ///
     /// # Errors
     /// A malformed reference; a label of several machines that have published the name behind it.
-    pub(super) fn parse(&self, reference: &str) -> Result<Reference> {
+    pub(super) fn parse_labelled(&self, reference: &str) -> Result<Reference> {
         let mut parsed = parse(reference)?;
         let (What::Name { peer: None, text }, Some(name)) = (&parsed.what, parsed.path.first()) else {
             return Ok(parsed);
         };
-        let private = self.keyring.as_ref().is_some_and(|keyring| keyring.now().secret().is_some());
-        if !private || !self.catalogue.current_with_name(text).is_empty() {
-            return Ok(parsed);
-        }
-        let mut called = self.locate.called(text);
+        let mut called = self.machines_called(text);
         if called.len() > 1 {
-            let plain = versioned(name).map_or(name.as_str(), |(name, _)| name);
+            let name = self.published_spelling(None, name).unwrap_or_else(|| name.clone());
+            let plain = versioned(&name).map_or(name.as_str(), |(name, _)| name);
             let entries = [name.as_str(), plain].map(|name| self.catalogue.current_with_name(name)).concat();
             called.retain(|peer| entries.iter().any(|entry| entry.publisher == *peer));
         }
@@ -46,6 +44,23 @@ impl Inspect {
             }
         }
         Ok(parsed)
+    }
+
+    /// The machines that `label` stands for at the start of a reference.
+    fn machines_called(&self, label: &str) -> Vec<PeerId> {
+        let private = self.keyring.as_ref().is_some_and(|keyring| keyring.now().secret().is_some());
+        let forms = plain_text::forms(label);
+        if !private || forms.iter().any(|form| !self.catalogue.by_name(form).is_empty()) {
+            return Vec::new();
+        }
+        forms.iter().flat_map(|form| self.locate.called(form)).collect()
+    }
+
+    /// What names a machine at the start of a reference: its label where that leads to it, else its id.
+    pub(super) fn machine_in_reference(&self, peer: &PeerId) -> String {
+        let label = self.locate.label(peer).map(|label| label.to_string());
+        let usable = label.filter(|label| !label.contains('/') && self.machines_called(label) == [*peer]);
+        usable.unwrap_or_else(|| peer.to_string())
     }
 
     /// What is to be said of a reference whose name is unknown, `why` saying so: where it is the label of something that

@@ -10,6 +10,7 @@ mod own;
 mod pin;
 mod placement;
 mod resolve;
+mod spelling;
 #[cfg(test)]
 mod tests;
 
@@ -17,7 +18,7 @@ use std::path::PathBuf;
 
 use futures::{StreamExt as _, stream};
 use p2p_protocol::{
-    Cid, Codec, PeerId,
+    Cid, Codec,
     catalogue::Kind,
     dag::{DirectoryWalker, Entry, Node, decode},
     seal::RootKey,
@@ -122,17 +123,13 @@ impl Inspect {
     /// A malformed reference or CID; a name of several publishers or of none; no such path; nobody has the chunks on its
     /// way.
     pub async fn resolve(&self, reference: &str) -> Result<Resolved> {
-        // What is published as it is written goes before what it may have been copied from.
-        let copied = resolve::copied(reference).filter(|_| {
-            let (reference, _) = resolve::unlocked(reference);
-            self.parse(&reference).and_then(|parsed| resolve::mean(parsed, &self.catalogue)).is_err()
-        });
-        let (reference, key) = resolve::unlocked(copied.as_deref().unwrap_or(reference));
+        let reference = self.cleaned(reference);
+        let (reference, key) = resolve::unlocked(&reference);
         let reference = &*reference;
-        let meaning = match resolve::mean(self.parse(reference)?, &self.catalogue) {
+        let meaning = match resolve::mean(self.parse(reference)?, self) {
             Err(ReadError::UnknownName(_) | ReadError::NoVersion { .. }) => {
                 self.settled().await;
-                match resolve::mean(self.parse(reference)?, &self.catalogue) {
+                match resolve::mean(self.parse(reference)?, self) {
                     Ok(meant) => meant,
                     Err(why) => return Err(self.labelled(reference, self.found_nothing(reference, why)).await),
                 }
@@ -166,13 +163,13 @@ impl Inspect {
         };
         // Before the first round of discovery is over, a node that is new may think itself alone.
         self.settled().await;
-        let versioned = resolve::versioned(&text).map(|(name, _)| name);
+        let versioned = resolve::versioned(&text).map(|(name, _)| name).or_else(|| spelling::without_latest(&text));
         for name in [text.as_str()].into_iter().chain(versioned) {
             self.sync.fresh(peer, name).await.map_err(|Short { answered, needed, silent }| ReadError::NotFresh {
                 name: name.to_owned(),
                 answered,
                 needed,
-                silent: silent.iter().map(|peer| self.shown(peer)).collect(),
+                silent: silent.iter().map(|peer| self.locate.display_name(peer)).collect(),
             })?;
         }
         Ok(())
@@ -186,11 +183,6 @@ impl Inspect {
             }
             (why, _) => why,
         }
-    }
-
-    /// A peer as people know it: by its label, if it has one, and its id.
-    fn shown(&self, peer: &PeerId) -> String {
-        self.locate.label(peer).map_or_else(|| peer.to_base58(), |label| format!("{label} ({peer})"))
     }
 
     /// Waits for the catalogue of the peers that are found: right after a start it may not be here yet.

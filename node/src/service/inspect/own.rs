@@ -9,6 +9,7 @@ use p2p_protocol::{
 use super::{
     Inspect, ReadError, Result,
     resolve::{Reference, What, versioned},
+    spelling::is_latest,
 };
 
 /// A place in the catalogue that was named.
@@ -37,7 +38,10 @@ impl Inspect {
     pub fn to_remove(&self, reference: &str) -> Result<Vec<Named>> {
         let what = self.whole(reference)?;
         let found = self.find(&what);
-        if found.is_empty() && matches!(&what, What::Name { text, .. } if versioned(text).is_some()) {
+        // `NAME@latest` reads as the name, but must not remove all of its versions.
+        let only_latest = |text: &str| is_latest(&self.cleaned(reference)) && !is_latest(text);
+        if matches!(&what, What::Name { text, .. } if only_latest(text) || found.is_empty() && versioned(text).is_some())
+        {
             return Err(ReadError::OneVersion(reference.to_owned()));
         }
         let live: Vec<_> = found.into_iter().filter(|entry| !entry.removed).collect();
@@ -101,14 +105,18 @@ impl Inspect {
             && let Some((name, _)) = versioned(text)
             && !self.find(&What::Name { peer: *peer, text: name.to_owned() }).is_empty()
         {
-            let name = peer.map_or_else(|| name.to_owned(), |peer| format!("{peer}/{name}"));
+            let name =
+                peer.map_or_else(|| name.to_owned(), |peer| format!("{}/{name}", self.machine_in_reference(&peer)));
             return Err(ReadError::OneOfHistory { reference: reference.to_owned(), name });
         }
         match (found.as_slice(), what) {
             ([], what) => Err(self.found_nothing(reference, unknown(reference, &what))),
             ([one], _) => Ok(self.catalogue.history(&one.publisher, &one.key())),
             (several, What::Name { text, .. }) => Err(ReadError::Ambiguous {
-                choices: several.iter().map(|entry| format!("{}/{text}", entry.publisher)).collect(),
+                choices: several
+                    .iter()
+                    .map(|entry| format!("{}/{text}", self.machine_in_reference(&entry.publisher)))
+                    .collect(),
                 name: text,
             }),
             (several, What::Root(_)) => {
@@ -143,14 +151,13 @@ impl Inspect {
         if !own.is_empty() {
             return Ok(own);
         }
-        let mut publishers: Vec<PeerId> =
-            foreign.iter().filter(|entry| !entry.removed).map(|entry| entry.publisher).collect();
+        let mut publishers: Vec<PeerId> = foreign.iter().map(|entry| entry.publisher).collect();
         if publishers.is_empty() {
             return Err(self.found_nothing(reference, unknown(reference, what)));
         }
         publishers.sort();
         publishers.dedup();
-        let publishers = publishers.iter().map(PeerId::to_string).collect();
+        let publishers = publishers.iter().map(|peer| self.locate.display_name(peer)).collect();
         Err(ReadError::Foreign { reference: reference.to_owned(), publishers })
     }
 

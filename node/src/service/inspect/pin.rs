@@ -96,7 +96,7 @@ impl Inspect {
                 let found = live.or_else(|| self.catalogue.standing_with_root(&root).into_iter().next());
                 found.map(|found| Ok(published(found)))
             }
-            What::Name { peer, text } => match named(peer, &text, &self.catalogue) {
+            What::Name { peer, text } => match named(peer, &text, self) {
                 Ok(found) if found.name.as_deref() == Some(&text) => Some(Ok(Keepable::Name(Box::new(found)))),
                 Ok(found) => Some(Ok(published(found))),
                 Err(ReadError::UnknownName(_) | ReadError::NoVersion { .. }) => None,

@@ -8,15 +8,11 @@ use p2p_protocol::{
     dag::{DagError, Entry, Lookup, NameLookup, Node, decode},
     seal::{RootKey, WrappedKey},
 };
-use percent_encoding::percent_decode_str;
 
-use super::{ReadError, Result, dag_error, fetch_error, measure::NODE_BYTES};
+use super::{Inspect, ReadError, Result, dag_error, fetch_error, measure::NODE_BYTES};
 use crate::{
     plain_text,
-    service::{
-        catalogue::Catalogue,
-        fetch::{ChunkSource, Decoded, FetchJob},
-    },
+    service::fetch::{ChunkSource, Decoded, FetchJob},
 };
 
 /// From so many bytes on, text that parses as a CID or a peer id is one: shorter text never is (a digest of 32 bytes
@@ -123,19 +119,25 @@ pub(super) trait Names {
     fn by_name(&self, name: &str) -> Vec<Publication>;
     /// The versions that stand beside a current one, newest first, removals too.
     fn versions(&self, current: &Publication) -> Vec<Publication>;
+    /// What a user writes for a publisher in `MACHINE/NAME`.
+    fn machine(&self, publisher: &PeerId) -> String;
 }
 
-impl Names for Catalogue {
+impl Names for Inspect {
     fn by_root(&self, root: &Cid) -> Vec<Publication> {
-        self.by_root(root)
+        self.catalogue.by_root(root)
     }
 
     fn by_name(&self, name: &str) -> Vec<Publication> {
-        self.by_name(name)
+        self.catalogue.by_name(name)
     }
 
     fn versions(&self, current: &Publication) -> Vec<Publication> {
-        self.history(&current.publisher, &current.key())
+        self.catalogue.history(&current.publisher, &current.key())
+    }
+
+    fn machine(&self, publisher: &PeerId) -> String {
+        self.machine_in_reference(publisher)
     }
 }
 
@@ -159,33 +161,6 @@ pub(super) enum What {
         /// As it was written, with what may be a version.
         text: String,
     },
-}
-
-/// A reference without what it was copied with: blanks or quotes around it, or the address of a gateway. `None`: it is as it
-/// was written.
-pub(super) fn copied(reference: &str) -> Option<String> {
-    let around = |c: char| c.is_whitespace() || "\u{feff}\"'`<>\u{201c}\u{201d}\u{201e}".contains(c);
-    let text = reference.trim_matches(around);
-    let scheme = |name: &str| {
-        text.get(..name.len()).filter(|start| start.eq_ignore_ascii_case(name)).map(|_| &text[name.len()..])
-    };
-    let web = scheme("https://").or_else(|| scheme("http://")).and_then(|address| {
-        let (host, path) = address.split_once('/').unwrap_or((address, ""));
-        let path = path.split(['?', '#']).next().unwrap_or_default();
-        let path = percent_decode_str(path).decode_utf8().ok()?;
-        match host.split_once(".ipfs.") {
-            Some((root, _)) => Some(format!("{root}/{path}")),
-            None => path.strip_prefix("ipfs/").map(str::to_owned),
-        }
-    });
-    let plain = web.unwrap_or_else(|| scheme("ipfs://").map_or(text, |rest| rest).to_owned());
-    // Base32 in capitals is the same.
-    let plain = match plain.split_once('/') {
-        _ if !plain.starts_with("BAF") => plain,
-        Some((root, path)) => format!("{}/{path}", root.to_lowercase()),
-        None => plain.to_lowercase(),
-    };
-    (plain != reference).then_some(plain)
 }
 
 /// A name and a version, where `text` can be read so: `NAME@3` or `NAME@v3`.
@@ -236,15 +211,11 @@ pub(super) fn mean(Reference { what, path }: Reference, names: &impl Names) -> R
 pub(super) fn named(peer: Option<PeerId>, text: &str, names: &impl Names) -> Result<Publication> {
     let published = |name: &str| -> Vec<Publication> {
         let is_of_peer = |entry: &Publication| peer.is_none_or(|peer| entry.publisher == peer);
-        let under = |form: String| names.by_name(&form).into_iter().filter(is_of_peer).collect::<Vec<_>>();
-        plain_text::forms(name).into_iter().map(under).find(|found| !found.is_empty()).unwrap_or_default()
+        names.by_name(name).into_iter().filter(is_of_peer).collect()
     };
-    let mut whole = published(text);
-    if let Some(name) = text.strip_suffix("@latest").filter(|name| whole.is_empty() && !name.is_empty()) {
-        whole = published(name);
-    }
+    let whole = published(text);
     let (Some((name, version)), true) = (versioned(text), whole.is_empty()) else {
-        return one(peer, text, None, whole);
+        return one(peer, text, None, whole, names);
     };
     let current = published(name);
     let standing: Vec<Publication> = current.iter().flat_map(|current| names.versions(current)).collect();
@@ -259,13 +230,19 @@ pub(super) fn named(peer: Option<PeerId>, text: &str, names: &impl Names) -> Res
         kept.dedup();
         return Err(ReadError::NoVersion { name: name.to_owned(), version, kept });
     }
-    one(peer, name, Some(version), versions)
+    one(peer, name, Some(version), versions, names)
 }
 
 /// The one that is meant, where there is something to choose.
-fn one(peer: Option<PeerId>, name: &str, version: Option<u64>, published: Vec<Publication>) -> Result<Publication> {
+fn one(
+    peer: Option<PeerId>,
+    name: &str,
+    version: Option<u64>,
+    published: Vec<Publication>,
+    names: &impl Names,
+) -> Result<Publication> {
     let behind = version.map_or_else(String::new, |version| format!("@{version}"));
-    let full = |publisher: &PeerId| format!("{publisher}/{name}{behind}");
+    let full = |publisher: &PeerId| format!("{}/{name}{behind}", names.machine(publisher));
     match published.as_slice() {
         [] if peer.is_none() && looks_like_cid(name) => Err(ReadError::NoCid(name.to_owned())),
         [] => Err(ReadError::UnknownName(peer.map_or_else(|| format!("{name}{behind}"), |peer| full(&peer)))),
@@ -347,7 +324,10 @@ pub(super) async fn follow<S: ChunkSource>(reference: &str, meaning: Meaning, so
         }
         way.push(*at.chunk.cid());
         let mut found = None;
-        for form in plain_text::forms(name) {
+        // Blanks at the very end were most likely copied along.
+        let trimmed =
+            Some(name.trim_end()).filter(|trimmed| depth + 1 == path.len() && trimmed != name && !trimmed.is_empty());
+        for form in [name.as_str()].into_iter().chain(trimmed).flat_map(plain_text::forms) {
             found = look_up(reference, &at.chunk, &form, &source, &mut way).await?;
             if found.is_some() {
                 break;
@@ -439,6 +419,10 @@ mod tests {
     }
 
     impl Names for Published {
+        fn machine(&self, publisher: &PeerId) -> String {
+            publisher.to_string()
+        }
+
         fn by_root(&self, root: &Cid) -> Vec<Publication> {
             self.0.iter().filter(|publication| publication.root == *root).cloned().collect()
         }
@@ -519,6 +503,7 @@ mod tests {
         let of = |content: &[u8]| Cid::of(Codec::Raw, content);
         assert_eq!(root("site"), Ok(of(b"two")));
         assert_eq!(root("site@1"), Ok(of(b"one")));
+        assert_eq!(root("site@v1"), Ok(of(b"one")));
         assert_eq!(read("site@1/inside", &names).expect("it is kept").path, ["inside".to_owned()]);
         assert_eq!(root(&format!("{}/site@1", peer(1))), Ok(of(b"one")));
         assert_eq!(root("site@2"), Ok(of(b"three")), "a name that is written so goes first");
@@ -539,28 +524,6 @@ mod tests {
         assert_eq!(root("site@3"), Err(missing));
         for unknown in ["site@", "site@x", "other@1", "site@99999999999999999999", "@1"] {
             assert!(matches!(root(unknown), Err(ReadError::UnknownName(_))), "{unknown}");
-        }
-    }
-
-    #[test]
-    fn references_are_understood_as_they_were_copied() {
-        let cid = Cid::of(Codec::Raw, b"four").to_string();
-        for (reference, plain) in [
-            (format!(" {cid}\n"), cid.clone()),
-            (format!("\u{feff}\"{cid}\""), cid.clone()),
-            (format!("IPFS://{cid}/a"), format!("{cid}/a")),
-            (cid.to_uppercase(), cid.clone()),
-            (format!("http://127.0.0.1:8080/ipfs/{cid}/a%20b?filename=x#top"), format!("{cid}/a b")),
-            (format!("https://{cid}.ipfs.dweb.example/a"), format!("{cid}/a")),
-            ("'film'".to_owned(), "film".to_owned()),
-        ] {
-            assert_eq!(copied(&reference).as_deref(), Some(&*plain), "{reference}");
-        }
-        assert_eq!(copied("film/a b"), None);
-        assert_eq!((versioned("film@v3"), versioned("film@3")), (Some(("film", 3)), Some(("film", 3))));
-        let names = Published(vec![publication(1, Some("Zürich"), b"one")]);
-        for name in ["Zürich", "Zu\u{308}rich", "Zürich@latest"] {
-            assert_eq!(read(name, &names).map(|meaning| meaning.root), Ok(Cid::of(Codec::Raw, b"one")), "{name}");
         }
     }
 
