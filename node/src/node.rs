@@ -269,6 +269,9 @@ impl Node {
             data_dir: Some(settings.data_dir.as_path()),
             seed: rand::random(),
         };
+        if renewing::is_renewed(&store, &network.local())? {
+            network.rejoin().await;
+        }
         let moved = renewing::has_moved(&settings.data_dir, &store, &network.local()).await?;
         let rooms = Rooms::build(network.clone(), store.clone(), keypair.clone(), site).await?;
         rooms.catalogue.know(storing.iter().map(|(peer, _)| *peer));

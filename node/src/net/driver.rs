@@ -206,7 +206,8 @@ impl Loop {
                 let _ = reply.send(self.gossip.publish(&mut behaviour.gossipsub, &topic, data, now));
             }
             Command::Ban { peer, duration, reason } => self.ban(peer, duration, &reason),
-            Command::Announce => {
+            Command::Rejoin => {
+                self.discovery.handle(Input::Explore);
                 let peers: Vec<PeerId> = self.peers.connected().copied().collect();
                 self.swarm.behaviour_mut().identify.push(peers);
             }

@@ -254,8 +254,8 @@ pub enum Command {
     /// Disconnect a peer that broke the rules and refuse it for so long.
     #[allow(missing_docs)]
     Ban { peer: PeerId, duration: Duration, reason: String },
-    /// Tell all connected peers this node's addresses again.
-    Announce,
+    /// Tell all connected peers this node's addresses again, and look for peers as a newcomer does.
+    Rejoin,
 }
 
 /// Why the network did not do as it was asked.
@@ -442,10 +442,11 @@ impl Network {
         self.ask(|reply| Command::Publish { topic, data, reply }).await
     }
 
-    /// Tells all connected peers this node's addresses again: they may have heard others from a process with its identity.
-    pub async fn announce(&self) {
+    /// Tells all connected peers this node's addresses again, and looks for more peers. For two machines that shared an
+    /// identity: peers have mixed up their addresses, and neither remembers the other.
+    pub async fn rejoin(&self) {
         // A driver that is gone has no addresses.
-        let _ = self.commands.send(Command::Announce).await;
+        let _ = self.commands.send(Command::Rejoin).await;
     }
 
     /// Disconnects a peer that broke the rules and refuses it for `duration`.

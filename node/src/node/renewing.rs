@@ -86,6 +86,11 @@ pub(super) async fn take_next(directory: &Path, store: &Store, keypair: Keypair)
     Ok(next)
 }
 
+/// Whether the last start had another identity than `peer`. [`has_moved`] overwrites what tells it.
+pub(super) fn is_renewed(store: &Store, peer: &PeerId) -> Result<bool> {
+    Ok(store.record(PLACE)?.is_some_and(|known| !known.starts_with(&peer.to_bytes())))
+}
+
 /// Whether the data directory is elsewhere than where `peer` was first started: a copy, or restored from a backup.
 pub(super) async fn has_moved(directory: &Path, store: &Store, peer: &PeerId) -> Result<bool> {
     let place = place(directory).map_err(|why| IdentityError::Io {

@@ -116,7 +116,6 @@ impl Catalogue {
         // Below the rest, which waits for it.
         let keeping = ledger.clone();
         workers.layer().spawn("catalogue records", |work| keep::run(keeping, done, work));
-        ledger.adopt().await;
         let workers = workers.layer();
         let cannot_join = |why| StartError::Join { topic: name.clone(), why: Box::new(why) };
         let heard = network.subscribe(&name, HEARD).await.map_err(cannot_join)?;

@@ -235,8 +235,8 @@ async fn tell(shared: &Shared, peer: PeerId) -> io::Result<()> {
             Some(Frame::Left(run))
                 if shared.other.send_if_modified(|other| other.take_if(|other| *other == run).is_some()) =>
             {
-                // The last that the peer heard may be where the other one was.
-                shared.network.announce().await;
+                // The copy most likely comes back with an identity of its own.
+                shared.network.rejoin().await;
             }
             _ => {}
         }
@@ -261,11 +261,13 @@ impl Shared {
             return;
         }
         self.catalogue.yields();
-        lock(&self.instance).stopped = true;
-        say_stopped();
+        // On disk before it is shown: a restart right after the message must not forget it.
         let peer = Bytes::from(self.network.local().to_bytes());
         if let Err(error) = self.store.put_record(Bytes::from_static(STOPPED), peer).await {
             tracing::warn!(%error, "after a restart this machine has to meet the other one again to know of it");
+        }
+        if !std::mem::replace(&mut lock(&self.instance).stopped, true) {
+            say_stopped();
         }
     }
 }

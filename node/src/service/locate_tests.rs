@@ -178,7 +178,8 @@ async fn following(fabric: &Fabric) -> (Locate, Greetings) {
     let (settled, settled_seen) = watch::channel(false);
     let (changes, changes_seen) = watch::channel(0);
     let (started, looking) = (Instant::now(), tokio::sync::Mutex::default());
-    let shared = Arc::new(Shared { network, transfer, started, table, looking, changes });
+    let shared =
+        Arc::new(Shared { network, transfer, started, table, remembered_labels: OnceLock::new(), looking, changes });
     let locate = Locate { shared: shared.clone(), settled: settled_seen, changes: changes_seen };
     let (sender, heard) = mpsc::channel(1);
     // Nobody says anything through it.

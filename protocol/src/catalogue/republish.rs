@@ -7,7 +7,8 @@
 //! # Bounds
 //!
 //! Content that stands in any version is published again only to make the latest add the current version, and no floor
-//! rises by it. A publication keeps its time, so two copies that publish again at once agree on which one that is.
+//! rises by it. Of two running copies only one may do that ([`Order::Apart`]): otherwise the latest add of each can take the
+//! number that the other has just given to lost content, round after round.
 
 use super::Publication;
 
@@ -23,6 +24,8 @@ pub struct Lost {
 /// What is known of when a lost publication was made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
+    /// By a copy that leaves the order to the other running one. Any place will do.
+    Apart,
     /// Before or after what stands: the clocks decide which version is the current one.
     ByTime,
     /// After all that stands. So many versions are kept from it on, itself included; 0: all.
@@ -42,16 +45,17 @@ pub fn republish(standing: &[Publication], floor: u64, mut lost: Vec<Lost>) -> V
     let current = standing.first();
     let mut again = Again { version: current.map_or(0, |current| current.version), floor, made: Vec::new() };
     // A removal whose place in the order is not known removes nothing.
-    let by_time = lost.iter().filter(|lost| lost.order == Order::ByTime && !lost.publication.removed);
-    let by_time = by_time.map(|lost| &lost.publication);
-    for publication in by_time.clone() {
+    let unplaced = lost.iter().filter(|lost| !matches!(lost.order, Order::Newest(_)) && !lost.publication.removed);
+    for Lost { publication, .. } in unplaced.clone() {
         let stands = |other: &Publication| other.has_content_of(publication);
         let removed_since = current.is_some_and(|current| current.removed && age(current) > age(publication));
         if !removed_since && !standing.iter().chain(&again.made).any(stands) {
             again.push(publication, 0);
         }
     }
-    if let Some(latest) = by_time.chain(current).max_by_key(|publication| age(publication))
+    let mut by_time = unplaced.filter(|lost| lost.order == Order::ByTime).map(|lost| &lost.publication).peekable();
+    if by_time.peek().is_some()
+        && let Some(latest) = by_time.chain(current).max_by_key(|publication| age(publication))
         && again.made.last().or(current).is_some_and(|top| !top.has_content_of(latest))
     {
         again.push(latest, 0);
@@ -157,6 +161,8 @@ mod tests {
     struct Machine {
         versions: Versions<Publication>,
         lost: Vec<Lost>,
+        /// It leaves the order to the other copy.
+        yields: bool,
     }
 
     impl Machine {
@@ -179,7 +185,8 @@ mod tests {
                 Merged::Known => None,
                 Merged::Older => parted.map(|_| theirs.clone()),
             };
-            self.lost.extend(gone.map(|publication| Lost { publication, order: Order::ByTime }));
+            let order = if self.yields { Order::Apart } else { Order::ByTime };
+            self.lost.extend(gone.map(|publication| Lost { publication, order }));
         }
 
         fn add(&mut self, content: u8, time: u64, keep: u64) {
@@ -207,8 +214,10 @@ mod tests {
         fn two_copies_agree_and_lose_nothing(
             steps in vec((0usize..2, any::<bool>(), 0u64..50), 0..40),
             keep in prop_oneof![Just(0u64), 1u64..4],
+            yielding in 0usize..2,
         ) {
             let (mut copies, mut member) = ([Machine::default(), Machine::default()], Machine::default());
+            copies[yielding].yields = true;
             let mut added = BTreeSet::new();
             for (number, (copy, adds, time)) in (0u8..).zip(steps) {
                 if adds {

@@ -112,6 +112,8 @@ pub enum Input<A> {
     /// This node has another address, or slept: whom it did not find may be found now, and whom it loses in the next moments
     /// is there.
     Moved,
+    /// The known peers are probably not all: the looks around begin anew, as those of a newcomer.
+    Explore,
     /// A peer is of another network: it is forgotten, and left alone for a while. One that the user named as a
     /// bootstrap peer is tried again, and so is one that was of this network before. [`Input::Lost`] follows.
     Foreign {

@@ -27,6 +27,11 @@ pub(super) const LOOKS: [Duration; 7] = [
 pub(super) const AT_REST: usize = 3;
 
 impl<A: Clone + Eq> Discovery<A> {
+    pub(super) fn explore(&mut self, now: Instant) {
+        (self.remembers, self.look_step) = (false, 0);
+        self.next_look = self.next_look.map(|at| at.min(now + LOOKS[0]));
+    }
+
     pub(super) fn look_around(&mut self, now: Instant) {
         if self.remembers && now.duration_since(self.started) < self.settings.first_round / 2 {
             return;

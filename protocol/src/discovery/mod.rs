@@ -523,6 +523,7 @@ impl<A: Clone + Eq> StateMachine for Discovery<A> {
             Input::Announced { peer, addresses } => self.announced(&peer, addresses),
             Input::Lost { peer } => self.lost(peer, now),
             Input::Moved => self.on_moved(now),
+            Input::Explore => self.explore(now),
             // A connection that ends while its streams are begun looks like a peer that does not say what it is.
             Input::Foreign { peer } if self.was_here(&peer) => {}
             Input::Foreign { peer } => self.leave_alone(peer, now),

@@ -129,6 +129,7 @@ impl Model {
             | Input::Announced { .. }
             | Input::WrongAddress { .. }
             | Input::Looked
+            | Input::Explore
             | Input::Moved => {}
         }
         self.machine.handle(self.now, input);

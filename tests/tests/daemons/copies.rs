@@ -129,7 +129,8 @@ fn two_machines_with_one_directory_are_noticed_and_one_gets_an_identity_of_its_o
     until("the copy says so", LONG, || check(identity(&clone) == "copied", clone.status()));
     until("the other one says so", LONG, || check(identity(&node) == "copy_elsewhere", node.status()));
     for (machine, says) in [(&clone, "adds nothing"), (&node, "goes on")] {
-        assert!(machine.log().contains("ERROR") && machine.log().contains(says), "{}", machine.log());
+        until("its log says it", LONG, || check(machine.log().contains(says), machine.log()));
+        assert!(machine.log().contains("ERROR"));
         assert!(machine.log().contains("p2p-node network new-identity"));
         assert!(machine.run(["status"]).ok().text().contains("p2p-node network new-identity"));
     }
@@ -157,6 +158,8 @@ fn two_machines_with_one_directory_are_noticed_and_one_gets_an_identity_of_its_o
     assert_eq!(node.run(["cat", "own"]).ok().text(), "own");
     until("there is no copy any more", LONG, || check(identity(&node).is_null(), node.status()));
     add(&node, &work, "three");
+    // The new identity has not published the name too, which would make it ambiguous.
+    assert_eq!(node.run(["cat", "diary"]).ok().text(), "three");
 }
 
 #[test]

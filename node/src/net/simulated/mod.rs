@@ -343,7 +343,7 @@ impl Fabric {
             }
             Command::Ban { peer, duration, reason } => self.lock().ban(Ban { by: local, peer, reason }, duration),
             // Everybody knows where everybody is.
-            Command::Announce => {}
+            Command::Rejoin => {}
         }
     }
 

@@ -372,16 +372,6 @@ impl Ledger {
         self.set_fresh();
     }
 
-    /// Publishes what the identity that this node had before made, and no peer has.
-    pub(super) async fn adopt(&self) {
-        let mut unsettled = self.own.publishing.lock().await;
-        let own =
-            |_: &EntryKey, lost: &mut Vec<Lost>| lost.iter().all(|lost| lost.publication.publisher == self.local());
-        let own: Vec<_> = unsettled.lost.extract_if(.., own).collect();
-        self.publish_lost(&mut unsettled).await;
-        unsettled.lost.extend(own);
-    }
-
     async fn publish_lost(&self, unsettled: &mut Unsettled) {
         if unsettled.lost.is_empty() {
             return;
@@ -389,13 +379,14 @@ impl Ledger {
         let local = self.local();
         let mut entries: BTreeMap<EntryKey, Vec<Lost>> = BTreeMap::new();
         for Lost { publication, order } in unsettled.lost.values().flatten().cloned() {
-            // Made by the identity that this node had before: the new one publishes what nobody else has of it.
+            // Made by the identity that this node had before: the new one publishes only what the comparison displaced.
             let elsewhere = publication.publisher != local
                 && self
                     .look(|map, kept| map.history(&publication.publisher, &publication.key(), kept))
                     .iter()
                     .any(|standing| standing.has_content_of(&publication));
             if !elsewhere {
+                let order = if order == Order::ByTime && self.has_yielded() { Order::Apart } else { order };
                 let publication = Publication { publisher: local, ..publication };
                 entries.entry(publication.key()).or_default().push(Lost { publication, order });
             }
@@ -424,8 +415,8 @@ impl Ledger {
     }
 }
 
-/// Has what `publisher`, whose identity the log of `store` had, published, and no peer may have, published by its next
-/// identity. No node may run on it.
+/// Notes the publications of the former identity `publisher` that peers may lack. They go to the network as they are; the
+/// next identity publishes those again that do not survive its first comparison. No node may run on `store`.
 ///
 /// # Errors
 /// The store's.
@@ -437,20 +428,18 @@ pub async fn leave_identity(store: &Store, publisher: &PeerId) -> Result<(), Sto
         let page = store.records(records::PREFIX, after.as_deref(), PAGE)?;
         let Some((end, _)) = page.last() else { return Ok(()) };
         after = Some(end.clone());
-        let (mut notes, mut gone) = (Vec::new(), Vec::new());
-        for (key, value) in page {
+        let mut notes = Vec::new();
+        for (_, value) in page {
             let Some(value) = Value::decode(&value).filter(|value| value.position > settled) else { continue };
             let Ok(signed) = SignedPublication::read_back(&value.signed_bytes) else { continue };
             let publication = signed.into_parts().0;
             if publication.publisher == *publisher {
                 let lost = Lost { publication, order: Order::ByTime };
                 notes.extend(records::lost(value.network, &lost).map(|(key, value)| (key, Some(value))));
-                gone.push((key, None));
             }
         }
-        if !gone.is_empty() {
+        if !notes.is_empty() {
             store.change_records(notes).await?;
-            store.change_records(gone).await?;
         }
     }
 }

@@ -89,7 +89,7 @@ impl Value {
 pub(super) fn lost(network: NetworkTag, lost: &Lost) -> Option<(Bytes, Bytes)> {
     let VersionKey { place, version } = lost.publication.version_key();
     let (order, keep) = match lost.order {
-        Order::ByTime => (0, 0),
+        Order::ByTime | Order::Apart => (0, 0),
         Order::Newest(keep) => (1, keep),
     };
     let publication = lost.publication.to_unsigned_bytes().ok()?;
