@@ -14,6 +14,7 @@ use super::{
     disk::{Disk, DiskFile, WRITE_BYTES},
     index::table::Position,
     record::{Record, Salt},
+    salvage::SalvagedFile,
     segment::{self, Location, SEGMENT_HEAD_BYTES, SegmentHead},
 };
 
@@ -147,10 +148,11 @@ impl SegmentLog {
         }
         let mut at = from.max(self.head.synced);
         let mut piece = vec![0; WRITE_BYTES];
+        let salvaged = SalvagedFile::new(self.head.file.clone());
         while at < self.head.end {
             let length = (self.head.end - at).min(WRITE_BYTES as u64) as usize;
             let piece = &mut piece[..length];
-            self.head.file.read_at(piece, at).map_err(|e| failed("reading", &path, e))?;
+            salvaged.read_at(piece, at).map_err(|e| failed("reading", &path, e))?;
             let written = self.head.file.write_at(&mut [IoSlice::new(piece)], at);
             written.map_err(|e| full_or_failed(length as u64, "writing", &path, e))?;
             at += length as u64;

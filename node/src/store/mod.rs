@@ -28,6 +28,7 @@ mod read_only;
 mod record;
 mod recover;
 mod replay;
+mod salvage;
 mod scrub;
 mod segment;
 mod shared;

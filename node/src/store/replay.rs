@@ -12,6 +12,7 @@ use super::{
     log::{Log as _, SegmentLog, failed},
     record::{Gone, HEAD_BYTES, Head, Salt, body_checksum},
     recover::Unfit,
+    salvage::SalvagedFile,
     segment::{self, Location, SEGMENT_HEAD_BYTES, Step, Walk},
 };
 
@@ -44,7 +45,7 @@ pub(super) fn replay(table: &Table, log: &mut SegmentLog, from: Option<Position>
         }
         let file = log.disk().open(&path, false).map_err(|e| failed("opening", &path, e))?;
         let mut part = Part { table, number, salt, path: &path, verify: head, end: start, replayed: 0 };
-        part.replay(&*file, length)?;
+        part.replay(&SalvagedFile::new(file), length)?;
         changed |= part.replayed > 0;
         if head && part.end < length {
             let torn = length - part.end;

@@ -96,6 +96,8 @@ pub(super) struct State {
     fault: Option<(Fault, u32)>,
     /// Every write fails with this error of the system.
     pub(super) broken: Option<Errno>,
+    /// Every read of this byte of any file fails with EIO.
+    pub(super) bad_offset: Option<u64>,
     /// The most bytes that a file may have.
     pub(super) full_at: u64,
     /// What it says is free.
@@ -293,6 +295,7 @@ impl TestDisk {
             next: 0,
             fault: None,
             broken: None,
+            bad_offset: None,
             full_at: u64::MAX,
             free_bytes: 1 << 40,
             total_bytes: 1 << 41,
@@ -473,6 +476,9 @@ impl DiskFile for Open {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let mut state = self.disk.state();
         state.read_bytes += bytes.len() as u64;
+        if state.bad_offset.is_some_and(|bad| (offset..offset + bytes.len() as u64).contains(&bad)) {
+            return Err(Errno::IO.into());
+        }
         let start = offset as usize;
         let found = state.file(self.node).cached.get(start..start + bytes.len());
         bytes.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);

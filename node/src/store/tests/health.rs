@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 use rustix::io::Errno;
 
 use super::{super::*, SMALL, all, chunk, directory, disk::TestDisk, run, until};
-use crate::store::disk::SystemDisk;
+use crate::store::disk::{Disk as _, SystemDisk};
 
 /// So much is left free for other things than chunks.
 const RESERVE: u64 = 1 << 20;
@@ -157,6 +157,31 @@ fn the_capacity_follows_the_disk_unless_it_was_set() {
         sized(20 << 20, 40 << 20);
         tokio::time::sleep(3 * SMALL.look).await;
         assert_eq!(capacity(&store), 5000 << 20, "it was set");
+        store.close().await.expect("it closes");
+    });
+}
+
+#[test]
+fn a_bad_sector_costs_its_chunks_and_not_the_start() {
+    run(async {
+        let (directory, disk) = (directory(), TestDisk::new());
+        let open = || {
+            let tuning = Tuning { segment_bytes: 1 << 20, ..SMALL };
+            Store::open_on(Arc::new(disk.clone()), directory.path(), None, tuning).expect("it opens")
+        };
+        let store = open();
+        for seed in 0..20 {
+            store.put(chunk(seed, 1000)).await.expect("there is room");
+        }
+        store.close().await.expect("it closes");
+        // Without its index a start reads the whole log.
+        disk.remove_directory(&directory.path().join("index")).expect("it is there");
+        disk.state().bad_offset = Some(10_000);
+        let store = open();
+        gives(&store, (0..6).chain(13..20)).await;
+        assert!(all(&store).len() < 20, "the chunks of the bad page are to be fetched again");
+        store.put(chunk(9, 1000)).await.expect("it is written");
+        gives(&store, [9]).await;
         store.close().await.expect("it closes");
     });
 }

@@ -1,0 +1,78 @@
+//! Reads a segment past its bad sectors, so that one of them does not keep a node from starting.
+//!
+//! An unreadable page reads as zeros. The records in it then fail their checksums, and are fetched again like any damage.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, IoSlice},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use rustix::io::Errno;
+
+use super::disk::DiskFile;
+
+/// The unit in which the system reports a bad sector.
+const PAGE_BYTES: u64 = 4096;
+/// Bad pages of one segment that are passed over. More point to a loose cable or a lost mount: the data is not gone then,
+/// and must not be written off.
+const MAX_BAD_PAGES: usize = 64;
+
+/// A file whose bad pages read as zeros.
+#[derive(Debug)]
+pub(super) struct SalvagedFile {
+    file: Arc<dyn DiskFile>,
+    bad_pages: Mutex<BTreeSet<u64>>,
+}
+
+impl SalvagedFile {
+    pub(super) fn new(file: Arc<dyn DiskFile>) -> Self {
+        Self { file, bad_pages: Mutex::default() }
+    }
+
+    fn read_by_pages(&self, mut bytes: &mut [u8], mut offset: u64) -> io::Result<()> {
+        // Nothing under this lock panics.
+        let mut bad_pages = self.bad_pages.lock().unwrap_or_else(PoisonError::into_inner);
+        while !bytes.is_empty() {
+            let (page, rest) = bytes.split_at_mut(bytes.len().min((PAGE_BYTES - offset % PAGE_BYTES) as usize));
+            match self.file.read_at(page, offset) {
+                Err(error) if is_io_error(&error) && bad_pages.len() < MAX_BAD_PAGES => {
+                    bad_pages.insert(offset / PAGE_BYTES);
+                    page.fill(0);
+                }
+                other => other?,
+            }
+            (bytes, offset) = (rest, offset + page.len() as u64);
+        }
+        Ok(())
+    }
+}
+
+fn is_io_error(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
+}
+
+impl DiskFile for SalvagedFile {
+    fn length(&self) -> io::Result<u64> {
+        self.file.length()
+    }
+
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        match self.file.read_at(bytes, offset) {
+            Err(error) if is_io_error(&error) => self.read_by_pages(bytes, offset),
+            other => other,
+        }
+    }
+
+    fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        self.file.write_at(slices, offset)
+    }
+
+    fn set_length(&self, length: u64) -> io::Result<()> {
+        self.file.set_length(length)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.file.sync()
+    }
+}
