@@ -178,6 +178,7 @@ inside() {
     full_disk
     packages
     missing_disk
+    new_identity
     purge
     echo "all of it holds"
 }
@@ -279,6 +280,11 @@ missing_disk() {
     nas mount --bind /mnt/disk/data /var/lib/p2p-node
     check "with the disk it starts" nas systemctl start p2p-node
     eventually "and has its files" has_letter as ann p2p-node
+}
+
+new_identity() {
+    check "the running service gets a new identity" says '^12D3' nas p2p-node network new-identity
+    check "and has its files" has_letter as ann p2p-node
 }
 
 purge() {

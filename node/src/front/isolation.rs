@@ -71,7 +71,12 @@ async fn log_alone(node: &Node) {
     let mut logged = None;
     while let Some(message) = alone(node) {
         if logged.as_ref() != Some(&message) {
-            tracing::warn!("{message}");
+            // Known machines may be switched off. A first join that fails needs its user, also with `-q`.
+            if node.expected_peers().is_some_and(|peers| peers.remembered.is_empty() && !peers.addresses.is_empty()) {
+                tracing::error!("{message}");
+            } else {
+                tracing::warn!("{message}");
+            }
             logged = Some(message);
         }
         if table.changed().await.is_err() {
@@ -89,7 +94,7 @@ async fn log_clock(node: &Node) {
     node.rooms().locate.discovered().await;
     while finding.wait_for(Option::is_some).await.is_ok() {
         if let Some(message) = wrong_clock(node) {
-            tracing::warn!("{message}");
+            tracing::error!("{message}");
         }
         if finding.wait_for(Option::is_none).await.is_err() {
             return;

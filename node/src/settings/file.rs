@@ -109,10 +109,23 @@ pub(super) fn read(path: &Path) -> Result<Option<Partial>> {
     })
 }
 
+/// Shortens serde's message on an unknown key, which lists every key, to the nearest one.
+fn with_nearest_key(message: &str) -> Option<String> {
+    /// The similarity from which clap suggests an option.
+    const SIMILAR: f64 = 0.7;
+    let (key, known) = message.strip_prefix("unknown field `")?.rsplit_once("`, expected one of ")?;
+    let similarity = |known: &&str| strsim::jaro(&key.to_lowercase(), known);
+    let similar = known.split('`').skip(1).step_by(2).filter(|known| similarity(known) > SIMILAR);
+    let nearest = similar.max_by(|one, other| similarity(one).total_cmp(&similarity(other)));
+    let tip = nearest.map(|nearest| format!(" (did you mean `{nearest}`?)")).unwrap_or_default();
+    Some(format!("unknown field `{key}`{tip}"))
+}
+
 fn parse(text: &str) -> Result<Partial, String> {
     let file: File = toml::from_str(text).map_err(|error| {
         let line = error.span().map(|span| 1 + text.bytes().take(span.start).filter(|b| *b == b'\n').count());
-        let message = error.message().trim_end().replace('\n', ", ");
+        let message =
+            with_nearest_key(error.message()).unwrap_or_else(|| error.message().trim_end().replace('\n', ", "));
         line.map_or_else(|| message.clone(), |line| format!("line {line}: {message}"))
     })?;
     let code = file.join_file.as_deref().map(read_code).transpose()?;
@@ -202,7 +215,7 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named_with_its_line() {
         for (text, says) in [
-            ("replicas = 2\nreplcas = 3", "line 2: unknown field `replcas`"),
+            ("replicas = 2\nreplcas = 3", "line 2: unknown field `replcas` (did you mean `replicas`?)"),
             ("replicas = 'x'", "line 1"),
             ("replicas = 300", "line 1"),
             ("capacity = '10 apples'", "capacity"),

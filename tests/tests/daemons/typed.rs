@@ -95,3 +95,19 @@ fn settings_are_read_as_people_write_them() {
     assert_eq!(node.status()["capacity"], 2_000_000_000_000_u64);
     assert!(node.run(["status"]).ok().text().contains(label));
 }
+
+#[test]
+fn habits_from_other_programs_are_understood() {
+    let work = Scratch::new("habits");
+    let run = |line: &str| NODE.run_on(&work.join("none"), line.split(' '));
+    for (line, says) in
+        [("help", "Verbs"), ("help get", "--merge"), ("network help", "rotate"), ("version", "p2p-node 0.")]
+    {
+        assert!(run(line).ok().text().contains(says), "{line}");
+    }
+    // These get as far as the missing daemon.
+    for line in ["get -rf help there", "ls -la", "rm -rf version", "pin -r notes"] {
+        run(line).expect(3);
+    }
+    assert!(run("stauts").expect(2).stderr.contains("'status'"));
+}

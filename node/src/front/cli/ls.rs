@@ -35,6 +35,9 @@ pub struct Ls {
     /// All columns are shown
     #[arg(short, hide = true)]
     pub long: bool,
+    /// Dotfiles are always shown
+    #[arg(short, hide = true)]
+    pub all: bool,
 }
 
 /// A line an entry.

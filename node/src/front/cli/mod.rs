@@ -66,16 +66,21 @@ pub fn main() -> ExitCode {
     ExitCode::from(code)
 }
 
-/// `help`, `help VERB` and `version` as the options that they stand for.
+/// `help`, `help VERB` and `version` as the options that they stand for, also behind global options.
 fn usual(args: &[OsString]) -> Vec<OsString> {
     let mut args = args.to_vec();
-    match args.get(1).and_then(|first| first.to_str()) {
-        Some("help") => {
-            args.remove(1);
-            args.push("--help".into());
+    let mut at = 1;
+    while let Some(word) = args.get(at).and_then(|word| word.to_str()) {
+        match word {
+            "--data-dir" => at += 2,
+            "help" => {
+                args.remove(at);
+                args.push("--help".into());
+            }
+            "version" => args[at] = "--version".into(),
+            _ if word == "network" || word.starts_with('-') => at += 1,
+            _ => break,
         }
-        Some("version") if args.len() == 2 => args[1] = "--version".into(),
-        _ => {}
     }
     args
 }

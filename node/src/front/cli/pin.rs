@@ -22,6 +22,9 @@ pub struct Pin {
     /// What to keep here: NAME or PEER/NAME with its later versions; CID, CID/path/inside or NAME@VERSION as it is
     #[arg(value_name = "REF")]
     pub reference: String,
+    /// A directory is always meant with all that is in it
+    #[arg(short, long, hide = true)]
+    pub recursive: bool,
 }
 
 /// Arguments of `unpin`.
@@ -30,6 +33,9 @@ pub struct Unpin {
     /// What to keep no more, as it was pinned: NAME or PEER/NAME, or the CID
     #[arg(value_name = "REF")]
     pub reference: String,
+    /// A directory is always meant with all that is in it
+    #[arg(short, long, hide = true)]
+    pub recursive: bool,
 }
 
 /// Pins, waits until all of it is here, and prints the CID.
