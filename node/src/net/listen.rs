@@ -12,7 +12,7 @@ use std::{
 
 use futures::StreamExt as _;
 use libp2p::{Multiaddr, Swarm, TransportError, core::transport::ListenerId, multiaddr::Protocol, swarm::SwarmEvent};
-use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
+use rustix::net::{self, AddressFamily, SocketType, sockopt};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -172,7 +172,7 @@ fn probe(address: &Multiaddr) -> io::Result<()> {
 /// The address is not this machine's, or taken, or forbidden.
 pub(super) fn bind(address: SocketAddr, kind: SocketType) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = net::socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
+    let socket = new_socket(family, kind)?;
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
@@ -184,6 +184,20 @@ pub(super) fn bind(address: SocketAddr, kind: SocketType) -> io::Result<OwnedFd>
     if kind == SocketType::STREAM {
         net::listen(&socket, 1)?;
     }
+    Ok(socket)
+}
+
+/// Makes a socket that child processes do not inherit.
+#[cfg(not(target_vendor = "apple"))]
+fn new_socket(family: AddressFamily, kind: SocketType) -> io::Result<OwnedFd> {
+    Ok(net::socket_with(family, kind, net::SocketFlags::CLOEXEC, None)?)
+}
+
+/// The same in two steps: macOS has no `SOCK_CLOEXEC`.
+#[cfg(target_vendor = "apple")]
+fn new_socket(family: AddressFamily, kind: SocketType) -> io::Result<OwnedFd> {
+    let socket = net::socket(family, kind, None)?;
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
     Ok(socket)
 }
 

@@ -144,6 +144,8 @@ impl Disk for SystemDisk {
             if path.is_file() {
                 let file = OpenOptions::new().read(true).write(true).open(path)?;
                 file.sync_data()?;
+                // macOS has no such call; there the index is checked against its sum as the cache has it.
+                #[cfg(target_os = "linux")]
                 rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
             }
         }
