@@ -62,7 +62,8 @@ pub const FILE: &str = "identity.key";
 const NEXT_FILE: &str = "identity.next";
 
 /// Files of the data directory that hold a secret.
-const SECRETS: [&str; 6] = [FILE, NEXT_FILE, network::FILE, network::ROTATIONS_FILE, network::RECOVERY_FILE, web::FILE];
+const SECRETS: [&str; 7] =
+    [FILE, NEXT_FILE, network::FILE, network::NEXT_FILE, network::ROTATIONS_FILE, network::RECOVERY_FILE, web::FILE];
 
 /// Reads the key in `directory`, or makes it there if there is none. Whoever calls holds the data directory's lock.
 ///

@@ -6,9 +6,11 @@
 mod belonging;
 mod change_log;
 mod journal;
+mod moving;
 mod renewing;
 mod rooms;
 mod rotating;
+mod upgrading;
 
 use std::{
     fs,
@@ -38,6 +40,7 @@ use self::{
 };
 pub use self::{
     belonging::{enter, is_shut_out},
+    moving::{MoveOptions, move_into},
     renewing::{Renewed, renew},
     rooms::{Rooms, Site},
     rotating::Rotated,
@@ -79,15 +82,29 @@ pub enum NodeError {
     #[error("opening the store failed")]
     Opening,
     /// The data directory is of another network than the one that was named, and something is in it.
-    #[error("{} has content of the network \"{kept}\", and is not taken into \"{wanted}\"", path.display())]
+    #[error("{} has content of {kept}, and is not taken into {wanted}", path.display())]
     OtherNetwork {
         /// The directory.
         path: PathBuf,
-        /// What people call its network.
+        /// Its network: the name, and what tells it from another of that name.
         kept: String,
         /// And the other one.
         wanted: String,
     },
+    /// Content that is to go into another network is not all on this machine.
+    #[error(
+        "This machine lacks parts of the content, which the other network could not read: {} (incomplete versions: {versions})",
+        examples.join(", ")
+    )]
+    Incomplete {
+        /// How many versions lack chunks.
+        versions: u64,
+        /// References of the first few.
+        examples: Vec<String>,
+    },
+    /// The content could not be prepared for another network.
+    #[error("This machine stays in its network, because its content cannot be taken along: {0}")]
+    NotMoved(Box<crate::service::carry::CarryError>),
     /// There is no identity that another could take the place of.
     #[error("{} has no identity yet", .0.display())]
     NoIdentity(PathBuf),
@@ -168,13 +185,14 @@ impl Node {
     /// Opens the store (taking the data directory's lock first), joins the network, starts the services.
     pub async fn start(settings: Settings) -> Result<Self> {
         let opened = settings.clone();
+        let store = moving::open_store(&settings.data_dir, settings.capacity_bytes).await?;
         let Opened { store, keypair, belonging, known, port } =
-            tokio::task::spawn_blocking(move || open(&opened)).await.map_err(|_| NodeError::Opening)??;
+            tokio::task::spawn_blocking(move || open(&opened, store)).await.map_err(|_| NodeError::Opening)??;
         let joining = async {
             let keypair = renewing::take_next(&settings.data_dir, &store, keypair).await?;
             if belonging.begins {
                 let alone = match belonging.kept.admission {
-                    Admission::Open(_) => settings.bootstrap.is_empty(),
+                    Admission::Open(_) => settings.bootstrap.is_empty() && known.is_empty(),
                     Admission::Invited(_) => belonging.kept.founded,
                 };
                 sync::begins_with(&store, &keypair.public().to_peer_id(), alone).await.map_err(NodeError::from)?;
@@ -252,6 +270,7 @@ impl Node {
         rooms.catalogue.know(storing.iter().map(|(peer, _)| *peer));
         rooms.keep.met(known_for_long);
         rooms.locate.recall(storing);
+        upgrading::republish(&rooms, &keypair, &settings.data_dir).await?;
         let name = membership.id().to_owned();
         let (locate, catalogue) = (rooms.locate.clone(), rooms.catalogue.clone());
         let copies = copies::start(
@@ -418,15 +437,14 @@ struct Opened {
     port: Option<u16>,
 }
 
-fn open(settings: &Settings) -> Result<Opened> {
-    make_directory(&settings.data_dir)?;
-    let store = Store::open(&settings.data_dir, settings.capacity_bytes)?;
+fn open(settings: &Settings, store: Store) -> Result<Opened> {
     // The data directory is locked: nobody makes one in between.
     let made = !settings.data_dir.join(identity::FILE).exists();
     let keypair = identity::load_or_make(&settings.data_dir)?;
     let named = settings.network.clone().map(|admission| Kept { admission, founded: false });
     let mut belonging = belong(&settings.data_dir, &store, named)?;
-    belonging.begins |= made;
+    belonging.begins |= made || upgrading::is_unstarted(&store)?;
+    upgrading::recall_peers(&store, &belonging.kept.admission)?;
     let known = remember::known(&store, belonging.kept.admission.membership().id())?;
     let port = store.record(PORT_RECORD)?.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok());
     Ok(Opened { store, keypair, belonging, known, port })

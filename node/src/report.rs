@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::network::{
-    CodeLine, DashboardLink, IdentityFault, JoinedNetwork, Member, Named, NetworkPage, NewIdentity, RotatedKey,
+    CarriedContent, CodeLine, DashboardLink, IdentityFault, JoinedNetwork, KeepContent, Member, Named, NetworkPage,
+    NewIdentity, RotatedKey,
 };
 use crate::store::DiskStatus;
 

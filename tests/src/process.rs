@@ -8,6 +8,7 @@
 pub mod cluster;
 pub mod daemon;
 pub mod evil;
+pub mod fixture;
 pub mod forge;
 pub mod link;
 pub mod mounts;

@@ -161,7 +161,7 @@ fn the_reader_of_imports_sees_groups_and_paths() {
 }
 
 /// Which services each service may use: what stands below it. One that is not named here may use none.
-const SERVICES_BELOW: [(&str, &[&str]); 26] = [
+const SERVICES_BELOW: [(&str, &[&str]); 27] = [
     ("worker", &[]),
     ("foreground", &[]),
     ("blocking", &["worker"]),
@@ -194,6 +194,22 @@ const SERVICES_BELOW: [(&str, &[&str]); 26] = [
     ("holders", &["locate", "transfer"]),
     ("scrub", &["blocking", "holders", "keep", "locate", "progress", "transfer", "worker"]),
     ("remember", &["locate", "worker"]),
+    (
+        "carry",
+        &[
+            "blocking",
+            "catalogue",
+            "distinct",
+            "fetch",
+            "inspect",
+            "keep",
+            "locate",
+            "reason",
+            "remember",
+            "replicate",
+            "worker",
+        ],
+    ),
 ];
 
 #[test]

@@ -278,8 +278,18 @@ impl From<NodeError> for Error {
                 Self::refused(message).hint("give the recovery code that was shown when this network was made")
             }
             NodeError::Rotation(_) => Self::refused(message),
-            NodeError::OtherNetwork { .. } => Self::refused(message)
-                .hint("give this network another --data-dir; what is in this one can be read while it is of its own"),
+            NodeError::OtherNetwork { path, .. } => Self::refused(message).hint(format!(
+                "to take the content along into a private network, whose machines can then read it, run `p2p-node \
+                 --data-dir {} network join CODE --keep-content` (`network create` has that option too); to leave it \
+                 where it is, give the other network another --data-dir",
+                super::packaged::quoted(&path)
+            )),
+            NodeError::Incomplete { .. } => Self::refused(message).hint(
+                "nothing was changed: fetch each with `p2p-node pin REF` while the daemon runs in the old network, leave \
+                 out the entries of other machines with --keep-content=own, or move without the missing parts with \
+                 --allow-incomplete",
+            ),
+            NodeError::NotMoved(_) => Self::failed(message).hint("check the disk and its free space, then try again"),
             NodeError::Store(why) => why.into(),
             NodeError::Identity(why) => why.into(),
             NodeError::Net(why) => why.into(),
@@ -325,6 +335,9 @@ impl From<StoreError> for Error {
             StoreError::ReadOnly => Self::failed(message).hint(READ_ONLY),
             StoreError::Locked(_) => {
                 Self::failed(message).hint("use that one, stop it first, or give this one another --data-dir")
+            }
+            StoreError::NoSpaceToConvert { .. } => {
+                Self::refused(message).hint("nothing is lost: free some space on this disk, and start again")
             }
             StoreError::TooNew { .. } => Self::failed(message).hint("run the newer version of p2p-node on it"),
             StoreError::TooOld { .. } => Self::failed(message).hint("move it aside, and add again what is to be kept"),

@@ -7,10 +7,12 @@ use p2p_protocol::admission::{Admission, JoinCode, Membership, RecoveryCode, is_
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::{IdentityError, Result, read, replace};
+use super::{IdentityError, Result, failed, read, replace};
 
 /// Its name in the data directory.
 pub const FILE: &str = "network.toml";
+/// The network that the directory is moving into, with its content.
+pub const NEXT_FILE: &str = "network.next";
 /// The rotations of a private network's key, with the secrets in them.
 pub const ROTATIONS_FILE: &str = "rotations";
 /// The recovery code of a network that was made at a first start, until its owner takes it away.
@@ -35,6 +37,9 @@ struct File {
     join: Option<Zeroizing<String>>,
     #[serde(default)]
     founded: bool,
+    /// In [`NEXT_FILE`]: the entries of other machines do not go along.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    only_own: bool,
 }
 
 impl Kept {
@@ -53,12 +58,16 @@ impl Kept {
 /// # Errors
 /// Where the file is damaged, or others may read it.
 pub fn load(directory: &Path) -> Result<Option<Kept>> {
-    let path = directory.join(FILE);
+    Ok(load_file(directory, FILE)?.map(|(network, _)| network))
+}
+
+fn load_file(directory: &Path, name: &str) -> Result<Option<(Kept, bool)>> {
+    let path = directory.join(name);
     let Some(bytes) = read(&path)? else { return Ok(None) };
     parse(&bytes).map(Some).map_err(|why| IdentityError::Network { path, why })
 }
 
-fn parse(bytes: &[u8]) -> Result<Kept, String> {
+fn parse(bytes: &[u8]) -> Result<(Kept, bool), String> {
     let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
     // Not the parser's own words: they show the line, and with it the code.
     let file: File = toml::from_str(text).map_err(|error| error.message().to_owned())?;
@@ -67,7 +76,7 @@ fn parse(bytes: &[u8]) -> Result<Kept, String> {
         (None, Some(code)) => Admission::Invited(JoinCode::parse(&code).map_err(|error| error.to_string())?),
         _ => return Err("it names none, or two".to_owned()),
     };
-    Ok(Kept { admission, founded: file.founded })
+    Ok((Kept { admission, founded: file.founded }, file.only_own))
 }
 
 /// Says that `directory` is of `network`. Whoever calls holds the directory's lock.
@@ -75,13 +84,53 @@ fn parse(bytes: &[u8]) -> Result<Kept, String> {
 /// # Errors
 /// Where the file cannot be written.
 pub fn keep(directory: &Path, network: &Kept) -> Result<()> {
+    keep_file(directory, FILE, network, false)
+}
+
+/// Reads the network that `directory` is moving into, and whether only this machine's own entries go along.
+///
+/// # Errors
+/// As [`load`].
+pub fn next(directory: &Path) -> Result<Option<(Kept, bool)>> {
+    load_file(directory, NEXT_FILE)
+}
+
+/// Writes down what [`next`] reads.
+///
+/// # Errors
+/// Where the file cannot be written.
+pub fn keep_next(directory: &Path, network: &Kept, only_own: bool) -> Result<()> {
+    keep_file(directory, NEXT_FILE, network, only_own)
+}
+
+/// Makes the next network the directory's own.
+///
+/// # Errors
+/// Where the file cannot be renamed.
+pub fn take_next(directory: &Path) -> Result<()> {
+    let path = directory.join(FILE);
+    let taken = fs::rename(directory.join(NEXT_FILE), &path).and_then(|()| fs::File::open(directory)?.sync_all());
+    taken.map_err(|error| failed("make", &path, error))
+}
+
+/// Gives the move up.
+///
+/// # Errors
+/// Where the file cannot be removed.
+pub fn cancel_next(directory: &Path) -> Result<()> {
+    let path = directory.join(NEXT_FILE);
+    let removed = fs::remove_file(&path).and_then(|()| fs::File::open(directory)?.sync_all());
+    removed.map_err(|error| failed("remove", &path, error))
+}
+
+fn keep_file(directory: &Path, name: &str, network: &Kept, only_own: bool) -> Result<()> {
     let (open, join) = match &network.admission {
         Admission::Open(name) => (Some(name.clone()), None),
         Admission::Invited(code) => (None, Some(code.to_text())),
     };
-    let file = File { open, join, founded: network.founded };
+    let file = File { open, join, founded: network.founded, only_own };
     let text = toml::to_string(&file).map_err(|error| IdentityError::Encoding(error.to_string()))?;
-    replace(directory, FILE, Zeroizing::new(text).as_bytes())
+    replace(directory, name, Zeroizing::new(text).as_bytes())
 }
 
 /// The rotations that `directory` knows of its network, as [`p2p_protocol::admission::Membership::rotations`] gives them.

@@ -1,24 +1,27 @@
 //! Which network the node of a data directory is of: what is kept there, what is named, and what stands in the way.
 //!
-//! A directory is of one network. It is taken into another only while nothing is in it: what is there was given to the
-//! members of the one, and is not the others' to read.
+//! A directory is of one network. Its content was given to the members of that one, so it enters another only while it is
+//! empty, or where its user asks to take the content along (`moving.rs`).
 
-use std::path::{Path, PathBuf};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use p2p_protocol::admission::{Admission, Membership};
 
-use super::{Node, NodeError, Result, make_directory};
+use super::{Node, NodeError, Result, moving, upgrading};
 use crate::{
     identity::{
         self, IdentityError,
         network::{self, FIRST_NAME, Kept},
     },
     service::{ingest, remember, sync},
-    store::{Store, StoreError},
+    store::{Store, StoreError, format_1},
 };
 
-/// What directories from before networks were kept are of, where nobody says it.
-const BEFORE: &str = "main";
+/// Machines that a refusal names.
+const NAMED: usize = 3;
 /// Where publications are kept.
 const PUBLICATIONS: &[u8] = b"publication/";
 
@@ -38,12 +41,9 @@ impl Node {
     /// # Errors
     /// [`NodeError::OtherNetwork`] where something is in the node.
     pub fn request_network(&self, network: Kept) -> Result<()> {
-        if !is_empty(&self.inner.rooms.store)? {
-            return Err(NodeError::OtherNetwork {
-                path: self.inner.data_dir.clone(),
-                kept: self.network_name().to_owned(),
-                wanted: network.admission.name().to_owned(),
-            });
+        let store = &self.inner.rooms.store;
+        if !is_empty(store)? {
+            return Err(refusal(&self.inner.data_dir, store, &network)?);
         }
         self.inner.requested.send_replace(Some(network));
         Ok(())
@@ -115,7 +115,45 @@ pub(super) fn belong(directory: &Path, store: &Store, named: Option<Kept>) -> Re
 
 /// Whether a store has nothing that was given to the members of its network.
 fn is_empty(store: &Store) -> Result<bool> {
-    Ok(store.usage().chunks == 0 && store.records(PUBLICATIONS, None, 1)?.is_empty())
+    let has_none = |prefix| store.records(prefix, None, 1).map(|records| records.is_empty());
+    Ok(store.usage().chunks == 0 && has_none(PUBLICATIONS)? && has_none(format_1::PUBLICATIONS)?)
+}
+
+/// The network for which the publications of `directory` are signed.
+pub(super) fn current(directory: &Path) -> Result<Kept> {
+    let before = || Kept { admission: Admission::Open(upgrading::DEFAULT_NETWORK.to_owned()), founded: false };
+    Ok(network::load(directory)?.unwrap_or_else(before))
+}
+
+/// Makes the error for a directory with content. It tells the networks apart by more than their names: most are "home".
+fn refusal(directory: &Path, store: &Store, wanted: &Kept) -> Result<NodeError> {
+    let kept = match network::load(directory)? {
+        None => "the open network of an earlier version".to_owned(),
+        Some(Kept { admission: Admission::Open(name), .. }) => format!("the open network \"{name}\""),
+        Some(Kept { admission, founded }) => {
+            let known = remember::known(store, admission.membership().id())?;
+            let name = |known: &remember::Known| known.label.clone().unwrap_or_else(|| known.peer.to_string());
+            let names = known.iter().take(NAMED).map(name).collect::<Vec<_>>().join(", ");
+            let machines = match known.len() {
+                0 => "no other machine is known".to_owned(),
+                1..=NAMED => format!("with {names}"),
+                all => format!("with {names} and {} more", all - NAMED),
+            };
+            let how = if founded { "made" } else { "joined" };
+            format!("the network \"{}\" that this machine {how} ({machines})", admission.name())
+        }
+    };
+    let name = wanted.admission.name();
+    let wanted = match &wanted.admission {
+        Admission::Open(_) => format!("the open network \"{name}\""),
+        Admission::Invited(_) if wanted.founded => format!("a new network \"{name}\""),
+        Admission::Invited(code) => {
+            let address = code.endpoints().first().map(|at| SocketAddr::new(at.ip, at.port));
+            let machine = address.map(|address| format!(" (with the machine at {address})")).unwrap_or_default();
+            format!("the join code's network, a different one called \"{name}\"{machine}")
+        }
+    };
+    Ok(NodeError::OtherNetwork { path: directory.to_owned(), kept, wanted })
 }
 
 /// The network, whether it was made now, and whether the node was never in it before.
@@ -123,7 +161,9 @@ fn settle(directory: &Path, store: &Store, named: Option<Kept>) -> Result<(Kept,
     let empty = is_empty(store)?;
     let kept = network::load(directory)?;
     let same = |one: &Kept, other: &Kept| one.admission.membership().id() == other.admission.membership().id();
-    let before = || Kept { admission: Admission::Open(BEFORE.to_owned()), founded: false };
+    let is_earlier = kept.is_none() && named.is_none() && (!empty || upgrading::is_unstarted(store)?);
+    let former = if is_earlier { upgrading::former_network(store)? } else { None };
+    let named = named.or(former.map(|admission| Kept { admission, founded: false }));
     let (kept, begins, recovery) = match (kept, named) {
         (Some(kept), None) => return Ok((kept, false, false)),
         (Some(kept), Some(named)) if same(&kept, &named) => {
@@ -138,14 +178,9 @@ fn settle(directory: &Path, store: &Store, named: Option<Kept>) -> Result<(Kept,
             return Ok((named, false, false));
         }
         (kept, Some(named)) if !empty && (kept.is_some() || matches!(named.admission, Admission::Invited(_))) => {
-            return Err(NodeError::OtherNetwork {
-                path: directory.to_owned(),
-                kept: kept.unwrap_or_else(before).admission.name().to_owned(),
-                wanted: named.admission.name().to_owned(),
-            });
+            return Err(refusal(directory, store, &named)?);
         }
         (_, Some(named)) => (named, empty, None),
-        (None, None) if !empty => (before(), false, None),
         (None, None) => {
             // The name is a good one.
             let (kept, recovery) = Kept::found(FIRST_NAME).ok_or(NodeError::Opening)?;
@@ -170,9 +205,8 @@ fn settle(directory: &Path, store: &Store, named: Option<Kept>) -> Result<(Kept,
 /// [`NodeError::OtherNetwork`] where something is in it; and where it cannot be used.
 pub async fn enter(directory: &Path, network: Kept) -> Result<()> {
     let (path, founded) = (directory.to_owned(), network.founded);
+    let store = moving::open_store(directory, None).await?;
     let opened = tokio::task::spawn_blocking(move || {
-        make_directory(&path)?;
-        let store = Store::open(&path, None)?;
         let belonging = belong(&path, &store, Some(network));
         // A node that was never started gets its identity then.
         let keypair = path.join(identity::FILE).exists().then(|| identity::load_or_make(&path)).transpose()?;

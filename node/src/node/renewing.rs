@@ -41,7 +41,7 @@ impl Node {
         Ok(Renewed { before: self.inner.rooms.network.local(), now: next.public().to_peer_id() })
     }
 
-    /// Cancelled once this node is to be stopped and started again, as another one.
+    /// Cancelled once this node is to be stopped and started again: as another one, or in another network.
     pub fn is_renewing(&self) -> tokio_util::sync::CancellationToken {
         self.inner.renewing.clone()
     }
@@ -52,17 +52,12 @@ impl Node {
 /// # Errors
 /// Where it has none yet, or it cannot be used.
 pub async fn renew(directory: &Path) -> Result<Renewed> {
-    let path = directory.to_owned();
-    let opened = tokio::task::spawn_blocking(move || {
-        if !path.join(identity::FILE).exists() {
-            return Err(NodeError::NoIdentity(path));
-        }
-        let store = Store::open(&path, None)?;
-        Ok((identity::make_next(&path).and_then(|_| identity::load_or_make(&path)), store))
-    });
-    let (keypair, store) = opened.await.map_err(|_| NodeError::Opening)??;
+    if !directory.join(identity::FILE).exists() {
+        return Err(NodeError::NoIdentity(directory.to_owned()));
+    }
+    let store = super::moving::open_store(directory, None).await?;
     let renewed = async {
-        let keypair = keypair?;
+        let keypair = identity::make_next(directory).and_then(|_| identity::load_or_make(directory))?;
         let now = take_next(directory, &store, keypair.clone()).await?;
         Ok(Renewed { before: keypair.public().to_peer_id(), now: now.public().to_peer_id() })
     };

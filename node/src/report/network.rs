@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::service::carry::survey::{CarriedContent, KeepContent};
+
 /// `network show --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NetworkPage {
@@ -75,6 +77,9 @@ pub struct JoinedNetwork {
     pub name: String,
     /// The daemon starts its node again for that, and answers nobody meanwhile.
     pub restarts: bool,
+    /// What it takes along.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content: Option<CarriedContent>,
 }
 
 /// `web --json`. Whoever has a link can do what the command line can.

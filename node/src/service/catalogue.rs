@@ -4,6 +4,7 @@
 //! changed into the store's log, this node's own publications and others' alike. Memory has what a merge and a comparison
 //! need; the bytes are read from the log ([`kept`], [`list`]).
 
+pub mod carry;
 mod changes;
 mod keep;
 mod kept;

@@ -2,6 +2,7 @@
 
 pub mod audit;
 pub mod blocking;
+pub mod carry;
 pub mod catalogue;
 pub mod copies;
 pub mod distinct;

@@ -142,6 +142,16 @@ pub async fn finish(network: &Network, store: &Store, locate: &Locate, name: &st
     let _ = write_now(&mut network.peers(), store, locate, name, Written::new()).await;
 }
 
+/// Reads from a peer's row in which network it was a storing peer.
+pub fn network_of(row: &[u8]) -> Option<String> {
+    serde_json::from_slice::<Remembered>(row).ok()?.stores_in
+}
+
+/// Puts back a peer's row of an earlier index.
+pub fn restore(store: &Store, peer: &[u8], row: &[u8]) -> Result<(), StoreError> {
+    store.set_meta(TREE, peer, row)
+}
+
 /// Forgets them all: they were of another network.
 pub fn forget(store: &Store) -> Result<(), StoreError> {
     store.meta(TREE)?.iter().try_for_each(|(peer, _)| store.remove_meta(TREE, peer))

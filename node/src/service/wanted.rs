@@ -401,6 +401,10 @@ impl Wanted {
     /// # Errors
     /// Where the index or the log cannot be read or written; what was freed by then is gone.
     pub async fn free(&self, entries: &[Entry], grace: Duration) -> Result<u64, StoreError> {
+        // Publications of format 1 reference no chunks until they are published again.
+        if self.inner.store.record(crate::store::format_1::CONVERTED)?.is_some() {
+            return Ok(0);
+        }
         // Nobody is told "kept" meanwhile.
         let _alone = self.inner.acknowledging.write().await;
         let moment = self.moment();

@@ -27,7 +27,15 @@ pub enum StoreError {
         /// What is known here.
         known: u32,
     },
-    /// Made before the formats were settled.
+    /// The disk has too little room to convert the directory from an earlier format.
+    #[error("converting the data directory from format 1 needs {} MiB of free space, and its disk has {} MiB", needed.div_ceil(1 << 20), free >> 20)]
+    NoSpaceToConvert {
+        /// Bytes that have to be free.
+        needed: u64,
+        /// Bytes that are.
+        free: u64,
+    },
+    /// Made in a format that is not converted. Every format so far is.
     #[error("the data directory has format {found}, which no version reads any more; this one makes format {known}")]
     TooOld {
         /// Its format.

@@ -14,14 +14,19 @@ use super::{
     log::failed,
 };
 
-/// The format that this version writes.
-const FORMAT: u32 = 2;
+/// The format that this version writes. Each format has a fixture in `tests/fixtures`.
+pub const FORMAT: u32 = 2;
+/// What the file `format` says while segments of both formats exist. It is no number, so that versions that cannot finish
+/// the conversion refuse the directory.
+const CONVERTING: &str = "1 to 2";
 
 /// The paths, and the lock that is held while this lives.
 #[derive(Debug)]
 pub(super) struct Layout {
     pub(super) root: PathBuf,
     pub(super) segments: PathBuf,
+    /// All or a part of the directory had format 1 when it was opened.
+    pub(super) is_format_1: bool,
     lock: File,
 }
 
@@ -49,8 +54,8 @@ impl Layout {
             Err(TryLockError::WouldBlock) => return Err(StoreError::Locked(root.to_owned())),
             Err(TryLockError::Error(error)) => return Err(failed("locking", &lock_path, error)),
         }
-        check_format(root)?;
-        let layout = Self { root: root.to_owned(), segments: root.join("segments"), lock };
+        let is_format_1 = read_format(root)? == 1;
+        let layout = Self { root: root.to_owned(), segments: root.join("segments"), is_format_1, lock };
         match layout.tidy() {
             // A disk that takes no writes can be read all the same.
             Err(error) if is_disks(&error) && layout.segments.is_dir() => {
@@ -59,6 +64,16 @@ impl Layout {
             }
             tidied => tidied.map(|()| layout),
         }
+    }
+
+    /// Notes that the conversion from format 1 has begun.
+    pub(super) fn mark_converting(&self) -> Result<(), StoreError> {
+        replace(&self.root, "format", &format!("{CONVERTING}\n"))
+    }
+
+    /// Notes that it is complete.
+    pub(super) fn mark_converted(&self) -> Result<(), StoreError> {
+        replace(&self.root, "format", &format!("{FORMAT}\n"))
     }
 
     fn tidy(&self) -> Result<(), StoreError> {
@@ -79,20 +94,22 @@ fn is_disks(error: &StoreError) -> bool {
     Blocked::of(error).is_some()
 }
 
-fn check_format(root: &Path) -> Result<(), StoreError> {
+/// Returns the format of the directory; a new one gets this version's.
+fn read_format(root: &Path) -> Result<u32, StoreError> {
     let path = root.join("format");
     match fs::read_to_string(&path) {
+        Ok(text) if text.trim() == CONVERTING => Ok(1),
         Ok(text) => match text.trim().parse::<u32>() {
             Ok(found) if found > FORMAT => Err(StoreError::TooNew { found, known: FORMAT }),
-            // Format 1 was never released. One that comes after this is migrated here, before anything is opened.
-            Ok(FORMAT) => Ok(()),
-            Ok(found @ 1..FORMAT) => Err(StoreError::TooOld { found, known: FORMAT }),
+            Ok(found @ 1..) => Ok(found),
             _ => {
                 let reason = io::Error::new(io::ErrorKind::InvalidData, "it holds no format version");
                 Err(failed("reading", &path, reason))
             }
         },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => replace(root, "format", &format!("{FORMAT}\n")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            replace(root, "format", &format!("{FORMAT}\n")).map(|()| FORMAT)
+        }
         Err(error) => Err(failed("reading", &path, error)),
     }
 }

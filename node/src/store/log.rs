@@ -436,7 +436,7 @@ pub(super) fn failed(doing: &str, path: &Path, source: io::Error) -> StoreError 
     StoreError::Io { doing: format!("{doing} {}", path.display()), source: Arc::new(source) }
 }
 
-fn full_or_failed(needed: u64, doing: &str, path: &Path, error: io::Error) -> StoreError {
+pub(super) fn full_or_failed(needed: u64, doing: &str, path: &Path, error: io::Error) -> StoreError {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
             StoreError::NoSpace { needed, reason: "the disk is full".into() }

@@ -15,6 +15,7 @@ mod disk;
 mod draft;
 mod erase;
 mod error;
+pub mod format_1;
 mod health;
 mod index;
 mod key_table;
@@ -22,6 +23,7 @@ mod layout;
 mod log;
 mod opening;
 mod part;
+mod prefix;
 mod quiet;
 mod read;
 mod read_only;
@@ -84,6 +86,7 @@ pub use self::{
         Edit, KeyTable, MAX_NOTE_BYTES, MAX_NOTE_NAME_BYTES, MAX_TABLE_CHANGES, MAX_TABLE_VALUE_BYTES, Merge, Rebuild,
         TableChange,
     },
+    layout::FORMAT,
     scrub::{Pass, PassPosition},
     shared::Timings,
     usage::{Entry, Put, Removed, Usage, Within},
@@ -178,6 +181,9 @@ impl Store {
         tuning: Tuning,
     ) -> Result<Self, StoreError> {
         let layout = Layout::open(dir)?;
+        if layout.is_format_1 {
+            format_1::convert(&*disk, &layout, tuning.reserve_bytes)?;
+        }
         let writer = writer::open(&disk, dir, capacity_bytes, tuning)?;
         let shared = Arc::clone(&writer.shared);
         let (sender, receiver) = mpsc::channel();
@@ -448,30 +454,6 @@ impl Store {
             Some(held) => self.read_value(key, held),
             None => Ok(None),
         }
-    }
-
-    /// Records whose keys begin with `prefix`: up to `limit` in key order, strictly after `after`, without those that
-    /// are damaged. All of them are a page after the other, each from the last key of the one before; fewer than
-    /// `limit` are the last. Blocks, on disk: a value at a time is read from the log.
-    pub fn records(
-        &self,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let mut found = Vec::new();
-        let mut after = after.map(Bytes::copy_from_slice);
-        // What is left out because it is damaged does not end the page.
-        while found.len() < limit {
-            let page = self.with(|table| table.values(prefix, after.as_deref(), limit - found.len()))?;
-            let Some((last, _)) = page.last() else { break };
-            after = Some(last.clone());
-            for (key, held) in page {
-                let value = self.read_value(&key, held)?;
-                found.extend(value.map(|value| (key, value)));
-            }
-        }
-        Ok(found)
     }
 
     /// The value of `key`, which the index just said to be `held`. One that is damaged is forgotten.

@@ -210,14 +210,14 @@ pub(super) fn decode(body: &[u8]) -> Result<(Publication, &[u8]), InvalidPublica
     Ok((publication, extension))
 }
 
-fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], InvalidPublication> {
+pub(super) fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], InvalidPublication> {
     let (head, tail) = rest.split_first_chunk().ok_or(InvalidPublication::Length)?;
     *rest = tail;
     Ok(*head)
 }
 
 /// An address in the one form that is written.
-fn take_cid(rest: &mut &[u8]) -> Option<Cid> {
+pub(super) fn take_cid(rest: &mut &[u8]) -> Option<Cid> {
     let bytes: [u8; CID_BYTES] = take(rest).ok()?;
     Cid::from_bytes(&bytes).ok().filter(|cid| cid.to_bytes() == bytes)
 }
@@ -233,7 +233,7 @@ fn take_listing(rest: &mut &[u8], chunks: u64) -> Result<Listing, InvalidPublica
     Ok(Listing::Inline(entries.collect::<Result<_, _>>()?))
 }
 
-fn take_text<'a>(rest: &mut &'a [u8]) -> Result<&'a str, InvalidPublication> {
+pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Result<&'a str, InvalidPublication> {
     let [length] = take(rest)?;
     let (text, tail) = rest.split_at_checked(usize::from(length)).ok_or(InvalidPublication::Length)?;
     *rest = tail;

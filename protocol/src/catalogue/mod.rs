@@ -7,6 +7,7 @@
 
 mod body;
 mod entries;
+pub mod format_1;
 mod handles;
 mod invalid;
 mod map;

@@ -28,7 +28,7 @@ pub const MAX_ENTRY_BYTES: usize = 4096;
 
 /// What every signature starts with: no other signature of a peer's key (libp2p's handshakes, say) starts so.
 const DOMAIN: &[u8] = b"p2p-node publication\0";
-const SIGNATURE_BYTES: usize = 64;
+pub(super) const SIGNATURE_BYTES: usize = 64;
 /// What comes before the key of who signed for another, first in what of the extension area is not the publisher's: its
 /// tag, and its length.
 const SIGNER: [u8; 2] = [2, 32];
@@ -171,7 +171,7 @@ fn is_on_behalf(body: &[u8]) -> bool {
     body.get(body::FLAGS_AT).is_some_and(|flags| flags & body::ON_BEHALF != 0)
 }
 
-fn signed_message(network: &str, body: &[u8]) -> Vec<u8> {
+pub(super) fn signed_message(network: &str, body: &[u8]) -> Vec<u8> {
     let mut message = Vec::with_capacity(DOMAIN.len() + 1 + network.len() + body.len());
     message.extend_from_slice(DOMAIN);
     // `check_network` keeps the length within a byte.
@@ -181,7 +181,7 @@ fn signed_message(network: &str, body: &[u8]) -> Vec<u8> {
     message
 }
 
-fn check_network(network: &str) -> Result<(), InvalidPublication> {
+pub(super) fn check_network(network: &str) -> Result<(), InvalidPublication> {
     if network.len() > MAX_NETWORK_BYTES {
         return Err(InvalidPublication::Network { bytes: network.len() });
     }

@@ -12,7 +12,7 @@ use std::{
 
 use libtest_mimic::{Completion, Failed, Trial};
 use p2p_tests::process::{
-    Cluster, Daemon, Scratch, mounts::SmallDisk, placement, text, tree, until, utf8, wait::check,
+    Cluster, Daemon, Scratch, fixture::Fixture, mounts::SmallDisk, placement, text, tree, until, utf8, wait::check,
 };
 use serde_json::Value;
 
@@ -39,7 +39,25 @@ pub fn trials() -> Vec<Trial> {
             "full::a_disk_that_fills_up_during_an_add_acknowledges_nothing_of_it",
             a_disk_that_fills_up,
         ),
+        Trial::ignorable_test("full::format_1_stays_as_it_is_until_there_is_room_to_convert_it", an_upgrade),
     ]
+}
+
+fn an_upgrade() -> Result<Completion, Failed> {
+    let disk = match SmallDisk::new(96) {
+        Ok(disk) => disk,
+        Err(reason) => return Ok(Completion::ignored_with(reason)),
+    };
+    let work = Scratch::new("full-upgrade");
+    let original = Fixture(1).unpack(work.path());
+    disk.shell(&format!("cp -a '{}' d && dd if=/dev/zero of=ballast bs=1M", original.display()));
+    let options = disk.on(NODE.daemon().network("fixture"));
+    let (status, log) = options.clone().try_start().expect_err("the disk is full");
+    assert!(status.ends_with(": 6") && log.contains("needs 66 MiB of free space"), "{status}: {log}");
+    tree::assert_same(&original, &disk.seen_from_outside().join("d"));
+    disk.shell("rm ballast");
+    Fixture(1).check(&options.start());
+    Ok(Completion::Completed)
 }
 
 fn received(node: &Daemon) -> u64 {

@@ -157,6 +157,10 @@ pub fn test() -> Result<Completion, Failed> {
     assert!(refused.contains("\"lab\""), "{refused}");
     service.restart();
     is_of(&machine.run(MEMBER, ["network", "show", "--json"]).ok().json(), &lab);
+    // It moves when it is asked to take the content along.
+    machine.run(MEMBER, ["network", "join", &attic_code, "--keep-content"]).ok();
+    is_of(&machine.run(MEMBER, ["network", "show", "--json"]).ok().json(), &attic);
+    is_of(&machine.run(MEMBER, ["ls", "--json"]).ok().json(), "file");
 
     // Without its disk no other network is made on the mount point.
     service.terminate();

@@ -262,7 +262,9 @@ Where the machine's node is a packaged service, this takes it into the network, 
   sudo p2p-node network join CODE
 
 Whoever has the code can join: pass it on as you would a password. A machine that has content of one \
-network cannot join another; give it another --data-dir then.
+network joins another only if it takes the content along, which the machines there can then read:
+
+  p2p-node network join CODE --keep-content
 
 When a machine is lost, `rotate` gives all others a new key. It wants the recovery code, which `create` \
 printed, or which a first start left in recovery.txt of the data directory:

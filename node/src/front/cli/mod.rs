@@ -30,6 +30,7 @@ mod network;
 mod peers;
 mod pin;
 mod remote;
+mod restart;
 mod rm;
 mod special;
 mod stat;

@@ -4,7 +4,6 @@ use std::{
     fs::File,
     io::{BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _},
     path::{Path, PathBuf},
-    time::{Duration, Instant},
 };
 
 use clap::{Args, Subcommand};
@@ -21,9 +20,9 @@ use zeroize::Zeroizing;
 use super::{
     args::{Global, NoArguments},
     daemon_dir,
-    joining::Target,
+    joining::{ContentArgs, Target},
     output::{self, Failure, Output, one},
-    text,
+    restart, text,
 };
 use crate::{
     error::{Error, Kind, Result},
@@ -37,17 +36,12 @@ use crate::{
     },
     identity::network::{FIRST_NAME, Kept},
     node,
-    report::{CodeLine, Member, Named, NetworkPage, NewIdentity, RotatedKey, Status},
+    report::{CarriedContent, CodeLine, Member, Named, NetworkPage, NewIdentity, RotatedKey, Status},
     settings,
 };
 
 /// The longest join code that is read from standard input, with what people leave around it.
 const MAX_INPUT: u64 = 4096;
-
-/// How long a daemon may take to start anew: with a large index, most of a minute.
-const RESTART: Duration = Duration::from_secs(120);
-/// How often it is looked whether it has.
-const LOOK: Duration = Duration::from_millis(200);
 
 /// Arguments of `network`.
 #[derive(Args, Debug)]
@@ -65,12 +59,18 @@ pub enum NetworkCommand {
         /// What people call it: up to 16 letters, digits, dots, dashes and underscores
         #[arg(value_name = "NAME", default_value = FIRST_NAME)]
         name: String,
+        /// What goes along.
+        #[command(flatten)]
+        content: ContentArgs,
     },
     /// Take this machine into a private network: its service, which may run, or your own node, whose daemon may not
     Join {
         /// What `p2p-node network code` prints on a machine of it; - reads it from standard input
         #[arg(value_name = "CODE")]
         code: String,
+        /// What goes along.
+        #[command(flatten)]
+        content: ContentArgs,
     },
     /// Show the network and its machines
     Show(NoArguments),
@@ -99,11 +99,15 @@ struct Created<'a> {
     name: &'a str,
     code: &'a str,
     recovery: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content: Option<CarriedContent>,
 }
 
 #[derive(Serialize)]
 struct Joined<'a> {
     name: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content: Option<CarriedContent>,
 }
 
 /// Does it.
@@ -114,8 +118,8 @@ pub(super) async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     match verb.command {
-        NetworkCommand::Create { name } => create(&name, global, output).await,
-        NetworkCommand::Join { code } => join(code, global, output).await,
+        NetworkCommand::Create { name, content } => create(&name, content, global, output).await,
+        NetworkCommand::Join { code, content } => join(code, content, global, output).await,
         NetworkCommand::Show(_) => {
             let client = client()?;
             let page: NetworkPage = one(client.call(&ShowRequest {}).await?, |_| {}).await?;
@@ -174,8 +178,8 @@ pub(super) async fn run(
     }
 }
 
-async fn create(name: &str, global: &Global, output: &mut Output) -> Result<(), Failure> {
-    let target = Target::find(global, &format!("network create {}", text::shown(name))).await?;
+async fn create(name: &str, content: ContentArgs, global: &Global, output: &mut Output) -> Result<(), Failure> {
+    let target = Target::find(global, &format!("network create {}", text::shown(name)), content).await?;
     let (kept, recovery) = Kept::found(name).ok_or_else(|| {
         Error::usage(format!("\"{}\" cannot be the name of a private network", name.escape_debug()))
             .hint("use 1 to 16 letters (a-z, A-Z), digits, dots, dashes and underscores")
@@ -183,10 +187,10 @@ async fn create(name: &str, global: &Global, output: &mut Output) -> Result<(), 
     let Admission::Invited(code) = kept.admission.clone() else {
         return Err(Error::failed("The network that was made is an open one").into());
     };
-    target.enter(kept).await?;
+    let content = target.enter(kept, content).await?;
     let (code, recovery) = (code.to_text(), recovery.to_text());
     if output.is_json() {
-        return output.json(&Created { name, code: &code, recovery: &recovery });
+        return output.json(&Created { name, code: &code, recovery: &recovery, content });
     }
     output.line(&code)?;
     output.line(&recovery)?;
@@ -197,9 +201,9 @@ async fn create(name: &str, global: &Global, output: &mut Output) -> Result<(), 
     Ok(())
 }
 
-async fn join(code: String, global: &Global, output: &mut Output) -> Result<(), Failure> {
+async fn join(code: String, content: ContentArgs, global: &Global, output: &mut Output) -> Result<(), Failure> {
     // Before standard input is read: this process may have to start again as another user's.
-    let target = Target::find(global, "network join CODE").await?;
+    let target = Target::find(global, "network join CODE", content).await?;
     let mut code = Zeroizing::new(code);
     if *code == "-" {
         code.clear();
@@ -209,8 +213,8 @@ async fn join(code: String, global: &Global, output: &mut Output) -> Result<(), 
     let admission = settings::admission(None, Some(&code)).map_err(Error::usage)?;
     let admission = admission.ok_or_else(|| Error::usage("There is no join code"))?;
     let name = admission.name().to_owned();
-    target.enter(Kept { admission, founded: false }).await?;
-    if output.is_json() { output.json(&Joined { name: &name }) } else { output.line(&name) }
+    let content = target.enter(Kept { admission, founded: false }, content).await?;
+    if output.is_json() { output.json(&Joined { name: &name, content }) } else { output.line(&name) }
 }
 
 /// Asks the daemon, which then starts anew; without one, changes the data directory.
@@ -224,20 +228,9 @@ async fn new_identity(client: Client, global: &Global) -> Result<NewIdentity> {
         }
         Err(error) => return Err(error),
     };
-    let deadline = Instant::now() + RESTART;
-    loop {
-        if let Ok(answer) = client.call(&StatusRequest {}).await
-            && let Ok(status) = one::<Status>(answer, |_| {}).await
-            && status.peer_id == renewed.peer_id
-        {
-            return Ok(renewed);
-        }
-        if Instant::now() > deadline {
-            return Err(Error::failed("The daemon has not come back with its new identity yet")
-                .hint("`p2p-node status` shows when it has; its log says what keeps it"));
-        }
-        tokio::time::sleep(LOOK).await;
-    }
+    let is_renewed = |status: Status| status.peer_id == renewed.peer_id;
+    restart::wait(&client, &StatusRequest {}, "with its new identity", is_renewed).await?;
+    Ok(renewed)
 }
 
 fn machine_name(machine: &Named) -> String {

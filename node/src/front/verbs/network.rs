@@ -15,8 +15,8 @@ use super::{Answering, Call, Verb, ls::label, one};
 use crate::{
     error::{Error, Result},
     identity::network::{Kept, RECOVERY_FILE},
-    node::{Node, Renewed},
-    report::{CodeLine, JoinedNetwork, Member, Named, NetworkPage, NewIdentity, RotatedKey},
+    node::{MoveOptions, Node, Renewed},
+    report::{CodeLine, JoinedNetwork, KeepContent, Member, Named, NetworkPage, NewIdentity, RotatedKey},
     settings::admission,
 };
 
@@ -69,6 +69,12 @@ pub struct JoinRequest {
     pub code: String,
     /// Whether the network was made for this machine just now.
     pub founded: bool,
+    /// What goes along; `None`: a node with content refuses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_content: Option<KeepContent>,
+    /// Whether versions may go along of which this machine lacks chunks.
+    #[serde(default)]
+    pub allow_incomplete: bool,
 }
 
 /// The code is for nobody's log.
@@ -84,25 +90,37 @@ impl Verb for JoinRequest {
     type Answer = JoinedNetwork;
 
     fn answer(self, node: Node, _: Call) -> Answering<JoinedNetwork> {
-        ready(join(&node, &self).map(one)).boxed()
+        async move { join(&node, &self).await.map(one) }.boxed()
     }
 }
 
-fn join(node: &Node, request: &JoinRequest) -> Result<JoinedNetwork> {
+async fn join(node: &Node, request: &JoinRequest) -> Result<JoinedNetwork> {
     let admission = admission(None, Some(&request.code)).map_err(Error::usage)?;
     let admission = admission.ok_or_else(|| Error::usage("There is no join code"))?;
     let name = admission.name().to_owned();
     let restarts = admission.membership().id() != node.network_id();
+    let mut content = None;
     if restarts {
         if node.is_network_set() {
             let text = format!("The settings of this daemon name its network, \"{}\"", node.network_name());
-            return Err(Error::refused(text).hint(
-                "change --join, --join-file or --network there (command line, environment or config.toml), and start it again",
-            ));
+            let (change, then) = match request.keep_content {
+                Some(_) => ("remove", "start it again, and repeat this command"),
+                None => ("change", "and start it again"),
+            };
+            return Err(Error::refused(text).hint(format!(
+                "{change} --join, --join-file or --network there (command line, environment or config.toml), {then}"
+            )));
         }
-        node.request_network(Kept { admission, founded: request.founded })?;
+        let network = Kept { admission, founded: request.founded };
+        match request.keep_content {
+            Some(keep) => {
+                let options = MoveOptions { keep, allow_incomplete: request.allow_incomplete };
+                content = Some(node.request_move(&network, options).await?);
+            }
+            None => node.request_network(network)?,
+        }
     }
-    Ok(JoinedNetwork { name, restarts })
+    Ok(JoinedNetwork { name, restarts, content })
 }
 
 /// `network rotate`.

@@ -27,7 +27,7 @@ pub const MOST_PINS: usize = 4096;
 /// The keys of the records: behind it, the CID of a root, or a publisher's peer id and a name.
 const ROOTS: &[u8] = b"pin/root/";
 const NAMES: &[u8] = b"pin/name/";
-const BOTH: &[u8] = b"pin/";
+pub(in crate::service) const BOTH: &[u8] = b"pin/";
 
 /// What a pin stands for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,7 +53,7 @@ impl Target {
     }
 
     /// `None`: it is not valid content.
-    fn value(&self) -> Option<Bytes> {
+    pub(in crate::service) fn value(&self) -> Option<Bytes> {
         self.pinned().to_unsigned_bytes().ok().map(Bytes::from)
     }
 
@@ -200,7 +200,7 @@ pub struct NotKept {
     pub unpinned: usize,
 }
 
-fn all(store: &Store) -> Result<Vec<Target>, StoreError> {
+pub(in crate::service) fn all(store: &Store) -> Result<Vec<Target>, StoreError> {
     let records = store.records(BOTH, None, MOST_PINS)?;
     Ok(records.into_iter().filter_map(|(key, value)| Target::read(&key, &value)).collect())
 }

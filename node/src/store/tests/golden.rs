@@ -89,7 +89,7 @@ fn a_store_of_format_2_opens() {
 }
 
 #[test]
-fn a_newer_format_is_refused_an_older_one_and_a_senseless_one_too() {
+fn a_newer_format_is_refused_and_a_senseless_one_too() {
     let directory = directory();
     let open_as = |format: &str| {
         std::fs::write(directory.path().join("format"), format).expect("it can be written");
@@ -97,8 +97,6 @@ fn a_newer_format_is_refused_an_older_one_and_a_senseless_one_too() {
     };
     let opened = open_as("3\n");
     assert!(matches!(opened, Err(StoreError::TooNew { found: 3, known: 2 })), "{opened:?}");
-    let opened = open_as("1\n");
-    assert!(matches!(opened, Err(StoreError::TooOld { found: 1, known: 2 })), "{opened:?}");
     for senseless in ["", "0\n", "one\n"] {
         let opened = open_as(senseless);
         assert!(matches!(&opened, Err(StoreError::Io { doing, .. }) if doing.contains("format")), "{opened:?}");

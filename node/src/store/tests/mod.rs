@@ -5,6 +5,7 @@ mod census;
 mod crash;
 mod damage;
 mod disk;
+mod format_1;
 mod golden;
 mod health;
 mod images;
