@@ -2,7 +2,10 @@
 
 use std::{fs, path::Path, process::Stdio, time::Duration};
 
-use p2p_node::store::{FORMAT, Store, format_1::CONVERTED};
+use p2p_node::store::{
+    FORMAT, Store,
+    format_1::{CONVERTED, PEERS},
+};
 use p2p_tests::process::{
     Daemon, LONG, Options, Scratch,
     fixture::Fixture,
@@ -167,4 +170,22 @@ fn format_1_goes_along_into_a_private_network() {
     let _node = on(&directory).start();
     has_tree(&home, "tree");
     home.get("tree", &work.join("tree"));
+}
+
+#[tokio::test]
+async fn a_start_without_settings_finds_the_network_and_the_peers_of_format_1() {
+    let work = Scratch::new("remembered");
+    let (directory, other) = (Fixture(1).unpack(work.path()), on(&work.join("other")).network("fixture").start());
+    let row = serde_json::json!({
+        "addresses": [format!("/ip4/127.0.0.1/tcp/{}", other.tcp_port())],
+        "met_unix_seconds": std::time::UNIX_EPOCH.elapsed().expect("it is past").as_secs(),
+        "stores_in": "fixture",
+    });
+    let key = [PEERS, &other.peer_id().parse::<libp2p::PeerId>().expect("a peer id").to_bytes()].concat();
+    let store = Store::open(&directory, None).expect("it is converted");
+    store.put_record(key.into(), row.to_string().into()).await.expect("it is written");
+    store.close().await.expect("it closes");
+    let node = on(&directory).start();
+    assert_eq!(node.status()["network"], "fixture");
+    has_tree(&other, "tree");
 }
