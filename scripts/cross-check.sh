@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Checks on Linux that the workspace compiles for macOS (aarch64-apple-darwin), tests included. Nothing is linked or run.
+# Checks on Linux that the workspace compiles for macOS (aarch64-apple-darwin). Nothing is linked or run.
 #
-#   scripts/cross-check.sh
+#   scripts/cross-check.sh [--all-targets]    libraries and programs; --all-targets: tests and benchmarks too
 #
 # Rust for the target comes from rustup, or else from conda-forge (micromamba, mamba or conda). Zig compiles the C parts:
 # the one in PATH, or else the Python package ziglang. Tools and results stay in target/cross-check for the next run.
@@ -9,7 +9,7 @@
 
 set -euo pipefail
 
-if (($# > 0)); then
+if [[ $# -gt 0 && $* != --all-targets ]]; then
     sed -n '2,8s/^# \{0,1\}//p' "$0" >&2
     [[ $1 == -h || $1 == --help ]] && exit 0
     exit 2
@@ -94,5 +94,5 @@ export "CC_${triple//-/_}=$work/cc" "AR_${triple//-/_}=$work/ar"
 export CARGO_PROFILE_DEV_OPT_LEVEL=0
 
 echo "Checking for $triple with $(rustc --version)"
-cargo check --locked --workspace --all-targets --keep-going --target "$triple" --target-dir "$work/build" || exit 1
+cargo check --locked --workspace "$@" --keep-going --target "$triple" --target-dir "$work/build" || exit 1
 echo "The workspace compiles for $triple ($SECONDS s)"

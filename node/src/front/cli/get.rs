@@ -94,11 +94,12 @@ pub(super) async fn run(verb: Get, client: &Client, global: &Global, output: &mu
 }
 
 /// The caller's umask: the daemon has another one.
+#[allow(clippy::useless_conversion)] // A mode has 16 bits on macOS.
 fn umask() -> u32 {
     // The system tells it only where it is changed.
     let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     rustix::process::umask(umask);
-    umask.bits()
+    u32::from(umask.bits())
 }
 
 /// Writes a file's bytes into something that is not made for them.
