@@ -206,7 +206,8 @@ impl Loop {
                 let _ = reply.send(self.gossip.publish(&mut behaviour.gossipsub, &topic, data, now));
             }
             Command::Ban { peer, duration, reason } => self.ban(peer, duration, &reason),
-            Command::Announce => {
+            Command::Rejoin => {
+                self.discovery.handle(Input::Explore);
                 let peers: Vec<PeerId> = self.peers.connected().copied().collect();
                 self.swarm.behaviour_mut().identify.push(peers);
             }
@@ -245,6 +246,8 @@ impl Loop {
                     && self.discovery.machine().source(&peer) == Some(Source::Mdns)
                 {
                     self.peers.on_stranger(peer);
+                } else if let Some(address) = dial::refused_at(&error) {
+                    self.peers.on_refused(address);
                 }
                 self.discovery.on_failed(connection_id, peer_id, &error);
                 let open = peer_id.is_some_and(|peer| self.peers.is_open(&peer));

@@ -6,9 +6,9 @@
 //!
 //! # Bounds
 //!
-//! Content that stands in any version is not published again, and no floor rises by it. Where two copies publish again at
-//! once and use a number twice, the greater root stands and is contested no more: so it ends after as many rounds as there
-//! are contents.
+//! Content that stands in any version is published again only to make the latest add the current version, and no floor
+//! rises by it. Of two running copies only one may do that ([`Order::Apart`]): otherwise the latest add of each can take the
+//! number that the other has just given to lost content, round after round.
 
 use super::Publication;
 
@@ -24,7 +24,7 @@ pub struct Lost {
 /// What is known of when a lost publication was made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// By a copy that runs beside another one. Any order will do.
+    /// By a copy that leaves the order to the other running one. Any place will do.
     Apart,
     /// Before or after what stands: the clocks decide which version is the current one.
     ByTime,
@@ -44,20 +44,21 @@ pub fn republish(standing: &[Publication], floor: u64, mut lost: Vec<Lost>) -> V
     lost.sort_by_key(|lost| age(&lost.publication));
     let current = standing.first();
     let mut again = Again { version: current.map_or(0, |current| current.version), floor, made: Vec::new() };
-    let mut by_time = false;
-    for Lost { publication, order } in lost.iter().filter(|lost| !matches!(lost.order, Order::Newest(_))) {
-        let stands = |other: &Publication| !other.removed && other.has_content_of(publication);
+    // A removal whose place in the order is not known removes nothing.
+    let unplaced = lost.iter().filter(|lost| !matches!(lost.order, Order::Newest(_)) && !lost.publication.removed);
+    for Lost { publication, .. } in unplaced.clone() {
+        let stands = |other: &Publication| other.has_content_of(publication);
         let removed_since = current.is_some_and(|current| current.removed && age(current) > age(publication));
-        // A removal whose place in the order is not known removes nothing.
-        if !publication.removed && !removed_since && !standing.iter().chain(&again.made).any(stands) {
+        if !removed_since && !standing.iter().chain(&again.made).any(stands) {
             again.push(publication, 0);
-            by_time |= *order == Order::ByTime;
         }
     }
-    if let (true, Some(current), Some(last)) = (by_time, current, again.made.last())
-        && age(current) > age(last)
+    let mut by_time = unplaced.filter(|lost| lost.order == Order::ByTime).map(|lost| &lost.publication).peekable();
+    if by_time.peek().is_some()
+        && let Some(latest) = by_time.chain(current).max_by_key(|publication| age(publication))
+        && again.made.last().or(current).is_some_and(|top| !top.has_content_of(latest))
     {
-        again.push(current, 0);
+        again.push(latest, 0);
     }
     lost.sort_by_key(|lost| lost.publication.version);
     for Lost { publication, order } in &lost {
@@ -160,6 +161,8 @@ mod tests {
     struct Machine {
         versions: Versions<Publication>,
         lost: Vec<Lost>,
+        /// It leaves the order to the other copy.
+        yields: bool,
     }
 
     impl Machine {
@@ -182,7 +185,8 @@ mod tests {
                 Merged::Known => None,
                 Merged::Older => parted.map(|_| theirs.clone()),
             };
-            self.lost.extend(gone.map(|publication| Lost { publication, order: Order::Apart }));
+            let order = if self.yields { Order::Apart } else { Order::ByTime };
+            self.lost.extend(gone.map(|publication| Lost { publication, order }));
         }
 
         fn add(&mut self, content: u8, time: u64, keep: u64) {
@@ -210,8 +214,10 @@ mod tests {
         fn two_copies_agree_and_lose_nothing(
             steps in vec((0usize..2, any::<bool>(), 0u64..50), 0..40),
             keep in prop_oneof![Just(0u64), 1u64..4],
+            yielding in 0usize..2,
         ) {
             let (mut copies, mut member) = ([Machine::default(), Machine::default()], Machine::default());
+            copies[yielding].yields = true;
             let mut added = BTreeSet::new();
             for (number, (copy, adds, time)) in (0u8..).zip(steps) {
                 if adds {
