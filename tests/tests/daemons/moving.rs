@@ -153,7 +153,7 @@ fn a_machine_that_just_got_a_new_identity_takes_its_content_along() {
     add(&laptop, &["--name", "secret", "--encrypt"], "hidden");
     laptop.terminate();
     laptop.json(["network", "new-identity"]);
-    laptop.json(["network", "create", "--keep-content"]);
+    assert_eq!(laptop.json(["network", "create", "--keep-content=own"])["content"]["entries"], 1);
     laptop.restart();
     reads(&laptop, "secret", "hidden");
 }

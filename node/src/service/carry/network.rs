@@ -53,7 +53,7 @@ pub async fn stage(
 ) -> Result<(), CarryError> {
     discard(store).await?;
     let local = keypair.public().to_peer_id();
-    let filter = EntryFilter::new(store, local, keep)?;
+    let filter = EntryFilter::new(store, from.id(), local, keep)?;
     let known = remember::known(store, from.id())?;
     let labels: BTreeMap<_, _> = known.into_iter().filter_map(|known| Some((known.peer, known.label?))).collect();
     let rewrapped = |publication: Publication| Publication {

@@ -52,19 +52,26 @@ pub struct CarriedContent {
 /// Says which entries go along.
 pub(super) struct EntryFilter {
     local: PeerId,
+    /// Earlier identities of this machine whose entries no peer may have.
+    former: BTreeSet<PeerId>,
     keep: KeepContent,
     /// At most [`pins::MOST_PINS`].
     pinned: BTreeSet<EntryKey>,
 }
 
 impl EntryFilter {
-    pub(super) fn new(store: &Store, local: PeerId, keep: KeepContent) -> Result<Self, StoreError> {
-        Ok(Self { local, keep, pinned: pins::all(store)?.iter().map(|pin| pin.pinned().key()).collect() })
+    pub(super) fn new(store: &Store, network: &str, local: PeerId, keep: KeepContent) -> Result<Self, StoreError> {
+        let mut former = BTreeSet::new();
+        for lost in stored_lost(store, network) {
+            former.insert(lost?.publication.publisher);
+        }
+        Ok(Self { local, former, keep, pinned: pins::all(store)?.iter().map(|pin| pin.pinned().key()).collect() })
     }
 
     /// Decides by an entry's current version. This node's own removals go along, so that they can still be undone.
     pub(super) fn takes(&self, current: &Publication) -> bool {
         current.publisher == self.local
+            || self.former.contains(&current.publisher)
             || (!current.removed && (self.keep == KeepContent::All || self.pinned.contains(&current.key())))
     }
 }
@@ -79,7 +86,7 @@ pub async fn survey(
     local: PeerId,
     keep: KeepContent,
 ) -> Result<CarriedContent, StoreError> {
-    let filter = EntryFilter::new(store, local, keep)?;
+    let filter = EntryFilter::new(store, network, local, keep)?;
     let mut content = CarriedContent::default();
     for versions in stored_entries(store, network) {
         let versions = versions?;
@@ -90,7 +97,7 @@ pub async fn survey(
             continue;
         }
         content.entries += 1;
-        content.adopted += u64::from(current.publisher != local);
+        content.adopted += u64::from(current.publisher != local && !filter.former.contains(&current.publisher));
         for publication in versions.iter().filter(|publication| !publication.removed) {
             content.versions += 1;
             if !is_complete(store, publication).await? {
@@ -101,16 +108,15 @@ pub async fn survey(
             }
         }
     }
-    // These are published at the next start, in the new network. Both come sorted by entry.
-    let lost = stored_lost(store, network).map(|lost| lost.map(|lost| Some(lost.publication)));
-    let unstarted = store.record(store::format_1::UNSTARTED)?.is_some();
-    let old = store.each_record(store::format_1::PUBLICATIONS).take_while(|_| unstarted);
-    let old = old.map(|record| record.map(|(_, value)| format_1::decode(&value).filter(|old| old.publisher == local)));
-    let mut last = None;
-    for waiting in lost.chain(old) {
-        let Some(publication) = waiting?.filter(|publication| !publication.removed) else { continue };
-        content.versions += 1;
-        content.entries += u64::from(last.replace(publication.key()) != last);
+    if store.record(store::format_1::UNSTARTED)?.is_some() {
+        // The first start publishes these, in the new network. They come sorted by entry.
+        let mut last = None;
+        for record in store.each_record(store::format_1::PUBLICATIONS) {
+            let Some(old) = format_1::decode(&record?.1).filter(|old| old.publisher == local) else { continue };
+            content.versions += 1;
+            content.entries += u64::from(last != Some(old.key()));
+            last = Some(old.key());
+        }
     }
     Ok(content)
 }

@@ -12,7 +12,7 @@ use super::{
 use crate::store::{Store, StoreError};
 
 /// Key prefixes of the records that belong to one network.
-pub const NETWORK_RECORDS: [&[u8]; 2] = [records::PREFIX, records::LOST];
+pub const NETWORK_RECORDS: [&[u8]; 3] = [records::PREFIX, records::LOST, records::CONFLICT];
 
 impl Catalogue {
     /// Signs a publication of this node as it is, and merges it. [`flush_carried`](Self::flush_carried) makes it durable.
