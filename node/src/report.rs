@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::network::{
-    CodeLine, DashboardLink, IdentityFault, JoinedNetwork, Member, Named, NetworkPage, NewIdentity, RotatedKey,
+    CarriedContent, CodeLine, DashboardLink, IdentityFault, JoinedNetwork, KeepContent, Member, Named, NetworkPage,
+    NewIdentity, RotatedKey,
 };
 pub use self::status::{Replication, Status, Transfers, Work};
 

@@ -195,6 +195,22 @@ const SERVICES_BELOW: &[(&str, &[&str])] = &[
     ("holders", &["locate", "transfer"]),
     ("scrub", &["blocking", "holders", "keep", "locate", "progress", "transfer", "worker"]),
     ("remember", &["locate", "worker"]),
+    (
+        "carry",
+        &[
+            "blocking",
+            "catalogue",
+            "distinct",
+            "fetch",
+            "inspect",
+            "keep",
+            "locate",
+            "reason",
+            "remember",
+            "replicate",
+            "worker",
+        ],
+    ),
 ];
 
 #[test]
