@@ -114,7 +114,9 @@ fn anybody_reads_by_address_and_does_nothing_else() {
         ("/api/v1/ls".to_owned(), 404),
         ("/".to_owned(), 404),
     ] {
-        assert_eq!(gateway.asked(&path, &[]).status, status, "{path}");
+        let response = gateway.asked(&path, &[]);
+        assert_eq!(response.status, status, "{path}");
+        assert!(status != 504 || response.header("retry-after") == "60");
     }
     assert_eq!(request(gateway.0, "POST", &format!("/ipfs/{cid}"), &[], b"x").status, 405);
     let here = [("Cache-Control", "only-if-cached")];
@@ -172,11 +174,57 @@ fn a_block_that_is_nowhere_is_no_path_that_does_not_exist() {
     let cid = text(&node.json(["add", utf8(&file)])["cid"]);
     flip(&node, &file, &[0]);
     let response = gateway.asked(&format!("/ipfs/{cid}"), &[]);
-    assert_eq!(response.status, 504, "{}", response.text());
+    assert_eq!((response.status, response.header("retry-after")), (504, "60"), "{}", response.text());
     // Where the answer has begun, all that can be said is that it is not whole.
     let archive = gateway.asked(&format!("/ipfs/{cid}?format=tar"), &[]);
     assert_eq!((archive.status, archive.whole), (200, false));
     // What does not need it is given.
     let end = gateway.asked(&format!("/ipfs/{cid}"), &[("Range", "bytes=-3")]);
     assert_eq!((end.status, end.body.len()), (206, 3));
+}
+
+#[test]
+fn the_query_names_the_file_and_the_name_stays_text() {
+    let node = NODE.daemon().arguments(["--json", "--gateway", "127.0.0.1:0"]).start();
+    let (gateway, work) = (Gateway::of(&node), Scratch::new("named"));
+    let cid = node.keep(&work.join("file"), 8, 100);
+    let by_label = "attachment; filename=\"file\"; filename*=UTF-8''file";
+    for (query, expected) in [
+        ("filename=a.pdf", "inline; filename=\"a.pdf\"; filename*=UTF-8''a.pdf"),
+        ("filename=a.pdf&download=1", "attachment; filename=\"a.pdf\"; filename*=UTF-8''a.pdf"),
+        ("filename=%22%0D%0AX:%5C%C3%BC", "inline; filename=\"___X:__\"; filename*=UTF-8''%22%0D%0AX%3A%5C%C3%BC"),
+        ("download=true&filename=", by_label),
+        ("download", by_label),
+        ("download=0", ""),
+    ] {
+        assert_eq!(gateway.get(&format!("/ipfs/{cid}?{query}")).header("content-disposition"), expected, "{query}");
+    }
+    assert_eq!(gateway.get(&format!("/ipfs/{cid}?filename=a.pdf")).header("content-type"), "application/pdf");
+}
+
+#[test]
+fn probes_service_workers_and_other_formats_get_the_status_of_the_specification() {
+    let node = NODE.daemon().arguments(["--json", "--gateway", "127.0.0.1:0"]).start();
+    let (gateway, work) = (Gateway::of(&node), Scratch::new("statuses"));
+    fs::write(work.join("worker.js"), "").expect("fresh");
+    let cid = text(&node.add(work.path())["cid"]);
+    let worker = ("Service-Worker", "script");
+    for (rest, header, status) in [
+        ("", worker, 400),
+        ("%2Fworker.js", worker, 400),
+        ("/worker.js", worker, 200),
+        ("?format=dag-json", ("Accept", "*/*"), 406),
+        ("?format=dag-cbor", ("Accept", "*/*"), 406),
+        ("/", ("Accept", "application/vnd.ipld.dag-json"), 406),
+        ("/", ("Accept", "application/vnd.ipld.dag-json, application/vnd.ipld.raw;q=0.5"), 200),
+        ("/worker.js", ("Accept", "application/json"), 200),
+    ] {
+        assert_eq!(gateway.asked(&format!("/ipfs/{cid}{rest}"), &[header]).status, status, "{rest} {header:?}");
+    }
+    assert!(gateway.get("/ipfs/bafkqaaa").body.is_empty());
+    assert_eq!(request(gateway.0, "HEAD", "/ipfs/bafkqaaa", &[], b"").status, 200);
+    let raw = gateway.get("/ipfs/bafkqaaa?format=raw");
+    assert_eq!((raw.header("content-type"), raw.body.len()), ("application/vnd.ipld.raw", 0));
+    let car = gateway.get("/ipfs/bafkqaaa?format=car").body;
+    assert_eq!((usize::from(car[0]), &car[13..17]), (car.len() - 1, &[1, 0x55, 0, 0][..]), "a header with the root");
 }

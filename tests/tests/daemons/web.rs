@@ -302,6 +302,18 @@ fn a_proxy_is_let_in_by_the_origin_that_the_settings_name() {
     let own = browser.at.to_string();
     assert_eq!([asked("nas.example", "https://nas.example"), asked(&own, "https://nas.example")], [200, 200]);
     assert_eq!([asked("nas.example", "http://nas.example"), asked("other.example", "https://nas.example")], [403, 403]);
+    for origin in ["https://nas.example:8443", "https://nas.example.org", "https://a.nas.example", "null"] {
+        assert_eq!(asked("nas.example", origin), 403, "{origin}");
+    }
+    assert_eq!(request(browser.at, "GET", "/", &[("Host", "nas.example")], b"").status, 401);
+    let login = format!("/login?token={}", browser.token);
+    let secure = |header| request(browser.at, "GET", &login, &[header], b"").header("set-cookie").contains("Secure");
+    let headers = [("Host", "nas.example"), ("X-Forwarded-Proto", "https"), ("Host", "localhost")];
+    assert_eq!(headers.map(secure), [true, true, false]);
+    assert_eq!(browser.get("/api/v1/status").header("x-accel-buffering"), "no");
+    // The client adds three headers of its own.
+    let with = |count: usize| browser.with("GET", "/", &vec![("Via", "1.1 proxy"); count - 3], b"").status;
+    assert_eq!([with(100), with(101)], [200, 431]);
 }
 
 /// 256 connections are served at once.

@@ -26,8 +26,8 @@ use crate::front::verbs::Answers;
 
 /// Connections at once: a script that starts a command for each of its files, many at a time, still fits (a guess).
 const MAX_CONNECTIONS: usize = 256;
-/// Headers of a request: the command line sends six.
-const MAX_HEADERS: usize = 32;
+/// Headers of a request: the command line sends six, a browser behind proxies several dozen.
+const MAX_HEADERS: usize = 100;
 /// Bytes that are read ahead of a connection: a head of [`super::wire::OPTIONS_HEADER`] with the longest name fits well.
 const BUFFER_BYTES: usize = 64 * 1024;
 /// How long a client may take to send a request's head.

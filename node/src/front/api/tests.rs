@@ -533,7 +533,7 @@ async fn what_is_no_request_is_refused_and_others_are_still_served() {
     assert!(malformed.starts_with("HTTP/1.1 4") && malformed.contains("cannot read this request"), "{malformed}");
     let long = format!("POST /v1/cat HTTP/1.1\r\n{close}Content-Length: 10000000\r\n\r\n{}", "x".repeat(10_000_000));
     assert!(raw(dir, long.as_bytes()).await.starts_with("HTTP/1.1 413"));
-    let headers: String = (0..100).map(|n| format!("h{n}: x\r\n")).collect();
+    let headers: String = (0..101).map(|n| format!("h{n}: x\r\n")).collect();
     let many = raw(dir, format!("POST /v1/ls HTTP/1.1\r\n{headers}\r\n").as_bytes()).await;
     assert!(many.starts_with("HTTP/1.1 431"), "{many}");
     assert!(raw(dir, b"\x16\x03\x01 garbage\r\n\r\n").await.starts_with("HTTP/1.1 400"));

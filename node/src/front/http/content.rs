@@ -22,11 +22,21 @@ pub(super) fn shown_as(name: &str) -> &'static str {
     }
 }
 
-/// That it is to be kept, under this name (RFC 6266, section 4): once in plain letters, for who knows no others.
+/// The `Content-Disposition` of a file that is to be saved under `name`.
 pub(super) fn attached(name: &str) -> Option<HeaderValue> {
+    disposition("attachment", name)
+}
+
+/// The `Content-Disposition` of a file that is to be shown, and has `name` if the user saves it.
+pub(super) fn inline(name: &str) -> Option<HeaderValue> {
+    disposition("inline", name)
+}
+
+/// Gives the name twice (RFC 6266, section 4): in ASCII for old clients, and percent-encoded.
+fn disposition(kind: &str, name: &str) -> Option<HeaderValue> {
     let plain = |c: char| if matches!(c, ' '..='~') && !matches!(c, '"' | '\\' | '%') { c } else { '_' };
     let (known, encoded) = (name.chars().map(plain).collect::<String>(), utf8_percent_encode(name, PLAIN));
-    HeaderValue::try_from(format!("attachment; filename=\"{known}\"; filename*=UTF-8''{encoded}")).ok()
+    HeaderValue::try_from(format!("{kind}; filename=\"{known}\"; filename*=UTF-8''{encoded}")).ok()
 }
 
 #[cfg(test)]

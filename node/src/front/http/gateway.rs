@@ -7,6 +7,7 @@
 
 mod asked;
 mod listing;
+mod probe;
 
 use std::time::Duration;
 
@@ -23,11 +24,11 @@ use p2p_protocol::{Cid, dag::Node as Dag};
 use percent_encoding::percent_decode_str;
 use tokio::time::timeout;
 
-use self::asked::{Format, Parameters};
+use self::asked::{Format, Parameters, is_unsupported};
 use super::{
     api::{failure, reply},
     archive,
-    content::{SANDBOX, attached, shown_as},
+    content::{SANDBOX, attached, inline, shown_as},
     range::{Asked, asked},
 };
 use crate::{
@@ -44,6 +45,8 @@ use crate::{
 const LISTED: &str = "public, max-age=604800, stale-while-revalidate=2678400";
 /// What stands for a directory that has it.
 const INDEX: &str = "index.html";
+/// Seconds after which a client should repeat a request that ended in 504: a machine that restarts is back by then.
+const RETRY_SECONDS: u32 = 60;
 
 const BY_CID: &str = "/ipfs/{*path}";
 const PATH: HeaderName = HeaderName::from_static("x-ipfs-path");
@@ -101,7 +104,7 @@ async fn readable(request: Request, next: Next) -> Response {
         (header::ACCESS_CONTROL_ALLOW_HEADERS, "Content-Type, Range, User-Agent, X-Requested-With"),
         (
             header::ACCESS_CONTROL_EXPOSE_HEADERS,
-            "Content-Length, Content-Range, X-Chunked-Output, X-Ipfs-Path, X-Ipfs-Roots, X-Stream-Output",
+            "Content-Length, Content-Range, Retry-After, X-Chunked-Output, X-Ipfs-Path, X-Ipfs-Roots, X-Stream-Output",
         ),
     ] {
         headers.insert(name, HeaderValue::from_static(value));
@@ -121,6 +124,20 @@ async fn answer(
             Some(path) => (true, path),
             None => (false, uri.path().strip_prefix("/content/").unwrap_or_default()),
         };
+        // A service worker controls the directory of its script, which here would be the content of all CIDs.
+        if !path.contains('/') && headers.contains_key("service-worker") {
+            return Err(Error::usage("A service worker cannot be registered for all content")
+                .hint("put its script into a directory"));
+        }
+        let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+        if is_unsupported(&parameters, accept) {
+            let why = Error::usage("This gateway does not convert to that format").hint("ask for raw, car or tar");
+            return Ok((StatusCode::NOT_ACCEPTABLE, failure(&why)).into_response());
+        }
+        let format = Format::of(&parameters, accept)?;
+        if by_cid && path.trim_end_matches('/') == probe::CID {
+            return probe::answer(format);
+        }
         let reference = percent_decode_str(path).decode_utf8().map_err(|_| Error::usage("The path is no text"))?;
         let reference = reference.into_owned();
         let named = reference.split(['/', '#']).next().unwrap_or_default();
@@ -130,7 +147,7 @@ async fn answer(
             }
             root => root.ok(),
         };
-        gateway.give(Wanted { root, reference, uri, headers, parameters }).await
+        gateway.give(Wanted { root, reference, uri, headers, parameters }, format).await
     };
     given.await.unwrap_or_else(|error| failure(&error))
 }
@@ -158,9 +175,8 @@ impl Wanted {
 }
 
 impl Gateway {
-    async fn give(&self, wanted: Wanted) -> Result<Response> {
+    async fn give(&self, wanted: Wanted, format: Format) -> Result<Response> {
         let rooms = self.api.node.rooms();
-        let format = Format::of(&wanted.parameters, wanted.header(header::ACCEPT))?;
         let cached = wanted.header(header::CACHE_CONTROL).is_some_and(|how| how.contains("only-if-cached"));
         if cached
             && let Some(root) = &wanted.root
@@ -189,9 +205,11 @@ impl Gateway {
             response => response?,
         };
         if response.status() == StatusCode::NOT_FOUND {
-            *response.status_mut() = StatusCode::GATEWAY_TIMEOUT;
+            response = timed_out(response);
         }
         let headers = response.headers_mut();
+        // A caching proxy must not answer a request for a file with its block.
+        headers.insert(header::VARY, HeaderValue::from_static("Accept"));
         for (name, value) in [(PATH, path), (ROOTS, roots)] {
             headers.extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
         }
@@ -305,6 +323,7 @@ impl Gateway {
         if !response.status().is_success() {
             return Ok(response);
         }
+        let named = wanted.parameters.filename.is_some();
         let name = wanted.parameters.filename.unwrap_or(name);
         let headers = response.headers_mut();
         headers.extend(HeaderValue::try_from(tag).ok().map(|value| (header::ETAG, value)));
@@ -320,6 +339,8 @@ impl Gateway {
         }
         if wanted.parameters.download {
             headers.extend(attached(&name).map(|value| (header::CONTENT_DISPOSITION, value)));
+        } else if named {
+            headers.extend(inline(&name).map(|value| (header::CONTENT_DISPOSITION, value)));
         }
         Ok(response)
     }
@@ -360,7 +381,10 @@ fn known(tag: &str) -> Response {
 }
 
 pub(super) fn nobody_has_it(why: &Error) -> Response {
-    let mut response = failure(why);
-    *response.status_mut() = StatusCode::GATEWAY_TIMEOUT;
-    response
+    timed_out(failure(why))
+}
+
+/// Turns a failure into a 504 that says when to try again.
+fn timed_out(failure: Response) -> Response {
+    (StatusCode::GATEWAY_TIMEOUT, [(header::RETRY_AFTER, HeaderValue::from(RETRY_SECONDS))], failure).into_response()
 }

@@ -149,6 +149,8 @@ pub(super) async fn check(State(guard): State<Arc<Guard>>, request: Request, nex
         (header::CACHE_CONTROL, "no-store"),
         (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
         (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
+        // Without it nginx holds live updates back until its buffer is full.
+        (HeaderName::from_static("x-accel-buffering"), "no"),
     ] {
         headers.entry(name).or_insert(HeaderValue::from_static(value));
     }
@@ -177,7 +179,9 @@ pub(super) async fn login(
     if !guard.is_token(&token) {
         return refused("this link is of another node, or of an older data directory: run `p2p-node web` again\n");
     }
-    let secure = if guard.is_secure(host(&headers)) { "; Secure" } else { "" };
+    // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's own cookie.
+    let forwarded = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+    let secure = if forwarded || guard.is_secure(host(&headers)) { "; Secure" } else { "" };
     let cookie =
         format!("{}={token}; HttpOnly; SameSite=Strict; Path=/; Max-Age={COOKIE_SECONDS}{secure}", guard.cookie);
     (StatusCode::SEE_OTHER, [(header::SET_COOKIE, cookie.as_str()), (header::LOCATION, "/")]).into_response()

@@ -1,10 +1,9 @@
 //! In which form something is asked for: by the query, else by what the asker says it accepts.
 
-use p2p_protocol::{
-    Cid,
-    dag::{Scope, Span},
-};
-use serde::Deserialize;
+use std::fmt::Display;
+
+use p2p_protocol::dag::{Scope, Span};
+use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{
     error::{Error, Result},
@@ -24,10 +23,24 @@ pub(super) struct Parameters {
     #[serde(rename = "car-dups")]
     repeats: Option<String>,
     /// What it is to be called where it is kept.
+    #[serde(default, deserialize_with = "not_empty")]
     pub(super) filename: Option<String>,
     /// It is to be kept, and not shown.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "switch")]
     pub(super) download: bool,
+}
+
+fn not_empty<'de, D: Deserializer<'de>>(value: D) -> Result<Option<String>, D::Error> {
+    Ok(Some(String::deserialize(value)?).filter(|text| !text.is_empty()))
+}
+
+/// Reads a parameter that is on or off. Without a value it is on.
+fn switch<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
+    match String::deserialize(value)?.to_ascii_lowercase().as_str() {
+        "" | "1" | "true" | "yes" | "on" => Ok(true),
+        "0" | "false" | "no" | "off" => Ok(false),
+        _ => Err(D::Error::custom("give true or false")),
+    }
 }
 
 /// The form of an answer.
@@ -46,6 +59,24 @@ pub(super) enum Format {
 const RAW: &str = "application/vnd.ipld.raw";
 const CAR: &str = "application/vnd.ipld.car";
 const TAR: &str = "application/x-tar";
+
+/// Formats of the specification that this gateway does not produce.
+const UNSUPPORTED_FORMATS: [&str; 5] = ["dag-json", "dag-cbor", "json", "cbor", "ipns-record"];
+/// Their media types. Plain JSON and CBOR are not among them, because a stored file can be either.
+const UNSUPPORTED_TYPES: [&str; 3] =
+    ["application/vnd.ipld.dag-json", "application/vnd.ipld.dag-cbor", "application/vnd.ipfs.ipns-record"];
+
+/// Whether a request accepts only formats that this gateway does not produce.
+pub(super) fn is_unsupported(query: &Parameters, accept: Option<&str>) -> bool {
+    let unsupported = |range: &str| {
+        let kind = range.split(';').next().unwrap_or_default().trim();
+        UNSUPPORTED_TYPES.iter().any(|known| known.eq_ignore_ascii_case(kind))
+    };
+    match query.format.as_deref() {
+        Some(format) => UNSUPPORTED_FORMATS.contains(&format),
+        None => accept.is_some_and(|accept| accept.split(',').all(unsupported)),
+    }
+}
 
 impl Format {
     /// What the query asks for, else the first that is accepted and known here.
@@ -79,7 +110,7 @@ impl Format {
     }
 
     /// What stands for this form of a chunk's DAG. Archives need not be the same to the byte.
-    pub(super) fn tag(self, cid: &Cid) -> String {
+    pub(super) fn tag(self, cid: &impl Display) -> String {
         match self {
             Self::Content => format!("\"{cid}\""),
             Self::Raw => format!("\"{cid}.raw\""),
@@ -190,7 +221,7 @@ mod tests {
 
     #[test]
     fn each_form_has_a_tag_of_its_own() {
-        let cid = Cid::of(p2p_protocol::Codec::Raw, b"x");
+        let cid = p2p_protocol::Cid::of(p2p_protocol::Codec::Raw, b"x");
         let forms =
             ["", "format=raw", "format=tar", "format=car", "format=car&car-dups=y", "format=car&entity-bytes=0:1"];
         let tags = forms.map(|query| format(query, "").expect("it is understood").tag(&cid));
