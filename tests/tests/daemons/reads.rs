@@ -4,6 +4,7 @@ use std::{
     fs,
     io::{Read as _, Write as _},
     os::unix::net::UnixStream,
+    process::Stdio,
     thread,
     time::{Duration, Instant},
 };
@@ -127,4 +128,30 @@ fn what_one_name_of_a_hundred_thousand_costs() {
     assert_eq!(costs("one_name", &["cat", &format!("{root}/entry 77777")]), "77777");
     let listed = costs("all_names", &["ls", &root]);
     assert_eq!(listed.lines().count(), ENTRIES);
+}
+
+#[test]
+fn stalled_readers_share_one_read_ahead_and_block_no_other_reader() {
+    let node = NODE.daemon().start();
+    let work = Scratch::new("stalled");
+    let file = work.join("film");
+    let root = node.keep(&file, 31, 24 << 20);
+    let before = node.memory_now();
+    let stall = |_| {
+        let mut reader = node.command(["cat", &root]).stdout(Stdio::piped()).spawn().expect("it starts");
+        reader.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the first byte");
+        reader
+    };
+    let stalled: Vec<_> = (0..40).map(stall).collect();
+    node.gives(&root, &file);
+    assert!(node.run(["export", &root]).ok().stdout.len() > 24 << 20);
+    let grown = node.memory_now().saturating_sub(before);
+    assert!(grown < 320 << 20, "{grown} bytes; 40 windows of 16 MiB are twice the limit");
+    let content = fs::read(&file).expect("it is there");
+    for (at, mut reader) in stalled.into_iter().enumerate() {
+        // A reader whose pipe is closed ends.
+        reader.stdout.take_if(|_| at % 20 != 0);
+        let rest = reader.wait_with_output().expect("it ends").stdout;
+        assert!(at % 20 != 0 || rest == content[1..]);
+    }
 }

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// Pieces that wait for a slow client; what makes them waits with them.
-const PIECES: usize = 8;
+const PIECES: usize = 4;
 
 struct Routes(Router<Api<Node>>);
 

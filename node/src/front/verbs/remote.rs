@@ -182,11 +182,12 @@ impl Verb for OpenRequest {
                     Err(why) => Some((Err(Error::failed(format!("A question cannot be read: {why}"))), None)),
                 }
             });
-            let source = found.source;
+            let (source, window) = (found.source, node.rooms().export.window());
             let answers = questions.enumerate().map(move |(at, question)| {
-                let (source, reference) = (source.clone(), reference.clone());
+                let (source, reference, window) = (source.clone(), reference.clone(), window.clone());
                 async move {
                     let (cid, bytes) = question?;
+                    let _lease = window.acquire(bytes).await;
                     let given = ChunkSource::chunk(&source, cid, bytes).await;
                     let (chunk, from) = given.map_err(|why| Error::from(fetch_error(&reference, &why)))?;
                     Ok(Given::encode(at as u32 + 1, &chunk, from))

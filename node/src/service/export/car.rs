@@ -1,7 +1,10 @@
 //! A DAG, or a part of it, as a CAR: its chunks in the order in which a reader needs them, fetched ahead by a bounded
 //! window, and nothing of it kept.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures::{
@@ -14,7 +17,11 @@ use p2p_protocol::{
     dag::{ChunkWalker, Scope, Wanted},
 };
 
-use super::{Result, WriteError, cat::PIECE_BYTES};
+use super::{
+    Result, WriteError,
+    cat::PIECE_BYTES,
+    read_ahead::{ReadBudget, ReadLease, ReadWindow},
+};
 use crate::service::{
     fetch::{ChunkSource, FetchError},
     inspect::{Resolved, dag_error, fetch_error},
@@ -22,8 +29,10 @@ use crate::service::{
 
 /// Chunks that are fetched ahead of the reader.
 const AHEAD_CHUNKS: usize = 16;
-/// Bytes of those that are here already: then only the very next one is sent for.
-const AHEAD_BYTES: usize = 16 << 20;
+/// Bytes that a lone reader has here or on their way. Beyond its window only the very next chunk is requested.
+const AHEAD_BYTES: u64 = 32 << 20;
+/// What a chunk counts for until its length is known: the default chunk size.
+const UNKNOWN_BYTES: u64 = 1 << 20;
 /// What a chunk is expected to weigh.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
@@ -49,9 +58,9 @@ struct Reading<S> {
     source: S,
     reference: String,
     walker: ChunkWalker,
-    /// What was sent for; those that are here, and how many bytes they have.
-    ahead: BTreeMap<Cid, Option<Fetched>>,
-    ahead_bytes: usize,
+    /// Requested chunks, with the result of those that arrived.
+    ahead: BTreeMap<Cid, (ReadLease, Option<Fetched>)>,
+    window: Arc<ReadWindow>,
     fetching: FuturesUnordered<BoxFuture<'static, (Cid, Fetched)>>,
     /// What is given out next.
     pieces: VecDeque<Bytes>,
@@ -62,19 +71,21 @@ pub(super) fn stream<S: ChunkSource>(
     found: Resolved<S>,
     reference: &str,
     wanted: Archived,
+    budget: &ReadBudget,
 ) -> Result<BoxStream<'static, Result<Bytes>>> {
     if found.source.opens() {
         return Err(WriteError::Sealed(reference.to_owned()));
     }
     let root = *found.chunk.cid();
     let way = if wanted.way { &found.way[..] } else { &[] };
+    let window = budget.window(AHEAD_BYTES);
     let reading = Reading {
         source: found.source,
         reference: reference.to_owned(),
         walker: ChunkWalker::new(way, root, wanted.scope, wanted.repeats),
         // It was fetched to find out what it is.
-        ahead_bytes: found.chunk.len(),
-        ahead: BTreeMap::from([(root, Some(Ok(found.chunk)))]),
+        ahead: BTreeMap::from([(root, (window.lease(found.chunk.len() as u64), Some(Ok(found.chunk))))]),
+        window,
         fetching: FuturesUnordered::new(),
         pieces: VecDeque::from([car::header(&[root]).into()]),
     };
@@ -107,21 +118,20 @@ impl<S: ChunkSource> Reading<S> {
     async fn chunk(&mut self, cid: Cid) -> Fetched {
         loop {
             self.fill();
-            if let Some(Some(_)) = self.ahead.get(&cid)
-                && let Some(Some(fetched)) = self.ahead.remove(&cid)
+            if let Some((_, Some(_))) = self.ahead.get(&cid)
+                && let Some((_, Some(fetched))) = self.ahead.remove(&cid)
             {
-                self.ahead_bytes -= length(&fetched);
                 return fetched;
             }
             let Some((came, fetched)) = self.fetching.next().await else { return Err(FetchError::Stopped) };
-            self.ahead_bytes += length(&fetched);
-            self.ahead.insert(came, Some(fetched));
+            let lease = self.window.lease(length(&fetched) as u64);
+            self.ahead.insert(came, (lease, Some(fetched)));
         }
     }
 
     fn fill(&mut self) {
         for (place, cid) in self.walker.upcoming(AHEAD_CHUNKS).enumerate() {
-            let full = self.fetching.len() >= AHEAD_CHUNKS || self.ahead_bytes >= AHEAD_BYTES;
+            let full = self.fetching.len() >= AHEAD_CHUNKS || !self.window.has_room();
             if place > 0 && full {
                 return;
             }
@@ -129,7 +139,7 @@ impl<S: ChunkSource> Reading<S> {
                 continue;
             }
             let source = self.source.clone();
-            self.ahead.insert(cid, None);
+            self.ahead.insert(cid, (self.window.lease(UNKNOWN_BYTES), None));
             let fetching = async move { (cid, source.chunk(cid, CHUNK_BYTES).await.map(|(chunk, _)| chunk)) };
             self.fetching.push(fetching.boxed());
         }

@@ -1,5 +1,7 @@
 //! A file's bytes in order, read ahead by a bounded window.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -11,13 +13,16 @@ use p2p_protocol::{
     dag::{FileWalker, Node, Step, check_leaf},
 };
 
-use super::{Result, WriteError};
+use super::{
+    Result, WriteError,
+    read_ahead::{ReadBudget, ReadLease, ReadWindow},
+};
 use crate::service::{
     fetch::{ChunkSource, FetchError},
     inspect::{Resolved, dag_error, fetch_error},
 };
 
-/// Content bytes that are fetched ahead of the reader: what several peers deliver while it looks away.
+/// Content bytes that are fetched ahead of a lone reader: what several peers deliver while it looks away.
 const AHEAD_BYTES: u64 = 16 << 20;
 /// Leaves that are fetched ahead, however small.
 const AHEAD_LEAVES: usize = 64;
@@ -32,9 +37,9 @@ struct Reading<S> {
     source: S,
     reference: String,
     walker: FileWalker,
-    /// Leaves on their way, in the order of the file, and their content bytes together.
-    ahead: FuturesOrdered<BoxFuture<'static, (u64, Result<Bytes>)>>,
-    ahead_bytes: u64,
+    /// Leaves on their way, in the order of the file.
+    ahead: FuturesOrdered<BoxFuture<'static, (ReadLease, Result<Bytes>)>>,
+    window: Arc<ReadWindow>,
     /// A node that must be read before the walk goes on.
     inner: Option<BoxFuture<'static, Fetched>>,
     /// What is left of a leaf that is being given out.
@@ -47,6 +52,7 @@ pub(super) fn stream<S: ChunkSource>(
     reference: &str,
     offset: u64,
     length: Option<u64>,
+    budget: &ReadBudget,
 ) -> Result<BoxStream<'static, Result<Bytes>>> {
     match found.node() {
         Node::Leaf(_) | Node::File { .. } => {}
@@ -61,7 +67,7 @@ pub(super) fn stream<S: ChunkSource>(
         reference: reference.to_owned(),
         walker,
         ahead: FuturesOrdered::new(),
-        ahead_bytes: 0,
+        window: budget.window(AHEAD_BYTES),
         inner: None,
         piece: Bytes::new(),
     };
@@ -87,10 +93,7 @@ impl<S: ChunkSource> Reading<S> {
                 }
             };
             tokio::select! {
-                Some((length, bytes)) = self.ahead.next() => {
-                    self.ahead_bytes -= length;
-                    self.piece = bytes?;
-                }
+                Some((_lease, bytes)) = self.ahead.next() => self.piece = bytes?,
                 node = inner => {
                     self.inner = None;
                     let (chunk, _) = node.map_err(|why| fetch_error(&self.reference, &why))?;
@@ -102,7 +105,7 @@ impl<S: ChunkSource> Reading<S> {
 
     /// Sends for what comes next, as far as the window allows.
     fn fill(&mut self) {
-        while self.inner.is_none() && self.ahead_bytes < AHEAD_BYTES && self.ahead.len() < AHEAD_LEAVES {
+        while self.inner.is_none() && self.window.has_room() && self.ahead.len() < AHEAD_LEAVES {
             let (source, reference) = (self.source.clone(), self.reference.clone());
             match self.walker.next_step() {
                 None => return,
@@ -110,12 +113,11 @@ impl<S: ChunkSource> Reading<S> {
                     self.inner = Some(async move { source.chunk(cid, 64 * 1024).await }.boxed());
                 }
                 Some(Step::Bytes { bytes, .. }) => {
-                    let length = bytes.len() as u64;
-                    self.ahead_bytes += length;
-                    self.ahead.push_back(std::future::ready((length, Ok(bytes))).boxed());
+                    let lease = self.window.lease(bytes.len() as u64);
+                    self.ahead.push_back(std::future::ready((lease, Ok(bytes))).boxed());
                 }
                 Some(Step::Leaf { cid, length, skip, take, .. }) => {
-                    self.ahead_bytes += length;
+                    let lease = self.window.lease(length);
                     let leaf = async move {
                         // Both are within the leaf, whose length is checked.
                         let range = skip as usize..(skip + take) as usize;
@@ -129,7 +131,7 @@ impl<S: ChunkSource> Reading<S> {
                         let bytes = check_leaf(&chunk, length).map_err(|why| dag_error(&reference, why))?;
                         Ok(bytes.slice(range))
                     };
-                    self.ahead.push_back(leaf.map(move |bytes| (length, bytes)).boxed());
+                    self.ahead.push_back(leaf.map(move |bytes| (lease, bytes)).boxed());
                 }
             }
         }

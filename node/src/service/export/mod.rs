@@ -3,7 +3,7 @@
 //! `get` writes into a partial beside the target ([`target`]), many chunks at once and out of order ([`mod@file`], [`tree`]),
 //! has it all on the disk, and only then gives it its name. What an earlier `get` left in the partial is hashed and
 //! kept. Nothing is put into the store. What is under way at once is bounded by [`WINDOW_BYTES`],
-//! [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`].
+//! [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and for all readers together by [`read_ahead`].
 
 mod aside;
 mod car;
@@ -13,6 +13,7 @@ mod file;
 mod modes;
 mod names;
 mod own;
+mod read_ahead;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -34,9 +35,15 @@ use p2p_protocol::{
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 
-pub use self::{car::Archived, error::WriteError, target::Existing};
+pub use self::{
+    car::Archived,
+    error::WriteError,
+    read_ahead::{ReadLease, ReadWindow},
+    target::Existing,
+};
 use self::{
     modes::Modes,
+    read_ahead::ReadBudget,
     target::{Target, Wanted},
 };
 use super::{
@@ -48,9 +55,9 @@ use super::{
     reason::{Skipped, reason},
 };
 
-/// Chunk bytes that one `get` has under way, from the ask to the disk: what several peers at 20 ms need, and a fraction
+/// Chunk bytes that a lone `get` has under way, from the ask to the disk: what several peers at 20 ms need, and a fraction
 /// of a daemon's memory.
-const WINDOW_BYTES: usize = 40 << 20;
+const WINDOW_BYTES: u64 = 40 << 20;
 /// Chunks that are under way, however small: enough for eight questions, since small ones are asked for together. The first
 /// that is longer than its file says ends the work, so that a file cannot fill the memory with them.
 const WINDOW_CHUNKS: usize = 512;
@@ -103,12 +110,18 @@ pub struct Export {
     inspect: Inspect,
     scratch: PathBuf,
     blocking: Blocking,
+    budget: ReadBudget,
 }
 
 impl Export {
     /// Writes what `inspect` finds; `scratch` is a directory for what does not fit into memory.
     pub fn new(inspect: Inspect, scratch: PathBuf, blocking: Blocking) -> Self {
-        Self { inspect, scratch, blocking }
+        Self { inspect, scratch, blocking, budget: ReadBudget::default() }
+    }
+
+    /// Opens the read-ahead window of a `get` whose files another process writes.
+    pub fn window(&self) -> Arc<ReadWindow> {
+        self.budget.window(WINDOW_BYTES)
     }
 
     /// Fetches a file, a directory or a symbolic link, verifies it and writes it. Dropping the future ends the work; what
@@ -128,7 +141,7 @@ impl Export {
             self.blocking.run(move || target::check_early(&output, existing)).await??;
         }
         let found = self.inspect.resolve(&options.reference).await?;
-        write(found, options, &self.scratch, tree::MOST_WRITTEN, progress, &self.blocking).await
+        write(found, options, &self.scratch, tree::MOST_WRITTEN, progress, &self.blocking, &self.budget).await
     }
 
     /// A file's bytes in order, `length` of them (or all) from `offset` on; none beyond its end. The outer error is what
@@ -159,7 +172,7 @@ impl Export {
         offset: u64,
         length: Option<u64>,
     ) -> Result<BoxStream<'static, Result<Bytes>>> {
-        cat::stream(found, reference, offset, length)
+        cat::stream(found, reference, offset, length, &self.budget)
     }
 
     /// What was found as a CAR, piece by piece, as far as it is `wanted`; `reference` is what it is called. Dropping the
@@ -174,7 +187,7 @@ impl Export {
         reference: &str,
         wanted: Archived,
     ) -> Result<BoxStream<'static, Result<Bytes>>> {
-        car::stream(found, reference, wanted)
+        car::stream(found, reference, wanted, &self.budget)
     }
 }
 
@@ -190,7 +203,7 @@ pub async fn write_out<S: ChunkSource>(
     progress: &watch::Sender<Progress>,
     blocking: &Blocking,
 ) -> Result<Written> {
-    write(found, options, scratch, tree::MOST_WRITTEN, progress, blocking).await
+    write(found, options, scratch, tree::MOST_WRITTEN, progress, blocking, &ReadBudget::default()).await
 }
 
 /// Writes what was found where `options` say, of a tree `most` entries at most.
@@ -201,6 +214,7 @@ async fn write<S: ChunkSource>(
     most: u64,
     progress: &watch::Sender<Progress>,
     blocking: &Blocking,
+    budget: &ReadBudget,
 ) -> Result<Written> {
     let wanted = Wanted {
         label: found.label.clone(),
@@ -223,7 +237,7 @@ async fn write<S: ChunkSource>(
     let job = Arc::new(Job {
         source: found.source,
         reference,
-        bytes: Semaphore::new(WINDOW_BYTES),
+        window: budget.window(WINDOW_BYTES),
         chunks: Semaphore::new(WINDOW_CHUNKS),
         tally: Mutex::new(Tally { distinct: Distinct::new(scratch), from: BTreeMap::new(), skipped: Vec::new() }),
         modes,
@@ -266,7 +280,7 @@ fn job_scratch_error(why: &io::Error) -> WriteError {
 struct Job<S> {
     source: S,
     reference: String,
-    bytes: Semaphore,
+    window: Arc<ReadWindow>,
     chunks: Semaphore,
     tally: Mutex<Tally>,
     modes: Modes,
@@ -289,7 +303,7 @@ struct Tally {
 /// The right to have a chunk under way.
 struct Permit<'a> {
     _chunk: tokio::sync::SemaphorePermit<'a>,
-    _bytes: tokio::sync::SemaphorePermit<'a>,
+    _bytes: ReadLease,
 }
 
 impl<S: ChunkSource> Job<S> {
@@ -306,11 +320,9 @@ impl<S: ChunkSource> Job<S> {
 
     /// Waits until a chunk that should have `bytes` bytes may be under way.
     async fn permit(&self, bytes: u64) -> Result<Permit<'_>> {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).clamp(1024, p2p_protocol::MAX_CHUNK_BYTES as u32);
-        let closed = |_| Unfinished;
         // The number first: whoever waits for bytes then has a place, and nobody holds bytes while waiting.
-        let chunk = self.chunks.acquire().await.map_err(closed)?;
-        let bytes = self.bytes.acquire_many(bytes).await.map_err(closed)?;
+        let chunk = self.chunks.acquire().await.map_err(|_| Unfinished)?;
+        let bytes = self.window.acquire(bytes.max(1024)).await;
         Ok(Permit { _chunk: chunk, _bytes: bytes })
     }
 

@@ -56,9 +56,17 @@ impl Place {
     async fn get_with(&self, root: Cid, label: &str, options: GetOptions) -> Result<Written> {
         let found = resolved(root, &[], label, self.memory.clone()).await?;
         let (progress, _) = watch::channel(Progress::default());
-        write(found, options, &self.path("tmp"), MOST, &progress, &Blocking::new(Layer::alone()))
-            .await
-            .map_err(Error::from)
+        write(
+            found,
+            options,
+            &self.path("tmp"),
+            MOST,
+            &progress,
+            &Blocking::new(Layer::alone()),
+            &ReadBudget::default(),
+        )
+        .await
+        .map_err(Error::from)
     }
 
     async fn get(&self, root: Cid, label: &str) -> Result<Written> {
@@ -263,7 +271,7 @@ async fn a_leaf_that_is_longer_than_its_parent_says_is_not_kept_until_it_is_writ
     let job = Job {
         source: place.memory.clone(),
         reference: "it".to_owned(),
-        bytes: Semaphore::new(WINDOW_BYTES),
+        window: ReadBudget::default().window(WINDOW_BYTES),
         chunks: Semaphore::new(WINDOW_CHUNKS),
         tally: Mutex::new(Tally {
             distinct: Distinct::new(&place.path("tmp")),
@@ -491,7 +499,7 @@ fn a_twentieth_of_the_inodes_is_left_where_they_are_counted() {
 
 async fn cat(place: &Place, root: Cid, offset: u64, length: Option<u64>) -> Result<Vec<u8>> {
     let found = resolved(root, &[], "x", place.memory.clone()).await?;
-    let pieces: Vec<Bytes> = cat::stream(found, "it", offset, length)?.try_collect().await?;
+    let pieces: Vec<Bytes> = cat::stream(found, "it", offset, length, &ReadBudget::default())?.try_collect().await?;
     Ok(pieces.concat())
 }
 

@@ -1,0 +1,119 @@
+//! The memory that all readers of a node share for chunks that they fetch ahead.
+//!
+//! A reader's window shrinks by the share of the budget that other readers hold: a lone reader has all of its window, and
+//! busy readers converge on equal shares. No reader waits for another, because [`FLOOR_BYTES`] are always granted. The
+//! total is at most [`BUDGET_BYTES`], plus the floor and one chunk for each reader.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use p2p_protocol::MAX_CHUNK_BYTES;
+use tokio::sync::{Mutex, Notify};
+
+/// An eighth of the memory limit of the Kubernetes manifest, and more than the largest window.
+const BUDGET_BYTES: u64 = 64 << 20;
+/// The smallest window: small chunks are still requested in batches.
+const FLOOR_BYTES: u64 = 256 * 1024;
+
+/// The bytes that all readers hold. Clones share the count.
+#[derive(Clone, Default, Debug)]
+pub(super) struct ReadBudget(Arc<AtomicU64>);
+
+impl ReadBudget {
+    /// Opens the window of a reader that fetches `lone_bytes` ahead while it is the only one.
+    pub(super) fn window(&self, lone_bytes: u64) -> Arc<ReadWindow> {
+        let (held, queue, released) = Default::default();
+        Arc::new(ReadWindow { budget: self.clone(), lone_bytes, held, queue, released })
+    }
+}
+
+/// One reader's share of the budget.
+#[derive(Debug)]
+pub struct ReadWindow {
+    budget: ReadBudget,
+    lone_bytes: u64,
+    held: AtomicU64,
+    /// Orders this reader's waiting fetches, so that a release wakes only the first.
+    queue: Mutex<()>,
+    released: Notify,
+}
+
+impl ReadWindow {
+    /// Whether the reader may fetch another chunk. Always true while it holds none.
+    pub(super) fn has_room(&self) -> bool {
+        let held = self.held.load(Relaxed);
+        let of_others = self.budget.0.load(Relaxed).saturating_sub(held);
+        held < FLOOR_BYTES.max(self.lone_bytes * BUDGET_BYTES.saturating_sub(of_others) / BUDGET_BYTES)
+    }
+
+    /// Counts a chunk of `bytes`, whether there is room or not.
+    pub(super) fn lease(self: &Arc<Self>, bytes: u64) -> ReadLease {
+        // A parent node can claim any length.
+        let bytes = bytes.min(MAX_CHUNK_BYTES as u64);
+        self.held.fetch_add(bytes, Relaxed);
+        self.budget.0.fetch_add(bytes, Relaxed);
+        ReadLease { window: self.clone(), bytes }
+    }
+
+    /// Counts a chunk of `bytes` once there is room. Waits only for this reader's own leases. Cancel-safe.
+    pub async fn acquire(self: &Arc<Self>, bytes: u64) -> ReadLease {
+        let _first = self.queue.lock().await;
+        while !self.has_room() {
+            self.released.notified().await;
+        }
+        self.lease(bytes)
+    }
+}
+
+/// A chunk's bytes in the budget, returned on drop.
+#[derive(Debug)]
+pub struct ReadLease {
+    window: Arc<ReadWindow>,
+    bytes: u64,
+}
+
+impl Drop for ReadLease {
+    fn drop(&mut self) {
+        self.window.budget.0.fetch_sub(self.bytes, Relaxed);
+        self.window.held.fetch_sub(self.bytes, Relaxed);
+        self.window.released.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn stalled_reader(budget: &ReadBudget) -> Vec<ReadLease> {
+        let window = budget.window(16 * MIB);
+        std::iter::from_fn(|| window.has_room().then(|| window.lease(MIB))).collect()
+    }
+
+    #[test]
+    fn readers_share_the_budget_and_a_lone_reader_has_its_whole_window() {
+        let budget = ReadBudget::default();
+        let readers: Vec<_> = (0..60).map(|_| stalled_reader(&budget)).collect();
+        assert_eq!([0, 1, 59].map(|at| readers[at].len()), [16, 12, 1]);
+        assert!(budget.0.load(Relaxed) <= BUDGET_BYTES + 60 * MIB);
+        drop(readers);
+        assert_eq!(stalled_reader(&budget).len(), 16);
+    }
+
+    #[test]
+    fn a_reader_waits_only_for_itself() {
+        let budget = ReadBudget::default();
+        let _stalled: Vec<_> = (0..60).map(|_| stalled_reader(&budget)).collect();
+        let window = budget.window(40 * MIB);
+        let first = window.acquire(u64::MAX).now_or_never().expect("one chunk is always granted");
+        let mut second = Box::pin(window.acquire(MIB));
+        assert!(second.as_mut().now_or_never().is_none());
+        drop(first);
+        assert!(second.now_or_never().is_some());
+    }
+}
