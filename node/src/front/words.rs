@@ -134,6 +134,7 @@ impl From<WriteError> for Error {
                  version in its place and moves aside what is not in it",
             ),
             WriteError::Special(_) => Self::failed(message).hint("`p2p-node cat` writes into it"),
+            WriteError::OwnData(_) => Self::refused(message).hint("--merge writes into it; -o names another place"),
             WriteError::NoDirectory(_) => Self::failed(message).hint("make it first"),
             WriteError::NoName(_) => Self::usage(message),
             WriteError::Busy(_) => Self::failed(message).hint("wait for it"),

@@ -9,6 +9,27 @@ pub struct Skipped {
     pub reason: String,
 }
 
+/// The first skipped entries of an add or a get: as many as fit into one line of the local API.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct SkippedList {
+    pub(super) entries: Vec<Skipped>,
+    bytes: usize,
+}
+
+impl SkippedList {
+    const MAX_ENTRIES: usize = 10_000;
+    /// A line has 4 MiB, and JSON's escapes make text longer.
+    const MAX_BYTES: usize = 1536 * 1024;
+
+    /// Adds an entry unless the list is full.
+    pub(super) fn push(&mut self, path: String, reason: String) {
+        if self.entries.len() < Self::MAX_ENTRIES && self.bytes < Self::MAX_BYTES {
+            self.bytes += path.len() + reason.len();
+            self.entries.push(Skipped { path, reason });
+        }
+    }
+}
+
 /// What the system says of a failure, without its number: "permission denied".
 pub fn reason(error: &std::io::Error) -> String {
     let text = error.to_string();

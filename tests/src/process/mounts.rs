@@ -1,4 +1,4 @@
-//! A small disk that can be filled, or whose power can be cut: a tmpfs, or an ext4 in a file, in a mount namespace of its own, which a sleeping process holds open.
+//! A small disk that can be filled, or whose power can be cut: a tmpfs, or an ext4, exFAT or NTFS in a file, in a mount namespace of its own, which a sleeping process holds open.
 //!
 //! Needs root and util-linux (`unshare`, `nsenter`). Nothing is mounted where anybody else sees it; the mount goes when its
 //! holder does.
@@ -30,6 +30,26 @@ impl SmallDisk {
     /// copy of the file is what a power cut leaves.
     pub fn image(file: &Path) -> Result<Self, String> {
         Self::mount(r#"mount -t ext4 -o loop,commit=300 "$1" "$0""#, file.as_os_str())
+    }
+
+    /// Formats 32 MiB in `file` as exFAT and mounts them with FUSE, or says why that cannot be done here.
+    pub fn exfat(file: &Path) -> Result<Self, String> {
+        // A loop device that is detached while it is open goes with its last user.
+        let mount = r#"mkfs.exfat "$1" && l=$(losetup -f --show "$1") && exec 3<"$l" && losetup -d "$l" &&
+            exec mount.exfat-fuse -d "$l" "$0""#;
+        Self::fuse(mount, file).map_err(|why| format!("{why}; exFAT also needs exfatprogs and exfat-fuse"))
+    }
+
+    /// The same for NTFS, with the rules that Windows has for names.
+    pub fn ntfs(file: &Path) -> Result<Self, String> {
+        let mount = r#"mkntfs -F -Q "$1" && exec lowntfs-3g -o no_detach,ignore_case,windows_names "$1" "$0""#;
+        Self::fuse(mount, file).map_err(|why| format!("{why}; NTFS also needs ntfs-3g"))
+    }
+
+    /// `driver` stays in the foreground and becomes the holder, so that it cannot outlive the test.
+    fn fuse(driver: &str, file: &Path) -> Result<Self, String> {
+        let report = r#"until mountpoint -q "$0"; do [ -e /proc/$$/cwd ] || exit; sleep 0.05; done; echo mounted"#;
+        Self::mount(&format!(r#"({report}) & exec >/dev/null; truncate -s 32M "$1" && {driver}"#), file.as_os_str())
     }
 
     fn mount(command: &str, argument: &OsStr) -> Result<Self, String> {

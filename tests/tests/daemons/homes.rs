@@ -3,7 +3,7 @@
 use std::{
     fs,
     os::unix::{
-        fs::{FileTypeExt as _, PermissionsExt as _, symlink},
+        fs::{PermissionsExt as _, symlink},
         net::UnixListener,
         process::CommandExt as _,
     },
@@ -54,6 +54,8 @@ fn a_home_is_added_without_what_is_no_file_of_its_user() {
     assert_eq!(node.json_lines(["ls"]).len(), 1, "a dry run publishes nothing");
     node.run(["add", "--name", "home", "--exclude", "*.tmp", utf8(home.path())]).ok();
     node.run_json(["cat", "home/Documents/old/draft.tmp"]).failure(4, "not_found");
+    let refused = node.run_json(["get", "home/.local", utf8(home.path()), "--force"]).failure(6, "refused");
+    assert!(refused.contains("data directory") && refused.contains("--merge"), "{refused}");
 }
 
 #[test]
@@ -156,9 +158,10 @@ fn outputs_that_are_no_files_are_written_into() {
     });
     run(&["get", &root, "-o", "pipe", "--force"]);
     assert!(reader.join().expect("it ends") == content);
-    run(&["get", &root, "-o", "/dev/null", "--force"]);
-    assert!(fs::metadata("/dev/null").expect("it is there").file_type().is_char_device());
-    assert!(tree::strangers(work.path(), &["film", "pipe"]).is_empty());
+    // As /dev/stdout is: the path must not follow the bytes.
+    symlink("/dev/fd/1", work.join("stdout")).expect("fresh");
+    assert!(run(&["get", &root, "-o", "stdout", "--force"]) == content);
+    assert!(tree::strangers(work.path(), &["film", "pipe", "stdout"]).is_empty());
     run(&["get", &root, "copy"]);
     tree::assert_same(&file, &work.join("copy"));
 }

@@ -10,6 +10,7 @@ mod namespaces;
 mod reach;
 #[cfg(target_os = "linux")]
 mod service;
+mod sticks;
 
 use std::process::ExitCode;
 
@@ -32,6 +33,7 @@ fn main() -> ExitCode {
         faults::trials(),
         addresses::trials(),
         reach::trials(),
+        sticks::trials(),
     ];
     let trials = trials.into_iter().flatten();
     #[cfg(target_os = "linux")]

@@ -2,13 +2,12 @@
 
 use std::{
     fs::Permissions,
-    io::{self, IsTerminal as _, Write},
+    io::{self, Write},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
 use clap::Args;
-use tempfile::NamedTempFile;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
@@ -26,6 +25,7 @@ use crate::{
         api::client::{Client, Content},
         verbs::{export::ExportRequest, import::ImportRequest},
     },
+    service::export::sync_file,
 };
 
 /// Arguments of `export`.
@@ -60,16 +60,13 @@ pub struct Import {
 pub(super) async fn run(verb: Export, client: &Client) -> Result<(), Failure> {
     let request = ExportRequest { reference: verb.reference, fresh: verb.fresh };
     let path = verb.output.as_deref().unwrap_or(Path::new("-"));
-    if let Some(mut into) = special::open(path)? {
+    if let Some(into) = special::open(path)? {
         if into.is_terminal() {
             return Err(Error::usage("A CAR is no text, and is not written to a terminal")
                 .hint("give -o FILE, or send it on")
                 .into());
         }
-        let mut content = ask(client, &request).await?;
-        while let Some(bytes) = content.next().await? {
-            into.write_all(&bytes).map_err(Failure::stdout)?;
-        }
+        into.write(ask(client, &request).await?).await?;
         return Ok(());
     }
     let path = absolute(path)?;
@@ -89,15 +86,19 @@ pub(super) async fn run(verb: Export, client: &Client) -> Result<(), Failure> {
         while let Some(bytes) = content.next().await? {
             file.write_all(&bytes).map_err(cannot)?;
         }
-        file.as_file().sync_all().map_err(cannot)
+        sync_file(file.as_file()).map_err(cannot)
     };
     tokio::select! {
         written = writing => written?,
         // So that nothing is left of it.
         _ = tokio::signal::ctrl_c() => return Err(Error::failed("It was interrupted").into()),
     }
-    let persist = if verb.force { NamedTempFile::persist } else { NamedTempFile::persist_noclobber };
-    persist(file, &path).map_err(|why| cannot(why.error))?;
+    let persisted = match file.persist_noclobber(&path) {
+        // exFAT and some shares have neither an exclusive rename nor hard links.
+        Err(refused) if verb.force || path.symlink_metadata().is_err() => refused.file.persist(&path),
+        persisted => persisted,
+    };
+    persisted.map_err(|why| cannot(why.error))?;
     Ok(())
 }
 

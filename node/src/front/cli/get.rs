@@ -1,11 +1,6 @@
 //! `get REF`.
 
-use std::{
-    fs::File,
-    io::Write as _,
-    path::{Path, PathBuf},
-    time::Instant,
-};
+use std::{path::PathBuf, time::Instant};
 
 use clap::Args;
 use rustix::fs::Mode;
@@ -17,7 +12,8 @@ use super::{
     args::Global,
     output::{self, Failure, Output, one, warn_of_version},
     progress::Meter,
-    remote, special,
+    remote,
+    special::{self, SpecialOutput},
 };
 use crate::{
     error::{Error, Kind},
@@ -64,9 +60,9 @@ pub(super) async fn run(verb: Get, client: &Client, global: &Global, output: &mu
     let Get { reference, destination, output: named, force, merge, fresh } = verb;
     let named = named.or(destination);
     if let Some(path) = &named
-        && let Some(file) = special::open(path)?
+        && let Some(special) = special::open(path)?
     {
-        return pour(client, reference, fresh, (path, file), output).await;
+        return pour(client, reference, fresh, special, output).await;
     }
     let meter = Meter::new("get", &reference, global);
     let output_path = named.as_deref().map(absolute).transpose()?;
@@ -106,25 +102,21 @@ async fn pour(
     client: &Client,
     reference: String,
     fresh: bool,
-    (path, mut file): (&Path, File),
+    special: SpecialOutput<'_>,
     output: &mut Output,
 ) -> Result<(), Failure> {
     let began = Instant::now();
     let request = CatRequest { reference: reference.clone(), offset: 0, length: None, fresh };
-    let into = |error: Error| match error.kind {
-        Kind::Failed => error.hint("a directory needs a place of its own: name one that is not there yet"),
-        _ => error,
-    };
-    let mut content = client.content(&request).await.map_err(into)?;
+    let content = client.content(&request).await?;
     warn_of_version(content.version_difference());
-    let mut size = 0;
-    while let Some(bytes) = content.next().await? {
-        size += bytes.len() as u64;
-        file.write_all(&bytes).map_err(Failure::stdout)?;
-    }
-    if path.as_os_str() == "-" {
-        return Ok(());
-    }
+    let size = special.write(content).await.map_err(|failure| match failure {
+        // The daemon's hint is meant for `cat`.
+        Failure::Error(error) if error.message.starts_with("cannot print") => {
+            error.hint("only a file goes into a pipe or a device: name a new path, or use `p2p-node export`").into()
+        }
+        failure => failure,
+    })?;
+    let Some(path) = special.path else { return Ok(()) };
     if !output.is_json() {
         return output.path(&path.to_string_lossy());
     }
@@ -151,7 +143,7 @@ fn show(got: &Got, output: &mut Output) -> Result<(), Failure> {
     }
     output.flush()?;
     if let Some(aside) = &got.aside {
-        output::note(&format!("what was in {} and is not in this version is now in {aside}", got.path));
+        output::note(&format!("what this version replaced in {} is now in {aside}", got.path));
     }
     if got.skipped.is_empty() {
         return Ok(());

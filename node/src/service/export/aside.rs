@@ -14,70 +14,100 @@ use rustix::{
     io::Errno,
 };
 
+use super::modes::unlock;
+
 /// How much of two files is compared at a time.
 const PIECE_BYTES: usize = 256 * 1024;
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 const FILE: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
-/// Removes from what is called `name` in `old` all that `new_name` in `new` has as well, and directories in which nothing is
-/// left. Gives whether something is. Blocks.
+/// Removes from what is called `name` in `old` all that `new_name` in `new` has as well. Returns whether
+/// something is left. Blocks.
 pub(super) fn prune(old: &OwnedFd, name: &str, new: &OwnedFd, new_name: &str) -> io::Result<bool> {
-    prune_entry(old, &CString::new(name)?, Some((new, &CString::new(new_name)?)))
+    prune_entry(old, &CString::new(name)?, new, &CString::new(new_name)?)
 }
 
-fn prune_entry(old: &OwnedFd, name: &CString, new: Option<(&OwnedFd, &CString)>) -> io::Result<bool> {
-    if kind(&look(old, name)?) == FileType::Directory {
-        let below = rustix::fs::openat(old, name, DIRECTORY, Mode::empty())?;
-        let other = new.and_then(|(new, name)| rustix::fs::openat(new, name, DIRECTORY, Mode::empty()).ok());
-        let mut left = false;
-        for entry in names(&below)? {
-            left |= prune_entry(&below, &entry, other.as_ref().map(|other| (other, &entry)))?;
-        }
-        if !left {
-            rustix::fs::unlinkat(old, name, AtFlags::REMOVEDIR)?;
-        }
-        return Ok(left);
+fn prune_entry(old: &OwnedFd, name: &CString, new: &OwnedFd, new_name: &CString) -> io::Result<bool> {
+    if is_same(old, name, new, new_name)? {
+        return Ok(rustix::fs::unlinkat(old, name, AtFlags::empty()).is_err());
     }
-    match new {
-        Some((new, new_name)) if is_same(old, name, new, new_name)? => {
-            rustix::fs::unlinkat(old, name, AtFlags::empty())?;
-            Ok(false)
-        }
-        _ => Ok(true),
+    let (Ok(below), Ok(other)) = (enter(old, name), enter(new, new_name)) else { return Ok(true) };
+    // Another disk that is mounted here keeps its files.
+    if rustix::fs::fstat(&below)?.st_dev != rustix::fs::fstat(&other)?.st_dev {
+        return Ok(true);
     }
+    let left = while_writable(&below, || {
+        names(&below)?.iter().try_fold(false, |left, entry| Ok(prune_entry(&below, entry, &other, entry)? || left))
+    })?;
+    Ok(left || rustix::fs::unlinkat(old, name, AtFlags::REMOVEDIR).is_err())
 }
 
 /// Moves all that is in the directory `from` into the directory `into`. What is in its way there, and is not the same, goes
-/// into a directory that `aside` gives, under the same path. Blocks.
-pub(super) fn merge(from: &OwnedFd, into: &OwnedFd, aside: &mut dyn FnMut() -> io::Result<OwnedFd>) -> io::Result<()> {
-    // It may have been restored to a mode that forbids writing, and goes.
-    let _ = rustix::fs::fchmod(from, Mode::RWXU);
-    for name in names(from)? {
-        let there = match look(into, &name) {
-            Ok(there) => Some(kind(&there) == FileType::Directory),
-            Err(why) if why.kind() == io::ErrorKind::NotFound => None,
-            Err(why) => return Err(why),
-        };
-        let comes = kind(&look(from, &name)?) == FileType::Directory;
-        if there == Some(true) && comes {
-            let below = rustix::fs::openat(from, &name, DIRECTORY, Mode::empty())?;
-            let other = rustix::fs::openat(into, &name, DIRECTORY, Mode::empty())?;
-            merge(&below, &other, &mut || directory_in(&aside()?, &name))?;
-            rustix::fs::unlinkat(from, &name, AtFlags::REMOVEDIR)?;
-            continue;
-        }
-        if there.is_some() && !is_same(from, &name, into, &name)? {
-            rustix::fs::renameat(into, &name, aside()?, &name)?;
-        }
-        rustix::fs::renameat(from, &name, into, &name)?;
+/// into a directory that `aside` gives, under the same path. A file with the same bytes stays untouched, unless the version
+/// has `preserved` modes and times. Blocks.
+pub(super) fn merge(
+    from: &OwnedFd,
+    into: &OwnedFd,
+    preserved: bool,
+    aside: &mut dyn FnMut() -> io::Result<OwnedFd>,
+) -> io::Result<()> {
+    let _ = unlock(from);
+    while_writable(into, || names(from)?.iter().try_for_each(|name| merge_entry(from, into, name, preserved, aside)))
+}
+
+fn merge_entry(
+    from: &OwnedFd,
+    into: &OwnedFd,
+    name: &CString,
+    preserved: bool,
+    aside: &mut dyn FnMut() -> io::Result<OwnedFd>,
+) -> io::Result<()> {
+    let there = match look(into, name) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => return relocate(from, into, name),
+        there => kind(&there?),
+    };
+    if there == FileType::Directory && kind(&look(from, name)?) == FileType::Directory {
+        merge(&enter(from, name)?, &enter(into, name)?, preserved, &mut || directory_in(&aside()?, name))?;
+        return Ok(rustix::fs::unlinkat(from, name, AtFlags::REMOVEDIR)?);
     }
-    Ok(())
+    if !is_same(from, name, into, name)? {
+        relocate(into, &aside()?, name)?;
+    } else if !preserved {
+        return Ok(rustix::fs::unlinkat(from, name, AtFlags::empty())?);
+    }
+    relocate(from, into, name)
+}
+
+/// Moves an entry into another directory. A directory must be writable for that, because its `..` changes.
+fn relocate(from: &OwnedFd, into: &OwnedFd, name: &CString) -> io::Result<()> {
+    let rename = || match rustix::fs::renameat(from, name, into, name) {
+        Err(Errno::XDEV) => Err(io::Error::other(format!(
+            "the place of {} is on another disk; get the folder that is mounted there by itself",
+            name.to_string_lossy()
+        ))),
+        done => Ok(done?),
+    };
+    enter(from, name).map_or_else(|_| rename(), |directory| while_writable(&directory, rename))
+}
+
+/// Runs `work` with a read-only directory unlocked.
+fn while_writable<T>(directory: &OwnedFd, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let before = unlock(directory);
+    let done = work();
+    if let Some(mode) = before {
+        rustix::fs::fchmod(directory, mode)?;
+    }
+    done
+}
+
+fn enter(above: &OwnedFd, name: &CString) -> io::Result<OwnedFd> {
+    Ok(rustix::fs::openat(above, name, DIRECTORY, Mode::empty())?)
 }
 
 /// The directory `name` in `above`, made if it is not there.
 fn directory_in(above: &OwnedFd, name: &CString) -> io::Result<OwnedFd> {
     match rustix::fs::mkdirat(above, name, Mode::RWXU) {
-        Ok(()) | Err(Errno::EXIST) => Ok(rustix::fs::openat(above, name, DIRECTORY, Mode::empty())?),
+        Ok(()) | Err(Errno::EXIST) => enter(above, name),
         Err(why) => Err(why.into()),
     }
 }

@@ -15,6 +15,8 @@ pub enum WriteError {
     Taken(String),
     #[error("cannot write {0}: it is a device or a pipe, which is not replaced")]
     Special(String),
+    #[error("cannot replace {0}: it contains the data directory of this node")]
+    OwnData(String),
     #[error("cannot write into {0}: there is no such directory")]
     NoDirectory(String),
     #[error("cannot write to {0}: it does not end in a name that is UTF-8")]

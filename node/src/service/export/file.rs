@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     io,
-    os::unix::fs::{FileExt as _, MetadataExt as _},
+    os::unix::fs::FileExt as _,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -17,7 +17,7 @@ use p2p_protocol::{
     dag::{DagError, FileWalker, Step, check_leaf},
 };
 
-use super::{Job, Permit, Result, WINDOW_CHUNKS, WriteError};
+use super::{Job, Permit, Result, WINDOW_CHUNKS, durable::sync_file, sparse};
 use crate::service::{
     blocking::Unfinished,
     fetch::{ChunkSource, FetchError, Sealed},
@@ -26,12 +26,6 @@ use crate::service::{
 /// Leaves that are here are written together, up to so many bytes: to hand them to a thread costs more than a small one
 /// takes to write.
 const TOGETHER_BYTES: u64 = 64 * 1024;
-/// A larger file is begun only where its disk has room for all of it: a few chunks that link to themselves make a file of a
-/// thousand terabytes, and filling the disk with a part of what cannot fit helps nobody. (A file system that compresses
-/// might have taken a file that is refused here.)
-const ROOM_ASKED_BYTES: u64 = 16 << 20;
-/// What a common file system leaves out at the least.
-const HOLE_BYTES: usize = 4096;
 /// After so many bytes written what is dirty is sent to the disk, so that the last sync finds little left to do.
 const SYNC_EVERY_BYTES: u64 = 64 << 20;
 
@@ -39,19 +33,7 @@ const SYNC_EVERY_BYTES: u64 = 64 << 20;
 pub(super) async fn write<S: ChunkSource>(job: &Job<S>, root: &Chunk, file: Arc<File>) -> Result<u64> {
     let mut walker = FileWalker::new(root, 0..u64::MAX).map_err(|why| job.refused(why))?;
     let size = walker.size();
-    let (present, held_bytes) = match file.metadata() {
-        Ok(found) => (found.len(), found.blocks().saturating_mul(512)),
-        Err(why) => return Err(job.io("the partial", &why)),
-    };
-    if size > ROOM_ASKED_BYTES {
-        let disk = file.clone();
-        let free = job.run(move || rustix::fs::fstatvfs(&*disk)).await?;
-        let free = free.map_err(|why| job.io("the partial", &why.into()))?;
-        let free_bytes = free.f_bavail.saturating_mul(free.f_frsize);
-        if size > free_bytes.saturating_add(held_bytes) {
-            return Err(WriteError::NoRoom { reference: job.reference.clone(), size, free_bytes });
-        }
-    }
+    let present = file.metadata().map_err(|why| job.io("the partial", &why))?.len();
     let turn = Arc::<Mutex<()>>::default();
     let (mut fetching, mut writing) = (FuturesUnordered::new(), FuturesUnordered::new());
     let mut inner: Option<BoxFuture<'_, Result<Chunk>>> = None;
@@ -67,7 +49,7 @@ pub(super) async fn write<S: ChunkSource>(job: &Job<S>, root: &Chunk, file: Arc<
                     writing.push(
                         async move {
                             let length = bytes.len() as u64;
-                            write_at(job, file, bytes, offset).await?;
+                            write_at(job, (file, present), bytes, offset).await?;
                             Ok(length)
                         }
                         .boxed(),
@@ -102,7 +84,7 @@ pub(super) async fn write<S: ChunkSource>(job: &Job<S>, root: &Chunk, file: Arc<
                 if unsynced >= SYNC_EVERY_BYTES && syncing.is_none() {
                     unsynced = 0;
                     let file = file.clone();
-                    syncing = Some(job.run(move || file.sync_data()).boxed());
+                    syncing = Some(job.run(move || sync_file(&file)).boxed());
                 }
             }
             Some(chunk) = OptionFuture::from(inner.as_mut()), if inner.is_some() => {
@@ -212,28 +194,21 @@ fn put(
         pieces.push((offset, check_leaf(&chunk, length).map_err(Unwritten::NoLeaf)?));
         lengths.push((chunk.len(), length));
     }
-    // Zeros behind the file's end are there without being written, and take no room.
-    pieces.retain(|(offset, bytes)| *offset < present || !is_hole(bytes));
     pieces.sort_by_key(|(offset, _)| *offset);
     // The system lets one write to a file at a time, and has the others turn round and round until then.
     let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
     // To write a small leaf costs more than to copy it: those that stand side by side are written as one.
     for run in pieces.chunk_by(|(offset, bytes), (next, _)| offset + bytes.len() as u64 == *next) {
         let written = match run {
-            [(offset, bytes)] => file.write_all_at(bytes, *offset),
+            [(offset, bytes)] => sparse::write(file, bytes, *offset, present),
             _ => {
                 let joined = run.iter().map(|(_, bytes)| &bytes[..]).collect::<Vec<_>>().concat();
-                file.write_all_at(&joined, run[0].0)
+                sparse::write(file, &joined, run[0].0, present)
             }
         };
         written.map_err(Unwritten::Io)?;
     }
     Ok(lengths)
-}
-
-/// Whether a file is shorter on the disk where these bytes are left out.
-pub(super) fn is_hole(bytes: &[u8]) -> bool {
-    bytes.len() >= HOLE_BYTES && bytes.iter().all(|byte| *byte == 0)
 }
 
 /// Whether a file has these bytes already. Blocks.
@@ -242,9 +217,14 @@ pub(super) fn holds(source: &impl ChunkSource, file: &File, cid: Cid, offset: u6
     file.read_exact_at(&mut bytes, offset).is_ok() && source.is(cid, bytes)
 }
 
-async fn write_at<S: ChunkSource>(job: &Job<S>, file: Arc<File>, bytes: bytes::Bytes, offset: u64) -> Result<()> {
+async fn write_at<S: ChunkSource>(
+    job: &Job<S>,
+    (file, present): (Arc<File>, u64),
+    bytes: bytes::Bytes,
+    offset: u64,
+) -> Result<()> {
     let length = bytes.len() as u64;
-    let written = job.run(move || file.write_all_at(&bytes, offset)).await?;
+    let written = job.run(move || sparse::write(&file, &bytes, offset, present)).await?;
     written.map_err(|why| job.io(&job.partial.display().to_string(), &why))?;
     job.wrote(length);
     Ok(())

@@ -8,12 +8,15 @@
 mod aside;
 mod car;
 mod cat;
+mod durable;
 mod error;
 mod file;
 mod modes;
 mod names;
 mod own;
 mod read_ahead;
+mod space;
+mod sparse;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -37,6 +40,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::{
     car::Archived,
+    durable::sync_file,
     error::WriteError,
     read_ahead::{ReadLease, ReadWindow},
     target::Existing,
@@ -52,7 +56,7 @@ use super::{
     fetch::{ChunkSource, FetchError},
     inspect::{Inspect, ReadError, Resolved, dag_error, fetch_error},
     progress::Progress,
-    reason::{Skipped, reason},
+    reason::{Skipped, SkippedList, reason},
 };
 
 /// Chunk bytes that a lone `get` has under way, from the ask to the disk: what several peers at 20 ms need, and a fraction
@@ -66,9 +70,6 @@ const WINDOW_CHUNKS: usize = 512;
 const WINDOW_ENTRIES: usize = 128;
 
 type Result<T, E = WriteError> = std::result::Result<T, E>;
-
-/// Things that a disk did not take as they are, and that are named.
-const MOST_SKIPPED: usize = 10_000;
 
 /// What is to be written, and where.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -141,6 +142,10 @@ impl Export {
             self.blocking.run(move || target::check_early(&output, existing)).await??;
         }
         let found = self.inspect.resolve(&options.reference).await?;
+        if options.existing == Existing::Replace {
+            let (wanted, options, scratch) = (Wanted::of(&found), options.clone(), self.scratch.clone());
+            self.blocking.run(move || target::check_own_data(&wanted, &options, &scratch)).await??;
+        }
         write(found, options, &self.scratch, tree::MOST_WRITTEN, progress, &self.blocking, &self.budget).await
     }
 
@@ -216,13 +221,7 @@ async fn write<S: ChunkSource>(
     blocking: &Blocking,
     budget: &ReadBudget,
 ) -> Result<Written> {
-    let wanted = Wanted {
-        label: found.label.clone(),
-        root: found.source.kept_as(*found.chunk.cid()),
-        directory: found.node().is_directory(),
-        link: matches!(found.node(), Node::Symlink { .. }),
-        metadata: found.node().metadata(),
-    };
+    let wanted = Wanted::of(&found);
     let link = match found.node() {
         Node::Symlink { target, metadata } => Some((target.clone(), *metadata)),
         _ => None,
@@ -230,8 +229,6 @@ async fn write<S: ChunkSource>(
     let (root, metadata) = (found.source.kept_as(*found.chunk.cid()), found.node().metadata());
     let total_bytes = found.node().file_size().or(found.stated_bytes);
     let (reference, modes) = (options.reference.clone(), Modes { umask: options.umask });
-    // An entry's chunks are hardly more than its content.
-    let needed_bytes = total_bytes.or(found.entry_tsize);
     let target = blocking.run(move || Target::open(&wanted, &options)).await??;
     progress.send_modify(|progress| progress.total_bytes = total_bytes);
     let job = Arc::new(Job {
@@ -239,20 +236,31 @@ async fn write<S: ChunkSource>(
         reference,
         window: budget.window(WINDOW_BYTES),
         chunks: Semaphore::new(WINDOW_CHUNKS),
-        tally: Mutex::new(Tally { distinct: Distinct::new(scratch), from: BTreeMap::new(), skipped: Vec::new() }),
+        tally: Mutex::new(Tally {
+            distinct: Distinct::new(scratch),
+            from: BTreeMap::new(),
+            skipped: SkippedList::default(),
+        }),
         modes,
-        needed_bytes,
         progress: progress.clone(),
         partial: target.partial_path(),
         blocking: blocking.clone(),
         steps: TaskTracker::new(),
     });
     job.count(found.chunk.cid(), found.chunk.len(), found.from)?;
-    let written = match &target {
-        Target { file: Some(file), .. } => file::write(&job, &found.chunk, file.clone()).await,
-        Target { tree: Some(top), .. } => tree::write(&job, found.chunk.clone(), top.clone(), most).await,
-        Target { .. } => Ok(0),
+    if let Some(label) = &target.renamed_from {
+        job.renamed(label.clone(), &target.name);
+    }
+    let writing = async {
+        let partial = job.partial.clone();
+        space::check(&job, &found.chunk, total_bytes, move || space::allocated(partial)).await?;
+        match &target {
+            Target { file: Some(file), .. } => file::write(&job, &found.chunk, file.clone()).await,
+            Target { tree: Some(top), .. } => tree::write(&job, found.chunk.clone(), top.clone(), most).await,
+            Target { .. } => Ok(0),
+        }
     };
+    let written = writing.await;
     // Whether it went well or not, the target knows what is to become of the partial.
     let size = match written {
         Ok(size) => size,
@@ -268,7 +276,7 @@ async fn write<S: ChunkSource>(
     let job = Arc::into_inner(job).ok_or(Unfinished)?;
     let Tally { distinct, from, skipped } = job.tally.into_inner().unwrap_or_else(PoisonError::into_inner);
     let chunks = blocking.run(move || distinct.count()).await?.map_err(|why| job_scratch_error(&why))?;
-    Ok(Written { root, path, size, chunks, from, skipped, aside })
+    Ok(Written { root, path, size, chunks, from, skipped: skipped.entries, aside })
 }
 
 fn job_scratch_error(why: &io::Error) -> WriteError {
@@ -284,8 +292,6 @@ struct Job<S> {
     chunks: Semaphore,
     tally: Mutex<Tally>,
     modes: Modes,
-    /// What all of it takes on the disk, as far as that is known.
-    needed_bytes: Option<u64>,
     progress: watch::Sender<Progress>,
     partial: PathBuf,
     blocking: Blocking,
@@ -297,7 +303,7 @@ struct Job<S> {
 struct Tally {
     distinct: Distinct,
     from: BTreeMap<PeerId, u64>,
-    skipped: Vec<Skipped>,
+    skipped: SkippedList,
 }
 
 /// The right to have a chunk under way.
@@ -349,9 +355,12 @@ impl<S: ChunkSource> Job<S> {
     /// Notes what the disk did not take as it is.
     fn skipped(&self, path: String, reason: impl Into<String>) {
         let mut tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
-        if tally.skipped.len() < MOST_SKIPPED {
-            tally.skipped.push(Skipped { path, reason: reason.into() });
-        }
+        tally.skipped.push(path, reason.into());
+    }
+
+    /// Notes an entry that is written under a stand-in name.
+    fn renamed(&self, path: String, name: &str) {
+        self.skipped(path, format!("the disk refuses this name or takes it for another; written as {name}"));
     }
 
     fn wrote(&self, bytes: u64) {

@@ -6,6 +6,8 @@ use rustix::{
     io::Errno,
 };
 
+use super::durable::is_unsupported;
+
 /// The modes of new files and directories.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Modes {
@@ -60,6 +62,22 @@ pub(super) fn restore(file: impl rustix::fd::AsFd, mode: Option<Mode>, metadata:
     }
 }
 
+/// As [`restore`], for a directory. It keeps the set-group-id bit that it inherited in a folder that a group shares.
+pub(super) fn restore_directory(
+    directory: impl rustix::fd::AsFd,
+    mode: Option<Mode>,
+    metadata: &Metadata,
+) -> rustix::io::Result<()> {
+    let inherited = Mode::from_raw_mode(rustix::fs::fstat(&directory)?.st_mode) & Mode::SGID;
+    restore(directory, mode.map(|mode| mode | inherited), metadata)
+}
+
+/// Lets its owner write into a read-only directory. Returns the mode that it had, if that was changed.
+pub(super) fn unlock(directory: impl rustix::fd::AsFd) -> Option<Mode> {
+    let mode = Mode::from_raw_mode(rustix::fs::fstat(&directory).ok()?.st_mode);
+    (!mode.contains(Mode::RWXU) && rustix::fs::fchmod(directory, mode | Mode::RWXU).is_ok()).then_some(mode)
+}
+
 /// Gives a symbolic link its time, where the DAG has it.
 pub(super) fn restore_link(
     directory: impl rustix::fd::AsFd,
@@ -75,7 +93,7 @@ pub(super) fn restore_link(
 /// Some disks keep no modes, or no times of links: of a file of this user's own nothing else is refused.
 fn unless_unknown(done: rustix::io::Result<()>) -> rustix::io::Result<()> {
     match done {
-        Err(Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM) => Ok(()),
+        Err(why) if why == Errno::PERM || is_unsupported(why) => Ok(()),
         done => done,
     }
 }

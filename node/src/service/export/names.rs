@@ -4,11 +4,15 @@
 //! refuse characters. Which names stand in follows from the names of the directory alone, so that a `get` that goes on
 //! finds the same ones.
 
-use std::{collections::HashSet, os::fd::AsFd};
+use std::{collections::HashSet, fs::File, os::fd::AsFd, path::Path};
 
 use p2p_protocol::dag::Entry;
-use rustix::fs::{AtFlags, Mode, OFlags};
+use rustix::{
+    fs::{AtFlags, Mode, OFlags},
+    io::Errno,
+};
 
+use super::durable::is_unsupported;
 use crate::plain_text::composed;
 
 /// The longest name that common file systems take.
@@ -17,8 +21,8 @@ const MAX_NAME_BYTES: usize = 255;
 const MAX_NAME_BYTES_ANYWHERE: usize = 4 * 255;
 /// The longest extension that a shortened name keeps.
 const MAX_EXTENSION_BYTES: usize = 16;
-/// Names of devices on Windows, whatever follows behind a dot.
-const DEVICES: [&str; 6] = ["con", "prn", "aux", "nul", "com", "lpt"];
+/// Ends the name of the text file that stands in for a symbolic link.
+const LINK_SUFFIX: &str = ".symlink";
 
 /// How a disk takes names.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -27,32 +31,81 @@ pub(super) struct DiskNames {
     folds_case: bool,
     /// `é` is one character or two.
     folds_forms: bool,
-    /// `a.` and `a` are one.
+    /// A final dot or space is dropped or refused.
     drops_ends: bool,
     /// Some characters are refused.
     refuses: bool,
+    /// The names of Windows' devices are refused.
+    reserves_devices: bool,
+    /// There are no symbolic links.
+    pub(super) lacks_links: bool,
 }
 
 impl DiskNames {
+    /// A disk with every restriction.
+    const STRICT: Self = Self {
+        folds_case: true,
+        folds_forms: true,
+        drops_ends: true,
+        refuses: true,
+        reserves_devices: true,
+        lacks_links: true,
+    };
+
     /// Finds out in a directory that is this program's alone. Blocks.
-    pub(super) fn of(directory: impl AsFd) -> Self {
+    pub(super) fn of(directory: impl AsFd) -> rustix::io::Result<Self> {
         let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        // Whether `name` can be made, and whether `other` is there then.
-        let probe = |name: &str, other: &str| {
-            let made = rustix::fs::openat(&directory, name, flags, Mode::RUSR | Mode::WUSR).is_ok();
-            let same = made && rustix::fs::statat(&directory, other, AtFlags::SYMLINK_NOFOLLOW).is_ok();
-            let _ = rustix::fs::unlinkat(&directory, name, AtFlags::empty());
+        let remove = |name: &str| rustix::fs::unlinkat(&directory, name, AtFlags::empty());
+        // Whether creating `name` makes `other` appear.
+        let is_alias = |name: &str, other: &str| -> rustix::io::Result<bool> {
+            drop(rustix::fs::openat(&directory, name, flags, Mode::RUSR | Mode::WUSR)?);
+            let same = rustix::fs::statat(&directory, other, AtFlags::SYMLINK_NOFOLLOW).is_ok();
+            let _ = remove(name);
             if same {
-                let _ = rustix::fs::unlinkat(&directory, other, AtFlags::empty());
+                let _ = remove(other);
             }
-            (made, same)
+            Ok(same)
         };
-        let (_, folds_case) = probe(".p2p-case", ".P2P-CASE");
-        let (_, folds_forms) = probe(".p2p-\u{e9}", ".p2p-e\u{301}");
-        let (takes_dot, drops_ends) = probe(".p2p-end.", ".p2p-end");
-        // What stands behind a colon may become a hidden part of the file before it.
-        let (takes_colon, hides) = probe(".p2p-a:b", ".p2p-a");
-        Self { folds_case, folds_forms, drops_ends, refuses: !takes_dot || !takes_colon || hides }
+        let is_unfit = |name: &str, other: &str| match is_alias(name, other) {
+            // These say nothing about the name, and a wrong guess would change the stand-ins of a resumed get.
+            Err(why @ (Errno::NOSPC | Errno::DQUOT | Errno::MFILE | Errno::NFILE)) => Err(why),
+            found => Ok(found.unwrap_or(true)),
+        };
+        let linked = rustix::fs::symlinkat("target", &directory, ".p2p-link");
+        let _ = remove(".p2p-link");
+        Ok(Self {
+            folds_case: is_alias(".p2p-case", ".P2P-CASE")?,
+            folds_forms: is_unfit(".p2p-\u{e9}", ".p2p-e\u{301}")?,
+            drops_ends: is_unfit(".p2p-end.", ".p2p-end")?,
+            // What stands behind a colon may become a hidden part of the file before it.
+            refuses: is_unfit(".p2p-a:b", ".p2p-a")? || is_unfit(".p2p-a\\?", ".p2p-a")?,
+            reserves_devices: is_unfit("aux.p2p-device", ".p2p-device")?,
+            lacks_links: linked.is_err_and(refuses_links),
+        })
+    }
+
+    /// The stand-in for `name` in a directory of the user, if its disk refuses the name. Blocks.
+    pub(super) fn stand_in(directory: &Path, name: &str) -> Option<String> {
+        if Self::STRICT.takes(name) {
+            return None;
+        }
+        let probe = tempfile::tempdir_in(directory).ok()?;
+        let disk = Self::of(File::open(probe.path()).ok()?).ok()?;
+        Some(disk.cleaned(name)).filter(|clean| clean != name)
+    }
+
+    /// The names among the `entries` of a directory that the stand-in for a link must avoid.
+    pub(super) fn link_rivals(self, entries: &[Entry]) -> HashSet<String> {
+        entries.iter().map(|entry| self.key(&entry.name)).filter(|key| key.ends_with(LINK_SUFFIX)).collect()
+    }
+
+    /// The name of the text file that stands in for the symbolic link `name`.
+    pub(super) fn link_stand_in(self, name: &str, rivals: &HashSet<String>) -> String {
+        let mut stand_in = format!("{name}{LINK_SUFFIX}");
+        while is_long(&stand_in) || rivals.contains(&self.key(&stand_in)) {
+            stand_in = shortened(&stand_in);
+        }
+        stand_in
     }
 
     /// Whether every name that is not too long is taken as it is.
@@ -81,7 +134,7 @@ impl DiskNames {
         for entry in others {
             let clean = self.cleaned(&entry.name);
             let (stem, end) = apart(&clean);
-            let numbered = (2..).map(|number: u64| format!("{stem} ({number}){end}"));
+            let numbered = (2..).map(|number: u64| self.cleaned(&format!("{stem} ({number}){end}")));
             let name = std::iter::once(clean.clone()).chain(numbered).find(|name| taken.insert(self.key(name)));
             let name = name.unwrap_or(clean);
             told(&entry.name, &name);
@@ -93,29 +146,41 @@ impl DiskNames {
     fn key(self, name: &str) -> String {
         let name = if self.folds_forms { composed(name) } else { name.into() };
         let name = if self.drops_ends { name.trim_end_matches(['.', ' ']) } else { &*name };
-        if self.folds_case { name.to_uppercase().to_lowercase() } else { name.to_owned() }
+        if self.folds_case { name.to_lowercase().to_uppercase().to_lowercase() } else { name.to_owned() }
     }
 
     fn takes(self, name: &str) -> bool {
-        name.len() <= MAX_NAME_BYTES && (!(self.refuses || self.drops_ends) || name == self.cleaned(name))
+        name.len() <= MAX_NAME_BYTES && name == self.cleaned(name)
     }
 
     fn cleaned(self, name: &str) -> String {
-        let mut name = if is_long(name) { shortened(name) } else { name.to_owned() };
+        let mut name = name.to_owned();
         if self.refuses {
-            name = name.replace(|c: char| c.is_control() || "<>:\"\\|?*".contains(c), "_");
-            let first = name.split('.').next().unwrap_or_default().to_lowercase();
-            let device = first.trim_end_matches(|c: char| c.is_ascii_digit());
-            if DEVICES.contains(&device) && first.len() <= 4 {
-                name.insert(first.len(), '_');
-            }
+            name = name.replace(|c: char| c < ' ' || "<>:\"\\|?*".contains(c), "_");
         }
-        if (self.refuses || self.drops_ends) && name.ends_with(['.', ' ']) {
+        let stem = name.find('.').unwrap_or(name.len());
+        if self.reserves_devices && is_device(&name[..stem]) {
+            name.insert(stem, '_');
+        }
+        if self.drops_ends && name.ends_with(['.', ' ']) {
             name.pop();
             name.push('_');
         }
-        name
+        if is_long(&name) { shortened(&name) } else { name }
     }
+}
+
+/// Whether the failure to create a symbolic link in a writable directory means that the disk has none.
+pub(super) fn refuses_links(why: Errno) -> bool {
+    is_unsupported(why) || matches!(why, Errno::PERM | Errno::ACCESS | Errno::IO)
+}
+
+/// Whether Windows reserves names that have `stem` before their first dot.
+fn is_device(stem: &str) -> bool {
+    matches!(
+        stem.to_ascii_lowercase().as_bytes(),
+        b"con" | b"prn" | b"aux" | b"nul" | [b'c', b'o', b'm', b'1'..=b'9'] | [b'l', b'p', b't', b'1'..=b'9']
+    )
 }
 
 /// Whether a name is longer than common file systems take, and one that another system may have given a file.
@@ -150,8 +215,15 @@ mod tests {
 
     use super::*;
 
-    const EXFAT: DiskNames = DiskNames { folds_case: true, folds_forms: false, drops_ends: true, refuses: true };
-    const MAC: DiskNames = DiskNames { folds_case: true, folds_forms: true, drops_ends: false, refuses: false };
+    const EXFAT: DiskNames = DiskNames { folds_forms: false, ..DiskNames::STRICT };
+    const MAC: DiskNames = DiskNames {
+        folds_case: true,
+        folds_forms: true,
+        drops_ends: false,
+        refuses: false,
+        reserves_devices: false,
+        lacks_links: false,
+    };
 
     fn planned(disk: DiskNames, names: &[&str]) -> Vec<String> {
         let entry =
@@ -186,10 +258,20 @@ mod tests {
     }
 
     #[test]
+    fn stand_ins_fit_and_are_given_only_where_needed() {
+        assert_eq!(planned(EXFAT, &["aux2", "com", "com.example"]), ["aux2", "com", "com.example"]);
+        let longest = planned(EXFAT, &[&"a".repeat(255), &"A".repeat(255), &format!("con.{}", "a".repeat(251))]);
+        assert!(longest.iter().all(|name| EXFAT.takes(name)), "{longest:?}");
+        let rivals = HashSet::from(["a.symlink".to_owned()]);
+        assert_eq!(EXFAT.link_stand_in("b", &rivals), "b.symlink");
+        assert!(EXFAT.link_stand_in("A", &rivals).starts_with("A~"));
+    }
+
+    #[test]
     fn a_plain_disk_is_found_to_be_one() {
         let directory = tempfile::tempdir().expect("a directory");
         let opened = std::fs::File::open(directory.path()).expect("it is there");
-        let found = DiskNames::of(&opened);
+        let found = DiskNames::of(&opened).expect("it is writable");
         if cfg!(target_os = "linux") {
             assert!(found.are_plain(), "{found:?}");
         }

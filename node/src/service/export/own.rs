@@ -3,6 +3,8 @@
 //! The directory that is written into may be one that everybody writes into. What stands there under a partial's name may
 //! then be another user's, who can still change it after it was verified, or be known under a second name, through which
 //! something outside would be overwritten.
+//!
+//! exFAT, NTFS and shares give all files the owner and mode of the mount. There a partial is as private as any file can be.
 
 use std::{
     fs::File,
@@ -10,7 +12,7 @@ use std::{
 };
 
 use rustix::{
-    fs::{FileType, Mode, OFlags, Stat},
+    fs::{AtFlags, FileType, Mode, OFlags, Stat},
     io::Errno,
 };
 
@@ -33,8 +35,8 @@ pub(super) fn open_file(directory: impl AsFd, name: &str, mode: Mode) -> rustix:
         Err(Errno::EXIST) => {}
         made => return made,
     }
-    let found = rustix::fs::openat(directory, name, FILE, Mode::empty())?;
-    own(&found, FileType::RegularFile)?;
+    let found = rustix::fs::openat(&directory, name, FILE, Mode::empty())?;
+    own(directory, &found, FileType::RegularFile)?;
     Ok(found.into())
 }
 
@@ -45,16 +47,32 @@ pub(super) fn open_directory(above: impl AsFd, name: &str, mode: Mode) -> rustix
         Err(Errno::EXIST) => false,
         Err(why) => return Err(why),
     };
-    let found = rustix::fs::openat(above, name, DIRECTORY, Mode::empty())?;
+    let found = rustix::fs::openat(&above, name, DIRECTORY, Mode::empty())?;
     if !made {
-        own(&found, FileType::Directory)?;
+        own(above, &found, FileType::Directory)?;
     }
     Ok(found)
 }
 
-fn own(found: &OwnedFd, kind: FileType) -> rustix::io::Result<()> {
-    let user = rustix::process::geteuid().as_raw();
-    if is_own(&rustix::fs::fstat(found)?, kind, user) { Ok(()) } else { Err(Errno::EXIST) }
+fn own(directory: impl AsFd, found: &OwnedFd, kind: FileType) -> rustix::io::Result<()> {
+    let mut found = rustix::fs::fstat(found)?;
+    if is_own(&found, kind, rustix::process::geteuid().as_raw()) {
+        return Ok(());
+    }
+    let private = private_file(directory)?;
+    if private.st_mode & 0o177 != 0 {
+        // The disk keeps no modes.
+        found.st_mode &= !0o002;
+    }
+    if is_own(&found, kind, private.st_uid) { Ok(()) } else { Err(Errno::EXIST) }
+}
+
+/// The owner and mode that the disk gives a file which this user creates with mode 0600.
+fn private_file(directory: impl AsFd) -> rustix::io::Result<Stat> {
+    let name = format!(".p2p-owner-{:016x}", rand::random::<u64>());
+    let found = rustix::fs::fstat(new_file(&directory, &name, Mode::RUSR | Mode::WUSR)?);
+    rustix::fs::unlinkat(directory, &name, AtFlags::empty())?;
+    found
 }
 
 /// Whether it is of this kind, belongs to `user`, has this one name, and not everybody may write into it. A group may:

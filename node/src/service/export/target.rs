@@ -17,22 +17,27 @@ use std::{
 use bytes::Bytes;
 use p2p_protocol::{
     Cid,
-    dag::{Metadata, check_name},
+    dag::{Metadata, Node, check_name},
 };
 use rustix::{
-    fs::{AtFlags, FileType, FlockOperation, Mode, OFlags},
+    fs::{Access, AtFlags, FileType, FlockOperation, Mode, OFlags},
     io::Errno,
 };
 
 use super::{
-    GetOptions, Result, WriteError, aside, modes::Modes, modes::restore, modes::restore_link, own, write_error,
+    GetOptions, Result, WriteError, aside,
+    durable::{sync_directory, sync_file, sync_tree},
+    modes::{Modes, restore, restore_directory, restore_link},
+    names::{DiskNames, refuses_links},
+    own, write_error,
 };
-use crate::service::reason::reason;
+use crate::service::{fetch::ChunkSource, inspect::Resolved, reason::reason};
 
 /// The most bytes of a file's name on every common file system.
 const MAX_FILE_NAME_BYTES: usize = 255;
 /// How many characters of the CID tell partials apart: the last twelve carry 60 bits.
 const CID_CHARACTERS: usize = 12;
+const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 /// What is to be written.
 #[derive(Clone, Debug)]
@@ -45,12 +50,30 @@ pub(super) struct Wanted {
     pub(super) metadata: Metadata,
 }
 
+impl Wanted {
+    pub(super) fn of(found: &Resolved<impl ChunkSource>) -> Self {
+        Self {
+            label: found.label.clone(),
+            root: found.source.kept_as(*found.chunk.cid()),
+            directory: found.node().is_directory(),
+            link: matches!(found.node(), Node::Symlink { .. }),
+            metadata: found.node().metadata(),
+        }
+    }
+}
+
 /// A target whose partial is open and locked. Exactly one of `file` and `tree` is there, or neither for a link.
 #[derive(Debug)]
 pub(super) struct Target {
+    /// The directory that holds the partial and what is moved aside.
     parent: OwnedFd,
     parent_path: PathBuf,
-    name: String,
+    path: PathBuf,
+    pub(super) name: String,
+    /// The name that the disk refused, if `name` is a stand-in.
+    pub(super) renamed_from: Option<String>,
+    /// The existing directory that a tree is merged into.
+    merge_into: Option<OwnedFd>,
     partial: String,
     existing: Existing,
     modes: Modes,
@@ -81,6 +104,18 @@ pub(super) fn check_early(output: &Path, existing: Existing) -> Result<()> {
             Ok(_) if existing == Existing::Refuse => Err(in_the_way(output)),
             _ => Ok(()),
         },
+    }
+}
+
+/// Refuses a target that contains `scratch`, which is in the data directory: the store would be moved away from the running
+/// node. Blocks.
+pub(super) fn check_own_data(wanted: &Wanted, options: &GetOptions, scratch: &Path) -> Result<()> {
+    let (parent, name) = place(wanted, options)?;
+    match (parent.canonicalize(), scratch.parent().map(Path::canonicalize)) {
+        (Ok(parent), Some(Ok(data))) if data.starts_with(parent.join(&name)) => {
+            Err(WriteError::OwnData(parent.join(name).display().to_string()))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -126,9 +161,9 @@ fn partial_name(name: &str, root: &Cid) -> String {
 impl Target {
     /// Finds the place, refuses what is in the way, and opens the partial. Blocks.
     pub(super) fn open(wanted: &Wanted, options: &GetOptions) -> Result<Self> {
-        let (parent_path, name) = place(wanted, options)?;
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let parent = rustix::fs::open(&parent_path, flags, Mode::empty()).map_err(|why| {
+        let (parent_path, mut name) = place(wanted, options)?;
+        let renamed_from = DiskNames::stand_in(&parent_path, &name).map(|new| std::mem::replace(&mut name, new));
+        let parent = rustix::fs::open(&parent_path, DIRECTORY, Mode::empty()).map_err(|why| {
             let directory = parent_path.display().to_string();
             match why {
                 rustix::io::Errno::NOENT => WriteError::NoDirectory(directory),
@@ -136,8 +171,20 @@ impl Target {
             }
         })?;
         let (partial, modes) = (partial_name(&name, &wanted.root), Modes { umask: options.umask });
-        let existing = options.existing;
-        let mut target = Self { parent, parent_path, name, partial, existing, modes, file: None, tree: None };
+        let (existing, path) = (options.existing, parent_path.join(&name));
+        let mut target = Self {
+            parent,
+            parent_path,
+            path,
+            name,
+            renamed_from,
+            merge_into: None,
+            partial,
+            existing,
+            modes,
+            file: None,
+            tree: None,
+        };
         // Where a link leads to one, the link is not replaced either: it may be the system's own.
         let behind = rustix::fs::statat(&target.parent, &*target.name, AtFlags::empty());
         match (target.found(), behind.map(|found| FileType::from_raw_mode(found.st_mode))) {
@@ -145,6 +192,12 @@ impl Target {
             (Some(_), _) if existing == Existing::Refuse => return Err(in_the_way(&target.path())),
             (Some(_), Ok(FileType::Directory | FileType::RegularFile) | Err(_)) => {}
             (Some(_), Ok(_)) => return Err(WriteError::Special(target.path().display().to_string())),
+        }
+        if wanted.directory && existing == Existing::Merge {
+            target.prepare_merge().map_err(|why| WriteError::Directory {
+                directory: target.path.display().to_string(),
+                why: reason(&why),
+            })?;
         }
         if wanted.directory {
             let made = own::open_directory(&target.parent, &target.partial, modes.first_of_directory(&wanted.metadata));
@@ -160,8 +213,24 @@ impl Target {
         Ok(target)
     }
 
+    /// Opens the directory to merge into, if there is one; a symbolic link may lead to it. The partial goes inside it where
+    /// files cannot be moved in from beside it: it is on another disk, or its parent is not writable, as that of a home.
+    fn prepare_merge(&mut self) -> io::Result<()> {
+        let into = match rustix::fs::openat(&self.parent, &*self.name, DIRECTORY, Mode::empty()) {
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
+            into => into?,
+        };
+        if rustix::fs::fstat(&into)?.st_dev != rustix::fs::fstat(&self.parent)?.st_dev
+            || rustix::fs::access(&self.parent_path, Access::WRITE_OK).is_err()
+        {
+            (self.parent, self.parent_path) = (into.try_clone()?, self.path());
+        }
+        self.merge_into = Some(into);
+        Ok(())
+    }
+
     pub(super) fn path(&self) -> PathBuf {
-        self.parent_path.join(&self.name)
+        self.path.clone()
     }
 
     pub(super) fn partial_path(&self) -> PathBuf {
@@ -214,18 +283,21 @@ impl Target {
         let error = |why: io::Error| write_error(&self.path().display().to_string(), &why, &self.partial_path());
         if let Some(file) = &self.file {
             restore(file, self.modes.last_of_file(&metadata), &metadata).map_err(|why| error(why.into()))?;
-            file.sync_all().map_err(error)?;
+            sync_file(file).map_err(error)?;
         }
-        let merged = self.existing == Existing::Merge && self.found() == Some(FileType::Directory);
-        if let Some(tree) = &self.tree.as_ref().filter(|_| !merged) {
-            restore(tree, self.modes.last_of_directory(&metadata), &metadata).map_err(|why| error(why.into()))?;
+        if let Some(tree) = self.tree.as_ref().filter(|_| self.merge_into.is_none()) {
+            restore_directory(tree, self.modes.last_of_directory(&metadata), &metadata)
+                .map_err(|why| error(why.into()))?;
         }
         if let Some(tree) = &self.tree {
             sync_tree(tree).map_err(error)?;
         }
         if let Some((to, metadata)) = link {
             let _ = rustix::fs::unlinkat(&self.parent, &*self.partial, AtFlags::empty());
-            rustix::fs::symlinkat(&*to, &self.parent, &*self.partial).map_err(|why| error(why.into()))?;
+            rustix::fs::symlinkat(&*to, &self.parent, &*self.partial).map_err(|why| {
+                let lacks_links = why != Errno::ACCESS && refuses_links(why);
+                error(if lacks_links { io::Error::other("the disk has no symbolic links") } else { why.into() })
+            })?;
             restore_link(&self.parent, &self.partial, &metadata).map_err(|why| error(why.into()))?;
         }
         let aside = if self.existing == Existing::Refuse {
@@ -234,33 +306,39 @@ impl Target {
                 why => error(why.into()),
             })?;
             None
+        } else if let (Some(tree), Some(into)) = (&self.tree, &self.merge_into) {
+            self.merge(tree, into, !metadata.is_empty()).map_err(error)?
         } else {
             self.settle().map_err(error)?
         };
-        match rustix::fs::fsync(&self.parent) {
-            // Some disks sync no directories.
-            Ok(()) | Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS) => {}
-            Err(why) => return Err(error(why.into())),
-        }
+        sync_directory(&self.parent).map_err(error)?;
         Ok((self.path(), aside.map(|name| self.parent_path.join(name))))
+    }
+
+    /// Moves the entries of the partial into an existing directory. Returns the name under which replaced files are kept.
+    fn merge(&self, tree: &OwnedFd, into: &OwnedFd, preserved: bool) -> io::Result<Option<String>> {
+        let (name, mut made) = (self.aside_name(), None);
+        let mut aside = || match &made {
+            Some(directory) => OwnedFd::try_clone(directory),
+            None => made.insert(own::open_directory(&self.parent, &name, Mode::RWXU)?).try_clone(),
+        };
+        let merged = aside::merge(tree, into, preserved, &mut aside);
+        if let (Err(why), Some(_)) = (&merged, &made) {
+            let aside = self.parent_path.join(name);
+            return Err(io::Error::new(
+                why.kind(),
+                format!("{}; replaced files are in {}", reason(why), aside.display()),
+            ));
+        }
+        merged?;
+        rustix::fs::unlinkat(&self.parent, &*self.partial, AtFlags::REMOVEDIR)?;
+        sync_tree(into)?;
+        Ok(made.map(|_| name))
     }
 
     /// Gives the partial its name although something may stand there. What the partial has not of that goes under a name of
     /// its own, which is given.
     fn settle(&self) -> io::Result<Option<String>> {
-        let directory = self.found() == Some(FileType::Directory);
-        if let Some(tree) = self.tree.as_ref().filter(|_| directory && self.existing == Existing::Merge) {
-            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let into = rustix::fs::openat(&self.parent, &*self.name, flags, Mode::empty())?;
-            let mut made: Option<String> = None;
-            let mut aside = || {
-                let name = made.get_or_insert_with(|| self.aside_name());
-                Ok(own::open_directory(&self.parent, name, Mode::RWXU)?)
-            };
-            aside::merge(tree, &into, &mut aside)?;
-            rustix::fs::unlinkat(&self.parent, &*self.partial, AtFlags::REMOVEDIR)?;
-            return Ok(made);
-        }
         match self.rename_new() {
             Err(Errno::EXIST | Errno::NOTEMPTY) => {}
             done => return Ok(done.map(|()| None)?),
@@ -278,7 +356,11 @@ impl Target {
         while !self.name.is_char_boundary(end) {
             end -= 1;
         }
-        let is_free = |name: &String| rustix::fs::statat(&self.parent, &**name, AtFlags::SYMLINK_NOFOLLOW).is_err();
+        let lacks =
+            |directory: &OwnedFd, name: &str| rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).is_err();
+        // A merge can move the entries of the tree into the same directory.
+        let is_free =
+            |name: &String| lacks(&self.parent, name) && self.tree.as_ref().is_none_or(|tree| lacks(tree, name));
         let name = &self.name[..end];
         let numbered = (2..).map(|number: u64| format!("{name}.replaced-{number}"));
         std::iter::once(format!("{name}.replaced")).chain(numbered).find(is_free).unwrap_or_default()
@@ -310,11 +392,14 @@ impl Target {
     fn swap(&self, aside: &str) -> rustix::io::Result<()> {
         #[cfg(target_os = "linux")]
         {
-            // At no moment is there nothing under the name.
+            // At no moment is there nothing under the name. The old content never has the partial's name, under which the
+            // next get after a crash would overwrite it.
+            rustix::fs::renameat(&self.parent, &*self.partial, &self.parent, aside)?;
             let flags = rustix::fs::RenameFlags::EXCHANGE;
-            if rustix::fs::renameat_with(&self.parent, &*self.partial, &self.parent, &*self.name, flags).is_ok() {
-                return rustix::fs::renameat(&self.parent, &*self.partial, &self.parent, aside);
+            if rustix::fs::renameat_with(&self.parent, aside, &self.parent, &*self.name, flags).is_ok() {
+                return Ok(());
             }
+            rustix::fs::renameat(&self.parent, aside, &self.parent, &*self.partial)?;
         }
         rustix::fs::renameat(&self.parent, &*self.name, &self.parent, aside)?;
         rustix::fs::renameat(&self.parent, &*self.partial, &self.parent, &*self.name).inspect_err(|_| {
@@ -336,19 +421,3 @@ impl Drop for Target {
         }
     }
 }
-
-/// Has all of a tree on the disk: at once where the system can, for a sync of each of many small files costs more than
-/// writing them.
-#[cfg(target_os = "linux")]
-pub(super) fn sync_tree(tree: &OwnedFd) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(tree)?)
-}
-
-/// Elsewhere each file was synced when it was finished; the top is left.
-#[cfg(not(target_os = "linux"))]
-pub(super) fn sync_tree(tree: &OwnedFd) -> io::Result<()> {
-    Ok(rustix::fs::fsync(tree)?)
-}
-
-/// Whether [`sync_tree`] covers the files.
-pub(super) const SYNCS_FILES: bool = cfg!(target_os = "linux");

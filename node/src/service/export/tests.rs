@@ -154,7 +154,7 @@ async fn what_is_there_is_never_overwritten_without_force() {
         describe(&place.out().join("d/old")),
         ["/", "a 1 17762fddd969a453925d65717ac3eea21320b66b54342fde15128d6caf21215f"]
     );
-    assert_eq!(fs::read_dir(place.out().join("d")).expect("it is there").count(), 2, "nothing is left over");
+    assert!(place.out().join("d/old.replaced/deep").is_dir(), "an empty directory is kept too");
 }
 
 #[tokio::test]
@@ -276,10 +276,9 @@ async fn a_leaf_that_is_longer_than_its_parent_says_is_not_kept_until_it_is_writ
         tally: Mutex::new(Tally {
             distinct: Distinct::new(&place.path("tmp")),
             from: BTreeMap::new(),
-            skipped: Vec::new(),
+            skipped: SkippedList::default(),
         }),
         modes: Modes::default(),
-        needed_bytes: None,
         progress: watch::channel(Progress::default()).0,
         partial: place.path("partial"),
         blocking: Blocking::new(Layer::alone()),
@@ -483,6 +482,8 @@ fn doubling(place: &Place, levels: usize) -> Cid {
 async fn a_small_dag_that_unfolds_enormously_is_not_written_without_end() {
     let place = Place::new();
     let error = place.get(doubling(&place, 50), "bomb").await.expect_err("a disk has no room for 2^50 files");
+    assert!(error.kind == Kind::Refused && place.names().is_empty(), "{error:?}");
+    let error = place.get(doubling(&place, 13), "bomb").await.expect_err("it has too many entries");
     assert_eq!(error.kind, Kind::Refused, "{error:?}");
     assert!(error.hint.is_some_and(|hint| hint.contains("remove")));
     assert!(!place.out().join("bomb").exists(), "nothing stands under the name");

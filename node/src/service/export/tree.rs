@@ -5,11 +5,11 @@
 //! claims and whatever stands in a partial already, nothing is written outside of it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     fs::File,
     io,
-    os::{fd::OwnedFd, unix::fs::FileExt as _},
-    sync::{Arc, Mutex, PoisonError},
+    os::{fd::OwnedFd, unix::fs::MetadataExt as _},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
 use bytes::Bytes;
@@ -28,11 +28,12 @@ use rustix::{
 };
 
 use super::{
-    Job, Result, WINDOW_ENTRIES, WriteError, file,
-    modes::{Modes, restore, restore_link},
+    Job, Result, WINDOW_ENTRIES, WriteError,
+    durable::{SYNCS_FILES, sync_file, sync_tree},
+    file,
+    modes::{Modes, restore, restore_directory, restore_link, unlock},
     names::DiskNames,
-    own,
-    target::{SYNCS_FILES, sync_tree},
+    own, space, sparse,
 };
 use crate::service::fetch::ChunkSource;
 
@@ -54,7 +55,9 @@ const INODES_LEFT: u64 = 20;
 /// Directories below each other: every honest tree is shallower (a path has 4096 bytes).
 const MAX_DEPTH: usize = 8192;
 /// What a node that is not raw is expected to weigh.
-const NODE_BYTES: u64 = 64 * 1024;
+pub(super) const NODE_BYTES: u64 = 64 * 1024;
+/// Space is checked again before a larger file: a directory can understate its size, and other programs use the disk too.
+const LARGE_FILE_BYTES: u64 = 16 << 20;
 /// Directories that are looked at for something to begin: those above wait for their shards meanwhile.
 const LOOKED_AT: usize = 8;
 
@@ -66,6 +69,15 @@ struct Place {
     depth: usize,
     metadata: Metadata,
     descriptor: Mutex<Option<Arc<OwnedFd>>>,
+    /// Set before the first entry is begun, on disks that restrict names.
+    plan: OnceLock<NamePlan>,
+}
+
+/// What follows from all names of a directory.
+#[derive(Debug)]
+struct NamePlan {
+    entries: usize,
+    link_rivals: HashSet<String>,
 }
 
 impl Place {
@@ -165,21 +177,24 @@ struct Writing<'a, S> {
 /// ([`MOST_WRITTEN`]). Gives its content bytes.
 pub(super) async fn write<S: ChunkSource>(job: &Job<S>, root: Chunk, top: Arc<OwnedFd>, most: u64) -> Result<u64> {
     let looked = top.clone();
-    let look = move || Ok((is_empty(&looked)?, DiskNames::of(&looked), rustix::fs::fstatvfs(&looked)?));
-    let (fresh, names, disk) = job.run(look).await?.map_err(|why: Errno| job.io("the partial", &why.into()))?;
-    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if let Some(size) = job.needed_bytes.filter(|size| fresh && *size > free_bytes) {
-        return Err(WriteError::NoRoom { reference: job.reference.clone(), size, free_bytes });
-    }
+    let look = move || {
+        // An earlier attempt may have restored a mode that forbids writing.
+        let _ = unlock(&looked);
+        Ok((count_entries(&looked)? == 0, DiskNames::of(&looked)?))
+    };
+    let (fresh, names) = job.run(look).await?.map_err(|why: Errno| job.io("the partial", &why.into()))?;
     let walker = DirectoryWalker::new(&root).map_err(|why| job.refused(why))?;
     let metadata = decode(&root).map_err(|why| job.refused(why))?.metadata();
     drop(root);
-    if !fresh && metadata.mode.is_some() {
-        // An earlier attempt may have restored a mode that forbids writing.
-        let _ = rustix::fs::fchmod(&top, Mode::RWXU);
-    }
     let disk = top.clone();
-    let place = Place { above: None, name: String::new(), depth: 0, metadata, descriptor: Mutex::new(Some(top)) };
+    let place = Place {
+        above: None,
+        name: String::new(),
+        depth: 0,
+        metadata,
+        descriptor: Mutex::new(Some(top)),
+        plan: OnceLock::new(),
+    };
     let frame = Frame::new(place, walker);
     let mut writing =
         Writing { job, fresh, names, frames: BTreeMap::new(), next: 0, held: 0, nodes: 0, begun: 0, most, size: 0 };
@@ -233,13 +248,10 @@ pub(super) fn spares_inodes(total: u64, free: u64) -> bool {
     free == 0 || free >= total / INODES_LEFT
 }
 
-fn is_empty(directory: &OwnedFd) -> rustix::io::Result<bool> {
-    for entry in Listing::read_from(directory)? {
-        if !matches!(entry?.file_name().to_bytes(), b"." | b"..") {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+fn count_entries(directory: &OwnedFd) -> rustix::io::Result<usize> {
+    Listing::read_from(directory)?
+        .map(|entry| Ok(usize::from(!matches!(entry?.file_name().to_bytes(), b"." | b".."))))
+        .sum()
 }
 
 impl<'a, S: ChunkSource> Writing<'a, S> {
@@ -265,9 +277,13 @@ impl<'a, S: ChunkSource> Writing<'a, S> {
             }
             entries = std::mem::take(&mut frame.unnamed);
         }
-        self.names.plan(&mut entries, |old, new| {
-            self.job.skipped(frame.place.path(old), format!("the disk has no such name for it; it is called {new}"));
-        });
+        self.names.plan(&mut entries, |old, new| self.job.renamed(frame.place.path(old), new));
+        if !self.names.are_plain() {
+            frame
+                .place
+                .plan
+                .get_or_init(|| NamePlan { entries: entries.len(), link_rivals: self.names.link_rivals(&entries) });
+        }
         // From the end on: the first name first.
         entries.reverse();
         frame.entries.append(&mut entries);
@@ -309,7 +325,7 @@ impl<'a, S: ChunkSource> Writing<'a, S> {
                     return Err(self.too_many());
                 }
                 let (job, fresh) = (self.job, self.fresh);
-                return Ok(Some(self::entry(job, place, entry, fresh).boxed()));
+                return Ok(Some(self::entry(job, place, entry, self.names, fresh).boxed()));
             }
             if frame.shards.is_empty() {
                 frame.shards = frame.walker.wanted();
@@ -355,13 +371,25 @@ impl<'a, S: ChunkSource> Writing<'a, S> {
         }
     }
 
+    /// Fails if two entries of a finished directory became one by a rule that [`DiskNames`] does not know, such as FAT's short
+    /// names. A first attempt notices that by itself, because it opens no existing file.
+    fn check_distinct(&self, place: &Place) -> io::Result<()> {
+        match place.plan.get() {
+            Some(plan) if !self.fresh && count_entries(&*place.open()?)? < plan.entries => {
+                Err(io::Error::other("the disk takes two of its names for one"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Lets go of a place; whoever is last sets its mode and time.
     fn leave(&self, place: Arc<Place>) -> Result<()> {
         let mut place = Some(place);
         while let Some(mut last) = place.and_then(Arc::into_inner) {
+            self.check_distinct(&last).map_err(|why| self.job.io(&shown(self.job, &last, ""), &why))?;
             if !last.metadata.is_empty() {
                 let mode = self.job.modes.last_of_directory(&last.metadata);
-                let restored = last.open().and_then(|directory| restore(&*directory, mode, &last.metadata));
+                let restored = last.open().and_then(|directory| restore_directory(&*directory, mode, &last.metadata));
                 restored.map_err(|why| self.job.io(&last.path(""), &why.into()))?;
             }
             place = last.above.take();
@@ -371,7 +399,13 @@ impl<'a, S: ChunkSource> Writing<'a, S> {
 }
 
 /// Has one entry in its place.
-async fn entry<S: ChunkSource>(job: &Job<S>, place: Arc<Place>, entry: Entry, fresh: bool) -> Result<Done> {
+async fn entry<S: ChunkSource>(
+    job: &Job<S>,
+    place: Arc<Place>,
+    entry: Entry,
+    names: DiskNames,
+    fresh: bool,
+) -> Result<Done> {
     let Entry { name, cid, tsize } = entry;
     let raw = cid.codec == Codec::Raw;
     let bytes = if raw { tsize } else { NODE_BYTES };
@@ -397,7 +431,7 @@ async fn entry<S: ChunkSource>(job: &Job<S>, place: Arc<Place>, entry: Entry, fr
             job.wrote(size);
             size
         }
-        Node::File { metadata, .. } => {
+        Node::File { size, metadata, .. } => {
             // What a large file has under way is its own leaves.
             drop(permit);
             let file = job
@@ -405,17 +439,27 @@ async fn entry<S: ChunkSource>(job: &Job<S>, place: Arc<Place>, entry: Entry, fr
                 .await?
                 .map_err(failed)?;
             let file = Arc::new(file);
+            if size > LARGE_FILE_BYTES {
+                let file = file.clone();
+                let held_bytes = move || file.metadata().map_or(0, |found| found.blocks() * 512);
+                Box::pin(space::check(job, &chunk, None, held_bytes)).await?;
+            }
             let size = file::write(job, &chunk, file.clone()).await?;
             job.run(move || finish_file(&file, &metadata, modes)).await?.map_err(failed)?;
             size
         }
         Node::Symlink { target, metadata } => {
-            let put = job.run(move || put_link(&at, &called, &target, &metadata, fresh)).await?;
-            match put {
-                Err(why) if has_no_links(&why) => {
-                    job.skipped(place.path(&name), "the disk keeps no symbolic links; it was left out");
-                }
-                put => put.map_err(failed)?,
+            if let Some(plan) = place.plan.get().filter(|_| names.lacks_links) {
+                let stand_in = names.link_stand_in(&name, &plan.link_rivals);
+                job.skipped(
+                    place.path(&name),
+                    format!("the disk has no symbolic links; its target is written in {stand_in}"),
+                );
+                job.run(move || put_small(&at, &stand_in, &target, (&metadata, modes), fresh))
+                    .await?
+                    .map_err(failed)?;
+            } else {
+                job.run(move || put_link(&at, &called, &target, &metadata, fresh)).await?.map_err(failed)?;
             }
             0
         }
@@ -468,11 +512,8 @@ fn put_small(
     fresh: bool,
 ) -> io::Result<()> {
     let file = open_file(place, name, modes.first_of_file(metadata), fresh)?;
-    let hole = fresh && file::is_hole(bytes);
-    if !hole {
-        file.write_all_at(bytes, 0)?;
-    }
-    if hole || !fresh {
+    let present = if fresh { 0 } else { file.metadata()?.len() };
+    if !sparse::write(&file, bytes, 0, present)? || !fresh {
         file.set_len(bytes.len() as u64)?;
     }
     finish_file(&file, metadata, modes)
@@ -480,13 +521,7 @@ fn put_small(
 
 fn finish_file(file: &File, metadata: &Metadata, modes: Modes) -> io::Result<()> {
     restore(file, modes.last_of_file(metadata), metadata)?;
-    if SYNCS_FILES { Ok(()) } else { file.sync_all() }
-}
-
-/// Whether a file system says that it has no symbolic links.
-fn has_no_links(why: &io::Error) -> bool {
-    let known = [Errno::PERM, Errno::OPNOTSUPP, Errno::NOSYS, Errno::INVAL].map(|errno| Some(errno.raw_os_error()));
-    known.contains(&why.raw_os_error())
+    if SYNCS_FILES { Ok(()) } else { sync_file(file) }
 }
 
 fn put_link(place: &Place, name: &str, target: &Bytes, metadata: &Metadata, fresh: bool) -> io::Result<()> {
@@ -510,12 +545,12 @@ fn make_directory(above: Arc<Place>, name: &str, metadata: Metadata, modes: Mode
     let made = rustix::fs::openat(&*directory, name, DIRECTORY, Mode::empty())?;
     if !fresh && metadata.mode.is_some() {
         // An earlier attempt may have restored a mode that forbids writing.
-        let _ = rustix::fs::fchmod(&made, Mode::RWXU);
+        let _ = unlock(&made);
     }
     if metadata.mode.is_none() {
-        restore(&made, modes.last_of_directory(&metadata), &Metadata::default())?;
+        restore_directory(&made, modes.last_of_directory(&metadata), &Metadata::default())?;
     }
     let depth = above.depth + 1;
     let descriptor = Mutex::new(Some(Arc::new(made)));
-    Ok(Place { above: Some(above), name: name.to_owned(), depth, metadata, descriptor })
+    Ok(Place { above: Some(above), name: name.to_owned(), depth, metadata, descriptor, plan: OnceLock::new() })
 }

@@ -2,19 +2,17 @@
 
 use std::fmt::{self, Display};
 
-use crate::service::reason::Skipped;
+use crate::service::reason::{Skipped, SkippedList};
 
 /// How many a message tells; the rest are counted.
 const SHOWN: usize = 20;
-/// How many are remembered, at some hundred bytes each.
-const REMEMBERED: usize = 10_000;
 
 /// Faults of one add.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Faults {
     /// What was added, as the user wrote it.
     tree: String,
-    some: Vec<Skipped>,
+    some: SkippedList,
     count: usize,
     /// The rest of the tree could be added without them.
     pub rest: bool,
@@ -23,9 +21,7 @@ pub struct Faults {
 impl Faults {
     /// Notes that `path` could not be added, and why.
     pub(super) fn add(&mut self, path: &str, why: impl Display) {
-        if self.some.len() < REMEMBERED {
-            self.some.push(Skipped { path: path.to_owned(), reason: why.to_string() });
-        }
+        self.some.push(path.to_owned(), why.to_string());
         self.count += 1;
     }
 
@@ -39,18 +35,18 @@ impl Faults {
     }
 
     pub(super) fn into_skipped(self) -> Vec<Skipped> {
-        self.some
+        self.some.entries
     }
 }
 
 impl Display for Faults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let [Skipped { path, reason }] = self.some.as_slice() {
+        if let [Skipped { path, reason }] = self.some.entries.as_slice() {
             return write!(f, "{path}: {reason}; nothing was published");
         }
         let (count, tree) = (self.count, &self.tree);
         write!(f, "{count} things in {tree} could not be added, and nothing was published:")?;
-        let shown = self.some.iter().take(SHOWN);
+        let shown = self.some.entries.iter().take(SHOWN);
         shown.clone().try_for_each(|Skipped { path, reason }| write!(f, "\n  {path}: {reason}"))?;
         match count - shown.len() {
             0 => Ok(()),

@@ -57,7 +57,9 @@ async fn holes_stay_holes_and_the_umask_counts() {
     let place = Place::new();
     let sparse = fs::File::create(place.path("disk.img")).expect("a file");
     sparse.set_len(64 << 20).expect("a hole");
-    sparse.write_all_at(b"data", 32 << 20).expect("there is room");
+    for mebibyte in 8..56 {
+        sparse.write_all_at(b"data", (mebibyte << 20) + 5000).expect("there is room");
+    }
     let root = place.add("disk.img", ReadOptions::default());
     let options = GetOptions { umask: Some(0o077), ..place.options() };
     place.get_with(root, "disk.img", options).await.expect("it is there");
@@ -83,4 +85,28 @@ async fn a_pipe_or_a_device_is_never_replaced() {
         assert!(error.message.contains("a device or a pipe"), "{error}");
     }
     assert_eq!(place.names(), ["link", "pipe"]);
+}
+
+#[tokio::test]
+async fn merging_follows_a_linked_folder_and_does_not_touch_equal_files() {
+    let (place, root) = worked_in().await;
+    fs::rename(place.out().join("tree"), place.path("disk")).expect("it is ours");
+    symlink(place.path("disk"), place.out().join("tree")).expect("a link");
+    fs::set_permissions(place.path("disk/same.txt"), fs::Permissions::from_mode(0o600)).expect("it is ours");
+    let options = GetOptions { existing: Existing::Merge, umask: Some(0o022), ..place.options() };
+    place.get_with(root, "tree", options).await.expect("it is written into");
+    assert!(place.out().join("tree").is_symlink());
+    assert_eq!([read(&place, "tree/old.txt"), read(&place, "tree/below/new.txt")], ["old.txt", "written since"]);
+    assert_eq!(fs::metadata(place.path("disk/same.txt")).expect("it stays").mode() & 0o777, 0o600);
+}
+
+#[tokio::test]
+async fn the_partial_of_a_private_file_is_private() {
+    let place = Place::new();
+    fs::write(place.path("key"), noise(12 << 20, 2)).expect("a file");
+    fs::set_permissions(place.path("key"), fs::Permissions::from_mode(0o600)).expect("it is ours");
+    let root = place.add("key", ReadOptions { preserve: true, ..ReadOptions::default() });
+    let found = resolved(root, &[], "key", place.memory.clone()).await.expect("it is there");
+    let target = Target::open(&Wanted::of(&found), &GetOptions { umask: Some(0), ..place.options() }).expect("free");
+    assert_eq!(fs::metadata(target.partial_path()).expect("it was made").mode() & 0o777, 0o600);
 }
