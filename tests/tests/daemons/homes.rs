@@ -215,3 +215,55 @@ fn nothing_does_not_follow_on_something_by_itself() {
     let versions: Vec<Value> = node.json_lines(["history", "photos"]);
     assert_eq!(versions.len(), 1, "{}", json!(versions));
 }
+
+#[test]
+fn a_dry_run_ends_as_the_add_would() {
+    let node = NODE.daemon().environment("P2P_NODE_KEEP_GOING", "true").start();
+    let work = Scratch::new("dry");
+    fs::create_dir(work.join("locked")).expect("fresh");
+    pipe(&work.join("pipe"));
+    assert_eq!(node.run(["add", "-nq", utf8(work.path())]).ok().stderr, "");
+    let both = node.run(["add", "-n", utf8(&work.join("missing")), "-"]).expect(1);
+    assert!(both.text().trim() == "-" && both.stderr.contains("standard input"), "{both}");
+    lock(&work.join("locked"));
+    assert!(node.run(["add", "-n", utf8(work.path())]).expect(7).stderr.contains("the rest would be added"));
+    node.run(["add", utf8(work.path())]).expect(7);
+}
+
+/// Other systems refuse such names.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_name_that_is_not_utf8_is_skipped_or_excluded() {
+    use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
+    let node = NODE.daemon().start();
+    let work = Scratch::new("latin");
+    fs::write(work.join(OsStr::from_bytes(b"caf\xe9.tmp")), "").expect("fresh");
+    pipe(&work.join(OsStr::from_bytes(b"pip\xe9")));
+    let kept = node.run_json(["add", "--keep-going", utf8(work.path())]).expect(7).json();
+    assert_eq!(kept["skipped"].as_array().map(Vec::len), Some(1), "{kept}");
+    assert_eq!(node.json(["add", "--exclude", "*.tmp", utf8(work.path())])["cid"], kept["cid"]);
+}
+
+#[test]
+fn no_version_links_to_files_that_its_key_does_not_open() {
+    let node = NODE.daemon().start();
+    for (name, first, second) in
+        [("a", "-q", "--encrypt"), ("b", "--encrypt", "-q"), ("c", "--encrypt=convergent", "--encrypt=convergent")]
+    {
+        let work = Scratch::new("keys");
+        fs::create_dir(work.join("notes")).expect("fresh");
+        fs::write(work.join("notes/a"), "kept").expect("fresh");
+        let add = |how| node.run_json(["add", "--keep-going", "--name", name, how, utf8(work.path())]);
+        add(first).ok();
+        lock(&work.join("notes"));
+        assert!(add(second).failure(1, "failed").contains("encrypted differently"));
+        assert_eq!(node.run(["cat", &format!("{name}/notes/a")]).ok().text(), "kept");
+    }
+}
+
+#[test]
+fn a_path_to_standard_input_means_that_of_the_caller() {
+    let node = NODE.daemon().start();
+    Output::fed(node.command(["add", "/dev/fd/0", "--name", "dump"]), Some("rows".into())).ok();
+    assert_eq!(node.run(["cat", "dump"]).ok().text(), "rows");
+}

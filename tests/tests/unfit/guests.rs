@@ -118,6 +118,24 @@ pub fn test() -> Result<Completion, Failed> {
     asked(guest, &program, &data_dir, ["get", &reference, "-o", utf8(&opened)]).ok();
     tree::assert_same(&file, &opened);
 
+    // An unreadable file keeps its last copy, in whichever form the name is typed.
+    let mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("root may");
+    let run = |words: &[&str]| asked(guest, &program, &data_dir, words);
+    let nightly = ["add", "--keep-going", "--preserve", "--name", "Zu\u{308}rich", utf8(&private)];
+    mode(&private.join(".hidden"), 0o555);
+    run(&nightly).ok();
+    mode(&file, 0);
+    run(&nightly).expect(7);
+    // Read-only directories are moved in, merged into and replaced.
+    let back = home.join("Zürich");
+    run(&["get", "Zürich", utf8(&home)]).ok();
+    fs::remove_dir_all(back.join(".hidden")).expect("root may");
+    for option in ["--merge", "--merge", "--force"] {
+        assert!(run(&["get", "--json", "Zürich", utf8(&home), option]).ok().json()["aside"].is_null());
+        tree::assert_same(&private, &back);
+    }
+    assert!(run(&["add", utf8(&var)]).ok().stderr.contains("own data directory"));
+
     // The node itself can read none of it, and writes nothing on a guest's word.
     node.run_json(["add", utf8(&private)]).failure(1, "failed");
     let own = copied(&env::current_exe().expect("it runs"), "asks");

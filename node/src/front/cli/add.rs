@@ -12,7 +12,7 @@ use super::{
     daemon_dir,
     output::{self, Failure, Output, one, warn_of_version},
     progress::Meter,
-    remote, text,
+    remote, special, text,
 };
 use crate::{
     error::{Error, Kind, Result},
@@ -94,14 +94,16 @@ pub struct Chosen {
 impl Chosen {
     /// The same, as the daemon is told.
     fn options(self, options: AddOptions) -> Result<AddOptions> {
-        let mut exclude = self.exclude;
+        let mut exclude = Vec::new();
         for file in &self.exclude_from {
             let cannot =
                 |why: &str| Error::usage(format!("The patterns in {} cannot be used: {why}", text::path(file)));
             let bytes = std::fs::read(file).map_err(|why| cannot(&reason(&why)))?;
             let text = plain_text::decode(&bytes).ok_or_else(|| cannot("it is no text in UTF-8 or UTF-16"))?;
-            exclude.extend(text.lines().map(str::to_owned));
+            exclude.extend(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned));
         }
+        // The last match decides, and as in git the command line goes before files.
+        exclude.extend(self.exclude);
         if exclude.iter().map(String::len).sum::<usize>() > MAX_PATTERN_BYTES {
             return Err(Error::usage("The patterns have over 16 KiB").hint("put them into .p2pignore files"));
         }
@@ -192,7 +194,11 @@ pub(super) async fn run(
     // What is left out of an add is left out of its CID.
     let own_data = daemon_dir(global).ok();
     if dry_run {
-        return dry(&verb.paths, &options, own_data.as_deref(), output);
+        let keep_going = match client() {
+            Ok(client) => remote::keeps_going(client).await,
+            Err(_) => false,
+        };
+        return dry(&verb.paths, &read_options(&options, keep_going), own_data.as_deref(), global, output);
     }
     let client = if verb.only_hash { None } else { Some(client()?) };
     let remote = match &client {
@@ -205,7 +211,7 @@ pub(super) async fn run(
         let failed = match &client {
             Some(client) => {
                 let meter = Meter::new("add", &shown, global);
-                let outcome = if remote && !is_stream(path) {
+                let outcome = if (remote || special::descriptor(path).is_some()) && !is_stream(path) {
                     remote::add(client, path, &shown, &options, &meter).await
                 } else {
                     ask(client, path, &shown, &options, &meter).await
@@ -238,7 +244,7 @@ pub(super) async fn run(
 
 /// Whether it is standard input.
 pub(super) fn is_stream(path: &Path) -> bool {
-    path.as_os_str() == "-"
+    path.as_os_str() == "-" || special::descriptor(path) == Some(0)
 }
 
 async fn ask(client: &Client, path: &Path, shown: &str, options: &AddOptions, meter: &Meter) -> Result<Added> {
@@ -269,15 +275,15 @@ pub(super) fn show(added: &Added, global: &Global, output: &mut Output) -> Resul
         added.notes.iter().for_each(|note| output::note(note));
     }
     if !added.skipped.is_empty() {
-        output.told(&Error::new(Kind::Incomplete, skipped(&added.skipped)));
+        output.told(&Error::new(Kind::Incomplete, skipped(&added.skipped, "was added")));
     }
     Ok(added.short.as_ref().map(|why| Error::new(Kind::UnderReplicated, why.clone())))
 }
 
 /// What could not be read, for people.
-fn skipped(all: &[Skipped]) -> String {
+fn skipped(all: &[Skipped], outcome: &str) -> String {
     let count = if all.len() == 1 { "1 thing".to_owned() } else { format!("{} things", all.len()) };
-    format!("{count} could not be read; the rest was added:{}", listed(all))
+    format!("{count} could not be read; the rest {outcome}:{}", listed(all))
 }
 
 /// The first twenty, a line each.
@@ -301,33 +307,55 @@ struct Surveyed<'a> {
     notes: Vec<String>,
 }
 
-/// Tells what would be added, file by file.
-fn dry(paths: &[PathBuf], options: &AddOptions, own_data: Option<&Path>, output: &mut Output) -> Result<(), Failure> {
-    let mut incomplete = false;
-    for path in paths.iter().filter(|path| !is_stream(path)) {
-        let shown = path.to_string_lossy();
-        let (read, mut written) = (read_options(options, false), Ok(()));
-        let found = ingest::survey(&absolute(path)?, &shown, read, own_data, |file| {
+/// Tells what would be added, file by file. As in an add, a path that fails does not stop the others.
+fn dry(
+    paths: &[PathBuf],
+    read: &ReadOptions,
+    own_data: Option<&Path>,
+    global: &Global,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let mut first = None;
+    for path in paths {
+        let (shown, mut written) = (path.to_string_lossy(), Ok(()));
+        let mut tell = |file: String| {
             if !output.is_json() && written.is_ok() {
                 written = output.path(&file);
             }
-        });
+        };
+        let found = if is_stream(path) {
+            tell(shown.to_string());
+            let note = "standard input would be added as one file; a dry run does not read it".to_owned();
+            Ok(ingest::Survey { files: 1, notes: vec![note], ..ingest::Survey::default() })
+        } else {
+            ingest::survey(&absolute(path)?, &shown, read.clone(), own_data, tell).map_err(Error::from)
+        };
         written?;
-        let ingest::Survey { files, directories, bytes, skipped: missing, notes } = found.map_err(Error::from)?;
-        let missing: Vec<_> = missing.into_iter().map(Skipped::of).collect();
-        incomplete |= !missing.is_empty();
         output.flush()?;
+        let ingest::Survey { files, directories, bytes, skipped: missing, notes } = match found {
+            Ok(survey) => survey,
+            Err(error) => {
+                output.failure(&error)?;
+                first.get_or_insert(error.kind);
+                continue;
+            }
+        };
+        let missing: Vec<_> = missing.into_iter().map(Skipped::of).collect();
         if !missing.is_empty() {
-            output.told(&Error::new(Kind::Incomplete, skipped(&missing)));
+            output.told(&Error::new(Kind::Incomplete, skipped(&missing, "would be added")));
+            first.get_or_insert(Kind::Incomplete);
         }
         if output.is_json() {
             output.json(&Surveyed { path: &shown, files, directories, size: bytes, skipped: missing, notes })?;
-            continue;
+        } else if global.quiet == 0 {
+            notes.iter().for_each(|note| output::note(note));
+            if !is_stream(path) {
+                let noun = if files == 1 { "file" } else { "files" };
+                output::note(&format!("{files} {noun} with {} would be added", indicatif::BinaryBytes(bytes)));
+            }
         }
-        notes.iter().for_each(|note| output::note(note));
-        output::note(&format!("{files} files with {} would be added", indicatif::BinaryBytes(bytes)));
     }
-    if incomplete { Err(Failure::Reported(Kind::Incomplete)) } else { Ok(()) }
+    first.map_or(Ok(()), |kind| Err(Failure::Reported(kind)))
 }
 
 /// What `--only-hash --json` prints: nothing was stored, so nothing is said of copies.

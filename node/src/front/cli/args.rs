@@ -291,11 +291,12 @@ Examples:
   p2p-node add --only-hash report.pdf        (needs no daemon)
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 5 kept, and its CID printed, but peers that \
-should hold a copy did not take it; 6 no space, or no more room in the catalogue for what this node publishes.";
+should hold a copy did not take it; 6 no space, or no more room in the catalogue for what this node publishes; \
+7 kept, but some files could not be read (--keep-going).";
 
 const GET: &str = "\
 Prints the path that was written. Every chunk is verified. A get that was interrupted is resumed by \
-repeating it. Nothing is kept in this node's store, and nothing is overwritten without --force.
+repeating it. Nothing is kept in this node's store, and nothing is replaced without --force or --merge.
 
 Examples:
   p2p-node get bafy...                       into the current directory, under its label or its CID
@@ -305,7 +306,8 @@ Examples:
   p2p-node get laptop --fresh -o now         the newest version there is
 
 Exit codes: 0 done; 1 failed (also: the target exists); 2 usage; 3 no daemon; 4 not found; 6 there is no \
-room for it, or it is a tree that is refused: too deep, or with too many entries.";
+room for it, or it is a tree that is refused: too deep, or with too many entries; 7 written, but some files have \
+stand-in names.";
 
 const PIN: &str = "\
 Prints the CID, and returns when all of it is on this node's disk: from then on it can be read here with \

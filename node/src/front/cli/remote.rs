@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use super::{
+    absolute,
     output::{one, warn_of_version},
     progress::Meter,
 };
@@ -73,7 +74,7 @@ pub(super) async fn add(
     };
     let mut read = read_options(options, known.keep_going);
     read.key = key.map(ContentKey::new);
-    let label = path.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
+    let label = absolute(path)?.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
     let request = AddSentRequest { shown: shown.to_owned(), label, options: options.clone(), key };
 
     let (pieces, taken) = mpsc::channel(WAITING);
@@ -102,6 +103,11 @@ pub(super) async fn add(
         }),
         Err(_) => answer,
     }
+}
+
+/// Whether the daemon's settings say `keep-going`; false if no daemon answers.
+pub(super) async fn keeps_going(client: Client) -> bool {
+    AskedBefore { client, name: None }.ask(Vec::new(), false).await.is_ok_and(|answer| answer.keep_going)
 }
 
 /// The version of a name that the daemon has.

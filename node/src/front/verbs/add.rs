@@ -74,7 +74,7 @@ impl Verb for AddRequest {
             };
             let key = read.key.clone();
             let ingested = {
-                let before = Arc::new(Before::of(rooms, options.name.as_deref()));
+                let before = Arc::new(Before::continued(&node, options.name.as_deref(), key.as_ref()));
                 rooms.ingest.add_path(&path, &shown, wish(rooms, &options), read, before, &call.progress).await?
             };
             Ok(one(conclude(rooms, ingested, (key, &node.membership()), &options, label, shown, began).await?))
@@ -146,18 +146,22 @@ pub(in crate::front) fn read_options(options: &AddOptions, keep_going: bool) -> 
     ReadOptions { chunker, preserve: options.preserve, key: None, selection }
 }
 
-/// What could not be published is refused before anything is read. A name gets the form in which it is published already, or
-/// else the composed one: people see no difference.
+/// What could not be published is refused before anything is read. A name gets its [`published_form`].
 pub(super) fn check(rooms: &Rooms, options: &mut AddOptions) -> Result<()> {
     if let Some(name) = &mut options.name {
-        let known = plain_text::forms(name).into_iter().find(|form| !rooms.catalogue.by_name(form).is_empty());
-        *name = known.unwrap_or_else(|| plain_text::composed(name).into_owned());
+        *name = published_form(rooms, name);
     }
     let options = &*options;
     if let Some(name) = &options.name {
         check_name(name).map_err(|error| Error::usage(format!("the name {name:?} cannot be published: {error}")))?;
     }
     Ok(rooms.catalogue.check_room(options.name.as_deref(), keep(options))?)
+}
+
+/// The Unicode form in which `name` is published already, or else the composed one: people see no difference.
+pub(super) fn published_form(rooms: &Rooms, name: &str) -> String {
+    let known = plain_text::forms(name).into_iter().find(|form| !rooms.catalogue.by_name(form).is_empty());
+    known.unwrap_or_else(|| plain_text::composed(name).into_owned())
 }
 
 fn keep(options: &AddOptions) -> u64 {

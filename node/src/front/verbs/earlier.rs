@@ -7,7 +7,7 @@ use futures::{
 use p2p_protocol::{Cid, admission::Membership, catalogue::Kind, dag::Link, seal::ContentKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Answering, Call, Verb, one};
+use super::{Answering, Call, Verb, add::published_form, one};
 use crate::{
     error::{Error, Result},
     node::{Node, Rooms},
@@ -24,6 +24,8 @@ pub(super) struct Before {
     inspect: Inspect,
     /// How it is found; `None`: there is none.
     reference: Option<String>,
+    /// The new version has another key, or only one of the two is encrypted: links from it into this one would not open.
+    other_key: bool,
 }
 
 impl Before {
@@ -31,7 +33,21 @@ impl Before {
     pub(super) fn of(rooms: &Rooms, name: Option<&str>) -> Self {
         let local = rooms.network.local();
         let published = name.filter(|name| rooms.catalogue.by_name(name).iter().any(|entry| entry.publisher == local));
-        Self { inspect: rooms.inspect.clone(), reference: published.map(|name| format!("{local}/{name}")) }
+        Self {
+            inspect: rooms.inspect.clone(),
+            reference: published.map(|name| format!("{local}/{name}")),
+            other_key: false,
+        }
+    }
+
+    /// The same, for a new version that is encrypted with `key` or not at all.
+    pub(super) fn continued(node: &Node, name: Option<&str>, key: Option<&ContentKey>) -> Self {
+        let rooms = node.rooms();
+        let versions = name.map(|name| rooms.catalogue.by_name(name)).unwrap_or_default();
+        let own = versions.into_iter().find(|entry| entry.publisher == rooms.network.local());
+        let earlier = own.and_then(|entry| node.membership().unwrap(&entry.wrapped_key?));
+        let other_key = earlier.as_ref().map(|root| root.key.bytes()) != key.map(ContentKey::bytes);
+        Self { other_key, ..Self::of(rooms, name) }
     }
 }
 
@@ -44,6 +60,11 @@ impl Earlier for Before {
 
     fn list(&self, root: Cid, distinct: Distinct) -> BoxFuture<'_, Result<Distinct, String>> {
         let Some(reference) = &self.reference else { return ready(Ok(distinct)).boxed() };
+        if self.other_key {
+            let why = "some files cannot be read, and cannot be kept from the version before, which is encrypted differently; \
+                       nothing was published; --dry-run names them, and --exclude leaves them out";
+            return ready(Err(why.to_owned())).boxed();
+        }
         async move { self.inspect.list_chunks(reference, root, distinct).await.map_err(|why| why.to_string()) }.boxed()
     }
 }
@@ -108,7 +129,8 @@ impl Verb for EarlierRequest {
 
     fn answer(self, node: Node, _: Call) -> Answering<EarlierAnswer> {
         async move {
-            let (name, rooms, keep_going) = (self.name.as_deref(), node.rooms(), node.keeps_going());
+            let name = self.name.map(|name| published_form(node.rooms(), &name));
+            let (name, rooms, keep_going) = (name.as_deref(), node.rooms(), node.keeps_going());
             let key = if self.key { key(rooms, &node.membership(), name).map(|key| *key.bytes()) } else { None };
             if self.path.is_empty() {
                 return Ok(one(EarlierAnswer { keep_going, entry: None, key }));

@@ -85,7 +85,7 @@ async fn decrypted(
     Ok(stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) }).boxed())
 }
 
-/// What was written down is archived as it is, a symbolic link as that.
+/// What was written down is archived as it is, a symbolic link as that, and whatever a `.p2pignore` in it says.
 fn itself() -> Selection {
-    Selection { no_dereference: true, ..Selection::default() }
+    Selection { no_dereference: true, exclude: vec!["!*".to_owned()], ..Selection::default() }
 }

@@ -53,11 +53,11 @@ impl Verb for AddSentRequest {
         async move {
             let (rooms, began) = (node.rooms(), Instant::now());
             check(rooms, &mut options)?;
+            let key = key.map(ContentKey::new);
             let ingested = {
-                let before = Before::of(rooms, options.name.as_deref());
+                let before = Before::continued(&node, options.name.as_deref(), key.as_ref());
                 rooms.ingest.add_sent(content, &shown, wish(rooms, &options), &before, &call.progress).await?
             };
-            let key = key.map(ContentKey::new);
             Ok(one(conclude(rooms, ingested, (key, &node.membership()), &options, label, shown, began).await?))
         }
         .boxed()

@@ -19,7 +19,7 @@ use super::{Batch, leaves::Leaves, listed::Mark, tree::stamp};
 use crate::{buffers::Buffer, service::reason::reason};
 
 /// How often a file is read that changes all the time.
-const READINGS: usize = 3;
+const READINGS: usize = 4;
 
 /// What makes a file or a directory the same one, and the same as before.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -163,8 +163,11 @@ impl OpenFile {
             return self.fail(reason(&why), batch);
         }
         self.drop_begun(batch);
-        let size = if complete { self.before.size.min(after.size) } else { after.size };
-        (self.before, self.read, self.last) = (Stamp { size, ..after }, 0, complete.then_some(link.cid));
+        // Two readings that differ mean that the file was rewritten: its old length would cut the new content off.
+        let may_have_grown = complete && self.last.is_none();
+        let size = if may_have_grown { self.before.size.min(after.size) } else { after.size };
+        (self.before, self.read, self.last) =
+            (Stamp { size, ..after }, 0, (complete && size == self.read).then_some(link.cid));
         self.readings += 1;
         Step::More
     }
@@ -203,4 +206,35 @@ fn fill(file: &mut File, mut buffer: Buffer) -> io::Result<(Buffer, usize)> {
         }
     }
     Ok((buffer, read))
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_protocol::chunker::ChunkerKind;
+
+    use super::*;
+
+    /// The length that is taken of a file of 3000 ones which gets `content` after its first chunk was read.
+    fn taken_after(content: &[u8]) -> u64 {
+        let named = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&named, [1; 3000]).expect("it is ours");
+        let (file, stat) = (named.reopen().expect("it is there"), rustix::fs::fstat(&named).expect("it is there"));
+        let mut open = OpenFile::new(String::new(), file, &stat, Metadata::default(), Profile::STANDARD);
+        let mut chunker = Chunker::new(ChunkerKind::Fixed { bytes: 1024 }).expect("a valid size");
+        let mut batch = Batch::default();
+        open.step(&mut chunker, &mut batch);
+        std::fs::write(&named, content).expect("it is ours");
+        loop {
+            match open.step(&mut chunker, &mut batch) {
+                Step::More => {}
+                Step::Whole(link) => return link.size,
+                Step::Failed(why) => panic!("{why}"),
+            }
+        }
+    }
+
+    #[test]
+    fn a_file_that_grew_keeps_its_length_and_a_rewritten_one_is_taken_whole() {
+        assert_eq!([taken_after(&[1; 5000]), taken_after(&[2; 5000]), taken_after(&[2; 2000])], [3000, 5000, 2000]);
+    }
 }

@@ -277,19 +277,19 @@ impl TreeReader {
             }
             String::new()
         } else {
-            match raw.to_str() {
-                Ok(name) => name.to_owned(),
-                Err(_) => {
-                    let place = self.place(&raw.to_string_lossy());
-                    return self.faults.add(&place, NOT_UTF8);
-                }
-            }
+            raw.to_string_lossy().into_owned()
         };
-        if !named && self.patterns.leave_out(&self.path(&name), kind == FileType::Directory) {
+        if !named
+            && kind != FileType::Unknown
+            && self.patterns.leave_out(&self.path(&name), kind == FileType::Directory)
+        {
             self.left_out.excluded += 1;
             return;
         }
         let begun = match kind {
+            FileType::RegularFile | FileType::Directory | FileType::Symlink if !named && raw.to_str().is_err() => {
+                return self.faults.add(&self.place(&name), NOT_UTF8);
+            }
             FileType::RegularFile => self.begin_file(&raw, name.clone()),
             FileType::Directory => self.enter(&raw, name.clone()),
             FileType::Symlink => self.link(&raw, name.clone(), batch),
@@ -310,6 +310,7 @@ impl TreeReader {
                         FileType::Unknown => Err("it is of a kind that cannot be added".into()),
                         known => return self.begin(raw, known, batch),
                     },
+                    Err(_) if self.patterns.leave_out(&self.path(&name), true) => Ok(()),
                     Err(why) => Err(words(why)),
                 }
             }
@@ -382,7 +383,8 @@ impl TreeReader {
     fn leads_out(&self, target: &[u8]) -> bool {
         let target = Path::new(OsStr::from_bytes(target));
         if target.is_absolute() {
-            return !self.frames.is_empty() && !target.starts_with(&self.top);
+            let climbs = target.components().any(|part| part == Component::ParentDir);
+            return !self.frames.is_empty() && (climbs || !target.starts_with(&self.top));
         }
         let Some(mut depth) = self.frames.len().checked_sub(1) else { return false };
         for part in target.components() {
@@ -397,8 +399,13 @@ impl TreeReader {
     }
 
     fn enter(&mut self, raw: &CString, name: String) -> Result<(), String> {
-        let directory = self.open_at(raw, OFlags::RDONLY | OFlags::DIRECTORY).map_err(words)?;
-        let stat = rustix::fs::fstat(&directory).map_err(words)?;
+        // The data directory of another user's node, or a mount point, is left out even if it cannot be opened.
+        let directory = self.open_at(raw, OFlags::RDONLY | OFlags::DIRECTORY);
+        let stat = match &directory {
+            Ok(directory) => rustix::fs::fstat(directory),
+            Err(_) => self.at(|above| rustix::fs::statat(above, &**raw, AtFlags::SYMLINK_NOFOLLOW)),
+        };
+        let stat = stat.map_err(words)?;
         let identity = identity(&stat);
         if self.own_data == Some(identity) {
             self.left_out.own_data = true;
@@ -411,6 +418,10 @@ impl TreeReader {
         let mounted = self.options.selection.one_file_system
             && self.frames.first().is_some_and(|top| top.identity.device != identity.device);
         self.left_out.mounts += u64::from(mounted);
+        let directory = match directory {
+            Err(_) if mounted => return Ok(()),
+            directory => directory.map_err(words)?,
+        };
         let entries = if mounted { Vec::new() } else { list(&directory).map_err(words)? };
         if entries.len() > dag::MAX_ENTRIES {
             return Err(format!("it has {} entries, and a directory has at most {}", entries.len(), dag::MAX_ENTRIES));
