@@ -35,21 +35,21 @@ impl SmallDisk {
     /// Formats 32 MiB in `file` as exFAT and mounts them with FUSE, or says why that cannot be done here.
     pub fn exfat(file: &Path) -> Result<Self, String> {
         // A loop device that is detached while it is open goes with its last user.
-        let mount = r#"mkfs.exfat "$1" && l=$(losetup -f --show "$1") && exec 3<"$l" && losetup -d "$l" &&
-            exec mount.exfat-fuse -d "$l" "$0""#;
+        let mount = r#"mkfs.exfat "$1" && l=$(losetup -f --show "$1") &&
+            { mount.exfat-fuse "$l" "$0"; losetup -d "$l"; mountpoint "$0"; }"#;
         Self::fuse(mount, file).map_err(|why| format!("{why}; exFAT also needs exfatprogs and exfat-fuse"))
     }
 
     /// The same for NTFS, with the rules that Windows has for names.
     pub fn ntfs(file: &Path) -> Result<Self, String> {
-        let mount = r#"mkntfs -F -Q "$1" && exec lowntfs-3g -o no_detach,ignore_case,windows_names "$1" "$0""#;
+        let mount = r#"mkntfs -F -Q "$1" && lowntfs-3g -o ignore_case,windows_names "$1" "$0""#;
         Self::fuse(mount, file).map_err(|why| format!("{why}; NTFS also needs ntfs-3g"))
     }
 
-    /// `driver` stays in the foreground and becomes the holder, so that it cannot outlive the test.
-    fn fuse(driver: &str, file: &Path) -> Result<Self, String> {
-        let report = r#"until mountpoint -q "$0"; do [ -e /proc/$$/cwd ] || exit; sleep 0.05; done; echo mounted"#;
-        Self::mount(&format!(r#"({report}) & exec >/dev/null; truncate -s 32M "$1" && {driver}"#), file.as_os_str())
+    /// The driver ends when the mount point is removed, which unmounts it in every namespace. It must not be killed: as the last
+    /// process of its namespace it would wait for its own answer to the unmount.
+    fn fuse(mount: &str, file: &Path) -> Result<Self, String> {
+        Self::mount(&format!(r#"truncate -s 32M "$1" && ({mount}) >/dev/null"#), file.as_os_str())
     }
 
     fn mount(command: &str, argument: &OsStr) -> Result<Self, String> {

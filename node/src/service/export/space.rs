@@ -146,13 +146,14 @@ impl<S: ChunkSource> Footprint<'_, S> {
         Ok(())
     }
 
-    /// Fetches the leaf that repeats most among `parts`: in a sparse file that is the hole.
+    /// Fetches the leaf whose repeats take the most bytes of `parts`: in a sparse file that is the hole.
     async fn find_zeros(&mut self, parts: &[Part]) {
-        let mut counts = BTreeMap::<_, usize>::new();
+        let mut counts = BTreeMap::<_, u64>::new();
         for part in parts.iter().filter(|part| part.cid.codec == Codec::Raw) {
             *counts.entry((part.cid, part.size)).or_default() += 1;
         }
-        if let Some(((cid, size), 2..)) = counts.into_iter().max_by_key(|(_, count)| *count)
+        if let Some(((cid, size), 2..)) =
+            counts.into_iter().max_by_key(|((_, size), count)| size.saturating_mul(count - 1))
             && size <= p2p_protocol::MAX_CHUNK_BYTES as u64
             && !self.zeros.contains(&cid)
             && self.job.source.chunk(cid, size).await.is_ok_and(|(leaf, _)| is_zero(leaf.bytes()))
