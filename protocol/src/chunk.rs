@@ -10,7 +10,7 @@ use crate::{
 /// The most bytes that a chunk may have: 2 MiB, what other implementations accept for a block.
 pub const MAX_CHUNK_BYTES: usize = 2 * 1024 * 1024;
 
-/// Content-addressed bytes. Every constructor hashes, so holding one is the proof that they match.
+/// Content-addressed bytes. Holding one is the proof that they match, or did before they were decrypted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chunk {
     cid: Cid,
@@ -46,6 +46,13 @@ impl Chunk {
             return Err(WrongKey);
         }
         Ok(Self { cid, bytes: open(self.bytes)? })
+    }
+
+    /// The plain bytes of the encrypted chunk `cid`, which the daemon of this machine has verified and decrypted. Nothing is
+    /// compared here: the result is for readers, and is never stored or sent to a peer.
+    pub fn decrypted_by_daemon(cid: Cid, bytes: Bytes) -> Result<Self, ChunkError> {
+        check_length(&bytes)?;
+        Ok(Self { cid, bytes })
     }
 
     /// The address.

@@ -117,6 +117,16 @@ pub fn test() -> Result<Completion, Failed> {
     let opened = home.join("opened");
     asked(guest, &program, &data_dir, ["get", &reference, "-o", utf8(&opened)]).ok();
     tree::assert_same(&file, &opened);
+    // A file of one chunk, and one with inner nodes.
+    for (name, bytes) in [("short", 10), ("long", 1100 * 1024)] {
+        let (source, copy) = (work.join(name), home.join(name));
+        tree::noise_file(&source, 78, bytes);
+        open(&source);
+        asked(guest, &program, &data_dir, ["add", "--encrypt", "--chunker=size-1024", "--name", name, utf8(&source)])
+            .ok();
+        asked(guest, &program, &data_dir, ["get", name, utf8(&copy)]).ok();
+        tree::assert_same(&source, &copy);
+    }
 
     // An unreadable file keeps its last copy, in whichever form the name is typed.
     let mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("root may");

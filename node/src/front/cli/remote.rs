@@ -156,7 +156,7 @@ pub(super) async fn get(client: &Client, options: GetOptions, fresh: bool, meter
 
     let shared = Arc::new(Shared { questions, state: Mutex::default() });
     let kept: Cid = opened.root.parse().map_err(|_| odd())?;
-    let opens = root.cid != kept;
+    let opens = opened.decrypted || root.cid != kept;
     let (chunk, from) = chunk_of(root, opens).map_err(|_| odd())?;
     let source = Remote { shared: shared.clone(), root: (*chunk.cid(), kept), opens };
     let found = Resolved::new(chunk, from, opened.label, opened.stated_bytes, source)
@@ -258,7 +258,7 @@ struct Remote {
 fn chunk_of(given: Given, opens: bool) -> Result<(Chunk, PeerId), FetchError> {
     let Given { cid, from, bytes, .. } = given;
     // The daemon has compared what is encrypted: open, its bytes have another hash.
-    let chunk = if opens { Chunk::new(cid.codec, bytes) } else { Chunk::verify(cid, bytes) };
+    let chunk = if opens { Chunk::decrypted_by_daemon(cid, bytes) } else { Chunk::verify(cid, bytes) };
     chunk.map(|chunk| (chunk, from)).map_err(|why| FetchError::Store(format!("{cid}: {why}")))
 }
 

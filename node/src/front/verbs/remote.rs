@@ -83,6 +83,9 @@ pub struct Opened {
     pub root: String,
     /// Content bytes, as far as they are known.
     pub stated_bytes: Option<u64>,
+    /// The daemon decrypts the chunks, so that their bytes do not match their addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub decrypted: bool,
 }
 
 /// A chunk, by the number of the question: `[number u32 LE][length u8][CID][length u8][peer][bytes]`.
@@ -167,6 +170,7 @@ impl Verb for OpenRequest {
                 label: found.label.clone(),
                 root: found.source.kept_as(*found.chunk.cid()).to_string(),
                 stated_bytes: found.node().file_size().or(found.stated_bytes),
+                decrypted: found.source.opens(),
             };
             let opened = serde_json::to_vec(&opened).map_err(|why| Error::failed(why.to_string()))?;
             let mut first = BytesMut::new();
