@@ -3,7 +3,7 @@
 use std::{
     fs,
     os::unix::{
-        fs::{FileTypeExt as _, PermissionsExt as _, symlink},
+        fs::{PermissionsExt as _, symlink},
         net::UnixListener,
         process::CommandExt as _,
     },
@@ -54,6 +54,8 @@ fn a_home_is_added_without_what_is_no_file_of_its_user() {
     assert_eq!(node.json_lines(["ls"]).len(), 1, "a dry run publishes nothing");
     node.run(["add", "--name", "home", "--exclude", "*.tmp", utf8(home.path())]).ok();
     node.run_json(["cat", "home/Documents/old/draft.tmp"]).failure(4, "not_found");
+    let refused = node.run_json(["get", "home/.local", utf8(home.path()), "--force"]).failure(6, "refused");
+    assert!(refused.contains("data directory") && refused.contains("--merge"), "{refused}");
 }
 
 #[test]
@@ -156,9 +158,10 @@ fn outputs_that_are_no_files_are_written_into() {
     });
     run(&["get", &root, "-o", "pipe", "--force"]);
     assert!(reader.join().expect("it ends") == content);
-    run(&["get", &root, "-o", "/dev/null", "--force"]);
-    assert!(fs::metadata("/dev/null").expect("it is there").file_type().is_char_device());
-    assert!(tree::strangers(work.path(), &["film", "pipe"]).is_empty());
+    // As /dev/stdout is: the path must not follow the bytes.
+    symlink("/dev/fd/1", work.join("stdout")).expect("fresh");
+    assert!(run(&["get", &root, "-o", "stdout", "--force"]) == content);
+    assert!(tree::strangers(work.path(), &["film", "pipe", "stdout"]).is_empty());
     run(&["get", &root, "copy"]);
     tree::assert_same(&file, &work.join("copy"));
 }
@@ -211,4 +214,56 @@ fn nothing_does_not_follow_on_something_by_itself() {
     node.run(["add", "--name", "photos", utf8(&photos)]).failure(6, "refused");
     let versions: Vec<Value> = node.json_lines(["history", "photos"]);
     assert_eq!(versions.len(), 1, "{}", json!(versions));
+}
+
+#[test]
+fn a_dry_run_ends_as_the_add_would() {
+    let node = NODE.daemon().environment("P2P_NODE_KEEP_GOING", "true").start();
+    let work = Scratch::new("dry");
+    fs::create_dir(work.join("locked")).expect("fresh");
+    pipe(&work.join("pipe"));
+    assert_eq!(node.run(["add", "-nq", utf8(work.path())]).ok().stderr, "");
+    let both = node.run(["add", "-n", utf8(&work.join("missing")), "-"]).expect(1);
+    assert!(both.text().trim() == "-" && both.stderr.contains("standard input"), "{both}");
+    lock(&work.join("locked"));
+    assert!(node.run(["add", "-n", utf8(work.path())]).expect(7).stderr.contains("the rest would be added"));
+    node.run(["add", utf8(work.path())]).expect(7);
+}
+
+/// Other systems refuse such names.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_name_that_is_not_utf8_is_skipped_or_excluded() {
+    use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
+    let node = NODE.daemon().start();
+    let work = Scratch::new("latin");
+    fs::write(work.join(OsStr::from_bytes(b"caf\xe9.tmp")), "").expect("fresh");
+    pipe(&work.join(OsStr::from_bytes(b"pip\xe9")));
+    let kept = node.run_json(["add", "--keep-going", utf8(work.path())]).expect(7).json();
+    assert_eq!(kept["skipped"].as_array().map(Vec::len), Some(1), "{kept}");
+    assert_eq!(node.json(["add", "--exclude", "*.tmp", utf8(work.path())])["cid"], kept["cid"]);
+}
+
+#[test]
+fn no_version_links_to_files_that_its_key_does_not_open() {
+    let node = NODE.daemon().start();
+    for (name, first, second) in
+        [("a", "-q", "--encrypt"), ("b", "--encrypt", "-q"), ("c", "--encrypt=convergent", "--encrypt=convergent")]
+    {
+        let work = Scratch::new("keys");
+        fs::create_dir(work.join("notes")).expect("fresh");
+        fs::write(work.join("notes/a"), "kept").expect("fresh");
+        let add = |how| node.run_json(["add", "--keep-going", "--name", name, how, utf8(work.path())]);
+        add(first).ok();
+        lock(&work.join("notes"));
+        assert!(add(second).failure(1, "failed").contains("encrypted differently"));
+        assert_eq!(node.run(["cat", &format!("{name}/notes/a")]).ok().text(), "kept");
+    }
+}
+
+#[test]
+fn a_path_to_standard_input_means_that_of_the_caller() {
+    let node = NODE.daemon().start();
+    Output::fed(node.command(["add", "/dev/fd/0", "--name", "dump"]), Some("rows".into())).ok();
+    assert_eq!(node.run(["cat", "dump"]).ok().text(), "rows");
 }

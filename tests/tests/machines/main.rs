@@ -11,6 +11,7 @@ mod namespaces;
 mod reach;
 #[cfg(target_os = "linux")]
 mod service;
+mod sticks;
 
 use std::process::ExitCode;
 
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
         clocks::trials(),
         addresses::trials(),
         reach::trials(),
+        sticks::trials(),
     ];
     let trials = trials.into_iter().flatten();
     #[cfg(target_os = "linux")]

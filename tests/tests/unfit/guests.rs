@@ -117,6 +117,34 @@ pub fn test() -> Result<Completion, Failed> {
     let opened = home.join("opened");
     asked(guest, &program, &data_dir, ["get", &reference, "-o", utf8(&opened)]).ok();
     tree::assert_same(&file, &opened);
+    // A file of one chunk, and one with inner nodes.
+    for (name, bytes) in [("short", 10), ("long", 1100 * 1024)] {
+        let (source, copy) = (work.join(name), home.join(name));
+        tree::noise_file(&source, 78, bytes);
+        open(&source);
+        asked(guest, &program, &data_dir, ["add", "--encrypt", "--chunker=size-1024", "--name", name, utf8(&source)])
+            .ok();
+        asked(guest, &program, &data_dir, ["get", name, utf8(&copy)]).ok();
+        tree::assert_same(&source, &copy);
+    }
+
+    // An unreadable file keeps its last copy, in whichever form the name is typed.
+    let mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("root may");
+    let run = |words: &[&str]| asked(guest, &program, &data_dir, words);
+    let nightly = ["add", "--keep-going", "--preserve", "--name", "Zu\u{308}rich", utf8(&private)];
+    mode(&private.join(".hidden"), 0o555);
+    run(&nightly).ok();
+    mode(&file, 0);
+    run(&nightly).expect(7);
+    // Read-only directories are moved in, merged into and replaced.
+    let back = home.join("Zürich");
+    run(&["get", "Zürich", utf8(&home)]).ok();
+    fs::remove_dir_all(back.join(".hidden")).expect("root may");
+    for option in ["--merge", "--merge", "--force"] {
+        assert!(run(&["get", "--json", "Zürich", utf8(&home), option]).ok().json()["aside"].is_null());
+        tree::assert_same(&private, &back);
+    }
+    assert!(run(&["add", utf8(&var)]).ok().stderr.contains("own data directory"));
 
     // The node itself can read none of it, and writes nothing on a guest's word.
     node.run_json(["add", utf8(&private)]).failure(1, "failed");

@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use super::{
+    absolute,
     output::{one, warn_of_version},
     progress::Meter,
 };
@@ -73,7 +74,7 @@ pub(super) async fn add(
     };
     let mut read = read_options(options, known.keep_going);
     read.key = key.map(ContentKey::new);
-    let label = path.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
+    let label = absolute(path)?.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
     let request = AddSentRequest { shown: shown.to_owned(), label, options: options.clone(), key };
 
     let (pieces, taken) = mpsc::channel(WAITING);
@@ -102,6 +103,11 @@ pub(super) async fn add(
         }),
         Err(_) => answer,
     }
+}
+
+/// Whether the daemon's settings say `keep-going`; false if no daemon answers.
+pub(super) async fn keeps_going(client: Client) -> bool {
+    AskedBefore { client, name: None }.ask(Vec::new(), false).await.is_ok_and(|answer| answer.keep_going)
 }
 
 /// The version of a name that the daemon has.
@@ -150,7 +156,7 @@ pub(super) async fn get(client: &Client, options: GetOptions, fresh: bool, meter
 
     let shared = Arc::new(Shared { questions, state: Mutex::default() });
     let kept: Cid = opened.root.parse().map_err(|_| odd())?;
-    let opens = root.cid != kept;
+    let opens = opened.decrypted || root.cid != kept;
     let (chunk, from) = chunk_of(root, opens).map_err(|_| odd())?;
     let source = Remote { shared: shared.clone(), root: (*chunk.cid(), kept), opens };
     let found = Resolved::new(chunk, from, opened.label, opened.stated_bytes, source)
@@ -252,7 +258,7 @@ struct Remote {
 fn chunk_of(given: Given, opens: bool) -> Result<(Chunk, PeerId), FetchError> {
     let Given { cid, from, bytes, .. } = given;
     // The daemon has compared what is encrypted: open, its bytes have another hash.
-    let chunk = if opens { Chunk::new(cid.codec, bytes) } else { Chunk::verify(cid, bytes) };
+    let chunk = if opens { Chunk::decrypted_by_daemon(cid, bytes) } else { Chunk::verify(cid, bytes) };
     chunk.map(|chunk| (chunk, from)).map_err(|why| FetchError::Store(format!("{cid}: {why}")))
 }
 

@@ -53,11 +53,11 @@ impl Verb for AddSentRequest {
         async move {
             let (rooms, began) = (node.rooms(), Instant::now());
             check(rooms, &mut options)?;
+            let key = key.map(ContentKey::new);
             let ingested = {
-                let before = Before::of(rooms, options.name.as_deref());
+                let before = Before::continued(&node, options.name.as_deref(), key.as_ref());
                 rooms.ingest.add_sent(content, &shown, wish(rooms, &options), &before, &call.progress).await?
             };
-            let key = key.map(ContentKey::new);
             Ok(one(conclude(rooms, ingested, (key, &node.membership()), &options, label, shown, began).await?))
         }
         .boxed()
@@ -83,6 +83,9 @@ pub struct Opened {
     pub root: String,
     /// Content bytes, as far as they are known.
     pub stated_bytes: Option<u64>,
+    /// The daemon decrypts the chunks, so that their bytes do not match their addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub decrypted: bool,
 }
 
 /// A chunk, by the number of the question: `[number u32 LE][length u8][CID][length u8][peer][bytes]`.
@@ -167,6 +170,7 @@ impl Verb for OpenRequest {
                 label: found.label.clone(),
                 root: found.source.kept_as(*found.chunk.cid()).to_string(),
                 stated_bytes: found.node().file_size().or(found.stated_bytes),
+                decrypted: found.source.opens(),
             };
             let opened = serde_json::to_vec(&opened).map_err(|why| Error::failed(why.to_string()))?;
             let mut first = BytesMut::new();
@@ -182,11 +186,12 @@ impl Verb for OpenRequest {
                     Err(why) => Some((Err(Error::failed(format!("A question cannot be read: {why}"))), None)),
                 }
             });
-            let source = found.source;
+            let (source, window) = (found.source, node.rooms().export.window());
             let answers = questions.enumerate().map(move |(at, question)| {
-                let (source, reference) = (source.clone(), reference.clone());
+                let (source, reference, window) = (source.clone(), reference.clone(), window.clone());
                 async move {
                     let (cid, bytes) = question?;
+                    let _lease = window.acquire(bytes).await;
                     let given = ChunkSource::chunk(&source, cid, bytes).await;
                     let (chunk, from) = given.map_err(|why| Error::from(fetch_error(&reference, &why)))?;
                     Ok(Given::encode(at as u32 + 1, &chunk, from))

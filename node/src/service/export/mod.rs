@@ -3,16 +3,20 @@
 //! `get` writes into a partial beside the target ([`target`]), many chunks at once and out of order ([`mod@file`], [`tree`]),
 //! has it all on the disk, and only then gives it its name. What an earlier `get` left in the partial is hashed and
 //! kept. Nothing is put into the store. What is under way at once is bounded by [`WINDOW_BYTES`],
-//! [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`].
+//! [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and for all readers together by [`read_ahead`].
 
 mod aside;
 mod car;
 mod cat;
+mod durable;
 mod error;
 mod file;
 mod modes;
 mod names;
 mod own;
+mod read_ahead;
+mod space;
+mod sparse;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -34,9 +38,16 @@ use p2p_protocol::{
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 
-pub use self::{car::Archived, error::WriteError, target::Existing};
+pub use self::{
+    car::Archived,
+    durable::sync_file,
+    error::WriteError,
+    read_ahead::{ReadLease, ReadWindow},
+    target::Existing,
+};
 use self::{
     modes::Modes,
+    read_ahead::ReadBudget,
     target::{Target, Wanted},
 };
 use super::{
@@ -45,12 +56,12 @@ use super::{
     fetch::{ChunkSource, FetchError},
     inspect::{Inspect, ReadError, Resolved, dag_error, fetch_error},
     progress::Progress,
-    reason::{Skipped, reason},
+    reason::{Skipped, SkippedList, reason},
 };
 
-/// Chunk bytes that one `get` has under way, from the ask to the disk: what several peers at 20 ms need, and a fraction
+/// Chunk bytes that a lone `get` has under way, from the ask to the disk: what several peers at 20 ms need, and a fraction
 /// of a daemon's memory.
-const WINDOW_BYTES: usize = 40 << 20;
+const WINDOW_BYTES: u64 = 40 << 20;
 /// Chunks that are under way, however small: enough for eight questions, since small ones are asked for together. The first
 /// that is longer than its file says ends the work, so that a file cannot fill the memory with them.
 const WINDOW_CHUNKS: usize = 512;
@@ -59,9 +70,6 @@ const WINDOW_CHUNKS: usize = 512;
 const WINDOW_ENTRIES: usize = 128;
 
 type Result<T, E = WriteError> = std::result::Result<T, E>;
-
-/// Things that a disk did not take as they are, and that are named.
-const MOST_SKIPPED: usize = 10_000;
 
 /// What is to be written, and where.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -103,12 +111,18 @@ pub struct Export {
     inspect: Inspect,
     scratch: PathBuf,
     blocking: Blocking,
+    budget: ReadBudget,
 }
 
 impl Export {
     /// Writes what `inspect` finds; `scratch` is a directory for what does not fit into memory.
     pub fn new(inspect: Inspect, scratch: PathBuf, blocking: Blocking) -> Self {
-        Self { inspect, scratch, blocking }
+        Self { inspect, scratch, blocking, budget: ReadBudget::default() }
+    }
+
+    /// Opens the read-ahead window of a `get` whose files another process writes.
+    pub fn window(&self) -> Arc<ReadWindow> {
+        self.budget.window(WINDOW_BYTES)
     }
 
     /// Fetches a file, a directory or a symbolic link, verifies it and writes it. Dropping the future ends the work; what
@@ -128,7 +142,11 @@ impl Export {
             self.blocking.run(move || target::check_early(&output, existing)).await??;
         }
         let found = self.inspect.resolve(&options.reference).await?;
-        write(found, options, &self.scratch, tree::MOST_WRITTEN, progress, &self.blocking).await
+        if options.existing == Existing::Replace {
+            let (wanted, options, scratch) = (Wanted::of(&found), options.clone(), self.scratch.clone());
+            self.blocking.run(move || target::check_own_data(&wanted, &options, &scratch)).await??;
+        }
+        write(found, options, &self.scratch, tree::MOST_WRITTEN, progress, &self.blocking, &self.budget).await
     }
 
     /// A file's bytes in order, `length` of them (or all) from `offset` on; none beyond its end. The outer error is what
@@ -159,7 +177,7 @@ impl Export {
         offset: u64,
         length: Option<u64>,
     ) -> Result<BoxStream<'static, Result<Bytes>>> {
-        cat::stream(found, reference, offset, length)
+        cat::stream(found, reference, offset, length, &self.budget)
     }
 
     /// What was found as a CAR, piece by piece, as far as it is `wanted`; `reference` is what it is called. Dropping the
@@ -174,7 +192,7 @@ impl Export {
         reference: &str,
         wanted: Archived,
     ) -> Result<BoxStream<'static, Result<Bytes>>> {
-        car::stream(found, reference, wanted)
+        car::stream(found, reference, wanted, &self.budget)
     }
 }
 
@@ -190,7 +208,7 @@ pub async fn write_out<S: ChunkSource>(
     progress: &watch::Sender<Progress>,
     blocking: &Blocking,
 ) -> Result<Written> {
-    write(found, options, scratch, tree::MOST_WRITTEN, progress, blocking).await
+    write(found, options, scratch, tree::MOST_WRITTEN, progress, blocking, &ReadBudget::default()).await
 }
 
 /// Writes what was found where `options` say, of a tree `most` entries at most.
@@ -201,14 +219,9 @@ async fn write<S: ChunkSource>(
     most: u64,
     progress: &watch::Sender<Progress>,
     blocking: &Blocking,
+    budget: &ReadBudget,
 ) -> Result<Written> {
-    let wanted = Wanted {
-        label: found.label.clone(),
-        root: found.source.kept_as(*found.chunk.cid()),
-        directory: found.node().is_directory(),
-        link: matches!(found.node(), Node::Symlink { .. }),
-        metadata: found.node().metadata(),
-    };
+    let wanted = Wanted::of(&found);
     let link = match found.node() {
         Node::Symlink { target, metadata } => Some((target.clone(), *metadata)),
         _ => None,
@@ -216,29 +229,38 @@ async fn write<S: ChunkSource>(
     let (root, metadata) = (found.source.kept_as(*found.chunk.cid()), found.node().metadata());
     let total_bytes = found.node().file_size().or(found.stated_bytes);
     let (reference, modes) = (options.reference.clone(), Modes { umask: options.umask });
-    // An entry's chunks are hardly more than its content.
-    let needed_bytes = total_bytes.or(found.entry_tsize);
     let target = blocking.run(move || Target::open(&wanted, &options)).await??;
     progress.send_modify(|progress| progress.total_bytes = total_bytes);
     let job = Arc::new(Job {
         source: found.source,
         reference,
-        bytes: Semaphore::new(WINDOW_BYTES),
+        window: budget.window(WINDOW_BYTES),
         chunks: Semaphore::new(WINDOW_CHUNKS),
-        tally: Mutex::new(Tally { distinct: Distinct::new(scratch), from: BTreeMap::new(), skipped: Vec::new() }),
+        tally: Mutex::new(Tally {
+            distinct: Distinct::new(scratch),
+            from: BTreeMap::new(),
+            skipped: SkippedList::default(),
+        }),
         modes,
-        needed_bytes,
         progress: progress.clone(),
         partial: target.partial_path(),
         blocking: blocking.clone(),
         steps: TaskTracker::new(),
     });
     job.count(found.chunk.cid(), found.chunk.len(), found.from)?;
-    let written = match &target {
-        Target { file: Some(file), .. } => file::write(&job, &found.chunk, file.clone()).await,
-        Target { tree: Some(top), .. } => tree::write(&job, found.chunk.clone(), top.clone(), most).await,
-        Target { .. } => Ok(0),
+    if let Some(label) = &target.renamed_from {
+        job.renamed(label.clone(), &target.name);
+    }
+    let writing = async {
+        let partial = job.partial.clone();
+        space::check(&job, &found.chunk, total_bytes, move || space::allocated(partial)).await?;
+        match &target {
+            Target { file: Some(file), .. } => file::write(&job, &found.chunk, file.clone()).await,
+            Target { tree: Some(top), .. } => tree::write(&job, found.chunk.clone(), top.clone(), most).await,
+            Target { .. } => Ok(0),
+        }
     };
+    let written = writing.await;
     // Whether it went well or not, the target knows what is to become of the partial.
     let size = match written {
         Ok(size) => size,
@@ -254,7 +276,7 @@ async fn write<S: ChunkSource>(
     let job = Arc::into_inner(job).ok_or(Unfinished)?;
     let Tally { distinct, from, skipped } = job.tally.into_inner().unwrap_or_else(PoisonError::into_inner);
     let chunks = blocking.run(move || distinct.count()).await?.map_err(|why| job_scratch_error(&why))?;
-    Ok(Written { root, path, size, chunks, from, skipped, aside })
+    Ok(Written { root, path, size, chunks, from, skipped: skipped.entries, aside })
 }
 
 fn job_scratch_error(why: &io::Error) -> WriteError {
@@ -266,12 +288,10 @@ fn job_scratch_error(why: &io::Error) -> WriteError {
 struct Job<S> {
     source: S,
     reference: String,
-    bytes: Semaphore,
+    window: Arc<ReadWindow>,
     chunks: Semaphore,
     tally: Mutex<Tally>,
     modes: Modes,
-    /// What all of it takes on the disk, as far as that is known.
-    needed_bytes: Option<u64>,
     progress: watch::Sender<Progress>,
     partial: PathBuf,
     blocking: Blocking,
@@ -283,13 +303,13 @@ struct Job<S> {
 struct Tally {
     distinct: Distinct,
     from: BTreeMap<PeerId, u64>,
-    skipped: Vec<Skipped>,
+    skipped: SkippedList,
 }
 
 /// The right to have a chunk under way.
 struct Permit<'a> {
     _chunk: tokio::sync::SemaphorePermit<'a>,
-    _bytes: tokio::sync::SemaphorePermit<'a>,
+    _bytes: ReadLease,
 }
 
 impl<S: ChunkSource> Job<S> {
@@ -306,11 +326,9 @@ impl<S: ChunkSource> Job<S> {
 
     /// Waits until a chunk that should have `bytes` bytes may be under way.
     async fn permit(&self, bytes: u64) -> Result<Permit<'_>> {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).clamp(1024, p2p_protocol::MAX_CHUNK_BYTES as u32);
-        let closed = |_| Unfinished;
         // The number first: whoever waits for bytes then has a place, and nobody holds bytes while waiting.
-        let chunk = self.chunks.acquire().await.map_err(closed)?;
-        let bytes = self.bytes.acquire_many(bytes).await.map_err(closed)?;
+        let chunk = self.chunks.acquire().await.map_err(|_| Unfinished)?;
+        let bytes = self.window.acquire(bytes.max(1024)).await;
         Ok(Permit { _chunk: chunk, _bytes: bytes })
     }
 
@@ -337,9 +355,12 @@ impl<S: ChunkSource> Job<S> {
     /// Notes what the disk did not take as it is.
     fn skipped(&self, path: String, reason: impl Into<String>) {
         let mut tally = self.tally.lock().unwrap_or_else(PoisonError::into_inner);
-        if tally.skipped.len() < MOST_SKIPPED {
-            tally.skipped.push(Skipped { path, reason: reason.into() });
-        }
+        tally.skipped.push(path, reason.into());
+    }
+
+    /// Notes an entry that is written under a stand-in name.
+    fn renamed(&self, path: String, name: &str) {
+        self.skipped(path, format!("the disk refuses this name or takes it for another; written as {name}"));
     }
 
     fn wrote(&self, bytes: u64) {

@@ -56,9 +56,17 @@ impl Place {
     async fn get_with(&self, root: Cid, label: &str, options: GetOptions) -> Result<Written> {
         let found = resolved(root, &[], label, self.memory.clone()).await?;
         let (progress, _) = watch::channel(Progress::default());
-        write(found, options, &self.path("tmp"), MOST, &progress, &Blocking::new(Layer::alone()))
-            .await
-            .map_err(Error::from)
+        write(
+            found,
+            options,
+            &self.path("tmp"),
+            MOST,
+            &progress,
+            &Blocking::new(Layer::alone()),
+            &ReadBudget::default(),
+        )
+        .await
+        .map_err(Error::from)
     }
 
     async fn get(&self, root: Cid, label: &str) -> Result<Written> {
@@ -146,7 +154,7 @@ async fn what_is_there_is_never_overwritten_without_force() {
         describe(&place.out().join("d/old")),
         ["/", "a 1 17762fddd969a453925d65717ac3eea21320b66b54342fde15128d6caf21215f"]
     );
-    assert_eq!(fs::read_dir(place.out().join("d")).expect("it is there").count(), 2, "nothing is left over");
+    assert!(place.out().join("d/old.replaced/deep").is_dir(), "an empty directory is kept too");
 }
 
 #[tokio::test]
@@ -263,15 +271,14 @@ async fn a_leaf_that_is_longer_than_its_parent_says_is_not_kept_until_it_is_writ
     let job = Job {
         source: place.memory.clone(),
         reference: "it".to_owned(),
-        bytes: Semaphore::new(WINDOW_BYTES),
+        window: ReadBudget::default().window(WINDOW_BYTES),
         chunks: Semaphore::new(WINDOW_CHUNKS),
         tally: Mutex::new(Tally {
             distinct: Distinct::new(&place.path("tmp")),
             from: BTreeMap::new(),
-            skipped: Vec::new(),
+            skipped: SkippedList::default(),
         }),
         modes: Modes::default(),
-        needed_bytes: None,
         progress: watch::channel(Progress::default()).0,
         partial: place.path("partial"),
         blocking: Blocking::new(Layer::alone()),
@@ -475,6 +482,8 @@ fn doubling(place: &Place, levels: usize) -> Cid {
 async fn a_small_dag_that_unfolds_enormously_is_not_written_without_end() {
     let place = Place::new();
     let error = place.get(doubling(&place, 50), "bomb").await.expect_err("a disk has no room for 2^50 files");
+    assert!(error.kind == Kind::Refused && place.names().is_empty(), "{error:?}");
+    let error = place.get(doubling(&place, 13), "bomb").await.expect_err("it has too many entries");
     assert_eq!(error.kind, Kind::Refused, "{error:?}");
     assert!(error.hint.is_some_and(|hint| hint.contains("remove")));
     assert!(!place.out().join("bomb").exists(), "nothing stands under the name");
@@ -491,7 +500,7 @@ fn a_twentieth_of_the_inodes_is_left_where_they_are_counted() {
 
 async fn cat(place: &Place, root: Cid, offset: u64, length: Option<u64>) -> Result<Vec<u8>> {
     let found = resolved(root, &[], "x", place.memory.clone()).await?;
-    let pieces: Vec<Bytes> = cat::stream(found, "it", offset, length)?.try_collect().await?;
+    let pieces: Vec<Bytes> = cat::stream(found, "it", offset, length, &ReadBudget::default())?.try_collect().await?;
     Ok(pieces.concat())
 }
 
