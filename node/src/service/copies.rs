@@ -47,7 +47,7 @@ const OF_ONE_PEER: usize = 4;
 const FRAMES: usize = 16;
 /// How long a peer may take to say its first word.
 const FIRST: Duration = Duration::from_secs(20);
-/// The wait before a stream that ended is opened again.
+/// The wait before a stream that ended is opened again, and between two comparisons while a copy runs.
 const AGAIN: Duration = Duration::from_secs(5);
 
 /// What is known of other machines with this node's identity: clone it freely.
@@ -162,6 +162,7 @@ fn say_stopped() {
 
 async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound>, work: Work) {
     let mut peers = shared.network.peers();
+    let mut other = shared.other.subscribe();
     let mut told: HashSet<PeerId> = HashSet::new();
     let mut streams: FuturesUnordered<BoxFuture<'static, Option<PeerId>>> = FuturesUnordered::new();
     for id in 0.. {
@@ -187,6 +188,7 @@ async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound>, work: Wo
             }
         }
         work.idle();
+        let has_other = other.borrow_and_update().is_some();
         tokio::select! {
             came = inbound.recv() => match came {
                 Some((peer, stream)) if streams.len() < told.len() + SERVED => {
@@ -199,6 +201,9 @@ async fn run(shared: Arc<Shared>, mut inbound: mpsc::Receiver<Inbound>, work: Wo
             Some(ended) = streams.next() => if let Some(peer) = ended {
                 told.remove(&peer);
             },
+            Ok(()) = other.changed() => {}
+            // Peers send gossip to only one of two machines with one identity.
+            () = sleep(AGAIN), if has_other => told.iter().for_each(|peer| shared.sync.compare(*peer)),
             changed = peers.changed() => if changed.is_err() { return },
         }
     }

@@ -50,6 +50,9 @@ const SERVED_WAITING: usize = 64;
 const COMPARED: usize = 256;
 /// How long a stream may take to open.
 const OPENING: Duration = Duration::from_secs(15);
+/// The pauses before a session is repeated in which the peer withheld publications. A peer that has just started releases
+/// its own when its first comparison has ended, and this node is not caught up without them.
+const RELEASE_PAUSES: [Duration; 3] = [Duration::from_millis(50), Duration::from_millis(500), Duration::from_secs(2)];
 
 pub use confirm::Confirmed;
 pub use fresh::{Short, begins_with};
@@ -196,7 +199,13 @@ impl World<CatchUp> for Sessions {
         let (blocking, refused) = (self.blocking.clone(), self.refused.clone());
         let (compared, timing, begun) = (self.compared.clone(), self.timing.clone(), now());
         let session = async move {
-            let outcome = open(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+            let mut outcome = open(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+            for pause in RELEASE_PAUSES {
+                let Some(before) = outcome.as_ref().ok().filter(|summary| summary.withheld).copied() else { break };
+                tokio::time::sleep(pause).await;
+                let again = open(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+                outcome = again.map(|summary| summary.after(before));
+            }
             // Chunks are freed after a comparison: none counts until the peer has published again what it got back.
             let returned = outcome.as_ref().is_ok_and(|summary| summary.returned);
             if outcome.is_ok() && !returned {

@@ -171,6 +171,11 @@ impl Ledger {
         self.own.has_compared() || timeout(within, compared.wait_for(|compared| *compared)).await.is_ok()
     }
 
+    /// Whether any publication [is held back](Self::is_held_back).
+    pub(in crate::service) fn holds_back(&self) -> bool {
+        !self.own.has_compared() && self.own.settled.load(Ordering::Relaxed) < self.own.last.load(Ordering::Relaxed)
+    }
+
     /// Whether a version is a publication of this node that no peer is to get yet.
     pub(in crate::service) fn is_held_back(&self, key: &VersionKey) -> bool {
         if self.own.has_compared() {
@@ -317,19 +322,25 @@ impl Ledger {
         }
     }
 
-    /// Catalogues were compared with a peer, from when this node's last position was `begun`: publishes again what was
-    /// lost, and holds nothing back any more.
-    pub(in crate::service) async fn compared(&self, begun: u64) {
+    /// This node has all that a peer knows of its publications: publishes again what was lost, and holds nothing back any
+    /// more. True the first time.
+    pub(in crate::service) async fn release(&self) -> bool {
         let mut unsettled = self.own.publishing.lock().await;
         let first = !self.own.compared.send_replace(true);
         self.publish_lost(&mut unsettled).await;
-        if first {
-            if !unsettled.recent.is_empty() {
-                self.say_recent(&unsettled).await;
-            }
+        if first && !unsettled.recent.is_empty() {
+            self.say_recent(&unsettled).await;
+        }
+        first
+    }
+
+    /// Catalogues were compared with a peer, from when this node's last position was `begun`.
+    pub(in crate::service) async fn compared(&self, begun: u64) {
+        if self.release().await {
             // The peer did not get what was held back: the next comparison settles it.
             return;
         }
+        let mut unsettled = self.own.publishing.lock().await;
         unsettled.recent.retain(|_, recent| recent.named || recent.position > begun);
         unsettled.unknown = unsettled.unknown.split_off(&(begun + 1));
         self.settle(&unsettled).await;

@@ -58,6 +58,16 @@ pub(super) struct Summary {
     pub(super) compared: bool,
     /// The peer got publications back that it is about to publish again.
     pub(super) returned: bool,
+    /// The peer listed publications that it then did not send.
+    pub(super) withheld: bool,
+}
+
+impl Summary {
+    /// This session together with the one that it repeated.
+    pub(super) fn after(self, before: Self) -> Self {
+        let (pulled, pushed) = (self.pulled + before.pulled, self.pushed + before.pushed);
+        Self { pulled, pushed, returned: self.returned || before.returned, ..self }
+    }
 }
 
 type Asker = turns::Asker<Frame>;
@@ -76,9 +86,29 @@ pub(super) async fn catch_up(
     stream: Stream,
 ) -> Result<Summary, SessionError> {
     let mut summary = Summary { compared: true, ..Summary::default() };
+    let held_back = ledger.holds_back();
+    let mut asker = Asker::begin(stream, own, FRAME).await?;
+    reconcile(ledger, (peer, refused), blocking, &mut asker, &mut summary).await?;
+    if held_back {
+        // The peer counts as caught up when the session ends, so it gets this node's own publications before that.
+        ledger.release().await;
+        reconcile(ledger, (peer, refused), blocking, &mut asker, &mut summary).await?;
+    }
+    taking_part(return_conflicts(ledger, peer, &mut asker, &mut summary).await)?;
+    asker.end().await;
+    Ok(summary)
+}
+
+/// Finds the difference once, and moves it.
+async fn reconcile(
+    ledger: &Ledger,
+    (peer, refused): (PeerId, &Refused),
+    blocking: &Blocking,
+    asker: &mut Asker,
+    summary: &mut Summary,
+) -> Result<(), SessionError> {
     let mut initiator = Initiator::new(ReconcileLimits::default());
     let mut message = initiator.initiate(ledger.map().ids());
-    let mut asker = Asker::begin(stream, own, FRAME).await?;
     loop {
         let Frame::Difference(response) = asker.ask(&Frame::Reconcile(message.into())).await? else {
             return Err(out_of_turn());
@@ -87,16 +117,13 @@ pub(super) async fn catch_up(
         let (mut need, mut have) = initiator.take_found();
         refused.leave_out(&ledger.local(), &mut need);
         refused.leave_out(&peer, &mut have);
-        taking_part(pull(ledger, refused, blocking, &mut asker, need, &mut summary).await)?;
-        taking_part(push(ledger, (peer, refused), &mut asker, &have, &mut summary).await)?;
+        taking_part(pull(ledger, refused, blocking, asker, need, summary).await)?;
+        taking_part(push(ledger, (peer, refused), asker, &have, summary).await)?;
         match step {
             Step::Send(next) => message = next,
-            Step::Done => break,
+            Step::Done => return Ok(()),
         }
     }
-    taking_part(return_conflicts(ledger, peer, &mut asker, &mut summary).await)?;
-    asker.end().await;
-    Ok(summary)
 }
 
 /// Sends a peer those of its own publications whose number it used twice.
@@ -193,6 +220,7 @@ async fn pull(
         if answered == 0 || answered > asked.len() {
             return Err(SessionError::Hostile("it answered none of what was wanted, or more".to_owned()));
         }
+        summary.withheld |= entries.len() < answered;
         let rest = asked.split_off(answered);
         let answered = std::mem::replace(&mut asked, rest);
         more(ledger, &mut need, &mut asked);

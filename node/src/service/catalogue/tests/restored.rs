@@ -110,3 +110,19 @@ async fn content_of_the_backup_comes_back_only_if_it_was_added_again() {
         assert_eq!(contents(&restored), expected);
     }
 }
+
+#[tokio::test]
+async fn the_first_peer_has_what_was_held_back_when_it_counts_as_caught_up() {
+    // The smaller peer id opens the session: each side does once.
+    for (own, other) in [(1, 2), (2, 1)] {
+        let hub = Fabric::sparse();
+        let first = node(&hub, own).await;
+        first.catalogue.publish(diary("added alone")).await.expect("it is kept");
+        // After a restart it is not gossiped.
+        let (first, second) = (restart(&hub, first).await, node(&hub, other).await);
+        let mut compared = second.sync.compared();
+        hub.connect(first.peer, second.peer);
+        timeout(LONG, compared.recv()).await.expect("they compare").expect("the node runs");
+        assert_eq!(second.catalogue.by_name("diary").len(), 1);
+    }
+}
