@@ -24,7 +24,7 @@ use p2p_tests::process::{
     membership,
     speeds::{computed, median},
     text, until, utf8,
-    wait::check,
+    wait::{check, until_watching},
 };
 
 use super::NODE;
@@ -107,7 +107,8 @@ fn a_flood_of_free_keys_pushes_out_nobody_who_is_known() {
     assert!(kept > 60_000, "{kept}: the flood is not what it says");
     // Honest nodes pass on what they have: it is at everybody's limit.
     for node in &cluster.nodes {
-        until("the flood is everywhere", PATIENCE, || {
+        // Each look lists the whole catalogue, which takes the processor from the flood.
+        until_watching("the flood is everywhere", PATIENCE, Duration::from_secs(10), || {
             let lines = node.json_lines(["ls"]).len();
             check(lines > 60_000, format!("{lines} entries"))
         });

@@ -42,7 +42,7 @@ pub struct Get {
     #[arg(short, long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath)]
     pub output: Option<PathBuf>,
     /// Put it in the place of what is there; what was there and is not in it is moved aside
-    #[arg(long)]
+    #[arg(short, long)]
     pub force: bool,
     /// Write into a directory that is there, and leave alone what is not in this version; files that it replaces are moved aside
     #[arg(long, conflicts_with = "force")]
@@ -51,13 +51,16 @@ pub struct Get {
     /// few answer, it fails with exit code 4 rather than give an older one
     #[arg(long)]
     pub fresh: bool,
+    /// A directory always comes with all that is in it
+    #[arg(short, long, hide = true)]
+    pub recursive: bool,
 }
 
 /// Fetches, and prints the path that was written.
 pub(super) async fn run(verb: Get, client: &Client, global: &Global, output: &mut Output) -> Result<(), Failure> {
     let directory = std::env::current_dir()
         .map_err(|error| Error::failed(format!("The current directory cannot be used: {error}")))?;
-    let Get { reference, destination, output: named, force, merge, fresh } = verb;
+    let Get { reference, destination, output: named, force, merge, fresh, .. } = verb;
     let named = named.or(destination);
     if let Some(path) = &named
         && let Some(special) = special::open(path)?

@@ -35,7 +35,7 @@ use crate::{
         },
     },
     identity::network::{FIRST_NAME, Kept},
-    node,
+    node, plain_text,
     report::{CarriedContent, CodeLine, Member, Named, NetworkPage, NewIdentity, RotatedKey, Status},
     settings,
 };
@@ -206,9 +206,8 @@ async fn join(code: String, content: ContentArgs, global: &Global, output: &mut 
     let target = Target::find(global, "network join CODE", content).await?;
     let mut code = Zeroizing::new(code);
     if *code == "-" {
-        code.clear();
-        let read = std::io::stdin().take(MAX_INPUT).read_to_string(&mut code);
-        read.map_err(|error| Error::usage(format!("No join code can be read from standard input: {error}")))?;
+        code = read_code(std::io::stdin())
+            .map_err(|error| Error::usage(format!("No join code can be read from standard input: {error}")))?;
     }
     let admission = settings::admission(None, Some(&code)).map_err(Error::usage)?;
     let admission = admission.ok_or_else(|| Error::usage("There is no join code"))?;
@@ -252,6 +251,15 @@ fn hint(global: &Global, text: Option<String>) {
     }
 }
 
+/// Reads a code in any encoding that an editor saves it in.
+fn read_code(source: impl std::io::Read) -> std::io::Result<Zeroizing<String>> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_INPUT as usize));
+    source.take(MAX_INPUT).read_to_end(&mut bytes)?;
+    plain_text::decode(&bytes)
+        .map(Zeroizing::new)
+        .ok_or_else(|| std::io::Error::other("it is no text in UTF-8 or UTF-16"))
+}
+
 /// Whether standard input is a pipe or a file, and not a terminal or nothing.
 fn is_piped() -> bool {
     let kind = rustix::fs::fstat(std::io::stdin()).map(|stat| FileType::from_raw_mode(stat.st_mode));
@@ -277,9 +285,9 @@ fn recovery(file: Option<&Path>) -> Result<Zeroizing<String>> {
             return Ok(code);
         }
     } else if let Some(path) = file {
-        let read = File::open(path).and_then(|file| file.take(MAX_INPUT).read_to_string(&mut code));
-        read.map_err(|error| Error::usage(format!("No recovery code can be read from {}: {error}", path.display())))?;
-        return Ok(code);
+        return File::open(path)
+            .and_then(read_code)
+            .map_err(|error| Error::usage(format!("No recovery code can be read from {}: {error}", path.display())));
     }
     let none = |error: std::io::Error| {
         Error::usage(format!("There is no terminal to ask for the recovery code: {error}"))

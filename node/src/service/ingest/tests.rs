@@ -170,9 +170,8 @@ async fn what_holds_no_bytes_of_its_own_is_left_out_and_counted() {
     let tree = Tree::new();
     tree.write("below/file", b"good");
     let plain = tree.add().await.expect("it can be read");
-    let mode = rustix::fs::Mode::RUSR;
-    rustix::fs::mknodat(rustix::fs::CWD, tree.path().join("below/pipe"), rustix::fs::FileType::Fifo, mode, 0)
-        .expect("a pipe");
+    let made = std::process::Command::new("mkfifo").arg(tree.path().join("below/pipe")).status();
+    assert!(made.expect("mkfifo runs").success());
     let _socket = std::os::unix::net::UnixListener::bind(tree.path().join("socket")).expect("a socket");
     tree.write("data/identity.key", b"of this node");
     symlink("../../elsewhere", tree.path().join("below/out")).expect("a link");

@@ -29,12 +29,22 @@ function listen() {
   live.addEventListener('error', () => { by('state').textContent = 'the node does not answer; trying again …'; });
 }
 
+const IDENTITY = {
+  copied: 'this machine is a copy of another one, and adds nothing: run `p2p-node network new-identity` on it',
+  copy_elsewhere: 'a copy of this machine is running: run `p2p-node network new-identity` there',
+  shut_out: 'to join again, run `p2p-node network new-identity` on this machine',
+};
+
 function glance(now) {
   const { status } = now;
   by('name').textContent = `${status.network} · ${machine(status.peer_id, status.label)}`;
   const short = status.replication.under_replicated;
   const copies = status.known_peers === 0 ? 'no other machine yet' : short ? `${short} chunks short of copies` : 'all copies are there';
   by('state').textContent = `${status.peers} ${status.peers === 1 ? 'peer' : 'peers'}, ${copies}`;
+  const trouble = [IDENTITY[status.identity], status.alone, status.wrong_clock].filter(Boolean).join(' · ');
+  // Screen readers repeat a text that is set again.
+  if (by('trouble').textContent !== trouble) by('trouble').textContent = trouble;
+  by('trouble').hidden = !trouble;
   network(now);
   progress(now.uploads);
 }

@@ -74,9 +74,8 @@ async fn a_pipe_or_a_device_is_never_replaced() {
     let place = Place::new();
     fs::write(place.path("file"), b"new").expect("a file");
     let root = place.add("file", ReadOptions::default());
-    let mode = rustix::fs::Mode::RUSR;
-    rustix::fs::mknodat(rustix::fs::CWD, place.out().join("pipe"), rustix::fs::FileType::Fifo, mode, 0)
-        .expect("a pipe");
+    let made = std::process::Command::new("mkfifo").arg(place.out().join("pipe")).status();
+    assert!(made.expect("mkfifo runs").success());
     symlink("pipe", place.out().join("link")).expect("a link");
     for name in ["pipe", "link"] {
         let output = Some(place.out().join(name));
