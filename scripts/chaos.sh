@@ -22,14 +22,17 @@ Usage: scripts/chaos.sh [--minutes M] [--seed S] [-n N] [--sabotage] [--aloud] [
   --logs DIR    what the machines logged is kept there, a file each (P2P_TEST_LOG=debug: more of it)
   --aloud       events are told as they come, not only where something was found
   --release     the release build; without, the one that is there, or else a debug build
+  --no-build    uses the programs that are built already
 TEXT
 }
 
+builds=true
 words=() profile=
 while (($# > 0)); do
     case $1 in
     -h | --help) usage && exit 0 ;;
     --release) profile=release ;;
+    --no-build) builds=false ;;
     *) words+=("$1") ;;
     esac
     shift
@@ -43,5 +46,5 @@ if [[ -z $profile ]]; then
 fi
 build=(cargo build --quiet --locked -p p2p-tests --bin chaos --bin p2p-node-tested)
 if [[ $profile == release ]]; then build+=(--release); fi
-"${build[@]}"
+if $builds; then "${build[@]}"; fi
 exec nice -n 5 "$target/$profile/chaos" "${words[@]}"
