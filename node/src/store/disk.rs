@@ -19,7 +19,7 @@ use super::{
     read_only::ReadOnlyDisk,
 };
 
-/// The most that one write takes: bigger ones make `add` uneven (ARCHITECTURE.md, "Decisions").
+/// The most that one write takes: bigger ones make `add` uneven (docs/dev/store.md).
 pub(super) const WRITE_BYTES: usize = 256 * 1024;
 
 /// Bytes after which the disk begins with what was written, while more comes: it would stand idle until the sync. Measured:

@@ -1,7 +1,7 @@
 //! Machines behind routers meet: daemons in network namespaces whose addresses nftables translates.
 //!
 //! Needs root, iproute2 and nftables; where they are missing every test is reported as ignored, with the reason. The path
-//! that each pair gets is in the README's table.
+//! that each pair gets is in the table of docs/guarantees.md.
 
 use std::time::Instant;
 
