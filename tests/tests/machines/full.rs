@@ -208,7 +208,8 @@ fn room_that_others_make() -> Result<Completion, Failed> {
 
 /// The disk is filled to its last byte by somebody else while files are added.
 fn a_disk_that_fills_up() -> Result<Completion, Failed> {
-    let disk = match SmallDisk::new(192) {
+    // Room for the files of all rounds and the store's reserve: removed chunks stay for their grace.
+    let disk = match SmallDisk::new(320) {
         Ok(disk) => disk,
         Err(reason) => return Ok(Completion::ignored_with(reason)),
     };
@@ -221,6 +222,8 @@ fn a_disk_that_fills_up() -> Result<Completion, Failed> {
         let mut withdrawn = false;
         let file = work.join(format!("file-{round}"));
         tree::noise_file(&file, 312 + round, 40 * MIB);
+        // Each race begins with 128 MiB free, however the earlier ones ended.
+        disk.shell("fallocate -l $(( $(stat -f -c '%a * %S' .) - (128 << 20) )) padding");
         let begun = AtomicBool::new(false);
         let output = std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -236,7 +239,7 @@ fn a_disk_that_fills_up() -> Result<Completion, Failed> {
         if output.code == 0 {
             // It was faster.
             let cid = text(&output.json()["cid"]);
-            disk.shell("rm -f ballast rest");
+            disk.shell("rm -f padding ballast rest");
             node.gives(&cid, &file);
             node.run(["rm", &cid]).ok();
         } else {
@@ -254,7 +257,7 @@ fn a_disk_that_fills_up() -> Result<Completion, Failed> {
         node.gives(&root, &kept);
         // What was acknowledged is on the disk, also where it is full and nobody had time to say goodbye.
         node.kill();
-        disk.shell("rm -f ballast rest");
+        disk.shell("rm -f padding ballast rest");
         node.restart();
         node.gives(&root, &kept);
         if !withdrawn {
