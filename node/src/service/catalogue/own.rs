@@ -60,6 +60,8 @@ pub(super) struct Own {
 pub(super) struct Unsettled {
     /// What was published since the start: of names all the time, else until the next comparison.
     recent: HashMap<EntryKey, Recent>,
+    /// Adds since the start that made no version: the version that had their content, and their time. One for each entry.
+    repeated: HashMap<EntryKey, (u64, u64)>,
     /// Positions of those that no peer is known to have.
     unknown: BTreeSet<u64>,
     /// What is to be published again after the next comparison.
@@ -258,9 +260,16 @@ impl Ledger {
         // was added after a restore, beside a peer that was behind. A time in the future is that of a wrong clock.
         let later = theirs.time_milliseconds + 1..=now_milliseconds();
         let overtaken = versions.iter().rev().filter(|version| **version < theirs.version && !going.contains(version));
+        let repeated_at =
+            |version: u64| unsettled.repeated.get(&key).filter(|(of, _)| *of == version).map(|(_, at)| *at);
+        let was_loaded = |version: u64| position(version).is_some_and(|at| at <= self.own.loaded);
         let overtaken = overtaken
-            .filter(|version| made_now(version) || position(**version).is_some_and(|at| at <= self.own.loaded))
+            .filter(|version| made_now(version) || was_loaded(**version) || repeated_at(**version).is_some())
             .filter_map(|version| self.look(|map, kept| map.version(&local, &key, *version, kept)))
+            .map(|ours| Publication {
+                time_milliseconds: repeated_at(ours.version).unwrap_or(ours.time_milliseconds),
+                ..ours
+            })
             .take_while(|ours| later.contains(&ours.time_milliseconds));
         parted.lost.extend(overtaken.map(|publication| Lost { publication, order: Order::ByTime }));
         if held_back {
@@ -277,6 +286,7 @@ impl Ledger {
     /// Notes an add that made no version, because `current` has its content. The network may have later versions, or a
     /// removal: the content is then published again.
     pub(super) async fn note_repeated(&self, unsettled: &mut Unsettled, current: &Publication, keep: u64) {
+        unsettled.repeated.insert(current.key(), (current.version, now_milliseconds()));
         if self.own.has_compared() || unsettled.recent.contains_key(&current.key()) {
             return;
         }

@@ -85,6 +85,18 @@ async fn an_add_after_the_restore_stays_current_when_higher_numbers_turn_up() {
 }
 
 #[tokio::test]
+async fn unchanged_content_that_is_added_beside_a_peer_that_is_behind_stays() {
+    let hub = Fabric::sparse();
+    let (restored, behind) = (node(&hub, PUBLISHER).await, node(&hub, 2).await);
+    knows(&behind, "backed up", 1, 1).await;
+    hub.connect(restored.peer, behind.peer);
+    assert!(restored.catalogue.ledger.has_compared(LONG).await);
+    assert_eq!(restored.catalogue.publish(diary("backed up")).await.expect("it stands").version, 1);
+    knows(&restored, "meanwhile", 30, 21).await;
+    has(&behind, "backed up", "meanwhile").await;
+}
+
+#[tokio::test]
 async fn content_of_the_backup_comes_back_only_if_it_was_added_again() {
     for (adds, expected) in [
         (&[][..], &["meanwhile"][..]),
