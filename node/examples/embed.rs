@@ -1,4 +1,4 @@
-//! A store of your own machines within a program: `cargo run -p p2p-node --example embed`.
+//! Embeds a node in a program: `cargo run -p p2p-node --example embed`.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use p2p_node::{AddOptions, Node, Settings};
@@ -6,7 +6,7 @@ use p2p_node::{AddOptions, Node, Settings};
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = tempfile::tempdir()?;
-    // As `p2p-node daemon` starts without options, but for itself: a private network, whose code lets others in.
+    // The defaults of `p2p-node daemon` (a new private network), restricted here to the loopback.
     let mut settings = Settings::new(directory.path())?;
     settings.mdns = false;
     settings.listen = vec!["/ip4/127.0.0.1/tcp/0".parse()?];
@@ -27,6 +27,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn it_does_what_it_says() {
+fn example_runs() {
     main().expect("it runs to its end");
 }

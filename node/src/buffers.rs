@@ -1,9 +1,8 @@
-//! Buffers for chunks, used again while there is traffic.
+//! Pool of reusable chunk buffers.
 //!
-//! A chunk that comes from a disk or a peer needs a buffer for some milliseconds. A new one each time costs more than
-//! what is done with it: its pages come from the system, which clears them, and are cleared once more because bytes are
-//! read into it. So buffers that are given back are kept, and handed out as they are. Those that nobody needed for a second
-//! go back to the allocator ([`tidy`]): an idle node has none.
+//! A chunk read from disk or from a peer needs a buffer for a few milliseconds. Allocating it costs more than using it:
+//! the kernel zeroes new pages, and they are zeroed again before the read. Returned buffers are therefore pooled and
+//! reused without clearing. [`trim`] frees buffers unused for a second, so an idle node holds none.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -12,94 +11,94 @@ use std::{
 
 use bytes::Bytes;
 
-/// Shorter ones are not worth it: the allocator has pages of that size at hand.
-const LEAST_BYTES: usize = 32 * 1024;
-/// Kept at once: a window of chunks of one MiB.
-const MOST_KEPT_BYTES: usize = 16 << 20;
+/// Smaller buffers are not pooled: the allocator serves them cheaply.
+const MIN_POOLED_BYTES: usize = 32 * 1024;
+/// Pool capacity: one window of 1 MiB chunks.
+const MAX_POOL_BYTES: usize = 16 << 20;
 /// Lengths are rounded up to this, so that nearly equal chunks share buffers.
 const STEP_BYTES: usize = 64 * 1024;
 
-static POOL: Mutex<Pool> = Mutex::new(Pool { kept: Vec::new(), kept_bytes: 0, spare: 0 });
+static POOL: Mutex<BufferPool> = Mutex::new(BufferPool { free: Vec::new(), free_bytes: 0, idle: 0 });
 
-struct Pool {
-    /// Whoever was given back last is at the end, and taken first.
-    kept: Vec<Vec<u8>>,
-    kept_bytes: usize,
-    /// So many at the beginning were there all the time since the last [`tidy`].
-    spare: usize,
+struct BufferPool {
+    /// Free buffers. The most recently returned is last, and is reused first.
+    free: Vec<Vec<u8>>,
+    free_bytes: usize,
+    /// Number of buffers at the front of `free` that are unused since the last [`trim`].
+    idle: usize,
 }
 
-impl Pool {
-    fn take(&mut self, room: usize) -> Option<Vec<u8>> {
-        // None that is twice as long: what is held would be more than is counted.
-        let place = self.kept.iter().rposition(|kept| (room..room * 2).contains(&kept.len()))?;
-        let found = self.kept.remove(place);
-        self.kept_bytes -= found.len();
-        self.spare = self.spare.min(place);
+impl BufferPool {
+    fn take(&mut self, capacity: usize) -> Option<Vec<u8>> {
+        // Buffers of twice the size are skipped: callers would hold far more memory than they account for.
+        let place = self.free.iter().rposition(|buffer| (capacity..capacity * 2).contains(&buffer.len()))?;
+        let found = self.free.remove(place);
+        self.free_bytes -= found.len();
+        self.idle = self.idle.min(place);
         Some(found)
     }
 
-    /// Gives those that have to go for it.
-    fn keep(&mut self, bytes: Vec<u8>) -> Vec<Vec<u8>> {
-        self.kept_bytes += bytes.len();
-        self.kept.push(bytes);
-        let (mut count, mut left) = (0, self.kept_bytes);
-        while left > MOST_KEPT_BYTES {
-            left -= self.kept[count].len();
+    /// Adds a buffer, and returns the buffers evicted to make space.
+    fn put(&mut self, bytes: Vec<u8>) -> Vec<Vec<u8>> {
+        self.free_bytes += bytes.len();
+        self.free.push(bytes);
+        let (mut count, mut left) = (0, self.free_bytes);
+        while left > MAX_POOL_BYTES {
+            left -= self.free[count].len();
             count += 1;
         }
-        self.give_up(count)
+        self.evict_oldest(count)
     }
 
-    /// Gives those that nobody needed since the last time.
-    fn tidy(&mut self) -> Vec<Vec<u8>> {
-        let gone = self.give_up(self.spare);
-        self.spare = self.kept.len();
-        gone
+    /// Removes and returns the buffers unused since the last call.
+    fn trim(&mut self) -> Vec<Vec<u8>> {
+        let evicted = self.evict_oldest(self.idle);
+        self.idle = self.free.len();
+        evicted
     }
 
-    fn give_up(&mut self, count: usize) -> Vec<Vec<u8>> {
-        self.spare = self.spare.saturating_sub(count);
-        let gone: Vec<_> = self.kept.drain(..count).collect();
-        self.kept_bytes -= gone.iter().map(Vec::len).sum::<usize>();
-        gone
+    fn evict_oldest(&mut self, count: usize) -> Vec<Vec<u8>> {
+        self.idle = self.idle.saturating_sub(count);
+        let evicted: Vec<_> = self.free.drain(..count).collect();
+        self.free_bytes -= evicted.iter().map(Vec::len).sum::<usize>();
+        evicted
     }
 }
 
-fn pool() -> MutexGuard<'static, Pool> {
+fn pool() -> MutexGuard<'static, BufferPool> {
     // Nothing under this lock panics.
     POOL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Frees what nobody needed since the last time. To be called every second or so.
-pub fn tidy() {
-    // Freed after the lock is let go.
-    let gone = pool().tidy();
-    drop(gone);
+/// Frees the buffers unused since the last call. Call about once a second.
+pub fn trim() {
+    // The buffers are freed after the lock is released.
+    let evicted = pool().trim();
+    drop(evicted);
 }
 
-/// Bytes to be written over: what is in them is of no meaning.
+/// A buffer to be overwritten. Its initial contents are unspecified.
 #[derive(Debug)]
 pub struct Buffer {
-    /// At least as long as the buffer is.
+    /// Backing storage of at least `length` bytes.
     bytes: Vec<u8>,
     length: usize,
 }
 
 impl Buffer {
-    /// One of `length` bytes.
+    /// Returns a buffer of `length` bytes.
     pub fn new(length: usize) -> Self {
-        if length < LEAST_BYTES {
+        if length < MIN_POOLED_BYTES {
             return Self { bytes: vec![0; length], length };
         }
-        let room = length.next_multiple_of(STEP_BYTES);
-        let found = pool().take(room);
-        Self { bytes: found.unwrap_or_else(|| vec![0; room]), length }
+        let capacity = length.next_multiple_of(STEP_BYTES);
+        let found = pool().take(capacity);
+        Self { bytes: found.unwrap_or_else(|| vec![0; capacity]), length }
     }
 
-    /// Puts more behind it, where it is short and stays so; says whether it did.
+    /// Appends `more` if the result stays below the pooling threshold. Returns whether it did.
     pub fn extend_from_slice(&mut self, more: &[u8]) -> bool {
-        let fits = self.length + more.len() < LEAST_BYTES;
+        let fits = self.length + more.len() < MIN_POOLED_BYTES;
         if fits {
             self.bytes.extend_from_slice(more);
             self.length = self.bytes.len();
@@ -107,9 +106,9 @@ impl Buffer {
         fits
     }
 
-    /// As it is now; given back when the last of its clones is dropped.
+    /// Converts to `Bytes`. The buffer returns to the pool when the last clone is dropped.
     pub fn freeze(mut self) -> Bytes {
-        if self.length < LEAST_BYTES { std::mem::take(&mut self.bytes).into() } else { Bytes::from_owner(self) }
+        if self.length < MIN_POOLED_BYTES { std::mem::take(&mut self.bytes).into() } else { Bytes::from_owner(self) }
     }
 }
 
@@ -135,12 +134,12 @@ impl AsRef<[u8]> for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        if self.length < LEAST_BYTES {
+        if self.length < MIN_POOLED_BYTES {
             return;
         }
-        // Freed after the lock is let go.
-        let gone = pool().keep(std::mem::take(&mut self.bytes));
-        drop(gone);
+        // Evicted buffers are freed after the lock is released.
+        let evicted = pool().put(std::mem::take(&mut self.bytes));
+        drop(evicted);
     }
 }
 
@@ -149,29 +148,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_needs_is_given_up_and_what_is_used_stays() {
-        let mut pool = Pool { kept: Vec::new(), kept_bytes: 0, spare: 0 };
+    fn trim_frees_only_idle_buffers() {
+        let mut pool = BufferPool { free: Vec::new(), free_bytes: 0, idle: 0 };
         for length in 1..=3 {
-            assert!(pool.keep(vec![0; length << 20]).is_empty());
+            assert!(pool.put(vec![0; length << 20]).is_empty());
         }
-        // As many as are kept are there since now, not since the last time.
-        assert!(pool.tidy().is_empty());
-        let used = pool.take(2 << 20).expect("one fits, the last first");
-        assert!(pool.keep(used).is_empty());
-        let lengths = |gone: Vec<Vec<u8>>| gone.iter().map(|bytes| bytes.len() >> 20).collect::<Vec<_>>();
-        assert_eq!(lengths(pool.tidy()), [1, 2]);
-        assert_eq!(lengths(pool.tidy()), [3]);
-        assert_eq!((pool.kept_bytes, pool.take(1)), (0, None));
+        // The buffers were added after the last trim, so none counts as idle.
+        assert!(pool.trim().is_empty());
+        let used = pool.take(2 << 20).expect("a pooled buffer fits");
+        assert!(pool.put(used).is_empty());
+        let lengths = |evicted: Vec<Vec<u8>>| evicted.iter().map(|bytes| bytes.len() >> 20).collect::<Vec<_>>();
+        assert_eq!(lengths(pool.trim()), [1, 2]);
+        assert_eq!(lengths(pool.trim()), [3]);
+        assert_eq!((pool.free_bytes, pool.take(1)), (0, None));
         for _ in 0..4 {
-            assert!(pool.keep(vec![0; 4 << 20]).is_empty());
+            assert!(pool.put(vec![0; 4 << 20]).is_empty());
         }
-        assert_eq!(lengths(pool.keep(vec![0; 5 << 20])), [4, 4], "the oldest make room");
-        assert_eq!(pool.kept_bytes, 13 << 20);
+        assert_eq!(lengths(pool.put(vec![0; 5 << 20])), [4, 4], "the oldest buffers are evicted");
+        assert_eq!(pool.free_bytes, 13 << 20);
     }
 
     #[test]
-    fn a_buffer_is_used_again_and_has_its_own_length() {
-        // Other tests of this process may take and give back some meanwhile: none of this size.
+    fn buffer_is_reused_with_the_requested_length() {
+        // Other tests share the global pool, but none uses this size.
         const LENGTH: usize = 5 << 20;
         let place = |bytes: &[u8]| bytes.as_ptr() as usize;
         let other = Buffer::new(LENGTH);

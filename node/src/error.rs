@@ -1,31 +1,31 @@
-//! What a user is told when something fails: what, on what, why, and what to do next.
+//! User-facing errors: what failed, on what, why, and what to do next.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The kind of a failure: its exit code, and `error.kind` in JSON.
+/// The class of an error. It determines the exit code and `error.kind` in JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// Any other cause: exit code 1.
     Failed,
-    /// A bad flag, CID, multiaddr or name: 2.
+    /// An invalid option, CID, multiaddr or name: exit code 2.
     Usage,
-    /// No daemon answers on this data directory: 3.
+    /// No daemon answers on this data directory: exit code 3.
     NoDaemon,
-    /// No reachable peer has it, or there is no such path in it: 4.
+    /// No reachable peer has the content, or the path does not exist in it: exit code 4.
     NotFound,
-    /// Kept, but peers that should hold a copy did not take it: 5.
+    /// Stored, but some peers that should hold a copy did not confirm it: exit code 5.
     UnderReplicated,
-    /// No space, quota, not permitted: 6.
+    /// Out of space, over quota, or not permitted: exit code 6.
     Refused,
-    /// Kept, but some files could not be read: 7.
+    /// Done, but some files could not be read or written: exit code 7.
     Incomplete,
 }
 
 impl Kind {
-    /// The exit code of the contract.
+    /// Returns the process exit code.
     pub const fn exit_code(self) -> u8 {
         match self {
             Self::Failed => 1,
@@ -39,45 +39,45 @@ impl Kind {
     }
 }
 
-/// A failure as a user sees it. `message` is whole sentences without a final newline; `hint` says what to do.
+/// A user-facing error. `message` consists of whole sentences, without a final newline.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Error {
-    /// Which exit code it gives.
+    /// The class of the error, which determines the exit code.
     pub kind: Kind,
     /// What failed, on what and why.
     pub message: String,
-    /// What to do next, where there is something to do.
+    /// Suggested next step, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
 }
 
 impl Error {
-    /// A failure of `kind`.
+    /// Creates an error without a hint.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), hint: None }
     }
 
-    /// Any other cause.
+    /// Creates an error that has no more specific kind.
     pub fn failed(message: impl Into<String>) -> Self {
         Self::new(Kind::Failed, message)
     }
 
-    /// Bad input from the user.
+    /// Creates an error for invalid user input.
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Kind::Usage, message)
     }
 
-    /// Nobody has it.
+    /// Creates an error for content that no reachable peer has.
     pub fn not_found(message: impl Into<String>) -> Self {
         Self::new(Kind::NotFound, message)
     }
 
-    /// Refused by policy.
+    /// Creates an error for an operation refused by policy.
     pub fn refused(message: impl Into<String>) -> Self {
         Self::new(Kind::Refused, message)
     }
 
-    /// The same failure with what to do next.
+    /// Attaches a suggested next step.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
@@ -97,5 +97,5 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// What the node's verbs give.
+/// The result of a command.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -1,7 +1,7 @@
-//! The node's identity: an ed25519 key made at the first start, readable by its owner only, kept for ever; and the
-//! [`network`] that it is of.
+//! The node's identity and [`network`] membership. The identity is a permanent ed25519 key, generated at the first
+//! start and readable only by its owner.
 //!
-//! The file holds the key in libp2p's protobuf encoding (libp2p peer-ids spec), so other libp2p tools can read it.
+//! The file uses libp2p's protobuf encoding (libp2p peer-ids spec), so other libp2p tools can read it.
 
 pub mod network;
 pub mod web;
@@ -17,84 +17,83 @@ use std::{
 use libp2p::identity::Keypair;
 use zeroize::Zeroizing;
 
-/// Why there is no identity.
+/// Failure to load or save the identity or another secret file.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// Every user of the machine may read the file, and its secret.
+    /// A secret file is readable by every user of the machine.
     #[error("{} can be read by others (mode {mode:o})", path.display())]
-    Open {
+    WorldReadable {
         /// The file.
         path: PathBuf,
         /// Its permissions.
         mode: u32,
     },
-    /// It holds no key.
+    /// The file contains no valid key.
     #[error("the identity key {} is damaged", .0.display())]
     Damaged(PathBuf),
-    /// It names no network.
-    #[error("{} does not say which network this node is of: {why}", path.display())]
+    /// The network file is invalid.
+    #[error("{} is not a valid network file: {why}", path.display())]
     Network {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         why: String,
     },
-    /// A new key has no encoding.
+    /// A key or secret file cannot be serialised.
     #[error("the new identity key cannot be encoded: {0}")]
     Encoding(String),
-    /// The file cannot be read or made.
+    /// A file operation failed.
     #[error("cannot {doing} {}: {why}", path.display())]
     Io {
-        /// `read` or `make`.
+        /// The operation: `read`, `create` or `remove`.
         doing: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The OS error.
         why: std::io::Error,
     },
 }
 
 type Result<T, E = IdentityError> = std::result::Result<T, E>;
 
-/// Its name in the data directory.
+/// Name of the key file in the data directory.
 pub const FILE: &str = "identity.key";
-/// The key that takes its place at the next start.
+/// File of the key that replaces the identity at the next start.
 const NEXT_FILE: &str = "identity.next";
 
 /// Files of the data directory that hold a secret.
-const SECRETS: [&str; 7] =
+const SECRET_FILES: [&str; 7] =
     [FILE, NEXT_FILE, network::FILE, network::NEXT_FILE, network::ROTATIONS_FILE, network::RECOVERY_FILE, web::FILE];
 
-/// Reads the key in `directory`, or makes it there if there is none. Whoever calls holds the data directory's lock.
+/// Loads the key in `directory`, creating it if absent. The caller must hold the data directory's lock.
 ///
-/// A file that is damaged, or that every user of the machine may read, is refused: a new identity would silently orphan
-/// what the old one published.
-pub fn load_or_make(directory: &Path) -> Result<Keypair> {
-    withdraw_from_others(directory);
+/// A damaged or world-readable file is an error: a new identity would silently orphan the old identity's publications.
+pub fn load_or_create(directory: &Path) -> Result<Keypair> {
+    restrict_permissions(directory);
     let path = directory.join(FILE);
     match load(&path)? {
         Some(keypair) => Ok(keypair),
-        None => make(directory, FILE),
+        None => create_key(directory, FILE),
     }
 }
 
-/// Takes the permissions of others on the secrets in `directory` away, and says so.
+/// Removes group and world permissions from the secret files in `directory`, with a warning.
 ///
-/// Kubernetes gives a volume's files to the group of `fsGroup` at each mount, and a copy that was made without its modes
-/// has those of any other file. Neither may keep a node from starting.
-fn withdraw_from_others(directory: &Path) {
+/// Kubernetes grants `fsGroup` access to a volume's files at each mount, and files copied without their modes get
+/// default permissions. Neither may prevent a start.
+fn restrict_permissions(directory: &Path) {
     let mut modes = 0;
     let mut changed = Vec::new();
-    for name in SECRETS {
+    for name in SECRET_FILES {
         let path = directory.join(name);
-        // Whoever reads a file says what is wrong with one that cannot be read.
+        // An unreadable file is reported later, when it is loaded.
         let Ok(mode) = mode(&path) else { continue };
         if mode & 0o077 == 0 {
             continue;
         }
-        // Some file systems agree and change nothing.
-        let closed = fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).and_then(|()| self::mode(&path));
-        if closed.is_ok_and(|mode| mode & 0o077 == 0) {
+        // Some file systems report success without changing the mode.
+        let new_mode = fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).and_then(|()| self::mode(&path));
+        if new_mode.is_ok_and(|mode| mode & 0o077 == 0) {
             modes |= mode;
             changed.push(name);
         }
@@ -114,72 +113,72 @@ fn mode(path: &Path) -> std::io::Result<u32> {
     fs::metadata(path).map(|meta| meta.permissions().mode() & 0o777)
 }
 
-/// The key that was made to take the place of the one in `directory`; `None`: there is none.
+/// Loads the pending replacement key, if any.
 ///
 /// # Errors
-/// As [`load_or_make`].
-pub fn next(directory: &Path) -> Result<Option<Keypair>> {
+/// Same as [`load_or_create`].
+pub fn load_next(directory: &Path) -> Result<Option<Keypair>> {
     load(&directory.join(NEXT_FILE))
 }
 
-/// Makes a key that is to take the place of the one in `directory`, unless that was done.
+/// Returns the pending replacement key, creating it if absent.
 ///
 /// # Errors
-/// As [`load_or_make`].
-pub fn make_next(directory: &Path) -> Result<Keypair> {
-    match next(directory)? {
+/// Same as [`load_or_create`].
+pub fn create_next(directory: &Path) -> Result<Keypair> {
+    match load_next(directory)? {
         Some(keypair) => Ok(keypair),
-        None => make(directory, NEXT_FILE),
+        None => create_key(directory, NEXT_FILE),
     }
 }
 
-/// Has the next key take the place of the one in `directory`.
+/// Replaces the identity with the pending key.
 ///
 /// # Errors
-/// Where the files cannot be changed.
-pub fn take_next(directory: &Path) -> Result<()> {
+/// Fails if the file cannot be renamed.
+pub fn promote_next(directory: &Path) -> Result<()> {
     let path = directory.join(FILE);
-    let taken = fs::rename(directory.join(NEXT_FILE), &path).and_then(|()| fs::File::open(directory)?.sync_all());
-    taken.map_err(|error| failed("make", &path, error))
+    let renamed = fs::rename(directory.join(NEXT_FILE), &path).and_then(|()| fs::File::open(directory)?.sync_all());
+    renamed.map_err(|error| io_error("create", &path, error))
 }
 
 fn load(path: &Path) -> Result<Option<Keypair>> {
-    let Some(bytes) = read(path)? else { return Ok(None) };
+    let Some(bytes) = read_secret(path)? else { return Ok(None) };
     Keypair::from_protobuf_encoding(&bytes).map(Some).map_err(|_| IdentityError::Damaged(path.to_owned()))
 }
 
-/// What a secret file holds; `None` where there is none. One that its group may read is read with a warning: it belongs to
-/// another user, or its disk keeps no modes.
-fn read(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>> {
+/// Reads a secret file, or returns `None` if it is absent. A group-readable file only causes a warning: another user
+/// owns it, or its file system has no modes.
+fn read_secret(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>> {
     let bytes = match fs::read(path) {
         Ok(bytes) => Zeroizing::new(bytes),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed("read", path, error)),
+        Err(error) => return Err(io_error("read", path, error)),
     };
-    let mode = mode(path).map_err(|error| failed("read", path, error))?;
+    let mode = mode(path).map_err(|error| io_error("read", path, error))?;
     if mode & 0o007 != 0 {
-        return Err(IdentityError::Open { path: path.to_owned(), mode });
+        return Err(IdentityError::WorldReadable { path: path.to_owned(), mode });
     }
     if mode & 0o070 != 0 {
-        tracing::warn!("the group of {} can read it (mode {mode:o}), and the secret in it", path.display());
+        tracing::warn!("{} contains a secret and is readable by its group (mode {mode:o})", path.display());
     }
     Ok(Some(bytes))
 }
 
-fn make(directory: &Path, file: &str) -> Result<Keypair> {
+fn create_key(directory: &Path, file: &str) -> Result<Keypair> {
     let keypair = Keypair::generate_ed25519();
     let bytes = keypair.to_protobuf_encoding().map_err(|why| IdentityError::Encoding(why.to_string()))?;
-    replace(directory, file, &Zeroizing::new(bytes))?;
+    write_secret(directory, file, &Zeroizing::new(bytes))?;
     Ok(keypair)
 }
 
-/// Held while a file is replaced: a rotation that is typed and one that another member tells of come at the same time.
-static REPLACING: Mutex<()> = Mutex::new(());
+/// Serialises file replacement: a local key rotation can race with a rotation received from a peer.
+static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
-/// Puts `bytes` into the file `name`, for its owner alone.
-fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
-    let _held = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
-    // Written aside and renamed, so that a crash leaves what was there or all of it.
+/// Atomically writes `bytes` to the file `name`, readable only by its owner.
+fn write_secret(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+    let _held = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    // The rename ensures that a crash leaves either the old or the complete new file.
     let (path, temporary) = (directory.join(name), directory.join(format!("{name}.new")));
     let write = || -> std::io::Result<()> {
         match fs::remove_file(&temporary) {
@@ -192,10 +191,10 @@ fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
         fs::rename(&temporary, &path)?;
         fs::File::open(directory)?.sync_all()
     };
-    write().map_err(|error| failed("make", &path, error))
+    write().map_err(|error| io_error("create", &path, error))
 }
 
-fn failed(doing: &'static str, path: &Path, why: std::io::Error) -> IdentityError {
+fn io_error(doing: &'static str, path: &Path, why: std::io::Error) -> IdentityError {
     IdentityError::Io { doing, path: path.to_owned(), why }
 }
 
@@ -204,22 +203,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_made_once_and_stays() {
+    fn key_is_created_once_and_persists() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let first = load_or_make(directory.path()).expect("made");
-        let again = load_or_make(directory.path()).expect("read");
+        let first = load_or_create(directory.path()).expect("made");
+        let again = load_or_create(directory.path()).expect("read");
         assert_eq!(first.public(), again.public());
         let mode = fs::metadata(directory.path().join(FILE)).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
     #[test]
-    fn one_file_is_replaced_by_many_at_once() {
+    fn concurrent_writes_leave_an_intact_file() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::thread::scope(|scope| {
             for writer in 0..8_u8 {
                 let path = directory.path();
-                scope.spawn(move || (0..20).for_each(|_| replace(path, FILE, &[writer; 64]).expect("written")));
+                scope.spawn(move || (0..20).for_each(|_| write_secret(path, FILE, &[writer; 64]).expect("written")));
             }
         });
         let left = fs::read(directory.path().join(FILE)).expect("there");
@@ -227,55 +226,55 @@ mod tests {
     }
 
     #[test]
-    fn secrets_that_others_can_read_are_their_owners_again() {
+    fn loose_permissions_are_restricted_to_the_owner() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let made = load_or_make(directory.path()).expect("made");
+        let made = load_or_create(directory.path()).expect("made");
         let path = directory.path().join(FILE);
-        // As `fsGroup` leaves them, and as a copy without modes has them.
+        // These modes result from `fsGroup` and from copying without modes.
         for open in [0o660, 0o644] {
-            for name in SECRETS {
+            for name in SECRET_FILES {
                 fs::write(directory.path().join(name), fs::read(&path).expect("there")).expect("ours");
                 fs::set_permissions(directory.path().join(name), fs::Permissions::from_mode(open)).expect("ours");
             }
-            assert_eq!(load_or_make(directory.path()).expect("it opens").public(), made.public());
-            for name in SECRETS {
+            assert_eq!(load_or_create(directory.path()).expect("it opens").public(), made.public());
+            for name in SECRET_FILES {
                 assert_eq!(mode(&directory.path().join(name)).expect("there"), 0o600, "{name}");
             }
         }
     }
 
     #[test]
-    fn a_secret_that_stays_readable_for_all_is_refused_and_one_for_a_group_is_not() {
+    fn world_readable_secret_is_refused_but_group_readable_is_not() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join(FILE);
         fs::write(&path, "a secret").expect("ours");
         for (open, refused) in [(0o640, false), (0o604, true)] {
             fs::set_permissions(&path, fs::Permissions::from_mode(open)).expect("ours");
-            assert_eq!(matches!(read(&path), Err(IdentityError::Open { .. })), refused, "{open:o}");
+            assert_eq!(matches!(read_secret(&path), Err(IdentityError::WorldReadable { .. })), refused, "{open:o}");
         }
     }
 
     #[test]
-    fn the_next_key_takes_the_place_of_the_first() {
+    fn promoted_key_replaces_the_identity() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let first = load_or_make(directory.path()).expect("made");
-        assert!(next(directory.path()).expect("there is nothing to read").is_none());
-        let second = make_next(directory.path()).expect("made");
-        // Asked for again before it was taken, it is the same.
-        assert_eq!(make_next(directory.path()).expect("read").public(), second.public());
-        assert_eq!(load_or_make(directory.path()).expect("read").public(), first.public());
-        take_next(directory.path()).expect("renamed");
-        assert_eq!(load_or_make(directory.path()).expect("read").public(), second.public());
-        assert!(next(directory.path()).expect("there is nothing to read").is_none());
+        let first = load_or_create(directory.path()).expect("made");
+        assert!(load_next(directory.path()).expect("there is nothing to read").is_none());
+        let second = create_next(directory.path()).expect("made");
+        // A second call before promotion returns the same key.
+        assert_eq!(create_next(directory.path()).expect("read").public(), second.public());
+        assert_eq!(load_or_create(directory.path()).expect("read").public(), first.public());
+        promote_next(directory.path()).expect("renamed");
+        assert_eq!(load_or_create(directory.path()).expect("read").public(), second.public());
+        assert!(load_next(directory.path()).expect("there is nothing to read").is_none());
     }
 
     #[test]
     fn a_damaged_key_is_refused_and_left_alone() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        load_or_make(directory.path()).expect("made");
+        load_or_create(directory.path()).expect("made");
         let path = directory.path().join(FILE);
         fs::write(&path, b"garbage").expect("written");
-        assert!(matches!(load_or_make(directory.path()), Err(IdentityError::Damaged(_))));
+        assert!(matches!(load_or_create(directory.path()), Err(IdentityError::Damaged(_))));
         assert_eq!(fs::read(&path).expect("there"), b"garbage");
     }
 }

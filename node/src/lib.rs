@@ -1,7 +1,7 @@
-//! Your own machines as one store, within your program: what is added on any of them is kept on several, and read on all.
+//! An embeddable peer-to-peer store: content added on one machine is kept on several and can be read on all.
 //!
-//! [`Node::start`] joins the network of a data directory, or makes a private one; [`Node::add`], [`Node::read`],
-//! [`Node::get`], [`Node::remove`] and [`Node::watch`] are the verbs of the command line, and [`Node::stop`] ends it.
+//! [`Node::start`] joins the network of a data directory, or creates a private network. [`Node::add`], [`Node::read`],
+//! [`Node::get`], [`Node::remove`] and [`Node::watch`] mirror the command line, and [`Node::stop`] shuts the node down.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -15,8 +15,8 @@
 //! # }
 //! ```
 //!
-//! `examples/embed.rs` is a whole program. Only what stands in this crate's root is for others; the modules below are the
-//! program `p2p-node` itself, change with it, and are documented for who works on it. Imports between them go one way:
+//! `examples/embed.rs` is a complete program. Only the items in the crate root are public API. The modules are
+//! internals of `p2p-node`, may change, and are documented for contributors. Their imports go one way:
 //! `front → node → service → {store, net} → p2p_protocol`.
 
 #[cfg_attr(docsrs, doc(hidden))]

@@ -1,16 +1,16 @@
-//! The node: builds the rooms bottom-up, stops them top-down.
+//! The node: starts the services bottom-up and stops them top-down.
 //!
-//! [`Rooms`] is everything above the network's handle and the store, so that a simulated fabric and a memory store carry
-//! the very same code as a daemon does. [`Node`] adds what a process has: the data directory, the identity, the swarm.
+//! [`Services`] holds everything above the network handle and the store, so a simulated network with an in-memory store
+//! runs the same code as a daemon. [`Node`] adds the data directory, the identity and the swarm.
 
-mod belonging;
 mod change_log;
 mod journal;
-mod moving;
-mod renewing;
-mod rooms;
-mod rotating;
-mod upgrading;
+mod membership;
+mod network_move;
+mod new_identity;
+mod rotation;
+mod services;
+mod upgrade;
 
 use std::{
     fs,
@@ -26,8 +26,8 @@ use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
 use p2p_protocol::{
     Label,
     admission::{Admission, InvalidRotation, JoinCode},
-    catalogue::{Limits, MAX_ENTRIES, PRIVATE_ENTRIES},
-    duty,
+    catalogue::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES},
+    replication,
 };
 use tokio::{
     sync::{Mutex, watch},
@@ -36,64 +36,64 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    belonging::{Belonging, belong},
     change_log::ChangeLog,
+    membership::{ResolvedNetwork, resolve_network},
 };
 pub use self::{
-    belonging::{enter, is_shut_out},
-    moving::{MoveOptions, move_into},
-    renewing::{Renewed, renew},
-    rooms::{Rooms, Site},
-    rotating::Rotated,
+    membership::{enter_network, is_excluded},
+    network_move::{MoveOptions, move_into},
+    new_identity::{IdentityChange, renew_identity},
+    rotation::RotationOutcome,
+    services::{ServiceConfig, Services},
 };
 use crate::{
-    identity::{self, IdentityError, network::Kept},
-    net::{self, Driver, Keyring, Listen, NetError, Network, TransportKind, address},
+    identity::{self, IdentityError, network::SavedNetwork},
+    net::{self, Keyring, Listen, NetDriver, NetError, Network, TransportKind, address},
     service::{
-        catalogue::{Catalogue, StartError},
+        catalogue::{Catalogue, CatalogueStartError},
+        catch_up,
         clocks::{self, WrongClock},
-        copies::{self, Copies},
-        keys,
-        locate::Locate,
-        remember, sync,
-        worker::Work,
+        duplicate_identity::{self, DuplicateDetector},
+        key_rotation,
+        locate::LocateService,
+        peer_cache,
+        worker::WorkerHandle,
     },
     settings::{DEFAULT_PORT, Settings},
     store::{Store, StoreError},
 };
 
-/// The log record that remembers the port of a node whose default port was taken.
+/// Key of the record that stores the port chosen when the default port was in use.
 const PORT_RECORD: &[u8] = b"setting/port";
-/// How long background work, and then the store's last writes, may take to end before the node goes on stopping: all of
-/// it has 10 s.
-const WORKERS_GRACE: Duration = Duration::from_secs(2);
-const STORE_GRACE: Duration = Duration::from_secs(4);
+/// Shutdown timeouts for background work and then for the store's last writes. A whole stop may take 10 s.
+const WORKERS_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Why a node does not start, or does not stop cleanly.
+/// An error from starting or stopping a node.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// Its data directory is not there and cannot be made.
-    #[error("cannot make the data directory {}: {why}", path.display())]
+    /// The data directory does not exist and cannot be created.
+    #[error("cannot create the data directory {}: {why}", path.display())]
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         why: std::io::Error,
     },
     /// Opening the store panicked: a bug.
     #[error("opening the store failed")]
     Opening,
-    /// The data directory is of another network than the one that was named, and something is in it.
-    #[error("{} has content of {kept}, and is not taken into {wanted}", path.display())]
+    /// The data directory has content and belongs to a different network than the requested one.
+    #[error("{} has content of {kept}, so it cannot join {wanted}", path.display())]
     OtherNetwork {
         /// The directory.
         path: PathBuf,
-        /// Its network: the name, and what tells it from another of that name.
+        /// Description of the current network: its name, and details that distinguish it from others of that name.
         kept: String,
-        /// And the other one.
+        /// Description of the requested network.
         wanted: String,
     },
-    /// Content that is to go into another network is not all on this machine.
+    /// Part of the content to migrate to another network is missing on this machine.
     #[error(
         "This machine lacks parts of the content, which the other network could not read: {} (incomplete versions: {versions})",
         examples.join(", ")
@@ -101,96 +101,96 @@ pub enum NodeError {
     Incomplete {
         /// How many versions lack chunks.
         versions: u64,
-        /// References of the first few.
+        /// References to the first few incomplete versions.
         examples: Vec<String>,
     },
     /// The content could not be prepared for another network.
-    #[error("This machine stays in its network, because its content cannot be taken along: {0}")]
-    NotMoved(Box<crate::service::carry::CarryError>),
-    /// There is no identity that another could take the place of.
+    #[error("This machine stays in its network, because its content cannot be migrated: {0}")]
+    NotMoved(Box<crate::service::migrate::MigrateError>),
+    /// The data directory has no identity to replace.
     #[error("{} has no identity yet", .0.display())]
     NoIdentity(PathBuf),
-    /// Copies of this machine cannot be looked for.
-    #[error("cannot look for machines with this one's identity: {0}")]
-    Copies(#[from] copies::StartError),
+    /// Duplicate identity detection failed to start.
+    #[error("cannot check for other machines with the same identity: {0}")]
+    Copies(#[from] duplicate_identity::DuplicateDetectorError),
     /// The network's key could not be changed.
-    #[error("the network keeps its key: {0}")]
+    #[error("the network key was not changed: {0}")]
     Rotation(InvalidRotation),
     /// The store's last writes took too long.
     #[error("the store did not finish its last writes in time")]
     NotClosed,
-    /// The store.
+    /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The identity.
+    /// The identity or network files could not be read or written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The network.
+    /// The network layer failed.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// The catalogue.
+    /// The catalogue failed to start.
     #[error(transparent)]
-    Catalogue(#[from] StartError),
+    Catalogue(#[from] CatalogueStartError),
 }
 
 type Result<T, E = NodeError> = std::result::Result<T, E>;
 
-/// A running node: clone the handle freely.
+/// Handle to a running node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Node {
-    inner: Arc<Inner>,
+    inner: Arc<NodeInner>,
 }
 
 #[derive(Debug)]
-struct Inner {
-    rooms: Rooms,
+struct NodeInner {
+    services: Services,
     admission: Admission,
     keyring: Keyring,
-    copies: Copies,
+    duplicate_detector: DuplicateDetector,
     expected_peers: Option<ExpectedPeers>,
     wrong_clock: watch::Receiver<Option<WrongClock>>,
-    /// It is to be stopped, and to start as another one.
-    renewing: CancellationToken,
+    /// Cancelled to request a restart with a new identity or in another network.
+    restart: CancellationToken,
     data_dir: PathBuf,
     network_id: String,
     founded: bool,
-    /// The settings name the network, so that a restart would go back to it.
-    is_set: bool,
+    /// Whether the settings name the network, so that a restart would return to it.
+    is_network_set: bool,
     /// The network that this machine is to join next.
-    requested: watch::Sender<Option<Kept>>,
+    requested: watch::Sender<Option<SavedNetwork>>,
     keep_going: bool,
     started: Instant,
     stopping: CancellationToken,
     /// The network's driver, until the node stops.
-    driver: Mutex<Option<Driver>>,
+    driver: Mutex<Option<NetDriver>>,
 }
 
-/// How often roots are announced again: twice within the 24 h and more that provider records live (libp2p kad-dht spec).
-const ANNOUNCE_EVERY: Duration = Duration::from_secs(12 * 60 * 60);
-/// Between two of them: a peer hears a hundred a second of all that its DHT is told, and no more.
-const ANNOUNCE_APART: Duration = Duration::from_millis(20);
+/// Interval between root announcements: twice within the 24 h or more that provider records live (libp2p kad-dht spec).
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(12 * 60 * 60);
+/// Pause between two roots, because a peer accepts at most 100 DHT requests per second.
+const ANNOUNCE_PAUSE: Duration = Duration::from_millis(20);
 
-/// Where a node looked for the other machines of its network when it started.
+/// The peers and addresses that a node tried to reach at startup.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExpectedPeers {
-    /// Machines of earlier runs that are still members.
+    /// Peers from earlier runs that are still members.
     pub remembered: Vec<PeerId>,
     /// Addresses from the settings or the join code.
     pub addresses: Vec<Multiaddr>,
 }
 
-/// What a daemon says when it serves.
+/// The details that a daemon prints once it is ready.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Ready {
-    /// This node.
+pub struct ReadyInfo {
+    /// This node's peer id.
     pub peer_id: String,
-    /// Real addresses, `/p2p/…` at the end.
+    /// Bound listen addresses, each ending in `/p2p/…`.
     pub listen: Vec<String>,
-    /// What people call its network.
+    /// Display name of the network.
     pub network: String,
-    /// Whether one has to be let in.
+    /// Whether the network requires admission.
     pub private: bool,
-    /// Whether the network was made just now, because none was named.
+    /// Whether this start created the network, because none was configured.
     pub founded: bool,
 }
 
@@ -198,24 +198,26 @@ impl Node {
     /// Opens the store (taking the data directory's lock first), joins the network, starts the services.
     pub async fn start(settings: Settings) -> Result<Self> {
         let opened = settings.clone();
-        let store = moving::open_store(&settings.data_dir, settings.capacity_bytes).await?;
-        let Opened { store, keypair, belonging, known, port } =
+        let store = network_move::open_store(&settings.data_dir, settings.capacity_bytes).await?;
+        let OpenedDataDir { store, keypair, network_state, known, port } =
             tokio::task::spawn_blocking(move || open(&opened, store)).await.map_err(|_| NodeError::Opening)??;
         let joining = async {
-            let keypair = renewing::take_next(&settings.data_dir, &store, keypair).await?;
-            if belonging.begins {
-                let alone = match belonging.kept.admission {
+            let keypair = new_identity::activate_pending(&settings.data_dir, &store, keypair).await?;
+            if network_state.is_first_start {
+                let alone = match network_state.saved.admission {
                     Admission::Open(_) => settings.bootstrap.is_empty() && known.is_empty(),
-                    Admission::Invited(_) => belonging.kept.founded,
+                    Admission::Invited(_) => network_state.saved.founded,
                 };
-                sync::begins_with(&store, &keypair.public().to_peer_id(), alone).await.map_err(NodeError::from)?;
+                catch_up::record_log_origin(&store, &keypair.public().to_peer_id(), alone)
+                    .await
+                    .map_err(NodeError::from)?;
             }
-            Self::join(&settings, store.clone(), keypair, belonging, known, port).await
+            Self::join(&settings, store.clone(), keypair, network_state, known, port).await
         };
         let started = match joining.await {
             Ok(node) => node,
             Err(error) => {
-                // Whatever failed, the lock must not outlive the attempt.
+                // The data directory's lock must be released after any failure.
                 let _ = store.close().await;
                 return Err(error);
             }
@@ -227,28 +229,29 @@ impl Node {
         settings: &Settings,
         store: Store,
         keypair: Keypair,
-        belonging: Belonging,
-        known: Vec<remember::Known>,
+        network_state: ResolvedNetwork,
+        known: Vec<peer_cache::CachedPeer>,
         port: Option<u16>,
     ) -> Result<Self> {
-        let Belonging { kept: Kept { admission, founded }, membership, founded_now, .. } = belonging;
+        let ResolvedNetwork { saved: SavedNetwork { admission, founded }, membership, founded_now, .. } = network_state;
         let keyring = Keyring::from(membership.clone());
-        // Before the network starts: the first connection may bring a new key.
+        // The subscription precedes the network's start, because the first connection may deliver a new key.
         let key_changes = keyring.changes();
-        // Whoever was let in is no stranger.
-        let newcomer = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer };
-        let duty = duty::Settings { newcomer, ..settings.duty };
-        let usual = if membership.is_private() { PRIVATE_ENTRIES } else { MAX_ENTRIES };
-        let long = |known: &&remember::Known| known.stored_first.is_some_and(|ago| ago >= newcomer);
-        let known_for_long: Vec<_> = known.iter().filter(long).map(|known| known.peer).collect();
-        let storing: Vec<_> = known.iter().filter_map(|known| Some((known.peer, known.stored?))).collect();
+        // Admitted members are trusted at once.
+        let newcomer_period = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer_period };
+        let replication = replication::RepairConfig { newcomer_period, ..settings.duty };
+        let default_entries = if membership.is_private() { PRIVATE_ENTRIES } else { MAX_ENTRIES };
+        let is_established =
+            |known: &&peer_cache::CachedPeer| known.first_storing_ago.is_some_and(|ago| ago >= newcomer_period);
+        let established: Vec<_> = known.iter().filter(is_established).map(|known| known.peer).collect();
+        let storing: Vec<_> = known.iter().filter_map(|known| Some((known.peer, known.last_storing_ago?))).collect();
         let log = {
             let names = known
                 .iter()
                 .filter(|_| membership.is_private())
                 .map(|known| (known.peer, known.label.clone().unwrap_or_else(|| known.peer.to_string())));
             let joined = known.is_empty() && !founded;
-            ChangeLog::new(Instant::now().into_std(), duty.repair_delay, names, joined, membership.key_version())
+            ChangeLog::new(Instant::now().into_std(), replication.repair_delay, names, joined, membership.key_version())
         };
         let listen = if settings.listen.is_empty() {
             Listen::Default { port: port.unwrap_or(DEFAULT_PORT) }
@@ -257,12 +260,12 @@ impl Node {
         };
         let labels = known.iter().filter_map(|known| Some((known.peer, Label::new(known.label.as_ref()?)))).collect();
         let expected = ExpectedPeers {
-            remembered: known.iter().map(|known| known.peer).filter(|peer| !membership.is_out(peer)).collect(),
+            remembered: known.iter().map(|known| known.peer).filter(|peer| !membership.is_excluded(peer)).collect(),
             addresses: bootstrap(settings, &admission, known.is_empty()),
         };
         let has_others =
             (membership.is_private() && !founded) || !expected.remembered.is_empty() || !settings.bootstrap.is_empty();
-        let (network, driver) = net::start(net::Config {
+        let (network, driver) = net::start(net::NetConfig {
             keypair: keypair.clone(),
             keyring: keyring.clone(),
             listen,
@@ -276,66 +279,72 @@ impl Node {
         if settings.listen.is_empty() {
             remember_port(&store, &network, port).await;
         }
-        let site = Site {
+        let config = ServiceConfig {
             network_name: membership.id(),
             label: settings.label.clone(),
-            duty,
+            replication,
             scrub_period: settings.scrub_period,
             replicas: settings.replicas,
-            limits: Limits::of(settings.catalogue_entries.unwrap_or(usual)),
+            limits: CatalogueLimits::with_total(settings.catalogue_entries.unwrap_or(default_entries)),
             keyring: Some(keyring.clone()),
             data_dir: Some(settings.data_dir.as_path()),
             seed: rand::random(),
         };
-        if renewing::is_renewed(&store, &network.local())? {
+        if new_identity::is_renewed(&store, &network.local())? {
             network.rejoin().await;
         }
-        let moved = renewing::has_moved(&settings.data_dir, &store, &network.local()).await?;
-        let rooms = Rooms::build(network.clone(), store.clone(), keypair.clone(), site).await?;
-        rooms.catalogue.know(storing.iter().map(|(peer, _)| *peer));
-        rooms.keep.met(known_for_long);
-        rooms.locate.recall(storing);
-        rooms.locate.recall_labels(labels);
-        upgrading::republish(&rooms, &keypair, &settings.data_dir).await?;
+        let moved = new_identity::has_moved(&settings.data_dir, &store, &network.local()).await?;
+        let services = Services::build(network.clone(), store.clone(), keypair.clone(), config).await?;
+        services.catalogue.add_known_publishers(storing.iter().map(|(peer, _)| *peer));
+        services.repair.restore_established(established);
+        services.locate.restore_peers(storing);
+        services.locate.restore_labels(labels);
+        upgrade::republish(&services, &keypair, &settings.data_dir).await?;
         let name = membership.id().to_owned();
-        let (locate, catalogue) = (rooms.locate.clone(), rooms.catalogue.clone());
-        let copies = copies::start(
+        let (locate, catalogue) = (services.locate.clone(), services.catalogue.clone());
+        let duplicate_detector = duplicate_identity::start(
             (network.clone(), store.clone()),
             (keypair, &name, moved),
-            (catalogue.clone(), rooms.sync.clone()),
-            &rooms.top,
+            (catalogue.clone(), services.catch_up.clone()),
+            &services.top_tasks,
         )
         .await?;
         if membership.is_private() {
-            keys::start(network.clone(), keyring.clone(), &rooms.top).await?;
+            key_rotation::start(network.clone(), keyring.clone(), &services.top_tasks).await?;
             let (directory, name) = (settings.data_dir.clone(), admission.name().to_owned());
             let local = network.local();
-            rooms.top.spawn("writing keys", |work| rotating::keep(directory, (local, name), key_changes, work));
+            services.top_tasks.spawn("writing keys", |work| {
+                rotation::persist_key_changes(directory, (local, name), key_changes, work)
+            });
         }
-        let wrong_clock = clocks::start(network.clone(), &name, membership.is_private(), &rooms.top).await?;
-        let sources = journal::Sources {
+        let wrong_clock = clocks::start(network.clone(), &name, membership.is_private(), &services.top_tasks).await?;
+        let sources = journal::JournalDeps {
             network: network.clone(),
             keyring: keyring.clone(),
-            locate: rooms.locate.clone(),
-            keep: rooms.keep.clone(),
-            store: rooms.store.clone(),
+            locate: services.locate.clone(),
+            repair: services.repair.clone(),
+            store: services.store.clone(),
         };
-        rooms.top.spawn("journal", |work| journal::run(sources, log, work));
-        rooms.top.spawn("remembering peers", |work| remember::run(network.clone(), store, locate.clone(), name, work));
-        rooms.top.spawn("announcing roots", |work| announce(network, rooms.locate.clone(), catalogue, work));
+        services.top_tasks.spawn("journal", |work| journal::run(sources, log, work));
+        services
+            .top_tasks
+            .spawn("remembering peers", |work| peer_cache::run(network.clone(), store, locate.clone(), name, work));
+        services
+            .top_tasks
+            .spawn("announcing roots", |work| announce(network, services.locate.clone(), catalogue, work));
         Ok(Self {
-            inner: Arc::new(Inner {
-                rooms,
+            inner: Arc::new(NodeInner {
+                services,
                 admission,
                 keyring,
-                copies,
+                duplicate_detector,
                 expected_peers: has_others.then_some(expected),
                 wrong_clock,
-                renewing: CancellationToken::new(),
+                restart: CancellationToken::new(),
                 data_dir: settings.data_dir.clone(),
                 network_id: membership.id().to_owned(),
                 founded: founded_now,
-                is_set: settings.network.is_some(),
+                is_network_set: settings.network.is_some(),
                 requested: watch::Sender::default(),
                 keep_going: settings.keep_going,
                 started: Instant::now(),
@@ -345,10 +354,10 @@ impl Node {
         })
     }
 
-    /// What `ready` says.
-    pub fn ready(&self) -> Ready {
-        let local = self.inner.rooms.network.local();
-        Ready {
+    /// Returns the details for the `ready` line.
+    pub fn ready(&self) -> ReadyInfo {
+        let local = self.inner.services.network.local();
+        ReadyInfo {
             peer_id: local.to_string(),
             listen: self.listen_addresses(),
             network: self.network_name().to_owned(),
@@ -357,85 +366,86 @@ impl Node {
         }
     }
 
-    /// Takes no more work, ends what is under way, closes the store. Within 10 s. A second call does nothing.
+    /// Rejects new work, ends running work and closes the store, all within 10 s. A second call does nothing.
     pub async fn stop(&self) -> Result<()> {
         self.inner.stopping.cancel();
         let Some(driver) = self.inner.driver.lock().await.take() else { return Ok(()) };
-        self.inner.rooms.stop(WORKERS_GRACE).await;
-        let Rooms { network, store, locate, .. } = &self.inner.rooms;
-        remember::finish(network, store, locate, &self.inner.network_id).await;
+        self.inner.services.stop(WORKERS_STOP_TIMEOUT).await;
+        let Services { network, store, locate, .. } = &self.inner.services;
+        peer_cache::finish(network, store, locate, &self.inner.network_id).await;
         driver.stop().await;
-        match tokio::time::timeout(STORE_GRACE, self.inner.rooms.store.close()).await {
+        match tokio::time::timeout(STORE_CLOSE_TIMEOUT, self.inner.services.store.close()).await {
             Ok(closed) => Ok(closed?),
             Err(_) => Err(NodeError::NotClosed),
         }
     }
 
-    /// Its services.
-    pub fn rooms(&self) -> &Rooms {
-        &self.inner.rooms
+    /// Returns the node's services.
+    pub fn rooms(&self) -> &Services {
+        &self.inner.services
     }
 
-    /// What is known of other machines with this node's identity.
-    pub fn copies(&self) -> &Copies {
-        &self.inner.copies
+    /// Returns the detector of other machines that use this node's identity.
+    pub fn copies(&self) -> &DuplicateDetector {
+        &self.inner.duplicate_detector
     }
 
-    /// Where it looked for other machines. `None`: as far as it knew at its start, its network had no other.
+    /// Returns the peers that the node tried to reach, or `None` if it knew of no other member at startup.
     pub fn expected_peers(&self) -> Option<&ExpectedPeers> {
         self.inner.expected_peers.as_ref()
     }
 
-    /// What is wrong with this machine's clock, now and as it changes.
+    /// Subscribes to the detected error of this machine's clock.
     pub fn wrong_clock(&self) -> watch::Receiver<Option<WrongClock>> {
         self.inner.wrong_clock.clone()
     }
 
-    /// Whether an add takes the rest of a tree where something in it cannot be read, if its caller does not say.
+    /// Returns whether an add skips unreadable files by default instead of failing.
     pub fn keeps_going(&self) -> bool {
         self.inner.keep_going
     }
 
-    /// What people call its network.
+    /// Returns the network's display name.
     pub fn network_name(&self) -> &str {
         self.inner.admission.name()
     }
 
-    /// What stands for it among its members.
+    /// Returns the id by which members identify the network.
     pub fn network_id(&self) -> &str {
         &self.inner.network_id
     }
 
-    /// What lets another machine into its network, with this node to join through; `None`: it is an open one.
+    /// Returns a code that lets another machine join through this node, or `None` in an open network.
     pub fn join_code(&self) -> Option<JoinCode> {
-        let listen = address::endpoints(&self.inner.rooms.network.peers().borrow().listen);
-        JoinCode::of(&self.inner.keyring.now(), self.network_name(), &listen)
+        let listen = address::endpoints(&self.inner.services.network.peers().borrow().listen);
+        JoinCode::from_membership(&self.inner.keyring.current(), self.network_name(), &listen)
     }
 
-    /// Its state on the disk.
+    /// Returns the data directory.
     pub fn data_dir(&self) -> &Path {
         &self.inner.data_dir
     }
 
-    /// How long it has run.
+    /// Returns the time since the node started.
     pub fn uptime(&self) -> Duration {
         self.inner.started.elapsed()
     }
 
-    /// Ends when the node begins to stop: nothing new is to be begun from then on, and what is under way is to end.
+    /// Returns a token that is cancelled when the node begins to stop. Callers must then end their work and start no
+    /// more.
     pub fn stopping(&self) -> CancellationToken {
         self.inner.stopping.clone()
     }
 
     fn listen_addresses(&self) -> Vec<String> {
-        let local = self.inner.rooms.network.local();
-        let table = Arc::clone(&self.inner.rooms.network.peers().borrow());
+        let local = self.inner.services.network.local();
+        let table = Arc::clone(&self.inner.services.network.peers().borrow());
         table.listen.iter().map(|address| address.clone().with(Protocol::P2p(local)).to_string()).collect()
     }
 }
 
-/// Announces the roots that this node published as provider records, now and again: peers keep those in memory, and not for ever.
-async fn announce(network: Network, locate: Locate, catalogue: Catalogue, work: Work) {
+/// Periodically announces this node's published roots as provider records, which peers keep only in memory and expire.
+async fn announce(network: Network, locate: LocateService, catalogue: Catalogue, work: WorkerHandle) {
     loop {
         locate.discovered().await;
         let local = network.local();
@@ -459,51 +469,51 @@ async fn announce(network: Network, locate: Locate, catalogue: Catalogue, work: 
                     tracing::debug!(root = %publication.root, %error, "a root was not announced as a provider record");
                 }
             }
-            tokio::time::sleep(ANNOUNCE_APART).await;
+            tokio::time::sleep(ANNOUNCE_PAUSE).await;
         }
-        let next = Instant::now() + ANNOUNCE_EVERY;
+        let next = Instant::now() + ANNOUNCE_INTERVAL;
         work.waiting(next);
         tokio::time::sleep_until(next).await;
     }
 }
 
-struct Opened {
+struct OpenedDataDir {
     store: Store,
     keypair: Keypair,
-    belonging: Belonging,
-    known: Vec<remember::Known>,
+    network_state: ResolvedNetwork,
+    known: Vec<peer_cache::CachedPeer>,
     port: Option<u16>,
 }
 
-fn open(settings: &Settings, store: Store) -> Result<Opened> {
-    // The data directory is locked: nobody makes one in between.
-    let made = !settings.data_dir.join(identity::FILE).exists();
-    let keypair = identity::load_or_make(&settings.data_dir)?;
-    let named = settings.network.clone().map(|admission| Kept { admission, founded: false });
-    let mut belonging = belong(&settings.data_dir, &store, named)?;
-    belonging.begins |= made || upgrading::is_unstarted(&store)?;
-    upgrading::recall_peers(&store, &belonging.kept.admission)?;
-    let known = remember::known(&store, belonging.kept.admission.membership().id())?;
+fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
+    // The data directory is locked, so no other process can create the identity in between.
+    let created = !settings.data_dir.join(identity::FILE).exists();
+    let keypair = identity::load_or_create(&settings.data_dir)?;
+    let named = settings.network.clone().map(|admission| SavedNetwork { admission, founded: false });
+    let mut network_state = resolve_network(&settings.data_dir, &store, named)?;
+    network_state.is_first_start |= created || upgrade::is_unstarted(&store)?;
+    upgrade::restore_peers(&store, &network_state.saved.admission)?;
+    let known = peer_cache::load(&store, network_state.saved.admission.membership().id())?;
     let port = store.record(PORT_RECORD)?.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok());
-    Ok(Opened { store, keypair, belonging, known, port })
+    Ok(OpenedDataDir { store, keypair, network_state, known, port })
 }
 
-/// Where to join through: what the settings name, or for who knows nobody yet the addresses of the join code.
+/// Returns the bootstrap addresses: from the settings, or else from the join code if no peer is known yet.
 fn bootstrap(settings: &Settings, admission: &Admission, alone: bool) -> Vec<Multiaddr> {
     match admission {
         Admission::Invited(code) if alone && settings.bootstrap.is_empty() => {
-            code.endpoints().iter().flat_map(address::dialled).collect()
+            code.endpoints().iter().flat_map(address::from_endpoint).collect()
         }
         _ => settings.bootstrap.clone(),
     }
 }
 
 fn make_directory(directory: &Path) -> Result<()> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    made.map_err(|why| NodeError::Directory { path: directory.to_owned(), why })
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    created.map_err(|why| NodeError::Directory { path: directory.to_owned(), why })
 }
 
-/// A free port that was taken because the default one was not free is the one to try at the next start.
+/// Saves a port that was chosen because the default was in use, so that the next start tries it first.
 async fn remember_port(store: &Store, network: &Network, before: Option<u16>) {
     let table = Arc::clone(&network.peers().borrow());
     let port = table.listen.iter().flat_map(Multiaddr::iter).find_map(|part| match part {
@@ -515,6 +525,6 @@ async fn remember_port(store: &Store, network: &Network, before: Option<u16>) {
     };
     if let Err(error) = store.put_record(Bytes::from_static(PORT_RECORD), Bytes::from(port.to_string())).await {
         // The next start takes any free port again.
-        tracing::warn!(%error, port, "the port is not remembered");
+        tracing::warn!(%error, port, "cannot save the port for the next start");
     }
 }

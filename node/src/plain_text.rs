@@ -1,10 +1,10 @@
-//! Text as people save and type it: any encoding that an editor writes, any line ends, and names in one Unicode form.
+//! Decodes text files in the encodings that editors write, and normalises Unicode names.
 
 use std::borrow::Cow;
 
 use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
 
-/// The text in a file: UTF-8 or UTF-16, with or without a byte order mark. `None`: it is neither.
+/// Decodes UTF-8 or UTF-16, with or without a byte order mark. Returns `None` for anything else.
 pub fn decode(bytes: &[u8]) -> Option<String> {
     let wide = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks::<2>();
@@ -15,14 +15,14 @@ pub fn decode(bytes: &[u8]) -> Option<String> {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] => std::str::from_utf8(rest).ok().map(str::to_owned),
-        // Without a mark, UTF-16 is told by the zeros in its ASCII.
+        // Without a mark, UTF-16 is recognised by the zero byte in an ASCII character.
         [first, 0, ..] if *first != 0 => wide(bytes, u16::from_le_bytes),
         [0, second, ..] if *second != 0 => wide(bytes, u16::from_be_bytes),
         _ => std::str::from_utf8(bytes).ok().map(str::to_owned),
     }
 }
 
-/// The composed form of a name (Unicode Normalization Form C): macOS writes `é` as two characters, others as one.
+/// Normalises a name to NFC. macOS writes `é` as two characters, other systems as one.
 pub fn composed(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return Cow::Borrowed(text);
@@ -30,8 +30,8 @@ pub fn composed(text: &str) -> Cow<'_, str> {
     ComposingNormalizerBorrowed::new_nfc().normalize(text)
 }
 
-/// A name in the forms that it may have been written in, as it is first.
-pub fn forms(text: &str) -> Vec<String> {
+/// Returns `text`, followed by its NFC and NFD forms if they differ from it.
+pub fn unicode_forms(text: &str) -> Vec<String> {
     let mut forms = vec![text.to_owned()];
     if !text.is_ascii() {
         let others = [composed(text), DecomposingNormalizerBorrowed::new_nfd().normalize(text)];
@@ -61,18 +61,18 @@ mod tests {
         for bytes in saved {
             assert_eq!(decode(&bytes).as_deref(), Some(text), "{bytes:?}");
         }
-        assert_eq!(decode(b"Z\xfcrich"), None, "Latin-1 is no UTF-8");
+        assert_eq!(decode(b"Z\xfcrich"), None, "Latin-1 is not UTF-8");
         assert_eq!(decode(&[0xff, 0xfe, 0x41]), None, "half a character is left");
         assert_eq!(decode(b"").as_deref(), Some(""));
     }
 
     #[test]
-    fn both_forms_of_a_name_are_one() {
+    fn composed_and_decomposed_names_are_equivalent() {
         assert_eq!(composed("Zu\u{308}rich"), "Zürich");
         assert_eq!(composed("Zürich"), "Zürich");
         assert!(matches!(composed("plain"), Cow::Borrowed("plain")));
-        assert_eq!(forms("plain"), ["plain"]);
-        assert_eq!(forms("Zürich"), ["Zürich", "Zu\u{308}rich"]);
-        assert_eq!(forms("Zu\u{308}rich"), ["Zu\u{308}rich", "Zürich"]);
+        assert_eq!(unicode_forms("plain"), ["plain"]);
+        assert_eq!(unicode_forms("Zürich"), ["Zürich", "Zu\u{308}rich"]);
+        assert_eq!(unicode_forms("Zu\u{308}rich"), ["Zu\u{308}rich", "Zürich"]);
     }
 }

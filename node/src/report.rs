@@ -1,7 +1,7 @@
-//! What the verbs answer: the JSON of the contract, field by field, and what a verb is asked.
+//! The JSON output of the commands, and the options of `add`.
 //!
-//! The daemon sends these over its socket and the command line prints them. Sizes are bytes, durations seconds,
-//! times RFC 3339 UTC, peers base58, addresses CIDv1 in base32. Fields may be added, never renamed.
+//! The daemon sends these objects and `--json` prints them. Sizes are in bytes, durations in seconds, times in RFC 3339
+//! UTC, peer ids in base58, and CIDs are CIDv1 in base32. Fields may be added but are never renamed.
 
 mod network;
 mod status;
@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::network::{
-    CarriedContent, CodeLine, DashboardLink, IdentityFault, JoinedNetwork, KeepContent, Member, Named, NetworkPage,
-    NewIdentity, RotatedKey,
+    DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
+    NetworkMember, NetworkReport, NewIdentity, RotatedKey,
 };
-pub use self::status::{Replication, Status, Transfers, Work};
+pub use self::status::{ReplicationStatus, StatusReport, TaskReport, TransferTotals};
 
-/// What kind of thing a root or an entry is.
+/// The type of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EntryKind {
@@ -26,27 +26,27 @@ pub enum EntryKind {
     Directory,
     /// A symbolic link.
     Symlink,
-    /// What is encrypted does not tell.
+    /// Encrypted content, whose type is hidden.
     Encrypted,
 }
 
-/// Which key content is encrypted with.
+/// How the encryption key is chosen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Encryption {
-    /// A new one, so that nobody can tell equal files.
+    /// A random key, so that identical files cannot be recognised.
     Random,
-    /// One that follows from the content and the network.
+    /// A key derived from the content and the network's secret.
     Convergent,
 }
 
-/// How content is cut.
+/// How files are split into chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ChunkerChoice {
-    /// Every so many bytes: 1 KiB to 2 MiB.
+    /// Fixed chunk size in bytes, 1 KiB to 2 MiB.
     Size(u32),
-    /// By content.
+    /// Content-defined chunking.
     Fastcdc,
 }
 
@@ -56,458 +56,458 @@ impl Default for ChunkerChoice {
     }
 }
 
-/// What `add` is asked, for each of its paths.
+/// Options of `add`, applied to each path.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AddOptions {
     /// Publish under this name.
     pub name: Option<String>,
-    /// Copies wanted, 1 to 16; `None`: the daemon's setting.
+    /// Number of copies, 1 to 16. Defaults to the daemon's setting.
     pub replicas: Option<u8>,
-    /// How to cut.
+    /// How to split files into chunks.
     pub chunker: ChunkerChoice,
     /// Keep modes and modification times.
     pub preserve: bool,
-    /// Store here, replicate later in the background.
+    /// Store locally and replicate in the background.
     pub local: bool,
-    /// Return once every chunk is safe on so many peers of its replica set.
+    /// Return once every chunk has this many confirmed copies.
     pub wait: Option<u8>,
-    /// Versions of the name that stay, this one included; 0: all; `None`: 10.
+    /// Number of versions to keep, including this one; 0 keeps all. Defaults to 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u64>,
-    /// Encrypt it.
+    /// Encryption mode. Content is unencrypted by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encrypt: Option<Encryption>,
-    /// Patterns of what is left out of a tree, with the rules of `.gitignore`.
+    /// Patterns of paths to skip, in `.gitignore` syntax.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub exclude: Vec<String>,
-    /// Leave out what is mounted inside of a tree.
+    /// Skip other file systems mounted inside a directory.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub one_file_system: bool,
-    /// Take a path that is a symbolic link as that link.
+    /// If the path is a symbolic link, add the link instead of its target.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_dereference: bool,
-    /// Add the rest of a tree where something in it cannot be read; `None`: the daemon's setting.
+    /// Skip unreadable files instead of failing. Defaults to the daemon's setting.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_going: Option<bool>,
-    /// Let nothing follow on something, as the next version of a name.
+    /// Allow empty content as the next version of a name that has content.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_empty: bool,
 }
 
-/// Copies: what was asked and what there is.
+/// Requested and confirmed numbers of copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Copies {
-    /// How many were asked for.
+pub struct ConfirmedCopies {
+    /// Number of copies requested.
     pub wanted: u8,
-    /// The smallest number of peers that confirmed any one chunk.
+    /// Lowest number of confirmed copies of any chunk.
     pub min: u8,
 }
 
-/// `add --json`, a line for each path.
+/// Output of `add --json` and `import --json`: one line per path or root.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Added {
-    /// The root.
+    /// CID of the content.
     pub cid: String,
-    /// What opens it, where it is encrypted: it is read as `CID#KEY`.
+    /// Decryption key, for use as `CID#KEY`. Present only for encrypted content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The path as the caller gave it, `-` for standard input.
+    /// The path as given; `-` for standard input.
     pub path: String,
-    /// Content bytes.
+    /// Content size in bytes.
     pub size: u64,
-    /// Every distinct block of the DAG.
+    /// Number of distinct chunks.
     pub chunks: u64,
-    /// Those that this node did not have before.
+    /// Number of chunks that this machine did not have before.
     pub chunks_new: u64,
-    /// Copies.
-    pub replicas: Copies,
-    /// How long it took.
+    /// Requested and confirmed copies.
+    pub replicas: ConfirmedCopies,
+    /// Elapsed time in seconds.
     pub seconds: f64,
-    /// What the caller is to be told on stderr: fewer copies than wanted, and why.
+    /// Warnings, such as too few machines for all copies. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Set where peers that should have taken a copy did not: the exit code is then 5.
+    /// Error message, present if some machines did not confirm their copy (exit code 5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,
-    /// What could not be read: the exit code is then 7. Under a name it stays as the version before had it.
+    /// Unreadable paths (exit code 7). A named entry keeps them from its previous version. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub skipped: Vec<Skipped>,
-    /// What was left out by itself, a line each.
+    pub skipped: Vec<SkippedFile>,
+    /// Notes on paths that were left out automatically. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
 
-/// Something that an `add` could not read, or a `get` not write as it is.
+/// A path that `add` could not read, or that `get` could not write unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Skipped {
-    /// Its path, as the caller would write it.
+pub struct SkippedFile {
+    /// The path, as the caller would type it.
     pub path: String,
-    /// Why.
+    /// Human-readable cause.
     pub reason: String,
 }
 
-impl Skipped {
-    /// As it is told.
-    pub fn of(skipped: crate::service::reason::Skipped) -> Self {
-        let crate::service::reason::Skipped { path, reason } = skipped;
+impl SkippedFile {
+    /// Converts from the service's type.
+    pub fn of(skipped: crate::service::reason::SkippedEntry) -> Self {
+        let crate::service::reason::SkippedEntry { path, reason } = skipped;
         Self { path, reason }
     }
 }
 
-/// How far an `add` or a `get` is; counters only grow.
+/// Progress of a command such as `add` or `get`. Counters never decrease.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub struct Progress {
-    /// Content bytes that were read (`add`) or written (`get`).
+pub struct ProgressReport {
+    /// Content bytes read (`add`) or written (`get`) so far.
     pub bytes: u64,
-    /// Content bytes in all, where that is known.
+    /// Total content bytes; `null` if unknown.
     pub total_bytes: Option<u64>,
-    /// Chunks that are done.
+    /// Number of chunks processed.
     pub chunks: u64,
-    /// Copies on other peers that were acknowledged.
+    /// Number of chunk copies confirmed by other machines.
     pub copies: u64,
-    /// What is being worked on.
+    /// The item being processed, or `null`.
     pub current: Option<String>,
 }
 
-impl Progress {
-    /// As it is told.
-    pub fn of(now: &crate::service::progress::Progress) -> Self {
-        let crate::service::progress::Progress { bytes, total_bytes, chunks, copies, current } = now.clone();
+impl ProgressReport {
+    /// Converts from the service's type.
+    pub fn of(now: &crate::service::progress::JobProgress) -> Self {
+        let crate::service::progress::JobProgress { bytes, total_bytes, chunks, copies, current } = now.clone();
         Self { bytes, total_bytes, chunks, copies, current }
     }
 }
 
-/// `get --json`.
+/// Output of `get --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Got {
-    /// What was fetched (the CID behind the path, where one was given).
+    /// CID of the downloaded content. For a path inside a directory, the CID at that path.
     pub cid: String,
-    /// Where it was written.
+    /// Path that was written.
     pub path: String,
-    /// Content bytes.
+    /// Content size in bytes.
     pub size: u64,
-    /// How long it took.
+    /// Elapsed time in seconds.
     pub seconds: f64,
-    /// Distinct chunks of it.
+    /// Number of distinct chunks.
     pub chunks: u64,
-    /// Bytes by the peer that sent them; this node's own store is under its own id.
+    /// Bytes received, by peer id. Local reads appear under this machine's id.
     pub from: BTreeMap<String, u64>,
-    /// What people call those of them that have a label.
+    /// Machine labels, by peer id. Omitted if empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// What the disk did not take, or only under another name: the exit code is then 7.
+    /// Paths that could not be written, or only under another name (exit code 7). Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub skipped: Vec<Skipped>,
-    /// Where that is which stood in its place and is not in it.
+    pub skipped: Vec<SkippedFile>,
+    /// Path to which replaced files were moved. Omitted if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aside: Option<String>,
 }
 
-/// `verify --json`.
+/// Output of `verify --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Verified {
-    /// Chunks that were looked at.
+pub struct VerifyReport {
+    /// Number of chunks checked.
     pub chunks: u64,
-    /// Their bytes.
+    /// Total size of these chunks in bytes.
     pub bytes: u64,
-    /// Those that are damaged here: found now, or earlier and not made good yet.
+    /// Number of damaged local chunks, including earlier damage that was not yet repaired.
     pub damaged: u64,
-    /// Of those: fetched again, or not needed here.
+    /// Number of damaged chunks that were fetched again or are not needed here.
     pub repaired: u64,
-    /// Chunks that should be here, and are not at the end.
+    /// Number of chunks that this machine should hold and still lacks.
     pub missing: u64,
-    /// How long it took.
+    /// Elapsed time in seconds.
     pub seconds: f64,
-    /// Of a reference alone.
+    /// Additional top-level fields, present only for `verify REF`.
     #[serde(flatten)]
-    pub dag: Option<VerifiedDag>,
+    pub dag: Option<VerifyDagReport>,
 }
 
-/// What `verify REF` says beside: `missing` is what nobody who answers has then.
+/// Additional fields of `verify REF --json`. There, `missing` counts chunks that no reachable machine has.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct VerifiedDag {
-    /// What was looked at.
+pub struct VerifyDagReport {
+    /// CID of the content.
     pub cid: String,
-    /// Chunks with fewer copies than wanted, though with one.
+    /// Number of chunks with at least one copy, but fewer than requested.
     pub under_replicated: u64,
-    /// Copies that are wanted.
+    /// Number of copies requested.
     pub wanted: u8,
-    /// Chunks by who has them, this node included.
+    /// Number of chunks held, by peer id, including this machine.
     pub holders: BTreeMap<String, u64>,
-    /// What people call those of them that have a label.
+    /// Machine labels, by peer id. Omitted if empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Whether what its publications list is what it has.
-    pub manifest: Manifest,
-    /// Chunks of it that a publication does not list.
+    /// Whether the published list of chunks matches the content.
+    pub manifest: ManifestCheck,
+    /// Number of the content's chunks that a published list omits.
     pub unlisted: u64,
-    /// Chunks that a publication lists, and that it does not have.
+    /// Number of chunks in a published list that are not part of the content.
     pub surplus: u64,
 }
 
-/// What publications list of a DAG.
+/// Result of comparing content with its published list of chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Manifest {
-    /// It is nothing that was published as such.
+pub enum ManifestCheck {
+    /// This CID is not published as an entry of its own.
     None,
-    /// Exactly its chunks.
+    /// The list matches the content.
     Equal,
-    /// Others.
+    /// The list has missing or extra chunks.
     Differs,
-    /// Not all of it can be read.
+    /// The list cannot be read in full.
     Unreadable,
 }
 
-/// `stat REF --json`: what the network says now.
+/// Output of `stat REF --json`: the current state in the network.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Stat {
-    /// What was asked about.
+pub struct StatReport {
+    /// CID of the content.
     pub cid: String,
-    /// What it is.
+    /// Type of the content.
     pub kind: EntryKind,
-    /// Content bytes.
+    /// Content size in bytes.
     pub size: u64,
-    /// Distinct blocks.
+    /// Number of distinct chunks.
     pub chunks: u64,
-    /// Copies that count.
+    /// Numbers of copies, not counting cached copies.
     pub replicas: StatCopies,
-    /// Chunks held as replicas, by peer.
+    /// Number of chunks held as replicas, by peer id.
     pub holders: BTreeMap<String, u64>,
-    /// What people call the peers that are named here, those that have a label.
+    /// Machine labels, by peer id. Omitted if empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// A row a chunk; left out with `--no-placement`.
+    /// Location of each chunk. Omitted with `--no-placement`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub placement: Option<Vec<Placement>>,
+    pub placement: Option<Vec<PlacementLine>>,
 }
 
-/// Copies of the chunks of one DAG.
+/// Numbers of copies across the chunks of a file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StatCopies {
-    /// How many are wanted.
+    /// Number of copies requested.
     pub wanted: u8,
-    /// Those of the chunk with the fewest.
+    /// Lowest number of copies of any chunk.
     pub min: u8,
-    /// Those of the chunk with the most.
+    /// Highest number of copies of any chunk.
     pub max: u8,
 }
 
-/// Where one chunk is.
+/// The machines that hold one chunk.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Placement {
-    /// The chunk.
+pub struct PlacementLine {
+    /// CID of the chunk.
     pub cid: String,
-    /// Its bytes.
+    /// Chunk size in bytes.
     pub size: u64,
-    /// Who keeps it because it is of the replica set.
+    /// Peer ids of the machines that hold a replica.
     pub holders: Vec<String>,
-    /// Who happens to keep it.
+    /// Peer ids of the machines that have a cached copy.
     pub cached: Vec<String>,
 }
 
-/// `stat --local --json`, a line a chunk of this node's own store.
+/// Output of `stat --local --json`: one line per chunk on this machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LocalChunk {
-    /// The chunk.
+    /// CID of the chunk.
     pub cid: String,
-    /// Its bytes.
+    /// Chunk size in bytes.
     pub size: u64,
-    /// `replica` or `cache`.
+    /// `replica`, `cache` or `pending`.
     pub role: String,
-    /// Copies wanted.
+    /// Number of copies requested.
     pub wanted: u8,
 }
 
-/// `peers --json`, a line a connected peer.
+/// Output of `peers --json`: one line per connected machine.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PeerLine {
-    /// The peer.
+    /// The machine's peer id.
     pub peer_id: String,
-    /// What people call it.
+    /// The machine's label. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// Where it is.
+    /// The machine's multiaddrs.
     pub addresses: Vec<String>,
-    /// Round trip in seconds, once measured.
+    /// Round-trip time in seconds; `null` until measured.
     pub latency: Option<f64>,
-    /// What it says it runs.
+    /// Program and version that the machine reports; `null` if unknown.
     pub agent: Option<String>,
-    /// `mdns`, `kademlia`, `bootstrap`, `incoming` or `manual`.
+    /// How the machine was found: `mdns`, `kademlia`, `bootstrap`, `incoming` or `manual`.
     pub source: String,
-    /// `direct`, or `relayed`: its connections pass through another peer.
+    /// `direct`, or `relayed` if connections pass through another machine.
     #[serde(default)]
     pub path: String,
 }
 
-/// `ls --json`, a line an entry of the catalogue.
+/// Output of `ls --json`: one line per entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CatalogueLine {
-    /// The name or, without one, the label.
+    /// The entry's name, or its label if it is unnamed.
     pub name: String,
-    /// The root.
+    /// CID of the content.
     pub cid: String,
-    /// What it is.
+    /// Type of the content.
     pub kind: EntryKind,
-    /// Content bytes.
+    /// Content size in bytes.
     pub size: u64,
-    /// Who published it.
+    /// Peer id of the publishing machine.
     pub publisher: String,
-    /// What people call its machine.
+    /// Label of the publishing machine. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publisher_label: Option<String>,
-    /// Its version, from 1.
+    /// Version number, starting at 1.
     pub version: u64,
-    /// When it was published.
+    /// Time of publication.
     pub updated: String,
-    /// Of `ls --pinned`: what has it stay on this node.
+    /// How the entry is pinned. Present only for `ls --pinned`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<PinnedBy>,
 }
 
-/// What has a whole copy stay on this node.
+/// How the content is pinned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PinnedBy {
-    /// Its name was pinned: later versions follow.
+    /// By name: the pin follows new versions.
     Name,
-    /// Its root was.
+    /// By CID: the pinned content is fixed.
     Cid,
 }
 
-/// `pin --json`.
+/// Output of `pin --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct PinnedWhole {
-    /// The root.
+pub struct PinReport {
+    /// CID of the content.
     pub cid: String,
-    /// The name or, without one, the label.
+    /// The entry's name, or its label if it is unnamed.
     pub name: String,
-    /// What has it stay.
+    /// How the content is pinned.
     pub pinned: PinnedBy,
-    /// Content bytes.
+    /// Content size in bytes.
     pub size: u64,
-    /// Chunks of it that are here, with those of its manifest.
+    /// Number of the content's chunks on this machine, including its manifest.
     pub chunks: u64,
-    /// Their bytes.
+    /// Total size of these chunks in bytes.
     pub bytes: u64,
-    /// How long it took.
+    /// Elapsed time in seconds.
     pub seconds: f64,
 }
 
-/// `unpin --json`.
+/// Output of `unpin --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Unpinned {
-    /// The root.
+pub struct UnpinReport {
+    /// CID of the content.
     pub cid: String,
-    /// The name that was pinned; `null`: it was pinned by its root.
+    /// The name that was pinned; `null` if pinned by CID.
     pub name: Option<String>,
 }
 
-/// `ls REF --json`, a line an entry of a directory.
+/// Output of `ls REF --json`: one line per directory entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DirectoryLine {
     /// The entry's name.
     pub name: String,
-    /// Its address.
+    /// The entry's CID.
     pub cid: String,
-    /// What it is.
+    /// Type of the content.
     pub kind: EntryKind,
-    /// Content bytes.
+    /// Content size in bytes.
     pub size: u64,
 }
 
-/// `watch --json`, a line an update.
+/// Output of `watch --json`: one line per update.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Update {
     /// `added`, `updated` or `removed`.
     pub event: String,
-    /// The root.
+    /// CID of the content.
     pub cid: String,
-    /// The name or, without one, the label.
+    /// The entry's name, or its label if it is unnamed.
     pub name: String,
-    /// Content bytes.
+    /// Content size in bytes.
     pub size: u64,
-    /// Who published it.
+    /// Peer id of the publishing machine.
     pub publisher: String,
-    /// What people call its machine.
+    /// Label of the publishing machine. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publisher_label: Option<String>,
-    /// Its version.
+    /// Version number, starting at 1.
     pub version: u64,
-    /// When it was published.
+    /// Time of publication.
     pub time: String,
-    /// Which of this node's changes it is; `watch` goes on from there.
+    /// Position in this machine's change log. Pass it to `watch --since` to resume.
     pub position: u64,
 }
 
-/// `rm --json` and `restore --json`, a line each.
+/// Output of `rm --json` and `restore --json`: one line per entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Changed {
-    /// The root.
+    /// CID of the content.
     pub cid: String,
-    /// The name or, without one, the label.
+    /// The entry's name, or its label if it is unnamed.
     pub name: String,
-    /// The version that says so.
+    /// Number of the version that records the change.
     pub version: u64,
-    /// What is to be said of it on standard error.
+    /// Warnings, also printed on standard error. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Set where peers that should have it on disk did not take it: the exit code is then 5.
+    /// Error message, present if too few machines confirmed the change (exit code 5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,
 }
 
-/// `gc --json`.
+/// Output of `gc --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Freed {
-    /// Chunks that are gone.
+pub struct GcReport {
+    /// Number of chunks deleted.
     pub chunks_freed: u64,
-    /// Their bytes.
+    /// Total size of the deleted chunks in bytes.
     pub bytes_freed: u64,
-    /// Chunks here that nothing lists and that stay for now.
+    /// Number of unreferenced chunks that cannot be deleted yet.
     pub kept_in_grace: u64,
-    /// How long it took.
+    /// Elapsed time in seconds.
     pub seconds: f64,
 }
 
-/// `drain --json`.
+/// Output of `drain --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Drained {
-    /// Whether the node leaves; it does not after `--cancel`.
+pub struct DrainReport {
+    /// Whether the machine is draining; false after `--cancel`.
     pub draining: bool,
-    /// Chunks that were here and have their copies elsewhere.
+    /// Number of local chunks that now have copies on other machines.
     pub chunks: u64,
-    /// Their bytes.
+    /// Total size of these chunks in bytes.
     pub bytes: u64,
-    /// Copies on other machines: of the chunk that lacks most of those that are wanted. Left out where nothing was here.
+    /// Copies on other machines, for the chunk with the largest shortfall. Omitted if `chunks` is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replicas: Option<Copies>,
-    /// How long it took.
+    pub replicas: Option<ConfirmedCopies>,
+    /// Elapsed time in seconds.
     pub seconds: f64,
 }
 
-/// `history --json`, a line a version, newest first.
+/// Output of `history --json`: one line per version, newest first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VersionLine {
-    /// The name or, without one, the label.
+    /// The entry's name, or its label if it is unnamed.
     pub name: String,
-    /// Its version.
+    /// Version number, starting at 1.
     pub version: u64,
-    /// The root.
+    /// CID of the content.
     pub cid: String,
-    /// What it is.
+    /// Type of the content.
     pub kind: EntryKind,
-    /// Content bytes.
+    /// Content size in bytes.
     pub size: u64,
-    /// Who published it.
+    /// Peer id of the publishing machine.
     pub publisher: String,
-    /// What people call its machine.
+    /// Label of the publishing machine. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publisher_label: Option<String>,
-    /// When it was published.
+    /// Time of publication.
     pub time: String,
-    /// It is a removal: of what stands in this line.
+    /// True if this version records the removal of the content. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
 }

@@ -1,42 +1,40 @@
-//! The one way to run a state machine: its inputs as they come, its timer, and its outputs carried out.
+//! Runs a state machine: feeds it inputs and timeouts, and executes its outputs.
 //!
-//! Time is tokio's, so that a machine runs on a paused clock too. It stands below the services and the network, which
-//! both have machines to run.
+//! It uses tokio's clock, so state machines also run on paused time. Both the services and the network use it.
 
 use std::time::Instant;
 
-use p2p_protocol::machine::StateMachine;
+use p2p_protocol::state_machine::StateMachine;
 use tokio::time::sleep_until;
 
-/// A machine and its timer. Whoever has a loop of its own (the swarm's) drives one by these methods; everybody else
-/// calls [`run`].
+/// A state machine and its timer, for callers with their own event loop, such as the swarm. Other callers use [`run`].
 #[derive(Debug)]
 pub struct Runner<M> {
     machine: M,
 }
 
 impl<M: StateMachine> Runner<M> {
-    /// A runner of `machine`.
+    /// Wraps `machine`.
     pub fn new(machine: M) -> Self {
         Self { machine }
     }
 
-    /// The machine, to look at.
+    /// Returns the state machine.
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// Tells the machine what happened, now.
+    /// Passes an input to the state machine, with the current time.
     pub fn handle(&mut self, input: M::Input) {
         self.machine.handle(now(), input);
     }
 
-    /// The next thing to do; `None`: nothing for now.
+    /// Returns the next output, if any.
     pub fn poll_output(&mut self) -> Option<M::Output> {
         self.machine.poll_output()
     }
 
-    /// Waits until the machine's timer is due, and tells it so; for ever where it has none. Cancel-safe.
+    /// Waits for the next timeout and handles it. Waits forever if none is set. Cancel-safe.
     pub async fn due(&mut self) {
         match self.machine.poll_timeout() {
             Some((at, _)) => sleep_until(at.into()).await,
@@ -46,31 +44,30 @@ impl<M: StateMachine> Runner<M> {
     }
 }
 
-/// What a machine is run in: where its inputs come from, and what its outputs do.
-pub trait World<M: StateMachine> {
-    /// Begins what the machine decided; must not wait.
-    fn act(&mut self, output: M::Output);
+/// The I/O side of a state machine: supplies its inputs and executes its outputs.
+pub trait StateMachineIo<M: StateMachine> {
+    /// Starts executing an output. Must not block.
+    fn execute(&mut self, output: M::Output);
 
-    /// What happened next; `None`: nothing will any more, and the run is over. Must be cancel-safe: it is dropped
-    /// whenever the timer comes first.
-    fn next(&mut self) -> impl Future<Output = Option<M::Input>> + Send;
+    /// Waits for the next input; `None` ends the run. Must be cancel-safe, because a timeout drops the future.
+    fn next_input(&mut self) -> impl Future<Output = Option<M::Input>> + Send;
 
-    /// All that was decided has begun; `machine` stands still until the next input.
-    fn settled(&mut self, machine: &M) {
+    /// Runs after all outputs have been started. `machine` is unchanged until the next input or timeout.
+    fn on_idle(&mut self, machine: &M) {
         let _ = machine;
     }
 }
 
-/// Runs `machine` in `world` until that has no more inputs.
-pub async fn run<M: StateMachine, W: World<M>>(machine: M, mut world: W) {
+/// Runs `machine` until `io` has no more inputs.
+pub async fn run<M: StateMachine, W: StateMachineIo<M>>(machine: M, mut io: W) {
     let mut runner = Runner::new(machine);
     loop {
         while let Some(output) = runner.poll_output() {
-            world.act(output);
+            io.execute(output);
         }
-        world.settled(runner.machine());
+        io.on_idle(runner.machine());
         tokio::select! {
-            input = world.next() => match input {
+            input = io.next_input() => match input {
                 Some(input) => runner.handle(input),
                 None => return,
             },
@@ -79,7 +76,7 @@ pub async fn run<M: StateMachine, W: World<M>>(machine: M, mut world: W) {
     }
 }
 
-/// Tokio's clock, as machines take it.
+/// Returns tokio's current time as a std `Instant`.
 pub fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
@@ -92,14 +89,14 @@ mod tests {
 
     use super::*;
 
-    /// Says each number back a second after it came.
+    /// Outputs each input after one second.
     #[derive(Default)]
-    struct Echo {
+    struct DelayedEcho {
         waiting: Vec<(Instant, u32)>,
-        said: Vec<u32>,
+        outputs: Vec<u32>,
     }
 
-    impl StateMachine for Echo {
+    impl StateMachine for DelayedEcho {
         type Input = u32;
         type Output = u32;
 
@@ -108,7 +105,7 @@ mod tests {
         }
 
         fn handle_timeout(&mut self, now: Instant) {
-            self.said.extend(self.waiting.extract_if(.., |(at, _)| *at <= now).map(|(_, number)| number));
+            self.outputs.extend(self.waiting.extract_if(.., |(at, _)| *at <= now).map(|(_, number)| number));
         }
 
         fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
@@ -116,30 +113,30 @@ mod tests {
         }
 
         fn poll_output(&mut self) -> Option<u32> {
-            self.said.pop()
+            self.outputs.pop()
         }
     }
 
-    struct Pipes {
+    struct ChannelIo {
         inputs: mpsc::Receiver<u32>,
         outputs: mpsc::UnboundedSender<u32>,
     }
 
-    impl World<Echo> for Pipes {
-        fn act(&mut self, output: u32) {
+    impl StateMachineIo<DelayedEcho> for ChannelIo {
+        fn execute(&mut self, output: u32) {
             self.outputs.send(output).expect("the test listens");
         }
 
-        async fn next(&mut self) -> Option<u32> {
+        async fn next_input(&mut self) -> Option<u32> {
             self.inputs.recv().await
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_machine_gets_its_inputs_and_its_time_and_ends_with_its_world() {
+    async fn runner_delivers_inputs_and_timeouts_until_inputs_end() {
         let (input, inputs) = mpsc::channel(4);
         let (outputs, mut output) = mpsc::unbounded_channel();
-        let running = tokio::spawn(run(Echo::default(), Pipes { inputs, outputs }));
+        let running = tokio::spawn(run(DelayedEcho::default(), ChannelIo { inputs, outputs }));
         let began = tokio::time::Instant::now();
         input.send(7).await.expect("it runs");
         assert_eq!(output.recv().await, Some(7));

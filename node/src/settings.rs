@@ -1,11 +1,12 @@
-//! What the daemon runs with: flags beat the environment, which beats the file.
+//! Daemon settings. Flags override the environment, which overrides the file.
 //!
-//! Each source is read into a [`Partial`]; [`Settings::resolve`] lays them over each other and checks the outcome.
+//! Each source is read into a [`PartialSettings`]. [`Settings::resolve`] applies the defaults to the merged sources and
+//! validates the result.
 
+mod display;
 mod environment;
 mod file;
 mod origin;
-mod shown;
 pub mod units;
 
 use std::{
@@ -19,90 +20,90 @@ use std::{
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use p2p_protocol::{
     Label,
-    admission::{Admission, JoinCode, is_name},
-    duty,
+    admission::{Admission, JoinCode, is_network_name},
     label::MAX_LABEL_BYTES,
+    replication,
 };
 
 use zeroize::Zeroizing;
 
-pub use self::{environment::DATA_DIR_VARIABLE, file::CONFIG_FILE, origin::HttpOrigin, shown::Shown};
+pub use self::{display::DisplayedSetting, environment::DATA_DIR_VARIABLE, file::CONFIG_FILE, origin::HttpOrigin};
 use crate::{
     error::{Error, Result},
     plain_text,
 };
 
-/// Copies of each chunk that are asked for when nothing else is said.
+/// Default number of copies of each chunk.
 pub const DEFAULT_REPLICAS: u8 = 3;
-/// Within which every chunk is read again when nothing else is said.
+/// Default period within which every chunk is reread.
 pub const DEFAULT_SCRUB_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How long peers may take to give what is asked for at the gateway when nothing else is said.
+/// Default time that the gateway waits for peers.
 pub const DEFAULT_GATEWAY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The port that is tried first.
 pub const DEFAULT_PORT: u16 = 4242;
-/// The most copies that may be asked for.
+/// Maximum number of copies.
 pub const MAX_REPLICAS: u8 = p2p_protocol::placement::MAX_REPLICAS;
-/// The longest name of a network, in bytes: it is part of every protocol name, and those are short.
+/// Maximum length of a network name, which is part of every protocol name.
 pub const MAX_NETWORK_BYTES: usize = 64;
 
-/// How many entries a catalogue may have: some 110 bytes of memory and 500 on the disk each.
+/// Allowed range of the catalogue's entry limit. An entry takes about 110 bytes of memory and 500 on disk.
 pub const CATALOGUE_ENTRIES: std::ops::RangeInclusive<usize> = 16..=4_194_304;
 
 /// Validated settings of a daemon.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The node's state: absolute.
+    /// Absolute path of the data directory.
     pub data_dir: PathBuf,
-    /// Where peers reach it; empty: the default port on every address (a free, remembered port if it is taken).
+    /// Listen addresses. If empty, the default port on all addresses, or a free, remembered port if that is taken.
     pub listen: Vec<Multiaddr>,
-    /// Peers to join through.
+    /// Addresses of peers to dial at start.
     pub bootstrap: Vec<Multiaddr>,
     /// Whether to look for peers on the local network.
     pub mdns: bool,
-    /// Whether to carry connections for members that cannot reach each other; `None`: once it was reached from outside.
+    /// Whether to relay connections between members; `None` enables it once the node is reached from outside.
     pub relay: Option<bool>,
-    /// Copies of each chunk that this node asks for when it adds, 1 to 16.
+    /// Default number of copies for content added on this node, 1 to 16.
     pub replicas: u8,
-    /// Whether an add takes the rest of a tree where something in it cannot be read.
+    /// Whether `add` skips unreadable files by default.
     pub keep_going: bool,
-    /// How what this node should hold is kept.
-    pub duty: duty::Settings,
-    /// Within which every chunk here is read again; zero: never.
+    /// Settings of repair, audits and garbage collection.
+    pub duty: replication::RepairConfig,
+    /// Period within which every local chunk is reread; zero disables scrubbing.
     pub scrub_period: Duration,
-    /// The most bytes that chunks may take; `None`: a share of the disk, which it follows.
+    /// Maximum bytes for chunks; `None` uses a share of the disk that tracks its free space.
     pub capacity_bytes: Option<u64>,
-    /// The most entries of the catalogue, each version counting as one; half of them of one publisher. `None`: as many as
-    /// suits the network.
+    /// Maximum catalogue entries, counting each version. One publisher may use half. `None` picks a limit by network
+    /// type.
     pub catalogue_entries: Option<usize>,
-    /// The network, where one is named: else it is the data directory's, or a new private one.
+    /// The network to join; `None` uses the data directory's network or creates a private one.
     pub network: Option<Admission>,
-    /// What people call this machine; it may be empty.
+    /// This machine's display name, possibly empty.
     pub label: Label,
-    /// Where the dashboard is; `None`: on the loopback, at the usual port or a free one.
-    pub http: Option<Served>,
-    /// Addresses under which the dashboard is found beside those of this machine.
+    /// Address of the dashboard; `None` uses the loopback at the default or a free port.
+    pub http: Option<ListenSetting>,
+    /// Additional origins under which the dashboard is reached.
     pub http_origin: Vec<HttpOrigin>,
-    /// Where anybody may read what the network holds.
-    pub gateway: Served,
-    /// How long peers may take to give what is asked for there.
+    /// Address of the unauthenticated IPFS gateway.
+    pub gateway: ListenSetting,
+    /// How long the gateway waits for peers.
     pub gateway_timeout: Duration,
-    /// Where Prometheus finds this node.
-    pub metrics: Served,
-    /// How the log is written.
+    /// Address of the Prometheus endpoint.
+    pub metrics: ListenSetting,
+    /// Format of the log.
     pub log_format: LogFormat,
-    /// Whose members may use the node beside its own user.
+    /// Unix group whose members may also use the node.
     pub group: Option<String>,
-    /// The file that notes that a node has run here: without its data directory's disk it does not start again.
+    /// Marker file that records an earlier start, so that the daemon refuses to run if its data disk is not mounted.
     pub mount_check: Option<PathBuf>,
 }
 
-/// How the log is written.
+/// Format of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// An object a line, for programs.
+    /// One JSON object per line.
     Json,
 }
 
@@ -127,16 +128,16 @@ impl FromStr for LogFormat {
     }
 }
 
-/// Where something is served.
+/// The address of an optional HTTP listener.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Served {
-    /// Nowhere.
+pub enum ListenSetting {
+    /// The listener is disabled.
     Off,
-    /// There; port 0 is any free one.
+    /// The address to bind; port 0 picks a free port.
     At(SocketAddr),
 }
 
-impl fmt::Display for Served {
+impl fmt::Display for ListenSetting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Off => f.write_str("off"),
@@ -145,7 +146,7 @@ impl fmt::Display for Served {
     }
 }
 
-impl FromStr for Served {
+impl FromStr for ListenSetting {
     type Err = String;
 
     fn from_str(text: &str) -> std::result::Result<Self, String> {
@@ -158,9 +159,9 @@ impl FromStr for Served {
     }
 }
 
-/// What one source says; `None` where it says nothing.
+/// The settings from one source; `None` means unset.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Partial {
+pub struct PartialSettings {
     /// As [`Settings::listen`].
     pub listen: Option<Vec<Multiaddr>>,
     /// As [`Settings::bootstrap`].
@@ -194,15 +195,15 @@ pub struct Partial {
     /// As [`Settings::label`].
     pub label: Option<String>,
     /// As [`Settings::http`].
-    pub http: Option<Served>,
+    pub http: Option<ListenSetting>,
     /// As [`Settings::http_origin`].
     pub http_origin: Option<Vec<HttpOrigin>>,
     /// As [`Settings::gateway`].
-    pub gateway: Option<Served>,
+    pub gateway: Option<ListenSetting>,
     /// As [`Settings::gateway_timeout`].
     pub gateway_timeout: Option<Duration>,
     /// As [`Settings::metrics`].
-    pub metrics: Option<Served>,
+    pub metrics: Option<ListenSetting>,
     /// As [`Settings::log_format`].
     pub log_format: Option<LogFormat>,
     /// As [`Settings::group`].
@@ -211,8 +212,8 @@ pub struct Partial {
     pub mount_check: Option<PathBuf>,
 }
 
-impl Partial {
-    /// What `self` says and, where it says nothing, what `other` says.
+impl PartialSettings {
+    /// Fills the unset fields of `self` from `other`.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self {
@@ -245,14 +246,14 @@ impl Partial {
 }
 
 impl Settings {
-    /// Settings from `flags`, then the environment as `variable` gives it, then the file: `config`, which must then
-    /// be there, or `config.toml` in `data_dir` if it is there.
+    /// Loads settings from `flags`, then the environment (read through `variable`), then the file. The file is
+    /// `config`, which must exist, or else an optional `config.toml` in `data_dir`.
     ///
-    /// Fails with [`crate::error::Kind::Usage`] and the name of what is wrong.
+    /// Fails with [`crate::error::Kind::Usage`], naming the invalid setting.
     pub fn load(
         data_dir: &Path,
         config: Option<&Path>,
-        flags: Partial,
+        flags: PartialSettings,
         variable: impl Fn(&str) -> Option<std::ffi::OsString>,
     ) -> Result<Self> {
         let environment = environment::read(&variable)?;
@@ -260,34 +261,34 @@ impl Settings {
         let file = match named {
             Some(path) => file::read(&path)?.ok_or_else(|| {
                 Error::usage(format!("The settings file {} does not exist", path.display()))
-                    .hint("give the path of one that does, or leave --config out")
+                    .hint("give the path of an existing file, or leave --config out")
             })?,
             None => file::read(&data_dir.join(CONFIG_FILE))?.unwrap_or_default(),
         };
         Self::resolve(data_dir, flags.or(environment).or(file))
     }
 
-    /// The defaults, for a node with this data directory.
+    /// Returns the default settings for `data_dir`.
     ///
     /// # Errors
-    /// The directory's path cannot be made absolute.
+    /// The path cannot be made absolute.
     pub fn new(data_dir: &Path) -> Result<Self> {
-        Self::resolve(data_dir, Partial::default())
+        Self::resolve(data_dir, PartialSettings::default())
     }
 
-    /// Lays `partial` over the defaults and checks every value.
-    pub fn resolve(data_dir: &Path, partial: Partial) -> Result<Self> {
+    /// Applies the defaults to `partial` and validates every value.
+    pub fn resolve(data_dir: &Path, partial: PartialSettings) -> Result<Self> {
         let data_dir = std::path::absolute(data_dir).map_err(|error| {
             Error::usage(format!("The data directory {} cannot be used: {error}", data_dir.display()))
         })?;
-        let duty = duty::Settings::default();
-        let duty = duty::Settings {
+        let duty = replication::RepairConfig::default();
+        let duty = replication::RepairConfig {
             repair_delay: partial.repair_delay.unwrap_or(duty.repair_delay),
             repair_bytes_per_second: partial.repair_rate.unwrap_or(duty.repair_bytes_per_second),
             audit_interval: partial.audit_interval.unwrap_or(duty.audit_interval),
             grace: partial.gc_grace.unwrap_or(duty.grace),
             probation: partial.probation.unwrap_or(duty.probation),
-            newcomer: partial.probation.unwrap_or(duty.newcomer),
+            newcomer_period: partial.probation.unwrap_or(duty.newcomer_period),
         };
         let settings = Self {
             data_dir,
@@ -305,9 +306,9 @@ impl Settings {
             label: partial.label.map_or_else(|| Ok(Label::new(&host_name())), |text| check_label(&text))?,
             http: partial.http,
             http_origin: partial.http_origin.unwrap_or_default(),
-            gateway: partial.gateway.unwrap_or(Served::Off),
+            gateway: partial.gateway.unwrap_or(ListenSetting::Off),
             gateway_timeout: partial.gateway_timeout.unwrap_or(DEFAULT_GATEWAY_TIMEOUT),
-            metrics: partial.metrics.unwrap_or(Served::Off),
+            metrics: partial.metrics.unwrap_or(ListenSetting::Off),
             log_format: partial.log_format.unwrap_or_default(),
             group: partial.group,
             mount_check: partial.mount_check,
@@ -315,20 +316,22 @@ impl Settings {
         settings.listen.iter().try_for_each(check_listen)?;
         settings.bootstrap.iter().try_for_each(check_dial)?;
         if !(1..=MAX_REPLICAS).contains(&settings.replicas) {
-            return Err(Error::usage(format!("{} copies cannot be asked for", settings.replicas))
+            return Err(Error::usage(format!("{} is not a valid number of copies", settings.replicas))
                 .hint(format!("give --replicas a number from 1 to {MAX_REPLICAS}")));
         }
         if settings.duty.repair_bytes_per_second == 0 {
-            return Err(Error::usage("Nothing can be repaired at 0 bytes a second")
-                .hint("give --repair-rate a size, such as 64MiB"));
+            return Err(Error::usage("The repair rate cannot be 0").hint("give --repair-rate a size, such as 64MiB"));
         }
         if settings.duty.audit_interval.is_zero() {
-            return Err(Error::usage("Neighbours cannot be compared with all the time")
-                .hint("give --audit-interval a duration, such as 10m"));
+            return Err(
+                Error::usage("The audit interval cannot be 0").hint("give --audit-interval a duration, such as 10m")
+            );
         }
         if settings.duty.grace.is_zero() {
-            return Err(Error::usage("What is added would be freed before it is published")
-                .hint("give --gc-grace a duration, such as 24h"));
+            return Err(Error::usage(
+                "The grace period cannot be 0: new files would be freed before they are published",
+            )
+            .hint("give --gc-grace a duration, such as 24h"));
         }
         if let Some(entries) = settings.catalogue_entries
             && !CATALOGUE_ENTRIES.contains(&entries)
@@ -343,17 +346,16 @@ impl Settings {
     }
 }
 
-/// The network that one source names: an open one by its name, or a private one by its join code. What is wrong is said
-/// without the code.
+/// Parses an open network's name or a private network's join code.
 ///
 /// # Errors
-/// What is wrong, in words for a user.
+/// A user-facing message, which never contains the code.
 pub fn admission(open: Option<&str>, join: Option<&str>) -> std::result::Result<Option<Admission>, String> {
     match (open, join) {
         (None, None) => Ok(None),
-        (Some(_), Some(_)) => Err("a node is of an open network or of a private one, not of both".to_owned()),
+        (Some(_), Some(_)) => Err("give an open network or a join code, not both".to_owned()),
         // The name goes into protocol names (`/p2p-node/<network>/…`), so it must not hold a slash or a space.
-        (Some(name), None) if is_name(name) && name.len() <= MAX_NETWORK_BYTES => {
+        (Some(name), None) if is_network_name(name) && name.len() <= MAX_NETWORK_BYTES => {
             Ok(Some(Admission::Open(name.to_owned())))
         }
         (Some(name), None) => Err(format!(
@@ -362,22 +364,24 @@ pub fn admission(open: Option<&str>, join: Option<&str>) -> std::result::Result<
         )),
         (None, Some(code)) => match JoinCode::parse(code) {
             Ok(code) => Ok(Some(Admission::Invited(code))),
-            Err(error) => Err(format!("{error}; ask for it again, where `p2p-node network code` prints it")),
+            Err(error) => {
+                Err(format!("{error}; get it again with `p2p-node network code` on a machine in the network"))
+            }
         },
     }
 }
 
-/// The join code in a file, so that it stands in no list of processes.
+/// Reads a join code from a file, which keeps it out of the process list.
 ///
 /// # Errors
-/// Why it cannot be read, in words for a user.
+/// A user-facing message if the file cannot be read.
 pub fn read_code(path: &Path) -> std::result::Result<Zeroizing<String>, String> {
     let cannot = |why: &dyn std::fmt::Display| format!("the join code in {} cannot be read: {why}", path.display());
     let bytes = Zeroizing::new(std::fs::read(path).map_err(|error| cannot(&error))?);
-    plain_text::decode(&bytes).map(Zeroizing::new).ok_or_else(|| cannot(&"it is no text in UTF-8 or UTF-16"))
+    plain_text::decode(&bytes).map(Zeroizing::new).ok_or_else(|| cannot(&"it is not UTF-8 or UTF-16 text"))
 }
 
-/// A label is shown to people as it is.
+/// Rejects a label that could not be displayed unchanged.
 fn check_label(text: &str) -> Result<Label> {
     let label = Label::new(text);
     if label.as_str() == text {
@@ -388,14 +392,14 @@ fn check_label(text: &str) -> Result<Label> {
     )))
 }
 
-/// The host's name, where the system keeps it in a file; else nothing.
+/// Reads the host name from the system's files; empty if unavailable.
 pub fn host_name() -> String {
     let named =
         ["/proc/sys/kernel/hostname", "/etc/hostname"].into_iter().find_map(|file| std::fs::read_to_string(file).ok());
     named.unwrap_or_default().trim().to_owned()
 }
 
-/// A node listens on an IP address, by TCP or by QUIC.
+/// Checks that `address` is an IP address with TCP or QUIC.
 fn check_listen(address: &Multiaddr) -> Result<()> {
     let parts: Vec<_> = address.iter().collect();
     let fits = matches!(
@@ -410,7 +414,7 @@ fn check_listen(address: &Multiaddr) -> Result<()> {
         .hint("give an address such as /ip4/0.0.0.0/tcp/4242 or /ip6/::/udp/4242/quic-v1"))
 }
 
-/// A peer is dialled at an IP address or a DNS name, by TCP or by QUIC, with or without its peer id at the end.
+/// Checks that `address` is an IP address or DNS name with TCP or QUIC, optionally followed by a peer id.
 pub fn check_dial(address: &Multiaddr) -> Result<()> {
     let parts: Vec<_> = address.iter().collect();
     let (host, rest) = parts.split_first().map_or((None, &[][..]), |(host, rest)| (Some(host), rest));
@@ -432,12 +436,12 @@ pub fn check_dial(address: &Multiaddr) -> Result<()> {
         .hint("give an address such as /ip4/192.0.2.1/tcp/4242 or /dns/example.org/udp/4242/quic-v1, with or without /p2p/PEER at the end"))
 }
 
-/// Reads a multiaddr as a user wrote it.
+/// Parses a multiaddr, with a user-facing error.
 pub fn multiaddr(text: &str) -> std::result::Result<Multiaddr, String> {
     match text.parse::<Multiaddr>() {
         Ok(address) if !address.is_empty() => Ok(address),
-        Ok(_) => Err("the address is empty; one looks like /ip4/192.0.2.1/tcp/4242".to_owned()),
-        Err(error) => Err(format!("this is not a multiaddr ({error}); one looks like /ip4/192.0.2.1/tcp/4242")),
+        Ok(_) => Err("the address is empty; example: /ip4/192.0.2.1/tcp/4242".to_owned()),
+        Err(error) => Err(format!("this is not a multiaddr ({error}); example: /ip4/192.0.2.1/tcp/4242")),
     }
 }
 
@@ -454,23 +458,23 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_the_contracts() -> Result<()> {
+    fn defaults_are_as_documented() -> Result<()> {
         let dir = tempfile::tempdir().map_err(|e| Error::failed(e.to_string()))?;
-        let settings = Settings::load(dir.path(), None, Partial::default(), |_| None)?;
+        let settings = Settings::load(dir.path(), None, PartialSettings::default(), |_| None)?;
         assert!(settings.listen.is_empty() && settings.bootstrap.is_empty() && settings.mdns);
         assert_eq!((settings.replicas, settings.capacity_bytes), (3, None));
-        assert_eq!(settings.network, None, "it is the data directory's to say");
+        assert_eq!(settings.network, None, "the data directory decides the network");
         Ok(())
     }
 
     #[test]
-    fn flags_beat_the_environment_which_beats_the_file() -> std::io::Result<()> {
+    fn flags_override_environment_which_overrides_file() -> std::io::Result<()> {
         let dir = tempfile::tempdir()?;
         std::fs::write(
             dir.path().join(CONFIG_FILE),
             "replicas = 4\nnetwork = \"file\"\ncapacity = \"3GiB\"\nno-mdns = true\nlisten = \"/ip4/1.2.3.4/tcp/1\"",
         )?;
-        let flags = Partial { replicas: Some(6), ..Partial::default() };
+        let flags = PartialSettings { replicas: Some(6), ..PartialSettings::default() };
         let env = environment(&[
             ("P2P_NODE_REPLICAS", "5"),
             ("P2P_NODE_NETWORK", "env"),
@@ -482,7 +486,7 @@ mod tests {
         assert_eq!(settings.network, Some(Admission::Open("env".to_owned())), "the environment");
         assert!(settings.mdns, "the environment can turn on again what the file turned off");
         assert_eq!(settings.capacity_bytes, Some(3 << 30), "the file");
-        assert_eq!(settings.listen.len(), 1, "an empty variable says nothing");
+        assert_eq!(settings.listen.len(), 1, "an empty variable counts as unset");
         Ok(())
     }
 
@@ -491,12 +495,13 @@ mod tests {
         let dir = tempfile::tempdir()?;
         std::fs::write(dir.path().join(CONFIG_FILE), "replicas = 4")?;
         let other = dir.path().join("other.toml");
-        let missing = Settings::load(dir.path(), Some(&other), Partial::default(), |_| None);
+        let missing = Settings::load(dir.path(), Some(&other), PartialSettings::default(), |_| None);
         assert_eq!(missing.map_err(|e| e.kind).err(), Some(Kind::Usage));
         std::fs::write(&other, "network = \"x\"")?;
         let path = other.display().to_string();
         let env = environment(&[("P2P_NODE_CONFIG", &path)]);
-        let settings = Settings::load(dir.path(), None, Partial::default(), env).map_err(std::io::Error::other)?;
+        let settings =
+            Settings::load(dir.path(), None, PartialSettings::default(), env).map_err(std::io::Error::other)?;
         assert_eq!((settings.replicas, settings.network), (3, Some(Admission::Open("x".to_owned()))));
         Ok(())
     }
@@ -504,15 +509,18 @@ mod tests {
     #[test]
     fn values_that_cannot_work_are_refused() {
         let dir = Path::new("/somewhere");
-        let check = |partial: Partial| Settings::resolve(dir, partial).map_err(|e| e.kind).err();
+        let check = |partial: PartialSettings| Settings::resolve(dir, partial).map_err(|e| e.kind).err();
         for replicas in [0, 17] {
-            assert_eq!(check(Partial { replicas: Some(replicas), ..Partial::default() }), Some(Kind::Usage));
+            assert_eq!(
+                check(PartialSettings { replicas: Some(replicas), ..PartialSettings::default() }),
+                Some(Kind::Usage)
+            );
         }
         let zero = Some(Duration::ZERO);
         for partial in [
-            Partial { repair_rate: Some(0), ..Partial::default() },
-            Partial { audit_interval: zero, ..Partial::default() },
-            Partial { gc_grace: zero, ..Partial::default() },
+            PartialSettings { repair_rate: Some(0), ..PartialSettings::default() },
+            PartialSettings { audit_interval: zero, ..PartialSettings::default() },
+            PartialSettings { gc_grace: zero, ..PartialSettings::default() },
         ] {
             assert_eq!(check(partial), Some(Kind::Usage));
         }
@@ -536,9 +544,9 @@ mod tests {
     }
 
     #[test]
-    fn a_label_is_what_was_given_or_the_hosts_name() {
+    fn label_defaults_to_host_name_and_is_validated() {
         let resolve = |label: Option<&str>| {
-            let partial = Partial { label: label.map(str::to_owned), ..Partial::default() };
+            let partial = PartialSettings { label: label.map(str::to_owned), ..PartialSettings::default() };
             Settings::resolve(Path::new("/somewhere"), partial).map(|settings| settings.label)
         };
         assert_eq!(resolve(None).ok(), Some(Label::new(&host_name())));
@@ -552,7 +560,7 @@ mod tests {
 
     #[test]
     fn a_relative_data_directory_becomes_absolute() {
-        let settings = Settings::resolve(Path::new("here"), Partial::default());
+        let settings = Settings::resolve(Path::new("here"), PartialSettings::default());
         assert!(settings.is_ok_and(|s| s.data_dir.is_absolute() && s.data_dir.ends_with("here")));
     }
 }

@@ -1,30 +1,30 @@
-//! How long things take, for who watches a node.
+//! Duration histograms for metrics.
 
 use std::time::Instant;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-/// The first bound in seconds, what each further one is of the one before, and how many there are: to a minute.
-const BOUNDS: (f64, f64, u16) = (0.001, 4.0, 9);
+/// First bucket bound in seconds, growth factor and bucket count. The last bound is about a minute.
+const BUCKETS: (f64, f64, u16) = (0.001, 4.0, 9);
 
-/// How long one kind of thing took, each time. Clone it freely: all add to the same.
+/// Histogram of an operation's durations. Clones share state.
 #[derive(Clone, Debug)]
-pub struct Timing(Histogram);
+pub struct DurationHistogram(Histogram);
 
-impl Default for Timing {
+impl Default for DurationHistogram {
     fn default() -> Self {
-        let (first, factor, count) = BOUNDS;
+        let (first, factor, count) = BUCKETS;
         Self(Histogram::new(exponential_buckets(first, factor, count)))
     }
 }
 
-impl Timing {
-    /// One that began then has ended.
-    pub fn ended(&self, began: Instant) {
-        self.0.observe(began.elapsed().as_secs_f64());
+impl DurationHistogram {
+    /// Records the time elapsed since `started`.
+    pub fn record_since(&self, started: Instant) {
+        self.0.observe(started.elapsed().as_secs_f64());
     }
 
-    /// All of them, as Prometheus has it.
+    /// Returns the Prometheus histogram.
     pub fn histogram(&self) -> &Histogram {
         &self.0
     }

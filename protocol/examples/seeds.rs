@@ -1,4 +1,5 @@
-//! Writes valid inputs of every decoder into `fuzz/corpus`, for fuzzing to start from: `cargo run -p p2p-protocol --example seeds`.
+//! Writes valid inputs for every decoder into `fuzz/corpus` as fuzzing seeds: `cargo run -p p2p-protocol --example
+//! seeds`.
 
 use std::{fs, io, path::Path};
 
@@ -6,24 +7,24 @@ use bytes::Bytes;
 use libp2p_identity::{Keypair, PeerId};
 use p2p_protocol::{
     Chunk, Cid, Codec, HashCode, Label, Multihash,
-    admission::{Acceptor, Endpoint, JoinCode, Membership, NONCE_BYTES, Opener, Secret},
+    admission::{HandshakeAcceptor, HandshakeOpener, JoinCode, JoinEndpoint, Membership, NONCE_BYTES, Secret},
     car,
-    catalogue::{Kind, Publication, SignedPublication},
-    dag::{DirectoryBuilder, FileBuilder, Link, Metadata, Profile, symlink},
-    decoders::{DECODERS, NETWORK, own_id, own_ids, own_parties, placeholder},
-    fresh::Member,
-    manifest::{ENTRY_BYTES, Entry, LEAF_BYTES, Listing, Writer},
-    reconcile::{Fingerprint, IdSet, Initiator, MIN_MESSAGE_BYTES, ReconcileLimits, Step, respond},
+    catalogue::{ContentKind, Publication, SignedPublication},
+    dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata, symlink},
+    decoders::{DECODERS, NETWORK, fuzz_id, fuzz_ids, fuzz_parties, placeholder},
+    fresh::ReportedMember,
+    manifest::{ChunkListing, ChunkRef, ENTRY_BYTES, LEAF_BYTES, ManifestWriter},
+    reconcile::{Fingerprint, IdSet, Initiator, MIN_MESSAGE_BYTES, ReconcileLimits, ReconcileStep, respond},
     wire::{
         announce,
         audit::{
             self as auditing,
-            Frame::{Compare, Compared, Proofs, Prove},
+            AuditFrame::{Compare, Compared, Proofs, Prove},
         },
-        sync::Frame,
-        sync_fresh::{Ask, AskName, Told},
-        transfer::{Greeting, Held, Message, Offer},
-        turns::Turn as _,
+        session::SessionFrame as _,
+        sync::CatchUpFrame,
+        sync_fresh::{FreshRequest, FreshResponse, NameQuery},
+        transfer::{Greeting, HeldChunk, Offer, TransferMessage},
         version::Hello,
     },
 };
@@ -41,7 +42,7 @@ fn main() -> io::Result<()> {
             "transfer" => transfers(),
             "publication" => publications(),
             "catalogue_sync" => catch_ups(),
-            "reconcile" => sessions(),
+            "reconcile" => reconcile_sessions(),
             "audit" => audits(),
             "archive" => archives(),
             other => return Err(io::Error::other(format!("{other} has no seeds"))),
@@ -56,11 +57,12 @@ fn main() -> io::Result<()> {
 
 fn admissions() -> Vec<Vec<u8>> {
     let membership = Membership::open(NETWORK);
-    let parties = own_parties();
-    let (_, hello) = Opener::begin(membership.key().clone(), parties, [0; NONCE_BYTES], false);
-    let (_, answer) = Acceptor::hello(membership.key(), &parties, &hello, [1; NONCE_BYTES], false).expect("a member");
+    let parties = fuzz_parties();
+    let (_, hello) = HandshakeOpener::start(membership.key().clone(), parties, [0; NONCE_BYTES], false);
+    let (_, answer) =
+        HandshakeAcceptor::on_hello(membership.key(), &parties, &hello, [1; NONCE_BYTES], false).expect("a member");
     let ip = [192, 0, 2, 1].into();
-    let endpoint = Endpoint { ip, port: 4242, tcp: true, quic: true };
+    let endpoint = JoinEndpoint { ip, port: 4242, tcp: true, quic: true };
     let codes = [&[][..], &[endpoint]].map(|endpoints| JoinCode::new(Secret::new([7; 16]), "home", endpoints));
     let codes = codes.into_iter().flatten().map(|code| code.to_text().as_bytes().to_vec());
     codes.chain([hello.to_vec(), answer.to_vec()]).collect()
@@ -85,22 +87,25 @@ fn addresses() -> Vec<Vec<u8>> {
     out
 }
 
-/// The input of the `dag` decoder for these chunks, children first and the root last.
+/// Encodes `chunks` (children first, root last) as an input for the `dag` decoder.
 fn dag(chunks: &[Chunk]) -> Vec<u8> {
     let mut out = Vec::new();
     for (number, chunk) in chunks.iter().enumerate() {
         let mut bytes = chunk.bytes().to_vec();
         for (number, before) in chunks[..number].iter().enumerate() {
-            let (hash, instead) = (before.cid().hash.to_bytes(), placeholder(number as u8).to_bytes());
+            let (hash, replacement) = (before.cid().hash.to_bytes(), placeholder(number as u8).to_bytes());
             while let Some(at) = bytes.windows(hash.len()).position(|window| window == hash) {
-                bytes[at..at + hash.len()].copy_from_slice(&instead);
+                bytes[at..at + hash.len()].copy_from_slice(&replacement);
             }
         }
         if number + 1 < chunks.len() {
             out.extend_from_slice(&(bytes.len() as u16).to_be_bytes());
         } else if number == 0 && bytes.len() >= 2 {
-            // The root alone: a length that leaves nothing for a root would be read, one that is too long is not.
-            assert!(usize::from(u16::from_be_bytes([bytes[0], bytes[1]])) + 2 > bytes.len(), "it begins with a chunk");
+            // A lone root has no length prefix, so its first two bytes must not parse as a valid chunk length.
+            assert!(
+                usize::from(u16::from_be_bytes([bytes[0], bytes[1]])) + 2 > bytes.len(),
+                "the root would be parsed as a length-prefixed chunk"
+            );
         }
         out.extend_from_slice(&bytes);
     }
@@ -112,29 +117,30 @@ fn raw(bytes: &[u8]) -> Chunk {
 }
 
 fn dags() -> Vec<Vec<u8>> {
-    let metadata = Metadata { mode: Some(0o644), mtime: Some((1, 2)) };
+    let metadata = FileMetadata { mode: Some(0o644), mtime: Some((1, 2)) };
     let mut out = Vec::new();
-    for (leaves, metadata) in [(1, metadata), (2, Metadata::default()), (5, metadata), (8, Metadata::default())] {
+    for (leaves, metadata) in [(1, metadata), (2, FileMetadata::default()), (5, metadata), (8, FileMetadata::default())]
+    {
         let mut chunks: Vec<Chunk> = (1..=leaves).map(|length| raw(&vec![length; usize::from(length)])).collect();
-        let mut builder = FileBuilder::with_profile(metadata, Profile::STANDARD.with_width(3));
+        let mut builder = FileBuilder::with_profile(metadata, DagProfile::STANDARD.with_width(3));
         let mut inner = Vec::new();
-        chunks.iter().for_each(|chunk| builder.leaf(Link::leaf(chunk), &mut inner));
+        chunks.iter().for_each(|chunk| builder.add_leaf(DagLink::leaf(chunk), &mut inner));
         builder.finish(&mut inner);
         chunks.append(&mut inner);
         out.push(dag(&chunks));
     }
     let leaf = raw(b"leaf");
-    // Flat, and sharded in one level and in two.
-    for (flat_bytes, entries) in [(usize::MAX, 0), (usize::MAX, 3), (0, 0), (0, 2), (0, 24)] {
+    // Flat directories, and sharded directories of one and two levels.
+    for (shard_threshold, entries) in [(usize::MAX, 0), (usize::MAX, 3), (0, 0), (0, 2), (0, 24)] {
         let mut chunks = vec![leaf.clone()];
-        let profile = Profile::STANDARD.with_flat_bytes(flat_bytes);
+        let profile = DagProfile::STANDARD.with_shard_threshold(shard_threshold);
         let mut directory = DirectoryBuilder::with_profile(metadata, profile);
-        (0..entries).for_each(|name| directory.entry(name.to_string(), Link::leaf(&leaf)).expect("a good name"));
+        (0..entries).for_each(|name| directory.add_entry(name.to_string(), DagLink::leaf(&leaf)).expect("a good name"));
         directory.finish(&mut |chunk| chunks.push(chunk)).expect("distinct names");
         out.push(dag(&chunks));
     }
     out.push(dag(&[symlink(b"../target", metadata).expect("a good target").0]));
-    // Layouts that are not made here: content inside a node, and beside parts whose sizes are packed.
+    // Layouts of other implementations: inline content, alone and next to parts with packed sizes.
     let inline = b"\x0a\x0b\x08\x02\x12\x05hello\x18\x05";
     let link = [b"\x12\x28\x0a\x24\x01\x55", &leaf.cid().hash.to_bytes()[..], b"\x18\x04"].concat();
     let beside = [&link[..], b"\x0a\x0b\x08\x02\x12\x02hi\x18\x06\x22\x01\x04"].concat();
@@ -147,29 +153,29 @@ fn dags() -> Vec<Vec<u8>> {
 
 fn manifests() -> Vec<Vec<u8>> {
     let entries = |count: u32| {
-        let entry = |number: u32| Entry { cid: Cid::of(Codec::Raw, &number.to_be_bytes()), length: 4 };
-        let mut entries: Vec<Entry> = (0..count).map(entry).collect();
-        entries.sort_by_cached_key(Entry::key);
+        let entry = |number: u32| ChunkRef { cid: Cid::of(Codec::Raw, &number.to_be_bytes()), length: 4 };
+        let mut entries: Vec<ChunkRef> = (0..count).map(entry).collect();
+        entries.sort_by_cached_key(ChunkRef::key);
         entries
     };
-    let content = |count| entries(count).iter().flat_map(Entry::to_bytes).collect::<Vec<u8>>();
+    let content = |count| entries(count).iter().flat_map(ChunkRef::to_bytes).collect::<Vec<u8>>();
     let input = |range: [u8; 2], content: &[u8]| [&range[..], content].concat();
     let mut out = vec![input([0, 0], &content(1)), input([0, 0], &content(3)), input([0x40, 0xa0], &content(300))];
-    // One leaf whose last two entries are swapped, and two leaves that are.
+    // Misordered manifests: the last two entries of a leaf swapped, then two leaves swapped.
     let mut swapped = content(300);
     swapped[LEAF_BYTES - 2 * ENTRY_BYTES..LEAF_BYTES].rotate_left(ENTRY_BYTES);
     out.push(input([0, 0], &swapped));
-    let mut turned = content(300);
-    turned[..2 * LEAF_BYTES].rotate_left(LEAF_BYTES);
-    out.push(input([0x80, 0], &turned));
-    // Roots: of one level, and of two.
+    let mut swapped_leaves = content(300);
+    swapped_leaves[..2 * LEAF_BYTES].rotate_left(LEAF_BYTES);
+    out.push(input([0x80, 0], &swapped_leaves));
+    // Roots of manifests with one and two inner levels.
     for count in [129, 140_000] {
-        let (mut writer, mut chunks) = (Writer::new(), Vec::new());
+        let (mut writer, mut chunks) = (ManifestWriter::new(), Vec::new());
         entries(count).into_iter().for_each(|entry| writer.push(entry, &mut chunks).expect("they ascend"));
         writer.finish(&mut chunks);
         let root = chunks.last().expect("the root comes last");
-        let said = u64::from(count).to_be_bytes();
-        out.push(input([0, 0], &[&said[..], root.bytes()].concat()));
+        let count_bytes = u64::from(count).to_be_bytes();
+        out.push(input([0, 0], &[&count_bytes[..], root.bytes()].concat()));
     }
     out
 }
@@ -177,7 +183,7 @@ fn manifests() -> Vec<Vec<u8>> {
 fn transfers() -> Vec<Vec<u8>> {
     let cid = Cid::of(Codec::DagPb, b"root");
     let offer = Offer { cid, length: 5 };
-    let held = |length| Some(Held { length });
+    let held = |length| Some(HeldChunk { length });
     let hello = Hello { version: 1, features: 0 };
     let greeting = Greeting {
         hello,
@@ -189,20 +195,24 @@ fn transfers() -> Vec<Vec<u8>> {
         label: Label::default(),
     };
     let leaving =
-        Message::Greeting(Greeting { full: true, leaving: true, label: Label::new("nas"), ..greeting.clone() });
-    let greeting = Message::Greeting(greeting);
+        TransferMessage::Greeting(Greeting { full: true, leaving: true, label: Label::new("nas"), ..greeting.clone() });
+    let greeting = TransferMessage::Greeting(greeting);
     let content = Bytes::from_static(b"bytes");
-    let dialogues = [
-        vec![greeting, Message::Greet, leaving],
-        vec![Message::Want(vec![cid.hash; 2]), Message::Chunk(content.clone()), Message::Missing],
-        vec![Message::Have(vec![cid.hash; 3]), Message::Holdings(vec![held(5), None, held(0)])],
-        vec![Message::Offer(vec![offer; 2]), Message::Send, Message::Kept],
-        vec![Message::Put(cid, content.clone()), Message::NoSpace, Message::Unsupported],
-        vec![Message::Renew(vec![cid.hash; 2]), Message::Renewed(vec![true, false])],
-        vec![Message::Take(peer(2), offer), Message::Missing],
-        vec![Message::Put(cid, content), Message::Refused("not today, änd nöt tomorrow".to_owned())],
+    let exchanges = [
+        vec![greeting, TransferMessage::Greet, leaving],
+        vec![
+            TransferMessage::Want(vec![cid.hash; 2]),
+            TransferMessage::Chunk(content.clone()),
+            TransferMessage::Missing,
+        ],
+        vec![TransferMessage::Have(vec![cid.hash; 3]), TransferMessage::Holdings(vec![held(5), None, held(0)])],
+        vec![TransferMessage::Offer(vec![offer; 2]), TransferMessage::Send, TransferMessage::Kept],
+        vec![TransferMessage::Put(cid, content.clone()), TransferMessage::NoSpace, TransferMessage::Unsupported],
+        vec![TransferMessage::Renew(vec![cid.hash; 2]), TransferMessage::Renewed(vec![true, false])],
+        vec![TransferMessage::Take(peer(2), offer), TransferMessage::Missing],
+        vec![TransferMessage::Put(cid, content), TransferMessage::Refused("not today, änd nöt tomorrow".to_owned())],
     ];
-    let frames = |messages: &Vec<Message>| {
+    let frames = |messages: &Vec<TransferMessage>| {
         let mut out = Vec::new();
         for (request, message) in messages.iter().enumerate() {
             let payload = message.encode(request as u32, &mut out);
@@ -210,7 +220,7 @@ fn transfers() -> Vec<Vec<u8>> {
         }
         out
     };
-    dialogues.iter().map(frames).collect()
+    exchanges.iter().map(frames).collect()
 }
 
 fn peer(seed: u8) -> PeerId {
@@ -224,11 +234,11 @@ fn signed() -> Vec<SignedPublication> {
         name: Some("report".to_owned()),
         label: "report.txt".to_owned(),
         root: Cid::of(Codec::Raw, b"hello world\n"),
-        kind: Kind::File,
+        kind: ContentKind::File,
         size: 12,
         replicas: 3,
         chunks: 1,
-        listing: few(&[Cid::of(Codec::Raw, b"hello world\n")]),
+        listing: inline_listing(&[Cid::of(Codec::Raw, b"hello world\n")]),
         version: 7,
         floor: 2,
         time_milliseconds: 1_700_000_000_123,
@@ -236,13 +246,13 @@ fn signed() -> Vec<SignedPublication> {
         wrapped_key: None,
     };
     let address = "bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku".to_owned();
-    let unnamed = Publication { name: None, label: address, kind: Kind::Symlink, ..named.clone() };
+    let unnamed = Publication { name: None, label: address, kind: ContentKind::Symlink, ..named.clone() };
     let root = Cid { codec: Codec::DagPb, hash: Multihash::of(HashCode::Sha2_256, b"") };
-    let listing = few(&[Cid::of(Codec::Raw, b"one"), root, Cid::of(Codec::Raw, b"two")]);
-    let several = Publication { root, kind: Kind::Directory, chunks: 3, listing, ..named.clone() };
+    let listing = inline_listing(&[Cid::of(Codec::Raw, b"one"), root, Cid::of(Codec::Raw, b"two")]);
+    let several = Publication { root, kind: ContentKind::Directory, chunks: 3, listing, ..named.clone() };
     let removed = Publication { removed: true, floor: 7, label: "é".repeat(20), ..several.clone() };
     let large = |chunks, codec| {
-        let listing = Listing::Manifest(Cid::of(codec, b"a manifest"));
+        let listing = ChunkListing::Manifest(Cid::of(codec, b"a manifest"));
         Publication { chunks, listing, ..several.clone() }
     };
     let (leaf, tree) = (large(9, Codec::Raw), large(129, Codec::DagPb));
@@ -254,15 +264,15 @@ fn signed() -> Vec<SignedPublication> {
     all.map(sign).into()
 }
 
-/// A list of a few chunks, in order.
-fn few(cids: &[Cid]) -> Listing {
-    let mut entries: Vec<_> = cids.iter().map(|&cid| Entry { cid, length: 12 }).collect();
-    entries.sort_by_key(Entry::key);
-    Listing::Inline(entries)
+/// Returns an inline listing of `cids`, in key order.
+fn inline_listing(cids: &[Cid]) -> ChunkListing {
+    let mut entries: Vec<_> = cids.iter().map(|&cid| ChunkRef { cid, length: 12 }).collect();
+    entries.sort_by_key(ChunkRef::key);
+    ChunkListing::Inline(entries)
 }
 
 fn publications() -> Vec<Vec<u8>> {
-    // As they are gossiped, and the bodies alone.
+    // The seeds are gossip payloads and bodies without a signature.
     let gossiped = signed().iter().map(announce::encode).collect::<Vec<_>>();
     let bodies = signed().into_iter().map(|signed| signed.bytes()[..signed.bytes().len() - 64].to_vec());
     gossiped.into_iter().chain(bodies).collect()
@@ -270,50 +280,75 @@ fn publications() -> Vec<Vec<u8>> {
 
 fn catch_ups() -> Vec<Vec<u8>> {
     let entries: Vec<Bytes> = signed().iter().map(|signed| Bytes::copy_from_slice(signed.bytes())).collect();
-    let told = entries[..1].to_vec();
-    let hello = Frame::Greeting(Hello { version: 1, features: 0 });
-    let request = Initiator::new(ReconcileLimits::default()).initiate(&own_ids());
+    let fresh_response = entries[..1].to_vec();
+    let hello = CatchUpFrame::Greeting(Hello { version: 1, features: 0 });
+    let request = Initiator::new(ReconcileLimits::default()).initiate(&fuzz_ids());
     let difference = respond(&IdSet::default(), &request, MIN_MESSAGE_BYTES).expect("a good request");
-    let dialogues = [
-        vec![hello.clone(), hello, Frame::Reconcile(request.into()), Frame::Difference(difference.into())],
-        vec![Frame::Want(vec![own_id(1); 3]), Frame::Entries { answered: 3, entries: entries[..1].to_vec() }],
-        vec![Frame::Push(entries), Frame::Taken(2), Frame::Unsupported],
-        vec![Frame::Want(Vec::new()), Frame::Entries { answered: 0, entries: Vec::new() }, Frame::Push(Vec::new())],
+    let exchanges = [
+        vec![
+            hello.clone(),
+            hello,
+            CatchUpFrame::Reconcile(request.into()),
+            CatchUpFrame::Difference(difference.into()),
+        ],
+        vec![
+            CatchUpFrame::Want(vec![fuzz_id(1); 3]),
+            CatchUpFrame::Entries { answered: 3, entries: entries[..1].to_vec() },
+        ],
+        vec![CatchUpFrame::Push(entries), CatchUpFrame::Taken(2), CatchUpFrame::Unsupported],
+        vec![
+            CatchUpFrame::Want(Vec::new()),
+            CatchUpFrame::Entries { answered: 0, entries: Vec::new() },
+            CatchUpFrame::Push(Vec::new()),
+        ],
     ];
-    let encode = |(request, frame): (u32, &Frame)| frame.encode(request);
-    let member = |seed| Member { peer: peer(seed), ago_seconds: 60, complete: seed == 1 };
+    let encode = |(request, frame): (u32, &CatchUpFrame)| frame.encode(request);
+    let member = |seed| ReportedMember { peer: peer(seed), ago_seconds: 60, complete: seed == 1 };
     let members = vec![member(1), member(2)];
-    let name = |publisher| Some(AskName { publisher, name: "site".to_owned() });
-    let told = Told { complete: true, own: true, stores: true, cut: false, members: members.clone(), entries: told };
-    let dialogues = dialogues.into_iter().chain([
-        vec![Frame::Ask(Ask { stores: true, members, name: name(Some(peer(1))) }), Frame::Told(told)],
-        vec![Frame::Ask(Ask { name: name(None), ..Default::default() }), Frame::Told(Told::default())],
-        vec![Frame::Ask(Ask::default())],
+    let name = |publisher| Some(NameQuery { publisher, name: "site".to_owned() });
+    let fresh_response = FreshResponse {
+        complete: true,
+        has_own_history: true,
+        stores: true,
+        truncated: false,
+        members: members.clone(),
+        entries: fresh_response,
+    };
+    let exchanges = exchanges.into_iter().chain([
+        vec![
+            CatchUpFrame::Ask(FreshRequest { stores: true, members, name: name(Some(peer(1))) }),
+            CatchUpFrame::Told(fresh_response),
+        ],
+        vec![
+            CatchUpFrame::Ask(FreshRequest { name: name(None), ..Default::default() }),
+            CatchUpFrame::Told(FreshResponse::default()),
+        ],
+        vec![CatchUpFrame::Ask(FreshRequest::default())],
     ]);
-    let dialogues: Vec<_> = dialogues.collect();
-    dialogues.iter().map(|frames| (0..).zip(frames).flat_map(encode).collect()).collect()
+    let exchanges: Vec<_> = exchanges.collect();
+    exchanges.iter().map(|frames| (0..).zip(frames).flat_map(encode).collect()).collect()
 }
 
 fn audits() -> Vec<Vec<u8>> {
-    let request = Initiator::new(ReconcileLimits::default()).initiate(&own_ids());
+    let request = Initiator::new(ReconcileLimits::default()).initiate(&fuzz_ids());
     let response = respond(&IdSet::default(), &request, MIN_MESSAGE_BYTES).expect("a good request");
-    let prints = Compare { catalogue: Fingerprint([1; 16]), range: Fingerprint([2; 16]), message: request.into() };
+    let compare = Compare { catalogue: Fingerprint([1; 16]), range: Fingerprint([2; 16]), message: request.into() };
     let hashes = [&b"one"[..], b"two"].map(|bytes| Multihash::of(HashCode::Blake3, bytes)).to_vec();
-    let dialogues = [
-        vec![prints, Compared { missing: 0, message: Some(response.into()) }, Compared { missing: 9, message: None }],
-        vec![Prove { nonce: [3; 32], hashes }, Proofs(vec![Some([4; 16]), None]), auditing::Frame::Unsupported],
-        vec![auditing::Frame::Greeting(Hello { version: 1, features: 0 })],
+    let exchanges = [
+        vec![compare, Compared { missing: 0, message: Some(response.into()) }, Compared { missing: 9, message: None }],
+        vec![Prove { nonce: [3; 32], hashes }, Proofs(vec![Some([4; 16]), None]), auditing::AuditFrame::Unsupported],
+        vec![auditing::AuditFrame::Greeting(Hello { version: 1, features: 0 })],
     ];
-    let encode = |(request, frame): (u32, &auditing::Frame)| frame.encode(request);
-    dialogues.iter().map(|frames| (0..).zip(frames).flat_map(encode).collect()).collect()
+    let encode = |(request, frame): (u32, &auditing::AuditFrame)| frame.encode(request);
+    exchanges.iter().map(|frames| (0..).zip(frames).flat_map(encode).collect()).collect()
 }
 
-/// A CARv1, and the same inside of a CARv2.
+/// Returns a CARv1, and the same archive wrapped in a CARv2.
 fn archives() -> Vec<Vec<u8>> {
     let chunks = ["one", "two"].map(|text| Chunk::new(Codec::Raw, text).expect("it is short"));
     let mut first = car::header(&chunks.each_ref().map(|chunk| *chunk.cid()));
     for chunk in &chunks {
-        first.extend(car::before(chunk));
+        first.extend(car::block_prefix(chunk));
         first.extend(chunk.bytes());
     }
     let mut second = b"\x0a\xa1\x67version\x02".to_vec();
@@ -323,14 +358,14 @@ fn archives() -> Vec<Vec<u8>> {
     vec![first, second]
 }
 
-/// One session of each kind in both directions: what the other side says is the input.
-fn sessions() -> Vec<Vec<u8>> {
+/// Runs each kind of reconciliation session in both directions and returns the remote side's messages.
+fn reconcile_sessions() -> Vec<Vec<u8>> {
     let limits = ReconcileLimits { message_bytes: MIN_MESSAGE_BYTES, ..ReconcileLimits::default() };
-    let own = own_ids();
+    let own = fuzz_ids();
     let mut lacking = own.clone();
-    (7..80).for_each(|number| assert!(lacking.remove(&own_id(number))));
-    (600..640).for_each(|number| assert!(lacking.insert(own_id(number))));
-    let few = (590..610).map(own_id).collect();
+    (7..80).for_each(|number| assert!(lacking.remove(&fuzz_id(number))));
+    (600..640).for_each(|number| assert!(lacking.insert(fuzz_id(number))));
+    let few = (590..610).map(fuzz_id).collect();
     let mut out = Vec::new();
     for other in [own.clone(), lacking, few, IdSet::default()] {
         for (asking, asked) in [(&own, &other), (&other, &own)] {
@@ -343,18 +378,18 @@ fn sessions() -> Vec<Vec<u8>> {
                 requests.push(request);
                 responses.push(response);
                 match step {
-                    Step::Send(next) => request = next,
-                    Step::Done => break,
+                    ReconcileStep::Send(next) => request = next,
+                    ReconcileStep::Done => break,
                 }
             }
-            // The first side that asks is the one that is fuzzed; the second is the other, whose requests are the input.
-            out.push(in_turn(if std::ptr::eq(asking, &own) { &responses } else { &requests }));
+            // The fuzzed side holds `own`, so the input consists of the other side's messages.
+            out.push(length_prefixed(if std::ptr::eq(asking, &own) { &responses } else { &requests }));
         }
     }
     out
 }
 
-fn in_turn(messages: &[Vec<u8>]) -> Vec<u8> {
+fn length_prefixed(messages: &[Vec<u8>]) -> Vec<u8> {
     let mut out = Vec::new();
     for (index, message) in messages.iter().enumerate() {
         if index + 1 < messages.len() {

@@ -1,54 +1,51 @@
-//! Comparing with a neighbour what it should hold, and proofs that a peer has the bytes of a chunk (`SPEC.md`, "Audits").
+//! The range that two neighbours compare in an audit, and proofs of possession (`SPEC.md`, "Audits").
 //!
-//! What is compared is the *common range*: the keys of which both sides know that they are the audited peer's duty, as
-//! far as the asking node has rows for them. It follows from the view alone, so that two fingerprints, of the catalogues
-//! and of this range, tell whether two sets may be compared at all.
+//! The *common range* is the keys assigned to the audited peer for which the auditor has rows. It depends only on the
+//! view, so the fingerprints of the catalogue and of this range show whether two sets are comparable.
 //!
-//! A proof is a hash of the chunk's bytes under a key that was not known before: whoever gives it had the bytes at hand
-//! after it was asked. It does not say whose disk they came from: a peer may fetch the chunk to answer. The id of who asks
-//! is part of the key, and an honest peer takes it from the connection: so nobody can have an honest holder answer a
-//! question that another one asked. The id of who proves is not: two holders give the same proof to the same question, and
-//! who has no copy can tell by comparing them.
+//! A proof is a hash of the chunk under a fresh key. It shows that the prover had the bytes after the challenge, though
+//! it may have fetched them. The key includes the auditor's id, which an honest peer takes from the connection, so a
+//! challenge cannot be relayed to an honest holder. It excludes the prover's id, so an auditor without a copy can
+//! compare the proofs of two holders.
 
 use libp2p_identity::PeerId;
 
 use crate::{
-    duty::{EXTRA, Spans, reach::Reach},
     key::Key,
     reconcile::Fingerprint,
+    replication::{EXTRA, KeyRangeSet, peer_rank::PeerRank},
 };
 
-/// Bytes of a nonce: fresh, random, for one question.
+/// Length of a nonce, which is random and used for one challenge.
 pub const NONCE_BYTES: usize = 32;
-/// Bytes of a proof: half of a BLAKE3 hash; nobody has more than one try.
+/// Length of a proof: half a BLAKE3 hash, which is enough because a prover has one attempt.
 pub const PROOF_BYTES: usize = 16;
-/// Stands for the fingerprint of a catalogue that has no room for all that is published: it differs for good from others,
-/// and what those list besides is no reason to compare nothing. No set has this fingerprint, as far as anybody can find.
+/// Sent instead of the fingerprint of an overflowed catalogue, which differs permanently from the others but should
+/// still be audited. Finding a set with this fingerprint is infeasible.
 pub const OVERFLOWED: Fingerprint = Fingerprint([0; 16]);
-/// What the key of a proof is derived under.
+/// Key derivation context for proofs.
 const PROOF_CONTEXT: &str = "p2p-node 2026 proof of possession";
 
-/// Whether two sides list the same, or differ because one of them has no room for the rest: then whatever one of them lists
-/// and the other does not keep is lacking there, as long as that is so, and others have to hold it.
+/// Returns whether two catalogues are equal or either has overflowed. Chunks that a peer omits because of an overflow
+/// count as missing there, so other peers take them over.
 pub fn is_comparable(one: Fingerprint, other: Fingerprint) -> bool {
     one == other || one == OVERFLOWED || other == OVERFLOWED
 }
 
-/// What a proof is bound to.
+/// The values that a proof is bound to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Challenge {
-    /// The nonce.
+pub struct AuditChallenge {
+    /// A fresh random nonce.
     pub nonce: [u8; NONCE_BYTES],
-    /// Who asked.
-    pub asker: PeerId,
+    /// The peer that requests the proof.
+    pub auditor: PeerId,
 }
 
-impl Challenge {
-    /// The proof that `bytes` are at hand: the first half of BLAKE3 of them, keyed by the key that is derived of the nonce
-    /// and the asker's id.
+impl AuditChallenge {
+    /// Returns the first half of the BLAKE3 hash of `bytes`, under a key derived from the nonce and the auditor's id.
     pub fn proof(&self, bytes: &[u8]) -> [u8; PROOF_BYTES] {
         let mut hasher = blake3::Hasher::new_derive_key(PROOF_CONTEXT);
-        hasher.update(&self.nonce).update(&self.asker.to_bytes());
+        hasher.update(&self.nonce).update(&self.auditor.to_bytes());
         let hash = blake3::keyed_hash(hasher.finalize().as_bytes(), bytes);
         let mut proof = [0; PROOF_BYTES];
         proof.copy_from_slice(&hash.as_bytes()[..PROOF_BYTES]);
@@ -56,29 +53,28 @@ impl Challenge {
     }
 }
 
-/// The common range of two neighbours, by the copies that are wanted.
+/// The key ranges that two neighbours compare, by wanted copies.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Common {
-    /// For 1 copy and more, in order.
-    spans: Vec<Spans>,
+pub struct CommonRange {
+    /// Indexed by wanted copies minus 1.
+    ranges: Vec<KeyRangeSet>,
 }
 
-impl Common {
-    /// Of the node that asks and the peer that is audited, each among the storing peers in view; `most`: the most copies
-    /// that anything live wants. The audited peer is one of the nearest as many as there are copies, and the node that
-    /// asks one of the next [`EXTRA`] at least: that far its rows are complete.
-    pub fn new(asker: &Reach, audited: &Reach, most: u8) -> Self {
-        let of = |copies: usize| audited.within(copies).and(&asker.within(copies + EXTRA));
-        Self { spans: (1..=usize::from(most)).map(of).collect() }
+impl CommonRange {
+    /// Computes, for each k up to `max_copies`, the keys for which the audited peer is among the k nearest and the
+    /// auditor among the k + [`EXTRA`] nearest. The auditor's rows are complete that far.
+    pub fn new(auditor: &PeerRank, audited: &PeerRank, max_copies: u8) -> Self {
+        let of = |copies: usize| audited.within(copies).intersection(&auditor.within(copies + EXTRA));
+        Self { ranges: (1..=usize::from(max_copies)).map(of).collect() }
     }
 
-    /// Equal where two nodes see the same range, and only there: the first 16 bytes of BLAKE3 over, for 1 copy and more,
-    /// the length of its spans' short form in 4 bytes and that form.
+    /// Returns a fingerprint that is equal exactly for equal ranges: the first 16 bytes of BLAKE3 over each encoded
+    /// range set, from 1 copy upwards, prefixed by its length in 4 bytes.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut hasher = blake3::Hasher::new();
-        for spans in &self.spans {
-            let bytes = spans.to_bytes();
-            // A few spans a bit of the keyspace, of at most 66 bytes.
+        for ranges in &self.ranges {
+            let bytes = ranges.to_bytes();
+            // The length fits: there are a few ranges per key bit, of at most 66 bytes each.
             hasher.update(&(bytes.len() as u32).to_be_bytes()).update(&bytes);
         }
         let mut out = [0; 16];
@@ -86,14 +82,14 @@ impl Common {
         Fingerprint(out)
     }
 
-    /// Whether a chunk of which so many copies are wanted is of the range.
+    /// Returns whether a chunk with `copies` wanted copies is in the range.
     pub fn contains(&self, key: &Key, copies: u8) -> bool {
-        self.of(copies).is_some_and(|spans| spans.contains(key))
+        self.for_copies(copies).is_some_and(|ranges| ranges.contains(key))
     }
 
-    /// The range of the chunks of which so many copies are wanted.
-    pub fn of(&self, copies: u8) -> Option<&Spans> {
-        usize::from(copies).checked_sub(1).and_then(|at| self.spans.get(at))
+    /// Returns the ranges for chunks with `copies` wanted copies.
+    pub fn for_copies(&self, copies: u8) -> Option<&KeyRangeSet> {
+        usize::from(copies).checked_sub(1).and_then(|at| self.ranges.get(at))
     }
 }
 
@@ -110,67 +106,68 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_the_specification_and_bound_to_all_that_it_is_of() {
-        let challenge = Challenge { nonce: [7; 32], asker: peer(1) };
+    fn proof_matches_the_specification_and_depends_on_every_input() {
+        let challenge = AuditChallenge { nonce: [7; 32], auditor: peer(1) };
         let proof = challenge.proof(b"a chunk");
         // The vector of SPEC.md.
         let hex: String = proof.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "1012b953d2f6c9fc01f7b695a901bce7");
-        for other in [Challenge { nonce: [8; 32], ..challenge }, Challenge { asker: peer(3), ..challenge }] {
+        for other in [AuditChallenge { nonce: [8; 32], ..challenge }, AuditChallenge { auditor: peer(3), ..challenge }]
+        {
             assert_ne!(other.proof(b"a chunk"), proof);
         }
         assert_ne!(challenge.proof(b"a chunk "), proof);
     }
 
     #[test]
-    fn catalogues_are_comparable_where_they_are_equal_or_one_has_no_room() {
+    fn catalogues_are_comparable_if_equal_or_overflowed() {
         let [one, other] = [Fingerprint([1; 16]), Fingerprint([2; 16])];
         assert!(is_comparable(one, one) && !is_comparable(one, other));
         assert!(is_comparable(OVERFLOWED, one) && is_comparable(one, OVERFLOWED));
     }
 
     proptest! {
-        /// The range is what a look at all peers says, on both sides.
+        /// The range matches a brute-force ranking of all peers.
         #[test]
-        fn the_common_range_is_the_audited_peers_duty_as_far_as_the_asker_has_rows(
-            peers in vec(any::<[u8; 2]>(), 2..60), keys in vec(any::<[u8; 2]>(), 1..40), most in 1..5_u8,
+        fn common_range_is_the_audited_assignment_within_the_auditors_rows(
+            peers in vec(any::<[u8; 2]>(), 2..60), keys in vec(any::<[u8; 2]>(), 1..40), max_copies in 1..5_u8,
         ) {
             let key = |[a, b]: [u8; 2]| { let mut key = [0; 32]; (key[0], key[1]) = (a, b); Key(key) };
             let all: Vec<Key> = peers.into_iter().map(key).collect();
             prop_assume!(all[0] != all[1]);
-            let reach = |peer: Key| Reach::new(peer, &all);
-            let common = Common::new(&reach(all[0]), &reach(all[1]), most);
-            for wanted in keys.into_iter().map(key) {
+            let rank = |peer: Key| PeerRank::new(peer, &all);
+            let common = CommonRange::new(&rank(all[0]), &rank(all[1]), max_copies);
+            for target in keys.into_iter().map(key) {
                 let nearer = |peer: Key| {
                     let distinct: std::collections::BTreeSet<_> = all.iter().collect();
-                    distinct.into_iter().filter(|other| other.distance(&wanted) < peer.distance(&wanted)).count()
+                    distinct.into_iter().filter(|other| other.distance(&target) < peer.distance(&target)).count()
                 };
-                // Two peers of one key are one to `Reach` only where it is the peer's own.
+                // `PeerRank` ignores duplicates only of the peer's own key.
                 prop_assume!(all.iter().collect::<std::collections::BTreeSet<_>>().len() == all.len());
-                for copies in 0..=most + 1 {
-                    let within = copies > 0 && copies <= most
+                for copies in 0..=max_copies + 1 {
+                    let within = copies > 0 && copies <= max_copies
                         && nearer(all[1]) < usize::from(copies)
                         && nearer(all[0]) < usize::from(copies) + EXTRA;
-                    prop_assert_eq!(common.contains(&wanted, copies), within);
+                    prop_assert_eq!(common.contains(&target, copies), within);
                 }
             }
         }
     }
 
     #[test]
-    fn views_that_see_another_range_have_another_fingerprint() {
+    fn different_ranges_have_different_fingerprints() {
         let key = |first: u8| Key(std::array::from_fn(|at| if at == 0 { first } else { 0 }));
         let all: Vec<Key> = (0..16).map(|at| key(at * 16)).collect();
-        let of = |others: &[Key], most| {
-            Common::new(&Reach::new(all[0], others), &Reach::new(all[1], others), most).fingerprint()
+        let of = |others: &[Key], max_copies| {
+            CommonRange::new(&PeerRank::new(all[0], others), &PeerRank::new(all[1], others), max_copies).fingerprint()
         };
         let whole = of(&all, 3);
         assert_eq!(of(&all, 3), whole);
         assert_ne!(of(&all[..6], 3), whole, "peers that are near are not in view");
         assert_ne!(of(&all, 2), whole);
-        // Who is far from both changes nothing that is compared.
+        // A peer far from both sides does not change the range.
         assert_eq!(of(&all[..15], 2), of(&all, 2));
-        let first = Common::new(&Reach::new(all[0], &[]), &Reach::new(all[1], &[]), 1).fingerprint();
+        let first = CommonRange::new(&PeerRank::new(all[0], &[]), &PeerRank::new(all[1], &[]), 1).fingerprint();
         let hex: String = first.0.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "f4c01ae2e5c77cb4f9473358c79dd443", "the vector of SPEC.md: everything, for one copy");
     }

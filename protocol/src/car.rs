@@ -1,144 +1,148 @@
-//! CARv1: chunks in a row, each behind its address (ipld.io/specs/transport/car/carv1), and the CARv1 inside of a CARv2.
+//! CARv1 archives: a sequence of chunks, each prefixed by its CID (ipld.io/specs/transport/car/carv1). Also reads the
+//! CARv1 payload of a CARv2.
 //!
-//! Reading takes the bytes as they come, and holds no more than one block of them. What it gives is not verified: whoever
-//! makes a [`Chunk`] of it hashes it.
+//! The reader streams and buffers at most one block. Blocks are unverified until the caller turns them into a
+//! [`Chunk`].
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
 use crate::{Chunk, Cid, CidError, MAX_CHUNK_BYTES, dag::put_varint};
 
-/// Bytes of a header: over a thousand roots.
+/// Maximum header size, enough for over a thousand roots.
 const MAX_HEADER_BYTES: u64 = 64 * 1024;
-/// Bytes of an address: four times the longest that anybody writes.
-const MAX_ADDRESS_BYTES: usize = 256;
-/// A CARv2 begins with this: a header without roots, of version 2 (ipld.io/specs/transport/car/carv2).
+/// Maximum size of a CID: four times the longest in practical use.
+const MAX_CID_BYTES: usize = 256;
+/// First bytes of a CARv2: a version 2 header without roots (ipld.io/specs/transport/car/carv2).
 const PRAGMA: [u8; 11] = *b"\x0a\xa1\x67version\x02";
-/// Behind it: 16 bytes of flags; where the CARv1 begins, how long it is, and where its index begins, in 8 bytes each, the
-/// lowest first.
-const V2_BYTES: usize = PRAGMA.len() + 40;
+/// Size of the pragma and CARv2 header: 16 bytes of flags, then payload offset, payload length and index offset as
+/// little-endian `u64`.
+const V2_HEADER_BYTES: usize = PRAGMA.len() + 40;
 
-/// Kinds of things in CBOR (RFC 8949, section 3.1).
+/// CBOR major types (RFC 8949, section 3.1).
 const UNSIGNED: u8 = 0;
 const BYTES: u8 = 2;
 const TEXT: u8 = 3;
 const ARRAY: u8 = 4;
 const MAP: u8 = 5;
 const TAG: u8 = 6;
-/// The tag of an address, whose bytes have a zero before them (ipld.io/specs/codecs/dag-cbor).
-const ADDRESS: u64 = 42;
+/// CBOR tag of a CID, whose bytes are prefixed with a zero (ipld.io/specs/codecs/dag-cbor).
+const CID_TAG: u64 = 42;
 
-/// Why bytes are no archive that can be read here.
+/// Error from reading a CAR.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CarError {
-    /// It does not begin like one.
-    #[error("it is no CAR: {0}")]
+    /// The header is invalid.
+    #[error("not a CAR file: {0}")]
     Header(&'static str),
-    /// It names a root that nothing is stored under.
-    #[error("one of its roots cannot be stored here: {0}")]
+    /// A root CID is malformed or unsupported.
+    #[error("the archive has an unsupported root: {0}")]
     Root(CidError),
-    /// A block is longer than a chunk may be.
-    #[error("the block at byte {at} has {bytes} bytes: a chunk has 2 MiB at the most")]
-    Long {
-        /// Where it begins.
+    /// A block exceeds the maximum chunk size.
+    #[error("the block at byte {at} has {bytes} bytes, over the limit of 2 MiB")]
+    BlockTooLong {
+        /// Byte offset of the block.
         at: u64,
-        /// With its address.
+        /// Size of the block, possibly including its CID.
         bytes: u64,
     },
-    /// A block has an address that nothing is stored under.
-    #[error("the block at byte {at} cannot be stored here: {why}")]
+    /// A block's CID is malformed or unsupported.
+    #[error("the block at byte {at} cannot be stored: {why}")]
     Address {
-        /// Where it begins.
+        /// Byte offset of the block.
         at: u64,
-        /// What is wrong with it.
+        /// Reason the CID was rejected.
         why: CidError,
     },
-    /// It is not whole.
-    #[error("it ends after {0} bytes, in the middle")]
-    Cut(u64),
+    /// The archive is truncated after this many bytes.
+    #[error("the archive is truncated after {0} bytes")]
+    Truncated(u64),
 }
 
-/// What a CAR has, in order.
+/// An item read from a CAR.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Part {
-    /// First: what it is of.
+pub enum CarItem {
+    /// The roots from the header. Always the first item.
     Roots(Vec<Cid>),
     /// A block, unverified.
     Block(Cid, Bytes),
 }
 
-/// Reads a CAR. Holds what was pushed and not yet given out: push when [`next_part`](Self::next_part) has no more.
+/// Incremental CAR parser. It buffers all pushed bytes, so push only after [`next_item`](Self::next_item) returns
+/// `None`.
 #[derive(Debug, Default)]
-pub struct Reader {
+pub struct CarReader {
     buffer: BytesMut,
-    /// Where the buffer begins.
-    at: u64,
-    state: State,
-    /// Where the CARv1 inside of a CARv2 ends.
+    /// Offset of the buffer's first byte in the archive.
+    offset: u64,
+    state: CarReaderState,
+    /// End offset of the CARv1 payload in a CARv2.
     end: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-enum State {
+enum CarReaderState {
     #[default]
-    Begin,
-    /// Up to here there is nothing of interest.
+    Start,
+    /// Skipping bytes up to this offset.
     Skip(u64),
     Header,
     Blocks,
-    /// What follows is an index.
-    Over,
+    /// Past the payload; the index that follows is ignored.
+    Done,
 }
 
-impl Reader {
-    /// Takes more bytes.
+impl CarReader {
+    /// Appends input bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next part; `None`: more bytes are wanted, or there are none.
+    /// Returns the next item, or `None` if more input is needed or the archive has ended.
     ///
     /// # Errors
-    /// What comes after one has no meaning.
-    pub fn next_part(&mut self) -> Result<Option<Part>, CarError> {
+    /// Fails on invalid input. The reader must not be used afterwards.
+    pub fn next_item(&mut self) -> Result<Option<CarItem>, CarError> {
         loop {
             match self.state {
-                State::Begin => {
+                CarReaderState::Start => {
                     let known = self.buffer.len().min(PRAGMA.len());
                     if self.buffer[..known] != PRAGMA[..known] {
-                        self.state = State::Header;
-                    } else if self.buffer.len() < V2_BYTES {
+                        self.state = CarReaderState::Header;
+                    } else if self.buffer.len() < V2_HEADER_BYTES {
                         return Ok(None);
                     } else {
-                        self.state = self.inside()?;
+                        self.state = self.read_v2_header()?;
                     }
                 }
-                State::Skip(until) => {
-                    let rest = usize::try_from(until - self.at).unwrap_or(usize::MAX).min(self.buffer.len());
+                CarReaderState::Skip(until) => {
+                    let rest = usize::try_from(until - self.offset).unwrap_or(usize::MAX).min(self.buffer.len());
                     self.take(rest);
-                    if self.at < until {
+                    if self.offset < until {
                         return Ok(None);
                     }
-                    self.state = State::Header;
+                    self.state = CarReaderState::Header;
                 }
-                State::Header => {
-                    let Some(header) = self.section(MAX_HEADER_BYTES)? else { return Ok(None) };
-                    self.state = State::Blocks;
-                    return read_header(&header).map(Part::Roots).map(Some);
+                CarReaderState::Header => {
+                    let Some(header) = self.read_section(MAX_HEADER_BYTES)? else { return Ok(None) };
+                    self.state = CarReaderState::Blocks;
+                    return read_header(&header).map(CarItem::Roots).map(Some);
                 }
-                State::Blocks if self.end.is_some_and(|end| self.at >= end) => self.state = State::Over,
-                State::Blocks => {
-                    let at = self.at;
-                    let Some(mut block) = self.section((MAX_ADDRESS_BYTES + MAX_CHUNK_BYTES) as u64)? else {
+                CarReaderState::Blocks if self.end.is_some_and(|end| self.offset >= end) => {
+                    self.state = CarReaderState::Done
+                }
+                CarReaderState::Blocks => {
+                    let at = self.offset;
+                    let Some(mut block) = self.read_section((MAX_CID_BYTES + MAX_CHUNK_BYTES) as u64)? else {
                         return Ok(None);
                     };
                     let (cid, length) = Cid::read(&block).map_err(|why| CarError::Address { at, why })?;
                     block.advance(length);
                     if block.len() > MAX_CHUNK_BYTES {
-                        return Err(CarError::Long { at, bytes: block.len() as u64 });
+                        return Err(CarError::BlockTooLong { at, bytes: block.len() as u64 });
                     }
-                    return Ok(Some(Part::Block(cid, block)));
+                    return Ok(Some(CarItem::Block(cid, block)));
                 }
-                State::Over => {
+                CarReaderState::Done => {
                     self.take(self.buffer.len());
                     return Ok(None);
                 }
@@ -146,39 +150,39 @@ impl Reader {
         }
     }
 
-    /// What there is to be said when no more bytes come.
+    /// Checks at the end of input that the archive is complete.
     ///
     /// # Errors
-    /// [`CarError::Cut`], unless it ended where a block did.
+    /// [`CarError::Truncated`] unless the input ended at a block boundary.
     pub fn finish(self) -> Result<(), CarError> {
         let whole = match self.state {
-            State::Over => true,
-            State::Blocks => self.buffer.is_empty() && self.end.is_none_or(|end| self.at >= end),
-            State::Begin | State::Skip(_) | State::Header => false,
+            CarReaderState::Done => true,
+            CarReaderState::Blocks => self.buffer.is_empty() && self.end.is_none_or(|end| self.offset >= end),
+            CarReaderState::Start | CarReaderState::Skip(_) | CarReaderState::Header => false,
         };
-        if whole { Ok(()) } else { Err(CarError::Cut(self.at + self.buffer.len() as u64)) }
+        if whole { Ok(()) } else { Err(CarError::Truncated(self.offset + self.buffer.len() as u64)) }
     }
 
     fn take(&mut self, count: usize) -> Bytes {
-        self.at += count as u64;
+        self.offset += count as u64;
         self.buffer.split_to(count).freeze()
     }
 
-    /// Where the CARv1 is in a CARv2.
-    fn inside(&mut self) -> Result<State, CarError> {
+    /// Parses the CARv2 header to locate the CARv1 payload.
+    fn read_v2_header(&mut self) -> Result<CarReaderState, CarError> {
         let mut numbers = &self.buffer[PRAGMA.len() + 16..];
         let (start, length) = (numbers.get_u64_le(), numbers.get_u64_le());
-        let end = start.checked_add(length).filter(|_| start >= V2_BYTES as u64);
-        self.end = Some(end.ok_or(CarError::Header("its parts are not where it says"))?);
-        Ok(State::Skip(start))
+        let end = start.checked_add(length).filter(|_| start >= V2_HEADER_BYTES as u64);
+        self.end = Some(end.ok_or(CarError::Header("invalid data offset or length in the header"))?);
+        Ok(CarReaderState::Skip(start))
     }
 
-    /// What stands behind its own length, once it is here.
-    fn section(&mut self, most: u64) -> Result<Option<Bytes>, CarError> {
+    /// Reads a length-prefixed section, or returns `None` if it is not fully buffered yet.
+    fn read_section(&mut self, max_bytes: u64) -> Result<Option<Bytes>, CarError> {
         let (mut bytes, mut digits) = (0_u64, 0);
         loop {
             let Some(byte) = self.buffer.get(digits) else { return Ok(None) };
-            // Nothing that is allowed has more than four.
+            // A valid length needs at most four varint bytes.
             bytes |= u64::from(byte & 0x7f) << (7 * digits);
             digits += 1;
             if byte & 0x80 == 0 {
@@ -186,17 +190,17 @@ impl Reader {
             }
             if digits == 8 {
                 return Err(match self.state {
-                    State::Header => CarError::Header("it does not begin with a header"),
-                    _ => CarError::Long { at: self.at, bytes: u64::MAX },
+                    CarReaderState::Header => CarError::Header("it does not begin with a header"),
+                    _ => CarError::BlockTooLong { at: self.offset, bytes: u64::MAX },
                 });
             }
         }
-        let strange = self.buffer.get(digits).is_some_and(|byte| byte >> 5 != MAP);
-        if self.state == State::Header && (bytes > most || strange) {
+        let not_a_map = self.buffer.get(digits).is_some_and(|byte| byte >> 5 != MAP);
+        if self.state == CarReaderState::Header && (bytes > max_bytes || not_a_map) {
             return Err(CarError::Header("it does not begin with a header"));
         }
-        if bytes > most {
-            return Err(CarError::Long { at: self.at, bytes });
+        if bytes > max_bytes {
+            return Err(CarError::BlockTooLong { at: self.offset, bytes });
         }
         let whole = digits + bytes as usize;
         if self.buffer.len() < whole {
@@ -209,63 +213,63 @@ impl Reader {
     }
 }
 
-/// What is left of a header.
-struct Cbor<'a>(&'a [u8]);
+/// Cursor over the unread CBOR bytes of a header.
+struct CborReader<'a>(&'a [u8]);
 
-impl<'a> Cbor<'a> {
-    /// The number that a thing of this kind begins with: itself, how long it is, or what it has.
+impl<'a> CborReader<'a> {
+    /// Reads the head of an item of major type `kind` and returns its argument: a value, length, count or tag.
     fn head(&mut self, kind: u8) -> Result<u64, CarError> {
         let first = self.bytes(1)?[0];
         if first >> 5 != kind {
-            return Err(CarError::Header("its header has something else than roots and a version"));
+            return Err(CarError::Header("unexpected field in the header"));
         }
-        let long = match first & 0x1f {
+        let width = match first & 0x1f {
             number @ ..24 => return Ok(number.into()),
             size @ 24..28 => 1 << (size - 24),
-            _ => return Err(CarError::Header("its header has no end")),
+            _ => return Err(CarError::Header("unsupported length encoding in the header")),
         };
-        Ok(self.bytes(long)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+        Ok(self.bytes(width)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
     fn bytes(&mut self, count: u64) -> Result<&'a [u8], CarError> {
         let split = usize::try_from(count).ok().and_then(|count| self.0.split_at_checked(count));
-        let (bytes, rest) = split.ok_or(CarError::Header("its header is cut off"))?;
+        let (bytes, rest) = split.ok_or(CarError::Header("the header is truncated"))?;
         self.0 = rest;
         Ok(bytes)
     }
 
-    fn address(&mut self) -> Result<Cid, CarError> {
-        if self.head(TAG)? != ADDRESS {
-            return Err(CarError::Header("a root is no address"));
+    fn cid(&mut self) -> Result<Cid, CarError> {
+        if self.head(TAG)? != CID_TAG {
+            return Err(CarError::Header("a root is not a CID"));
         }
         let length = self.head(BYTES)?;
-        let [0, address @ ..] = self.bytes(length)? else { return Err(CarError::Header("a root is no address")) };
+        let [0, address @ ..] = self.bytes(length)? else { return Err(CarError::Header("a root is not a CID")) };
         Cid::from_bytes(address).map_err(CarError::Root)
     }
 }
 
 fn read_header(bytes: &[u8]) -> Result<Vec<Cid>, CarError> {
-    let (mut cbor, mut roots, mut version) = (Cbor(bytes), Vec::new(), None);
+    let (mut cbor, mut roots, mut version) = (CborReader(bytes), Vec::new(), None);
     for _ in 0..cbor.head(MAP)? {
         let length = cbor.head(TEXT)?;
         match cbor.bytes(length)? {
             b"version" => version = Some(cbor.head(UNSIGNED)?),
             b"roots" => {
                 for _ in 0..cbor.head(ARRAY)? {
-                    roots.push(cbor.address()?);
+                    roots.push(cbor.cid()?);
                 }
             }
-            _ => return Err(CarError::Header("its header has something else than roots and a version")),
+            _ => return Err(CarError::Header("unexpected field in the header")),
         }
     }
     match version {
         Some(1) if cbor.0.is_empty() => Ok(roots),
-        Some(1) => Err(CarError::Header("something follows its header")),
-        _ => Err(CarError::Header("it is of a version that is not known here")),
+        Some(1) => Err(CarError::Header("trailing bytes in the header")),
+        _ => Err(CarError::Header("unsupported version")),
     }
 }
 
-/// What a CARv1 of these roots begins with.
+/// Encodes the CARv1 header for `roots`.
 pub fn header(roots: &[Cid]) -> Vec<u8> {
     let mut header = vec![MAP << 5 | 2, TEXT << 5 | 5];
     header.extend_from_slice(b"roots");
@@ -278,7 +282,7 @@ pub fn header(roots: &[Cid]) -> Vec<u8> {
     }
     for root in roots {
         let address = root.to_bytes();
-        header.extend_from_slice(&[TAG << 5 | 24, ADDRESS as u8, BYTES << 5 | 24, 1 + address.len() as u8, 0]);
+        header.extend_from_slice(&[TAG << 5 | 24, CID_TAG as u8, BYTES << 5 | 24, 1 + address.len() as u8, 0]);
         header.extend_from_slice(&address);
     }
     header.push(TEXT << 5 | 7);
@@ -290,8 +294,8 @@ pub fn header(roots: &[Cid]) -> Vec<u8> {
     out
 }
 
-/// What stands before the bytes of a chunk.
-pub fn before(chunk: &Chunk) -> Vec<u8> {
+/// Encodes the length and CID that precede a chunk's bytes.
+pub fn block_prefix(chunk: &Chunk) -> Vec<u8> {
     let address = chunk.cid().to_bytes();
     let mut out = Vec::with_capacity(address.len() + 4);
     put_varint(&mut out, (address.len() + chunk.len()) as u64);
@@ -300,5 +304,4 @@ pub fn before(chunk: &Chunk) -> Vec<u8> {
 }
 
 #[cfg(test)]
-#[path = "car_tests.rs"]
 mod tests;

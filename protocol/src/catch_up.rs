@@ -1,7 +1,7 @@
-//! When to catch up with whom: each peer once for each of its connections, a couple when something new came by another
-//! way than gossip, and one at random now and then, whatever happened.
+//! Schedules catch-up sessions: one per new connection, two after a publication that did not arrive by gossip, and a
+//! periodic session with a random peer.
 //!
-//! One session makes two catalogues equal, so one of a pair is enough: the one with the smaller peer id goes first.
+//! One session makes both catalogues equal, so only one side has to open it. The smaller peer id opens first.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,176 +10,177 @@ use std::{
 
 use libp2p_identity::PeerId;
 
-use crate::{chance::Chance, machine::StateMachine};
+use crate::{rng::SeededRng, state_machine::StateMachine};
 
-/// Sessions that this node runs at once: more would pull the same entries several times over.
-const SESSIONS: usize = 4;
-/// A peer that newly connected is compared with within this time.
-const FIRST: Duration = Duration::from_millis(250);
-/// Of a pair, the one with the greater peer id leaves the first word to the other for this long.
-const COURTESY: Duration = Duration::from_millis(1500);
-/// After a failure the wait starts here and doubles.
-const RETRY: Duration = Duration::from_secs(1);
-/// A peer that failed so often in a row is left to the safety net.
-const ATTEMPTS: u32 = 5;
-/// How often one random peer is compared with, whatever happened; a tenth more or less.
-const SAFETY_NET: Duration = Duration::from_secs(60);
-/// After something new came, so long is waited for more before a couple of peers are told.
-const COALESCE: Duration = Duration::from_secs(2);
-/// How many peers are told: two of a few make what gossip lost known to all within a few times [`COALESCE`].
-const COUPLE: usize = 2;
+/// Maximum concurrent outbound sessions. More would pull the same entries several times.
+const MAX_SESSIONS: usize = 4;
+/// Maximum random delay before the first session with a newly connected peer.
+const CONNECT_JITTER: Duration = Duration::from_millis(250);
+/// Extra delay on the side with the greater peer id, which lets the other side open first.
+const TIE_BREAK_DELAY: Duration = Duration::from_millis(1500);
+/// Initial backoff after a failure. It doubles each time.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+/// Maximum consecutive retries, after which only the periodic session reaches the peer.
+const MAX_RETRIES: u32 = 5;
+/// Interval between sessions with a random peer, with 10% jitter.
+const PERIODIC_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay that batches new publications before they are spread.
+const SPREAD_DELAY: Duration = Duration::from_secs(2);
+/// Number of peers that new publications are spread to. Two reach a small network within a few [`SPREAD_DELAY`]
+/// periods.
+const FANOUT: usize = 2;
 
-/// What happened outside.
+/// An event for the catch-up scheduler.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Input {
-    /// Who is connected and speaks the protocol, each with a number that changes when it connects anew; all of them.
+pub enum CatchUpInput {
+    /// All connected peers that support the protocol, each with an epoch that changes on reconnection.
     Peers(Vec<(PeerId, u64)>),
-    /// Something new is here that gossip may have missed to bring elsewhere.
-    Fresh,
-    /// Somebody waits for a comparison with this peer.
-    Compare(PeerId),
-    /// The peer ran a session with this node: the two are equal now.
+    /// This node has a new publication that gossip may not have spread.
+    NewPublication,
+    /// A caller requested a catch-up with this peer.
+    Request(PeerId),
+    /// The peer completed a session with this node, so the catalogues are equal.
     Served(PeerId),
-    /// A session of [`Output::Open`] came to its end.
+    /// A session started by [`CatchUpOutput::Open`] ended.
     Ended {
-        /// With whom.
+        /// The other side.
         peer: PeerId,
-        /// It failed in a way that may pass.
-        again: bool,
+        /// Whether to retry, as after a transient failure.
+        retry: bool,
     },
 }
 
-/// What is to be done.
+/// An action requested by the catch-up scheduler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Output {
+pub enum CatchUpOutput {
     /// Run a session with this peer.
     Open(PeerId),
 }
 
-/// A connected peer.
+/// Scheduling state of a connected peer.
 #[derive(Debug)]
-struct Standing {
+struct CatchUpPeer {
     epoch: u64,
     due: Option<Instant>,
     running: bool,
     failures: u32,
-    /// A session with it came to its end, one way or the other, since it is connected.
+    /// Whether a session has ended on this connection, successfully or not.
     compared: bool,
 }
 
-/// The machine. Its size follows the peers that are connected.
+/// The catch-up state machine. Its size is proportional to the connected peers.
 #[derive(Debug)]
-pub struct CatchUp {
+pub struct CatchUpScheduler {
     local: PeerId,
-    chance: Chance,
-    peers: BTreeMap<PeerId, Standing>,
-    outputs: VecDeque<Output>,
-    /// When a couple of peers are told of what is new.
-    tell: Option<Instant>,
-    /// When a random peer is compared with.
-    net: Instant,
+    rng: SeededRng,
+    peers: BTreeMap<PeerId, CatchUpPeer>,
+    outputs: VecDeque<CatchUpOutput>,
+    /// Time at which new publications are spread.
+    spread_at: Option<Instant>,
+    /// Time of the next periodic session.
+    periodic_at: Instant,
 }
 
-impl CatchUp {
-    /// Nobody is connected yet.
-    pub fn new(local: PeerId, mut chance: Chance, now: Instant) -> Self {
-        let net = now + chance.around(SAFETY_NET, 0.1);
-        Self { local, chance, peers: BTreeMap::new(), outputs: VecDeque::new(), tell: None, net }
+impl CatchUpScheduler {
+    /// Creates a scheduler with no connected peers.
+    pub fn new(local: PeerId, mut rng: SeededRng, now: Instant) -> Self {
+        let periodic_at = now + rng.jitter(PERIODIC_INTERVAL, 0.1);
+        Self { local, rng, peers: BTreeMap::new(), outputs: VecDeque::new(), spread_at: None, periodic_at }
     }
 
-    /// Whether each peer that is connected was compared with, or could not be.
-    pub fn is_settled(&self) -> bool {
-        self.peers.values().all(|standing| standing.compared)
+    /// Returns whether a session has completed or failed with every connected peer.
+    pub fn is_caught_up(&self) -> bool {
+        self.peers.values().all(|state| state.compared)
     }
 
-    /// Sessions that run now.
+    /// Returns the number of running sessions.
     pub fn running(&self) -> usize {
-        self.peers.values().filter(|standing| standing.running).count()
+        self.peers.values().filter(|state| state.running).count()
     }
 
-    /// Takes note of who is connected: who is new is due soon, who is gone is forgotten.
-    fn see(&mut self, now: Instant, connected: Vec<(PeerId, u64)>) {
+    /// Schedules newly connected peers and forgets disconnected peers.
+    fn update_peers(&mut self, now: Instant, connected: Vec<(PeerId, u64)>) {
         let mut before = std::mem::take(&mut self.peers);
         for (peer, epoch) in connected {
             let known = before.remove(&peer);
-            let running = known.as_ref().is_some_and(|standing| standing.running);
-            let standing = match known {
-                Some(standing) if standing.epoch == epoch => standing,
+            let running = known.as_ref().is_some_and(|state| state.running);
+            let state = match known {
+                Some(state) if state.epoch == epoch => state,
                 _ => {
-                    let wait = if self.local < peer { Duration::ZERO } else { COURTESY };
-                    let due = Some(now + wait + self.chance.part(FIRST));
-                    Standing { epoch, due, running, failures: 0, compared: false }
+                    let wait = if self.local < peer { Duration::ZERO } else { TIE_BREAK_DELAY };
+                    let due = Some(now + wait + self.rng.duration_below(CONNECT_JITTER));
+                    CatchUpPeer { epoch, due, running, failures: 0, compared: false }
                 }
             };
-            self.peers.insert(peer, standing);
+            self.peers.insert(peer, state);
         }
     }
 
-    fn ended(&mut self, now: Instant, peer: PeerId, again: bool) {
-        let Some(standing) = self.peers.get_mut(&peer) else { return };
-        standing.running = false;
-        standing.compared = true;
-        standing.failures = if again { standing.failures + 1 } else { 0 };
+    fn on_ended(&mut self, now: Instant, peer: PeerId, retry: bool) {
+        let Some(state) = self.peers.get_mut(&peer) else { return };
+        state.running = false;
+        state.compared = true;
+        state.failures = if retry { state.failures + 1 } else { 0 };
         // A new connection may have made it due already.
-        if (1..=ATTEMPTS).contains(&standing.failures) && standing.due.is_none() {
-            let wait = RETRY * (1 << (standing.failures - 1));
-            standing.due = Some(now + wait + self.chance.part(wait));
+        if (1..=MAX_RETRIES).contains(&state.failures) && state.due.is_none() {
+            let wait = MIN_BACKOFF * (1 << (state.failures - 1));
+            state.due = Some(now + wait + self.rng.duration_below(wait));
         }
     }
 
-    /// Makes up to `count` peers due now.
-    fn some(&mut self, now: Instant, count: usize) {
+    /// Makes up to `count` random peers due now.
+    fn schedule_random(&mut self, now: Instant, count: usize) {
         let mut peers: Vec<_> = self.peers.values_mut().collect();
         for _ in 0..count.min(peers.len()) {
-            let standing = peers.swap_remove(self.chance.below(peers.len()));
-            standing.due = Some(standing.due.map_or(now, |due| due.min(now)));
+            let state = peers.swap_remove(self.rng.below(peers.len()));
+            state.due = Some(state.due.map_or(now, |due| due.min(now)));
         }
     }
 
-    /// Begins what is due, as far as there is room.
+    /// Opens due sessions, up to the concurrency limit.
     fn advance(&mut self, now: Instant) {
-        if self.tell.is_some_and(|at| at <= now) {
-            self.tell = None;
-            self.some(now, COUPLE);
+        if self.spread_at.is_some_and(|at| at <= now) {
+            self.spread_at = None;
+            self.schedule_random(now, FANOUT);
         }
-        if self.net <= now {
-            self.net = now + self.chance.around(SAFETY_NET, 0.1);
-            self.some(now, 1);
+        if self.periodic_at <= now {
+            self.periodic_at = now + self.rng.jitter(PERIODIC_INTERVAL, 0.1);
+            self.schedule_random(now, 1);
         }
-        for _ in self.running()..SESSIONS {
-            let due = self.peers.iter_mut().filter(|(_, standing)| !standing.running);
+        for _ in self.running()..MAX_SESSIONS {
+            let due = self.peers.iter_mut().filter(|(_, state)| !state.running);
             let first = due.filter(|(_, s)| s.due.is_some_and(|due| due <= now)).min_by_key(|(_, s)| s.due);
-            let Some((peer, standing)) = first else { return };
-            standing.due = None;
-            standing.running = true;
-            self.outputs.push_back(Output::Open(*peer));
+            let Some((peer, state)) = first else { return };
+            state.due = None;
+            state.running = true;
+            self.outputs.push_back(CatchUpOutput::Open(*peer));
         }
     }
 }
 
-impl StateMachine for CatchUp {
-    type Input = Input;
-    type Output = Output;
+impl StateMachine for CatchUpScheduler {
+    type Input = CatchUpInput;
+    type Output = CatchUpOutput;
 
-    fn handle(&mut self, now: Instant, input: Input) {
+    fn handle(&mut self, now: Instant, input: CatchUpInput) {
         match input {
-            Input::Peers(connected) => self.see(now, connected),
-            Input::Fresh => {
-                self.tell.get_or_insert(now + COALESCE);
+            CatchUpInput::Peers(connected) => self.update_peers(now, connected),
+            CatchUpInput::NewPublication => {
+                self.spread_at.get_or_insert(now + SPREAD_DELAY);
             }
-            Input::Compare(peer) => {
-                if let Some(standing) = self.peers.get_mut(&peer) {
-                    standing.due = Some(standing.due.map_or(now, |due| due.min(now)));
+            CatchUpInput::Request(peer) => {
+                if let Some(state) = self.peers.get_mut(&peer) {
+                    state.due = Some(state.due.map_or(now, |due| due.min(now)));
                 }
             }
-            Input::Served(peer) => {
-                if let Some(standing) = self.peers.get_mut(&peer) {
-                    standing.due = None;
-                    standing.failures = 0;
-                    standing.compared = true;
+            CatchUpInput::Served(peer) => {
+                if let Some(state) = self.peers.get_mut(&peer) {
+                    state.due = None;
+                    state.failures = 0;
+                    state.compared = true;
                 }
             }
-            Input::Ended { peer, again } => self.ended(now, peer, again),
+            CatchUpInput::Ended { peer, retry } => self.on_ended(now, peer, retry),
         }
         self.advance(now);
     }
@@ -189,15 +190,15 @@ impl StateMachine for CatchUp {
     }
 
     fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        // With all sessions taken, the end of one is what is waited for.
-        let full = self.running() >= SESSIONS;
-        let sessions = self.peers.values().filter(|standing| !standing.running && !full);
-        let due = sessions.filter_map(|standing| standing.due).map(|at| (at, "session"));
-        let tell = self.tell.map(|at| (at, "news"));
-        due.chain(tell).chain([(self.net, "safety net")]).min()
+        // Due peers need no timer while all session slots are in use.
+        let full = self.running() >= MAX_SESSIONS;
+        let sessions = self.peers.values().filter(|state| !state.running && !full);
+        let due = sessions.filter_map(|state| state.due).map(|at| (at, "session"));
+        let spread = self.spread_at.map(|at| (at, "news"));
+        due.chain(spread).chain([(self.periodic_at, "safety net")]).min()
     }
 
-    fn poll_output(&mut self) -> Option<Output> {
+    fn poll_output(&mut self) -> Option<CatchUpOutput> {
         self.outputs.pop_front()
     }
 }
@@ -209,7 +210,7 @@ mod tests {
 
     use super::*;
 
-    /// Peer ids, ascending.
+    /// Returns peer ids in ascending order.
     fn ids<const N: usize>() -> [PeerId; N] {
         let mut ids = std::array::from_fn(|seed| {
             let seed = u8::try_from(seed).expect("few");
@@ -219,21 +220,21 @@ mod tests {
         ids
     }
 
-    fn machine(local: PeerId) -> (CatchUp, Instant) {
+    fn new_scheduler(local: PeerId) -> (CatchUpScheduler, Instant) {
         let now = Instant::now();
-        (CatchUp::new(local, Chance::new(1), now), now)
+        (CatchUpScheduler::new(local, SeededRng::new(1), now), now)
     }
 
-    /// Lets time pass to `end`; who was opened, and when.
-    fn until(machine: &mut CatchUp, end: Instant) -> Vec<(Instant, PeerId)> {
+    /// Advances time to `end` and returns the time and peer of each opened session.
+    fn run_until(scheduler: &mut CatchUpScheduler, end: Instant) -> Vec<(Instant, PeerId)> {
         let mut opened = Vec::new();
         let mut now = None;
         loop {
-            opened.extend(std::iter::from_fn(|| machine.poll_output()).map(|Output::Open(peer)| (now, peer)));
-            match machine.poll_timeout() {
+            opened.extend(std::iter::from_fn(|| scheduler.poll_output()).map(|CatchUpOutput::Open(peer)| (now, peer)));
+            match scheduler.poll_timeout() {
                 Some((at, _)) if at <= end => {
                     now = Some(at);
-                    machine.handle_timeout(at);
+                    scheduler.handle_timeout(at);
                 }
                 _ => return opened.into_iter().map(|(at, peer)| (at.unwrap_or(end), peer)).collect(),
             }
@@ -241,110 +242,112 @@ mod tests {
     }
 
     #[test]
-    fn each_new_connection_is_compared_once_and_during_a_session_after_it() {
+    fn each_connection_gets_one_session_after_any_running_session() {
         let [local, peer, other] = ids();
-        let (mut machine, now) = machine(local);
-        machine.handle(now, Input::Peers(vec![(peer, 1)]));
-        assert!(!machine.is_settled());
-        let soon = now + FIRST;
-        assert_eq!(until(&mut machine, soon).len(), 1);
-        machine.handle(soon, Input::Peers(vec![(peer, 2), (other, 1)]));
-        let soon = soon + FIRST;
-        assert_eq!(until(&mut machine, soon).iter().map(|(_, peer)| *peer).collect::<Vec<_>>(), [other]);
-        machine.handle(soon, Input::Ended { peer, again: false });
-        assert_eq!(until(&mut machine, soon).iter().map(|(_, peer)| *peer).collect::<Vec<_>>(), [peer]);
-        machine.handle(soon, Input::Ended { peer, again: false });
-        machine.handle(soon, Input::Ended { peer: other, again: false });
-        machine.handle(soon, Input::Peers(vec![(peer, 2), (other, 1)]));
-        assert!(until(&mut machine, soon + COURTESY).is_empty() && machine.is_settled());
+        let (mut scheduler, now) = new_scheduler(local);
+        scheduler.handle(now, CatchUpInput::Peers(vec![(peer, 1)]));
+        assert!(!scheduler.is_caught_up());
+        let soon = now + CONNECT_JITTER;
+        assert_eq!(run_until(&mut scheduler, soon).len(), 1);
+        scheduler.handle(soon, CatchUpInput::Peers(vec![(peer, 2), (other, 1)]));
+        let soon = soon + CONNECT_JITTER;
+        assert_eq!(run_until(&mut scheduler, soon).iter().map(|(_, peer)| *peer).collect::<Vec<_>>(), [other]);
+        scheduler.handle(soon, CatchUpInput::Ended { peer, retry: false });
+        assert_eq!(run_until(&mut scheduler, soon).iter().map(|(_, peer)| *peer).collect::<Vec<_>>(), [peer]);
+        scheduler.handle(soon, CatchUpInput::Ended { peer, retry: false });
+        scheduler.handle(soon, CatchUpInput::Ended { peer: other, retry: false });
+        scheduler.handle(soon, CatchUpInput::Peers(vec![(peer, 2), (other, 1)]));
+        assert!(run_until(&mut scheduler, soon + TIE_BREAK_DELAY).is_empty() && scheduler.is_caught_up());
     }
 
     #[test]
-    fn the_greater_of_a_pair_waits_and_need_not_run() {
+    fn greater_peer_id_waits_and_skips_its_session_once_served() {
         let [peer, local] = ids();
-        let (mut machine, now) = machine(local);
-        machine.handle(now, Input::Peers(vec![(peer, 1)]));
-        assert!(until(&mut machine, now + COURTESY - FIRST).is_empty());
-        machine.handle(now + COURTESY - FIRST, Input::Served(peer));
-        assert!(until(&mut machine, now + COURTESY + FIRST).is_empty() && machine.is_settled());
+        let (mut scheduler, now) = new_scheduler(local);
+        scheduler.handle(now, CatchUpInput::Peers(vec![(peer, 1)]));
+        assert!(run_until(&mut scheduler, now + TIE_BREAK_DELAY - CONNECT_JITTER).is_empty());
+        scheduler.handle(now + TIE_BREAK_DELAY - CONNECT_JITTER, CatchUpInput::Served(peer));
+        assert!(
+            run_until(&mut scheduler, now + TIE_BREAK_DELAY + CONNECT_JITTER).is_empty() && scheduler.is_caught_up()
+        );
     }
 
     #[test]
-    fn failures_are_retried_ever_later_and_then_left_to_the_net() {
+    fn failures_back_off_and_then_wait_for_the_periodic_session() {
         let [local, peer] = ids();
-        let (mut machine, now) = machine(local);
-        machine.net = now + SAFETY_NET * 10;
-        machine.handle(now, Input::Peers(vec![(peer, 1)]));
+        let (mut scheduler, now) = new_scheduler(local);
+        scheduler.periodic_at = now + PERIODIC_INTERVAL * 10;
+        scheduler.handle(now, CatchUpInput::Peers(vec![(peer, 1)]));
         let mut tries = Vec::new();
-        while let [(at, _)] = until(&mut machine, now + SAFETY_NET * 9)[..] {
+        while let [(at, _)] = run_until(&mut scheduler, now + PERIODIC_INTERVAL * 9)[..] {
             tries.push(at - now);
-            machine.handle(at, Input::Ended { peer, again: true });
+            scheduler.handle(at, CatchUpInput::Ended { peer, retry: true });
         }
-        assert_eq!(tries.len(), 1 + ATTEMPTS as usize, "{tries:?}");
+        assert_eq!(tries.len(), 1 + MAX_RETRIES as usize, "{tries:?}");
         assert!(tries.windows(2).skip(1).all(|pair| pair[1] > pair[0]));
-        assert_eq!(until(&mut machine, now + SAFETY_NET * 11).len(), 1, "the net");
+        assert_eq!(run_until(&mut scheduler, now + PERIODIC_INTERVAL * 11).len(), 1, "the periodic session");
     }
 
     #[test]
-    fn what_is_new_is_told_to_a_couple_after_a_while() {
+    fn new_publications_are_spread_to_two_peers_after_a_delay() {
         let [local, a, b, c] = ids();
-        let (mut machine, now) = machine(local);
-        machine.handle(now, Input::Peers(vec![(a, 1), (b, 1), (c, 1)]));
-        [a, b, c].into_iter().for_each(|peer| machine.handle(now, Input::Served(peer)));
-        machine.handle(now, Input::Fresh);
-        machine.handle(now + COALESCE / 2, Input::Fresh);
-        let told = until(&mut machine, now + COALESCE * 3);
-        assert_eq!(told.iter().map(|(at, _)| *at - now).collect::<Vec<_>>(), [COALESCE; COUPLE]);
+        let (mut scheduler, now) = new_scheduler(local);
+        scheduler.handle(now, CatchUpInput::Peers(vec![(a, 1), (b, 1), (c, 1)]));
+        [a, b, c].into_iter().for_each(|peer| scheduler.handle(now, CatchUpInput::Served(peer)));
+        scheduler.handle(now, CatchUpInput::NewPublication);
+        scheduler.handle(now + SPREAD_DELAY / 2, CatchUpInput::NewPublication);
+        let opened = run_until(&mut scheduler, now + SPREAD_DELAY * 3);
+        assert_eq!(opened.iter().map(|(at, _)| *at - now).collect::<Vec<_>>(), [SPREAD_DELAY; FANOUT]);
     }
 
     proptest! {
-        /// Whatever happens in whatever order: few sessions at once, one a peer, nobody who is gone; the same seed gives
-        /// the same run; and with sessions that end, everybody who is connected is compared with.
+        /// For any event order: sessions are bounded and opened only to connected peers, a seed determines the run, and
+        /// every connected peer is reached once sessions end.
         #[test]
-        fn a_schedule_keeps_its_laws(seed: u64, steps in vec((0..8_usize, 0..3_u64, 0..5_u8, 0..3000_u64), 1..150)) {
+        fn schedule_invariants_hold(seed: u64, steps in vec((0..8_usize, 0..3_u64, 0..5_u8, 0..3000_u64), 1..150)) {
             let [local, peers @ ..] = ids::<9>();
             let start = Instant::now();
             let run = || {
-                let (mut now, mut machine) = (start, CatchUp::new(local, Chance::new(seed), start));
+                let (mut now, mut scheduler) = (start, CatchUpScheduler::new(local, SeededRng::new(seed), start));
                 let (mut connected, mut open, mut log) = (BTreeMap::new(), Vec::<PeerId>::new(), Vec::new());
-                for (at, epoch, what, wait) in &steps {
+                for (at, epoch, action, wait) in &steps {
                     now += Duration::from_millis(*wait);
                     let peer = peers[*at];
-                    match what {
+                    match action {
                         0 => drop(connected.insert(peer, *epoch)),
                         1 => drop(connected.remove(&peer)),
-                        2 => machine.handle(now, Input::Fresh),
-                        3 => machine.handle(now, Input::Served(peer)),
+                        2 => scheduler.handle(now, CatchUpInput::NewPublication),
+                        3 => scheduler.handle(now, CatchUpInput::Served(peer)),
                         _ if !open.is_empty() => {
                             let peer = open.swap_remove(at % open.len());
-                            machine.handle(now, Input::Ended { peer, again: epoch % 2 == 0 });
+                            scheduler.handle(now, CatchUpInput::Ended { peer, retry: epoch % 2 == 0 });
                         }
                         _ => {}
                     }
-                    machine.handle(now, Input::Peers(connected.iter().map(|(peer, epoch)| (*peer, *epoch)).collect()));
-                    machine.handle_timeout(now);
-                    for Output::Open(peer) in std::iter::from_fn(|| machine.poll_output()) {
-                        assert!(connected.contains_key(&peer), "nobody who is gone");
+                    scheduler.handle(now, CatchUpInput::Peers(connected.iter().map(|(peer, epoch)| (*peer, *epoch)).collect()));
+                    scheduler.handle_timeout(now);
+                    for CatchUpOutput::Open(peer) in std::iter::from_fn(|| scheduler.poll_output()) {
+                        assert!(connected.contains_key(&peer), "sessions open only to connected peers");
                         log.push((now, peer));
                         open.push(peer);
                     }
-                    assert!(machine.running() <= SESSIONS);
+                    assert!(scheduler.running() <= MAX_SESSIONS);
                 }
                 let end = now + Duration::from_secs(30);
                 for peer in open {
-                    machine.handle(now, Input::Ended { peer, again: false });
+                    scheduler.handle(now, CatchUpInput::Ended { peer, retry: false });
                 }
                 loop {
-                    while let Some(Output::Open(peer)) = machine.poll_output() {
-                        machine.handle(now, Input::Ended { peer, again: false });
+                    while let Some(CatchUpOutput::Open(peer)) = scheduler.poll_output() {
+                        scheduler.handle(now, CatchUpInput::Ended { peer, retry: false });
                     }
-                    match machine.poll_timeout() {
+                    match scheduler.poll_timeout() {
                         Some((at, _)) if at <= end => now = now.max(at),
                         _ => break,
                     }
-                    machine.handle_timeout(now);
+                    scheduler.handle_timeout(now);
                 }
-                assert!(machine.is_settled(), "everybody was compared with");
+                assert!(scheduler.is_caught_up(), "every connected peer had a session");
                 log
             };
             prop_assert_eq!(run(), run());

@@ -1,4 +1,4 @@
-//! A chunk that exists only because its bytes were hashed and compared.
+//! Chunks: bytes that have been verified against their CID.
 
 use bytes::Bytes;
 
@@ -7,10 +7,10 @@ use crate::{
     seal::WrongKey,
 };
 
-/// The most bytes that a chunk may have: 2 MiB, what other implementations accept for a block.
+/// Maximum chunk size: 2 MiB, the block size that other implementations accept.
 pub const MAX_CHUNK_BYTES: usize = 2 * 1024 * 1024;
 
-/// Content-addressed bytes. Holding one is the proof that they match, or did before they were decrypted.
+/// Content-addressed bytes. Invariant: the bytes match the CID, or did before they were decrypted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chunk {
     cid: Cid,
@@ -18,14 +18,14 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// Hashes `bytes` with BLAKE3 into a chunk of their own address. At most [`MAX_CHUNK_BYTES`].
+    /// Creates a chunk by hashing `bytes` with BLAKE3. Fails above [`MAX_CHUNK_BYTES`].
     pub fn new(codec: Codec, bytes: impl Into<Bytes>) -> Result<Self, ChunkError> {
         let bytes = bytes.into();
         check_length(&bytes)?;
         Ok(Self { cid: Cid::of(codec, &bytes), bytes })
     }
 
-    /// Hashes `bytes` and compares them with the address they came under.
+    /// Creates a chunk if `bytes` hash to `cid`.
     pub fn verify(cid: Cid, bytes: impl Into<Bytes>) -> Result<Self, ChunkError> {
         let bytes = bytes.into();
         check_length(&bytes)?;
@@ -35,9 +35,9 @@ impl Chunk {
         Ok(Self { cid, bytes })
     }
 
-    /// What an encrypted chunk opens to, under the address `cid` that a link had for it: its hash is that of the encrypted
-    /// bytes, which was compared, and not of what `open` makes of them. It is for readers, and never kept or sent.
-    pub(crate) fn opened(
+    /// Decrypts this chunk with `open` and labels the result with the link's `cid`. The verified hash covers the
+    /// ciphertext, not the plaintext, so the result is for readers only and is never stored or sent.
+    pub(crate) fn decrypt_with(
         self,
         cid: Cid,
         open: impl FnOnce(Bytes) -> Result<Bytes, WrongKey>,
@@ -48,34 +48,34 @@ impl Chunk {
         Ok(Self { cid, bytes: open(self.bytes)? })
     }
 
-    /// The plain bytes of the encrypted chunk `cid`, which the daemon of this machine has verified and decrypted. Nothing is
-    /// compared here: the result is for readers, and is never stored or sent to a peer.
+    /// Wraps the plaintext of the encrypted chunk `cid`, which the local daemon has verified and decrypted. No hash is
+    /// checked here: the result is for readers only and is never stored or sent to a peer.
     pub fn decrypted_by_daemon(cid: Cid, bytes: Bytes) -> Result<Self, ChunkError> {
         check_length(&bytes)?;
         Ok(Self { cid, bytes })
     }
 
-    /// The address.
+    /// Returns the chunk's CID.
     pub fn cid(&self) -> &Cid {
         &self.cid
     }
 
-    /// The bytes.
+    /// Returns the chunk's bytes.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// The bytes, given away.
+    /// Converts the chunk into its bytes.
     pub fn into_bytes(self) -> Bytes {
         self.bytes
     }
 
-    /// How many bytes there are.
+    /// Returns the length in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether the chunk is empty.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -88,19 +88,19 @@ fn check_length(bytes: &Bytes) -> Result<(), ChunkError> {
     Ok(())
 }
 
-/// Why bytes did not become a chunk.
+/// Error from creating or verifying a chunk.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChunkError {
-    /// Over [`MAX_CHUNK_BYTES`].
-    #[error("{length} bytes are over the {MAX_CHUNK_BYTES} bytes that a chunk may have")]
+    /// The data exceeds [`MAX_CHUNK_BYTES`].
+    #[error("{length} bytes exceed the maximum chunk size of {MAX_CHUNK_BYTES} bytes")]
     TooLong {
-        /// How many there were.
+        /// Actual length in bytes.
         length: usize,
     },
-    /// The bytes are not what the address says.
+    /// The bytes do not hash to the CID.
     #[error("the bytes do not match their address {cid}")]
     Mismatch {
-        /// The address they came under.
+        /// The expected CID.
         cid: Cid,
     },
 }

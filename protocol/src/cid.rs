@@ -1,32 +1,31 @@
-//! Addresses: CIDv1 over BLAKE3-256 or SHA2-256 (multiformats/cid, multiformats/multihash).
+//! Content addresses: CIDv1 with BLAKE3-256 or SHA2-256 (multiformats/cid, multiformats/multihash).
 //!
-//! Only what the network stores can be expressed: two codecs, two hash functions, 32-byte digests.
-//! Anything else is refused when it is parsed, so no code behind this module meets it.
+//! The types support only two codecs, two hash functions and 32-byte digests. Parsing rejects anything else, so other
+//! modules never see it.
 
 use std::{fmt, str::FromStr};
 
 use sha2::{Digest as _, Sha256};
 
-/// Bytes of a binary [`Multihash`]: code, digest length, digest.
+/// Size of a binary [`Multihash`]: code, digest length, digest.
 pub const MULTIHASH_BYTES: usize = 34;
-/// Bytes of a binary [`Cid`]: version, codec, multihash.
+/// Size of a binary [`Cid`]: version, codec, multihash.
 pub const CID_BYTES: usize = 2 + MULTIHASH_BYTES;
-/// Longer text is no address, and is refused before it is decoded: the bases that are no power of two cost the square
-/// of its length. An address in base 2 (its prefix, and eight digits a byte) has 289 characters, one with a hash of
-/// 64 bytes, which is refused for its hash, fewer than 600.
+/// Maximum length of a CID string, checked first because decoding is quadratic in bases that are not powers of two. In
+/// base 2 a CID has 289 characters, or under 600 with an (unsupported) 64-byte hash.
 const MAX_TEXT_BYTES: usize = 1024;
 
-/// What the bytes behind an address are.
+/// Encoding of a chunk's bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Codec {
-    /// Bytes of a file, as they are (`raw`, 0x55).
+    /// Plain file content (`raw`, 0x55).
     Raw,
     /// A UnixFS node in DAG-PB (`dag-pb`, 0x70).
     DagPb,
 }
 
 impl Codec {
-    /// The multicodec code, which fits one varint byte.
+    /// Returns the multicodec code, which fits one varint byte.
     pub const fn code(self) -> u8 {
         match self {
             Self::Raw => 0x55,
@@ -34,7 +33,7 @@ impl Codec {
         }
     }
 
-    /// The codec of a multicodec code.
+    /// Returns the codec for a multicodec code, if supported.
     pub const fn from_code(code: u64) -> Option<Self> {
         match code {
             0x55 => Some(Self::Raw),
@@ -47,14 +46,14 @@ impl Codec {
 /// The hash function of an address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum HashCode {
-    /// SHA2-256 (0x12): stored and served, never made here.
+    /// SHA2-256 (0x12): stored and served, but not used for new content.
     Sha2_256,
-    /// BLAKE3-256 (0x1e): what this node makes.
+    /// BLAKE3-256 (0x1e): used for new content.
     Blake3,
 }
 
 impl HashCode {
-    /// The multicodec code, which fits one varint byte.
+    /// Returns the multicodec code, which fits one varint byte.
     pub const fn code(self) -> u8 {
         match self {
             Self::Sha2_256 => 0x12,
@@ -62,7 +61,7 @@ impl HashCode {
         }
     }
 
-    /// The hash function of a multicodec code.
+    /// Returns the hash function for a multicodec code, if supported.
     pub const fn from_code(code: u64) -> Option<Self> {
         match code {
             0x12 => Some(Self::Sha2_256),
@@ -71,7 +70,7 @@ impl HashCode {
         }
     }
 
-    /// The 32-byte digest of `bytes`.
+    /// Computes the 32-byte digest of `bytes`.
     pub fn digest(self, bytes: &[u8]) -> [u8; 32] {
         match self {
             Self::Sha2_256 => Sha256::digest(bytes).into(),
@@ -83,9 +82,9 @@ impl HashCode {
 /// A hash function and its 32-byte digest.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct Multihash {
-    /// The function.
+    /// The hash function.
     pub code: HashCode,
-    /// What it gave.
+    /// The hash function's output.
     pub digest: [u8; 32],
 }
 
@@ -95,7 +94,7 @@ impl Multihash {
         Self { code, digest: code.digest(bytes) }
     }
 
-    /// The binary form, 34 bytes.
+    /// Encodes the multihash as 34 bytes.
     pub fn to_bytes(&self) -> [u8; MULTIHASH_BYTES] {
         let mut out = [0; MULTIHASH_BYTES];
         out[0] = self.code.code();
@@ -104,7 +103,7 @@ impl Multihash {
         out
     }
 
-    /// Reads the binary form; `bytes` holds exactly it.
+    /// Parses a binary multihash, rejecting trailing bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CidError> {
         let [code, length, digest @ ..] = bytes else { return Err(CidError::Length) };
         let code = HashCode::from_code(u64::from(*code)).ok_or(CidError::Hash(u64::from(*code)))?;
@@ -116,22 +115,22 @@ impl Multihash {
     }
 }
 
-/// The address of a chunk: a CIDv1 of the codecs and hash functions that the network stores.
+/// The address of a chunk: a CIDv1 with a supported codec and hash function.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Cid {
-    /// What the bytes are.
+    /// Encoding of the chunk's bytes.
     pub codec: Codec,
-    /// The hash of the bytes.
+    /// Hash of the chunk's bytes.
     pub hash: Multihash,
 }
 
 impl Cid {
-    /// The address of `bytes` under BLAKE3.
+    /// Computes the BLAKE3 CID of `bytes`.
     pub fn of(codec: Codec, bytes: &[u8]) -> Self {
         Self { codec, hash: Multihash::of(HashCode::Blake3, bytes) }
     }
 
-    /// The binary form, 36 bytes.
+    /// Encodes the CID as 36 bytes.
     pub fn to_bytes(&self) -> [u8; CID_BYTES] {
         let mut out = [0; CID_BYTES];
         out[0] = 1;
@@ -140,44 +139,44 @@ impl Cid {
         out
     }
 
-    /// Reads the binary form; `bytes` holds exactly it. CIDv0 (a bare SHA2-256 multihash) is read as DAG-PB.
+    /// Parses a binary CID, rejecting trailing bytes. CIDv0 (a bare SHA2-256 multihash) is read as DAG-PB.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CidError> {
-        // As they are written here, and most stand in nodes of a thousand links: the way below takes far longer.
+        // Fast path for the canonical form: DAG nodes have a thousand links, and the generic parser is much slower.
         if let [1, codec, hash @ ..] = bytes
             && let (Some(codec), Ok(hash)) = (Codec::from_code(u64::from(*codec)), Multihash::from_bytes(hash))
         {
             return Ok(Self { codec, hash });
         }
-        let (foreign, length) = read_foreign(bytes)?;
-        if length == bytes.len() { Self::from_foreign(&foreign) } else { Err(CidError::Malformed) }
+        let (generic, length) = read_generic(bytes)?;
+        if length == bytes.len() { Self::from_generic(&generic) } else { Err(CidError::Malformed) }
     }
 
-    /// The same where something may follow; also gives how many bytes it has.
+    /// Parses a CID at the start of `bytes` and returns it with its encoded length.
     pub fn read(bytes: &[u8]) -> Result<(Self, usize), CidError> {
-        let (foreign, length) = read_foreign(bytes)?;
-        Ok((Self::from_foreign(&foreign)?, length))
+        let (generic, length) = read_generic(bytes)?;
+        Ok((Self::from_generic(&generic)?, length))
     }
 
-    fn from_foreign(foreign: &cid::Cid) -> Result<Self, CidError> {
-        let codec = Codec::from_code(foreign.codec()).ok_or(CidError::Codec(foreign.codec()))?;
-        let hash = foreign.hash();
+    fn from_generic(generic: &cid::Cid) -> Result<Self, CidError> {
+        let codec = Codec::from_code(generic.codec()).ok_or(CidError::Codec(generic.codec()))?;
+        let hash = generic.hash();
         let code = HashCode::from_code(hash.code()).ok_or(CidError::Hash(hash.code()))?;
         let digest = hash.digest().try_into().map_err(|_| CidError::Length)?;
         Ok(Self { codec, hash: Multihash { code, digest } })
     }
 }
 
-/// It reads what it needs, and leaves what stands behind.
-fn read_foreign(bytes: &[u8]) -> Result<(cid::Cid, usize), CidError> {
+/// Parses any kind of CID at the start of `bytes` and returns it with its encoded length.
+fn read_generic(bytes: &[u8]) -> Result<(cid::Cid, usize), CidError> {
     let rest = &mut &*bytes;
-    let foreign = cid::Cid::read_bytes(&mut *rest).map_err(|_| CidError::Malformed)?;
-    Ok((foreign, bytes.len() - rest.len()))
+    let generic = cid::Cid::read_bytes(&mut *rest).map_err(|_| CidError::Malformed)?;
+    Ok((generic, bytes.len() - rest.len()))
 }
 
 impl FromStr for Cid {
     type Err = CidError;
 
-    /// Reads any multibase form of a CIDv1, and CIDv0; `text` holds exactly it.
+    /// Parses a CIDv1 in any multibase, or a CIDv0. Surrounding text is rejected.
     fn from_str(text: &str) -> Result<Self, CidError> {
         if text.len() > MAX_TEXT_BYTES {
             return Err(CidError::Malformed);
@@ -192,10 +191,10 @@ impl FromStr for Cid {
 }
 
 impl fmt::Display for Cid {
-    /// Base32, lower case, as CIDv1 is written.
+    /// Formats the CID in lower-case base32, the CIDv1 default.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let foreign = cid::Cid::try_from(&self.to_bytes()[..]).map_err(|_| fmt::Error)?;
-        fmt::Display::fmt(&foreign, f)
+        let generic = cid::Cid::try_from(&self.to_bytes()[..]).map_err(|_| fmt::Error)?;
+        fmt::Display::fmt(&generic, f)
     }
 }
 
@@ -205,17 +204,17 @@ impl fmt::Debug for Cid {
     }
 }
 
-/// Why an address was refused.
+/// Error from parsing a CID.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CidError {
-    /// Not a CID at all.
+    /// The input is not a CID.
     #[error("this is not a CID")]
     Malformed,
     /// A codec other than `raw` and `dag-pb`.
-    #[error("codec 0x{0:x} is not stored here: only raw (0x55) and dag-pb (0x70) are")]
+    #[error("codec 0x{0:x} is not supported: only raw (0x55) and dag-pb (0x70) are")]
     Codec(u64),
     /// A hash function other than BLAKE3 and SHA2-256.
-    #[error("hash function 0x{0:x} is not stored here: only blake3 (0x1e) and sha2-256 (0x12) are")]
+    #[error("hash function 0x{0:x} is not supported: only blake3 (0x1e) and sha2-256 (0x12) are")]
     Hash(u64),
     /// A digest that is not 32 bytes long.
     #[error("the digest is not 32 bytes long")]
@@ -227,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_form_is_the_vectors() {
+    fn text_form_matches_golden_vector() {
         let cid = Cid::of(Codec::Raw, b"hello world\n");
         assert_eq!(cid.to_string(), "bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku");
         assert_eq!(cid.to_string().parse::<Cid>(), Ok(cid));
@@ -249,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_with_more_around_it_is_refused() {
+    fn cid_with_surrounding_data_is_rejected() {
         let cid = Cid::of(Codec::DagPb, b"");
         let longer = [&cid.to_bytes()[..], &[0]].concat();
         assert_eq!(Cid::from_bytes(&longer), Err(CidError::Malformed));
@@ -261,8 +260,8 @@ mod tests {
     }
 
     #[test]
-    fn text_far_longer_than_an_address_is_refused_before_it_is_decoded() {
-        // Base 58 of sixteen million digits would be decoded for days.
+    fn overlong_text_is_rejected_before_decoding() {
+        // Decoding sixteen million base-58 digits would take days.
         let text = format!("z{}", "2".repeat(16 << 20));
         assert_eq!(text.parse::<Cid>(), Err(CidError::Malformed));
     }

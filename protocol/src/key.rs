@@ -12,12 +12,12 @@ use crate::cid::Multihash;
 pub struct Key(pub [u8; 32]);
 
 impl Key {
-    /// Where something with these bytes lies: SHA-256 of them.
+    /// Returns the key of `preimage`: its SHA-256 hash.
     pub fn of(preimage: &[u8]) -> Self {
         Self(Sha256::digest(preimage).into())
     }
 
-    /// The XOR distance to `other`.
+    /// Returns the XOR distance to `other`.
     pub fn distance(&self, other: &Self) -> Distance {
         let mut out = [0; 32];
         for (out, (a, b)) in out.iter_mut().zip(self.0.iter().zip(&other.0)) {
@@ -26,12 +26,12 @@ impl Key {
         Distance(out)
     }
 
-    /// Whether bit `at` is set, bit 0 being the most significant; there are none from 256 on.
+    /// Returns whether bit `at` is set. Bit 0 is the most significant; bits from 256 on are unset.
     pub fn bit(&self, at: u32) -> bool {
         self.0.get(at as usize / 8).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0)
     }
 
-    /// How many leading bits it shares with `other`, 0 to 256.
+    /// Returns the number of leading bits shared with `other`, 0 to 256.
     pub fn common_prefix_bits(&self, other: &Self) -> u32 {
         let mut bits = 0;
         for byte in self.distance(other).0 {
@@ -62,6 +62,6 @@ impl fmt::Debug for Key {
     }
 }
 
-/// How far two keys are apart: their XOR, ordered as a big-endian number.
+/// XOR distance between two keys, ordered as a big-endian number.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct Distance(pub [u8; 32]);

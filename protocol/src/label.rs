@@ -1,19 +1,19 @@
-//! What people call a machine: a few words that a node says of itself, and that prove nothing.
+//! A machine's display name. Each node chooses its own, so it is no proof of identity.
 
 use std::fmt;
 
-/// The most bytes of a label: as long as a host's name may be on Linux.
+/// Maximum length of a label, the same as for a Linux host name.
 pub const MAX_LABEL_BYTES: usize = 64;
 
-/// Up to [`MAX_LABEL_BYTES`] of UTF-8 that can be shown: no control characters, none that turn the direction of writing
-/// or hide, no spaces at either end. It may be empty.
+/// A display name of up to [`MAX_LABEL_BYTES`] of UTF-8, possibly empty. It has no control, bidirectional or invisible
+/// characters and no surrounding whitespace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Label(String);
 
 impl Label {
-    /// As much of `text` as a label may be.
+    /// Creates a label by sanitising and truncating `text`.
     pub fn new(text: &str) -> Self {
-        let kept: String = visible(text).filter_map(|(c, visible)| visible.then_some(c)).collect();
+        let kept: String = classify_chars(text).filter_map(|(c, visible)| visible.then_some(c)).collect();
         let kept = kept.trim();
         let mut end = kept.len().min(MAX_LABEL_BYTES);
         while !kept.is_char_boundary(end) {
@@ -22,12 +22,12 @@ impl Label {
         Self(kept[..end].trim_end_matches(is_joiner).trim_end().to_owned())
     }
 
-    /// Its text.
+    /// Returns the label's text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether there is none.
+    /// Returns whether the label is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -39,13 +39,13 @@ impl fmt::Display for Label {
     }
 }
 
-/// Each character of `text`, and whether it can be shown as it is. A joiner can between two characters beyond ASCII: emoji,
-/// Persian and Indic scripts are written with it. Elsewhere it would only make two texts look alike.
-pub fn visible(text: &str) -> impl Iterator<Item = (char, bool)> {
-    let joins = |c: Option<char>| c.is_some_and(|c| !c.is_ascii() && !c.is_whitespace() && !acts(c));
+/// Yields each character of `text` and whether it is safe to display. A joiner is safe only between two non-ASCII
+/// characters, where emoji, Persian and Indic scripts need it. Elsewhere it only makes different texts look alike.
+pub fn classify_chars(text: &str) -> impl Iterator<Item = (char, bool)> {
+    let joins = |c: Option<char>| c.is_some_and(|c| !c.is_ascii() && !c.is_whitespace() && !is_unprintable(c));
     text.char_indices().map(move |(at, c)| {
         let joined = || joins(text[..at].chars().next_back()) && joins(text[at..].chars().nth(1));
-        (c, !acts(c) || is_joiner(c) && joined())
+        (c, !is_unprintable(c) || is_joiner(c) && joined())
     })
 }
 
@@ -53,10 +53,11 @@ fn is_joiner(c: char) -> bool {
     matches!(c, '\u{200c}' | '\u{200d}')
 }
 
-/// Whether a terminal would do something else with it than show it.
-fn acts(c: char) -> bool {
-    let turns = matches!(c, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}');
-    c.is_control() || turns || c == '\u{feff}'
+/// Returns whether `c` is a control, bidirectional or invisible character.
+fn is_unprintable(c: char) -> bool {
+    let is_format =
+        matches!(c, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}');
+    c.is_control() || is_format || c == '\u{feff}'
 }
 
 #[cfg(test)]
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_drives_a_terminal_is_left_out_and_what_is_too_long_is_cut() {
+    fn label_is_sanitised_and_truncated() {
         for (text, label) in [
             ("nas", "nas"),
             ("n\u{200d}as", "nas"),
@@ -85,9 +86,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_label_is_bounded_and_making_it_again_changes_nothing(text in "\\PC{0,80}|.{0,80}") {
+        fn sanitising_is_bounded_and_idempotent(text in "\\PC{0,80}|.{0,80}") {
             let label = Label::new(&text);
-            prop_assert!(label.as_str().len() <= MAX_LABEL_BYTES && visible(label.as_str()).all(|(_, shown)| shown));
+            prop_assert!(label.as_str().len() <= MAX_LABEL_BYTES && classify_chars(label.as_str()).all(|(_, shown)| shown));
             prop_assert_eq!(Label::new(label.as_str()), label);
         }
     }

@@ -1,40 +1,39 @@
-//! What two peers must agree on, and every decision they make.
+//! The formats that peers must agree on, and the state machines that make their decisions.
 //!
-//! Pure: no tokio, no sockets, no files, no clock and no entropy. Time and randomness come in as
-//! arguments, so that everything here can be tested with properties, vectors and a seed.
-//! The byte-by-byte formats are in `SPEC.md` beside this crate.
+//! This crate is pure: no tokio, sockets, files, clock or entropy. Time and randomness are arguments, so everything can
+//! be tested with properties, vectors and a seed. `SPEC.md` specifies the byte formats.
 
 pub mod addresses;
 pub mod admission;
 pub mod audit;
-pub mod blocks;
-pub mod bucket;
+pub mod block_map;
 pub mod car;
 pub mod catalogue;
 pub mod catch_up;
-pub mod chance;
 pub mod chunk;
 pub mod chunker;
 pub mod cid;
 pub mod dag;
 pub mod decoders;
 pub mod discovery;
-pub mod duty;
 pub mod fetch;
 pub mod fresh;
 pub mod key;
 pub mod label;
 pub mod locate;
-pub mod machine;
 pub mod manifest;
 pub mod outboard;
-mod peer;
+mod peer_id;
 pub mod placement;
 pub mod ranking;
-pub mod reach;
+pub mod reachability;
 pub mod reconcile;
 pub mod replicate;
+pub mod replication;
+pub mod rng;
 pub mod seal;
+pub mod state_machine;
+pub mod token_bucket;
 pub mod wire;
 
 pub use chunk::{Chunk, ChunkError, MAX_CHUNK_BYTES};

@@ -1,6 +1,6 @@
-//! Who keeps a chunk: the k storing peers nearest to its key, the asking one included.
+//! Placement: a chunk belongs on the k storing peers nearest to its key, which may include this node.
 //!
-//! Kademlia's own lookup never returns the asking node, so whoever calls adds itself to the candidates.
+//! A Kademlia lookup never returns the local node, so the caller adds it to the candidates.
 
 use std::{
     collections::BTreeMap,
@@ -11,31 +11,31 @@ use libp2p_identity::PeerId;
 
 use crate::key::Key;
 
-/// The most copies that may be asked for.
+/// Maximum number of copies that a publication may want.
 pub const MAX_REPLICAS: u8 = 16;
-/// How many beyond k are asked when one of the k refuses.
+/// Number of peers beyond the k nearest that are tried when a peer refuses.
 pub const EXTRA_CANDIDATES: usize = 4;
 
 /// A peer with its key computed once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Candidate {
+pub struct KeyedPeer {
     /// The peer.
     pub peer: PeerId,
-    /// Its place in the keyspace.
+    /// The peer's position in the keyspace.
     pub key: Key,
 }
 
-impl From<PeerId> for Candidate {
+impl From<PeerId> for KeyedPeer {
     fn from(peer: PeerId) -> Self {
         Self { peer, key: Key::from(&peer) }
     }
 }
 
-/// The `count` of `candidates` nearest to `key`, nearest first; fewer if there are fewer.
+/// Returns up to `count` candidates nearest to `key`, nearest first.
 ///
-/// Candidates are distinct. Cost: O(n) for the selection, O(count log count) for the order: a look at all of them, which
-/// tests and the benchmark hold [`Ranking::nearest`](crate::ranking::Ranking::nearest) against.
-pub fn closest(key: &Key, candidates: &[Candidate], count: usize) -> Vec<PeerId> {
+/// Candidates must be distinct. Cost: O(n + count log count). Tests and the benchmark use this as the reference for
+/// [`Ranking::nearest`](crate::ranking::Ranking::nearest).
+pub fn closest(key: &Key, candidates: &[KeyedPeer], count: usize) -> Vec<PeerId> {
     let mut ranked: Vec<_> = candidates.iter().map(|c| (c.key.distance(key), c.peer)).collect();
     if count == 0 || ranked.is_empty() {
         return Vec::new();
@@ -51,37 +51,37 @@ pub fn closest(key: &Key, candidates: &[Candidate], count: usize) -> Vec<PeerId>
 /// A part of the keyspace: every key that shares the first `bits` bits of `start`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Region {
-    /// The first key of it.
+    /// The lowest key of the region.
     pub start: Key,
     /// How many bits its keys share, 0 (all keys) to 256 (one key).
     pub bits: u32,
 }
 
 impl Region {
-    /// The region of the keys that share `bits` bits with `key`.
+    /// Returns the region of the keys that share `bits` bits with `key`.
     pub fn around(key: &Key, bits: u32) -> Self {
         let bits = bits.min(256);
         let mut start = *key;
         for (at, byte) in (0_u32..).zip(&mut start.0) {
             let kept = bits.saturating_sub(at * 8).min(8);
-            // The upper `kept` bits; a shift by 8 leaves none.
+            // The mask keeps the upper `kept` bits; a shift by 8 leaves none.
             *byte &= u8::MAX.checked_shl(8 - kept).unwrap_or(0);
         }
         Self { start, bits }
     }
 
-    /// Whether `key` is in it.
+    /// Returns whether `key` is in the region.
     pub fn contains(&self, key: &Key) -> bool {
         self.start.common_prefix_bits(key) >= self.bits
     }
 
-    /// What one lookup tells about, and not only about the key that was looked up.
+    /// Returns the region for which one lookup's result is valid.
     ///
-    /// `answer` is the peers nearest to `key`. Whoever shares more bits with the key than the farthest of them is nearer
-    /// than it and so in the answer: the answer is complete for the region of those bits. If it has at least `least`
-    /// peers, the `least` nearest to any key of the region are among them; if not, the answer is good for `key` alone.
-    /// `all`: the answer is every peer that there is.
-    pub fn of_answer(key: &Key, answer: &[PeerId], least: usize, all: bool) -> Self {
+    /// `answer` holds the peers nearest to `key`. It includes every peer that shares more bits with the key than its
+    /// farthest peer does, so it is complete for that prefix. If at least `least` peers are inside, they include the
+    /// `least` nearest to any key of the region; otherwise it is valid only for `key`. `all` means that it holds every
+    /// peer of the network.
+    pub fn from_lookup(key: &Key, answer: &[PeerId], least: usize, all: bool) -> Self {
         if all {
             return Self::around(key, 0);
         }
@@ -92,27 +92,27 @@ impl Region {
     }
 }
 
-/// Regions that a lookup has told about. They never overlap; each is forgotten with age, and when a peer of it comes or goes.
+/// Disjoint regions covered by recent lookups. A region expires with age, or when a peer in it joins or leaves.
 #[derive(Clone, Debug, Default)]
-pub struct Regions {
-    /// By the first key of each: its bits, and when it was learned.
+pub struct RegionCache {
+    /// Maps each region's lowest key to its prefix length and lookup time.
     known: BTreeMap<Key, (u32, Instant)>,
 }
 
-/// The most regions that are remembered: enough for 40,000 peers, a quarter of a megabyte.
+/// Maximum number of cached regions: enough for 40,000 peers, in a quarter of a megabyte.
 pub const MAX_REGIONS: usize = 4096;
-/// A region is looked up again after so long, because peers can come that nobody told this node of.
-pub const REGION_AGE: Duration = Duration::from_secs(600);
+/// Lifetime of a cached region. Peers can join without this node noticing.
+pub const REGION_TTL: Duration = Duration::from_secs(600);
 
-impl Regions {
-    /// Whether a lookup of this region is known and fresh.
+impl RegionCache {
+    /// Returns whether an unexpired region contains `key`.
     pub fn covers(&self, key: &Key, now: Instant) -> bool {
-        self.around(key).is_some_and(|(_, learned)| now.saturating_duration_since(learned) < REGION_AGE)
+        self.find(key).is_some_and(|(_, learned)| now.saturating_duration_since(learned) < REGION_TTL)
     }
 
-    /// Remembers a region; those inside it go.
-    pub fn learn(&mut self, region: Region, now: Instant) {
-        if let Some((outer, _)) = self.around(&region.start)
+    /// Caches a region, replacing any that overlap it.
+    pub fn insert(&mut self, region: Region, now: Instant) {
+        if let Some((outer, _)) = self.find(&region.start)
             && outer.bits <= region.bits
         {
             self.known.remove(&outer.start);
@@ -123,31 +123,31 @@ impl Regions {
             self.known.remove(&start);
         }
         while self.known.len() >= MAX_REGIONS {
-            // Any will do: what is needed again costs one lookup.
+            // Any region can be evicted: a miss costs one lookup.
             self.known.pop_first();
         }
         self.known.insert(region.start, (region.bits, now));
     }
 
-    /// A peer came or went: its region is to be looked up again.
-    pub fn forget(&mut self, peer: &Key) {
-        if let Some((region, _)) = self.around(peer) {
+    /// Drops the region of a peer that joined or left.
+    pub fn invalidate(&mut self, peer: &Key) {
+        if let Some((region, _)) = self.find(peer) {
             self.known.remove(&region.start);
         }
     }
 
-    /// How many there are.
+    /// Returns the number of cached regions.
     pub fn len(&self) -> usize {
         self.known.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
 
-    /// The region that contains `key`: as none overlap, the last that begins at or before it, if any.
-    fn around(&self, key: &Key) -> Option<(Region, Instant)> {
+    /// Returns the region that contains `key`. Regions are disjoint, so only the last that starts at or before it can.
+    fn find(&self, key: &Key) -> Option<(Region, Instant)> {
         let (start, (bits, learned)) = self.known.range(..=*key).next_back()?;
         let region = Region { start: *start, bits: *bits };
         region.contains(key).then_some((region, *learned))
@@ -162,9 +162,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_closest_are_those_of_a_full_sort() {
-        let peers: Vec<Candidate> =
-            (0..40).map(|_| Candidate::from(Keypair::generate_ed25519().public().to_peer_id())).collect();
+    fn closest_matches_a_full_sort() {
+        let peers: Vec<KeyedPeer> =
+            (0..40).map(|_| KeyedPeer::from(Keypair::generate_ed25519().public().to_peer_id())).collect();
         for seed in 0..50_u8 {
             let key = Key([seed.wrapping_mul(37); 32]);
             let mut sorted = peers.clone();
@@ -176,29 +176,29 @@ mod tests {
         }
     }
 
-    /// What a perfect lookup answers: the 20 nearest.
-    fn lookup(key: &Key, peers: &[Candidate]) -> Vec<PeerId> {
+    /// Simulates a perfect lookup, which returns the 20 nearest peers.
+    fn lookup(key: &Key, peers: &[KeyedPeer]) -> Vec<PeerId> {
         closest(key, peers, 20)
     }
 
-    fn peers(seeds: &[[u8; 32]]) -> Vec<Candidate> {
+    fn peers(seeds: &[[u8; 32]]) -> Vec<KeyedPeer> {
         seeds
             .iter()
             .filter_map(|seed| Keypair::ed25519_from_bytes(*seed).ok())
-            .map(|pair| Candidate::from(pair.public().to_peer_id()))
+            .map(|pair| KeyedPeer::from(pair.public().to_peer_id()))
             .collect()
     }
 
-    /// Looks up whatever is not covered; gives how many lookups that took, and whether every placement was right.
-    fn place(peers: &[Candidate], keys: &[[u8; 32]], k: usize) -> (usize, bool) {
+    /// Places `keys` using the cache. Returns the number of lookups and whether every placement was correct.
+    fn place(peers: &[KeyedPeer], keys: &[[u8; 32]], k: usize) -> (usize, bool) {
         let now = Instant::now();
-        let (mut regions, mut known, mut lookups, mut right) = (Regions::default(), Vec::new(), 0, true);
+        let (mut regions, mut known, mut lookups, mut right) = (RegionCache::default(), Vec::new(), 0, true);
         for key in keys.iter().map(|key| Key(*key)) {
             if !regions.covers(&key, now) {
                 let answer = lookup(&key, peers);
-                regions.learn(Region::of_answer(&key, &answer, k, answer.len() == peers.len()), now);
+                regions.insert(Region::from_lookup(&key, &answer, k, answer.len() == peers.len()), now);
                 lookups += 1;
-                for candidate in answer.into_iter().map(Candidate::from) {
+                for candidate in answer.into_iter().map(KeyedPeer::from) {
                     if !known.contains(&candidate) {
                         known.push(candidate);
                     }
@@ -226,22 +226,22 @@ mod tests {
     }
 
     #[test]
-    fn a_region_is_forgotten_when_a_peer_of_it_comes_and_with_age() {
+    fn region_expires_with_age_or_peer_change() {
         let (key, now) = (Key([0x55; 32]), Instant::now());
-        let mut regions = Regions::default();
-        regions.learn(Region::around(&key, 4), now);
+        let mut regions = RegionCache::default();
+        regions.insert(Region::around(&key, 4), now);
         assert!(regions.covers(&Key([0x5a; 32]), now) && !regions.covers(&Key([0x65; 32]), now));
-        regions.forget(&Key([0x65; 32]));
+        regions.invalidate(&Key([0x65; 32]));
         assert!(regions.covers(&key, now));
-        assert!(!regions.covers(&key, now + REGION_AGE));
-        regions.forget(&Key([0x50; 32]));
+        assert!(!regions.covers(&key, now + REGION_TTL));
+        regions.invalidate(&Key([0x50; 32]));
         assert!(!regions.covers(&key, now) && regions.is_empty());
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn placement_by_region_is_placement_by_lookup(
+        fn cached_placement_matches_a_fresh_lookup(
             seeds in vec(any::<[u8; 32]>(), 1..120), keys in vec(any::<[u8; 32]>(), 1..200), k in 1..8_usize,
         ) {
             let (_, right) = place(&peers(&seeds), &keys, k);
@@ -251,11 +251,11 @@ mod tests {
         #[test]
         fn regions_never_overlap(learned in vec((any::<[u8; 32]>(), 0..12_u32), 1..60), key: [u8; 32]) {
             let now = Instant::now();
-            let mut regions = Regions::default();
+            let mut regions = RegionCache::default();
             for (start, bits) in learned {
                 let region = Region::around(&Key(start), bits);
                 prop_assert!(region.contains(&Key(start)) && region.contains(&region.start));
-                regions.learn(region, now);
+                regions.insert(region, now);
                 prop_assert!(regions.covers(&Key(start), now));
             }
             let around = regions.known.iter().filter(|(start, (bits, _))| Region { start: **start, bits: *bits }.contains(&Key(key)));

@@ -1,86 +1,85 @@
-//! Candidates in the order of their keys, so that the nearest to any key are found without a look at all of them.
+//! Peers sorted by key, for finding the nearest to any key without visiting all of them.
 //!
-//! Keys that share a prefix stand together, so the sorted list is a binary trie: of the two halves that differ in a bit,
-//! every key of the half that agrees with the wanted key there is nearer than any of the other (Maymounkov and
-//! Mazières, 2002, section 2.1).
+//! Keys with a common prefix are adjacent, so the sorted list is a binary trie. At each bit, the half that matches the
+//! target is entirely nearer than the other half (Maymounkov and Mazières, 2002, section 2.1).
 
 use libp2p_identity::PeerId;
 
-use crate::{key::Key, placement::Candidate};
+use crate::{key::Key, placement::KeyedPeer};
 
 /// Distinct candidates, sorted by key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ranking {
-    sorted: Vec<Candidate>,
+    sorted: Vec<KeyedPeer>,
 }
 
 impl Ranking {
-    /// Sorts them: O(n log n), once for each change of who there is.
-    pub fn new(candidates: impl IntoIterator<Item = Candidate>) -> Self {
+    /// Sorts and deduplicates the candidates. Cost: O(n log n), once per membership change.
+    pub fn new(candidates: impl IntoIterator<Item = KeyedPeer>) -> Self {
         let mut sorted: Vec<_> = candidates.into_iter().collect();
         sorted.sort_unstable_by_key(|candidate| candidate.key);
         sorted.dedup_by_key(|candidate| candidate.key);
         Self { sorted }
     }
 
-    /// Takes one in; one of the same key stays. Cost: O(n) of moves.
-    pub fn insert(&mut self, candidate: Candidate) {
+    /// Inserts a candidate unless its key is present. Cost: O(n) moves.
+    pub fn insert(&mut self, candidate: KeyedPeer) {
         if let Err(at) = self.sorted.binary_search_by_key(&candidate.key, |other| other.key) {
             self.sorted.insert(at, candidate);
         }
     }
 
-    /// Takes the one of a key out, if there is one. Cost: O(n) of moves.
+    /// Removes the candidate with `key`, if any. Cost: O(n) moves.
     pub fn remove(&mut self, key: &Key) {
         if let Ok(at) = self.sorted.binary_search_by_key(key, |other| other.key) {
             self.sorted.remove(at);
         }
     }
 
-    /// Their keys, ascending.
+    /// Yields the keys in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.sorted.iter().map(|candidate| &candidate.key)
     }
 
-    /// How many there are.
+    /// Returns the number of candidates.
     pub fn len(&self) -> usize {
         self.sorted.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no candidates.
     pub fn is_empty(&self) -> bool {
         self.sorted.is_empty()
     }
 
-    /// How many first bits of a key say in which order all stand to it: one more than any two neighbours share. Cost: O(n).
-    pub fn telling_bits(&self) -> u32 {
+    /// Returns how many leading key bits determine the order by distance: the longest shared prefix plus one. Cost:
+    /// O(n).
+    pub fn significant_bits(&self) -> u32 {
         let shared = self.sorted.windows(2).map(|pair| pair[0].key.common_prefix_bits(&pair[1].key));
         shared.max().map_or(0, |bits| bits + 1)
     }
 
-    /// The `count` nearest to `key`, nearest first; fewer if there are fewer. Cost: O(count + log² n), for keys that are
-    /// hashes.
+    /// Returns up to `count` peers nearest to `key`, nearest first. Cost: O(count + log² n) for uniformly spread keys.
     pub fn nearest(&self, key: &Key, count: usize) -> Vec<PeerId> {
         let mut nearest = Vec::with_capacity(count.min(self.sorted.len()));
-        gather(&self.sorted, key, count, &mut nearest);
+        collect_nearest(&self.sorted, key, count, &mut nearest);
         nearest
     }
 }
 
-/// Appends the nearest of `sorted`, up to `count` in all. As deep as there are bits, 256, at the most.
-fn gather(sorted: &[Candidate], key: &Key, count: usize, nearest: &mut Vec<PeerId>) {
+/// Appends the nearest of `sorted`, up to `count` in total. Recurses at most 256 levels.
+fn collect_nearest(sorted: &[KeyedPeer], key: &Key, count: usize, nearest: &mut Vec<PeerId>) {
     let ([first, .., last], true) = (sorted, nearest.len() < count) else {
         if let ([only], true) = (sorted, nearest.len() < count) {
             nearest.push(only.peer);
         }
         return;
     };
-    // Distinct keys in order: the first and the last differ, and all agree up to there.
+    // The keys are distinct and sorted, so all share the common prefix of the first and the last.
     let bit = first.key.common_prefix_bits(&last.key);
     let (zeros, ones) = sorted.split_at(sorted.partition_point(|candidate| !candidate.key.bit(bit)));
     let (near, far) = if key.bit(bit) { (ones, zeros) } else { (zeros, ones) };
-    gather(near, key, count, nearest);
-    gather(far, key, count, nearest);
+    collect_nearest(near, key, count, nearest);
+    collect_nearest(far, key, count, nearest);
 }
 
 #[cfg(test)]
@@ -91,17 +90,17 @@ mod tests {
     use super::*;
     use crate::placement::closest;
 
-    /// A peer whose key is taken as given: only the order of keys counts here.
-    fn candidate(peer: PeerId, key: [u8; 32]) -> Candidate {
-        Candidate { peer, key: Key(key) }
+    /// Builds a candidate with an arbitrary key, since only key order matters here.
+    fn candidate(peer: PeerId, key: [u8; 32]) -> KeyedPeer {
+        KeyedPeer { peer, key: Key(key) }
     }
 
     proptest! {
         #[test]
-        fn the_nearest_are_those_of_a_full_sort(
+        fn nearest_matches_a_full_sort(
             keys in vec(any::<[u8; 32]>(), 0..60), close in vec(0..8_u8, 0..8), wanted: [u8; 32], count in 0..70_usize,
         ) {
-            // Some keys that share all but their last bits too.
+            // Some keys differ only in their last bits.
             let all = keys.into_iter().chain(close.into_iter().map(|last| { let mut key = wanted; key[31] ^= last; key }));
             let candidates: Vec<_> = all
                 .enumerate()
@@ -115,8 +114,8 @@ mod tests {
             prop_assert_eq!(ranking.nearest(&Key(wanted), count), closest(&Key(wanted), &distinct, count));
             prop_assert_eq!(ranking.len(), distinct.len());
             let mut alike = Key(wanted);
-            let telling = ranking.telling_bits();
-            (telling as usize..256).for_each(|bit| alike.0[bit / 8] ^= 0x80 >> (bit % 8));
+            let significant = ranking.significant_bits();
+            (significant as usize..256).for_each(|bit| alike.0[bit / 8] ^= 0x80 >> (bit % 8));
             prop_assert_eq!(ranking.nearest(&alike, count), ranking.nearest(&Key(wanted), count));
             let mut grown = Ranking::default();
             distinct.iter().chain(&distinct).for_each(|one| grown.insert(*one));

@@ -1,77 +1,78 @@
-//! Who is asked to keep one chunk, who did, and what an add may say of it.
+//! Chooses the peers that store a new chunk and counts their acknowledgements.
 //!
-//! [`Plan`] is one chunk's: it asks the k nearest, and for each refusal, or silence, the next nearest, k +
-//! [`EXTRA_CANDIDATES`] at the most. [`Tally`] is one add's. Neither counts what was not acknowledged.
+//! A [`ReplicaPlan`] covers one chunk: it asks the k nearest peers, then the next nearest for each refusal or timeout,
+//! up to k + [`EXTRA_CANDIDATES`]. A [`ReplicaTally`] covers a whole add. Both count only acknowledged copies.
 
 use libp2p_identity::PeerId;
 
 use crate::placement::EXTRA_CANDIDATES;
 
-/// How many peers may be asked to keep a chunk of which so many copies are wanted.
-pub fn most_asked(wanted: u8) -> usize {
+/// Returns the maximum number of peers to ask for a chunk with `wanted` copies.
+pub fn max_candidates(wanted: u8) -> usize {
     usize::from(wanted.max(1)) + EXTRA_CANDIDATES
 }
 
-/// The copies of one chunk, as they are asked for and acknowledged.
+/// Tracks the requested and acknowledged copies of one chunk.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ReplicaPlan {
     wanted: usize,
-    /// Nearest first, cut to those who may be asked.
+    /// Candidates, nearest first, truncated to the maximum number to ask.
     ranked: Vec<PeerId>,
-    /// The first of `ranked` that was not asked yet.
+    /// Index of the first peer in `ranked` not yet asked.
     next: usize,
-    asked: Vec<PeerId>,
-    /// Asked as well, and silent: somebody else is asked in their place, and they count if they answer after all.
-    silent: Vec<PeerId>,
-    kept: Vec<PeerId>,
+    in_flight: Vec<PeerId>,
+    /// Peers whose response is overdue. Each gets a substitute, but a late acknowledgement still counts.
+    overdue: Vec<PeerId>,
+    holders: Vec<PeerId>,
 }
 
-impl Plan {
-    /// `ranked` are distinct storing peers, nearest first, the asking node among them if it stores. `wanted` from 1.
+impl ReplicaPlan {
+    /// Creates a plan for `wanted` copies (at least 1). `ranked` holds distinct storing peers, nearest first, including
+    /// this node if it stores.
     pub fn new(wanted: u8, mut ranked: Vec<PeerId>) -> Self {
         let wanted = usize::from(wanted.max(1));
         ranked.truncate(wanted + EXTRA_CANDIDATES);
-        Self { wanted, ranked, next: 0, asked: Vec::new(), silent: Vec::new(), kept: Vec::new() }
+        Self { wanted, ranked, next: 0, in_flight: Vec::new(), overdue: Vec::new(), holders: Vec::new() }
     }
 
-    /// The next to be asked now (the asking node itself is "asked" by keeping its copy), `None` while
-    /// enough are asked or nobody is left.
-    pub fn poll_ask(&mut self) -> Option<PeerId> {
-        if self.kept.len() + self.asked.len() >= self.wanted {
+    /// Returns the next peer to ask, which may be this node. Returns `None` if enough requests were sent or no
+    /// candidate remains.
+    pub fn poll_request(&mut self) -> Option<PeerId> {
+        if self.holders.len() + self.in_flight.len() >= self.wanted {
             return None;
         }
         let peer = *self.ranked.get(self.next)?;
         self.next += 1;
-        self.asked.push(peer);
+        self.in_flight.push(peer);
         Some(peer)
     }
 
-    /// `peer` acknowledged. Nothing happens unless it was asked and had not answered.
-    pub fn kept(&mut self, peer: &PeerId) {
-        if self.answered(peer) {
-            self.kept.push(*peer);
+    /// Records an acknowledgement. Ignored unless a request to `peer` is outstanding.
+    pub fn on_stored(&mut self, peer: &PeerId) {
+        if self.take_request(peer) {
+            self.holders.push(*peer);
         }
     }
 
-    /// `peer` was asked and has been silent for too long to wait for it alone.
-    pub fn silent(&mut self, peer: &PeerId) {
-        if let Some(at) = self.asked.iter().position(|asked| asked == peer) {
-            self.silent.push(self.asked.swap_remove(at));
+    /// Marks the request to `peer` as overdue, so that another peer is asked too.
+    pub fn on_overdue(&mut self, peer: &PeerId) {
+        if let Some(at) = self.in_flight.iter().position(|asked| asked == peer) {
+            self.overdue.push(self.in_flight.swap_remove(at));
         }
     }
 
-    /// Who is silent.
-    pub fn silent_peers(&self) -> &[PeerId] {
-        &self.silent
+    /// Returns the peers whose response is overdue.
+    pub fn overdue_peers(&self) -> &[PeerId] {
+        &self.overdue
     }
 
-    /// `peer` refused, failed or did not answer.
-    pub fn refused(&mut self, peer: &PeerId) {
-        self.answered(peer);
+    /// Records that `peer` refused, failed or never responded.
+    pub fn on_refused(&mut self, peer: &PeerId) {
+        self.take_request(peer);
     }
 
-    fn answered(&mut self, peer: &PeerId) -> bool {
-        for open in [&mut self.asked, &mut self.silent] {
+    fn take_request(&mut self, peer: &PeerId) -> bool {
+        for open in [&mut self.in_flight, &mut self.overdue] {
             if let Some(at) = open.iter().position(|asked| asked == peer) {
                 open.swap_remove(at);
                 return true;
@@ -80,58 +81,59 @@ impl Plan {
         false
     }
 
-    /// Whether no answer is due and nobody is left to ask, or none is needed: then nobody waits for the silent.
-    pub fn is_over(&self) -> bool {
-        let all_asked = self.next >= self.ranked.len() && self.silent.is_empty();
-        self.asked.is_empty() && (self.is_complete() || all_asked)
+    /// Returns whether the plan is complete or out of candidates, with no request in flight. A complete plan does not
+    /// wait for overdue peers.
+    pub fn is_finished(&self) -> bool {
+        let all_asked = self.next >= self.ranked.len() && self.overdue.is_empty();
+        self.in_flight.is_empty() && (self.is_complete() || all_asked)
     }
 
-    /// Whether as many as wanted acknowledged.
+    /// Returns whether all wanted copies are acknowledged.
     pub fn is_complete(&self) -> bool {
-        self.kept.len() >= self.wanted
+        self.holders.len() >= self.wanted
     }
 
-    /// Who acknowledged.
+    /// Returns the peers that acknowledged a copy.
     pub fn holders(&self) -> &[PeerId] {
-        &self.kept
+        &self.holders
     }
 
-    /// How many acknowledged.
+    /// Returns the number of acknowledged copies.
     pub fn copies(&self) -> u8 {
-        // At most `wanted`, which came as a u8.
-        u8::try_from(self.kept.len()).unwrap_or(u8::MAX)
+        // Late acknowledgements can exceed `wanted`, so the conversion saturates.
+        u8::try_from(self.holders.len()).unwrap_or(u8::MAX)
     }
 }
 
-/// The most peers that a report names as failed.
+/// Maximum number of failed peers in a report.
 pub const MAX_FAILURES: usize = 16;
 
-/// What an add may say of all its chunks.
+/// Replication summary over all chunks of an add.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Tally {
+pub struct ReplicaTally {
     min: Option<u8>,
     failures: Vec<(PeerId, String)>,
 }
 
-impl Tally {
-    /// A chunk has so many acknowledged copies.
-    pub fn chunk(&mut self, copies: u8) {
+impl ReplicaTally {
+    /// Records a chunk's number of acknowledged copies.
+    pub fn record_chunk(&mut self, copies: u8) {
         self.min = Some(self.min.map_or(copies, |min| min.min(copies)));
     }
 
-    /// A peer did not take a copy; its first reason stands.
-    pub fn failure(&mut self, peer: PeerId, reason: impl Into<String>) {
+    /// Records that `peer` did not store a copy. Only its first reason is kept.
+    pub fn record_failure(&mut self, peer: PeerId, reason: impl Into<String>) {
         if self.failures.len() < MAX_FAILURES && self.failures.iter().all(|(known, _)| *known != peer) {
             self.failures.push((peer, reason.into()));
         }
     }
 
-    /// The copies of the chunk that has the fewest; `None` before the first.
-    pub fn min(&self) -> Option<u8> {
+    /// Returns the lowest copy count of any chunk, or `None` if no chunk was recorded.
+    pub fn min_copies(&self) -> Option<u8> {
         self.min
     }
 
-    /// Who failed, and why.
+    /// Returns the failed peers and their reasons.
     pub fn failures(&self) -> &[(PeerId, String)] {
         &self.failures
     }
@@ -152,89 +154,92 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_goes_to_the_next_nearest_and_at_most_four_more_are_asked() {
+    fn refusals_fall_back_to_at_most_four_more_peers() {
         let ranked: Vec<PeerId> = (0..20).map(peer).collect();
-        let mut plan = Plan::new(3, ranked.clone());
+        let mut plan = ReplicaPlan::new(3, ranked.clone());
         let mut asked = Vec::new();
-        while let Some(peer) = plan.poll_ask() {
+        while let Some(peer) = plan.poll_request() {
             asked.push(peer);
         }
         assert_eq!(asked, ranked[..3]);
-        plan.kept(&ranked[0]);
-        plan.refused(&ranked[1]);
-        assert_eq!(plan.poll_ask(), Some(ranked[3]));
-        plan.refused(&ranked[2]);
-        plan.refused(&ranked[3]);
-        while let Some(peer) = plan.poll_ask() {
-            plan.refused(&peer);
+        plan.on_stored(&ranked[0]);
+        plan.on_refused(&ranked[1]);
+        assert_eq!(plan.poll_request(), Some(ranked[3]));
+        plan.on_refused(&ranked[2]);
+        plan.on_refused(&ranked[3]);
+        while let Some(peer) = plan.poll_request() {
+            plan.on_refused(&peer);
             asked.push(peer);
         }
-        assert!(plan.is_over() && !plan.is_complete());
+        assert!(plan.is_finished() && !plan.is_complete());
         assert_eq!((plan.copies(), plan.holders()), (1, &ranked[..1]));
         assert_eq!(asked.len(), 3 + 3, "with the one above, seven in all");
     }
 
     #[test]
-    fn a_tally_keeps_the_fewest_and_sixteen_reasons() {
-        let mut tally = Tally::default();
-        assert_eq!(tally.min(), None);
-        [3, 1, 2].into_iter().for_each(|copies| tally.chunk(copies));
-        assert_eq!(tally.min(), Some(1));
+    fn tally_keeps_minimum_copies_and_sixteen_failures() {
+        let mut tally = ReplicaTally::default();
+        assert_eq!(tally.min_copies(), None);
+        [3, 1, 2].into_iter().for_each(|copies| tally.record_chunk(copies));
+        assert_eq!(tally.min_copies(), Some(1));
         for n in 0..40 {
-            tally.failure(peer(n / 2), format!("{n}"));
+            tally.record_failure(peer(n / 2), format!("{n}"));
         }
         assert_eq!(tally.failures().len(), MAX_FAILURES);
         assert_eq!(tally.failures()[0].1, "0");
     }
 
     #[test]
-    fn in_the_place_of_who_is_silent_the_next_is_asked_and_nobody_waits_for_it_unless_it_is_needed() {
+    fn overdue_peer_is_substituted_and_awaited_only_if_needed() {
         let ranked: Vec<PeerId> = (0..3).map(peer).collect();
-        let mut plan = Plan::new(2, ranked.clone());
-        assert_eq!([plan.poll_ask(), plan.poll_ask(), plan.poll_ask()], [Some(ranked[0]), Some(ranked[1]), None]);
-        plan.silent(&ranked[0]);
-        assert_eq!(plan.poll_ask(), Some(ranked[2]));
-        plan.kept(&ranked[1]);
-        assert!(!plan.is_over());
+        let mut plan = ReplicaPlan::new(2, ranked.clone());
+        assert_eq!(
+            [plan.poll_request(), plan.poll_request(), plan.poll_request()],
+            [Some(ranked[0]), Some(ranked[1]), None]
+        );
+        plan.on_overdue(&ranked[0]);
+        assert_eq!(plan.poll_request(), Some(ranked[2]));
+        plan.on_stored(&ranked[1]);
+        assert!(!plan.is_finished());
         let mut without = plan.clone();
-        without.kept(&ranked[2]);
-        assert!(without.is_over() && without.is_complete());
-        assert_eq!(without.silent_peers(), &ranked[..1]);
-        // The one in its place refuses: now it is needed.
-        plan.refused(&ranked[2]);
-        assert!(!plan.is_over() && !plan.is_complete());
-        plan.kept(&ranked[0]);
-        assert!(plan.is_over() && plan.is_complete());
-        assert_eq!((plan.copies(), plan.silent_peers()), (2, &[][..]));
+        without.on_stored(&ranked[2]);
+        assert!(without.is_finished() && without.is_complete());
+        assert_eq!(without.overdue_peers(), &ranked[..1]);
+        // The substitute refuses, so the overdue peer is needed after all.
+        plan.on_refused(&ranked[2]);
+        assert!(!plan.is_finished() && !plan.is_complete());
+        plan.on_stored(&ranked[0]);
+        assert!(plan.is_finished() && plan.is_complete());
+        assert_eq!((plan.copies(), plan.overdue_peers()), (2, &[][..]));
     }
 
     proptest! {
-        /// Whatever the answers and their order: it ends, asks nobody twice and nobody beyond k + 4, asks the nearest
-        /// first, counts exactly what was acknowledged, and stops short only when everybody who may be asked refused.
+        /// For any responses in any order, the plan ends, asks at most k + 4 peers once each, nearest first, counts
+        /// exactly the acknowledgements, and is incomplete only if it ran out of candidates.
         #[test]
-        fn a_plan_keeps_its_laws(count in 0..25_u8, wanted in 1..=16_u8, answers in vec((any::<prop::sample::Index>(), any::<bool>(), any::<bool>()), 60)) {
+        fn plan_invariants_hold(count in 0..25_u8, wanted in 1..=16_u8, answers in vec((any::<prop::sample::Index>(), any::<bool>(), any::<bool>()), 60)) {
             let ranked: Vec<PeerId> = (0..count).map(peer).collect();
             let stranger = peer(200);
-            let mut plan = Plan::new(wanted, ranked.clone());
+            let mut plan = ReplicaPlan::new(wanted, ranked.clone());
             let (mut open, mut asked, mut acknowledged) = (Vec::new(), Vec::new(), HashSet::new());
             for (which, keeps, noise) in answers {
-                while let Some(peer) = plan.poll_ask() {
+                while let Some(peer) = plan.poll_request() {
                     open.push(peer);
                     asked.push(peer);
                 }
                 prop_assert!(acknowledged.len() + open.len() <= usize::from(wanted));
                 if noise {
-                    plan.kept(&stranger);
-                    ranked.iter().filter(|peer| !open.contains(peer)).for_each(|peer| plan.kept(peer));
+                    plan.on_stored(&stranger);
+                    ranked.iter().filter(|peer| !open.contains(peer)).for_each(|peer| plan.on_stored(peer));
                 }
                 if open.is_empty() {
                     break;
                 }
                 let peer = open.swap_remove(which.index(open.len()));
-                if keeps { plan.kept(&peer); acknowledged.insert(peer); } else { plan.refused(&peer); }
+                if keeps { plan.on_stored(&peer); acknowledged.insert(peer); } else { plan.on_refused(&peer); }
                 prop_assert_eq!(plan.holders().iter().copied().collect::<HashSet<_>>(), acknowledged.clone());
             }
-            prop_assert!(open.is_empty() && plan.is_over());
+            prop_assert!(open.is_empty() && plan.is_finished());
             prop_assert_eq!(&asked[..], &ranked[..asked.len()]);
             prop_assert!(asked.len() <= usize::from(wanted) + EXTRA_CANDIDATES);
             if !plan.is_complete() {

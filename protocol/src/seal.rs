@@ -1,8 +1,8 @@
-//! Content that those who keep it cannot read (`SPEC.md`, "Encrypted content").
+//! Content encryption, so that holders cannot read their chunks (`SPEC.md`, "Encrypted content").
 //!
-//! Each chunk of a DAG is encrypted by itself, and links lead to what came of it; so a reader verifies what it fetches
-//! before it opens it, reads any part of a file, and a network moves, keeps and audits the chunks like any others. What a
-//! chunk becomes depends on its bytes and the key alone: so a reader can tell whether bytes that it has already are right.
+//! Each chunk is encrypted separately, and links address the ciphertext. Readers can therefore verify before decrypting
+//! and read any range, and the network transfers, stores and audits the chunks as usual. Encryption is deterministic
+//! per key, so a reader can also verify plaintext that it already has.
 
 use std::{fmt, str::FromStr};
 
@@ -12,71 +12,71 @@ use zeroize::Zeroizing;
 
 use crate::{Chunk, Cid, Codec, MAX_CHUNK_BYTES};
 
-/// Bytes of a key.
+/// Size of a key.
 pub const KEY_BYTES: usize = 32;
-/// What stands before the ciphertext: what its chunk's own key is made with.
+/// Size of the salt that precedes the ciphertext. The chunk's key is derived from it.
 const SALT_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
-/// By so much a chunk is longer than what is in it.
+/// Bytes that encryption adds to a chunk.
 pub const OVERHEAD_BYTES: usize = SALT_BYTES + TAG_BYTES;
-/// The most that one chunk holds.
+/// Maximum plaintext size of an encrypted chunk.
 pub const MAX_CONTENT_BYTES: usize = MAX_CHUNK_BYTES - OVERHEAD_BYTES;
 
 const SALT_CONTEXT: &str = "p2p-node 2026 salt of an encrypted chunk";
 const CHUNK_CONTEXT: &str = "p2p-node 2026 key of an encrypted chunk";
 
-/// What opens the chunks of one DAG. It is wiped when it is dropped, and shown only where it is asked for its text.
+/// Encryption key of one DAG. Zeroed on drop and hidden from `Debug` output.
 #[derive(Clone)]
 pub struct ContentKey {
     key: Zeroizing<[u8; KEY_BYTES]>,
-    salts: Zeroizing<[u8; KEY_BYTES]>,
-    chunks: Zeroizing<[u8; KEY_BYTES]>,
+    salt_key: Zeroizing<[u8; KEY_BYTES]>,
+    derivation_key: Zeroizing<[u8; KEY_BYTES]>,
 }
 
-/// A chunk does not open: it is of another key, or nothing that was encrypted.
+/// Decryption failed: the key is wrong, or the chunk is not encrypted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("it does not open with this key")]
+#[error("it cannot be decrypted with this key")]
 pub struct WrongKey;
 
 impl ContentKey {
-    /// Of random bytes, or of those that another one had.
+    /// Creates a key from random bytes, or from the bytes of an existing key.
     pub fn new(key: [u8; KEY_BYTES]) -> Self {
         let derive = |context| Zeroizing::new(blake3::derive_key(context, &key));
-        Self { salts: derive(SALT_CONTEXT), chunks: derive(CHUNK_CONTEXT), key: Zeroizing::new(key) }
+        Self { salt_key: derive(SALT_CONTEXT), derivation_key: derive(CHUNK_CONTEXT), key: Zeroizing::new(key) }
     }
 
-    /// What it was made of.
+    /// Returns the raw key bytes.
     pub fn bytes(&self) -> &[u8; KEY_BYTES] {
         &self.key
     }
 
-    /// Encrypts what would be a chunk of `codec`: the address that links lead to, and the chunk that is kept, which does not
-    /// tell what is in it. At most [`MAX_CONTENT_BYTES`].
+    /// Encrypts up to [`MAX_CONTENT_BYTES`] of `codec` data. Returns the CID for links and the chunk to store, which is
+    /// always raw to hide the codec.
     pub fn seal(&self, codec: Codec, bytes: &[u8]) -> Option<(Cid, Chunk)> {
         let chunk = Chunk::new(Codec::Raw, self.seal_bytes(codec, bytes)?).ok()?;
         Some((Cid { codec, hash: chunk.cid().hash }, chunk))
     }
 
     pub(crate) fn seal_bytes(&self, codec: Codec, bytes: &[u8]) -> Option<Vec<u8>> {
-        let mut hasher = blake3::Hasher::new_keyed(&self.salts);
+        let mut hasher = blake3::Hasher::new_keyed(&self.salt_key);
         let hash = hasher.update(&[codec_byte(codec)]).update(bytes).finalize();
         let salt = &hash.as_bytes()[..SALT_BYTES];
         let mut sealed = Vec::with_capacity(bytes.len() + OVERHEAD_BYTES);
         sealed.extend_from_slice(salt);
         sealed.extend_from_slice(bytes);
         let (nonce, aad) = (Nonce::assume_unique_for_key([0; NONCE_LEN]), Aad::from([codec_byte(codec)]));
-        let tag = self.own_key(salt)?.seal_in_place_separate_tag(nonce, aad, &mut sealed[SALT_BYTES..]).ok()?;
+        let tag = self.chunk_key(salt)?.seal_in_place_separate_tag(nonce, aad, &mut sealed[SALT_BYTES..]).ok()?;
         sealed.extend_from_slice(tag.as_ref());
         Some(sealed)
     }
 
-    /// What is in a chunk to which a link with the address `cid` led.
+    /// Decrypts a chunk that was reached through a link to `cid`.
     ///
     /// # Errors
     /// [`WrongKey`].
     pub fn open(&self, cid: Cid, sealed: Chunk) -> Result<Chunk, WrongKey> {
-        sealed.opened(cid, |bytes| {
-            // Where nobody else has the bytes they are decrypted where they are: a copy costs half as much again.
+        sealed.decrypt_with(cid, |bytes| {
+            // Unshared bytes are decrypted in place, because a copy adds 50 % to the cost.
             let mut bytes = bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&*shared));
             let length = self.open_bytes(cid.codec, &mut bytes)?.len();
             bytes.advance(SALT_BYTES);
@@ -85,16 +85,16 @@ impl ContentKey {
         })
     }
 
-    /// Decrypts in place; gives where the content is.
+    /// Decrypts in place and returns the plaintext slice.
     pub(crate) fn open_bytes<'a>(&self, codec: Codec, sealed: &'a mut [u8]) -> Result<&'a mut [u8], WrongKey> {
         let (salt, ciphertext) = sealed.split_at_mut_checked(SALT_BYTES).ok_or(WrongKey)?;
         let (nonce, aad) = (Nonce::assume_unique_for_key([0; NONCE_LEN]), Aad::from([codec_byte(codec)]));
-        self.own_key(salt).ok_or(WrongKey)?.open_in_place(nonce, aad, ciphertext).map_err(|_| WrongKey)
+        self.chunk_key(salt).ok_or(WrongKey)?.open_in_place(nonce, aad, ciphertext).map_err(|_| WrongKey)
     }
 
-    /// Each chunk has a key of its own, so that the nonce can be the same for all.
-    fn own_key(&self, salt: &[u8]) -> Option<LessSafeKey> {
-        let key = Zeroizing::new(*blake3::keyed_hash(&self.chunks, salt).as_bytes());
+    /// Derives a chunk's key from its salt. A key per chunk makes the constant nonce safe.
+    fn chunk_key(&self, salt: &[u8]) -> Option<LessSafeKey> {
+        let key = Zeroizing::new(*blake3::keyed_hash(&self.derivation_key, salt).as_bytes());
         UnboundKey::new(&CHACHA20_POLY1305, &*key).ok().map(LessSafeKey::new)
     }
 }
@@ -106,7 +106,7 @@ fn codec_byte(codec: Codec) -> u8 {
     }
 }
 
-/// In constant time.
+/// Compares keys in constant time.
 impl PartialEq for ContentKey {
     fn eq(&self, other: &Self) -> bool {
         blake3::hash(&*self.key) == blake3::hash(&*other.key)
@@ -121,17 +121,17 @@ impl fmt::Debug for ContentKey {
     }
 }
 
-/// What stands behind the `#` of a reference: what the root is, and what opens it.
+/// The part of a reference after `#`: the root's codec and the key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RootKey {
-    /// Of what is in the root's chunk.
+    /// Codec of the root's plaintext.
     pub codec: Codec,
-    /// What opens it, and all below.
+    /// Key of the whole DAG.
     pub key: ContentKey,
 }
 
 impl RootKey {
-    /// As people pass it on: base32 like a CID, with its multibase prefix.
+    /// Encodes the key for sharing: base32 with a multibase prefix, like a CID.
     pub fn to_text(&self) -> Zeroizing<String> {
         Zeroizing::new(cid::multibase::encode(cid::multibase::Base::Base32Lower, &*self.to_bytes()))
     }
@@ -159,10 +159,10 @@ impl FromStr for RootKey {
     }
 }
 
-/// Bytes of a [`RootKey`] that is encrypted itself, for the members of a network.
+/// Size of a [`RootKey`] encrypted for the members of a network.
 pub const WRAPPED_BYTES: usize = 1 + KEY_BYTES + OVERHEAD_BYTES;
 
-/// Such a key.
+/// A root key encrypted for the members of a network.
 pub type WrappedKey = [u8; WRAPPED_BYTES];
 
 #[cfg(test)]
@@ -172,14 +172,14 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::dag::{FileBuilder, FileWalker, Metadata, Profile, Step};
+    use crate::dag::{DagProfile, FileBuilder, FileMetadata, FileStep, FileWalker};
 
     fn key(seed: u8) -> ContentKey {
         ContentKey::new([seed; KEY_BYTES])
     }
 
     #[test]
-    fn a_chunk_is_the_specification_and_opens_with_its_key_alone() {
+    fn sealed_chunk_matches_spec_and_needs_its_key() {
         let (cid, chunk) = key(7).seal(Codec::Raw, b"hello").expect("it is short");
         let hex: String = chunk.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
         // The vectors of SPEC.md.
@@ -190,12 +190,16 @@ mod tests {
         assert_eq!((cid, chunk.cid().codec), (*chunk.cid(), Codec::Raw));
         assert_eq!(key(7).open(cid, chunk.clone()).map(Chunk::into_bytes), Ok(Bytes::from_static(b"hello")));
         assert_eq!(key(8).open(cid, chunk.clone()), Err(WrongKey));
-        assert_eq!(key(7).open(Cid { codec: Codec::DagPb, ..cid }, chunk.clone()), Err(WrongKey), "it is no node");
+        assert_eq!(
+            key(7).open(Cid { codec: Codec::DagPb, ..cid }, chunk.clone()),
+            Err(WrongKey),
+            "the codec is authenticated"
+        );
         let (other, _) = key(8).seal(Codec::Raw, b"hello").expect("it is short");
-        assert_ne!(cid, other, "who has another key makes another chunk of it");
-        assert_eq!(key(7).seal(Codec::Raw, b"hello").expect("it is short").0, cid, "and who has this one the same");
+        assert_ne!(cid, other, "a different key gives a different chunk");
+        assert_eq!(key(7).seal(Codec::Raw, b"hello").expect("it is short").0, cid, "encryption is deterministic");
         let node = key(7).seal(Codec::DagPb, b"hello").expect("it is short").1;
-        assert_eq!(node.cid().codec, Codec::Raw, "nobody sees that it is a node");
+        assert_eq!(node.cid().codec, Codec::Raw, "the codec is hidden");
         assert!(key(7).seal(Codec::Raw, &vec![0; MAX_CONTENT_BYTES]).is_some());
         assert!(key(7).seal(Codec::Raw, &vec![0; MAX_CONTENT_BYTES + 1]).is_none());
         for text in ["", "b", "bafy", "holiday", "z123"] {
@@ -204,14 +208,15 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_walked_as_any_other_and_no_chunk_of_it_shows_its_shape() {
-        let profile = Profile::STANDARD.with_width(2).with_key(key(1));
-        let (mut builder, mut chunks) = (FileBuilder::with_profile(Metadata::default(), profile.clone()), Vec::new());
+    fn sealed_file_is_walkable_and_all_chunks_are_raw() {
+        let profile = DagProfile::STANDARD.with_width(2).with_key(key(1));
+        let (mut builder, mut chunks) =
+            (FileBuilder::with_profile(FileMetadata::default(), profile.clone()), Vec::new());
         for leaf in 0..7_u8 {
             let (link, chunk) = profile.leaf(Bytes::from(vec![leaf; 100])).expect("it is short");
             assert_eq!((link.size, chunk.len()), (100, 100 + OVERHEAD_BYTES));
             chunks.push(chunk);
-            builder.leaf(link, &mut chunks);
+            builder.add_leaf(link, &mut chunks);
         }
         let root = builder.finish(&mut chunks);
         assert!(chunks.iter().all(|chunk| chunk.cid().codec == Codec::Raw));
@@ -221,11 +226,11 @@ mod tests {
         let mut read = Vec::new();
         while let Some(step) = walker.next_step() {
             match step {
-                Step::Inner(cid) => walker.expand(&get(cid)).expect("a node"),
-                Step::Leaf { cid, skip, take, .. } => {
+                FileStep::Inner(cid) => walker.expand(&get(cid)).expect("a node"),
+                FileStep::Leaf { cid, skip, take, .. } => {
                     read.extend_from_slice(&get(cid).bytes()[skip as usize..][..take as usize]);
                 }
-                Step::Bytes { .. } => panic!("nothing stands inside of nodes"),
+                FileStep::Bytes { .. } => panic!("the file has no inline content"),
             }
         }
         assert_eq!(read, [vec![1; 50], vec![2; 100], vec![3; 50]].concat());

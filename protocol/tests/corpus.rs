@@ -1,4 +1,4 @@
-//! Replays what fuzzing found: every input of `fuzz/corpus/<decoder>/` goes through its decoder, which must not panic.
+//! Replays every input in `fuzz/corpus/<decoder>/` through its decoder, which must not panic.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -21,12 +21,12 @@ fn every_corpus_is_replayed() {
 }
 
 #[test]
-fn every_decoder_has_its_fuzz_target_and_no_other_is_there() {
+fn fuzz_targets_match_decoders() {
     let targets = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/fuzz_targets");
-    let there: BTreeSet<String> = fs::read_dir(targets)
+    let found: BTreeSet<String> = fs::read_dir(targets)
         .expect("the fuzz targets")
         .map(|entry| entry.expect("readable").path().file_stem().expect("a name").to_string_lossy().into_owned())
         .collect();
-    let wanted: BTreeSet<String> = DECODERS.iter().map(|(name, _)| (*name).to_owned()).collect();
-    assert_eq!(there, wanted);
+    let expected: BTreeSet<String> = DECODERS.iter().map(|(name, _)| (*name).to_owned()).collect();
+    assert_eq!(found, expected);
 }

@@ -1,30 +1,30 @@
-//! What each node knows of the publications: for each key the greatest version.
+//! A simplified catalogue: the greatest known version of each entry.
 //!
-//! The rule is the catalogue's (greatest version wins, a removal is a version); signatures, names and limits are left
-//! out, because nothing here turns on them.
+//! The merge rule is the real one (the greatest version wins; a removal is a version). Signatures, names and limits do
+//! not affect the simulation and are omitted.
 
 use std::collections::BTreeMap;
 
-/// Which publication of the trace.
+/// Index of a publication in the trace.
 pub type PublicationKey = u32;
 
 /// One version of a publication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Version {
-    /// From 1.
+    /// Version number, starting at 1.
     pub version: u64,
-    /// It is a removal.
+    /// Whether this version is a removal.
     pub removed: bool,
 }
 
 impl Version {
-    /// What rows know it as; a removal lists nothing.
+    /// Returns the version's id in the reference table. A removal references nothing.
     pub fn id(self, key: PublicationKey) -> u64 {
         u64::from(key) << 32 | self.version
     }
 }
 
-/// What one node knows.
+/// One node's catalogue.
 #[derive(Clone, Default, Debug)]
 pub struct Catalogue {
     entries: BTreeMap<PublicationKey, Version>,
@@ -32,7 +32,7 @@ pub struct Catalogue {
 }
 
 impl Catalogue {
-    /// Takes a version in; gives what stood there before if it is new.
+    /// Merges a version. Returns the previous value if the version is newer, and `None` otherwise.
     pub fn merge(&mut self, key: PublicationKey, version: Version) -> Option<Option<Version>> {
         let before = self.entries.get(&key).copied();
         if before.is_some_and(|before| before.version >= version.version) {
@@ -43,8 +43,8 @@ impl Catalogue {
         Some(before)
     }
 
-    /// Has what stood before stand again.
-    pub(crate) fn put_back(&mut self, key: PublicationKey, before: Option<Version>) {
+    /// Restores the previous value of an entry.
+    pub(crate) fn revert(&mut self, key: PublicationKey, before: Option<Version>) {
         let now = match before {
             Some(before) => self.entries.insert(key, before),
             None => self.entries.remove(&key),
@@ -52,17 +52,17 @@ impl Catalogue {
         self.fingerprint ^= [now, before].into_iter().flatten().fold(0, |sum, version| sum ^ mix(version.id(key)));
     }
 
-    /// All that stand.
+    /// Yields the current version of every entry.
     pub fn entries(&self) -> impl Iterator<Item = (PublicationKey, Version)> + '_ {
         self.entries.iter().map(|(key, version)| (*key, *version))
     }
 
-    /// What stands under a key.
+    /// Returns the current version of an entry.
     pub fn get(&self, key: PublicationKey) -> Option<Version> {
         self.entries.get(&key).copied()
     }
 
-    /// Equal for equal catalogues.
+    /// Returns a fingerprint that is equal for equal catalogues.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
     }

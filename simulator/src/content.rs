@@ -1,68 +1,68 @@
-//! What is added: chunks, and the roots and manifests that list them.
+//! Simulated content: chunks, roots and manifests.
 
 use p2p_protocol::{
     Cid, Codec, Key,
-    manifest::{ENTRY_BYTES, Entry, LEAF_ENTRIES, Listing, MAX_INLINE_ENTRIES},
+    manifest::{ChunkListing, ChunkRef, ENTRY_BYTES, LEAF_ENTRIES, MAX_INLINE_ENTRIES},
 };
 
 use crate::world::World;
 
-/// What a root consists of.
+/// The chunks and manifest of one file.
 #[derive(Debug)]
 pub struct Root {
     /// The chunks of its DAG, in the order of their keys.
-    pub entries: Vec<(Key, Entry)>,
+    pub entries: Vec<(Key, ChunkRef)>,
     /// The chunks of its manifest, in the order of the leaves; none for a small root.
-    pub manifest: Vec<(Key, Entry)>,
-    /// What its publication says.
-    pub listing: Listing,
-    /// What it stands for, where it is a sample.
+    pub manifest: Vec<(Key, ChunkRef)>,
+    /// The listing in its publication.
+    pub listing: ChunkListing,
+    /// The files that this root represents, if it is a sample.
     pub sample: Option<Sample>,
 }
 
-/// What a sampled root stands for.
+/// The files that a sampled root represents.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
-    /// Files of this size.
+    /// Number of files.
     pub files: u64,
-    /// Distinct chunks of each.
+    /// Distinct chunks per file.
     pub chunks: u64,
 }
 
 impl World {
-    /// A root of new chunks of so many bytes each; gives its number.
+    /// Creates a root of `chunks` new chunks of `length` bytes and returns its index.
     pub fn make_root(&mut self, chunks: usize, length: u32) -> usize {
         let mut entries: Vec<_> = (0..chunks.max(1)).map(|_| self.make_chunk(length)).collect();
         entries.sort_unstable_by_key(|(key, _)| *key);
         let leaves = entries.len().div_ceil(LEAF_ENTRIES);
         let manifest: Vec<_> = match entries.len() {
             0..=MAX_INLINE_ENTRIES => Vec::new(),
-            // The leaves, and the node above them.
+            // Several leaves need a parent node.
             _ => (0..leaves + usize::from(leaves > 1))
                 .map(|_| self.make_chunk((LEAF_ENTRIES * ENTRY_BYTES) as u32))
                 .collect(),
         };
         let listing = match manifest.last() {
-            None => Listing::Inline(entries.iter().map(|(_, entry)| *entry).collect()),
-            Some((_, top)) => Listing::Manifest(top.cid),
+            None => ChunkListing::Inline(entries.iter().map(|(_, entry)| *entry).collect()),
+            Some((_, top)) => ChunkListing::Manifest(top.cid),
         };
         self.roots.push(Root { entries, manifest, listing, sample: None });
         self.roots.len() - 1
     }
 
-    /// A root that stands for many: `samples` chunks of so many bytes each stand for those of `sample`.
+    /// Creates a root whose `samples` chunks of `length` bytes represent the files of `sample`.
     pub(crate) fn make_sample(&mut self, samples: usize, length: u32, sample: Sample) -> usize {
         let mut entries: Vec<_> = (0..samples.max(1)).map(|_| self.make_chunk(length)).collect();
         entries.sort_unstable_by_key(|(key, _)| *key);
-        // What is read of its manifest is counted; nothing here needs its bytes.
-        let listing = Listing::Manifest(entries[0].1.cid);
+        // Manifest reads are only counted, so no manifest chunks are needed.
+        let listing = ChunkListing::Manifest(entries[0].1.cid);
         self.roots.push(Root { entries, manifest: Vec::new(), listing, sample: Some(sample) });
         self.roots.len() - 1
     }
 
-    fn make_chunk(&mut self, length: u32) -> (Key, Entry) {
-        let cid = Cid::of(Codec::Raw, &self.chance.bytes());
-        let entry = Entry { cid, length };
+    fn make_chunk(&mut self, length: u32) -> (Key, ChunkRef) {
+        let cid = Cid::of(Codec::Raw, &self.rng.bytes());
+        let entry = ChunkRef { cid, length };
         (entry.key(), entry)
     }
 }

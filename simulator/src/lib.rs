@@ -1,19 +1,19 @@
-//! A whole network of the repair loop, on simulated time: the real machines, and a model that knows everything.
+//! Simulates a network of repair loops on virtual time, using the real state machines.
 //!
-//! [`world`] runs nodes, each a [`Keeper`](p2p_protocol::duty::Keeper) and a
-//! [`Lister`](p2p_protocol::duty::lister::Lister) over a disk in memory, and a network that delays, cuts and loses.
-//! [`trace`] is what befalls them, from a seed: joins, restarts, nightly sleep, departures, wiped disks, full ones, cut
-//! links and partitions, adds and removals, pins, liars. [`model`] knows the whole network and checks it at each step.
-//! The same seed gives the same run. Nothing here reads a clock, a file or a socket.
+//! [`world`] runs the nodes, each a [`RepairLoop`](p2p_protocol::replication::RepairLoop) and a
+//! [`ManifestIndexer`](p2p_protocol::replication::indexer::ManifestIndexer) over an in-memory disk, on a network with
+//! delays, cuts and losses. [`trace`] generates events from a seed: joins, restarts, nightly sleep, departures, wiped
+//! and full disks, cut links, partitions, adds, removals, pins and liars. [`model`] sees every node and checks
+//! invariants at each step. Runs are deterministic and use no real time, files or sockets.
 
 pub mod catalogue;
 pub mod churn;
+pub mod cloned_disks;
 pub mod content;
-pub mod copies;
-pub mod figures;
 pub mod model;
 pub mod node;
 pub mod sampled;
+pub mod stats;
 pub mod trace;
 pub mod world;
 

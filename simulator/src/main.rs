@@ -1,61 +1,61 @@
-//! `simulate`: a large network through days of churn, and what it cost.
+//! `simulate`: runs a large network through days of churn and prints the cost.
 
 use clap::Parser;
-use p2p_simulator::churn::{Plan, run};
+use p2p_simulator::churn::{ChurnPlan, run};
 
 /// Runs the repair loop of a large network through days of churn, on simulated time, and prints what it cost.
 #[derive(Parser)]
 struct Options {
-    /// Nodes at the beginning; of more than 2,000 audits are counted in closed form
+    /// Initial number of nodes; above 2,000, audit costs are estimated in closed form
     #[arg(long, default_value_t = 1000)]
     nodes: usize,
-    /// Days that are counted
+    /// Number of days measured
     #[arg(long, default_value_t = 7)]
     days: u32,
-    /// The same seed prints the same
+    /// Random seed; the same seed gives the same output
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Copies of each chunk
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=16))]
     replicas: u8,
-    /// Distinct chunks of 1 MiB in all [default: 100,000 a node]
+    /// Total number of distinct 1 MiB chunks [default: 100,000 per node]
     #[arg(long)]
     chunks: Option<u64>,
-    /// Mean chunks a file; sizes are log-normal
+    /// Mean chunks per file; sizes are log-normal
     #[arg(long, default_value_t = 1000)]
     files_of: u64,
-    /// Departures for good and joins, a day [default: a twenty-fifth of the nodes]
+    /// Permanent departures plus joins per day [default: 4% of the nodes]
     #[arg(long)]
     departures_a_day: Option<f64>,
-    /// The share of those that are joins
+    /// Fraction of --departures-a-day that are joins
     #[arg(long, default_value_t = 0.5)]
     joins: f64,
-    /// Restarts within the repair delay, a day [default: each node once a week]
+    /// Restarts per day, each within the repair delay [default: each node once a week]
     #[arg(long)]
     restarts_a_day: Option<f64>,
-    /// The share of nodes that sleep each night
+    /// Fraction of nodes that sleep each night
     #[arg(long, default_value_t = 0.1)]
     sleepers: f64,
-    /// Disks that are lost while the identity is kept, a day [default: of a five-hundredth of the nodes]
+    /// Disks lost per day by nodes that keep their identity [default: 0.2% of the nodes]
     #[arg(long)]
     wipes_a_day: Option<f64>,
-    /// Disks that are full for half a day, a day [default: of a five-hundredth of the nodes]
+    /// Disks per day that become full for half a day [default: 0.2% of the nodes]
     #[arg(long)]
     full_a_day: Option<f64>,
-    /// Files that are added a day, half as many being removed [default: a tenth of the nodes, at most 100]
+    /// Files added per day; half as many are removed [default: 10% of the nodes, at most 100]
     #[arg(long)]
     adds_a_day: Option<f64>,
 }
 
 fn main() {
     let options = Options::parse();
-    let usual = Plan::new(options.nodes.max(1));
-    let plan = Plan {
+    let usual = ChurnPlan::new(options.nodes.max(1));
+    let plan = ChurnPlan {
         days: options.days.max(1),
         seed: options.seed,
         replicas: options.replicas,
         chunks: options.chunks.unwrap_or(usual.chunks),
-        files_of: options.files_of.max(1),
+        chunks_per_file: options.files_of.max(1),
         departures_a_day: options.departures_a_day.unwrap_or(usual.departures_a_day),
         joins: options.joins.clamp(0.0, 1.0),
         restarts_a_day: options.restarts_a_day.unwrap_or(usual.restarts_a_day),

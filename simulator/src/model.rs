@@ -1,41 +1,41 @@
-//! What must hold, by somebody who sees every disk.
+//! Checks invariants with a global view of all disks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use p2p_protocol::{Key, duty::keeper::Role, machine::StateMachine as _};
+use p2p_protocol::{Key, replication::repair_loop::ChunkRole, state_machine::StateMachine as _};
 
 use crate::{
     catalogue::PublicationKey,
-    node::{Kept, NodeId},
+    node::{DiskRow, NodeId},
     world::World,
 };
 
-/// What the network has promised, and where the copies are.
+/// The acknowledged publications and the locations of all copies.
 #[derive(Debug, Default)]
 pub struct Model {
-    /// Honest disks that have a chunk, of nodes that are down too.
+    /// Honest holders of each chunk, including nodes that are down.
     copies: BTreeMap<Key, BTreeSet<NodeId>>,
-    /// Acknowledged and not removed: the chunks, and the copies wanted.
+    /// Chunks and wanted copies of each publication that is acknowledged and not removed.
     live: BTreeMap<PublicationKey, (Vec<Key>, u8)>,
-    /// Published, and parts of it only on liars.
-    hollow: BTreeMap<PublicationKey, BTreeSet<Key>>,
-    /// How many of those list a chunk, and the most copies that one wants.
-    listed: BTreeMap<Key, (usize, u8)>,
-    /// When copies of a chunk were lost that are not made again yet.
-    gaps: BTreeMap<Key, Vec<Duration>>,
-    /// What does not hold: the first thing that was found.
+    /// Publications with chunks that only liars accepted.
+    incomplete: BTreeMap<PublicationKey, BTreeSet<Key>>,
+    /// For each chunk, the number of live publications that reference it and the highest wanted copies.
+    referenced: BTreeMap<Key, (usize, u8)>,
+    /// Loss times of each chunk's copies that are not repaired yet.
+    unrepaired: BTreeMap<Key, Vec<Duration>>,
+    /// The first invariant violation found.
     pub violation: Option<String>,
 }
 
 impl Model {
-    pub(crate) fn came(&mut self, key: Key, node: NodeId) {
+    pub(crate) fn add_copy(&mut self, key: Key, node: NodeId) {
         self.copies.entry(key).or_default().insert(node);
     }
 
-    pub(crate) fn went(&mut self, key: &Key, node: NodeId) {
+    pub(crate) fn remove_copy(&mut self, key: &Key, node: NodeId) {
         if let Some(copies) = self.copies.get_mut(key) {
             copies.remove(&node);
             if copies.is_empty() {
@@ -44,149 +44,149 @@ impl Model {
         }
     }
 
-    /// An add returned. What only liars took was never there, and nobody can be held to it.
-    pub(crate) fn acknowledged(&mut self, publication: PublicationKey, keys: Vec<Key>, copies: u8) {
+    /// Records a finished add. It carries no guarantee if only liars accepted one of its chunks.
+    pub(crate) fn on_acknowledged(&mut self, publication: PublicationKey, keys: Vec<Key>, copies: u8) {
         if keys.iter().any(|key| self.copies(key) == 0) {
-            self.hollow.insert(publication, keys.into_iter().collect());
+            self.incomplete.insert(publication, keys.into_iter().collect());
             return;
         }
         for key in &keys {
-            let listed = self.listed.entry(*key).or_insert((0, copies));
-            listed.0 += 1;
-            listed.1 = listed.1.max(copies);
+            let referenced = self.referenced.entry(*key).or_insert((0, copies));
+            referenced.0 += 1;
+            referenced.1 = referenced.1.max(copies);
         }
         self.live.insert(publication, (keys, copies));
     }
 
-    pub(crate) fn removed(&mut self, publication: PublicationKey) {
-        self.hollow.remove(&publication);
+    pub(crate) fn on_removed(&mut self, publication: PublicationKey) {
+        self.incomplete.remove(&publication);
         let Some((keys, _)) = self.live.remove(&publication) else { return };
         for key in keys {
-            if let Some(listed) = self.listed.get_mut(&key) {
-                listed.0 -= 1;
-                if listed.0 == 0 {
-                    self.listed.remove(&key);
-                    self.gaps.remove(&key);
+            if let Some(referenced) = self.referenced.get_mut(&key) {
+                referenced.0 -= 1;
+                if referenced.0 == 0 {
+                    self.referenced.remove(&key);
+                    self.unrepaired.remove(&key);
                 }
             }
         }
     }
 
-    /// A copy was lost with its disk; gives whether the last one of something that was promised.
-    pub(crate) fn lost(&mut self, key: &Key, node: NodeId, now: Duration) -> bool {
-        self.went(key, node);
-        let Some((_, wanted)) = self.listed.get(key) else { return false };
-        // Where there are cached copies more than are wanted, none has to be made.
+    /// Records a copy lost with its disk. Returns whether it was the last copy of a live chunk.
+    pub(crate) fn on_lost(&mut self, key: &Key, node: NodeId, now: Duration) -> bool {
+        self.remove_copy(key, node);
+        let Some((_, wanted)) = self.referenced.get(key) else { return false };
+        // No repair is needed while cached copies make up the wanted number.
         if self.copies(key) < usize::from(*wanted) {
-            self.gaps.entry(*key).or_default().push(now);
+            self.unrepaired.entry(*key).or_default().push(now);
         }
         !self.copies.contains_key(key)
     }
 
-    /// A copy was made; gives how long after the loss that it makes up for.
-    pub(crate) fn pulled(&mut self, key: Key, now: Duration) -> Option<Duration> {
-        let gaps = self.gaps.get_mut(&key)?;
+    /// Records a new copy and returns the time since the loss that it repairs.
+    pub(crate) fn on_pulled(&mut self, key: Key, now: Duration) -> Option<Duration> {
+        let gaps = self.unrepaired.get_mut(&key)?;
         let since = gaps.remove(0);
         if gaps.is_empty() {
-            self.gaps.remove(&key);
+            self.unrepaired.remove(&key);
         }
         Some(now.saturating_sub(since))
     }
 
-    /// Whether something promised lists a chunk.
+    /// Returns whether a live publication references the chunk.
     pub fn is_live(&self, key: &Key) -> bool {
-        self.listed.contains_key(key)
+        self.referenced.contains_key(key)
     }
 
-    /// Copies that are wanted of a chunk; 0 where nothing promised lists it.
-    pub fn wanted(&self, key: &Key) -> usize {
-        self.listed.get(key).map_or(0, |(_, copies)| usize::from(*copies))
+    /// Returns the wanted copies of a chunk, or 0 if it is not live.
+    pub fn wanted_copies(&self, key: &Key) -> usize {
+        self.referenced.get(key).map_or(0, |(_, copies)| usize::from(*copies))
     }
 
-    fn is_hollow(&self, key: &Key) -> bool {
-        self.hollow.values().any(|keys| keys.contains(key))
+    fn in_incomplete(&self, key: &Key) -> bool {
+        self.incomplete.values().any(|keys| keys.contains(key))
     }
 
-    /// Honest disks that have a chunk.
+    /// Returns the number of honest holders of a chunk.
     pub fn copies(&self, key: &Key) -> usize {
         self.copies.get(key).map_or(0, BTreeSet::len)
     }
 
-    /// Those who have a chunk, honest and not gone for good.
+    /// Yields the honest holders of a chunk, excluding departed nodes.
     pub fn holders(&self, key: &Key) -> impl Iterator<Item = NodeId> + '_ {
         self.copies.get(key).into_iter().flatten().copied()
     }
 
-    /// The chunks that something promised lists.
+    /// Yields the live chunks with their wanted copies.
     pub fn live(&self) -> impl Iterator<Item = (&Key, u8)> {
-        self.listed.iter().map(|(key, (_, copies))| (key, *copies))
+        self.referenced.iter().map(|(key, (_, copies))| (key, *copies))
     }
 
-    /// The publications that are promised.
+    /// Yields the live publications.
     pub fn publications(&self) -> impl Iterator<Item = PublicationKey> + '_ {
         self.live.keys().copied()
     }
 
-    pub(crate) fn violates(&mut self, what: String) {
-        self.violation.get_or_insert(what);
+    pub(crate) fn fail(&mut self, message: String) {
+        self.violation.get_or_insert(message);
     }
 }
 
 impl World {
-    /// A copy went by a node's own decision: something promised must have another.
+    /// Checks that a node did not delete the last copy of a live chunk.
     pub(crate) fn check_copies(&mut self, key: &Key, how: &str) {
         if self.model.is_live(key) && self.model.copies(key) == 0 {
             let now = self.now().as_secs();
-            self.model.violates(format!("at {now} s the last copy of {key:?} was {how}, and it is listed"));
+            self.model.fail(format!("at {now} s the last copy of referenced chunk {key:?} was {how}"));
         }
     }
 
-    /// Whether every chunk that is promised would have another copy, were this node's disk gone.
+    /// Returns whether every live chunk would survive the loss of this node's disk.
     pub(crate) fn survives_without(&self, node: NodeId) -> bool {
-        let held = self.nodes[node].disk.rows.iter().filter(|(_, kept)| kept.held);
+        let held = self.nodes[node].disk.rows.iter().filter(|(_, stored)| stored.held);
         let mut live = held.filter(|(key, _)| self.model.is_live(key));
         live.all(|(key, _)| self.model.copies(key) > 1)
     }
 
-    /// A disk is gone with what it held.
+    /// Destroys a node's disk and records the lost copies.
     pub(crate) fn destroy(&mut self, node: NodeId) {
         let disk = std::mem::take(&mut self.nodes[node].disk);
-        for (key, kept) in disk.rows.iter().filter(|(_, kept)| kept.held) {
+        for (key, stored) in disk.rows.iter().filter(|(_, stored)| stored.held) {
             if self.model.is_live(key) {
-                self.figures.lost_copy_bytes += u64::from(kept.row.entry.length);
+                self.stats.lost_copy_bytes += u64::from(stored.row.entry.length);
             }
-            if self.model.lost(key, node, self.now()) {
-                self.figures.lost += 1;
-                self.figures.lost_bytes += u64::from(kept.row.entry.length);
+            if self.model.on_lost(key, node, self.now()) {
+                self.stats.lost += 1;
+                self.stats.lost_bytes += u64::from(stored.row.entry.length);
             }
         }
     }
 
-    /// Where a node has nothing in hand and everything compared, the duty that it counts is what a look at each row finds.
-    pub(crate) fn check_duty(&mut self) {
+    /// Checks each idle node's count of assigned chunks against its rows.
+    pub(crate) fn check_assigned(&mut self) {
         if self.is_large() {
             return;
         }
         let now = self.instant();
         for (id, node) in self.nodes.iter().enumerate() {
             let Some(running) = &node.running else { continue };
-            let keeper = &running.keeper;
-            if !keeper.is_idle() || keeper.poll_timeout().is_some_and(|(at, _)| at <= now) {
+            let repair = &running.repair;
+            if !repair.is_idle() || repair.poll_timeout().is_some_and(|(at, _)| at <= now) {
                 continue;
             }
-            let is_duty = |(key, kept): &(&Key, &Kept)| keeper.role(now, key, &kept.row) == Role::Duty;
-            let duty = node.disk.rows.iter().filter(is_duty).count() as u64;
-            if keeper.duty() != duty {
-                let (counts, at) = (keeper.duty(), self.now().as_secs());
+            let is_assigned =
+                |(key, stored): &(&Key, &DiskRow)| repair.role(now, key, &stored.row) == ChunkRole::Assigned;
+            let assigned = node.disk.rows.iter().filter(is_assigned).count() as u64;
+            if repair.assigned() != assigned {
+                let (counts, at) = (repair.assigned(), self.now().as_secs());
                 return self
                     .model
-                    .violates(format!("at {at} s node {id} counts {counts} chunks as its duty, of {duty}"));
+                    .fail(format!("at {at} s node {id} counts {counts} assigned chunks instead of {assigned}"));
             }
         }
     }
 
-    /// When nothing has happened for long: every chunk that is promised is on its k closest, and what nothing lists is
-    /// gone everywhere.
+    /// Checks the steady state: every live chunk is on its k nearest nodes, and no unreferenced chunks remain.
     pub fn check_settled(&mut self) {
         let liars = self.nodes.iter().any(|node| node.liar && node.is_up());
         let live: Vec<(Key, u8)> = self.model.live().map(|(key, copies)| (*key, copies)).collect();
@@ -194,10 +194,10 @@ impl World {
             let nearest = self.nearest(&key, usize::from(copies));
             let holders = self.nodes.iter().filter(|node| node.is_up() && node.disk.holds(&key)).count();
             let missing: Vec<_> = nearest.iter().filter(|node| !self.nodes[**node].disk.holds(&key)).collect();
-            // A liar takes a place among the nearest until it is caught; then the next one has the copy.
+            // A liar occupies a replica slot until it is caught; then the next nearest node holds the copy.
             if holders < nearest.len() || (!liars && !missing.is_empty()) {
-                let what = format!("{key:?} has {holders} copies and is missing on {missing:?}, of {nearest:?}");
-                return self.model.violates(what);
+                let message = format!("{key:?} has {holders} copies and is missing on {missing:?}, of {nearest:?}");
+                return self.model.fail(message);
             }
         }
         for (id, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.is_up() && !node.liar) {
@@ -205,28 +205,28 @@ impl World {
                 .disk
                 .rows
                 .iter()
-                .filter(|(key, kept)| kept.held && !self.model.is_live(key) && !self.model.is_hollow(key))
+                .filter(|(key, stored)| stored.held && !self.model.is_live(key) && !self.model.in_incomplete(key))
                 .filter(|(key, _)| !self.is_pinned(id, key));
-            if let Some((key, kept)) = left.clone().next() {
-                let what =
-                    format!("node {id} still has {} chunks that nothing lists: {key:?}, {:?}", left.count(), kept.row);
-                return self.model.violates(what);
+            if let Some((key, stored)) = left.clone().next() {
+                let message =
+                    format!("node {id} still has {} unreferenced chunks: {key:?}, {:?}", left.count(), stored.row);
+                return self.model.fail(message);
             }
         }
         for id in 0..self.nodes.len() {
             if !self.nodes[id].is_up() || self.nodes[id].liar {
                 continue;
             }
-            let hopeless = self.check_pins(id);
-            let missing = self.nodes[id].running.as_ref().map_or(0, |running| running.keeper.in_hand().0);
-            if missing > 0 && self.model.hollow.is_empty() && !hopeless {
-                return self.model.violates(format!("node {id} still looks for {missing} chunks"));
+            let unrecoverable = self.check_pins(id);
+            let missing = self.nodes[id].running.as_ref().map_or(0, |running| running.repair.backlog().0);
+            if missing > 0 && self.model.incomplete.is_empty() && !unrecoverable {
+                return self.model.fail(format!("node {id} still has {missing} chunks queued for repair"));
             }
         }
         let catalogues: BTreeSet<u64> =
             self.nodes.iter().filter(|node| node.is_up()).map(|node| node.disk.catalogue.fingerprint()).collect();
         if catalogues.len() > 1 {
-            self.model.violates(format!("{} different catalogues", catalogues.len()));
+            self.model.fail(format!("{} different catalogues", catalogues.len()));
         }
     }
 }

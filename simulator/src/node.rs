@@ -1,4 +1,4 @@
-//! One node: a disk, and the machines that run while it is up.
+//! A simulated node: its disk, and the state machines that run while it is up.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,48 +9,50 @@ use std::{
 use libp2p_identity::{Keypair, PeerId};
 use p2p_protocol::{
     Key,
-    chance::Chance,
-    duty::{Keeper, Moment, Row, Settings, Spans, lister::Lister, reach::Reach},
+    replication::{
+        KeyRangeSet, LocalTime, ReferenceRow, RepairConfig, RepairLoop, indexer::ManifestIndexer, peer_rank::PeerRank,
+    },
+    rng::SeededRng,
 };
 
-use crate::{catalogue::Catalogue, copies::HeldBack, pins::Pinning};
+use crate::{catalogue::Catalogue, cloned_disks::HeldBack, pins::PinTarget};
 
-/// Which node; never used again.
+/// Index of a node. Never reused.
 pub type NodeId = usize;
 
-/// A row and whether its chunk is here.
+/// A reference row and whether its chunk is stored.
 #[derive(Clone, Debug)]
-pub struct Kept {
+pub struct DiskRow {
     /// The row.
-    pub row: Row,
-    /// The bytes are here.
+    pub row: ReferenceRow,
+    /// Whether the chunk is stored.
     pub held: bool,
 }
 
-/// What outlives a restart.
+/// Node state that survives a restart.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    /// The wanted table, and what is held.
-    pub rows: BTreeMap<Key, Kept>,
-    /// What each publication was read over.
-    pub covered: BTreeMap<u64, Arc<Spans>>,
-    /// The parts of the keyspace whose rows are kept.
-    pub parts: BTreeMap<u8, Arc<Spans>>,
-    /// Publications.
+    /// The reference table and the stored chunks.
+    pub rows: BTreeMap<Key, DiskRow>,
+    /// Indexed key ranges of each publication.
+    pub covered: BTreeMap<u64, Arc<KeyRangeSet>>,
+    /// Assigned key ranges, by wanted copies.
+    pub ranges: BTreeMap<u8, Arc<KeyRangeSet>>,
+    /// The publications that the node knows.
     pub catalogue: Catalogue,
-    /// The node's own clock when it was last written.
-    pub moment: Moment,
-    /// Grows with each change of the rows or of what is held.
+    /// The last saved local time.
+    pub clock: LocalTime,
+    /// Incremented whenever rows or stored chunks change.
     pub changes: u64,
-    /// Bytes that are held.
+    /// Bytes stored.
     pub used: u64,
-    /// Bytes that may be.
+    /// Capacity in bytes.
     pub capacity: u64,
-    /// It is being drained: its share is for the others.
+    /// Whether the node is draining.
     pub leaving: bool,
-    /// What its user has it keep whole.
-    pub pins: BTreeSet<Pinning>,
-    /// What it published and nobody else has.
+    /// The node's pins.
+    pub pins: BTreeSet<PinTarget>,
+    /// Own publications that no other node has yet.
     pub held_back: Vec<HeldBack>,
 }
 
@@ -59,9 +61,9 @@ impl Default for Disk {
         Self {
             rows: BTreeMap::new(),
             covered: BTreeMap::new(),
-            parts: BTreeMap::new(),
+            ranges: BTreeMap::new(),
             catalogue: Catalogue::default(),
-            moment: Moment(0),
+            clock: LocalTime(0),
             changes: 0,
             used: 0,
             capacity: u64::MAX,
@@ -73,86 +75,86 @@ impl Default for Disk {
 }
 
 impl Disk {
-    /// Whether a chunk is here.
+    /// Returns whether a chunk is stored.
     pub fn holds(&self, key: &Key) -> bool {
         self.rows.get(key).is_some_and(|kept| kept.held)
     }
 }
 
-/// How things stood when a neighbour was compared with: while it is the same, so is the outcome.
+/// The inputs of an audit. Its result can be reused while they are unchanged.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Mark {
-    /// Changes of both disks.
+pub struct AuditCacheKey {
+    /// Change counters of both disks.
     pub changes: (u64, u64),
-    /// Where the neighbour stood.
-    pub reach: Reach,
+    /// The neighbour's rank.
+    pub rank: PeerRank,
 }
 
-/// What runs while a node is up.
+/// In-memory state of a node that is up.
 #[derive(Debug)]
-pub struct Running {
-    /// The loop.
-    pub keeper: Keeper,
-    /// What is read.
-    pub lister: Lister,
-    /// What the lister was told last.
-    pub reach: Option<Reach>,
-    /// The most copies that anything wants, as the loop was told last.
-    pub most_copies: u8,
-    /// When the timer goes off that is in the queue.
+pub struct RunningNode {
+    /// The repair loop.
+    pub repair: RepairLoop,
+    /// The manifest indexer.
+    pub indexer: ManifestIndexer,
+    /// The rank last reported to the indexer.
+    pub rank: Option<PeerRank>,
+    /// The highest wanted copies last reported to the repair loop.
+    pub max_copies: u8,
+    /// Deadline of the queued timer event.
     pub timer: Option<Instant>,
-    /// Publications that the lister knows as live.
+    /// Publications reported to the indexer as live.
     pub live: BTreeSet<u64>,
-    /// It has met who there is, so that it knows where it stands.
-    pub met: bool,
-    /// Its catalogue was compared with another one since it started.
-    pub compared: bool,
-    /// What those around it were told last of whether it has room.
+    /// Whether discovery has finished, so that the node knows its rank.
+    pub discovered: bool,
+    /// Whether the node has had a catch-up since it started.
+    pub caught_up: bool,
+    /// The full flag last announced to peers.
     pub full: bool,
-    /// Neighbours that were found to have what they should, how things were then, and what that is.
-    pub equal: BTreeMap<NodeId, (Mark, Vec<Key>)>,
+    /// Each neighbour's last clean comparison: its inputs and the compared keys.
+    pub audit_cache: BTreeMap<NodeId, (AuditCacheKey, Vec<Key>)>,
 }
 
-/// One node.
+/// A simulated node.
 #[derive(Debug)]
 pub struct Node {
-    /// Its peer id.
+    /// The node's peer id.
     pub peer: PeerId,
-    /// Its key.
+    /// The node's position in the keyspace.
     pub key: Key,
-    /// What outlives a restart.
+    /// State that survives a restart.
     pub disk: Disk,
-    /// What it was when it was backed up.
+    /// The last backup of the disk.
     pub backup: Option<Box<Disk>>,
-    /// `None`: it is down.
-    pub running: Option<Running>,
-    /// Counts starts, so that what was sent to an earlier run goes nowhere.
+    /// In-memory state, or `None` while the node is down.
+    pub running: Option<RunningNode>,
+    /// Number of starts, used to discard events addressed to an earlier run.
     pub starts: u32,
-    /// Gone for good.
+    /// Whether the node has left permanently.
     pub departed: bool,
-    /// It says that it keeps what it does not.
+    /// Whether the node claims chunks that it does not store.
     pub liar: bool,
-    /// It is on the other side of a partition.
+    /// The node's side of a partition.
     pub side: u8,
-    /// Nodes that it knows of.
-    pub circle: BTreeSet<NodeId>,
-    /// Those of them it is connected to.
+    /// The nodes that this node knows.
+    pub known_peers: BTreeSet<NodeId>,
+    /// The known nodes that are connected.
     pub connected: BTreeSet<NodeId>,
-    /// When it went down, while it is.
+    /// When the node stopped, while it is down.
     pub down_since: Option<Duration>,
-    /// When it came into the network.
+    /// When the node joined the network.
     pub joined: Duration,
-    /// When it came back from a restart that was shorter than the repair delay.
+    /// When the node last returned from a restart shorter than the repair delay.
     pub restarted: Option<Duration>,
-    /// Since when the regions count that it knows from look-ups, and how many those are.
-    pub looked: (Duration, u64),
+    /// Start time and size of the node's region cache.
+    pub region_cache: (Duration, u64),
 }
 
 impl Node {
-    /// A node with an identity of its own, down.
-    pub fn new(chance: &mut Chance) -> Self {
+    /// Creates a stopped node with a new identity.
+    pub fn new(rng: &mut SeededRng) -> Self {
         // Any 32 bytes are an ed25519 secret key.
-        let keypair = Keypair::ed25519_from_bytes(chance.bytes()).expect("32 bytes");
+        let keypair = Keypair::ed25519_from_bytes(rng.bytes()).expect("32 bytes");
         let peer = keypair.public().to_peer_id();
         Self {
             peer,
@@ -164,37 +166,37 @@ impl Node {
             departed: false,
             liar: false,
             side: 0,
-            circle: BTreeSet::new(),
+            known_peers: BTreeSet::new(),
             connected: BTreeSet::new(),
             down_since: None,
             joined: Duration::ZERO,
             restarted: None,
-            looked: (Duration::ZERO, 0),
+            region_cache: (Duration::ZERO, 0),
         }
     }
 
-    /// Whether it runs.
+    /// Returns whether the node is running.
     pub fn is_up(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Starts the machines at a time.
-    pub fn start(&mut self, now: Instant, settings: Settings, chance: Chance) {
+    /// Starts the state machines at `now`.
+    pub fn start(&mut self, now: Instant, settings: RepairConfig, rng: SeededRng) {
         self.starts += 1;
-        let keeper = Keeper::new(self.peer, true, settings, now, self.disk.moment, chance);
-        let lister = Lister::new(settings.grace, self.disk.parts.clone());
-        let (live, equal) = (BTreeSet::new(), BTreeMap::new());
-        self.running = Some(Running {
-            keeper,
-            lister,
-            reach: None,
-            most_copies: 1,
+        let repair = RepairLoop::new(self.peer, true, settings, now, self.disk.clock, rng);
+        let indexer = ManifestIndexer::new(settings.grace, self.disk.ranges.clone());
+        let (live, audit_cache) = (BTreeSet::new(), BTreeMap::new());
+        self.running = Some(RunningNode {
+            repair,
+            indexer,
+            rank: None,
+            max_copies: 1,
             timer: None,
             live,
-            met: false,
-            compared: false,
+            discovered: false,
+            caught_up: false,
             full: false,
-            equal,
+            audit_cache,
         });
     }
 }

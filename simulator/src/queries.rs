@@ -1,10 +1,10 @@
-//! What is asked of a network: the time, who reaches whom, who should hold a chunk, what a publication lists.
+//! Read-only queries on the network: time, reachability, replica sets and listings.
 
 use std::time::{Duration, Instant};
 
 use p2p_protocol::{
     Key,
-    duty::{EXTRA, lister::Listed, view::View},
+    replication::{EXTRA, indexer::IndexSource, view::PeerView},
 };
 
 use crate::{
@@ -13,11 +13,11 @@ use crate::{
     world::World,
 };
 
-/// In a network of up to so many, everybody knows everybody.
-const SMALL: usize = 128;
+/// Largest network in which every node knows all others.
+const MAX_FULL_MESH: usize = 128;
 
 impl World {
-    /// The time since the beginning.
+    /// Returns the simulated time since the start.
     pub fn now(&self) -> Duration {
         self.now
     }
@@ -26,24 +26,24 @@ impl World {
         self.base + self.now
     }
 
-    /// Whether nodes know only some of the others.
+    /// Returns whether nodes know only some of the others.
     pub(crate) fn is_large(&self) -> bool {
-        self.everyone.len() > SMALL
+        self.members.len() > MAX_FULL_MESH
     }
 
-    /// Whether two nodes can have a connection.
+    /// Returns whether two nodes can connect.
     pub(crate) fn reaches(&self, a: NodeId, b: NodeId) -> bool {
         let (one, other) = (&self.nodes[a], &self.nodes[b]);
-        let cut = self.one_way.contains(&(a, b)) || self.one_way.contains(&(b, a));
+        let cut = self.cut_links.contains(&(a, b)) || self.cut_links.contains(&(b, a));
         one.is_up() && other.is_up() && one.side == other.side && !cut
     }
 
-    /// The view of a node that is up.
-    pub fn view(&self, node: NodeId) -> Option<&View> {
-        Some(self.nodes[node].running.as_ref()?.keeper.view())
+    /// Returns a node's peer view, if it is up.
+    pub fn view(&self, node: NodeId) -> Option<&PeerView> {
+        Some(self.nodes[node].running.as_ref()?.repair.view())
     }
 
-    /// Who should hold a chunk: the k nearest that are up, honest and not leaving, of those k + 4 that may have to.
+    /// Returns the expected holders: the k nearest honest nodes among the k + 4 nearest that are up and not leaving.
     pub fn nearest(&self, key: &Key, k: usize) -> Vec<NodeId> {
         let mut near = self.nearest_up(key, k + EXTRA);
         near.retain(|id| !self.nodes[*id].liar);
@@ -51,33 +51,33 @@ impl World {
         near
     }
 
-    /// The nearest that are up and not leaving, nearest first.
+    /// Returns the nearest nodes that are up and not leaving, nearest first.
     pub(crate) fn nearest_up(&self, key: &Key, count: usize) -> Vec<NodeId> {
         let among = |those: usize| -> Vec<NodeId> {
-            let near = self.everyone.nearest(key, those);
-            near.iter().map(|peer| self.by_peer[peer]).filter(|id| self.counts(*id)).take(count).collect()
+            let near = self.members.nearest(key, those);
+            near.iter().map(|peer| self.by_peer[peer]).filter(|id| self.is_eligible(*id)).take(count).collect()
         };
-        // Mostly few are down; where not, all are looked at.
+        // Usually few nodes are down; otherwise all nodes are ranked.
         let up = among(2 * count + 8);
-        if up.len() == count { up } else { among(self.everyone.len()) }
+        if up.len() == count { up } else { among(self.members.len()) }
     }
 
-    /// Whether a node is up and stays.
-    fn counts(&self, id: NodeId) -> bool {
+    /// Returns whether a node is up and not leaving.
+    fn is_eligible(&self, id: NodeId) -> bool {
         self.nodes[id].is_up() && !self.nodes[id].disk.leaving
     }
 
-    /// What a version of a publication is of.
+    /// Returns the root of a publication's version.
     pub(crate) fn root_of(&self, key: PublicationKey, version: u64) -> usize {
         let publication = &self.publications[key as usize];
         publication.later.range(..=version).next_back().map_or(publication.root, |(_, root)| *root)
     }
 
-    /// What a node is to list for a version of a publication.
-    pub(crate) fn what_it_lists(&self, key: PublicationKey, version: Version) -> Listed {
+    /// Returns the indexer's input for a publication's version.
+    pub(crate) fn index_source(&self, key: PublicationKey, version: Version) -> IndexSource {
         let root = &self.roots[self.root_of(key, version.version)];
         let (listing, chunks) = (root.listing.clone(), root.entries.len() as u64);
         let copies = self.publications[key as usize].copies;
-        Listed { publication: version.id(key), listing, chunks, copies, publisher: None }
+        IndexSource { publication: version.id(key), listing, chunks, copies, publisher: None }
     }
 }

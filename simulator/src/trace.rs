@@ -1,153 +1,152 @@
-//! What befalls a network: generated from a seed, and made smaller where it shows a fault.
+//! Event traces: generated from a seed, and shrunk when they reveal a fault.
 
 use std::time::Duration;
 
-use p2p_protocol::{chance::Chance, duty::Settings};
+use p2p_protocol::{replication::RepairConfig, rng::SeededRng};
 
 use crate::{catalogue::PublicationKey, node::NodeId, world::World};
 
-/// Something that happens. Nodes and publications are counted modulo how many there are, so that any part of a trace is
-/// a trace.
+/// An event in a trace. Node and publication indices wrap around, so any subset of a trace is valid.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Happening {
-    /// A new node comes.
+pub enum TraceEvent {
+    /// A new node joins.
     Join,
     /// A node is switched off, or dies.
     Stop(NodeId),
-    /// It comes back.
+    /// A stopped node starts again.
     Start(NodeId),
-    /// It is gone for good, with its disk.
+    /// A node leaves permanently, with its disk.
     Depart(NodeId),
-    /// Its disk is lost, and it starts again with an empty one and its old identity.
+    /// A node restarts with an empty disk and its old identity.
     Wipe(NodeId),
-    /// The network falls apart: the nodes of the list are on the other side.
-    Part(Vec<NodeId>),
-    /// The sides meet again.
+    /// The given nodes are partitioned from the rest.
+    Partition(Vec<NodeId>),
+    /// The partition ends.
     Heal,
-    /// Nothing comes through from the first to the second.
+    /// The link from the first node to the second drops all traffic.
     Cut(NodeId, NodeId),
-    /// All such links work again.
-    Mend,
-    /// A disk has room for so many more chunks only.
+    /// All cut links work again.
+    RestoreLinks,
+    /// A disk is limited to this many more chunks.
     Fill(NodeId, u64),
-    /// It has room again.
+    /// A disk's limit is lifted.
     Grow(NodeId),
-    /// An add of so many chunks, with so many copies, over some time.
+    /// A node adds content: number of chunks, wanted copies and duration.
     Add(NodeId, usize, u8, Duration),
-    /// Another node adds what a publication has.
-    Again(NodeId, PublicationKey),
-    /// The publisher removes it.
+    /// A node adds the content of an existing publication.
+    AddAgain(NodeId, PublicationKey),
+    /// The publisher removes a publication.
     Remove(PublicationKey),
-    /// The publisher takes the removal back, which takes some time, while all its chunks are there.
+    /// The publisher undoes a removal over the given time, if all chunks still exist.
     Restore(PublicationKey, Duration),
-    /// A node is to be switched off for good some day: it hands its share over.
+    /// A node starts draining.
     Drain(NodeId),
-    /// It stays after all.
-    Stay(NodeId),
-    /// A node's user pins what a publication is now; or its name, if so.
+    /// A node stops draining.
+    CancelDrain(NodeId),
+    /// A node pins a publication's current root, or its name if the flag is set.
     Pin(NodeId, PublicationKey, bool),
-    /// And unpins all of it.
+    /// A node removes all its pins of a publication.
     Unpin(NodeId, PublicationKey),
-    /// The publisher adds another root of so many chunks under the same name, over some time.
+    /// The publisher adds a new version of a name: number of chunks and duration.
     Update(PublicationKey, usize, Duration),
     /// A backup of a node's disk is made.
     BackUp(NodeId),
-    /// Its disk is what it was when it was backed up last.
-    Rewind(NodeId),
-    /// A machine comes with a copy of a node's disk, and gets an identity of its own.
-    Copy(NodeId),
-    /// A node begins to lie: it keeps nothing that it is given, and says that it has everything.
+    /// A node's disk is restored from its last backup.
+    RestoreBackup(NodeId),
+    /// A node joins with a clone of this node's disk and a new identity.
+    CloneDisk(NodeId),
+    /// A node starts lying: it stores nothing and claims to have everything.
     Lie(NodeId),
 }
 
-/// Bytes of a chunk of small networks.
+/// Chunk size in small networks.
 pub const CHUNK_BYTES: u32 = 1 << 20;
 
 impl World {
-    pub(crate) fn happen(&mut self, happening: Happening) {
+    pub(crate) fn apply(&mut self, event: TraceEvent) {
         let count = self.nodes.len().max(1);
-        self.note(|| format!("{happening:?}"));
-        match happening {
-            Happening::Join => {
+        self.log_event(|| format!("{event:?}"));
+        match event {
+            TraceEvent::Join => {
                 self.join();
             }
-            Happening::Stop(node) => self.stop(node % count),
-            Happening::Start(node) => self.start(node % count),
-            Happening::Depart(node) => self.depart(node % count),
-            Happening::Wipe(node) => self.wipe(node % count),
-            Happening::Part(nodes) => {
+            TraceEvent::Stop(node) => self.stop(node % count),
+            TraceEvent::Start(node) => self.start(node % count),
+            TraceEvent::Depart(node) => self.depart(node % count),
+            TraceEvent::Wipe(node) => self.wipe(node % count),
+            TraceEvent::Partition(nodes) => {
                 for node in nodes {
                     self.nodes[node % count].side = 1;
                 }
                 (0..count).for_each(|node| self.relink(node));
             }
-            Happening::Heal => {
+            TraceEvent::Heal => {
                 self.nodes.iter_mut().for_each(|node| node.side = 0);
                 (0..count).for_each(|node| self.relink(node));
             }
-            Happening::Cut(from, to) => {
+            TraceEvent::Cut(from, to) => {
                 let (from, to) = (from % count, to % count);
-                self.one_way.insert((from, to));
+                self.cut_links.insert((from, to));
                 self.relink(from);
             }
-            Happening::Mend => {
-                let cut = std::mem::take(&mut self.one_way);
+            TraceEvent::RestoreLinks => {
+                let cut = std::mem::take(&mut self.cut_links);
                 cut.into_iter().for_each(|(from, _)| self.relink(from));
             }
-            Happening::Fill(node, chunks) => {
+            TraceEvent::Fill(node, chunks) => {
                 let node = node % count;
-                let room = chunks * u64::from(CHUNK_BYTES);
-                self.set_capacity(node, self.nodes[node].disk.used + room);
+                let space = chunks * u64::from(CHUNK_BYTES);
+                self.set_capacity(node, self.nodes[node].disk.used + space);
             }
-            Happening::Grow(node) => {
+            TraceEvent::Grow(node) => {
                 self.set_capacity(node % count, u64::MAX);
             }
-            Happening::Add(node, chunks, copies, time) => {
+            TraceEvent::Add(node, chunks, copies, time) => {
                 let root = self.make_root(chunks, CHUNK_BYTES);
                 if !self.nodes[node % count].liar {
                     self.begin_add(node % count, root, copies, time);
                 }
             }
-            Happening::Again(node, publication) => {
-                if let Some(of) = self.pick(publication)
+            TraceEvent::AddAgain(node, publication) => {
+                if let Some(key) = self.pick(publication)
                     && !self.nodes[node % count].liar
                 {
-                    let (root, copies) = (self.publications[of as usize].root, self.publications[of as usize].copies);
+                    let (root, copies) = (self.publications[key as usize].root, self.publications[key as usize].copies);
                     self.begin_add(node % count, root, copies, Duration::ZERO);
                 }
             }
-            Happening::Remove(publication) => {
-                if let Some(of) = self.pick(publication) {
-                    self.withdraw(of);
+            TraceEvent::Remove(publication) => {
+                if let Some(key) = self.pick(publication) {
+                    self.withdraw(key);
                 }
             }
-            Happening::Restore(publication, time) => {
-                if let Some(of) = self.pick(publication) {
-                    self.restore(of, time);
+            TraceEvent::Restore(publication, time) => {
+                if let Some(key) = self.pick(publication) {
+                    self.restore(key, time);
                 }
             }
-            Happening::Drain(node) => self.leave(node % count, true),
-            Happening::Stay(node) => self.leave(node % count, false),
-            Happening::Pin(node, publication, by_name) => {
-                if let Some(of) = self.pick(publication) {
-                    self.pin(node % count, of, by_name);
+            TraceEvent::Drain(node) => self.set_leaving(node % count, true),
+            TraceEvent::CancelDrain(node) => self.set_leaving(node % count, false),
+            TraceEvent::Pin(node, publication, by_name) => {
+                if let Some(key) = self.pick(publication) {
+                    self.pin(node % count, key, by_name);
                 }
             }
-            Happening::Unpin(node, publication) => {
-                if let Some(of) = self.pick(publication) {
-                    self.unpin(node % count, of);
+            TraceEvent::Unpin(node, publication) => {
+                if let Some(key) = self.pick(publication) {
+                    self.unpin(node % count, key);
                 }
             }
-            Happening::Update(publication, chunks, time) => {
-                if let Some(of) = self.pick(publication) {
+            TraceEvent::Update(publication, chunks, time) => {
+                if let Some(key) = self.pick(publication) {
                     let root = self.make_root(chunks, CHUNK_BYTES);
-                    self.update(of, root, time);
+                    self.update(key, root, time);
                 }
             }
-            Happening::BackUp(node) => self.back_up(node % count),
-            Happening::Rewind(node) => self.rewind(node % count),
-            Happening::Copy(node) => self.copy(node % count),
-            Happening::Lie(node) => self.lie(node % count),
+            TraceEvent::BackUp(node) => self.back_up(node % count),
+            TraceEvent::RestoreBackup(node) => self.restore_backup(node % count),
+            TraceEvent::CloneDisk(node) => self.clone_node(node % count),
+            TraceEvent::Lie(node) => self.lie(node % count),
         }
     }
 
@@ -155,9 +154,9 @@ impl World {
         publication.checked_rem(self.publications.len() as PublicationKey)
     }
 
-    /// A node is gone for good, unless the last copy of something promised would go with it.
+    /// Removes a node permanently, unless `protect_last_copy` forbids it.
     pub(crate) fn depart(&mut self, node: NodeId) {
-        if self.nodes[node].departed || (self.gated && !self.survives_without(node)) {
+        if self.nodes[node].departed || (self.protect_last_copy && !self.survives_without(node)) {
             return;
         }
         self.stop(node);
@@ -167,7 +166,7 @@ impl World {
     }
 
     pub(crate) fn wipe(&mut self, node: NodeId) {
-        if self.nodes[node].departed || (self.gated && !self.survives_without(node)) {
+        if self.nodes[node].departed || (self.protect_last_copy && !self.survives_without(node)) {
             return;
         }
         self.stop(node);
@@ -179,144 +178,145 @@ impl World {
         if self.nodes[node].departed || !self.survives_without(node) {
             return;
         }
-        let kept: Vec<_> =
-            self.nodes[node].disk.rows.iter().filter(|(_, kept)| kept.held).map(|(key, _)| *key).collect();
-        for key in kept {
+        let stored: Vec<_> =
+            self.nodes[node].disk.rows.iter().filter(|(_, stored)| stored.held).map(|(key, _)| *key).collect();
+        for key in stored {
             self.drop_chunk(node, &key);
         }
         self.nodes[node].liar = true;
     }
 }
 
-/// A trace: what happens when.
+/// A sequence of timed events.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Trace {
-    /// Of the world: delays, identities, contents.
+    /// Seed for delays, identities and content.
     pub seed: u64,
     /// Nodes at the beginning.
     pub nodes: usize,
-    /// What happens, in order.
-    pub happenings: Vec<(Duration, Happening)>,
+    /// The events, in time order.
+    pub events: Vec<(Duration, TraceEvent)>,
 }
 
-/// How long a small network is shaken.
-const SHAKEN: Duration = Duration::from_secs(3 * 24 * 3600);
+/// Period over which a small network's events are spread.
+const TRACE_DURATION: Duration = Duration::from_secs(3 * 24 * 3600);
 
 impl Trace {
-    /// A small network, and a few dozen things that happen to it in three days.
-    pub fn small(seed: u64, settings: &Settings) -> Self {
-        let mut chance = Chance::new(seed);
-        let nodes = 2 + chance.below(10);
-        let count = 10 + chance.below(50);
-        // Not every run has everything: some faults show only without others.
-        let kinds = chance.number();
-        let mut happenings: Vec<_> = (0..count)
+    /// Generates a small network with a few dozen events over three days.
+    pub fn small(seed: u64, settings: &RepairConfig) -> Self {
+        let mut rng = SeededRng::new(seed);
+        let nodes = 2 + rng.below(10);
+        let count = 10 + rng.below(50);
+        // Each run enables only some kinds of event, because some faults are masked by others.
+        let kinds = rng.next_u64();
+        let mut events: Vec<_> = (0..count)
             .map(|_| {
-                let at = Duration::from_secs(60) + chance.part(SHAKEN);
-                (at, Self::happening(&mut chance, kinds, settings))
+                let at = Duration::from_secs(60) + rng.duration_below(TRACE_DURATION);
+                (at, Self::random_event(&mut rng, kinds, settings))
             })
             .collect();
-        happenings.extend(Self::copies(&mut chance));
-        happenings.sort_by_key(|(at, _)| *at);
-        Self { seed, nodes, happenings }
+        events.extend(Self::disk_events(&mut rng));
+        events.sort_by_key(|(at, _)| *at);
+        Self { seed, nodes, events }
     }
 
-    /// In two of three runs disks are copied, or backed up and restored, and what is published then may be without others.
-    fn copies(chance: &mut Chance) -> Vec<(Duration, Happening)> {
-        let mut happenings = Vec::new();
-        for _ in 0..chance.below(3) {
-            let (node, publication) = (chance.below(32), chance.below(64) as PublicationKey);
-            let [backup, restored] = [0; 2].map(|_| Duration::from_secs(60) + chance.part(SHAKEN / 2));
-            happenings.extend([
-                (backup, Happening::BackUp(node)),
-                (backup + restored, Happening::Rewind(node)),
-                (backup + restored, Happening::Update(publication, 1 + chance.below(32), Duration::ZERO)),
-                (restored, Happening::Copy(chance.below(32))),
+    /// Generates disk clones and restored backups in two of three runs, with an update right after each restore.
+    fn disk_events(rng: &mut SeededRng) -> Vec<(Duration, TraceEvent)> {
+        let mut events = Vec::new();
+        for _ in 0..rng.below(3) {
+            let (node, publication) = (rng.below(32), rng.below(64) as PublicationKey);
+            let [backup, restored] = [0; 2].map(|_| Duration::from_secs(60) + rng.duration_below(TRACE_DURATION / 2));
+            events.extend([
+                (backup, TraceEvent::BackUp(node)),
+                (backup + restored, TraceEvent::RestoreBackup(node)),
+                (backup + restored, TraceEvent::Update(publication, 1 + rng.below(32), Duration::ZERO)),
+                (restored, TraceEvent::CloneDisk(rng.below(32))),
             ]);
         }
-        happenings
+        events
     }
 
-    fn happening(chance: &mut Chance, kinds: u64, settings: &Settings) -> Happening {
+    fn random_event(rng: &mut SeededRng, kinds: u64, settings: &RepairConfig) -> TraceEvent {
         let grace = settings.grace;
         loop {
-            let kind = chance.below(22);
+            let kind = rng.below(22);
             if kind != 12 && !(13..=15).contains(&kind) && kinds & (1 << kind) == 0 {
                 continue;
             }
-            let (a, b) = (chance.below(32), chance.below(32));
-            let publication = chance.below(64) as PublicationKey;
+            let (a, b) = (rng.below(32), rng.below(32));
+            let publication = rng.below(64) as PublicationKey;
             return match kind {
-                0 => Happening::Join,
-                1 => Happening::Stop(a),
-                2 => Happening::Start(a),
-                3 => Happening::Depart(a),
-                4 => Happening::Wipe(a),
-                5 => Happening::Part((0..1 + a % 6).map(|_| chance.below(32)).collect()),
-                6 => Happening::Cut(a, b),
-                7 => Happening::Fill(a, b as u64),
-                8 => Happening::Grow(a),
-                9 => Happening::Lie(a),
-                10 => Happening::Again(a, publication),
-                11 => Happening::Add(a, 1 + b, 1 + chance.below(4) as u8, grace.mul_f64(3.0 * chance.fraction())),
-                12 => Happening::Remove(publication),
-                13 if chance.below(2) == 0 => Happening::Heal,
-                13 => Happening::Mend,
-                14 => Happening::Start(a),
-                16 => Happening::Restore(publication, grace.mul_f64(chance.fraction())),
-                17 => Happening::Drain(a),
-                18 => Happening::Stay(a),
-                19 => Happening::Pin(a, publication, b % 2 == 0),
-                20 => Happening::Unpin(a, publication),
-                21 => Happening::Update(publication, 1 + b, grace.mul_f64(chance.fraction())),
-                _ => Happening::Add(a, 1 + chance.below(200), 1 + chance.below(4) as u8, Duration::ZERO),
+                0 => TraceEvent::Join,
+                1 => TraceEvent::Stop(a),
+                2 => TraceEvent::Start(a),
+                3 => TraceEvent::Depart(a),
+                4 => TraceEvent::Wipe(a),
+                5 => TraceEvent::Partition((0..1 + a % 6).map(|_| rng.below(32)).collect()),
+                6 => TraceEvent::Cut(a, b),
+                7 => TraceEvent::Fill(a, b as u64),
+                8 => TraceEvent::Grow(a),
+                9 => TraceEvent::Lie(a),
+                10 => TraceEvent::AddAgain(a, publication),
+                11 => TraceEvent::Add(a, 1 + b, 1 + rng.below(4) as u8, grace.mul_f64(3.0 * rng.fraction())),
+                12 => TraceEvent::Remove(publication),
+                13 if rng.below(2) == 0 => TraceEvent::Heal,
+                13 => TraceEvent::RestoreLinks,
+                14 => TraceEvent::Start(a),
+                16 => TraceEvent::Restore(publication, grace.mul_f64(rng.fraction())),
+                17 => TraceEvent::Drain(a),
+                18 => TraceEvent::CancelDrain(a),
+                19 => TraceEvent::Pin(a, publication, b % 2 == 0),
+                20 => TraceEvent::Unpin(a, publication),
+                21 => TraceEvent::Update(publication, 1 + b, grace.mul_f64(rng.fraction())),
+                _ => TraceEvent::Add(a, 1 + rng.below(200), 1 + rng.below(4) as u8, Duration::ZERO),
             };
         }
     }
 
-    /// Runs it, lets the network come to rest, and says what does not hold.
-    pub fn run(&self, settings: Settings, log: bool) -> Outcome {
+    /// Runs the trace, lets the network settle and reports any violation.
+    pub fn run(&self, settings: RepairConfig, log: bool) -> TraceOutcome {
         let mut world = World::new(self.seed, settings);
         world.log = log.then(Vec::new);
         for _ in 0..self.nodes {
             world.join();
         }
         world.run(Duration::from_secs(60));
-        for (at, happening) in &self.happenings {
-            world.happens(*at, happening.clone());
+        for (at, event) in &self.events {
+            world.schedule(*at, event.clone());
         }
-        world.run(SHAKEN + Duration::from_secs(120));
-        // Everything is mended, and everybody comes back who is not gone for good.
+        world.run(TRACE_DURATION + Duration::from_secs(120));
+        // All faults end, and all nodes that have not departed start again.
         let now = world.now();
-        world.happens(now, Happening::Heal);
-        world.happens(now, Happening::Mend);
+        world.schedule(now, TraceEvent::Heal);
+        world.schedule(now, TraceEvent::RestoreLinks);
         for node in 0..world.nodes.len() {
-            world.happens(now, Happening::Grow(node));
-            world.happens(now, Happening::Start(node));
+            world.schedule(now, TraceEvent::Grow(node));
+            world.schedule(now, TraceEvent::Start(node));
         }
-        // Those that are gone for good count for what may be freed for seven graces.
-        let rest = settings.grace * 10;
-        world.run(now + rest);
-        let pulls = world.figures.pulls;
-        world.run(now + rest + settings.grace);
+        // Departed nodes block garbage collection for seven grace periods.
+        let settle_time = settings.grace * 10;
+        world.run(now + settle_time);
+        let pulls = world.stats.pulls;
+        world.run(now + settle_time + settings.grace);
         if world.model.violation.is_none() {
             world.check_settled();
         }
-        if world.model.violation.is_none() && world.figures.pulls > pulls {
-            world.model.violation = Some(format!("{} copies were made at rest", world.figures.pulls - pulls));
+        if world.model.violation.is_none() && world.stats.pulls > pulls {
+            world.model.violation =
+                Some(format!("{} copies were made after the network had settled", world.stats.pulls - pulls));
         }
-        Outcome { violation: world.model.violation.take(), figures: world.figures, log: world.log.unwrap_or_default() }
+        TraceOutcome { violation: world.model.violation.take(), stats: world.stats, log: world.log.unwrap_or_default() }
     }
 
-    /// A trace as small as can be found that fails too: without parts of what happens, then without nodes.
-    pub fn shrink(&self, settings: Settings) -> Self {
+    /// Returns a smaller trace that still fails, by removing events and then nodes.
+    pub fn shrink(&self, settings: RepairConfig) -> Self {
         let mut smallest = self.clone();
-        let mut part = smallest.happenings.len().div_ceil(2);
+        let mut part = smallest.events.len().div_ceil(2);
         while part > 0 {
             let mut at = 0;
-            while at < smallest.happenings.len() {
+            while at < smallest.events.len() {
                 let mut fewer = smallest.clone();
-                fewer.happenings.drain(at..(at + part).min(smallest.happenings.len()));
+                fewer.events.drain(at..(at + part).min(smallest.events.len()));
                 if fewer.run(settings, false).violation.is_some() {
                     smallest = fewer;
                 } else {
@@ -336,13 +336,13 @@ impl Trace {
     }
 }
 
-/// How a run ended.
+/// Result of running a trace.
 #[derive(Debug)]
-pub struct Outcome {
-    /// What did not hold.
+pub struct TraceOutcome {
+    /// The first invariant violation, if any.
     pub violation: Option<String>,
-    /// What was counted.
-    pub figures: crate::figures::Figures,
-    /// What happened, if it was wanted.
+    /// The run's counters.
+    pub stats: crate::stats::RunStats,
+    /// The event log, if it was enabled.
     pub log: Vec<String>,
 }

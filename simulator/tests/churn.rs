@@ -1,23 +1,23 @@
-//! Larger networks, sampled: what is printed is the same for a seed, and means what it says.
+//! Tests that the churn report of a sampled network is deterministic and accurate.
 
-use p2p_simulator::churn::{Plan, expected_losses, run};
+use p2p_simulator::churn::{ChurnPlan, expected_losses, run};
 
 fn value(printed: &str, name: &str) -> f64 {
     let line = printed.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
     line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in:\n{printed}"))
 }
 
-/// A hundred and forty nodes, so that each knows only some of the others.
-fn plan() -> Plan {
-    Plan { days: 1, chunks: 140_000, ..Plan::new(140) }
+/// Returns a plan with 140 nodes, so that each knows only some of the others.
+fn plan() -> ChurnPlan {
+    ChurnPlan { days: 1, chunks: 140_000, ..ChurnPlan::new(140) }
 }
 
 #[test]
-fn the_same_seed_prints_the_same_and_another_another() {
-    let plan = Plan { nodes: 40, chunks: 400_000, adds_a_day: 20.0, ..plan() };
+fn report_is_determined_by_the_seed() {
+    let plan = ChurnPlan { nodes: 40, chunks: 400_000, adds_a_day: 20.0, ..plan() };
     let printed = run(&plan);
     assert_eq!(printed, run(&plan));
-    assert_ne!(printed, run(&Plan { seed: 2, ..plan.clone() }));
+    assert_ne!(printed, run(&ChurnPlan { seed: 2, ..plan.clone() }));
     let first: Vec<&str> = printed.lines().filter_map(|line| line.split('=').next()).take(10).collect();
     let names = [
         "lost",
@@ -37,10 +37,10 @@ fn the_same_seed_prints_the_same_and_another_another() {
 }
 
 #[test]
-fn departures_alone_move_what_was_lost() {
+fn departures_move_only_the_lost_bytes() {
     let quiet =
-        Plan { restarts_a_day: 0.0, sleepers: 0.0, wipes_a_day: 0.0, full_a_day: 0.0, adds_a_day: 0.0, ..plan() };
-    let printed = run(&Plan { departures_a_day: 6.0, joins: 0.0, ..quiet });
+        ChurnPlan { restarts_a_day: 0.0, sleepers: 0.0, wipes_a_day: 0.0, full_a_day: 0.0, adds_a_day: 0.0, ..plan() };
+    let printed = run(&ChurnPlan { departures_a_day: 6.0, joins: 0.0, ..quiet });
     assert_eq!((value(&printed, "departed"), value(&printed, "lost")), (6.0, 0.0));
     let moved = value(&printed, "moved_per_lost");
     assert!((0.95..=1.05).contains(&moved), "{printed}");
@@ -49,9 +49,9 @@ fn departures_alone_move_what_was_lost() {
 }
 
 #[test]
-fn theory_is_the_chain_of_copies() {
+fn expected_losses_match_the_markov_model() {
     // One failure in ten days, repair takes a tenth of a day, three copies: 3 × 0.1 × 0.01².
     let expected = expected_losses(1e6, 10.0, 3, 0.1, 0.1);
     assert!((expected / (1e7 * 3.0 * 0.1 * 1e-4) - 1.0).abs() < 1e-9, "{expected}");
-    assert_eq!(expected_losses(10.0, 1.0, 1, 0.5, 7.0), 5.0, "one copy goes with its node");
+    assert_eq!(expected_losses(10.0, 1.0, 1, 0.5, 7.0), 5.0, "a single copy is lost with its node");
 }

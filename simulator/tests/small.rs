@@ -1,17 +1,17 @@
-//! Small networks, shaken: two hundred seeds, each a few dozen things that happen in three days.
+//! Random traces on small networks: 200 seeds, each with a few dozen events over three days.
 
 use std::ops::Range;
 
 use p2p_simulator::{trace::Trace, world::quick_settings};
 
-/// One seed alone: `P2P_TEST_SEED=… cargo test -p p2p-simulator --test small first`.
-fn seed_of_environment() -> Option<u64> {
+/// Reads the seed for a single run: `P2P_TEST_SEED=… cargo test -p p2p-simulator --test small first`.
+fn seed_from_env() -> Option<u64> {
     std::env::var("P2P_TEST_SEED").ok().and_then(|seed| seed.parse().ok())
 }
 
-/// Nothing promised is lost, nothing removed stays, and there is quiet after all that changes.
+/// Checks that no live chunk is lost, no removed chunk remains, and the network settles.
 fn run(seeds: Range<u64>) {
-    for seed in seed_of_environment().map_or(seeds, |seed| seed..seed + 1) {
+    for seed in seed_from_env().map_or(seeds, |seed| seed..seed + 1) {
         let settings = quick_settings();
         let trace = Trace::small(seed, &settings);
         if let Some(violation) = trace.run(settings, false).violation {
@@ -20,7 +20,7 @@ fn run(seeds: Range<u64>) {
             panic!(
                 "seed {seed}: {violation}\nsmaller: {} nodes, {:#?}\n{}\n{}",
                 shrunk.nodes,
-                shrunk.happenings,
+                shrunk.events,
                 outcome.violation.unwrap_or_default(),
                 outcome.log.join("\n")
             );
@@ -28,7 +28,7 @@ fn run(seeds: Range<u64>) {
     }
 }
 
-// Four tests, so that the cores of a machine share them.
+// The seeds are split into four tests so that they run in parallel.
 
 #[test]
 fn the_first_fifty_seeds() {
@@ -51,9 +51,9 @@ fn the_fourth_fifty_seeds() {
 }
 
 #[test]
-#[ignore = "prints what each of many seeds does; by hand"]
+#[ignore = "prints the result of each seed; run manually"]
 fn survey() {
-    for seed in seed_of_environment().map_or(0..200, |seed| seed..seed + 1) {
+    for seed in seed_from_env().map_or(0..200, |seed| seed..seed + 1) {
         let settings = quick_settings();
         let trace = Trace::small(seed, &settings);
         let started = std::time::Instant::now();

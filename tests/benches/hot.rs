@@ -1,4 +1,4 @@
-//! The paths that every byte or every chunk takes, one by one: `cargo bench -p p2p-tests`. `cargo test` runs each once.
+//! Microbenchmarks of the per-byte and per-chunk paths: `cargo bench -p p2p-tests`. `cargo test` runs each once.
 
 use std::{hint::black_box, path::Path, time::Duration};
 
@@ -6,23 +6,23 @@ use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use libp2p::identity::Keypair;
 use p2p_node::{
-    service::{transfer::Transfer, wanted::Wanted, worker::Workers},
+    service::{references::ReferenceTable, transfer::TransferService, worker::Workers},
     store::Store,
 };
 use p2p_protocol::{
     Chunk, Codec, Key,
     chunker::{Chunker, ChunkerKind},
-    dag::{FileBuilder, Link, Metadata, decode},
-    placement::{Candidate, EXTRA_CANDIDATES},
+    dag::{DagLink, FileBuilder, FileMetadata, decode},
+    placement::{EXTRA_CANDIDATES, KeyedPeer},
     ranking::Ranking,
     wire::{
-        frame::{HEADER_BYTES, Header},
-        transfer::{Message, limit},
+        frame::{FrameHeader, HEADER_BYTES},
+        transfer::{TransferMessage, limit},
     },
 };
 use p2p_tests::{
     process::tree,
-    swarm::{Options, Swarm, mesh},
+    swarm::{SwarmOptions, TestSwarm, mesh},
 };
 use tokio::runtime::Runtime;
 
@@ -30,11 +30,11 @@ use tokio::runtime::Runtime;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const MIB: usize = 1 << 20;
-/// Nothing here is about capacity.
+/// Large enough never to be reached.
 const CAPACITY_BYTES: u64 = 1 << 40;
 
-fn cutting(criterion: &mut Criterion) {
-    let content = tree::noise(1, 8 * MIB);
+fn chunking(criterion: &mut Criterion) {
+    let content = tree::seeded_bytes(1, 8 * MIB);
     let mut group = criterion.benchmark_group("chunker");
     group.throughput(Throughput::Bytes(content.len() as u64));
     for (name, kind) in [("fixed", ChunkerKind::Fixed { bytes: MIB as u32 }), ("fastcdc", ChunkerKind::FastCdc)] {
@@ -56,10 +56,10 @@ fn cutting(criterion: &mut Criterion) {
 }
 
 fn dags(criterion: &mut Criterion) {
-    let leaf = Link::leaf(&Chunk::new(Codec::Raw, vec![1; 1000]).expect("it is short"));
+    let leaf = DagLink::leaf(&Chunk::new(Codec::Raw, vec![1; 1000]).expect("it is short"));
     let build = || {
-        let (mut file, mut nodes) = (FileBuilder::new(Metadata::default()), Vec::new());
-        (0..1000).for_each(|_| file.leaf(leaf, &mut nodes));
+        let (mut file, mut nodes) = (FileBuilder::new(FileMetadata::default()), Vec::new());
+        (0..1000).for_each(|_| file.add_leaf(leaf, &mut nodes));
         file.finish(&mut nodes);
         nodes.pop().expect("it has a root")
     };
@@ -69,14 +69,14 @@ fn dags(criterion: &mut Criterion) {
 }
 
 fn frames(criterion: &mut Criterion) {
-    let chunk = Bytes::from(tree::noise(2, MIB));
+    let chunk = Bytes::from(tree::seeded_bytes(2, MIB));
     criterion.bench_function("frame/a chunk there and back", |bencher| {
         bencher.iter(|| {
             let mut head = Vec::new();
-            let payload = Message::Chunk(chunk.clone()).encode(7, &mut head);
+            let payload = TransferMessage::Chunk(chunk.clone()).encode(7, &mut head);
             let (header, _) = head.split_first_chunk::<HEADER_BYTES>().expect("it begins with a header");
-            let header = Header::decode(header, limit).expect("it is one");
-            Message::decode(header.kind, payload)
+            let header = FrameHeader::decode(header, limit).expect("it is one");
+            TransferMessage::decode(header.kind, payload)
         });
     });
 }
@@ -92,10 +92,10 @@ fn stores(criterion: &mut Criterion) {
     let mut seed = 0;
     let mut chunk = || {
         seed += 1;
-        Chunk::new(Codec::Raw, tree::noise(seed, MIB)).expect("it is no longer than a chunk")
+        Chunk::new(Codec::Raw, tree::seeded_bytes(seed, MIB)).expect("it is no longer than a chunk")
     };
     let known = chunk();
-    runtime.block_on(store.put(known.clone())).expect("there is room");
+    runtime.block_on(store.put(known.clone())).expect("enough space");
     let mut group = criterion.benchmark_group("store");
     group.throughput(Throughput::Bytes(MIB as u64));
     group.bench_function("append", |bencher| {
@@ -106,30 +106,31 @@ fn stores(criterion: &mut Criterion) {
     runtime.block_on(store.close()).expect("all of it is on the disk");
 }
 
-/// A session between two nodes whose connection is a channel in memory: TLS, the muxer, frames and hashing.
+/// Measures a fetch between two nodes over an in-memory connection: TLS, muxer, framing and hashing.
 fn sessions(criterion: &mut Criterion) {
     let runtime = Runtime::new().expect("a runtime");
     let workers = Workers::default();
-    let serve = async |swarm: &Swarm| {
+    let serve = async |swarm: &TestSwarm| {
         let store = Store::in_memory(CAPACITY_BYTES);
-        let wanted = Wanted::open(store.clone()).expect("it opens");
-        let layer = workers.layer();
-        let transfer = Transfer::start(swarm.network.clone(), store.clone(), wanted, "bench", true, &layer).await;
+        let references = ReferenceTable::open(store.clone()).expect("it opens");
+        let tasks = workers.group();
+        let transfer =
+            TransferService::start(swarm.network.clone(), store.clone(), references, "bench", true, &tasks).await;
         (store, transfer.expect("streams are accepted"))
     };
-    let chunk = Chunk::new(Codec::Raw, tree::noise(3, MIB)).expect("it is no longer than a chunk");
+    let chunk = Chunk::new(Codec::Raw, tree::seeded_bytes(3, MIB)).expect("it is no longer than a chunk");
     let cid = *chunk.cid();
-    let (swarms, asking) = runtime.block_on(async {
-        let swarms = mesh(2, &Options::default()).await;
+    let (swarms, client) = runtime.block_on(async {
+        let swarms = mesh(2, &SwarmOptions::default()).await;
         let (store, _serving) = serve(&swarms[0]).await;
-        store.put(chunk).await.expect("there is room");
-        let (_, asking) = serve(&swarms[1]).await;
-        (swarms, asking)
+        store.put(chunk).await.expect("enough space");
+        let (_, client) = serve(&swarms[1]).await;
+        (swarms, client)
     });
     let mut group = criterion.benchmark_group("session");
     group.throughput(Throughput::Bytes(MIB as u64));
     group.bench_function("fetch a chunk", |bencher| {
-        bencher.iter(|| runtime.block_on(asking.fetch(swarms[0].id(), cid)).expect("it answers").expect("it has it"));
+        bencher.iter(|| runtime.block_on(client.fetch(swarms[0].id(), cid)).expect("it answers").expect("it has it"));
     });
     group.finish();
     runtime.block_on(async {
@@ -140,8 +141,8 @@ fn sessions(criterion: &mut Criterion) {
 }
 
 fn placement(criterion: &mut Criterion) {
-    let everybody = (0..1000).map(|_| Candidate::from(Keypair::generate_ed25519().public().to_peer_id()));
-    let ranking = Ranking::new(everybody);
+    let candidates = (0..1000).map(|_| KeyedPeer::from(Keypair::generate_ed25519().public().to_peer_id()));
+    let ranking = Ranking::new(candidates);
     let mut number = 0_u64;
     criterion.bench_function("placement/the nearest of 1000", |bencher| {
         bencher.iter(|| {
@@ -153,8 +154,8 @@ fn placement(criterion: &mut Criterion) {
 
 criterion_group! {
     name = hot;
-    // Short: a disk is written to, and who compares runs it twice.
+    // Runs are short, because they write to disk and a comparison needs two.
     config = Criterion::default().sample_size(20).warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(2));
-    targets = cutting, dags, frames, stores, sessions, placement
+    targets = chunking, dags, frames, stores, sessions, placement
 }
 criterion_main!(hot);

@@ -1,25 +1,25 @@
-//! An allocator that counts what it is asked for: a buffer more for each frame, or a chunk that is copied, is seen whatever
-//! the machine.
+//! An allocator that counts allocated bytes, so that tests detect extra buffers and copies independently of machine
+//! speed.
 
 use std::{
     alloc::{GlobalAlloc, Layout},
     sync::atomic::{AtomicU64, Ordering},
 };
 
-/// Hands on to `A`, and counts.
+/// Wraps the allocator `A` and counts the bytes requested from it.
 #[derive(Debug)]
-pub struct Counting<A> {
+pub struct CountingAllocator<A> {
     allocator: A,
     bytes: AtomicU64,
 }
 
-impl<A> Counting<A> {
-    /// Nothing is counted yet.
+impl<A> CountingAllocator<A> {
+    /// Wraps `allocator`, with the count at zero.
     pub const fn new(allocator: A) -> Self {
         Self { allocator, bytes: AtomicU64::new(0) }
     }
 
-    /// Bytes that were ever asked for; what grows counts again whole, because it may be copied.
+    /// Returns the total bytes requested. A reallocation counts in full, because it may copy.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -29,9 +29,9 @@ impl<A> Counting<A> {
     }
 }
 
-// SAFETY: each call goes to an allocator as it came.
+// SAFETY: every call is forwarded unchanged to the wrapped allocator.
 #[allow(unsafe_code)]
-unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
+unsafe impl<A: GlobalAlloc> GlobalAlloc for CountingAllocator<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         self.count(layout.size());
         unsafe { self.allocator.alloc(layout) }

@@ -1,8 +1,7 @@
-//! What every network below a [`Network`] handle must do, real swarms and the simulated network alike.
+//! Conformance checks for every [`Network`] implementation: real swarms and the simulated network.
 //!
-//! Each function takes the handles of nodes that are all connected with each other, two at least, and panics where
-//! an expectation is not met. They use protocols and topics of their own names, so they can run one after another.
-//! Waiting is for conditions, by tokio's clock, which may be paused.
+//! Each check takes the handles of at least two fully connected nodes and panics on failure. Each uses its own
+//! protocols and topics, so they can run in sequence. All waiting uses tokio's clock, which may be paused.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -12,58 +11,59 @@ use std::{
 use bytes::Bytes;
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use libp2p::PeerId;
-use p2p_node::net::{GossipMessage, Inbound, NetError, Network, PeerTable, Source, Verdict};
+use p2p_node::net::{GossipMessage, GossipVerdict, InboundStream, NetError, Network, PeerSource, PeerTable};
 use sha2::{Digest as _, Sha256};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
 };
 
-/// How long anything may take before an expectation counts as not met.
-const LIMIT: Duration = Duration::from_secs(60);
-/// After so long without a message none is expected any more.
-const QUIET: Duration = Duration::from_millis(1500);
+/// Time after which any wait fails the check.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Silence after which no further message is expected.
+const QUIET_PERIOD: Duration = Duration::from_millis(1500);
 
-async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
-    match timeout(LIMIT, work).await {
+async fn with_timeout<T>(what: &str, work: impl Future<Output = T>) -> T {
+    match timeout(TIMEOUT, work).await {
         Ok(done) => done,
-        Err(_) => panic!("not within {LIMIT:?}: {what}"),
+        Err(_) => panic!("timed out after {TIMEOUT:?} waiting for: {what}"),
     }
 }
 
 async fn until(network: &Network, what: &str, mut condition: impl FnMut(&PeerTable) -> bool) {
     let mut peers = network.peers();
-    within(what, peers.wait_for(|table| condition(table))).await.expect("the node runs");
+    with_timeout(what, peers.wait_for(|table| condition(table))).await.expect("the node runs");
 }
 
-/// Opens a stream; a protocol that was just announced may not be known to the peer yet.
+/// Opens a stream, retrying while a newly registered protocol is still unknown to the peer.
 async fn open(from: &Network, to: PeerId, protocol: &str) -> p2p_node::net::Stream {
     let start = Instant::now();
     loop {
         match from.open_stream(to, protocol).await {
             Ok(stream) => return stream,
-            Err(NetError::Unsupported { .. }) if start.elapsed() < LIMIT => sleep(Duration::from_millis(20)).await,
+            Err(NetError::Unsupported { .. }) if start.elapsed() < TIMEOUT => sleep(Duration::from_millis(20)).await,
             Err(error) => panic!("no stream to {to}: {error}"),
         }
     }
 }
 
-/// All of it, on nodes that are all connected.
-pub async fn all(nodes: &[Network]) {
-    tables(nodes).await;
-    closest(nodes).await;
-    streams(nodes).await;
-    crowd(nodes).await;
-    backpressure(nodes).await;
-    gossip(nodes).await;
-    strangers(nodes).await;
-    providers(nodes).await;
+/// Runs all checks that leave the nodes connected.
+pub async fn check_all(nodes: &[Network]) {
+    check_peer_tables(nodes).await;
+    check_closest_peers(nodes).await;
+    check_streams(nodes).await;
+    check_concurrent_streams(nodes).await;
+    check_backpressure(nodes).await;
+    check_gossip(nodes).await;
+    check_dial_errors(nodes).await;
+    check_providers(nodes).await;
 }
 
-/// Every node's table has all others: connected, with an address, an agent, and a first epoch; never itself.
-pub async fn tables(nodes: &[Network]) {
+/// Checks that each peer table lists every other node as connected, with an address, agent and epoch, but not the node
+/// itself.
+pub async fn check_peer_tables(nodes: &[Network]) {
     for node in nodes {
-        until(node, "a table of all others", |table| {
+        until(node, "a complete peer table", |table| {
             nodes.iter().filter(|other| other.local() != node.local()).all(|other| {
                 table.peers.get(&other.local()).is_some_and(|peer| {
                     peer.connected && !peer.addresses.is_empty() && peer.agent.is_some() && peer.epoch > 0
@@ -73,34 +73,34 @@ pub async fn tables(nodes: &[Network]) {
         .await;
         assert!(!node.peers().borrow().peers.contains_key(&node.local()), "a node is not its own peer");
         let other = nodes.iter().find(|other| other.local() != node.local()).expect("two nodes");
-        within("dialling a connected peer", node.dial_peer(other.local())).await.expect("it is connected");
+        with_timeout("dialling a connected peer", node.dial_peer(other.local())).await.expect("already connected");
     }
 }
 
-/// `closest_peers` gives the true nearest, in order, without the asking node; with it, the truth of the whole network.
-pub async fn closest(nodes: &[Network]) {
-    for (place, node) in nodes.iter().enumerate() {
+/// Checks that `closest_peers` returns the true nearest peers in order, excluding the calling node.
+pub async fn check_closest_peers(nodes: &[Network]) {
+    for (index, node) in nodes.iter().enumerate() {
         for number in 0..4_u8 {
-            let preimage = vec![number, u8::try_from(place % 256).unwrap_or(0)];
+            let preimage = vec![number, u8::try_from(index % 256).unwrap_or(0)];
             let target: [u8; 32] = Sha256::digest(&preimage).into();
-            let mut truth: Vec<([u8; 32], PeerId)> = nodes
+            let mut expected: Vec<([u8; 32], PeerId)> = nodes
                 .iter()
                 .filter(|other| other.local() != node.local())
                 .map(|other| {
                     let key: [u8; 32] = Sha256::digest(other.local().to_bytes()).into();
-                    (std::array::from_fn(|place| key[place] ^ target[place]), other.local())
+                    (std::array::from_fn(|index| key[index] ^ target[index]), other.local())
                 })
                 .collect();
-            truth.sort_unstable();
-            let truth: Vec<PeerId> = truth.into_iter().map(|(_, peer)| peer).take(20).collect();
-            let found = within("a lookup", node.closest_peers(preimage)).await.expect("a lookup that ends");
-            assert_eq!(found, truth, "the nearest as {} sees them", node.local());
+            expected.sort_unstable();
+            let expected: Vec<PeerId> = expected.into_iter().map(|(_, peer)| peer).take(20).collect();
+            let found = with_timeout("a lookup", node.closest_peers(preimage)).await.expect("lookup");
+            assert_eq!(found, expected, "nearest peers of {}", node.local());
         }
     }
 }
 
-/// Bytes go both ways over a stream, in order, and its end is seen; the acceptor learns who opened it.
-pub async fn streams(nodes: &[Network]) {
+/// Checks that a stream delivers bytes in order in both directions, signals its end, and identifies its opener.
+pub async fn check_streams(nodes: &[Network]) {
     let (opener, acceptor) = (&nodes[0], &nodes[1]);
     let protocol = "/p2p-node/test/contract-echo/1";
     let mut inbound = acceptor.accept_streams(protocol, 4).await.expect("a free protocol");
@@ -111,12 +111,12 @@ pub async fn streams(nodes: &[Network]) {
         writing.close().await.expect("a clean end");
         peer
     });
-    let stream = within("a stream", open(opener, acceptor.local(), protocol)).await;
+    let stream = with_timeout("a stream", open(opener, acceptor.local(), protocol)).await;
     let (mut reading, mut writing) = futures::AsyncReadExt::split(stream);
     let sent: Vec<u8> = (0..3_000_000_u32).map(|n| n.to_le_bytes()[0] ^ n.to_le_bytes()[1]).collect();
     let mut back = Vec::new();
     let to_send = sent.clone();
-    let (wrote, read) = within("an echo", async {
+    let (wrote, read) = with_timeout("an echo", async {
         tokio::join!(
             async {
                 writing.write_all(&to_send).await?;
@@ -126,18 +126,19 @@ pub async fn streams(nodes: &[Network]) {
         )
     })
     .await;
-    wrote.expect("all written");
-    read.expect("all read");
+    wrote.expect("write");
+    read.expect("read");
     assert_eq!(back.len(), sent.len());
-    assert!(back == sent, "the bytes came back changed");
-    assert_eq!(within("the echo's end", echo).await.expect("no panic"), opener.local());
+    assert!(back == sent, "the echoed bytes differ");
+    assert_eq!(with_timeout("the echo's end", echo).await.expect("no panic"), opener.local());
 }
 
-/// Many streams opened at once by every node all arrive, though the acceptor is slow.
-pub async fn crowd(nodes: &[Network]) {
+/// Checks that streams opened concurrently by many nodes all reach a slow acceptor.
+pub async fn check_concurrent_streams(nodes: &[Network]) {
     let acceptor = &nodes[0];
     let protocol = "/p2p-node/test/contract-crowd/1";
-    let mut inbound: mpsc::Receiver<Inbound> = acceptor.accept_streams(protocol, 8).await.expect("a free protocol");
+    let mut inbound: mpsc::Receiver<InboundStream> =
+        acceptor.accept_streams(protocol, 8).await.expect("a free protocol");
     let each = 8_u8;
     let mut openers = tokio::task::JoinSet::new();
     for (number, node) in nodes.iter().enumerate().skip(1).take(8) {
@@ -147,178 +148,192 @@ pub async fn crowd(nodes: &[Network]) {
                 let mut stream = open(&node, to, protocol).await;
                 stream.write_all(&[u8::try_from(number).unwrap_or(0), count]).await.expect("a written stream");
                 stream.close().await.expect("a closed stream");
-                stream.read_to_end(&mut Vec::new()).await.expect("the end of the other side");
+                stream.read_to_end(&mut Vec::new()).await.expect("read");
             });
         }
     }
     let expected = openers.len();
     let mut seen = HashSet::new();
     while seen.len() < expected {
-        let (_, mut stream) = within("all streams", inbound.recv()).await.expect("the acceptor lives");
-        let mut said = Vec::new();
-        within("a stream's bytes", stream.read_to_end(&mut said)).await.expect("a readable stream");
-        assert!(seen.insert(said), "a stream came twice");
+        let (_, mut stream) = with_timeout("all streams", inbound.recv()).await.expect("an inbound stream");
+        let mut payload = Vec::new();
+        with_timeout("a stream's bytes", stream.read_to_end(&mut payload)).await.expect("a readable stream");
+        assert!(seen.insert(payload), "a stream arrived twice");
         stream.close().await.expect("a clean end");
     }
-    while let Some(done) = within("all openers", openers.join_next()).await {
+    while let Some(done) = with_timeout("all openers", openers.join_next()).await {
         done.expect("an opener that succeeds");
     }
 }
 
-/// A reader that does not read stops the writer: nothing between them takes bytes without end.
-pub async fn backpressure(nodes: &[Network]) {
+/// Checks that a stalled reader blocks the writer, so no buffer between them is unbounded.
+pub async fn check_backpressure(nodes: &[Network]) {
     let (opener, acceptor) = (&nodes[0], &nodes[1]);
     let protocol = "/p2p-node/test/contract-pressure/1";
     let mut inbound = acceptor.accept_streams(protocol, 1).await.expect("a free protocol");
-    let mut writing = within("a stream", open(opener, acceptor.local(), protocol)).await;
-    let (_, mut reading) = within("the stream", inbound.recv()).await.expect("a stream");
+    let mut writing = with_timeout("a stream", open(opener, acceptor.local(), protocol)).await;
+    let (_, mut reading) = with_timeout("the stream", inbound.recv()).await.expect("a stream");
     let piece = vec![7_u8; 256 * 1024];
     let mut written = 0_usize;
-    let mut torn = 0_usize;
+    let mut buffered = 0_usize;
     while let Ok(result) = timeout(Duration::from_secs(2), writing.write(&piece)).await {
         written += result.expect("an open stream");
-        assert!(written < 512 * 1024 * 1024, "half a GiB was taken without a reader");
-        torn = written;
+        assert!(written < 512 * 1024 * 1024, "512 MiB were buffered without a reader");
+        buffered = written;
     }
-    assert!(torn > 0, "nothing could be written at all");
-    let mut left = torn;
+    assert!(buffered > 0, "nothing could be written at all");
+    let mut left = buffered;
     let mut buffer = vec![0; 256 * 1024];
     while left > 0 {
-        let read = within("what was written", reading.read(&mut buffer)).await.expect("an open stream");
+        let read = with_timeout("the buffered bytes", reading.read(&mut buffer)).await.expect("an open stream");
         assert!(read > 0 && buffer[..read].iter().all(|byte| *byte == 7));
         left -= read;
     }
 }
 
-fn judge(mut messages: mpsc::Receiver<GossipMessage>, verdict: Verdict) -> mpsc::UnboundedReceiver<(PeerId, Bytes)> {
-    // Unbounded: a test's handful of messages.
-    let (heard, hearing) = mpsc::unbounded_channel();
+fn spawn_validator(
+    mut messages: mpsc::Receiver<GossipMessage>,
+    verdict: GossipVerdict,
+) -> mpsc::UnboundedReceiver<(PeerId, Bytes)> {
+    // The channel can be unbounded, because a test sends only a few messages.
+    let (received, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         while let Some(message) = messages.recv().await {
             let _ = message.verdict.send(verdict);
-            let _ = heard.send((message.from, message.data));
+            let _ = received.send((message.from, message.data));
         }
     });
-    hearing
+    receiver
 }
 
-/// What one node says reaches every other that accepts it, once each, and not itself.
-pub async fn gossip(nodes: &[Network]) {
+/// Checks that a gossip message reaches every other subscriber exactly once, but not its publisher.
+pub async fn check_gossip(nodes: &[Network]) {
     let topic = "/p2p-node/test/contract-gossip/1";
-    let mut ears = Vec::new();
+    let mut subscribers = Vec::new();
     for node in nodes {
-        ears.push(judge(node.subscribe(topic, 64).await.expect("a free topic"), Verdict::Accept));
+        subscribers
+            .push(spawn_validator(node.subscribe(topic, 64).await.expect("a free topic"), GossipVerdict::Accept));
     }
-    // Said at once: subscriptions may still be on their way.
+    // The nodes publish immediately, while subscriptions may still be propagating.
     let count = nodes.len().min(4);
     for (number, node) in nodes.iter().take(count).enumerate() {
-        node.publish(topic, Bytes::from(format!("message {number}"))).await.expect("a message that is taken");
+        node.publish(topic, Bytes::from(format!("message {number}"))).await.expect("publish");
     }
-    for (place, ear) in ears.iter_mut().enumerate() {
+    for (index, subscriber) in subscribers.iter_mut().enumerate() {
         let expected: BTreeSet<Bytes> =
-            (0..count).filter(|number| *number != place).map(|n| Bytes::from(format!("message {n}"))).collect();
-        let mut heard = BTreeSet::new();
-        while heard.len() < expected.len() {
-            let (_, data) = within("the messages of all", ear.recv()).await.expect("a node that listens");
-            assert!(heard.insert(data.clone()), "{data:?} came twice");
+            (0..count).filter(|number| *number != index).map(|n| Bytes::from(format!("message {n}"))).collect();
+        let mut received = BTreeSet::new();
+        while received.len() < expected.len() {
+            let (_, data) = with_timeout("all gossip messages", subscriber.recv()).await.expect("open subscription");
+            assert!(received.insert(data.clone()), "{data:?} arrived twice");
         }
-        assert_eq!(heard, expected);
+        assert_eq!(received, expected);
     }
-    sleep(QUIET).await;
-    for ear in &mut ears {
-        assert!(ear.try_recv().is_err(), "a message came twice");
+    sleep(QUIET_PERIOD).await;
+    for subscriber in &mut subscribers {
+        assert!(subscriber.try_recv().is_err(), "a message arrived twice");
     }
 }
 
-/// What a node in the middle accepts goes on to the next, and what it rejects does not. Of three nodes: the first and the
-/// last refuse each other from here on, so that what one says reaches the other only through the middle.
-pub async fn rejected(nodes: &[Network]) {
-    let [left, middle, right] = nodes else { panic!("a line has three nodes") };
-    left.ban(right.local(), LIMIT * 10, "a test").await;
-    right.ban(left.local(), LIMIT * 10, "a test").await;
+/// Checks that accepted gossip is forwarded and rejected gossip is not. Takes three nodes. The first and last ban each
+/// other from here on, so messages between them must pass through the middle node.
+pub async fn check_gossip_rejection(nodes: &[Network]) {
+    let [left, middle, right] = nodes else { panic!("this check needs exactly three nodes") };
+    left.ban(right.local(), TIMEOUT * 10, "a test").await;
+    right.ban(left.local(), TIMEOUT * 10, "a test").await;
     for (end, other) in [(left, right), (right, left)] {
         let is = |table: &PeerTable, peer: PeerId| table.peers.get(&peer).is_some_and(|entry| entry.connected);
-        until(end, "a line", |table| is(table, middle.local()) && !is(table, other.local())).await;
+        until(end, "a line topology", |table| is(table, middle.local()) && !is(table, other.local())).await;
     }
     let topic = "/p2p-node/test/contract-reject/1";
     let mut at_middle = middle.subscribe(topic, 8).await.expect("a free topic");
     let mut at_right = right.subscribe(topic, 8).await.expect("a free topic");
     let start = Instant::now();
-    // Until the middle knows that the right one listens, it has nobody to forward to.
+    // The middle node forwards nothing until it has seen the right node's subscription.
     for number in 0_u32.. {
-        assert!(start.elapsed() < LIMIT, "nothing was forwarded");
-        left.publish(topic, Bytes::from(format!("said {number}"))).await.expect("a message that is taken");
-        let heard = within("the message", at_middle.recv()).await.expect("a node that listens");
-        assert_eq!(heard.from, left.local());
-        heard.verdict.send(Verdict::Accept).expect("it is waited for");
-        if let Ok(heard) = timeout(QUIET, at_right.recv()).await {
-            assert_eq!(heard.expect("a node that listens").from, middle.local());
+        assert!(start.elapsed() < TIMEOUT, "nothing was forwarded");
+        left.publish(topic, Bytes::from(format!("said {number}"))).await.expect("publish");
+        let received = with_timeout("the message", at_middle.recv()).await.expect("open subscription");
+        assert_eq!(received.from, left.local());
+        received.verdict.send(GossipVerdict::Accept).expect("send verdict");
+        if let Ok(received) = timeout(QUIET_PERIOD, at_right.recv()).await {
+            assert_eq!(received.expect("open subscription").from, middle.local());
             break;
         }
     }
-    while timeout(QUIET, at_right.recv()).await.is_ok() {}
-    // The way is known to be open: only the verdict keeps this one from it.
-    left.publish(topic, Bytes::from_static(b"nonsense")).await.expect("a message that is taken");
-    let heard = within("the message", at_middle.recv()).await.expect("a node that listens");
-    heard.verdict.send(Verdict::Reject).expect("it is waited for");
-    assert!(timeout(2 * QUIET, at_right.recv()).await.is_err(), "what was rejected was forwarded");
-    // And whoever passed it on is refused.
-    until(middle, "the left one gone", |table| !table.peers.get(&left.local()).is_some_and(|peer| peer.connected))
-        .await;
-    assert!(within("the refused", middle.dial_peer(left.local())).await.is_err(), "it came back");
+    while timeout(QUIET_PERIOD, at_right.recv()).await.is_ok() {}
+    // Forwarding works now, so only the verdict can stop this message.
+    left.publish(topic, Bytes::from_static(b"nonsense")).await.expect("publish");
+    let received = with_timeout("the message", at_middle.recv()).await.expect("open subscription");
+    received.verdict.send(GossipVerdict::Reject).expect("send verdict");
+    assert!(timeout(2 * QUIET_PERIOD, at_right.recv()).await.is_err(), "a rejected message was forwarded");
+    // The sender of the rejected message is banned.
+    until(middle, "the left node to disconnect", |table| {
+        !table.peers.get(&left.local()).is_some_and(|peer| peer.connected)
+    })
+    .await;
+    assert!(
+        with_timeout("a dial to the banned peer", middle.dial_peer(left.local())).await.is_err(),
+        "the banned peer reconnected"
+    );
 }
 
-/// A peer that nobody knows is unreachable, an address where nobody is too, and a protocol that nobody takes is
-/// unsupported; a node cannot dial itself.
-pub async fn strangers(nodes: &[Network]) {
+/// Checks the errors for an unknown peer, an unused address, an unsupported protocol, and a node that dials itself.
+pub async fn check_dial_errors(nodes: &[Network]) {
     let node = &nodes[0];
     let stranger = PeerId::random();
-    let dialled = within("a stranger", node.dial_peer(stranger)).await;
+    let dialled = with_timeout("a dial to an unknown peer", node.dial_peer(stranger)).await;
     assert!(matches!(dialled, Err(NetError::Unreachable { .. })), "{dialled:?}");
-    let opened = within("a stranger", node.open_stream(stranger, "/p2p-node/test/none/1")).await.map(drop);
+    let opened =
+        with_timeout("a dial to an unknown peer", node.open_stream(stranger, "/p2p-node/test/none/1")).await.map(drop);
     assert!(matches!(opened, Err(NetError::Unreachable { .. })), "{opened:?}");
-    let nobody = "/memory/18446744073709551615".parse().expect("a multiaddr");
-    let dialled = within("nobody's address", node.dial(nobody, Source::Manual)).await;
+    let unused_address = "/memory/18446744073709551615".parse().expect("a multiaddr");
+    let dialled = with_timeout("a dial to an unused address", node.dial(unused_address, PeerSource::Manual)).await;
     assert!(matches!(dialled, Err(NetError::Unreachable { .. })), "{dialled:?}");
-    let opened = within("no protocol", node.open_stream(nodes[1].local(), "/p2p-node/test/none/1")).await.map(drop);
+    let opened = with_timeout(
+        "a stream of an unsupported protocol",
+        node.open_stream(nodes[1].local(), "/p2p-node/test/none/1"),
+    )
+    .await
+    .map(drop);
     assert!(matches!(opened, Err(NetError::Unsupported { .. })), "{opened:?}");
-    let itself = within("itself", node.dial_peer(node.local())).await;
+    let itself = with_timeout("itself", node.dial_peer(node.local())).await;
     assert!(itself.is_err(), "a node is not its own peer");
 }
 
-/// Who announced a root is found from everywhere; of another root nobody is.
-pub async fn providers(nodes: &[Network]) {
+/// Checks that every node finds the providers of an announced root, and none for another root.
+pub async fn check_providers(nodes: &[Network]) {
     let root = b"contract root".to_vec();
     let announcers: BTreeSet<PeerId> = nodes.iter().take(2).map(Network::local).collect();
     for node in nodes.iter().take(2) {
-        within("an announcement", node.provide(root.clone())).await.expect("an announcement that is taken");
+        with_timeout("an announcement", node.provide(root.clone())).await.expect("provide");
     }
     for node in nodes {
         let start = Instant::now();
         loop {
-            let found = within("a lookup", node.providers(root.clone())).await.expect("a lookup that ends");
+            let found = with_timeout("a lookup", node.providers(root.clone())).await.expect("lookup");
             if found.into_iter().collect::<BTreeSet<_>>() == announcers {
                 break;
             }
-            assert!(start.elapsed() < LIMIT, "the announcement did not spread");
+            assert!(start.elapsed() < TIMEOUT, "the announcement did not spread");
             sleep(Duration::from_millis(50)).await;
         }
-        let none = within("a lookup", node.providers(b"another root".to_vec())).await.expect("a lookup that ends");
+        let none = with_timeout("a lookup", node.providers(b"another root".to_vec())).await.expect("lookup");
         assert!(none.is_empty());
     }
 }
 
-/// A node that is refused is disconnected and cannot come back. Ends the connection of the first two nodes for a
-/// minute, so it runs last.
-pub async fn ban(nodes: &[Network]) {
-    let (judge, culprit) = (&nodes[0], &nodes[1]);
+/// Checks that a banned peer is disconnected and cannot reconnect. Must run last, because it separates the first two
+/// nodes for a minute.
+pub async fn check_ban(nodes: &[Network]) {
+    let (banning, banned) = (&nodes[0], &nodes[1]);
     let gone = |table: &PeerTable, peer: PeerId| table.peers.get(&peer).is_none_or(|entry| !entry.connected);
-    judge.ban(culprit.local(), Duration::from_secs(60), "a test").await;
-    until(judge, "the refused one gone", |table| gone(table, culprit.local())).await;
-    until(culprit, "the judge gone", |table| gone(table, judge.local())).await;
-    let dialled = within("a refused peer", judge.dial_peer(culprit.local())).await;
+    banning.ban(banned.local(), Duration::from_secs(60), "a test").await;
+    until(banning, "the banned peer to disconnect", |table| gone(table, banned.local())).await;
+    until(banned, "the banning node to disconnect", |table| gone(table, banning.local())).await;
+    let dialled = with_timeout("a dial to the banned peer", banning.dial_peer(banned.local())).await;
     assert!(matches!(dialled, Err(NetError::Unreachable { .. })), "{dialled:?}");
-    let dialled = within("the judge", culprit.dial_peer(judge.local())).await;
-    assert!(dialled.is_err(), "the refused one came back");
-    assert!(gone(&judge.peers().borrow(), culprit.local()));
+    let dialled = with_timeout("a dial from the banned peer", banned.dial_peer(banning.local())).await;
+    assert!(dialled.is_err(), "the banned peer reconnected");
+    assert!(gone(&banning.peers().borrow(), banned.local()));
 }

@@ -1,4 +1,4 @@
-//! Harnesses: what the suites of this package are built from.
+//! Test harnesses shared by the suites of this package.
 
 pub mod allocations;
 pub mod browser;
@@ -6,5 +6,5 @@ pub mod chaos;
 pub mod contract;
 pub mod http;
 pub mod process;
+pub mod sessions;
 pub mod swarm;
-pub mod turns;

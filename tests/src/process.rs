@@ -1,11 +1,11 @@
-//! Real processes: daemons and their command line, started, watched, broken and removed by a test.
+//! Harness for tests that run real daemons and commands.
 //!
-//! A suite names the binary once, `const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));`, and
-//! starts from there: [`Program::daemon`], [`Program::cluster`], [`Program::run`]. Everything is safe to run side by
-//! side: directories are fresh, ports are the system's, and nothing of a run outlives it, not even when it is
-//! killed ([`reaper`]).
+//! A suite names the binary once, `const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));`, and then
+//! calls [`Program::daemon`], [`Program::cluster`] or [`Program::run`]. Tests can run in parallel: directories are
+//! fresh and the OS assigns the ports. A run is cleaned up even if it is killed ([`reaper`]).
 
 pub mod cluster;
+mod commands;
 pub mod daemon;
 pub mod evil;
 pub mod fixture;
@@ -18,14 +18,13 @@ pub mod placement;
 pub mod prometheus;
 pub mod reaper;
 pub mod routers;
-pub mod speeds;
-pub mod sybil;
-pub mod tree;
 #[cfg(target_os = "linux")]
-pub mod unit;
-mod verbs;
+pub mod seccomp;
+pub mod sybil;
+pub mod timing;
+pub mod tree;
 pub mod wait;
-mod watching;
+mod watcher;
 
 use std::{
     ffi::OsStr,
@@ -36,33 +35,33 @@ use std::{
 use p2p_protocol::admission::{JoinCode, Membership, Secret};
 
 pub use cluster::Cluster;
-pub use daemon::{Daemon, Options};
-pub use output::{Output, text, utf8};
-pub use reaper::Scratch;
-pub use wait::{LONG, until};
-pub use watching::Watching;
+pub use daemon::{Daemon, DaemonOptions};
+pub use output::{CommandOutput, text, utf8};
+pub use reaper::ScratchDir;
+pub use wait::{TIMEOUT, wait_until};
+pub use watcher::Watcher;
 
 /// The binary that the tests run.
 #[derive(Clone, Copy, Debug)]
 pub struct Program(pub &'static str);
 
 impl Program {
-    /// How a daemon is started; nothing is until [`Options::start`].
-    pub fn daemon(self) -> Options {
-        Options::new(self)
+    /// Returns the default daemon options. Nothing runs until [`DaemonOptions::start`].
+    pub fn daemon(self) -> DaemonOptions {
+        DaemonOptions::new(self)
     }
 
-    /// The one to measure: that of the environment variable `P2P_NODE`, a whole path, or this one.
-    pub fn to_measure(self) -> Self {
+    /// Returns the binary to benchmark: the absolute path in `P2P_NODE` if set, otherwise `self`.
+    pub fn for_benchmark(self) -> Self {
         std::env::var("P2P_NODE").map_or(self, |path| Self(Box::leak(path.into_boxed_str())))
     }
 
-    /// `nodes` daemons that know each other.
+    /// Starts a cluster of `nodes` connected daemons.
     pub fn cluster(self, nodes: usize) -> Cluster {
         Cluster::start(self, nodes)
     }
 
-    /// The command `args`, with no data directory named and none to be found by default.
+    /// Builds the command `args` in an isolated environment, without a data directory.
     pub fn command<S: AsRef<OsStr>>(self, args: impl IntoIterator<Item = S>) -> Command {
         let mut command = Command::new(self.0);
         command.args(args);
@@ -70,37 +69,37 @@ impl Program {
         command
     }
 
-    /// Runs `args` to the end against the daemon of `data_dir`.
-    pub fn run_on<S: AsRef<OsStr>>(self, data_dir: &Path, args: impl IntoIterator<Item = S>) -> Output {
+    /// Runs `args` to completion against the daemon of `data_dir`.
+    pub fn run_on<S: AsRef<OsStr>>(self, data_dir: &Path, args: impl IntoIterator<Item = S>) -> CommandOutput {
         let mut command = self.command([OsStr::new("--data-dir"), data_dir.as_os_str()]);
         command.args(args);
-        Output::of(command)
+        CommandOutput::run(command)
     }
 
-    /// Runs `args` to the end, with no data directory named.
-    pub fn run<S: AsRef<OsStr>>(self, args: impl IntoIterator<Item = S>) -> Output {
-        Output::of(self.command(args))
+    /// Runs `args` to completion without a data directory.
+    pub fn run<S: AsRef<OsStr>>(self, args: impl IntoIterator<Item = S>) -> CommandOutput {
+        CommandOutput::run(self.command(args))
     }
 }
 
-/// What the private network is called that daemons are of where a test names none.
-pub const HOME: &str = "main";
+/// Name of the private network that daemons join unless a test names another.
+pub const DEFAULT_NETWORK: &str = "main";
 
-/// What lets a daemon into it.
+/// Returns the join code of the default test network.
 ///
 /// # Panics
-/// Never: the name is a good one.
-pub fn invitation() -> JoinCode {
-    JoinCode::new(Secret::new(*b"the tests' own 1"), HOME, &[]).expect("a good name")
+/// Never: the name is valid.
+pub fn default_join_code() -> JoinCode {
+    JoinCode::new(Secret::new(*b"the tests' own 1"), DEFAULT_NETWORK, &[]).expect("a valid name")
 }
 
-/// The network that a test calls `name`: [`HOME`], or the open one of that name.
+/// Returns the membership of network `name`: private for [`DEFAULT_NETWORK`], otherwise open.
 pub fn membership(name: &str) -> Membership {
-    if name == HOME { Membership::private(invitation().secret()) } else { Membership::open(name) }
+    if name == DEFAULT_NETWORK { Membership::private(default_join_code().secret()) } else { Membership::open(name) }
 }
 
-/// Takes away what a developer's environment would change, gives a home that belongs to the run, and the network of all
-/// tests.
+/// Isolates `command` from the developer's environment, and gives it the test run's home directory and the default join
+/// code.
 pub fn isolate(command: &mut Command) {
     let home = reaper::root();
     command
@@ -115,5 +114,5 @@ pub fn isolate(command: &mut Command) {
             command.env_remove(name);
         }
     }
-    command.env("P2P_NODE_JOIN", invitation().to_text().as_str());
+    command.env("P2P_NODE_JOIN", default_join_code().to_text().as_str());
 }

@@ -3,44 +3,44 @@
 use std::time::Duration;
 
 use libp2p::{Multiaddr, PeerId, identity::Keypair};
-use p2p_node::net::{self, Config, Driver, Listen, NetError, Network, PeerTable, TransportKind, Tuning};
+use p2p_node::net::{self, Listen, NetConfig, NetDriver, NetError, NetTuning, Network, PeerTable, TransportKind};
 use p2p_protocol::admission::Membership;
 use tokio::time::{Instant, sleep};
 
-/// How long anything may take before a test gives up: nothing takes a tenth of it, unless the machine is overloaded.
-pub const LIMIT: Duration = Duration::from_secs(60);
+/// Timeout of every wait. Nothing takes a tenth of it unless the machine is overloaded.
+pub const SWARM_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A node of the network layer alone: a swarm and its handle.
-pub struct Swarm {
-    /// The handle.
+/// A node with only the network layer: a swarm and its handle.
+pub struct TestSwarm {
+    /// Handle for using the network.
     pub network: Network,
-    /// The other end.
-    pub driver: Driver,
+    /// Driver that runs the swarm.
+    pub driver: NetDriver,
     keypair: Keypair,
 }
 
-/// How a swarm is started; `Options::default()` is a lone node in memory.
+/// Options for starting a swarm. The default is a lone node on the memory transport.
 #[derive(Clone, Debug)]
-pub struct Options {
-    /// Its identity; a new one if none is given.
+pub struct SwarmOptions {
+    /// Identity, or `None` to generate one.
     pub keypair: Option<Keypair>,
     /// The network's name.
     pub network: String,
-    /// Where it listens.
+    /// Listen addresses.
     pub listen: Listen,
-    /// Whom it joins through.
+    /// Bootstrap addresses.
     pub bootstrap: Vec<Multiaddr>,
-    /// Whom it knows of an earlier run.
+    /// Peers remembered from an earlier run.
     pub known: Vec<(PeerId, Vec<Multiaddr>)>,
-    /// Memory or sockets.
+    /// Memory transport or real sockets.
     pub transport: TransportKind,
-    /// Whether it carries connections for others.
+    /// Whether the node relays connections for peers.
     pub relays: Option<bool>,
-    /// Times and sizes.
-    pub tuning: Tuning,
+    /// Timeouts and limits.
+    pub tuning: NetTuning,
 }
 
-impl Default for Options {
+impl Default for SwarmOptions {
     fn default() -> Self {
         Self {
             keypair: None,
@@ -50,14 +50,14 @@ impl Default for Options {
             known: Vec::new(),
             transport: TransportKind::Memory,
             relays: None,
-            // Peers that drop are redialled fast, and the dead are noticed fast, so that tests are.
-            tuning: Tuning { redial_least: Duration::from_millis(200), ..Tuning::default() },
+            // A short redial delay keeps the tests fast.
+            tuning: NetTuning { redial_min: Duration::from_millis(200), ..NetTuning::default() },
         }
     }
 }
 
-impl Options {
-    /// Sockets of 127.0.0.1 instead: `tcp`, `quic`, or both.
+impl SwarmOptions {
+    /// Uses real sockets on 127.0.0.1: TCP, QUIC or both.
     pub fn on_loopback(mut self, tcp: bool, quic: bool) -> Self {
         let mut listen = Vec::new();
         if tcp {
@@ -71,33 +71,33 @@ impl Options {
         self
     }
 
-    /// Joins through `other`.
-    pub fn through(mut self, other: &Swarm) -> Self {
+    /// Adds `other` as a bootstrap peer.
+    pub fn bootstrap_from(mut self, other: &TestSwarm) -> Self {
         self.bootstrap.extend(other.addresses());
         self
     }
 
-    /// Starts it.
-    pub async fn start(self) -> Swarm {
-        self.try_start().await.expect("a swarm that starts")
+    /// Starts the swarm.
+    pub async fn start(self) -> TestSwarm {
+        self.try_start().await.expect("start swarm")
     }
 
-    /// Starts it where another one listened until just now: its port may take a moment to be free.
-    pub async fn restart(self) -> Swarm {
+    /// Starts the swarm, retrying until its predecessor has released the port.
+    pub async fn restart(self) -> TestSwarm {
         let start = Instant::now();
         loop {
             match self.clone().try_start().await {
                 Ok(swarm) => return swarm,
-                Err(error) => assert!(start.elapsed() < LIMIT, "{error}"),
+                Err(error) => assert!(start.elapsed() < SWARM_TIMEOUT, "{error}"),
             }
             sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Starts it, or says why not.
-    pub async fn try_start(self) -> Result<Swarm, NetError> {
+    /// Starts the swarm, or returns the error.
+    pub async fn try_start(self) -> Result<TestSwarm, NetError> {
         let keypair = self.keypair.unwrap_or_else(Keypair::generate_ed25519);
-        let config = Config {
+        let config = NetConfig {
             keypair: keypair.clone(),
             keyring: Membership::open(&self.network).into(),
             listen: self.listen,
@@ -108,27 +108,27 @@ impl Options {
             relays: self.relays,
         };
         let (network, driver) = net::start_tuned(config, self.tuning).await?;
-        Ok(Swarm { network, driver, keypair })
+        Ok(TestSwarm { network, driver, keypair })
     }
 }
 
-impl Swarm {
-    /// Its peer id.
+impl TestSwarm {
+    /// Returns the peer id.
     pub fn id(&self) -> PeerId {
         self.network.local()
     }
 
-    /// Its identity.
+    /// Returns the identity keypair.
     pub fn keypair(&self) -> Keypair {
         self.keypair.clone()
     }
 
-    /// Where it listens, without `/p2p/…`.
+    /// Returns the listen addresses without `/p2p/…`.
     pub fn listen(&self) -> Vec<Multiaddr> {
         self.network.peers().borrow().listen.clone()
     }
 
-    /// Where it listens, with `/p2p/…`.
+    /// Returns the listen addresses with `/p2p/…`.
     pub fn addresses(&self) -> Vec<Multiaddr> {
         self.listen()
             .into_iter()
@@ -136,14 +136,14 @@ impl Swarm {
             .collect()
     }
 
-    /// Waits until its peer table is as `condition` says.
-    pub async fn until(&self, what: &str, condition: impl FnMut(&PeerTable) -> bool) {
-        until(&self.network, what, condition).await;
+    /// Waits until the peer table satisfies `condition`.
+    pub async fn wait_until(&self, what: &str, condition: impl FnMut(&PeerTable) -> bool) {
+        wait_for_table(&self.network, what, condition).await;
     }
 
     /// Waits until exactly these peers are connected.
-    pub async fn meets(&self, others: &[PeerId]) {
-        self.until(&format!("{} others", others.len()), |table| {
+    pub async fn wait_for_peers(&self, others: &[PeerId]) {
+        self.wait_until(&format!("{} others", others.len()), |table| {
             let connected = table.peers.iter().filter(|(_, peer)| peer.connected).count();
             connected == others.len() && others.iter().all(|id| table.peers.get(id).is_some_and(|p| p.connected))
         })
@@ -151,44 +151,46 @@ impl Swarm {
     }
 }
 
-/// `count` swarms, the first of which is the bootstrap peer of all others, connected in a full mesh.
-pub async fn mesh(count: usize, options: &Options) -> Vec<Swarm> {
+/// Starts `count` swarms, bootstrapped from the first, and waits for a full mesh.
+pub async fn mesh(count: usize, options: &SwarmOptions) -> Vec<TestSwarm> {
     let mut swarms = vec![options.clone().start().await];
     for _ in 1..count {
-        swarms.push(options.clone().through(&swarms[0]).start().await);
+        swarms.push(options.clone().bootstrap_from(&swarms[0]).start().await);
     }
-    meet(&swarms).await;
+    wait_for_mesh(&swarms).await;
     swarms
 }
 
-/// Waits until all of them are connected with all others.
-pub async fn meet(swarms: &[Swarm]) {
+/// Waits until every swarm is connected to all the others.
+pub async fn wait_for_mesh(swarms: &[TestSwarm]) {
     for swarm in swarms {
-        let others: Vec<_> = swarms.iter().map(Swarm::id).filter(|id| *id != swarm.id()).collect();
-        swarm.meets(&others).await;
+        let others: Vec<_> = swarms.iter().map(TestSwarm::id).filter(|id| *id != swarm.id()).collect();
+        swarm.wait_for_peers(&others).await;
     }
 }
 
-/// The handles.
-pub fn networks(swarms: &[Swarm]) -> Vec<Network> {
+/// Returns the swarms' network handles.
+pub fn networks(swarms: &[TestSwarm]) -> Vec<Network> {
     swarms.iter().map(|swarm| swarm.network.clone()).collect()
 }
 
-/// Waits until a node's peer table is as `condition` says.
+/// Waits until a node's peer table satisfies `condition`.
 ///
 /// # Panics
-/// After [`LIMIT`], with `what` and the table.
-pub async fn until(network: &Network, what: &str, mut condition: impl FnMut(&PeerTable) -> bool) {
+/// After [`SWARM_TIMEOUT`], with `what` and the table.
+pub async fn wait_for_table(network: &Network, what: &str, mut condition: impl FnMut(&PeerTable) -> bool) {
     let mut peers = network.peers();
-    let waited = tokio::time::timeout(LIMIT, peers.wait_for(|table| condition(table))).await;
+    let waited = tokio::time::timeout(SWARM_TIMEOUT, peers.wait_for(|table| condition(table))).await;
     match waited {
         Ok(Ok(_)) => {}
-        Ok(Err(_)) => panic!("the node stopped while this was waited for: {what}"),
-        Err(_) => panic!("not within {LIMIT:?}: {what}; the table is {:?}", network.peers().borrow()),
+        Ok(Err(_)) => panic!("the node stopped while waiting for: {what}"),
+        Err(_) => {
+            panic!("timed out after {SWARM_TIMEOUT:?} waiting for: {what}; peer table: {:?}", network.peers().borrow())
+        }
     }
 }
 
-/// An address.
+/// Parses a multiaddr.
 pub fn multiaddr(text: &str) -> Multiaddr {
     text.parse().expect("a multiaddr")
 }

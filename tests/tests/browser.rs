@@ -1,12 +1,11 @@
-//! The dashboard in a real browser, as somebody uses it. Where there is no Chromium with its driver, the tests are reported
-//! as ignored.
+//! Tests of the dashboard in a real browser. They are reported as ignored without Chromium and chromedriver.
 
 use std::{env, fs, process::ExitCode};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use p2p_tests::{
-    browser::{Browser, is_there},
-    process::{Cluster, LONG, Program, Scratch, speeds::median, text, tree, until, utf8, wait::check},
+    browser::{Browser, is_installed},
+    process::{Cluster, Program, ScratchDir, TIMEOUT, text, timing::median, tree, utf8, wait::check, wait_until},
 };
 
 const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));
@@ -15,105 +14,112 @@ fn main() -> ExitCode {
     let arguments = Arguments::from_args();
     let trial = |name: &str, test: fn()| {
         Trial::ignorable_test(name, move || -> Result<Completion, Failed> {
-            if !is_there() {
-                return Ok(Completion::ignored_with("it needs chromium and chromedriver"));
+            if !is_installed() {
+                return Ok(Completion::ignored_with("needs chromium and chromedriver"));
             }
             test();
             Ok(Completion::Completed)
         })
     };
     let trials = vec![
-        trial("the_catalogue_is_seen_searched_and_opened", seen),
-        trial("a_file_is_added_where_it_is_chosen_and_removed_again", added),
-        trial("any_number_of_tabs_is_served", tabs),
-        trial("a_catalogue_of_65536_is_scrolled_and_searched", large),
+        trial("catalogue_can_be_listed_searched_and_opened", browse_catalogue),
+        trial("file_can_be_uploaded_and_removed", upload_and_remove),
+        trial("many_tabs_do_not_exhaust_connections", many_tabs),
+        trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
     ];
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// Puts a picture where `P2P_TEST_PICTURES` says (`scripts/pictures.sh`).
-fn keep(browser: &Browser, name: &str) {
+/// Saves a screenshot in the directory `P2P_TEST_PICTURES`, if that is set (`scripts/pictures.sh`).
+fn save_screenshot(browser: &Browser, name: &str) {
     if let Some(directory) = env::var_os("P2P_TEST_PICTURES") {
         let path = std::path::Path::new(&directory).join(format!("{name}.png.base64"));
-        fs::write(path, browser.picture()).expect("it is a directory");
+        fs::write(path, browser.screenshot()).expect("write file");
     }
 }
 
 const PAINTED: &str = "performance.getEntriesByName('first-contentful-paint')[0]?.startTime";
 const ROWS: &str = "document.querySelectorAll('.row').length";
 
-/// Prints how long the page takes until something of it is seen, and beside it what a line of text takes from the same
-/// server. The browser has started by then.
-fn first_paint(browser: &Browser, what: &str) {
+/// Prints the dashboard's time to first paint in a running browser. The baseline is a line of text from the same
+/// server.
+fn print_first_paint(browser: &Browser, what: &str) {
     let page = text(&browser.run("return location.origin"));
-    let [mut own, mut line] = [Vec::new(), Vec::new()];
+    let [mut dashboard, mut baseline] = [Vec::new(), Vec::new()];
     for _ in 0..9 {
-        for (path, there, times) in [("/health/live", "true", &mut line), ("/", &*format!("{ROWS} >= 10"), &mut own)] {
+        for (path, loaded, times) in
+            [("/health/live", "true", &mut baseline), ("/", &*format!("{ROWS} >= 10"), &mut dashboard)]
+        {
             browser.open(&format!("{page}{path}"));
-            browser.wait("it is painted", &format!("{there} && {PAINTED} > 0"));
+            browser.wait("the page is painted", &format!("{loaded} && {PAINTED} > 0"));
             times.push(browser.run(&format!("return {PAINTED}")).as_f64().expect("a time"));
         }
     }
-    let [own, line] = [own, line].map(median);
-    println!("in {what}: first_paint_ms={own:.0} of_a_line_of_text_ms={line:.0}");
+    let [dashboard, baseline] = [dashboard, baseline].map(median);
+    println!("in {what}: first_paint_ms={dashboard:.0} of_a_line_of_text_ms={baseline:.0}");
 }
 
-fn seen() {
-    let cluster = Cluster::start_with(NODE, 3, |place, options| {
-        options.arguments(["--label", ["nas", "laptop", "attic"][place]])
+fn browse_catalogue() {
+    let cluster = Cluster::start_with(NODE, 3, |index, options| {
+        options.arguments(["--label", ["nas", "laptop", "attic"][index]])
     });
-    let work = Scratch::new("browser");
+    let work = ScratchDir::new("browser");
     let album = work.join("Holiday 2026");
-    fs::create_dir_all(album.join("letters")).expect("made");
-    fs::write(album.join("letters/<img src=x onerror=alert(1)>.txt"), "Dear all,\nthe sea is warm.").expect("written");
-    fs::write(album.join("film.bin"), tree::noise(1, 5_000_000)).expect("written");
+    fs::create_dir_all(album.join("letters")).expect("create dir");
+    fs::write(album.join("letters/<img src=x onerror=alert(1)>.txt"), "Dear all,\nthe sea is warm.")
+        .expect("write file");
+    fs::write(album.join("film.bin"), tree::seeded_bytes(1, 5_000_000)).expect("write file");
     cluster[0].json(["add", "--name", "Holiday 2026", utf8(&album)]);
     for number in 0..40 {
         let file = work.join(format!("note {number}.txt"));
-        fs::write(&file, format!("note {number}")).expect("written");
+        fs::write(&file, format!("note {number}")).expect("write file");
         cluster[1].add(&file);
     }
     let browser = Browser::start(&work.join("profile"), 1200, 800);
     browser.open(&text(&cluster[0].json(["web"])["url"]));
-    browser.wait("the catalogue is there", &format!("{ROWS} >= 10 && !location.search"));
-    keep(&browser, "content");
-    first_paint(&browser, "a whole browser");
-    if let Some(engine) = Browser::engine(&work.join("engine"), 1200, 800) {
+    browser.wait("the catalogue is shown", &format!("{ROWS} >= 10 && !location.search"));
+    save_screenshot(&browser, "content");
+    print_first_paint(&browser, "a whole browser");
+    if let Some(engine) = Browser::start_engine(&work.join("engine"), 1200, 800) {
         engine.open(&text(&cluster[0].json(["web"])["url"]));
-        engine.wait("the catalogue is there", &format!("{ROWS} >= 10"));
-        first_paint(&engine, "its engine");
+        engine.wait("the catalogue is shown", &format!("{ROWS} >= 10"));
+        print_first_paint(&engine, "its engine");
     }
-    // Only what can be seen is in the page.
+    // The DOM holds only the visible rows.
     assert!(browser.run(&format!("return {ROWS}")).as_u64().is_some_and(|rows| rows < 41));
     browser.run("const s = document.getElementById('search'); s.value = 'holi'; s.dispatchEvent(new Event('input'))");
-    browser.wait("one is found", &format!("{ROWS} === 1"));
+    browser.wait("the search has one result", &format!("{ROWS} === 1"));
     browser.run("document.querySelector('.row').click()");
-    browser.wait("it is open", "document.querySelectorAll('.preview tr').length === 2");
+    browser.wait("the entry is open", "document.querySelectorAll('.preview tr').length === 2");
     browser.run("[...document.querySelectorAll('dialog button')].find((b) => b.textContent === 'Who has it?').click()");
-    browser.wait("the network says who has it", "document.querySelector('dialog .good') !== null");
-    keep(&browser, "entry");
+    browser.wait("the holders are shown", "document.querySelector('dialog .good') !== null");
+    save_screenshot(&browser, "entry");
     browser.run("document.querySelectorAll('.preview tr button')[1].click()");
     browser.wait("the folder is open", "document.querySelectorAll('.preview tr').length === 1");
     browser.run("document.querySelector('.preview tr button').click()");
     browser.wait("the letter is shown", "document.querySelector('.preview pre')?.textContent.startsWith('Dear all')");
-    assert_eq!(browser.run("return document.querySelectorAll('dialog h2 img').length"), 0, "names are text");
+    assert_eq!(
+        browser.run("return document.querySelectorAll('dialog h2 img').length"),
+        0,
+        "file names must be escaped"
+    );
     browser.run("document.querySelector('dialog').close(); location.hash = '#network'");
-    browser.wait("the peers are there", "document.querySelectorAll('#peers tbody tr').length === 2");
+    browser.wait("the peers are shown", "document.querySelectorAll('#peers tbody tr').length === 2");
     browser.wait(
         "each chunk has its copies",
         "/here, \\d+ have 3$/.test(document.querySelectorAll('.card')[1].textContent)",
     );
-    browser.wait("so are the members", "document.querySelectorAll('#members tr').length === 3");
+    browser.wait("the members are shown", "document.querySelectorAll('#members tr').length === 3");
     browser.run("document.querySelector('#members button.main').click()");
-    browser.wait("the code can be seen", "document.querySelector('.code img')?.naturalWidth > 0");
+    browser.wait("the join code is shown", "document.querySelector('.code img')?.naturalWidth > 0");
     browser.run("window.scrollTo(0, 0)");
-    keep(&browser, "network");
+    save_screenshot(&browser, "network");
 }
 
-/// A browser has six connections to a node: more tabs than that, and more pages kept for "back".
-fn tabs() {
+/// Opens more tabs, and leaves more pages in the back/forward cache, than the browser's six connections per host.
+fn many_tabs() {
     let cluster = Cluster::start(NODE, 1);
-    let work = Scratch::new("tabs");
+    let work = ScratchDir::new("tabs");
     let browser = Browser::start(&work.join("profile"), 1200, 800);
     let read = "!document.getElementById('empty').hidden";
     browser.open(&text(&cluster[0].json(["web"])["url"]));
@@ -133,17 +139,17 @@ fn tabs() {
     browser.wait("the page is live again", "document.getElementById('state').textContent.startsWith('0 peers')");
 }
 
-/// The page gets a catalogue that nobody has, so that nobody has to make one.
-const LARGE: &str = "
+/// Script that mocks a large catalogue, so that the test need not build one, and scrolls through it.
+const LARGE_CATALOGUE_SCRIPT: &str = "
     const line = (at) => JSON.stringify({ name: `entry ${at}`, cid: `bafy${at}`, kind: 'file', size: at, publisher: '12D3KooWnobody',
         updated: new Date(1e12 + at * 1000).toISOString(), version: 1 });
     const lines = Array.from({ length: 65536 }, (_, at) => line(at)).join('\\n');
     const real = window.fetch;
     window.fetch = (url, ...rest) => (String(url).startsWith('/api/v1/ls?') ? Promise.resolve(new Response(lines)) : real(url, ...rest));
-    // As a hand scrolls, and then by hundreds of lines at a time.
+    // The first frames scroll at a user's pace, the rest by hundreds of rows.
     const HAND = 200;
     window.frames_ms = { hand: [], jumps: [] };
-    // Whether frames come at all, whatever the page does with them.
+    // This timer detects a browser that has stopped rendering frames.
     let drawn = true;
     setInterval(() => {
         window.stalled = !drawn && !window.scrolled;
@@ -167,62 +173,68 @@ const LARGE: &str = "
     });
 ";
 
-fn large() {
+fn large_catalogue() {
     let cluster = Cluster::start(NODE, 1);
-    let work = Scratch::new("large");
-    let mut turn = 0;
+    let work = ScratchDir::new("large");
+    let mut attempt = 0;
     let browser = loop {
-        turn += 1;
-        let profile = work.join(format!("profile-{turn}"));
-        let browser = Browser::engine(&profile, 1200, 800).unwrap_or_else(|| Browser::start(&profile, 1200, 800));
+        attempt += 1;
+        let profile = work.join(format!("profile-{attempt}"));
+        let browser = Browser::start_engine(&profile, 1200, 800).unwrap_or_else(|| Browser::start(&profile, 1200, 800));
         browser.open(&text(&cluster[0].json(["web"])["url"]));
-        browser.wait("it is there", "!document.getElementById('empty').hidden");
-        browser.run(LARGE);
-        browser.wait("all of it was scrolled through", "window.scrolled === true || window.stalled === true");
+        browser.wait("the page is loaded", "!document.getElementById('empty').hidden");
+        browser.run(LARGE_CATALOGUE_SCRIPT);
+        browser.wait("the list is scrolled to the end", "window.scrolled === true || window.stalled === true");
         if browser.run("return window.scrolled === true") == true {
             break browser;
         }
         let state = browser.run("return [document.visibilityState, window.frames_ms.hand.length]");
-        println!("the browser makes no more frames: {state}");
-        assert!(turn < 3, "no browser of three made all its frames");
+        println!("the browser stopped rendering frames: {state}");
+        assert!(attempt < 3, "the browser stalled in all three attempts");
     };
     browser.wait(
-        "its end is seen",
+        "the last row is visible",
         "[...document.querySelectorAll('.row')].some((row) => row.textContent.includes('entry 0'))",
     );
-    assert!(browser.run(&format!("return {ROWS}")).as_u64().is_some_and(|rows| rows < 100), "only what is seen exists");
-    for how in ["hand", "jumps"] {
-        let frames = browser.run(&format!("return window.frames_ms.{how}"));
+    assert!(
+        browser.run(&format!("return {ROWS}")).as_u64().is_some_and(|rows| rows < 100),
+        "only visible rows may be in the DOM"
+    );
+    for mode in ["hand", "jumps"] {
+        let frames = browser.run(&format!("return window.frames_ms.{mode}"));
         let frames: Vec<f64> = serde_json::from_value(frames).expect("times");
         let slowest = frames.iter().copied().fold(0.0, f64::max);
-        println!("{how}: frames={} median_ms={:.0} slowest_ms={slowest:.0}", frames.len(), median(frames));
+        println!("{mode}: frames={} median_ms={:.0} slowest_ms={slowest:.0}", frames.len(), median(frames));
     }
     browser.run(
         "const s = document.getElementById('search'); s.value = 'entry 65535'; s.dispatchEvent(new Event('input'))",
     );
-    browser.wait("one is found", &format!("{ROWS} === 1"));
+    browser.wait("the search has one result", &format!("{ROWS} === 1"));
 }
 
-fn added() {
+fn upload_and_remove() {
     let cluster = Cluster::start(NODE, 3);
-    let work = Scratch::new("dropped");
+    let work = ScratchDir::new("dropped");
     let file = work.join("a film.bin");
-    tree::noise_file(&file, 3, 9_000_000);
+    tree::write_random(&file, 3, 9_000_000);
     let browser = Browser::start(&work.join("profile"), 500, 900);
     browser.open(&text(&cluster[0].json(["web"])["url"]));
-    browser.wait("nothing is there yet", "!document.getElementById('empty').hidden");
-    browser.choose("#files", &file);
-    browser.wait("it is safe", "document.querySelector('#uploads .good')?.textContent.startsWith('safe: 3')");
-    browser.wait("and listed, unasked", &format!("{ROWS} === 1"));
-    keep(&browser, "phone");
+    browser.wait("the empty catalogue is shown", "!document.getElementById('empty').hidden");
+    browser.choose_file("#files", &file);
+    browser.wait(
+        "the upload is shown as safe",
+        "document.querySelector('#uploads .good')?.textContent.startsWith('safe: 3')",
+    );
+    browser.wait("the upload is listed without a reload", &format!("{ROWS} === 1"));
+    save_screenshot(&browser, "phone");
     let listed = cluster[2].json_lines(["ls"]);
     assert_eq!((listed.len(), &listed[0]["name"]), (1, &"a film.bin".into()));
-    cluster[2].gives(&text(&listed[0]["cid"]), &file);
+    cluster[2].assert_serves(&text(&listed[0]["cid"]), &file);
     browser.run("document.querySelector('.row').click(); window.confirm = () => true");
     browser.run("document.querySelector('dialog button.danger').click()");
-    until("it is gone everywhere", LONG, || {
+    wait_until("the entry is removed on the peer", TIMEOUT, || {
         let listed = cluster[2].json_lines(["ls"]);
         check(listed.is_empty(), format!("{listed:?}"))
     });
-    browser.wait("here too", "!document.getElementById('empty').hidden");
+    browser.wait("the page shows an empty catalogue", "!document.getElementById('empty').hidden");
 }

@@ -1,4 +1,4 @@
-//! A node within another program: the verbs as methods, without a socket between.
+//! The library API: commands as methods of an embedded node, without a socket.
 
 use std::path::Path;
 
@@ -8,8 +8,8 @@ use tokio::{io::AsyncRead, sync::watch};
 
 use super::{
     api::wire::WirePath,
-    verbs::{
-        Answers as _, Call, Content, Items, Verb,
+    commands::{
+        ApiCommand, CommandContext, CommandHandler as _, RequestContent, ResponseStream,
         add::{AddRequest, AddStreamRequest},
         cat::CatRequest,
         get::GetRequest,
@@ -24,39 +24,39 @@ use crate::{
 };
 
 impl Node {
-    /// Adds all that `content` gives as one file. Returns once each chunk is on the disks of the peers closest to it, as many
-    /// as `options` and the network have; where some did not take theirs, [`Added::short`] says so.
+    /// Adds `content` as one file. Returns once each chunk is on disk on as many peers as `options` request and the
+    /// network has. [`Added::short`] is set if some peers did not confirm their copy.
     ///
     /// # Errors
-    /// `content` fails, the store is full, or a name that cannot be published.
+    /// Reading `content` fails, the store is full, or the name cannot be published.
     pub async fn add(&self, content: impl AsyncRead + Send + Unpin + 'static, options: AddOptions) -> Result<Added> {
-        self.one(AddStreamRequest { options }, Some(Box::new(content))).await
+        self.run_single(AddStreamRequest { options }, Some(Box::new(content))).await
     }
 
-    /// Adds a file, a directory with all that is in it, or a symbolic link, as [`add`](Self::add) does.
+    /// Adds a file, a whole directory or a symbolic link, like [`add`](Self::add).
     ///
     /// # Errors
-    /// The same, and what cannot be read below `path`.
+    /// As for `add`, or a file under `path` cannot be read.
     pub async fn add_path(&self, path: &Path, options: AddOptions) -> Result<Added> {
         let shown = path.display().to_string();
-        self.one(AddRequest { path: WirePath(absolute(path)?), shown, options }, None).await
+        self.run_single(AddRequest { path: WirePath(absolute(path)?), shown, options }, None).await
     }
 
-    /// The bytes of a file, in order and verified; `reference` is a CID, `CID/path/inside`, a published name or `PEER/NAME`.
-    /// Dropping the stream ends the work; after an error nothing more comes.
+    /// Streams the verified bytes of a file. `reference` is a CID, `CID/path/inside`, a published name or `PEER/NAME`.
+    /// Dropping the stream cancels the read, and an error ends the stream.
     ///
     /// # Errors
-    /// Nobody has it, or it is no file.
+    /// No reachable peer has the content, or it is not a file.
     pub async fn read(&self, reference: &str) -> Result<BoxStream<'static, Result<Bytes>>> {
         let reference = reference.to_owned();
-        let pieces = self.ask(CatRequest { reference, offset: 0, length: None, fresh: false }, None).await?;
+        let pieces = self.run_command(CatRequest { reference, offset: 0, length: None, fresh: false }, None).await?;
         Ok(pieces.map_ok(|piece| piece.0).boxed())
     }
 
-    /// Writes a file, a directory or a symbolic link to `output`, which is not to be there yet.
+    /// Writes a file, a directory or a symbolic link to `output`, which must not exist yet.
     ///
     /// # Errors
-    /// Nobody has all of it, or it cannot be written. Nothing stands at `output` then.
+    /// Part of the content is unavailable, or writing fails. `output` is then not created.
     pub async fn get(&self, reference: &str, output: &Path) -> Result<Got> {
         let output = WirePath(absolute(output)?);
         let directory = output.clone();
@@ -69,33 +69,39 @@ impl Node {
             umask: None,
             fresh: false,
         };
-        self.one(request, None).await
+        self.run_single(request, None).await
     }
 
-    /// Withdraws what this node published, on every node.
+    /// Removes an entry that this node published, on all nodes.
     ///
     /// # Errors
-    /// There is no such thing, or it is another's.
+    /// The entry does not exist, or another node published it.
     pub async fn remove(&self, reference: &str) -> Result<Changed> {
-        self.one(RmRequest { references: vec![reference.to_owned()] }, None).await
+        self.run_single(RmRequest { references: vec![reference.to_owned()] }, None).await
     }
 
-    /// What is published, changed and removed anywhere in the network from now on, until the node stops.
+    /// Streams additions, updates and removals in the network from now until the node stops.
     ///
     /// # Errors
     /// The node is stopping.
     pub async fn watch(&self) -> Result<BoxStream<'static, Result<Update>>> {
-        self.ask(WatchRequest::default(), None).await
+        self.run_command(WatchRequest::default(), None).await
     }
 
-    async fn ask<V: Verb>(&self, verb: V, content: Option<Content>) -> Result<Items<V::Answer>> {
-        let call = Call { progress: watch::channel(Default::default()).0, content };
-        self.answer(verb, call).await
+    async fn run_command<V: ApiCommand>(
+        &self,
+        command: V,
+        content: Option<RequestContent>,
+    ) -> Result<ResponseStream<V::Answer>> {
+        let call = CommandContext { progress: watch::channel(Default::default()).0, content };
+        self.handle_command(command, call).await
     }
 
-    async fn one<V: Verb>(&self, verb: V, content: Option<Content>) -> Result<V::Answer> {
+    async fn run_single<V: ApiCommand>(&self, command: V, content: Option<RequestContent>) -> Result<V::Answer> {
         let nothing = || Error::failed("The node gave no answer");
-        self.ask(verb, content).and_then(|mut items| async move { items.next().await.ok_or_else(nothing)? }).await
+        self.run_command(command, content)
+            .and_then(|mut items| async move { items.next().await.ok_or_else(nothing)? })
+            .await
     }
 }
 

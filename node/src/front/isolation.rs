@@ -1,4 +1,4 @@
-//! What a user is told while a machine has reached no other one, or has a wrong clock.
+//! Diagnostics for a machine that has reached no other machine or has a wrong clock.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use libp2p::{Multiaddr, multiaddr::Protocol};
 
 use crate::{node::Node, service::clocks::WrongClock};
 
-/// Machines or addresses that one message names.
+/// Maximum number of machines or addresses in one message.
 const MAX_NAMED: usize = 3;
-/// How long machines that start together get to meet before the log says that they have not.
+/// Delay before isolation is logged, so that machines starting together can connect.
 const START_GRACE: Duration = Duration::from_secs(3);
 
-/// Why no other machine was reached since the start. `None`: one was, or the network has no other.
-pub(super) fn alone(node: &Node) -> Option<String> {
-    let (rooms, expected) = (node.rooms(), node.expected_peers()?);
-    let table = rooms.network.peers().borrow().clone();
-    if table.met_any {
+/// Explains why no peer has been reached since the start. Returns `None` if one was reached or none is expected.
+pub(super) fn isolation_reason(node: &Node) -> Option<String> {
+    let (services, expected) = (node.rooms(), node.expected_peers()?);
+    let table = services.network.peers().borrow().clone();
+    if table.ever_connected {
         return None;
     }
     let check = "check that a machine of the network runs and that no firewall blocks it, or give its address to \
@@ -23,7 +23,7 @@ pub(super) fn alone(node: &Node) -> Option<String> {
     let new_code = "the join code is outdated, or another network's; join again with the code that `p2p-node network \
                     code` prints there";
     let cause = match &table.refused_by {
-        _ if node.membership().is_out(&rooms.network.local()) => "this machine was shut out".to_owned(),
+        _ if node.membership().is_excluded(&services.network.local()) => "this machine was excluded".to_owned(),
         Some(address) if node.membership().is_private() => {
             format!("the machine at {} does not let this one in: {new_code}", host_and_port(address))
         }
@@ -32,21 +32,21 @@ pub(super) fn alone(node: &Node) -> Option<String> {
             "this machine's clock is wrong, which can make every connection fail".to_owned()
         }
         None if !expected.remembered.is_empty() => {
-            let names = expected.remembered.iter().map(|peer| rooms.locate.display_name(peer));
-            format!("no answer from {}; {check}", list(names))
+            let names = expected.remembered.iter().map(|peer| services.locate.display_name(peer));
+            format!("no answer from {}; {check}", format_list(names))
         }
-        None if table.strangers > 0 && node.membership().is_private() => {
+        None if table.foreign_peers > 0 && node.membership().is_private() => {
             format!("a machine on the local network does not let this one in; if it is the right one, {new_code}")
         }
         None if !expected.addresses.is_empty() => {
-            format!("no answer at {}; {check}", list(expected.addresses.iter().map(host_and_port)))
+            format!("no answer at {}; {check}", format_list(expected.addresses.iter().map(host_and_port)))
         }
-        None => format!("no address of one is known; {check}"),
+        None => format!("no address of another machine is known; {check}"),
     };
     Some(format!("no other machine of \"{}\" was reached yet: {cause}", node.network_name()))
 }
 
-/// What is wrong with this machine's clock, if anything is.
+/// Describes the problem with this machine's clock, if any.
 pub(super) fn wrong_clock(node: &Node) -> Option<String> {
     let WrongClock { local, peer } = (*node.wrong_clock().borrow())?;
     let here = format!("this machine's clock says {}", date(local));
@@ -61,17 +61,17 @@ pub(super) fn wrong_clock(node: &Node) -> Option<String> {
 
 /// Logs both conditions when they begin and end. Runs until it is dropped.
 pub(super) async fn log(node: Node) {
-    tokio::join!(log_alone(&node), log_clock(&node));
+    tokio::join!(log_isolation(&node), log_clock(&node));
 }
 
-async fn log_alone(node: &Node) {
+async fn log_isolation(node: &Node) {
     let mut table = node.rooms().network.peers();
     tokio::time::sleep(START_GRACE).await;
     node.rooms().locate.discovered().await;
     let mut logged = None;
-    while let Some(message) = alone(node) {
+    while let Some(message) = isolation_reason(node) {
         if logged.as_ref() != Some(&message) {
-            // Known machines may be switched off. A first join that fails needs its user, also with `-q`.
+            // Known machines may just be off, but a failed first join needs attention even with `-q`.
             if node.expected_peers().is_some_and(|peers| peers.remembered.is_empty() && !peers.addresses.is_empty()) {
                 tracing::error!("{message}");
             } else {
@@ -107,7 +107,7 @@ fn date(unix_seconds: u64) -> String {
     time.unwrap_or(jiff::Timestamp::MAX).strftime("%Y-%m-%d").to_string()
 }
 
-/// An address as a firewall's rules have it: `192.0.2.7:4242`.
+/// Formats an address as in firewall rules: `192.0.2.7:4242`.
 fn host_and_port(address: &Multiaddr) -> String {
     let parts = address.iter().map_while(|part| match part {
         Protocol::Ip4(ip) => Some(ip.to_string()),
@@ -121,8 +121,8 @@ fn host_and_port(address: &Multiaddr) -> String {
     parts.collect::<Vec<_>>().join(":")
 }
 
-/// The first few distinct items, and how many more there are.
-fn list(items: impl Iterator<Item = String>) -> String {
+/// Joins the first few distinct items and counts the rest.
+fn format_list(items: impl Iterator<Item = String>) -> String {
     let mut items: Vec<_> = items.collect();
     items.sort_unstable();
     items.dedup();

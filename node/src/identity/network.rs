@@ -1,171 +1,172 @@
-//! Which network the data directory is of: a file of its own, readable by its owner only, since whoever reads a join code
-//! can join.
+//! Stores which network the data directory belongs to. Only the owner can read the file, because it contains the join
+//! code.
 
 use std::{fs, path::Path};
 
-use p2p_protocol::admission::{Admission, JoinCode, Membership, RecoveryCode, is_name};
+use p2p_protocol::admission::{Admission, JoinCode, Membership, RecoveryCode, is_network_name};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::{IdentityError, Result, failed, read, replace};
+use super::{IdentityError, Result, io_error, read_secret, write_secret};
 
-/// Its name in the data directory.
+/// Name of the network file in the data directory.
 pub const FILE: &str = "network.toml";
-/// The network that the directory is moving into, with its content.
+/// File of the network that the directory's content is being migrated to.
 pub const NEXT_FILE: &str = "network.next";
-/// The rotations of a private network's key, with the secrets in them.
+/// File of a private network's key rotations, which contain secrets.
 pub const ROTATIONS_FILE: &str = "rotations";
-/// The recovery code of a network that was made at a first start, until its owner takes it away.
+/// File of the recovery code of a network created at the first start. It stays until the owner removes it.
 pub const RECOVERY_FILE: &str = "recovery.txt";
-/// What people call a network that is made at a first start.
+/// Name of a network created at the first start.
 pub const FIRST_NAME: &str = "home";
 
 /// The network of a data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Kept {
-    /// How it is entered.
+pub struct SavedNetwork {
+    /// The network's name or join code.
     pub admission: Admission,
-    /// Whether it was made here: there is nobody to learn from.
+    /// Whether this node created the network, and so has no peer to catch up from.
     pub founded: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-struct File {
+struct NetworkFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     open: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     join: Option<Zeroizing<String>>,
     #[serde(default)]
     founded: bool,
-    /// In [`NEXT_FILE`]: the entries of other machines do not go along.
+    /// In [`NEXT_FILE`] only: other machines' entries are not migrated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     only_own: bool,
 }
 
-impl Kept {
-    /// A private network that is made now, and what its maker alone has.
+impl SavedNetwork {
+    /// Creates a private network and its recovery code.
     ///
-    /// `None` where it cannot be called `name`: see [`JoinCode::new`].
-    pub fn found(name: &str) -> Option<(Self, RecoveryCode)> {
+    /// Returns `None` if `name` is invalid: see [`JoinCode::new`].
+    pub fn create(name: &str) -> Option<(Self, RecoveryCode)> {
         let recovery = RecoveryCode::new(rand::random());
         let code = JoinCode::new(recovery.first_secret(), name, &[])?;
         Some((Self { admission: Admission::Invited(code), founded: true }, recovery))
     }
 }
 
-/// What `directory` is of; `None` where that was never said.
+/// Loads the network of `directory`, or returns `None` if none was saved.
 ///
 /// # Errors
-/// Where the file is damaged, or others may read it.
-pub fn load(directory: &Path) -> Result<Option<Kept>> {
+/// Fails if the file is damaged or world-readable.
+pub fn load(directory: &Path) -> Result<Option<SavedNetwork>> {
     Ok(load_file(directory, FILE)?.map(|(network, _)| network))
 }
 
-fn load_file(directory: &Path, name: &str) -> Result<Option<(Kept, bool)>> {
+fn load_file(directory: &Path, name: &str) -> Result<Option<(SavedNetwork, bool)>> {
     let path = directory.join(name);
-    let Some(bytes) = read(&path)? else { return Ok(None) };
+    let Some(bytes) = read_secret(&path)? else { return Ok(None) };
     parse(&bytes).map(Some).map_err(|why| IdentityError::Network { path, why })
 }
 
-fn parse(bytes: &[u8]) -> Result<(Kept, bool), String> {
+fn parse(bytes: &[u8]) -> Result<(SavedNetwork, bool), String> {
     let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
-    // Not the parser's own words: they show the line, and with it the code.
-    let file: File = toml::from_str(text).map_err(|error| error.message().to_owned())?;
+    // The parser's full error quotes the line, which would leak the join code.
+    let file: NetworkFile = toml::from_str(text).map_err(|error| error.message().to_owned())?;
     let admission = match (file.open, file.join) {
-        (Some(name), None) if is_name(&name) => Admission::Open(name),
+        (Some(name), None) if is_network_name(&name) => Admission::Open(name),
         (None, Some(code)) => Admission::Invited(JoinCode::parse(&code).map_err(|error| error.to_string())?),
-        _ => return Err("it names none, or two".to_owned()),
+        _ => return Err("it must name exactly one network".to_owned()),
     };
-    Ok((Kept { admission, founded: file.founded }, file.only_own))
+    Ok((SavedNetwork { admission, founded: file.founded }, file.only_own))
 }
 
-/// Says that `directory` is of `network`. Whoever calls holds the directory's lock.
+/// Saves `network` as the network of `directory`. The caller must hold the directory's lock.
 ///
 /// # Errors
-/// Where the file cannot be written.
-pub fn keep(directory: &Path, network: &Kept) -> Result<()> {
-    keep_file(directory, FILE, network, false)
+/// Fails if the file cannot be written.
+pub fn save(directory: &Path, network: &SavedNetwork) -> Result<()> {
+    save_file(directory, FILE, network, false)
 }
 
-/// Reads the network that `directory` is moving into, and whether only this machine's own entries go along.
+/// Loads the target of a pending migration, and whether only this machine's own entries are migrated.
 ///
 /// # Errors
-/// As [`load`].
-pub fn next(directory: &Path) -> Result<Option<(Kept, bool)>> {
+/// Same as [`load`].
+pub fn load_next(directory: &Path) -> Result<Option<(SavedNetwork, bool)>> {
     load_file(directory, NEXT_FILE)
 }
 
-/// Writes down what [`next`] reads.
+/// Saves the target of a migration, for [`load_next`].
 ///
 /// # Errors
-/// Where the file cannot be written.
-pub fn keep_next(directory: &Path, network: &Kept, only_own: bool) -> Result<()> {
-    keep_file(directory, NEXT_FILE, network, only_own)
+/// Fails if the file cannot be written.
+pub fn save_next(directory: &Path, network: &SavedNetwork, only_own: bool) -> Result<()> {
+    save_file(directory, NEXT_FILE, network, only_own)
 }
 
-/// Makes the next network the directory's own.
+/// Makes the migration target the directory's network.
 ///
 /// # Errors
-/// Where the file cannot be renamed.
-pub fn take_next(directory: &Path) -> Result<()> {
+/// Fails if the file cannot be renamed.
+pub fn promote_next(directory: &Path) -> Result<()> {
     let path = directory.join(FILE);
-    let taken = fs::rename(directory.join(NEXT_FILE), &path).and_then(|()| fs::File::open(directory)?.sync_all());
-    taken.map_err(|error| failed("make", &path, error))
+    let renamed = fs::rename(directory.join(NEXT_FILE), &path).and_then(|()| fs::File::open(directory)?.sync_all());
+    renamed.map_err(|error| io_error("create", &path, error))
 }
 
-/// Gives the move up.
+/// Cancels the pending migration.
 ///
 /// # Errors
-/// Where the file cannot be removed.
+/// Fails if the file cannot be removed.
 pub fn cancel_next(directory: &Path) -> Result<()> {
     let path = directory.join(NEXT_FILE);
     let removed = fs::remove_file(&path).and_then(|()| fs::File::open(directory)?.sync_all());
-    removed.map_err(|error| failed("remove", &path, error))
+    removed.map_err(|error| io_error("remove", &path, error))
 }
 
-fn keep_file(directory: &Path, name: &str, network: &Kept, only_own: bool) -> Result<()> {
+fn save_file(directory: &Path, name: &str, network: &SavedNetwork, only_own: bool) -> Result<()> {
     let (open, join) = match &network.admission {
         Admission::Open(name) => (Some(name.clone()), None),
         Admission::Invited(code) => (None, Some(code.to_text())),
     };
-    let file = File { open, join, founded: network.founded, only_own };
+    let file = NetworkFile { open, join, founded: network.founded, only_own };
     let text = toml::to_string(&file).map_err(|error| IdentityError::Encoding(error.to_string()))?;
-    replace(directory, name, Zeroizing::new(text).as_bytes())
+    write_secret(directory, name, Zeroizing::new(text).as_bytes())
 }
 
-/// The rotations that `directory` knows of its network, as [`p2p_protocol::admission::Membership::rotations`] gives them.
+/// Loads the saved rotations, in the format of [`p2p_protocol::admission::Membership::rotations`].
 ///
 /// # Errors
-/// Where others may read the file.
-pub fn rotations(directory: &Path) -> Result<Zeroizing<Vec<u8>>> {
-    Ok(read(&directory.join(ROTATIONS_FILE))?.unwrap_or_default())
+/// Fails if the file is world-readable.
+pub fn load_rotations(directory: &Path) -> Result<Zeroizing<Vec<u8>>> {
+    Ok(read_secret(&directory.join(ROTATIONS_FILE))?.unwrap_or_default())
 }
 
-/// Keeps them; none: those that were there are of another network.
+/// Saves the rotations. An empty slice clears the rotations of a previous network.
 ///
 /// # Errors
-/// Where the file cannot be written.
-pub fn keep_rotations(directory: &Path, rotations: &[u8]) -> Result<()> {
+/// Fails if the file cannot be written.
+pub fn save_rotations(directory: &Path, rotations: &[u8]) -> Result<()> {
     if rotations.is_empty() && !directory.join(ROTATIONS_FILE).exists() {
         return Ok(());
     }
-    replace(directory, ROTATIONS_FILE, rotations)
+    write_secret(directory, ROTATIONS_FILE, rotations)
 }
 
-/// Keeps the recovery code of a network that nobody was shown it of.
+/// Saves a recovery code that was not shown to the user.
 ///
 /// # Errors
-/// Where the file cannot be written.
-pub fn keep_recovery(directory: &Path, code: &RecoveryCode) -> Result<()> {
-    replace(directory, RECOVERY_FILE, Zeroizing::new(format!("{}\n", *code.to_text())).as_bytes())
+/// Fails if the file cannot be written.
+pub fn save_recovery(directory: &Path, code: &RecoveryCode) -> Result<()> {
+    write_secret(directory, RECOVERY_FILE, Zeroizing::new(format!("{}\n", *code.to_text())).as_bytes())
 }
 
-/// Renames a recovery code in `directory` that is not of `network`: the machine made a network at its first start, and
-/// joined another one later. Other machines may still be in the first, so the code is kept.
-pub fn set_aside_recovery(directory: &Path, network: &Membership) {
+/// Renames the recovery file if it does not belong to `network`, as when a machine leaves the network that it created
+/// at its first start. The code is kept because other machines may still be in that network.
+pub fn archive_old_recovery(directory: &Path, network: &Membership) {
     let path = directory.join(RECOVERY_FILE);
-    // Nothing reads this file: one that cannot be read or renamed stays as it is.
-    let code = read(&path).ok().flatten().and_then(|bytes| RecoveryCode::parse(std::str::from_utf8(&bytes).ok()?).ok());
+    // The node does not need this file, so read and rename errors are ignored.
+    let code =
+        read_secret(&path).ok().flatten().and_then(|bytes| RecoveryCode::parse(std::str::from_utf8(&bytes).ok()?).ok());
     if code.is_none_or(|code| Membership::private(&code.first_secret()).id() == network.id()) {
         return;
     }
@@ -174,7 +175,8 @@ pub fn set_aside_recovery(directory: &Path, network: &Membership) {
     let Some(name) = names.find(|name| !directory.join(name).exists()) else { return };
     if fs::rename(&path, directory.join(&name)).is_ok() {
         tracing::info!(
-            "{} is the recovery code of \"{FIRST_NAME}\", the network that this machine made at its first start and has left: it is called {name} now",
+            "renamed {} to {name}: it is the recovery code of \"{FIRST_NAME}\", the network that this machine \
+             created at its first start and has left",
             path.display()
         );
     }
@@ -187,23 +189,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_stays_of_its_network() {
+    fn saved_network_round_trips() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         assert_eq!(load(directory.path()).expect("there is nothing to read"), None);
-        let (founded, recovery) = Kept::found("home").expect("a good name");
-        let open = Kept { admission: Admission::Open("lab".to_owned()), founded: false };
+        let (founded, recovery) = SavedNetwork::create("home").expect("a good name");
+        let open = SavedNetwork { admission: Admission::Open("lab".to_owned()), founded: false };
         for network in [founded.clone(), open] {
-            keep(directory.path(), &network).expect("written");
+            save(directory.path(), &network).expect("written");
             assert_eq!(load(directory.path()).expect("read"), Some(network));
         }
-        keep_recovery(directory.path(), &recovery).expect("written");
+        save_recovery(directory.path(), &recovery).expect("written");
         for file in [FILE, RECOVERY_FILE] {
             let mode = fs::metadata(directory.path().join(file)).expect("there").permissions().mode();
             assert_eq!(mode & 0o777, 0o600);
         }
         let Admission::Invited(code) = founded.admission else { unreachable!("it was made private") };
         assert!(*code.secret() == recovery.first_secret());
-        assert!(Kept::found("a name").is_none());
+        assert!(SavedNetwork::create("a name").is_none());
     }
 
     #[test]
@@ -215,14 +217,14 @@ mod tests {
             names.sort();
             names
         };
-        let [(own, recovery), (other, _)] = [(); 2].map(|()| Kept::found("home").expect("a good name"));
-        keep_recovery(directory.path(), &recovery).expect("written");
-        set_aside_recovery(directory.path(), &own.admission.membership());
+        let [(own, recovery), (other, _)] = [(); 2].map(|()| SavedNetwork::create("home").expect("a good name"));
+        save_recovery(directory.path(), &recovery).expect("written");
+        archive_old_recovery(directory.path(), &own.admission.membership());
         assert_eq!(names(), [RECOVERY_FILE]);
         let former = ["recovery-of-former-home-2.txt", "recovery-of-former-home.txt"];
         for left in [&former[1..], &former] {
-            keep_recovery(directory.path(), &recovery).expect("written");
-            set_aside_recovery(directory.path(), &other.admission.membership());
+            save_recovery(directory.path(), &recovery).expect("written");
+            archive_old_recovery(directory.path(), &other.admission.membership());
             assert_eq!(names(), left);
         }
         let text = fs::read_to_string(directory.path().join(former[0])).expect("there");
@@ -230,10 +232,10 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_said_without_its_code() {
+    fn parse_error_does_not_leak_the_join_code() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let (founded, _) = Kept::found("home").expect("a good name");
-        keep(directory.path(), &founded).expect("written");
+        let (founded, _) = SavedNetwork::create("home").expect("a good name");
+        save(directory.path(), &founded).expect("written");
         let path = directory.path().join(FILE);
         let text = fs::read_to_string(&path).expect("there");
         let secret = text.split('"').nth(1).expect("a code in quotes")[4..30].to_owned();

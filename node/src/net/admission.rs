@@ -1,8 +1,8 @@
-//! Letting peers in: the proof of admission on a connection's first substream, before the swarm hears of the connection.
+//! Runs the admission handshake on a connection's first substream, before the swarm sees the connection.
 //!
-//! One for every transport. What is said, is decided in [`p2p_protocol::admission`].
+//! All transports share this code. [`p2p_protocol::admission`] defines the messages.
 //!
-//! A member that was away while the key changed is not let in by the old one: it is handed the rotations, and comes again.
+//! A member that missed a key rotation is not admitted with the old key: it receives the rotations and reconnects.
 
 use std::{
     collections::HashMap,
@@ -23,51 +23,50 @@ use libp2p::{
     },
 };
 use p2p_protocol::admission::{
-    ANSWER_BYTES, Acceptor, HELLO_BYTES, InvalidRotation, MAX_ROTATIONS_BYTES, Membership, Opener, PROOF_BYTES,
-    Parties, Refused,
+    ANSWER_BYTES, HELLO_BYTES, HandshakeAcceptor, HandshakeError, HandshakeOpener, HandshakeParties, InvalidRotation,
+    MAX_ROTATIONS_BYTES, Membership, PROOF_BYTES,
 };
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use super::address::split_peer;
 
-/// How long the other side may be silent, or slow: relayed telephones are.
-const WITHIN: Duration = Duration::from_secs(5);
+/// Timeout of the admission handshake: long enough for a relayed phone.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Peers whose cutting off is remembered: as many as are dialled.
-const MAX_CUT: usize = 1024;
+/// Maximum number of peers whose rejections are counted: as many as are dialled.
+const MAX_REJECTING_PEERS: usize = 1024;
 
-/// What a node's connections are admitted by: its membership, whose key a rotation changes while the node runs. Its clones
-/// are one.
+/// The membership used to admit connections. A rotation can change its key at run time. Clones share state.
 #[derive(Clone, Debug)]
 pub struct Keyring {
     membership: watch::Sender<Arc<Membership>>,
-    /// Who cut this node off, and how often: it may have another key of the same network.
-    cut: Arc<Mutex<HashMap<PeerId, usize>>>,
+    /// How often each peer has rejected this node. Such a peer may have another key of the same network.
+    rejections: Arc<Mutex<HashMap<PeerId, usize>>>,
 }
 
 impl From<Membership> for Keyring {
     fn from(membership: Membership) -> Self {
-        Self { membership: watch::Sender::new(Arc::new(membership)), cut: Arc::default() }
+        Self { membership: watch::Sender::new(Arc::new(membership)), rejections: Arc::default() }
     }
 }
 
 impl Keyring {
-    /// The membership as it is now.
-    pub fn now(&self) -> Arc<Membership> {
+    /// Returns the current membership.
+    pub fn current(&self) -> Arc<Membership> {
         Arc::clone(&self.membership.borrow())
     }
 
-    /// The same, as it changes.
+    /// Returns a watch on the membership.
     pub fn changes(&self) -> watch::Receiver<Arc<Membership>> {
         self.membership.subscribe()
     }
 
-    /// Takes rotations as [`Membership::rotations`] gives them. Whether any was new.
+    /// Merges rotations in the format of [`Membership::rotations`]. Returns whether any was new.
     ///
     /// # Errors
-    /// [`InvalidRotation`]; nothing is taken then.
-    pub fn learn(&self, rotations: &[u8]) -> Result<bool, InvalidRotation> {
+    /// [`InvalidRotation`], in which case nothing is merged.
+    pub fn merge(&self, rotations: &[u8]) -> Result<bool, InvalidRotation> {
         let mut outcome = Ok(false);
         self.membership.send_if_modified(|known| {
             outcome = known.merged(rotations).map(|merged| merged.map(|merged| *known = Arc::new(merged)).is_some());
@@ -76,94 +75,94 @@ impl Keyring {
         outcome
     }
 
-    /// Tells a member all rotations, and takes those that it tells. Whether any was new.
+    /// Sends all rotations to a member and merges the member's rotations. Returns whether any was new.
     ///
     /// # Errors
-    /// Where the stream ends too early, or what comes is not valid.
+    /// Fails if the stream ends early or the received data is invalid.
     pub async fn exchange(&self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<bool> {
-        let own = self.now().rotations();
+        let own = self.current().rotations();
         let (mut reader, mut writer) = stream.split();
-        let tell = async {
+        let send = async {
             // Bounded by `MAX_ROTATIONS_BYTES`.
             writer.write_all(&(own.len() as u32).to_be_bytes()).await?;
             writer.write_all(&own).await?;
             writer.flush().await
         };
-        let hear = async {
+        let receive = async {
             let mut length = [0; 4];
             reader.read_exact(&mut length).await?;
             let length = u32::from_be_bytes(length) as usize;
             if length > MAX_ROTATIONS_BYTES {
-                return Err(io::Error::other("more rotations than there can be"));
+                return Err(io::Error::other("the list of key rotations is too long"));
             }
-            let mut told = Zeroizing::new(vec![0; length]);
-            reader.read_exact(&mut told).await?;
-            Ok(told)
+            let mut received = Zeroizing::new(vec![0; length]);
+            reader.read_exact(&mut received).await?;
+            Ok(received)
         };
-        let (told, ()) = try_join(hear, tell).await?;
-        let learnt = self.learn(&told).map_err(io::Error::other)?;
-        // Whoever hears this has nothing on its way any more that the end of the connection would take along.
+        let (received, ()) = try_join(receive, send).await?;
+        let changed = self.merge(&received).map_err(io::Error::other)?;
+        // This byte confirms receipt, so that closing the connection loses no data in flight.
         writer.write_all(&[1]).await?;
         writer.flush().await?;
         let _ = reader.read(&mut [0]).await;
-        Ok(learnt)
+        Ok(changed)
     }
 
-    fn cuts(&self) -> MutexGuard<'_, HashMap<PeerId, usize>> {
+    fn rejections(&self) -> MutexGuard<'_, HashMap<PeerId, usize>> {
         // Nothing under this lock panics.
-        self.cut.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rejections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who cuts this node off is tried with each of the network's keys in turn, the one in force first: the place of the one
-    /// among `others` that comes next.
-    fn turn(&self, peer: &PeerId, others: usize) -> Option<usize> {
-        let cut = self.cuts().get(peer).copied().unwrap_or_default();
-        (cut % (others + 1)).checked_sub(1)
+    /// Returns the index of the older key to try next with `peer`, or `None` for the current key. Each rejection
+    /// advances to the next key, in a cycle.
+    fn next_key_index(&self, peer: &PeerId, others: usize) -> Option<usize> {
+        let count = self.rejections().get(peer).copied().unwrap_or_default();
+        (count % (others + 1)).checked_sub(1)
     }
 
-    fn was_cut(&self, peer: PeerId, others: usize) {
-        let mut cuts = self.cuts();
-        if others > 0 && (cuts.len() < MAX_CUT || cuts.contains_key(&peer)) {
-            *cuts.entry(peer).or_default() += 1;
+    fn record_rejection(&self, peer: PeerId, others: usize) {
+        let mut rejections = self.rejections();
+        if others > 0 && (rejections.len() < MAX_REJECTING_PEERS || rejections.contains_key(&peer)) {
+            *rejections.entry(peer).or_default() += 1;
         }
     }
 }
 
-/// A connection was cut because its peer is not of this network. libp2p wraps errors in some that pass over what they
-/// wrap, and name only its source: so what says it stands twice.
+/// A connection failed admission. The reason is both the message and the source, because some libp2p error wrappers
+/// skip the wrapped error and expose only its source.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct NotAdmitted(#[source] Outsider);
+pub(super) struct NotAdmitted(#[source] AdmissionFailure);
 
-/// Why a peer was not let in.
+/// Why a peer was not admitted.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Outsider {
-    /// It is not the one that was meant.
-    #[error("that belongs to another peer, {0}")]
-    Another(PeerId),
-    /// It is a member, and was one by an older key: both know the same of the keys now.
-    #[error("the network's key has changed, and both have the new one now")]
-    Exchanged,
-    /// What it said is wrong.
+pub(super) enum AdmissionFailure {
+    /// The peer id differs from the dialled id.
+    #[error("the address belongs to another peer, {0}")]
+    WrongPeer(PeerId),
+    /// One side had an older key. Both now have the same rotations.
+    #[error("the network's key has changed, and both machines now have the new key")]
+    RotationsExchanged,
+    /// The peer's handshake message was invalid.
     #[error("{0}")]
-    Refused(Refused),
-    /// It ended the connection instead of an answer, as a member does with an outsider.
-    #[error("it ended the connection, as nodes of other networks do")]
-    Cut,
-    /// It said nothing in time.
-    #[error("it did not answer as a node of this network does")]
-    Silent,
+    Refused(HandshakeError),
+    /// The peer closed the connection without replying, as members do with non-members.
+    #[error("it closed the connection, probably because it belongs to another network")]
+    Closed,
+    /// The handshake timed out.
+    #[error("it did not prove in time that it knows this network's key")]
+    Timeout,
 }
 
-impl Outsider {
-    /// The reason in `error`, if that is one of these.
+impl AdmissionFailure {
+    /// Searches the source chain of `error` for an admission failure.
     pub fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         std::iter::successors(Some(error), |error| error.source()).find_map(|error| error.downcast_ref())
     }
 }
 
-/// Gives the connection `muxer` to `peer` back once both ends have shown that they know the network's key. `local` is this node, and
-/// `point` tells which side it is of a connection.
+/// Runs the handshake, and returns the connection once both sides have proven that they know the network key. `point`
+/// determines the role of this node, `local`.
 pub(super) async fn admit<M>(
     (peer, mut muxer): (PeerId, M),
     point: ConnectedPoint,
@@ -174,34 +173,34 @@ where
     M: StreamMuxer + Unpin,
     M::Substream: Unpin,
 {
-    // Here and not in the swarm, which would give up all other addresses with this one: machines in two homes often have the
-    // same one.
+    // The swarm's own check would abandon the peer's other addresses too. Mismatches are common, because machines in
+    // different homes often have the same private address.
     if let ConnectedPoint::Dialer { address, .. } = &point
-        && split_peer(address).1.is_some_and(|meant| meant != peer)
+        && split_peer(address).1.is_some_and(|expected| expected != peer)
     {
-        return Err(NotAdmitted(Outsider::Another(peer)));
+        return Err(NotAdmitted(AdmissionFailure::WrongPeer(peer)));
     }
-    // Two that dial each other through their routers agree which of them is taken for the dialler.
+    // In hole punching both sides dial, and `role_override` decides which acts as the dialler.
     let opens = matches!(point, ConnectedPoint::Dialer { role_override: Endpoint::Dialer, .. });
     let proof = async {
         if !opens {
             accept(&mut muxer, &keyring, local, peer).await
-        } else if keyring.now().is_out(&peer) {
-            Err(Outsider::Refused(Refused::Key))
+        } else if keyring.current().is_excluded(&peer) {
+            Err(AdmissionFailure::Refused(HandshakeError::Key))
         } else {
             open(&mut muxer, &keyring, local, peer).await
         }
     };
-    match tokio::time::timeout(WITHIN, proof).await {
+    match tokio::time::timeout(ADMISSION_TIMEOUT, proof).await {
         Ok(Ok(false)) => Ok((peer, muxer)),
-        Ok(Ok(true)) => Err(NotAdmitted(Outsider::Exchanged)),
-        Ok(Err(outsider)) => Err(NotAdmitted(outsider)),
-        Err(_) => Err(NotAdmitted(Outsider::Silent)),
+        Ok(Ok(true)) => Err(NotAdmitted(AdmissionFailure::RotationsExchanged)),
+        Ok(Err(failure)) => Err(NotAdmitted(failure)),
+        Err(_) => Err(NotAdmitted(AdmissionFailure::Timeout)),
     }
 }
 
-/// Whether it ended with an exchange of rotations, as [`accept`].
-async fn open<M>(muxer: &mut M, keyring: &Keyring, local: PeerId, peer: PeerId) -> Result<bool, Outsider>
+/// Runs the dialler's side. Like [`accept`], returns whether it ended in an exchange of rotations.
+async fn open<M>(muxer: &mut M, keyring: &Keyring, local: PeerId, peer: PeerId) -> Result<bool, AdmissionFailure>
 where
     M: StreamMuxer + Unpin,
     M::Substream: Unpin,
@@ -211,19 +210,19 @@ where
         ready => ready.map_err(drop),
     })
     .await
-    .map_err(|()| Outsider::Cut)?;
-    let membership = keyring.now();
+    .map_err(|()| AdmissionFailure::Closed)?;
+    let membership = keyring.current();
     let others = membership.other_keys();
-    let older = keyring.turn(&peer, others.len()).and_then(|place| others.get(place));
+    let older = keyring.next_key_index(&peer, others.len()).and_then(|index| others.get(index));
     let key = older.unwrap_or(membership.key()).clone();
-    let parties = Parties { opener: local, acceptor: peer };
-    let (opener, hello) = Opener::begin(key, parties, rand::random(), older.is_some());
-    let opened = beside(muxer, async {
+    let parties = HandshakeParties { opener: local, acceptor: peer };
+    let (opener, hello) = HandshakeOpener::start(key, parties, rand::random(), older.is_some());
+    let opened = run_with_muxer(muxer, async {
         stream.write_all(&hello).await?;
         stream.flush().await?;
         let mut answer = [0; ANSWER_BYTES];
         stream.read_exact(&mut answer).await?;
-        let (proof, exchange) = match opener.answered(&answer) {
+        let (proof, exchange) = match opener.on_answer(&answer) {
             Ok(answered) => answered,
             Err(refused) => return Ok(Err(refused)),
         };
@@ -231,19 +230,19 @@ where
         if exchange {
             keyring.exchange(&mut stream).await?;
         }
-        // What is written goes out with what comes next, and the stream ends behind it.
+        // The proof is flushed with the connection's next write, followed by the end of the stream.
         stream.close().await?;
         Ok(Ok(exchange))
     })
     .await;
     match opened {
-        Err(Outsider::Cut) => keyring.was_cut(peer, others.len()),
-        _ => drop(keyring.cuts().remove(&peer)),
+        Err(AdmissionFailure::Closed) => keyring.record_rejection(peer, others.len()),
+        _ => drop(keyring.rejections().remove(&peer)),
     }
     opened
 }
 
-async fn accept<M>(muxer: &mut M, keyring: &Keyring, local: PeerId, peer: PeerId) -> Result<bool, Outsider>
+async fn accept<M>(muxer: &mut M, keyring: &Keyring, local: PeerId, peer: PeerId) -> Result<bool, AdmissionFailure>
 where
     M: StreamMuxer + Unpin,
     M::Substream: Unpin,
@@ -253,20 +252,22 @@ where
         ready => ready.map_err(drop),
     })
     .await
-    .map_err(|()| Outsider::Cut)?;
-    let parties = Parties { opener: peer, acceptor: local };
-    beside(muxer, async {
+    .map_err(|()| AdmissionFailure::Closed)?;
+    let parties = HandshakeParties { opener: peer, acceptor: local };
+    run_with_muxer(muxer, async {
         let mut hello = [0; HELLO_BYTES];
         stream.read_exact(&mut hello).await?;
-        let membership = keyring.now();
-        // Who was shut out, and has the code of today from a member, is told so by the rotations, and not let in.
-        let out = membership.is_out(&peer);
-        let mut answered = Acceptor::hello(membership.key(), &parties, &hello, rand::random(), out);
-        // Who was a member, and is to be one, may have been away.
-        if answered.is_err() && membership.is_kept(&peer) {
+        let membership = keyring.current();
+        // An excluded peer that obtained the current join code is not admitted. It learns of its exclusion from the
+        // rotations.
+        let excluded = membership.is_excluded(&peer);
+        let mut answered = HandshakeAcceptor::on_hello(membership.key(), &parties, &hello, rand::random(), excluded);
+        // A retained member may have missed a rotation.
+        if answered.is_err() && membership.is_retained(&peer) {
             let mut others = membership.other_keys().iter();
-            let older = others.find_map(|key| Acceptor::hello(key, &parties, &hello, rand::random(), true).ok());
-            answered = older.ok_or(Refused::Key);
+            let older =
+                others.find_map(|key| HandshakeAcceptor::on_hello(key, &parties, &hello, rand::random(), true).ok());
+            answered = older.ok_or(HandshakeError::Key);
         }
         let (acceptor, answer) = match answered {
             Ok(answered) => answered,
@@ -276,7 +277,7 @@ where
         stream.flush().await?;
         let mut proof = [0; PROOF_BYTES];
         stream.read_exact(&mut proof).await?;
-        let proven = acceptor.proven(&proof);
+        let proven = acceptor.on_proof(&proof);
         if proven == Ok(true) {
             keyring.exchange(&mut stream).await?;
         }
@@ -285,37 +286,40 @@ where
     .await
 }
 
-/// Does `talk` on a substream, while the connection goes on: it moves nothing by itself.
-async fn beside<M, T>(muxer: &mut M, talk: impl Future<Output = io::Result<Result<T, Refused>>>) -> Result<T, Outsider>
+/// Runs `handshake` while polling the muxer, which otherwise makes no progress.
+async fn run_with_muxer<M, T>(
+    muxer: &mut M,
+    handshake: impl Future<Output = io::Result<Result<T, HandshakeError>>>,
+) -> Result<T, AdmissionFailure>
 where
     M: StreamMuxer + Unpin,
 {
-    let mut talk = pin!(talk);
-    let said = poll_fn(|context| {
-        if let Poll::Ready(said) = talk.as_mut().poll(context) {
-            return Poll::Ready(said);
+    let mut handshake = pin!(handshake);
+    let result = poll_fn(|context| {
+        if let Poll::Ready(result) = handshake.as_mut().poll(context) {
+            return Poll::Ready(result);
         }
         match drive::<M, ()>(muxer, context) {
             Poll::Pending => Poll::Pending,
-            // What came before the end may be all that was to come.
-            Poll::Ready(_) => match talk.as_mut().poll(context) {
+            // The data received before the close may complete the handshake.
+            Poll::Ready(_) => match handshake.as_mut().poll(context) {
                 Poll::Pending => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
-                said => said,
+                result => result,
             },
         }
     })
     .await;
-    said.map_err(|_| Outsider::Cut)?.map_err(Outsider::Refused)
+    result.map_err(|_| AdmissionFailure::Closed)?.map_err(AdmissionFailure::Refused)
 }
 
-/// Lets the connection go on; ready only if it is over.
+/// Polls the muxer. Returns `Ready` only once the connection has ended.
 fn drive<M, T>(muxer: &mut M, context: &mut std::task::Context<'_>) -> Poll<Result<T, ()>>
 where
     M: StreamMuxer + Unpin,
 {
     loop {
         match muxer.poll_unpin(context) {
-            // Another address of the peer: the swarm asks for it when it needs it.
+            // An address change can be ignored at this stage.
             Poll::Ready(Ok(_)) => {}
             Poll::Ready(Err(_)) => return Poll::Ready(Err(())),
             Poll::Pending => return Poll::Pending,

@@ -1,4 +1,4 @@
-//! Peers that broke the rules: disconnected, and refused for a while.
+//! Temporary bans of misbehaving peers.
 
 use std::{
     collections::HashMap,
@@ -10,27 +10,27 @@ use libp2p::{
     allow_block_list::{self, BlockedPeers},
 };
 
-/// How long a peer that broke the rules or sent wrong bytes is refused: a broken disk or program is not mended sooner.
-pub const BAN: Duration = Duration::from_secs(3600);
-/// What is said of who is banned.
-pub(super) const BANNED: &str = "it broke the rules and is refused for now";
-/// Bans at once: more hostile identities than this are a flood that bans cannot stop anyway (a guess).
+/// Ban for a protocol violation or corrupt data: a faulty disk or program is unlikely to be fixed sooner.
+pub const BAN_DURATION: Duration = Duration::from_secs(3600);
+/// Error text for dials of a banned peer.
+pub(super) const BANNED_REASON: &str = "it is temporarily banned for violating the protocol";
+/// Maximum number of bans. Bans cannot stop a larger flood of identities anyway (a guess).
 const MAX_BANS: usize = 4096;
-/// The longest ban, so that a clock's sum cannot overflow.
-const MAX_BAN: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// Cap that keeps `Instant` addition from overflowing.
+const MAX_BAN_DURATION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-type Behaviour = allow_block_list::Behaviour<BlockedPeers>;
+type BlockList = allow_block_list::Behaviour<BlockedPeers>;
 
-/// Who is banned, and until when.
+/// Banned peers and the expiry of each ban.
 #[derive(Debug, Default)]
 pub(super) struct Bans {
     until: HashMap<PeerId, Instant>,
 }
 
 impl Bans {
-    /// Closes the peer's connections and refuses new ones for `duration`. A longer ban stands.
-    pub fn ban(&mut self, behaviour: &mut Behaviour, peer: PeerId, duration: Duration, now: Instant) {
-        let until = now + duration.min(MAX_BAN);
+    /// Closes the peer's connections and refuses new ones for `duration`. Never shortens an existing ban.
+    pub fn ban(&mut self, behaviour: &mut BlockList, peer: PeerId, duration: Duration, now: Instant) {
+        let until = now + duration.min(MAX_BAN_DURATION);
         let known = self.until.contains_key(&peer);
         if !known
             && self.until.len() >= MAX_BANS
@@ -44,19 +44,19 @@ impl Bans {
         behaviour.block_peer(peer);
     }
 
-    /// Whether the peer is refused.
+    /// Returns whether the peer is banned.
     pub fn contains(&self, peer: &PeerId) -> bool {
         self.until.contains_key(peer)
     }
 
-    /// Ends the bans whose time is over.
-    pub fn tick(&mut self, behaviour: &mut Behaviour, now: Instant) {
+    /// Lifts expired bans.
+    pub fn tick(&mut self, behaviour: &mut BlockList, now: Instant) {
         self.until.retain(|peer, until| {
-            let stands = *until > now;
-            if !stands {
+            let active = *until > now;
+            if !active {
                 behaviour.unblock_peer(*peer);
             }
-            stands
+            active
         });
     }
 }
@@ -66,8 +66,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ban_ends_and_a_longer_one_stands() {
-        let (mut bans, mut behaviour, peer) = (Bans::default(), Behaviour::default(), PeerId::random());
+    fn ban_expires_and_is_never_shortened() {
+        let (mut bans, mut behaviour, peer) = (Bans::default(), BlockList::default(), PeerId::random());
         let now = Instant::now();
         bans.ban(&mut behaviour, peer, Duration::from_secs(60), now);
         bans.ban(&mut behaviour, peer, Duration::from_secs(1), now);
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn bans_are_bounded() {
-        let (mut bans, mut behaviour) = (Bans::default(), Behaviour::default());
+        let (mut bans, mut behaviour) = (Bans::default(), BlockList::default());
         for _ in 0..MAX_BANS + 10 {
             bans.ban(&mut behaviour, PeerId::random(), Duration::MAX, Instant::now());
         }

@@ -1,4 +1,4 @@
-//! What the swarm speaks: a line for each protocol, and how each is set.
+//! The swarm's protocols and their configuration.
 
 use std::{num::NonZeroUsize, time::Duration};
 
@@ -13,44 +13,44 @@ use libp2p::{
 };
 
 use super::{
-    NetError, Tuning, announced::Announced, crowd::Crowd, dht::Dht, outside::Outside, paced::Paced, protocol_name,
-    providers::Providers, pulse::Pulse, reach,
+    NetError, NetTuning, address_limit::AddressLimit, bounded_identify::BoundedIdentify, dht::Dht, ping::OnDemandPing,
+    protocol_name, providers::ProviderStore, rate_limit::RateLimitedBehaviour, reachability,
+    unsolicited::UnsolicitedTracker,
 };
 
 /// The longest gossiped message: a publication is under 4 KiB, so this leaves room for batches.
 pub(super) const MAX_GOSSIP_BYTES: usize = 64 * 1024;
 
-/// "Never", as a time that clocks can add.
+/// An effectively infinite duration that can be added to an `Instant`.
 pub(super) const NEVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// How often mDNS asks who is there, once somebody was found; until then it asks after half a second, and then after twice as
-/// long each time. Everybody answers everybody's queries, so that the answers grow with the square of the network: a node
-/// of fifty sends 1.5 MB of them a day.
-const MDNS_QUERIES: Duration = Duration::from_secs(15 * 60);
-/// How long an answer is good for: two that get lost are no loss.
+/// mDNS query interval once a peer is found; before that it doubles from 0.5 s. Every node answers every query, so
+/// traffic is quadratic: with fifty nodes, each sends 1.5 MB a day.
+const MDNS_QUERY_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// Lifetime of an mDNS record: it survives two lost responses.
 const MDNS_TTL: Duration = Duration::from_secs(45 * 60);
 
-/// Requests and answers of Kademlia that are heard on one connection, at once and in a second: an answer for each lookup that
-/// this node can have under way, and more questions than anybody has who is not after the processor.
+/// Rate limit for Kademlia messages per connection. It allows a response for each of this node's concurrent lookups,
+/// and more requests than an honest peer sends.
 const KAD_BURST: u32 = 1000;
 const KAD_PER_SECOND: u32 = 100;
-/// The longest answer of Kademlia that is read. What this node says is within the usual 16 KiB, but nodes of earlier versions
-/// name every address that a peer ever had.
-const KAD_BYTES: usize = 128 * 1024;
+/// Maximum size of a received Kademlia message. This node stays within the usual 16 KiB, but older versions list every
+/// address that a peer ever had.
+const KAD_MAX_PACKET_BYTES: usize = 128 * 1024;
 
-/// Every protocol that the swarm speaks.
+/// All protocols of the swarm.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
-    pub crowd: Crowd,
+    pub address_limit: AddressLimit,
     pub limits: connection_limits::Behaviour,
     pub blocked: allow_block_list::Behaviour<BlockedPeers>,
-    pub outside: Outside,
-    pub carrier: relay::Behaviour,
+    pub unsolicited: UnsolicitedTracker,
+    pub relay_server: relay::Behaviour,
     pub relayed: relay::client::Behaviour,
-    pub punch: dcutr::Behaviour,
-    pub identify: Announced,
-    pub pulse: Pulse,
-    pub kad: Paced<kad::Behaviour<Providers>>,
+    pub hole_punch: dcutr::Behaviour,
+    pub identify: BoundedIdentify,
+    pub ping: OnDemandPing,
+    pub kad: RateLimitedBehaviour<kad::Behaviour<ProviderStore>>,
     pub gossipsub: gossipsub::Behaviour,
     pub streams: libp2p_stream::Behaviour,
     pub mdns4: Toggle<mdns::tokio::Behaviour>,
@@ -58,44 +58,44 @@ pub(super) struct Behaviour {
 }
 
 impl Behaviour {
-    /// All of them, set for the network `network`; `relayed` is the half of the relayed connections that is one.
+    /// Configures all protocols for `network`. `relayed` is the behaviour half of the relay client.
     pub fn new(
         keypair: &Keypair,
         network: &str,
         mdns: bool,
         relayed: relay::client::Behaviour,
-        tuning: &Tuning,
+        tuning: &NetTuning,
     ) -> Result<Self, NetError> {
         let local = keypair.public().to_peer_id();
         Ok(Self {
-            crowd: Crowd::default(),
+            address_limit: AddressLimit::default(),
             limits: connection_limits::Behaviour::new(limits()),
             blocked: allow_block_list::Behaviour::default(),
-            outside: Outside::default(),
-            carrier: reach::carrier(local),
+            unsolicited: UnsolicitedTracker::default(),
+            relay_server: reachability::relay_server(local),
             relayed,
-            punch: dcutr::Behaviour::new(local),
-            identify: Announced::new(identify(keypair, network)),
-            pulse: Pulse::default(),
-            kad: Paced::new(kademlia(local, network, tuning)?, KAD_BURST, KAD_PER_SECOND, Dht::trim),
+            hole_punch: dcutr::Behaviour::new(local),
+            identify: BoundedIdentify::new(identify(keypair, network)),
+            ping: OnDemandPing::default(),
+            kad: RateLimitedBehaviour::new(kademlia(local, network, tuning)?, KAD_BURST, KAD_PER_SECOND, Dht::trim),
             gossipsub: gossip(network)?,
             streams: libp2p_stream::Behaviour::new(),
-            mdns4: multicast(local, mdns, false).into(),
-            mdns6: multicast(local, mdns, true).into(),
+            mdns4: start_mdns(local, mdns, false).into(),
+            mdns6: start_mdns(local, mdns, true).into(),
         })
     }
 }
 
 fn limits() -> ConnectionLimits {
     ConnectionLimits::default()
-        // Handshakes cost a key exchange each; half-open ones go after the handshake's timeout.
+        // Each handshake costs a key exchange. Half-open connections end with the handshake timeout.
         .with_max_pending_incoming(Some(128))
         // A dial opens up to eight sockets.
         .with_max_pending_outgoing(Some(64))
-        // Two nodes that dial each other at once have two; more is a reconnection under way.
+        // Simultaneous dials create two connections; more occur only while reconnecting.
         .with_max_established_per_peer(Some(4))
-        // An idle connection takes some tens of KiB, so all of them stay under 50 MiB; a quarter is left for
-        // connections that this node chose, so that it cannot be cut off by those that come in.
+        // An idle connection takes tens of KiB, so the total stays under 50 MiB. A quarter is reserved for outbound
+        // connections, so that inbound connections cannot isolate this node.
         .with_max_established_incoming(Some(768))
         .with_max_established(Some(1024))
 }
@@ -103,20 +103,20 @@ fn limits() -> ConnectionLimits {
 fn identify(keypair: &Keypair, network: &str) -> identify::Behaviour {
     let config = identify::Config::new(protocol_name(network, "id", 1), keypair.public())
         .with_agent_version(format!("p2p-node/{}", env!("CARGO_PKG_VERSION")))
-        // What changes is pushed; to ask every peer again every five minutes, as is usual, would tell nothing new.
+        // Changes are pushed, so the default poll every five minutes adds nothing.
         .with_interval(NEVER)
         .with_push_listen_addr_updates(true)
-        // Addresses are kept by discovery, which knows what they are worth.
+        // Discovery stores and ranks addresses itself.
         .with_cache_size(0);
     identify::Behaviour::new(config)
 }
 
-fn kademlia(local: PeerId, network: &str, tuning: &Tuning) -> Result<kad::Behaviour<Providers>, NetError> {
+fn kademlia(local: PeerId, network: &str, tuning: &NetTuning) -> Result<kad::Behaviour<ProviderStore>, NetError> {
     let mut config = kad::Config::new(stream_protocol(protocol_name(network, "kad", 1))?);
     config
-        // Only peers that identify proved to be of this network are inserted, by us.
+        // Peers are inserted only after identify has shown that they are members.
         .set_kbucket_inserts(kad::BucketInserts::Manual)
-        // No bucket is full in a network that is small enough to be known whole.
+        // No bucket fills up in a network small enough for a full mesh.
         .set_kbucket_size(NonZeroUsize::new(tuning.full_mesh.max(20)).unwrap_or(NonZeroUsize::MIN))
         .set_record_filtering(kad::StoreInserts::Unfiltered)
         .set_replication_interval(None)
@@ -124,35 +124,35 @@ fn kademlia(local: PeerId, network: &str, tuning: &Tuning) -> Result<kad::Behavi
         .set_caching(kad::Caching::Disabled)
         .set_provider_record_ttl(Some(Duration::from_secs(48 * 60 * 60)))
         .set_provider_publication_interval(Some(Duration::from_secs(12 * 60 * 60)))
-        // Discovery looks around by itself, at its own pace.
+        // Discovery schedules its own lookups.
         .set_periodic_bootstrap_interval(None)
-        .set_max_packet_size(KAD_BYTES)
+        .set_max_packet_size(KAD_MAX_PACKET_BYTES)
         .set_substreams_timeout(Duration::from_secs(5))
         .set_query_timeout(Duration::from_secs(15))
-        // One peer that names none but its friends leads one path of a lookup astray, and not all (Baumgart and Mies,
-        // "S/Kademlia", 2007, 4.3).
+        // A peer that returns only colluding peers misleads just one path of a lookup (Baumgart and Mies, "S/Kademlia",
+        // 2007, 4.3).
         .disjoint_query_paths(true);
-    let mut kad = kad::Behaviour::with_config(local, Providers::new(local), config);
-    // Without this it is a client until an external address is confirmed, which on a LAN never happens.
+    let mut kad = kad::Behaviour::with_config(local, ProviderStore::new(local), config);
+    // By default Kademlia is a client until an external address is confirmed, which never happens on a LAN.
     kad.set_mode(Some(kad::Mode::Server));
     Ok(kad)
 }
 
 fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
     let config = gossipsub::ConfigBuilder::default()
-        // One name, of version 1.1: each further one would stand in what every peer says of itself, and none of what later
-        // versions can do is of use for messages that are this short.
+        // Only version 1.1 is offered: each protocol name enlarges every identify message, and later versions do not
+        // help with short messages.
         .protocol_id(protocol_name(network, "gossip", 1), gossipsub::Version::V1_1)
-        // What is said is signed by its publisher; who passes it on is nobody's business.
+        // The publisher signs the payload, so gossipsub needs no signatures.
         .validation_mode(gossipsub::ValidationMode::Anonymous)
         .message_id_fn(|message| gossipsub::MessageId::new(blake3::hash(&message.data).as_bytes()))
         .validate_messages()
         .max_transmit_size(MAX_GOSSIP_BYTES + 1024)
-        // One's own messages go to every peer that listens, not only to the mesh, which may still be forming.
+        // This node's messages are sent to all subscribers, because the mesh may still be forming.
         .flood_publish(true)
         .heartbeat_initial_delay(Duration::from_millis(200))
         .heartbeat_interval(Duration::from_secs(1))
-        // A verdict may take a while (the store's disk); a message must be kept until then.
+        // A message must stay cached during validation, which may wait for the disk.
         .history_length(12)
         .history_gossip(6)
         .duplicate_cache_time(Duration::from_secs(300))
@@ -163,18 +163,18 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
         .map_err(|error| invalid(network, error))
 }
 
-/// mDNS of one address family; `None` where it is off or the system refuses it, which leaves the other ways.
-fn multicast(local: PeerId, on: bool, ipv6: bool) -> Option<mdns::tokio::Behaviour> {
+/// Starts mDNS for one address family. Returns `None` if it is disabled or fails; other discovery methods still work.
+fn start_mdns(local: PeerId, on: bool, ipv6: bool) -> Option<mdns::tokio::Behaviour> {
     if !on {
         return None;
     }
-    let config = mdns::Config { ttl: MDNS_TTL, query_interval: MDNS_QUERIES, enable_ipv6: ipv6 };
+    let config = mdns::Config { ttl: MDNS_TTL, query_interval: MDNS_QUERY_INTERVAL, enable_ipv6: ipv6 };
     mdns::tokio::Behaviour::new(config, local)
-        .inspect_err(|error| tracing::warn!(ipv6, "no discovery on the local network: {error}"))
+        .inspect_err(|error| tracing::warn!(ipv6, "cannot search the local network for other machines: {error}"))
         .ok()
 }
 
-/// A protocol's name for libp2p; it starts with `/`.
+/// Converts a protocol name, which must start with `/`, to libp2p's type.
 pub(super) fn stream_protocol(name: String) -> Result<StreamProtocol, NetError> {
     StreamProtocol::try_from_owned(name.clone()).map_err(|error| invalid(&name, error))
 }

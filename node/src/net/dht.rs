@@ -1,6 +1,6 @@
-//! Kademlia: lookups and provider records (Maymounkov and Mazières, 2002; libp2p kad-dht spec).
+//! Kademlia lookups and provider records (Maymounkov and Mazières, 2002; libp2p kad-dht spec).
 //!
-//! Lookups never return this node. In a network that is known whole no lookup is needed at all.
+//! Peer lookups never return this node. If all peers are known, they are answered locally.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -11,85 +11,84 @@ use libp2p::{
     Multiaddr, PeerId,
     kad::{self, QueryId, QueryResult, RecordKey},
 };
-use p2p_protocol::{addresses::ROUTED, reach::is_global};
+use p2p_protocol::{addresses::ROUTING_BUDGET, reachability::is_global};
 use tokio::sync::oneshot;
 
-use super::{NetError, address, providers::Providers};
+use super::{NetError, address, providers::ProviderStore};
 
-/// Lookups at once: each holds a few KiB and talks to about twenty peers (a guess).
+/// Maximum concurrent lookups. Each holds a few KiB and queries about twenty peers (a guess).
 const MAX_LOOKUPS: usize = 256;
-/// What a lookup returns at most: Kademlia's k.
-const MOST: usize = 20;
-/// Of a bucket of 64, peers whose addresses are of one network (24 bits of IPv4, 48 of IPv6): who can make keys at will has
-/// rarely more than a few networks, and shall not keep everybody else out of the buckets that lookups go through. More than
-/// a bucket has of a network that is known whole, where all may stand side by side.
-const OF_ONE_NETWORK: usize = 48;
-/// Providers that are reported of one key.
+/// Maximum number of peers that a lookup returns: Kademlia's k.
+const MAX_RESULTS: usize = 20;
+/// Maximum peers from one subnet (IPv4 /24, IPv6 /48) in a bucket of 64. An attacker can generate keys freely but
+/// rarely has many subnets, and so cannot fill the buckets. A full-mesh network on one subnet stays below this.
+const MAX_PER_SUBNET: usize = 48;
+/// Maximum providers returned per key.
 const MAX_PROVIDERS: usize = 64;
 
-type Behaviour = kad::Behaviour<Providers>;
-type Answer<T> = oneshot::Sender<Result<T, NetError>>;
+type Kademlia = kad::Behaviour<ProviderStore>;
+type LookupReply<T> = oneshot::Sender<Result<T, NetError>>;
 
 #[derive(Debug)]
-enum Lookup {
-    Closest(Answer<Vec<PeerId>>),
-    Provide(Answer<()>),
+enum DhtQuery {
+    Closest(LookupReply<Vec<PeerId>>),
+    Provide(LookupReply<()>),
     Providers {
         found: BTreeSet<PeerId>,
-        reply: Answer<Vec<PeerId>>,
+        reply: LookupReply<Vec<PeerId>>,
     },
-    /// Discovery looks around.
-    Around,
+    /// A lookup started by discovery.
+    Discovery,
 }
 
-/// What a finished step means to discovery.
+/// The part of a Kademlia event that discovery needs.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Found {
-    /// Peers that were named, where they are.
+pub(super) struct LookupProgress {
+    /// Peers found, with their addresses.
     pub peers: Vec<(PeerId, Vec<Multiaddr>)>,
-    /// A look around is over.
-    pub looked: bool,
+    /// Whether a discovery lookup has finished.
+    pub discovery_done: bool,
 }
 
-/// The lookups that are under way.
+/// The Kademlia lookups in flight.
 #[derive(Debug)]
 pub(super) struct Dht {
     local: PeerId,
-    lookups: HashMap<QueryId, Lookup>,
+    lookups: HashMap<QueryId, DhtQuery>,
 }
 
 impl Dht {
-    /// None yet.
+    /// Creates an empty set of lookups.
     pub fn new(local: PeerId) -> Self {
         Self { local, lookups: HashMap::new() }
     }
 
-    /// The peers nearest to SHA-256(`preimage`); `whole`: all peers there are, if this node knows them all.
+    /// Finds the peers nearest to SHA-256(`preimage`). `all_peers` is set if this node knows the whole network.
     pub fn closest(
         &mut self,
-        kad: &mut Behaviour,
+        kad: &mut Kademlia,
         preimage: Vec<u8>,
-        whole: Option<Vec<PeerId>>,
-        reply: Answer<Vec<PeerId>>,
+        all_peers: Option<Vec<PeerId>>,
+        reply: LookupReply<Vec<PeerId>>,
     ) {
-        if let Some(peers) = whole {
+        if let Some(peers) = all_peers {
             let target = kad::KBucketKey::new(preimage);
             let mut ranked: Vec<_> =
                 peers.into_iter().map(|peer| (kad::KBucketKey::from(peer).distance(&target), peer)).collect();
             ranked.sort_unstable();
-            let _ = reply.send(Ok(ranked.into_iter().take(MOST).map(|(_, peer)| peer).collect()));
-        } else if let Some(reply) = self.admit(reply) {
+            let _ = reply.send(Ok(ranked.into_iter().take(MAX_RESULTS).map(|(_, peer)| peer).collect()));
+        } else if let Some(reply) = self.check_capacity(reply) {
             let id = kad.get_closest_peers(preimage);
-            self.lookups.insert(id, Lookup::Closest(reply));
+            self.lookups.insert(id, DhtQuery::Closest(reply));
         }
     }
 
     /// Announces this node as a provider.
-    pub fn provide(&mut self, kad: &mut Behaviour, key: &[u8], reply: Answer<()>) {
-        let Some(reply) = self.admit(reply) else { return };
+    pub fn provide(&mut self, kad: &mut Kademlia, key: &[u8], reply: LookupReply<()>) {
+        let Some(reply) = self.check_capacity(reply) else { return };
         match kad.start_providing(RecordKey::new(&key)) {
             Ok(id) => {
-                self.lookups.insert(id, Lookup::Provide(reply));
+                self.lookups.insert(id, DhtQuery::Provide(reply));
             }
             Err(error) => {
                 let _ = reply.send(Err(NetError::Unreachable { subject: "the DHT".into(), reason: error.to_string() }));
@@ -97,38 +96,38 @@ impl Dht {
         }
     }
 
-    /// Asks who provides a key.
-    pub fn providers(&mut self, kad: &mut Behaviour, key: &[u8], reply: Answer<Vec<PeerId>>) {
-        if let Some(reply) = self.admit(reply) {
+    /// Looks up the providers of a key.
+    pub fn providers(&mut self, kad: &mut Kademlia, key: &[u8], reply: LookupReply<Vec<PeerId>>) {
+        if let Some(reply) = self.check_capacity(reply) {
             let id = kad.get_providers(RecordKey::new(&key));
-            self.lookups.insert(id, Lookup::Providers { found: BTreeSet::new(), reply });
+            self.lookups.insert(id, DhtQuery::Providers { found: BTreeSet::new(), reply });
         }
     }
 
-    /// Looks around near `target` for the sake of discovery.
-    pub fn look_around(&mut self, kad: &mut Behaviour, target: Vec<u8>) {
+    /// Starts a discovery lookup near `target`.
+    pub fn discover(&mut self, kad: &mut Kademlia, target: Vec<u8>) {
         let id = kad.get_closest_peers(target);
-        self.lookups.insert(id, Lookup::Around);
+        self.lookups.insert(id, DhtQuery::Discovery);
     }
 
-    fn admit<T>(&self, reply: Answer<T>) -> Option<Answer<T>> {
+    fn check_capacity<T>(&self, reply: LookupReply<T>) -> Option<LookupReply<T>> {
         if self.lookups.len() < MAX_LOOKUPS {
             return Some(reply);
         }
-        let reason = "too many lookups are under way".to_owned();
+        let reason = "too many lookups are in progress".to_owned();
         let _ = reply.send(Err(NetError::Unreachable { subject: "the DHT".to_owned(), reason }));
         None
     }
 
-    /// An event of Kademlia.
-    pub fn on_event(&mut self, kad: &mut Behaviour, event: kad::Event) -> Found {
-        let mut found = Found::default();
+    /// Handles a Kademlia event.
+    pub fn on_event(&mut self, kad: &mut Kademlia, event: kad::Event) -> LookupProgress {
+        let mut found = LookupProgress::default();
         let kad::Event::OutboundQueryProgressed { id, result, step, .. } = event else { return found };
         match result {
             QueryResult::GetClosestPeers(result) => {
                 let peers = match result {
                     Ok(done) => done.peers,
-                    // What it found in its time is worth having.
+                    // Partial results are still useful.
                     Err(kad::GetClosestPeersError::Timeout { peers, .. }) => peers,
                 };
                 let nearest: Vec<_> =
@@ -139,13 +138,15 @@ impl Dht {
                     .map(|peer| (peer.peer_id, address::usable(peer.addrs, true)))
                     .collect();
                 match self.lookups.remove(&id) {
-                    Some(Lookup::Closest(reply)) => drop(reply.send(Ok(nearest.into_iter().take(MOST).collect()))),
-                    Some(Lookup::Around) => found.looked = true,
+                    Some(DhtQuery::Closest(reply)) => {
+                        drop(reply.send(Ok(nearest.into_iter().take(MAX_RESULTS).collect())))
+                    }
+                    Some(DhtQuery::Discovery) => found.discovery_done = true,
                     _ => {}
                 }
             }
             QueryResult::StartProviding(result) => {
-                if let Some(Lookup::Provide(reply)) = self.lookups.remove(&id) {
+                if let Some(DhtQuery::Provide(reply)) = self.lookups.remove(&id) {
                     let timeout = |_| NetError::Timeout { subject: "the announcement of a root".to_owned() };
                     let _ = reply.send(result.map(|_| ()).map_err(timeout));
                 }
@@ -153,101 +154,102 @@ impl Dht {
             QueryResult::GetProviders(result) => {
                 if let (
                     Ok(kad::GetProvidersOk::FoundProviders { providers, .. }),
-                    Some(Lookup::Providers { found, .. }),
+                    Some(DhtQuery::Providers { found, .. }),
                 ) = (result, self.lookups.get_mut(&id))
                 {
-                    let room = MAX_PROVIDERS.saturating_sub(found.len());
-                    found.extend(providers.into_iter().take(room));
+                    let remaining = MAX_PROVIDERS.saturating_sub(found.len());
+                    found.extend(providers.into_iter().take(remaining));
                 }
-                // A timeout is the last step too: what was found until then is the answer.
+                // A timeout is also a last step, and returns the providers found so far.
                 if step.last
-                    && let Some(Lookup::Providers { found, reply }) = self.lookups.remove(&id)
+                    && let Some(DhtQuery::Providers { found, reply }) = self.lookups.remove(&id)
                 {
                     let _ = reply.send(Ok(found.into_iter().collect()));
                 }
             }
-            // The next part of what is not wanted.
+            // The next step of an unwanted bootstrap is cancelled too (see `insert`).
             QueryResult::Bootstrap(_) if !step.last => finish(kad, &id),
             _ => {}
         }
         found
     }
 
-    /// Puts a peer that identify proved to be of this network into the routing table.
-    pub fn insert(kad: &mut Behaviour, peer: PeerId, addresses: &[Multiaddr]) {
-        if is_crowded(kad, peer, addresses) {
+    /// Adds an identified member to the routing table.
+    pub fn insert(kad: &mut Kademlia, peer: PeerId, addresses: &[Multiaddr]) {
+        if is_subnet_full(kad, peer, addresses) {
             return;
         }
-        // Loopback addresses are passed on only where a peer has no other.
+        // Loopback addresses are shared only if the peer has no others.
         let routable = addresses.iter().any(|address| !address::is_loopback(address));
         let addresses = addresses.iter().filter(|address| !routable || !address::is_loopback(address));
-        let addresses = address::few(addresses.cloned(), ROUTED);
-        let mut came = false;
+        let addresses = address::within_budget(addresses.cloned(), ROUTING_BUDGET);
+        let mut added = false;
         for address in &addresses {
-            came |= kad.add_address(&peer, address.clone()) == kad::RoutingUpdate::Success;
+            added |= kad.add_address(&peer, address.clone()) == kad::RoutingUpdate::Success;
         }
-        if came {
-            keep(kad, &peer, &addresses);
+        if added {
+            retain_addresses(kad, &peer, &addresses);
         }
-        // libp2p's Kademlia looks around by itself whenever it knows fewer than twenty peers and another one comes, which
-        // cannot be turned off and would ask each of them once for each bucket. Discovery does that, and asks less. A
-        // bootstrap that is begun here takes the place of that one, and is over before anybody was asked.
-        if came && let Ok(id) = kad.bootstrap() {
+        // With fewer than twenty peers, libp2p bootstraps whenever a peer is added, querying every peer once per
+        // bucket. This cannot be disabled, and discovery needs fewer queries. A manual bootstrap replaces the automatic
+        // one, and is cancelled before it sends anything.
+        if added && let Ok(id) = kad.bootstrap() {
             finish(kad, &id);
         }
     }
 
-    /// Leaves a peer the addresses that an answer has room for: libp2p adds each one at which the peer was dialled.
-    pub fn trim(kad: &mut Behaviour, peer: &PeerId) {
-        let known = routed(kad, peer).into_iter().map(|address| address::bare(&address));
-        let kept = address::few(known, ROUTED);
-        keep(kad, peer, &kept);
+    /// Trims a peer's addresses to fit in a response, because libp2p adds every dialled address.
+    pub fn trim(kad: &mut Kademlia, peer: &PeerId) {
+        let known = routing_addresses(kad, peer).into_iter().map(|address| address::without_peer(&address));
+        let kept = address::within_budget(known, ROUTING_BUDGET);
+        retain_addresses(kad, peer, &kept);
     }
 
-    /// Whether no bucket is full, so that no peer was turned away.
-    pub fn has_room(kad: &mut Behaviour, bucket: usize) -> bool {
+    /// Returns whether no bucket is full, which means that no peer was dropped.
+    pub fn has_capacity(kad: &mut Kademlia, bucket: usize) -> bool {
         kad.kbuckets().all(|entries| entries.num_entries() < bucket)
     }
 }
 
-/// The addresses of a peer in the routing table, with its id at the end of each.
-fn routed(kad: &mut Behaviour, peer: &PeerId) -> Vec<Multiaddr> {
+/// Returns a peer's addresses in the routing table, each ending in its peer id.
+fn routing_addresses(kad: &mut Kademlia, peer: &PeerId) -> Vec<Multiaddr> {
     let Some(bucket) = kad.kbucket(*peer) else { return Vec::new() };
     let entry = bucket.iter().find(|entry| entry.node.key.preimage() == peer);
     entry.map(|entry| entry.node.value.iter().cloned().collect()).unwrap_or_default()
 }
 
-/// Removes the other addresses of a peer from the routing table.
-fn keep(kad: &mut Behaviour, peer: &PeerId, kept: &[Multiaddr]) {
-    for address in routed(kad, peer).iter().filter(|address| !kept.contains(&address::bare(address))) {
+/// Removes a peer's addresses from the routing table, except for `kept`.
+fn retain_addresses(kad: &mut Kademlia, peer: &PeerId, kept: &[Multiaddr]) {
+    for address in routing_addresses(kad, peer).iter().filter(|address| !kept.contains(&address::without_peer(address)))
+    {
         kad.remove_address(peer, address);
     }
 }
 
-/// Whether the bucket of a peer that is new has enough others from the same network. Private addresses say nothing: they
-/// are everybody's.
-fn is_crowded(kad: &mut Behaviour, peer: PeerId, addresses: &[Multiaddr]) -> bool {
-    let of = |address: &Multiaddr| address::ip(address).filter(is_global).map(network);
-    let networks: BTreeSet<_> = addresses.iter().filter_map(of).collect();
-    let Some(bucket) = kad.kbucket(peer).filter(|_| !networks.is_empty()) else { return false };
+/// Returns whether a new peer's bucket has reached the limit for its subnet. Private addresses are ignored, because
+/// they are not unique.
+fn is_subnet_full(kad: &mut Kademlia, peer: PeerId, addresses: &[Multiaddr]) -> bool {
+    let subnet_of = |address: &Multiaddr| address::ip(address).filter(is_global).map(subnet);
+    let subnets: BTreeSet<_> = addresses.iter().filter_map(subnet_of).collect();
+    let Some(bucket) = kad.kbucket(peer).filter(|_| !subnets.is_empty()) else { return false };
     let mut same = 0;
     for entry in bucket.iter() {
         if *entry.node.key.preimage() == peer {
             return false;
         }
-        same += usize::from(entry.node.value.iter().filter_map(of).any(|network| networks.contains(&network)));
+        same += usize::from(entry.node.value.iter().filter_map(subnet_of).any(|network| subnets.contains(&network)));
     }
-    same >= OF_ONE_NETWORK
+    same >= MAX_PER_SUBNET
 }
 
-fn network(ip: IpAddr) -> IpAddr {
+fn subnet(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V4(ip) => IpAddr::V4((ip.to_bits() >> 8 << 8).into()),
         IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 80 << 80).into()),
     }
 }
 
-fn finish(kad: &mut Behaviour, id: &QueryId) {
+fn finish(kad: &mut Kademlia, id: &QueryId) {
     if let Some(mut query) = kad.query_mut(id) {
         query.finish();
     }
@@ -258,15 +260,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_network_does_not_fill_a_bucket() {
+    fn one_subnet_cannot_fill_a_bucket() {
         let local = PeerId::random();
         let table = || {
             let mut config = kad::Config::new(libp2p::StreamProtocol::new("/test"));
             config.set_kbucket_inserts(kad::BucketInserts::Manual);
             config.set_kbucket_size(std::num::NonZeroUsize::new(64).expect("not zero"));
-            Behaviour::with_config(local, Providers::new(local), config)
+            Kademlia::with_config(local, ProviderStore::new(local), config)
         };
-        // Half of all keys are of the farthest bucket.
+        // Half of all keys fall in the farthest bucket.
         let far = || loop {
             let peer = PeerId::random();
             let distance = kad::KBucketKey::from(local).distance(&kad::KBucketKey::from(peer));
@@ -274,7 +276,7 @@ mod tests {
                 return peer;
             }
         };
-        let known = |kad: &mut Behaviour, address: String| {
+        let known = |kad: &mut Kademlia, address: String| {
             let (peer, address) = (far(), address.parse().expect("a multiaddr"));
             Dht::insert(kad, peer, &[address]);
             kad.kbucket(peer).is_some_and(|bucket| bucket.iter().any(|entry| *entry.node.key.preimage() == peer))
@@ -282,7 +284,7 @@ mod tests {
         let mut kad = table();
         let crowd = |host: u32| format!("/ip4/198.51.100.{host}/tcp/4242");
         let entered = (1..60).filter(|host| known(&mut kad, crowd(*host))).count();
-        assert_eq!(entered, OF_ONE_NETWORK);
+        assert_eq!(entered, MAX_PER_SUBNET);
         assert!(known(&mut kad, "/ip4/198.51.101.1/tcp/4242".to_owned()), "from elsewhere");
         let mut kad = table();
         let at_home = (1..60).filter(|host| known(&mut kad, format!("/ip4/192.168.1.{host}/tcp/4242"))).count();
@@ -290,23 +292,23 @@ mod tests {
     }
 
     #[test]
-    fn a_routing_table_has_few_addresses_of_a_peer_and_the_newest() {
+    fn routing_table_keeps_only_a_few_current_addresses() {
         let (local, peer) = (PeerId::random(), PeerId::random());
-        let mut kad = Behaviour::new(local, Providers::new(local));
+        let mut kad = Kademlia::new(local, ProviderStore::new(local));
         let address =
             |day: usize| -> Multiaddr { format!("/ip6/2001:db8::{day:x}/tcp/4242").parse().expect("a multiaddr") };
         for day in 1..=90 {
             Dht::insert(&mut kad, peer, &[address(day), address(day + 1)]);
         }
-        let known: Vec<_> = routed(&mut kad, &peer).iter().map(address::bare).collect();
+        let known: Vec<_> = routing_addresses(&mut kad, &peer).iter().map(address::without_peer).collect();
         assert_eq!(known, [address(90), address(91)]);
-        // As libp2p adds those at which it was dialled.
+        // libp2p adds every dialled address in this way.
         for day in 100..200 {
             kad.add_address(&peer, address(day));
         }
         Dht::trim(&mut kad, &peer);
-        let known = routed(&mut kad, &peer);
+        let known = routing_addresses(&mut kad, &peer);
         let bytes: usize = known.iter().map(|address| address.len() + 3).sum();
-        assert!(known.len() > 2 && bytes <= ROUTED.bytes, "{known:?}");
+        assert!(known.len() > 2 && bytes <= ROUTING_BUDGET.bytes, "{known:?}");
     }
 }

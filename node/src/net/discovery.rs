@@ -1,6 +1,5 @@
-//! Discovery at the swarm: its attempts become dials of libp2p, its addresses are cleaned, its looks become lookups.
-//!
-//! What is decided, is decided in [`p2p_protocol::discovery`].
+//! Connects the state machine in [`p2p_protocol::discovery`] to the swarm: filters addresses, and performs its dials
+//! and lookups.
 
 use std::{collections::HashMap, time::Instant};
 
@@ -12,112 +11,113 @@ use libp2p::{
     },
 };
 use p2p_protocol::{
-    chance::Chance,
-    discovery::{AttemptId, Discovery as Machine, Failure, Input, Output, Settings, Source},
+    discovery::{AttemptId, DialFailure, Discovery, DiscoveryConfig, DiscoveryInput, DiscoveryOutput, PeerSource},
+    rng::SeededRng,
 };
 
-use super::{Config, Tuning, address, behaviour::Behaviour, dht::Dht, dial};
+use super::{NetConfig, NetTuning, address, behaviour::Behaviour, dht::Dht, pending_dials};
 use crate::runner::Runner;
 
-/// The machine, its timer, and the swarm's names of its attempts.
-pub(super) struct Discovery {
-    runner: Runner<Machine<Multiaddr>>,
-    /// Bounded by the attempts that the machine makes at once.
+/// The discovery state machine and its dials in flight.
+pub(super) struct DiscoveryDriver {
+    runner: Runner<Discovery<Multiaddr>>,
+    /// Dials in flight, bounded by the state machine's `MAX_ATTEMPTS`.
     attempts: HashMap<ConnectionId, AttemptId>,
 }
 
-impl Discovery {
-    /// Starts with what the settings and an earlier run know.
-    pub fn new(local: PeerId, config: &Config, tuning: &Tuning, chance: Chance, now: Instant) -> Self {
+impl DiscoveryDriver {
+    /// Starts with the bootstrap addresses and remembered peers.
+    pub fn new(local: PeerId, config: &NetConfig, tuning: &NetTuning, rng: SeededRng, now: Instant) -> Self {
         let bootstrap = config.bootstrap.iter().map(address::split_peer).collect();
         let clean = |(peer, addresses): &(PeerId, Vec<Multiaddr>)| (*peer, address::usable(addresses.clone(), true));
         let known = config.known.iter().map(clean).collect();
-        let settings = Settings {
+        let settings = DiscoveryConfig {
             full_mesh: tuning.full_mesh,
-            mdns_first: config.mdns.then_some(tuning.mdns_first),
+            mdns_wait: config.mdns.then_some(tuning.mdns_wait),
             first_round: tuning.first_round,
-            redial_least: tuning.redial_least,
-            redial_most: tuning.redial_most,
+            redial_min: tuning.redial_min,
+            redial_max: tuning.redial_max,
         };
-        let machine = Machine::new(local, bootstrap, known, settings, chance, now);
+        let machine = Discovery::new(local, bootstrap, known, settings, rng, now);
         Self { runner: Runner::new(machine), attempts: HashMap::new() }
     }
 
-    /// The machine, to look at.
-    pub fn machine(&self) -> &Machine<Multiaddr> {
+    /// Returns the state machine.
+    pub fn machine(&self) -> &Discovery<Multiaddr> {
         self.runner.machine()
     }
 
-    /// Tells the machine what happened; addresses are cleaned by the other methods.
-    pub fn handle(&mut self, input: Input<Multiaddr>) {
+    /// Passes an input to the state machine, without filtering its addresses.
+    pub fn handle(&mut self, input: DiscoveryInput<Multiaddr>) {
         self.runner.handle(input);
     }
 
-    /// Waits until something is due. Cancel-safe.
+    /// Waits for the next timeout and handles it. Cancel-safe.
     pub async fn due(&mut self) {
         self.runner.due().await;
     }
 
-    /// Somebody named a peer and its addresses.
-    pub fn learn(&mut self, peer: PeerId, addresses: Vec<Multiaddr>, source: Source) {
-        self.handle(Input::Learnt { peer, addresses: address::usable(addresses, true), source });
+    /// Records a discovered peer and its usable addresses.
+    pub fn learn(&mut self, peer: PeerId, addresses: Vec<Multiaddr>, source: PeerSource) {
+        self.handle(DiscoveryInput::Discovered { peer, addresses: address::usable(addresses, true), source });
     }
 
-    /// A connection is up, of a dial of discovery's or not.
+    /// Handles any new connection.
     pub fn on_established(&mut self, id: ConnectionId, peer: PeerId) {
         if let Some(attempt) = self.attempts.remove(&id) {
-            self.handle(Input::Established { attempt, peer });
+            self.handle(DiscoveryInput::Established { attempt, peer });
         }
     }
 
-    /// A dial failed, discovery's or not.
+    /// Handles any failed dial.
     pub fn on_failed(&mut self, id: ConnectionId, peer: Option<PeerId>, error: &DialError) {
-        for (peer, address) in peer.into_iter().flat_map(|peer| dial::others(error).map(move |address| (peer, address)))
+        for (peer, address) in
+            peer.into_iter().flat_map(|peer| pending_dials::wrong_addresses(error).map(move |address| (peer, address)))
         {
             if self.machine().bootstraps(&peer).any(|bootstrap| *bootstrap == address) {
-                tracing::warn!(%address, %peer, "another peer answers at this bootstrap address");
+                tracing::warn!(%address, %peer, "a different machine answers at this bootstrap address");
             }
-            self.handle(Input::WrongAddress { peer, address });
+            self.handle(DiscoveryInput::WrongAddress { peer, address });
         }
         if let Some(attempt) = self.attempts.remove(&id) {
-            let why = match error {
-                DialError::LocalPeerId { .. } => Failure::OwnAddress,
-                error if dial::exchanged(error) => Failure::Busy,
-                error if dial::outsider(error).is_some() => Failure::Foreign,
-                _ => Failure::Unreachable,
+            let reason = match error {
+                DialError::LocalPeerId { .. } => DialFailure::OwnAddress,
+                error if pending_dials::exchanged_rotations(error) => DialFailure::Busy,
+                error if pending_dials::foreign_reason(error).is_some() => DialFailure::Foreign,
+                _ => DialFailure::Unreachable,
             };
-            self.handle(Input::Failed { attempt, why });
+            self.handle(DiscoveryInput::Failed { attempt, reason });
         }
     }
 
-    /// A peer is of another network.
+    /// Handles a peer that belongs to another network.
     pub fn on_foreign(&mut self, peer: PeerId) {
         for address in self.machine().bootstraps(&peer) {
-            tracing::warn!(%address, "a node of another network answers there");
+            tracing::warn!(%address, "the machine at this bootstrap address belongs to another network");
         }
-        self.handle(Input::Foreign { peer });
+        self.handle(DiscoveryInput::Foreign { peer });
     }
 
-    /// Does what was decided.
-    pub fn act(&mut self, swarm: &mut Swarm<Behaviour>, dht: &mut Dht) {
+    /// Executes the state machine's outputs.
+    pub fn execute_outputs(&mut self, swarm: &mut Swarm<Behaviour>, dht: &mut Dht) {
         while let Some(output) = self.runner.poll_output() {
             match output {
-                Output::DialPeer { attempt, peer, addresses } => {
+                DiscoveryOutput::DialPeer { attempt, peer, addresses } => {
                     let options = DialOpts::peer_id(peer)
                         .condition(PeerCondition::DisconnectedAndNotDialing)
                         .addresses(addresses)
                         .allocate_new_port();
                     self.dial(swarm, attempt, options.build());
                 }
-                Output::DialBootstrap { attempt, address } => {
+                DiscoveryOutput::DialBootstrap { attempt, address } => {
                     self.dial(swarm, attempt, DialOpts::unknown_peer_id().address(address).allocate_new_port().build());
                 }
-                Output::Unroute { peer } => drop(swarm.behaviour_mut().kad.remove_peer(&peer)),
-                // The lookup itself dials whom it finds.
-                Output::Seek { peer } => drop(swarm.behaviour_mut().kad.get_closest_peers(peer)),
-                Output::LookAround { targets } => {
+                DiscoveryOutput::RemoveRoute { peer } => drop(swarm.behaviour_mut().kad.remove_peer(&peer)),
+                // The lookup dials the peers that it finds.
+                DiscoveryOutput::FindPeer { peer } => drop(swarm.behaviour_mut().kad.get_closest_peers(peer)),
+                DiscoveryOutput::Lookup { targets } => {
                     for target in targets {
-                        dht.look_around(&mut swarm.behaviour_mut().kad, target);
+                        dht.discover(&mut swarm.behaviour_mut().kad, target);
                     }
                 }
             }
@@ -127,13 +127,13 @@ impl Discovery {
     fn dial(&mut self, swarm: &mut Swarm<Behaviour>, attempt: AttemptId, options: DialOpts) {
         let (id, peer) = (options.connection_id(), options.get_peer_id());
         let dialled = swarm.dial(options);
-        tracing::debug!(?peer, %id, begun = dialled.is_ok(), "a dial");
+        tracing::debug!(?peer, %id, started = dialled.is_ok(), "dialling");
         match dialled {
             Ok(()) => drop(self.attempts.insert(id, attempt)),
             Err(error) => {
                 let busy = matches!(error, DialError::DialPeerConditionFalse(_));
-                let why = if busy { Failure::Busy } else { Failure::Refused };
-                self.handle(Input::Failed { attempt, why });
+                let reason = if busy { DialFailure::Busy } else { DialFailure::NotStarted };
+                self.handle(DiscoveryInput::Failed { attempt, reason });
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The driver: the swarm's loop. It only routes; what waits, waits in the components.
+//! The swarm's event loop. It only routes events; the components hold all pending state.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use libp2p::{
     dcutr, identify, kad, mdns, relay,
     swarm::{StreamUpgradeError, SwarmEvent},
 };
-use p2p_protocol::{chance::Chance, discovery::Input, reach::CLOCK_SLACK};
+use p2p_protocol::{discovery::DiscoveryInput, reachability::CLOCK_SLACK, rng::SeededRng};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinHandle,
@@ -22,74 +22,74 @@ use tokio::{
 };
 
 use super::{
-    COMMANDS, Command, Config, NetError, Network, PeerTable, Source, Tuning, address,
-    awake::Awake,
-    bans::{BAN, BANNED, Bans},
+    COMMAND_QUEUE_LEN, NetCommand, NetConfig, NetError, NetTuning, Network, PeerSource, PeerTable, address,
+    bans::{BAN_DURATION, BANNED_REASON, Bans},
     behaviour::{Behaviour, BehaviourEvent},
     dht::Dht,
-    dial::{self, Dials, Reply},
-    dialling::Dialling,
-    discovery::Discovery,
-    gossip::{Decided, Gossip},
-    heard::Ears,
-    hosts::Hosts,
+    dial_limit::DialLimiter,
+    dialler::Dialler,
+    discovery::DiscoveryDriver,
+    gossip::{Gossip, ValidatedMessage},
     listen,
-    peers::{Identified, Patience, Peers},
-    ports::Ports,
-    reach::Reach,
-    streams::Streams,
+    liveness::LivenessTracker,
+    peers::{IdentifyOutcome, PeerTracker, PingConfig},
+    pending_dials::{self, DialReply, PendingDials},
+    port_mapping::PortMapper,
+    reachability::ReachabilityDriver,
+    streams::StreamManager,
+    suspend::SuspendDetector,
     transport,
 };
 
-/// How often time is told to the components without a timer of their own. The peer table needs a regular beat, to tell
-/// that this node slept from peers that fell silent; bans and dials that are waited for need no better clock than that.
+/// Tick interval for components without a timer. The peer table needs regular ticks to distinguish a local suspend from
+/// silent peers; bans and dial timeouts need no finer resolution.
 const TICK: Duration = Duration::from_secs(1);
 /// How long a peer may take to identify itself.
-const IDENTIFY_WITHIN: Duration = Duration::from_secs(10);
-/// How long closing takes at the most.
-const CLOSE_WITHIN: Duration = Duration::from_millis(1500);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for closing connections at shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Joins the network. Returns once it listens: the table's `listen` has real addresses and ports.
+/// Joins the network. Returns once the table's `listen` contains the bound addresses.
 ///
 /// # Errors
-/// [`NetError::Listen`] where an address of [`super::Listen::Exact`] cannot be had.
-pub async fn start(config: Config) -> Result<(Network, Driver), NetError> {
-    start_tuned(config, Tuning::default()).await
+/// [`NetError::Listen`] if an address of [`super::Listen::Exact`] cannot be bound.
+pub async fn start(config: NetConfig) -> Result<(Network, NetDriver), NetError> {
+    start_tuned(config, NetTuning::default()).await
 }
 
-/// [`start`], with other times than the usual ones: for tests.
+/// Like [`start`], with custom timing for tests.
 ///
 /// # Errors
-/// As [`start`].
-pub async fn start_tuned(config: Config, tuning: Tuning) -> Result<(Network, Driver), NetError> {
+/// Same as [`start`].
+pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Network, NetDriver), NetError> {
     let local = config.keypair.public().to_peer_id();
     let plan = listen::plan(&config.listen, config.transport)?;
     let (relayed, client) = relay::client::new(local);
-    let membership = config.keyring.now();
+    let membership = config.keyring.current();
     let behaviour = Behaviour::new(&config.keypair, membership.id(), config.mdns, client, &tuning)?;
     let control = behaviour.streams.new_control();
-    let (ears, hosts) = (Ears::default(), Hosts::default());
-    config.bootstrap.iter().for_each(|address| hosts.trust(address));
-    let swarm = transport::swarm(&config, behaviour, relayed, &tuning, &ears, &hosts)?;
-    let (commands, orders) = mpsc::channel(COMMANDS);
-    let (table, watched) = watch::channel(Arc::new(PeerTable::default()));
+    let (tracker, dial_limiter) = (LivenessTracker::default(), DialLimiter::default());
+    config.bootstrap.iter().for_each(|address| dial_limiter.trust(address));
+    let swarm = transport::build_swarm(&config, behaviour, relayed, &tuning, &tracker, &dial_limiter)?;
+    let (commands, command_rx) = mpsc::channel(COMMAND_QUEUE_LEN);
+    let (table, table_rx) = watch::channel(Arc::new(PeerTable::default()));
     let now = Instant::now();
-    let patience = tuning.handshake + IDENTIFY_WITHIN;
-    let mut driver = Loop {
+    let dial_timeout = tuning.handshake_timeout + IDENTIFY_TIMEOUT;
+    let mut driver = SwarmLoop {
         local,
         swarm,
-        dials: Dials::new(patience),
-        hosts,
-        peers: Peers::new(membership.id(), Patience::from(&tuning), ears, table),
-        discovery: Discovery::new(local, &config, &tuning, Chance::new(rand::random()), now),
-        reach: Reach::new(&local, config.relays),
-        ports: Ports::new(&local, config.mdns),
+        dials: PendingDials::new(dial_timeout),
+        dial_limiter,
+        peers: PeerTracker::new(membership.id(), PingConfig::from(&tuning), tracker, table),
+        discovery: DiscoveryDriver::new(local, &config, &tuning, SeededRng::new(rand::random()), now),
+        reachability: ReachabilityDriver::new(&local, config.relays),
+        port_mapper: PortMapper::new(&local, config.mdns),
         dht: Dht::new(local),
         gossip: Gossip::default(),
-        streams: Streams::new(control),
+        streams: StreamManager::new(control),
         bans: Bans::default(),
         listeners: Vec::new(),
-        awake: Awake::now(),
+        suspend: SuspendDetector::new(),
         tuning,
     };
     let opened = listen::open(&mut driver.swarm, plan).await?;
@@ -97,117 +97,117 @@ pub async fn start_tuned(config: Config, tuning: Tuning) -> Result<(Network, Dri
     driver.listeners = opened.listeners;
     driver.publish();
     let (stop, stopping) = oneshot::channel();
-    let task = tokio::spawn(driver.run(orders, stopping));
-    Ok((Network::new(local, commands, watched), Driver { stop: Some(stop), task }))
+    let task = tokio::spawn(driver.run(command_rx, stopping));
+    Ok((Network::new(local, commands, table_rx), NetDriver { stop: Some(stop), task }))
 }
 
-/// The running end of a [`Network`]. Dropped, it ends at once without a farewell to the peers.
+/// Owner of the task behind a [`Network`]. Dropping it aborts the task without closing connections gracefully.
 #[derive(Debug)]
-pub struct Driver {
+pub struct NetDriver {
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
 }
 
-impl Driver {
-    /// Closes the connections and ends, within 2 s. Commands from now on get [`NetError::Stopped`].
+impl NetDriver {
+    /// Closes the connections and stops within 2.5 s. Later commands fail with [`NetError::Stopped`].
     pub async fn stop(mut self) {
         if let Some(stop) = self.stop.take() {
-            // A loop that ended already needs no telling.
+            // The loop may have ended already.
             let _ = stop.send(());
         }
-        if timeout(CLOSE_WITHIN + TICK, &mut self.task).await.is_err() {
+        if timeout(CLOSE_TIMEOUT + TICK, &mut self.task).await.is_err() {
             tracing::debug!("connections did not close in time");
         }
     }
 }
 
-impl Drop for Driver {
+impl Drop for NetDriver {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-struct Loop {
+struct SwarmLoop {
     local: PeerId,
     swarm: Swarm<Behaviour>,
-    dials: Dials,
-    hosts: Hosts,
-    peers: Peers,
-    discovery: Discovery,
-    reach: Reach,
-    ports: Ports,
+    dials: PendingDials,
+    dial_limiter: DialLimiter,
+    peers: PeerTracker,
+    discovery: DiscoveryDriver,
+    reachability: ReachabilityDriver,
+    port_mapper: PortMapper,
     dht: Dht,
     gossip: Gossip,
-    streams: Streams,
+    streams: StreamManager,
     bans: Bans,
     listeners: Vec<ListenerId>,
-    awake: Awake,
-    tuning: Tuning,
+    suspend: SuspendDetector,
+    tuning: NetTuning,
 }
 
-impl Loop {
-    async fn run(mut self, mut orders: mpsc::Receiver<Command>, mut stopping: oneshot::Receiver<()>) {
+impl SwarmLoop {
+    async fn run(mut self, mut command_rx: mpsc::Receiver<NetCommand>, mut stopping: oneshot::Receiver<()>) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut commanded = true;
+        let mut has_handles = true;
         loop {
-            let held = self.gossip.due();
+            let publish_at = self.gossip.next_deadline();
             tokio::select! {
                 event = self.swarm.select_next_some() => self.on_event(event),
-                order = orders.recv(), if commanded => match order {
-                    Some(order) => self.on_command(order),
-                    // Every handle is gone: the node still serves until it is stopped.
-                    None => commanded = false,
+                command = command_rx.recv(), if has_handles => match command {
+                    Some(command) => self.on_command(command),
+                    // All handles were dropped, but the node keeps serving until it is stopped.
+                    None => has_handles = false,
                 },
-                decided = self.gossip.decided() => self.on_decided(&decided),
-                () = until(held) => self.gossip.say_held(&mut self.swarm.behaviour_mut().gossipsub, Instant::now()),
+                validated = self.gossip.next_validated() => self.on_validated(&validated),
+                () = wait_until(publish_at) => self.gossip.publish_queued(&mut self.swarm.behaviour_mut().gossipsub, Instant::now()),
                 () = self.discovery.due() => {}
-                () = self.reach.due() => {}
-                forwarded = self.ports.answered() => self.reach.on_forwarded(forwarded),
+                () = self.reachability.due() => {}
+                forwarded = self.port_mapper.next_update() => self.reachability.on_ports_mapped(forwarded),
                 _ = tick.tick() => self.on_tick(),
                 _ = &mut stopping => break,
             }
-            self.discovery.act(&mut self.swarm, &mut self.dht);
-            self.reach.act(&mut self.swarm, &mut self.peers);
+            self.discovery.execute_outputs(&mut self.swarm, &mut self.dht);
+            self.reachability.execute_outputs(&mut self.swarm, &mut self.peers);
             self.publish();
         }
-        drop(orders);
+        drop(command_rx);
         self.close().await;
     }
 
-    fn on_command(&mut self, command: Command) {
+    fn on_command(&mut self, command: NetCommand) {
         let now = Instant::now();
         let behaviour = self.swarm.behaviour_mut();
         match command {
-            Command::Dial { address, source, reply } => {
-                self.hosts.trust(&address);
-                self.dialling().address(address, source, Reply::Peer(reply));
+            NetCommand::Dial { address, source, reply } => {
+                self.dial_limiter.trust(&address);
+                self.dialler().dial_address(address, source, DialReply::Peer(reply));
             }
-            Command::DialPeer { peer, reply } => self.dialling().peer(peer, Reply::Done(reply)),
-            Command::ClosestPeers { preimage, reply } => {
-                let whole = self.complete().then(|| self.peers.connected().copied().collect());
-                self.dht.closest(&mut self.swarm.behaviour_mut().kad, preimage, whole, reply);
+            NetCommand::DialPeer { peer, reply } => self.dialler().dial_peer(peer, DialReply::Done(reply)),
+            NetCommand::ClosestPeers { preimage, reply } => {
+                let all_peers = self.is_complete().then(|| self.peers.connected().copied().collect());
+                self.dht.closest(&mut self.swarm.behaviour_mut().kad, preimage, all_peers, reply);
             }
-            Command::Provide { key, reply } => self.dht.provide(&mut behaviour.kad, &key, reply),
-            Command::Providers { key, reply } => self.dht.providers(&mut behaviour.kad, &key, reply),
-            Command::OpenStream { peer, protocol, reply } => {
-                let (connected, waits) = oneshot::channel();
-                self.dialling().peer(peer, Reply::Done(connected));
-                self.streams.open(peer, protocol, waits, self.peers.heard(&peer), reply);
+            NetCommand::Provide { key, reply } => self.dht.provide(&mut behaviour.kad, &key, reply),
+            NetCommand::Providers { key, reply } => self.dht.providers(&mut behaviour.kad, &key, reply),
+            NetCommand::OpenStream { peer, protocol, reply } => {
+                let (connected, connected_rx) = oneshot::channel();
+                self.dialler().dial_peer(peer, DialReply::Done(connected));
+                self.streams.open(peer, protocol, connected_rx, self.peers.liveness(&peer), reply);
             }
-            // Whoever asked and went away needs no answer, here and below.
-            Command::AcceptStreams { protocol, streams, reply } => {
+            // Send errors are ignored here and below: the caller has stopped waiting.
+            NetCommand::AcceptStreams { protocol, streams, reply } => {
                 let _ = reply.send(self.streams.accept(protocol, streams));
             }
-            Command::Subscribe { topic, messages, reply } => {
+            NetCommand::Subscribe { topic, messages, reply } => {
                 let _ = reply.send(self.gossip.subscribe(&mut behaviour.gossipsub, &topic, messages));
             }
-            Command::Publish { topic, data, reply } => {
+            NetCommand::Publish { topic, data, reply } => {
                 let _ = reply.send(self.gossip.publish(&mut behaviour.gossipsub, &topic, data, now));
             }
-            Command::Ban { peer, duration, reason } => self.ban(peer, duration, &reason),
-            Command::Rejoin => {
-                self.discovery.handle(Input::Explore);
+            NetCommand::Ban { peer, duration, reason } => self.ban(peer, duration, &reason),
+            NetCommand::Rejoin => {
+                self.discovery.handle(DiscoveryInput::RestartLookups);
                 let peers: Vec<PeerId> = self.peers.connected().copied().collect();
                 self.swarm.behaviour_mut().identify.push(peers);
             }
@@ -217,9 +217,9 @@ impl Loop {
     fn on_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         let now = Instant::now();
         match event {
-            SwarmEvent::Behaviour(event) => self.on_protocol(event, now),
+            SwarmEvent::Behaviour(event) => self.on_behaviour_event(event, now),
             SwarmEvent::ConnectionEstablished { peer_id: peer, connection_id: id, endpoint, .. } => {
-                tracing::debug!(%peer, %id, dialled = endpoint.is_dialer(), "a connection");
+                tracing::debug!(%peer, %id, dialled = endpoint.is_dialer(), "connection established");
                 self.peers.on_established(peer, id, &endpoint, now);
                 self.discovery.on_established(id, peer);
                 if let Some(attempt) = self.dials.on_established(id, peer) {
@@ -230,23 +230,23 @@ impl Loop {
                 }
             }
             SwarmEvent::ConnectionClosed { peer_id: peer, connection_id: id, cause, .. } => {
-                tracing::debug!(%peer, %id, ?cause, "a connection closed");
+                tracing::debug!(%peer, %id, ?cause, "connection closed");
                 if self.peers.on_closed(peer, id, now) {
-                    self.discovery.handle(Input::Lost { peer });
+                    self.discovery.handle(DiscoveryInput::Lost { peer });
                     self.dials.on_lost(peer, "it closed the connection");
                 }
                 if !self.peers.is_direct(&peer) {
-                    self.reach.on_gone(peer);
+                    self.reachability.on_disconnected(peer);
                 }
             }
             SwarmEvent::OutgoingConnectionError { peer_id, connection_id, error, .. } => {
                 tracing::debug!(peer = ?peer_id, "a dial failed: {error}");
                 if let Some(peer) = peer_id
-                    && dial::outsider(&error).is_some()
-                    && self.discovery.machine().source(&peer) == Some(Source::Mdns)
+                    && pending_dials::foreign_reason(&error).is_some()
+                    && self.discovery.machine().source(&peer) == Some(PeerSource::Mdns)
                 {
-                    self.peers.on_stranger(peer);
-                } else if let Some(address) = dial::refused_at(&error) {
+                    self.peers.on_foreign(peer);
+                } else if let Some(address) = pending_dials::refused_at(&error) {
                     self.peers.on_refused(address);
                 }
                 self.discovery.on_failed(connection_id, peer_id, &error);
@@ -255,32 +255,32 @@ impl Loop {
             }
             SwarmEvent::NewListenAddr { address, .. } => {
                 self.peers.on_listen(&address, true);
-                self.reach.on_listen(&address);
-                // The first ones are no move.
+                self.reachability.on_listen(&address);
+                // The addresses bound at startup are not a network change.
                 if address::ip(&address).is_some() && !self.listeners.is_empty() {
-                    self.ports.moved(now);
-                    self.discovery.handle(Input::Moved);
+                    self.port_mapper.on_network_change(now);
+                    self.discovery.handle(DiscoveryInput::NetworkChanged);
                 }
             }
             SwarmEvent::ExpiredListenAddr { address, .. } => {
                 self.peers.on_listen(&address, false);
-                self.reach.on_expired(&address);
+                self.reachability.on_expired(&address);
                 if address::ip(&address).is_some() {
-                    self.on_moved(now);
+                    self.on_network_change(now);
                 }
             }
             SwarmEvent::ListenerClosed { listener_id, addresses, reason } => {
-                let relayed = self.reach.on_closed(listener_id);
+                let relayed = self.reachability.on_closed(listener_id);
                 for address in addresses {
                     match &reason {
-                        // Relays come and go.
+                        // Losing a relay is routine, so only other listeners are reported.
                         Err(error) if !relayed => tracing::error!(%address, "no longer listening: {error}"),
                         _ => {}
                     }
                     self.peers.on_listen(&address, false);
                 }
             }
-            SwarmEvent::ListenerError { error, .. } => tracing::debug!("a listener failed for a moment: {error}"),
+            SwarmEvent::ListenerError { error, .. } => tracing::debug!("transient listener error: {error}"),
             SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
                 tracing::debug!(from = %send_back_addr, "an incoming connection failed: {error}");
             }
@@ -288,23 +288,23 @@ impl Loop {
         }
     }
 
-    fn on_protocol(&mut self, event: BehaviourEvent, now: Instant) {
+    fn on_behaviour_event(&mut self, event: BehaviourEvent, now: Instant) {
         match event {
             BehaviourEvent::Identify(event) => self.on_identify(event, now),
-            BehaviourEvent::Pulse(pong) => self.peers.on_pong(pong, now),
+            BehaviourEvent::Ping(pong) => self.peers.on_pong(pong, now),
             BehaviourEvent::Kad(event) => self.on_kad(event),
             BehaviourEvent::Gossipsub(event) => {
                 self.gossip.on_event(&mut self.swarm.behaviour_mut().gossipsub, event);
             }
             BehaviourEvent::Mdns4(event) | BehaviourEvent::Mdns6(event) => self.on_mdns(event),
-            BehaviourEvent::Crowd(never)
+            BehaviourEvent::AddressLimit(never)
             | BehaviourEvent::Limits(never)
             | BehaviourEvent::Blocked(never)
-            | BehaviourEvent::Outside(never) => match never {},
-            BehaviourEvent::Relayed(event) => self.reach.on_relay(&event),
-            BehaviourEvent::Carrier(event) => tracing::debug!(?event, "carrying for others"),
-            BehaviourEvent::Punch(dcutr::Event { remote_peer_id: peer, result }) => {
-                tracing::debug!(%peer, ?result, "a way through the routers");
+            | BehaviourEvent::Unsolicited(never) => match never {},
+            BehaviourEvent::Relayed(event) => self.reachability.on_relay(&event),
+            BehaviourEvent::RelayServer(event) => tracing::debug!(?event, "relay server event"),
+            BehaviourEvent::HolePunch(dcutr::Event { remote_peer_id: peer, result }) => {
+                tracing::debug!(%peer, ?result, "hole punching finished");
             }
             BehaviourEvent::Streams(()) => {}
         }
@@ -315,22 +315,22 @@ impl Loop {
             identify::Event::Received { connection_id, peer_id: peer, info } => {
                 let source = self.discovery.machine().source(&peer);
                 match self.peers.on_identify(peer, &info, source, now) {
-                    Some(Identified::Ours { addresses, first }) => {
-                        self.reach.on_identify(&mut self.swarm, &self.peers, connection_id, peer, &info);
+                    Some(IdentifyOutcome::Member { addresses, first }) => {
+                        self.reachability.on_identify(&mut self.swarm, &self.peers, connection_id, peer, &info);
                         Dht::insert(&mut self.swarm.behaviour_mut().kad, peer, &addresses);
                         if first {
-                            let source = source.unwrap_or(Source::Incoming);
-                            self.discovery.handle(Input::Connected { peer, addresses, source });
+                            let source = source.unwrap_or(PeerSource::Incoming);
+                            self.discovery.handle(DiscoveryInput::Connected { peer, addresses, source });
                             self.dials.on_identified(peer);
                         } else {
-                            self.discovery.handle(Input::Announced { peer, addresses });
+                            self.discovery.handle(DiscoveryInput::Announced { peer, addresses });
                         }
                     }
-                    Some(Identified::Foreign { speaks }) => {
+                    Some(IdentifyOutcome::Foreign { speaks }) => {
                         tracing::debug!(%peer, %speaks, "not a node of this network");
                         self.swarm.behaviour_mut().kad.remove_peer(&peer);
                         self.discovery.on_foreign(peer);
-                        self.dials.on_foreign(peer, &format!("it speaks {speaks:?}"));
+                        self.dials.on_foreign(peer, &format!("it uses the protocol {speaks:?}"));
                     }
                     None => {}
                 }
@@ -338,10 +338,10 @@ impl Loop {
             identify::Event::Error { peer_id: peer, connection_id, error: StreamUpgradeError::NegotiationFailed }
                 if !self.peers.is_connected(&peer) =>
             {
-                tracing::debug!(%peer, %connection_id, "it does not say what it is");
+                tracing::debug!(%peer, %connection_id, "peer does not support identify");
                 self.peers.on_unidentifiable(peer, now);
                 self.discovery.on_foreign(peer);
-                self.dials.on_foreign(peer, "it does not say what it is");
+                self.dials.on_foreign(peer, "it does not identify itself");
             }
             _ => {}
         }
@@ -350,10 +350,10 @@ impl Loop {
     fn on_kad(&mut self, event: kad::Event) {
         let found = self.dht.on_event(&mut self.swarm.behaviour_mut().kad, event);
         for (peer, addresses) in found.peers {
-            self.discovery.learn(peer, addresses, Source::Kademlia);
+            self.discovery.learn(peer, addresses, PeerSource::Kademlia);
         }
-        if found.looked {
-            self.discovery.handle(Input::Looked);
+        if found.discovery_done {
+            self.discovery.handle(DiscoveryInput::LookupDone);
         }
     }
 
@@ -362,93 +362,93 @@ impl Loop {
             let mut peers: BTreeMap<PeerId, Vec<Multiaddr>> = BTreeMap::new();
             found.into_iter().for_each(|(peer, address)| peers.entry(peer).or_default().push(address));
             for (peer, addresses) in peers {
-                self.discovery.learn(peer, addresses, Source::Mdns);
-                self.peers.found_by(&peer, Source::Mdns);
+                self.discovery.learn(peer, addresses, PeerSource::Mdns);
+                self.peers.update_source(&peer, PeerSource::Mdns);
             }
         }
     }
 
-    fn on_decided(&mut self, decided: &Decided) {
-        if self.gossip.on_decided(&mut self.swarm.behaviour_mut().gossipsub, decided) {
-            self.ban(decided.from, BAN, "it passed on a message that is not valid");
+    fn on_validated(&mut self, validated: &ValidatedMessage) {
+        if self.gossip.on_validated(&mut self.swarm.behaviour_mut().gossipsub, validated) {
+            self.ban(validated.from, BAN_DURATION, "it forwarded an invalid message");
         }
     }
 
-    /// What this node's connections go through may be gone.
-    fn on_moved(&mut self, now: Instant) {
-        self.peers.doubt();
-        self.ports.moved(now);
-        self.discovery.handle(Input::Moved);
-        self.look_after(now);
+    /// Handles an address change or a resume, which may have broken existing connections.
+    fn on_network_change(&mut self, now: Instant) {
+        self.peers.mark_all_suspect();
+        self.port_mapper.on_network_change(now);
+        self.discovery.handle(DiscoveryInput::NetworkChanged);
+        self.check_connections(now);
     }
 
     fn on_tick(&mut self) {
         let now = Instant::now();
-        if let Some(slept) = self.awake.slept(SystemTime::now(), now) {
-            tracing::debug!("this machine slept: who is still there is asked");
-            self.on_moved(now);
+        if let Some(slept) = self.suspend.suspended_for(SystemTime::now(), now) {
+            tracing::debug!("resumed from suspend, pinging all peers");
+            self.on_network_change(now);
             if slept > CLOCK_SLACK {
-                self.reach.on_clock_set();
+                self.reachability.on_clock_jump();
             }
         }
-        self.look_after(now);
+        self.check_connections(now);
         self.peers.forget_old(now);
         self.bans.tick(&mut self.swarm.behaviour_mut().blocked, now);
         self.dials.tick(now);
-        self.ports.tick(self.swarm.listeners(), now);
-        crate::buffers::tidy();
+        self.port_mapper.tick(self.swarm.listeners(), now);
+        crate::buffers::trim();
     }
 
-    /// Closes connections that are over, and pings those that may be.
-    fn look_after(&mut self, now: Instant) {
-        let overdue = self.peers.overdue(IDENTIFY_WITHIN, now);
+    /// Closes dead and surplus connections, and pings suspect ones.
+    fn check_connections(&mut self, now: Instant) {
+        let overdue = self.peers.check_connections(IDENTIFY_TIMEOUT, now);
         for id in overdue.close {
             self.swarm.close_connection(id);
         }
-        for (peer, id) in overdue.ask {
-            self.swarm.behaviour_mut().pulse.ask(peer, id);
+        for (peer, id) in overdue.ping {
+            self.swarm.behaviour_mut().ping.ping(peer, id);
         }
         if self.peers.has_surplus() {
-            let near = self.discovery.machine().near().chain(self.reach.relays()).collect();
+            let near = self.discovery.machine().mesh_peers().chain(self.reachability.relays()).collect();
             for id in self.peers.surplus(&near, now) {
                 self.swarm.close_connection(id);
             }
         }
     }
 
-    fn dialling(&mut self) -> Dialling<'_> {
+    fn dialler(&mut self) -> Dialler<'_> {
         let Self { swarm, dials, peers, discovery, bans, .. } = self;
-        Dialling { swarm, dials, peers, discovery, bans }
+        Dialler { swarm, dials, peers, discovery, bans }
     }
 
     fn ban(&mut self, peer: PeerId, duration: Duration, reason: &str) {
         if peer == self.local {
             return;
         }
-        tracing::warn!(%peer, ?duration, "a peer is refused: {reason}");
+        tracing::warn!(%peer, ?duration, "banned a machine: {reason}");
         self.bans.ban(&mut self.swarm.behaviour_mut().blocked, peer, duration, Instant::now());
         self.swarm.behaviour_mut().kad.remove_peer(&peer);
-        self.discovery.handle(Input::Banned { peer, lasts: duration });
+        self.discovery.handle(DiscoveryInput::Banned { peer, duration });
         self.peers.forget(&peer);
-        self.dials.on_lost(peer, BANNED);
+        self.dials.on_lost(peer, BANNED_REASON);
     }
 
-    /// Whether every peer of the network can be in the table.
-    fn complete(&mut self) -> bool {
-        let most = self.tuning.full_mesh;
-        self.peers.len() <= most
-            && self.discovery.machine().known() <= most
-            && Dht::has_room(&mut self.swarm.behaviour_mut().kad, most.max(20))
+    /// Returns whether the peer table can hold the whole network.
+    fn is_complete(&mut self) -> bool {
+        let max = self.tuning.full_mesh;
+        self.peers.len() <= max
+            && self.discovery.machine().known_count() <= max
+            && Dht::has_capacity(&mut self.swarm.behaviour_mut().kad, max.max(20))
     }
 
     fn publish(&mut self) {
-        let complete = self.complete();
+        let complete = self.is_complete();
         self.peers.publish(self.discovery.machine().discovered(), complete);
     }
 
-    /// Closes the connections; what does not close in time is dropped.
+    /// Closes all connections, dropping any that do not close in time.
     async fn close(mut self) {
-        // Nobody comes in any more: they would find a node that does not answer.
+        // New connections are refused, because the node would no longer serve them.
         *self.swarm.behaviour_mut().limits.limits_mut() =
             ConnectionLimits::default().with_max_established(Some(0)).with_max_pending_incoming(Some(0));
         for listener in std::mem::take(&mut self.listeners) {
@@ -456,7 +456,7 @@ impl Loop {
         }
         let peers: Vec<_> = self.peers.open().copied().collect();
         for peer in peers {
-            // An error means that it is gone already.
+            // An error means that the peer is already disconnected.
             let _ = self.swarm.disconnect_peer_id(peer);
         }
         let closed = async {
@@ -464,13 +464,13 @@ impl Loop {
                 self.swarm.next().await;
             }
         };
-        // What is left then is cut off with the swarm.
-        let _ = timeout(CLOSE_WITHIN, closed).await;
+        // Remaining connections are dropped with the swarm.
+        let _ = timeout(CLOSE_TIMEOUT, closed).await;
     }
 }
 
-/// Waits until then; for ever, if that is never. Cancel-safe.
-async fn until(at: Option<Instant>) {
+/// Sleeps until `at`, or forever if it is `None`. Cancel-safe.
+async fn wait_until(at: Option<Instant>) {
     match at {
         Some(at) => sleep_until(at.into()).await,
         None => std::future::pending().await,

@@ -1,5 +1,5 @@
-//! Gossip: topics, messages that wait for their verdict, and own messages that nobody could hear yet
-//! (libp2p gossipsub v1.1).
+//! Gossip topics, received messages awaiting validation, and outgoing messages awaiting subscribers (libp2p gossipsub
+//! v1.1).
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,51 +17,51 @@ use tokio::sync::{
     oneshot,
 };
 
-use super::{GossipMessage, NetError, Verdict, behaviour::MAX_GOSSIP_BYTES};
+use super::{GossipMessage, GossipVerdict, NetError, behaviour::MAX_GOSSIP_BYTES};
 
-/// Messages without a verdict at once; with 64 KiB each at the most, and 4 KiB as a rule.
-const MAX_UNDECIDED: usize = 512;
-/// How long a verdict may take: gossipsub keeps the message for 12 s.
-const VERDICT_WITHIN: Duration = Duration::from_secs(10);
-/// Own messages that wait for their hearers; with 64 KiB each, 4 MiB.
-const MAX_HELD: usize = 64;
-/// How long a message waits for all connected peers to listen: gossipsub says it once, and their subscriptions follow
-/// a connection within a round trip.
-const HELD_FOR: Duration = Duration::from_millis(500);
-/// How long it waits for anybody to listen; whoever comes later catches up.
-const UNHEARD_FOR: Duration = Duration::from_secs(15);
-/// Topics that this node joins.
+/// Maximum messages awaiting validation. Each is typically 4 KiB, and at most 64 KiB.
+const MAX_VALIDATING: usize = 512;
+/// Validation timeout: gossipsub caches a message for 12 s.
+const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum outgoing messages awaiting subscribers: at most 4 MiB in total.
+const MAX_QUEUED: usize = 64;
+/// How long a message waits for all connected peers to subscribe. gossipsub sends it only once, and subscriptions
+/// arrive within a round trip of connecting.
+const WAIT_FOR_ALL: Duration = Duration::from_millis(500);
+/// How long a message waits for any subscriber. Later peers rely on catch-up.
+const WAIT_FOR_ANY: Duration = Duration::from_secs(15);
+/// Maximum subscribed topics.
 const MAX_TOPICS: usize = 64;
-/// What a verdict leads to.
+/// The validation result of a received message.
 #[derive(Debug)]
-pub(super) struct Decided {
+pub(super) struct ValidatedMessage {
     message: MessageId,
-    /// Who passed it on.
+    /// The forwarding peer.
     pub from: PeerId,
-    verdict: Verdict,
+    verdict: GossipVerdict,
 }
 
-/// An own message that was not said yet.
-struct Held {
+/// An outgoing message that is not yet published.
+struct QueuedGossip {
     topic: IdentTopic,
     data: Bytes,
-    /// Until then every connected peer should listen.
-    all: Instant,
-    /// Until then anybody should.
-    until: Instant,
-    /// It was not tried yet after [`all`](Self::all).
-    waits: bool,
+    /// End of the wait for all connected peers to subscribe.
+    all_deadline: Instant,
+    /// End of the wait for any subscriber.
+    expires: Instant,
+    /// Whether publishing is yet to be tried after [`all_deadline`](Self::all_deadline).
+    waiting_for_all: bool,
 }
 
-impl Held {
-    /// Says it, if its hearers are there. True if it need not be said again.
-    fn say(&self, gossipsub: &mut gossipsub::Behaviour, now: Instant) -> Result<bool, PublishError> {
+impl QueuedGossip {
+    /// Publishes the message if its subscribers are present. Returns `true` if no retry is needed.
+    fn try_publish(&self, gossipsub: &mut gossipsub::Behaviour, now: Instant) -> Result<bool, PublishError> {
         let topic = self.topic.hash();
-        if now < self.all && gossipsub.all_peers().any(|(_, topics)| !topics.contains(&&topic)) {
+        if now < self.all_deadline && gossipsub.all_peers().any(|(_, topics)| !topics.contains(&&topic)) {
             return Ok(false);
         }
         match gossipsub.publish(topic, self.data.clone()) {
-            // What was said before need not be said again.
+            // A duplicate was already published.
             Ok(_) | Err(PublishError::Duplicate) => Ok(true),
             Err(PublishError::NoPeersSubscribedToTopic) => Ok(false),
             Err(error) => Err(error),
@@ -69,16 +69,16 @@ impl Held {
     }
 }
 
-/// Topics and messages.
+/// Subscriptions and pending messages.
 #[derive(Default)]
 pub(super) struct Gossip {
     topics: HashMap<TopicHash, mpsc::Sender<GossipMessage>>,
-    undecided: FuturesUnordered<BoxFuture<'static, Decided>>,
-    held: VecDeque<Held>,
+    validating: FuturesUnordered<BoxFuture<'static, ValidatedMessage>>,
+    queued: VecDeque<QueuedGossip>,
 }
 
 impl Gossip {
-    /// Joins a topic; a topic whose subscriber is gone can be joined again.
+    /// Subscribes to a topic. Fails if it already has a live subscriber.
     pub fn subscribe(
         &mut self,
         gossipsub: &mut gossipsub::Behaviour,
@@ -98,7 +98,7 @@ impl Gossip {
         Ok(())
     }
 
-    /// Says something. Nobody listening is not an error: it is said to the first who does within seconds.
+    /// Publishes a message. If the topic has no subscriber yet, the message is queued for a few seconds.
     pub fn publish(
         &mut self,
         gossipsub: &mut gossipsub::Behaviour,
@@ -110,28 +110,28 @@ impl Gossip {
         if data.len() > MAX_GOSSIP_BYTES {
             return Err(refused(format!("a message of {} bytes is over {MAX_GOSSIP_BYTES}", data.len())));
         }
-        let (all, until) = (now + HELD_FOR, now + UNHEARD_FOR);
-        let held = Held { topic: IdentTopic::new(topic), data, all, until, waits: true };
-        if !held.say(gossipsub, now).map_err(|error| refused(error.to_string()))? {
-            if self.held.len() == MAX_HELD
-                && let Some(mut oldest) = self.held.pop_front()
+        let (all_deadline, expires) = (now + WAIT_FOR_ALL, now + WAIT_FOR_ANY);
+        let queued = QueuedGossip { topic: IdentTopic::new(topic), data, all_deadline, expires, waiting_for_all: true };
+        if !queued.try_publish(gossipsub, now).map_err(|error| refused(error.to_string()))? {
+            if self.queued.len() == MAX_QUEUED
+                && let Some(mut oldest) = self.queued.pop_front()
             {
-                // Its time is up: to whoever listens now.
-                oldest.all = now;
-                let _ = oldest.say(gossipsub, now);
+                // The evicted message is sent to the current subscribers.
+                oldest.all_deadline = now;
+                let _ = oldest.try_publish(gossipsub, now);
             }
-            self.held.push_back(held);
+            self.queued.push_back(queued);
         }
         Ok(())
     }
 
-    /// An event of gossipsub.
+    /// Handles a gossipsub event.
     pub fn on_event(&mut self, gossipsub: &mut gossipsub::Behaviour, event: gossipsub::Event) {
         match event {
             gossipsub::Event::Message { propagation_source, message_id, message } => {
                 self.on_message(gossipsub, propagation_source, message_id, message);
             }
-            gossipsub::Event::Subscribed { .. } => self.say_held(gossipsub, Instant::now()),
+            gossipsub::Event::Subscribed { .. } => self.publish_queued(gossipsub, Instant::now()),
             _ => {}
         }
     }
@@ -144,10 +144,10 @@ impl Gossip {
         message: gossipsub::Message,
     ) {
         let (verdict, answer) = oneshot::channel();
-        let heard = GossipMessage { data: message.data.into(), from, verdict };
-        let full = self.undecided.len() >= MAX_UNDECIDED;
-        let taken = match self.topics.get(&message.topic) {
-            Some(subscriber) if !full => match subscriber.try_send(heard) {
+        let received = GossipMessage { data: message.data.into(), from, verdict };
+        let full = self.validating.len() >= MAX_VALIDATING;
+        let delivered = match self.topics.get(&message.topic) {
+            Some(subscriber) if !full => match subscriber.try_send(received) {
                 Ok(()) => true,
                 Err(TrySendError::Full(_)) => false,
                 Err(TrySendError::Closed(_)) => {
@@ -158,57 +158,57 @@ impl Gossip {
             },
             _ => false,
         };
-        if !taken {
+        if !delivered {
             gossipsub.report_message_validation_result(&id, &from, MessageAcceptance::Ignore);
             return;
         }
-        self.undecided.push(
+        self.validating.push(
             async move {
-                let verdict = match tokio::time::timeout(VERDICT_WITHIN, answer).await {
+                let verdict = match tokio::time::timeout(VALIDATION_TIMEOUT, answer).await {
                     Ok(Ok(verdict)) => verdict,
-                    _ => Verdict::Ignore,
+                    _ => GossipVerdict::Ignore,
                 };
-                Decided { message: id, from, verdict }
+                ValidatedMessage { message: id, from, verdict }
             }
             .boxed(),
         );
     }
 
-    /// The next verdict; never, while none is waited for. Cancel-safe.
-    pub async fn decided(&mut self) -> Decided {
-        match self.undecided.next().await {
-            Some(decided) => decided,
+    /// Waits for the next verdict, forever if none is pending. Cancel-safe.
+    pub async fn next_validated(&mut self) -> ValidatedMessage {
+        match self.validating.next().await {
+            Some(validated) => validated,
             None => std::future::pending().await,
         }
     }
 
-    /// Acts on a verdict. True if the peer that passed the message on is at fault: whether a message is valid does not depend
-    /// on who looks or when, so that nobody honest passes on what is not.
-    pub fn on_decided(&mut self, gossipsub: &mut gossipsub::Behaviour, decided: &Decided) -> bool {
-        let acceptance = match decided.verdict {
-            Verdict::Accept => MessageAcceptance::Accept,
-            Verdict::Ignore => MessageAcceptance::Ignore,
-            Verdict::Reject => MessageAcceptance::Reject,
+    /// Reports a verdict to gossipsub. Returns `true` if the forwarding peer is at fault. Validity depends on neither
+    /// node nor time, so honest peers never forward invalid messages.
+    pub fn on_validated(&mut self, gossipsub: &mut gossipsub::Behaviour, validated: &ValidatedMessage) -> bool {
+        let acceptance = match validated.verdict {
+            GossipVerdict::Accept => MessageAcceptance::Accept,
+            GossipVerdict::Ignore => MessageAcceptance::Ignore,
+            GossipVerdict::Reject => MessageAcceptance::Reject,
         };
-        gossipsub.report_message_validation_result(&decided.message, &decided.from, acceptance);
-        decided.verdict == Verdict::Reject
+        gossipsub.report_message_validation_result(&validated.message, &validated.from, acceptance);
+        validated.verdict == GossipVerdict::Reject
     }
 
-    /// When [`say_held`](Self::say_held) has something to do.
-    pub fn due(&self) -> Option<Instant> {
-        // What is still held when its hearers should all be there waits for the first that comes.
-        let due = |held: &Held| if held.waits { held.all } else { held.until };
-        self.held.iter().map(due).min()
+    /// Returns when [`publish_queued`](Self::publish_queued) must next be called.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        // A message still queued after `all_deadline` waits for the first subscriber.
+        let due = |queued: &QueuedGossip| if queued.waiting_for_all { queued.all_deadline } else { queued.expires };
+        self.queued.iter().map(due).min()
     }
 
-    /// Says what waited long enough, and drops what nobody came to hear.
-    pub fn say_held(&mut self, gossipsub: &mut gossipsub::Behaviour, now: Instant) {
-        self.held.retain_mut(|held| {
-            held.waits &= now < held.all;
-            match held.say(gossipsub, now) {
-                Ok(said) => !said && held.until > now,
+    /// Publishes the queued messages that are ready, and drops expired ones.
+    pub fn publish_queued(&mut self, gossipsub: &mut gossipsub::Behaviour, now: Instant) {
+        self.queued.retain_mut(|queued| {
+            queued.waiting_for_all &= now < queued.all_deadline;
+            match queued.try_publish(gossipsub, now) {
+                Ok(published) => !published && queued.expires > now,
                 Err(error) => {
-                    tracing::debug!(topic = %held.topic, "a message could not be said: {error}");
+                    tracing::debug!(topic = %queued.topic, "cannot publish a gossip message: {error}");
                     false
                 }
             }

@@ -1,7 +1,7 @@
-//! Where the node listens: which ports are free, and an error that says so when one is not.
+//! Chooses and binds the listen addresses, and reports ports in use.
 //!
-//! libp2p listens on TCP with SO_REUSEPORT: two daemons on one port would share it without an error, and dials would
-//! go astray. So each port is first bound in the plain way.
+//! libp2p listens on TCP with SO_REUSEPORT, so two daemons would silently share a port and receive each other's
+//! connections. Each port is therefore first probed with a plain bind.
 
 use std::{
     io,
@@ -20,63 +20,63 @@ use super::{
     behaviour::{Behaviour, BehaviourEvent},
 };
 
-/// How long the first listen addresses are waited for; interfaces are reported at once.
-const WITHIN: Duration = Duration::from_secs(5);
+/// Timeout for the first listen addresses, which are normally reported immediately.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after which no more listen addresses are expected.
-const QUIET: Duration = Duration::from_millis(50);
-/// Ports that are tried before TCP and QUIC get different ones: many free ports at once is the rule.
-const ATTEMPTS: usize = 16;
+const SETTLE_TIME: Duration = Duration::from_millis(50);
+/// Ports to try before TCP and QUIC get different ports. Most ports are free for both.
+const PORT_ATTEMPTS: usize = 16;
 
-/// A plan: the addresses to listen on, all of which must work, or sets of them of which the first that works is taken.
+/// Alternative sets of listen addresses. The first set that binds completely is used.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Plan {
-    /// Tried in order; an error of the last one is the answer.
+pub(super) struct ListenPlan {
+    /// The sets in order of preference. If all fail, the last error is returned.
     pub sets: Vec<Vec<Multiaddr>>,
 }
 
-/// Which addresses to listen on.
-pub(super) fn plan(listen: &Listen, transport: TransportKind) -> Result<Plan, NetError> {
+/// Chooses the addresses to listen on.
+pub(super) fn plan(listen: &Listen, transport: TransportKind) -> Result<ListenPlan, NetError> {
     match (listen, transport) {
         (Listen::Exact(addresses), _) => {
             for address in addresses {
-                probe(address).map_err(|error| refused(address, &error))?;
+                probe(address).map_err(|error| bind_error(address, &error))?;
             }
-            Ok(Plan { sets: vec![addresses.clone()] })
+            Ok(ListenPlan { sets: vec![addresses.clone()] })
         }
         (Listen::Default { .. }, TransportKind::Memory) => {
-            Ok(Plan { sets: vec![vec![Multiaddr::empty().with(Protocol::Memory(0))]] })
+            Ok(ListenPlan { sets: vec![vec![Multiaddr::empty().with(Protocol::Memory(0))]] })
         }
         (Listen::Default { port }, TransportKind::Real) => {
-            let hosts = hosts();
+            let hosts = wildcard_ips();
             let mut sets = Vec::new();
             if is_free(&hosts, *port) {
-                sets.push(everywhere(&hosts, *port));
+                sets.push(addresses_for_port(&hosts, *port));
             }
-            // Another port that is free for both; a few, because others may take one in the meantime.
-            for _ in 0..ATTEMPTS {
+            // Several fallback ports are collected, because another process may take one in the meantime.
+            for _ in 0..PORT_ATTEMPTS {
                 if sets.len() >= 4 {
                     break;
                 }
                 if let Some(port) = any_free_port().filter(|port| is_free(&hosts, *port)) {
-                    sets.push(everywhere(&hosts, port));
+                    sets.push(addresses_for_port(&hosts, port));
                 }
             }
-            sets.push(everywhere(&hosts, 0));
-            Ok(Plan { sets })
+            sets.push(addresses_for_port(&hosts, 0));
+            Ok(ListenPlan { sets })
         }
     }
 }
 
-/// Where a swarm listens by now.
-pub(super) struct Opened {
-    /// Its listeners.
+/// The result of binding the listen addresses.
+pub(super) struct BoundListeners {
+    /// The swarm's listeners.
     pub listeners: Vec<ListenerId>,
-    /// What it said meanwhile.
+    /// Swarm events received while waiting for the addresses.
     pub events: Vec<SwarmEvent<BehaviourEvent>>,
 }
 
-/// Listens on the first set of addresses that works, and waits until they are known.
-pub(super) async fn open(swarm: &mut Swarm<Behaviour>, plan: Plan) -> Result<Opened, NetError> {
+/// Listens on the first set that binds, and waits until the swarm reports its addresses.
+pub(super) async fn open(swarm: &mut Swarm<Behaviour>, plan: ListenPlan) -> Result<BoundListeners, NetError> {
     let mut refused = None;
     'sets: for set in plan.sets {
         let mut listeners = Vec::new();
@@ -84,7 +84,7 @@ pub(super) async fn open(swarm: &mut Swarm<Behaviour>, plan: Plan) -> Result<Ope
             match swarm.listen_on(wanted.clone()) {
                 Ok(id) => listeners.push(id),
                 Err(error) => {
-                    refused = Some(unlistenable(&wanted, error));
+                    refused = Some(listen_error(&wanted, error));
                     for id in listeners {
                         swarm.remove_listener(id);
                     }
@@ -92,11 +92,11 @@ pub(super) async fn open(swarm: &mut Swarm<Behaviour>, plan: Plan) -> Result<Ope
                 }
             }
         }
-        let wait = if listeners.is_empty() { Duration::ZERO } else { WITHIN };
+        let wait = if listeners.is_empty() { Duration::ZERO } else { LISTEN_TIMEOUT };
         let until = Instant::now() + wait;
         let (mut events, mut missing) = (Vec::new(), listeners.clone());
         loop {
-            let quiet = if missing.is_empty() { QUIET } else { wait };
+            let quiet = if missing.is_empty() { SETTLE_TIME } else { wait };
             let until = until.min(Instant::now() + quiet);
             let Ok(event) = timeout_at(until, swarm.select_next_some()).await else { break };
             if let SwarmEvent::NewListenAddr { listener_id, .. } = &event {
@@ -104,24 +104,23 @@ pub(super) async fn open(swarm: &mut Swarm<Behaviour>, plan: Plan) -> Result<Ope
             }
             events.push(event);
         }
-        return Ok(Opened { listeners, events });
+        return Ok(BoundListeners { listeners, events });
     }
-    refused.map_or(Ok(Opened { listeners: Vec::new(), events: Vec::new() }), Err)
+    refused.map_or(Ok(BoundListeners { listeners: Vec::new(), events: Vec::new() }), Err)
 }
 
-fn unlistenable(address: &Multiaddr, error: TransportError<io::Error>) -> NetError {
+fn listen_error(address: &Multiaddr, error: TransportError<io::Error>) -> NetError {
     match error {
-        TransportError::Other(error) => refused(address, &error),
+        TransportError::Other(error) => bind_error(address, &error),
         TransportError::MultiaddrNotSupported(_) => NetError::Listen {
             address: address.clone(),
-            reason: "no transport for such an address (/ip4/…/tcp/PORT and /ip4/…/udp/PORT/quic-v1 are known)"
-                .to_owned(),
+            reason: "unsupported address type (use /ip4/…/tcp/PORT or /ip4/…/udp/PORT/quic-v1)".to_owned(),
         },
     }
 }
 
-/// The error for an address that cannot be listened on.
-fn refused(address: &Multiaddr, error: &io::Error) -> NetError {
+/// Converts a bind error to a message for the user.
+fn bind_error(address: &Multiaddr, error: &io::Error) -> NetError {
     let port = address::port(address).map_or_else(String::new, |port| format!(" {port}"));
     let reason = match error.kind() {
         io::ErrorKind::AddrInUse => format!("port{port} is in use by another program"),
@@ -132,7 +131,7 @@ fn refused(address: &Multiaddr, error: &io::Error) -> NetError {
     NetError::Listen { address: address.clone(), reason }
 }
 
-fn hosts() -> Vec<IpAddr> {
+fn wildcard_ips() -> Vec<IpAddr> {
     let mut hosts = vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED)];
     if bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0), SocketType::DGRAM).is_ok() {
         hosts.push(Ipv6Addr::UNSPECIFIED.into());
@@ -140,8 +139,8 @@ fn hosts() -> Vec<IpAddr> {
     hosts
 }
 
-/// QUIC before TCP: its socket is never shared, so a race for the port shows there.
-fn everywhere(hosts: &[IpAddr], port: u16) -> Vec<Multiaddr> {
+/// Returns the addresses for `port`. QUIC is first: its socket is exclusive, so it detects a race for the port.
+fn addresses_for_port(hosts: &[IpAddr], port: u16) -> Vec<Multiaddr> {
     let quic = hosts.iter().map(|host| Multiaddr::from(*host).with(Protocol::Udp(port)).with(Protocol::QuicV1));
     let tcp = hosts.iter().map(|host| Multiaddr::from(*host).with(Protocol::Tcp(port)));
     quic.chain(tcp).collect()
@@ -159,17 +158,17 @@ fn any_free_port() -> Option<u16> {
     socket.local_addr().ok().map(|address| address.port())
 }
 
-/// Whether an address that the user named can be had; what is no socket address is left to libp2p.
+/// Checks that a configured address can be bound. Non-IP addresses are left to libp2p.
 fn probe(address: &Multiaddr) -> io::Result<()> {
     let (Some(host), Some(port)) = (address::ip(address), address::port(address)) else { return Ok(()) };
     let kind = if address::is_udp(address) { SocketType::DGRAM } else { SocketType::STREAM };
     bind(SocketAddr::new(host, port), kind).map(drop)
 }
 
-/// Binds in the plain way, IPv6 for IPv6 alone as libp2p has it.
+/// Binds without `SO_REUSEPORT`. IPv6 sockets are IPv6-only, as in libp2p.
 ///
 /// # Errors
-/// The address is not this machine's, or taken, or forbidden.
+/// Fails if the address is not local, in use or not permitted.
 pub(super) fn bind(address: SocketAddr, kind: SocketType) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let socket = new_socket(family, kind)?;
@@ -177,7 +176,7 @@ pub(super) fn bind(address: SocketAddr, kind: SocketType) -> io::Result<OwnedFd>
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
     if kind == SocketType::STREAM {
-        // A port whose last connections are still being forgotten is free; one that is listened on is not.
+        // A port with connections in TIME_WAIT counts as free; a port with a listener does not.
         sockopt::set_socket_reuseaddr(&socket, true)?;
     }
     net::bind(&socket, &address)?;
@@ -193,7 +192,7 @@ fn new_socket(family: AddressFamily, kind: SocketType) -> io::Result<OwnedFd> {
     Ok(net::socket_with(family, kind, net::SocketFlags::CLOEXEC, None)?)
 }
 
-/// The same in two steps: macOS has no `SOCK_CLOEXEC`.
+/// Makes a close-on-exec socket in two steps, because macOS has no `SOCK_CLOEXEC`.
 #[cfg(target_vendor = "apple")]
 fn new_socket(family: AddressFamily, kind: SocketType) -> io::Result<OwnedFd> {
     let socket = net::socket(family, kind, None)?;
@@ -206,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_is_an_error_where_it_was_named_and_another_one_where_it_was_not() {
+    fn port_in_use_fails_if_configured_and_falls_back_if_default() {
         let taken = std::net::TcpListener::bind("0.0.0.0:0").expect("a free port");
         let port = taken.local_addr().expect("bound").port();
         let named: Multiaddr = format!("/ip4/127.0.0.1/tcp/{port}").parse().expect("a multiaddr");
@@ -227,13 +226,13 @@ mod tests {
         let port = taken.local_addr().expect("bound").port();
         let named: Multiaddr = format!("/ip4/127.0.0.1/udp/{port}/quic-v1").parse().expect("a multiaddr");
         assert!(plan(&Listen::Exact(vec![named]), TransportKind::Real).is_err());
-        // The same number is free for TCP.
+        // The same port is free for TCP.
         let named: Multiaddr = format!("/ip4/127.0.0.1/tcp/{port}").parse().expect("a multiaddr");
         assert!(plan(&Listen::Exact(vec![named]), TransportKind::Real).is_ok());
     }
 
     #[test]
-    fn an_address_of_another_machine_says_so() {
+    fn non_local_address_is_reported() {
         let named: Multiaddr = "/ip4/192.0.2.1/tcp/4242".parse().expect("a multiaddr");
         let error = plan(&Listen::Exact(vec![named]), TransportKind::Real).expect_err("not ours");
         assert!(error.to_string().contains("no such address"), "{error}");

@@ -1,18 +1,18 @@
-//! Many streams over one connection: Yamux (hashicorp/yamux, spec.md), which every implementation of libp2p speaks.
+//! Yamux stream multiplexer (hashicorp/yamux, spec.md), which every libp2p implementation supports.
 //!
-//! It is made for chunks. Whoever writes to a stream writes to the connection in his own turn, without a copy and
-//! without another task that has to wake up for it. The connection's task alone reads: the bodies of frames go into
-//! buffers that are used again ([`buffers`](crate::buffers)), and streams have them as they are.
+//! It is optimised for chunks. A stream writes directly to the socket, without a copy or a task switch. Only the
+//! connection task reads: frame bodies are read into pooled buffers ([`buffers`](crate::buffers)) and handed to streams
+//! without copying.
 //!
-//! - [`frame`]: the twelve bytes before each frame.
-//! - [`link`]: what the streams of a connection share: its socket, and what is to be said on it.
-//! - [`stream`]: a stream; how much its peer may send before it is read.
-//! - here: the connection's task, and libp2p's view of it.
+//! - [`frame`]: the 12-byte frame header.
+//! - [`shared`]: the socket and write queue that all streams share.
+//! - [`stream`]: streams and flow control.
+//! - this file: the connection task and the libp2p interface.
 //!
-//! Streams end with their connection, however it ends: who waits on one is told.
+//! When the connection ends for any reason, its streams end and their waiting tasks are woken.
 
 mod frame;
-mod link;
+mod shared;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -34,24 +34,24 @@ use libp2p::core::{
 };
 
 use self::{
-    frame::{ACK, FIN, HEADER_BYTES, Header, Kind, RST, SYN},
-    link::Link,
-    stream::{Line, Stream},
+    frame::{ACK, FIN, HEADER_BYTES, RST, SYN, YamuxFrameKind, YamuxHeader},
+    shared::SharedConnection,
+    stream::{StreamEntry, YamuxStream},
 };
 use crate::buffers::Buffer;
 
-/// Streams that came and were not taken yet. More are refused.
-const ARRIVED: usize = 256;
-/// Streams that were opened here and of which the peer has said nothing yet: as many as it is sure to take.
-const UNACKNOWLEDGED: usize = 256;
-/// Streams of one connection that the peer has opened.
-const MOST_STREAMS: usize = 512;
-/// The longest body that is taken: sixteen times what this side sends.
-const MOST_BODY_BYTES: u32 = 1 << 20;
-/// Frames that are read in one turn; then others have theirs.
-const TURN: usize = 32;
+/// Maximum inbound streams waiting to be accepted. Further streams are reset.
+const MAX_BACKLOG: usize = 256;
+/// Maximum unacknowledged outbound streams: the backlog that the peer is sure to accept.
+const MAX_UNACKNOWLEDGED: usize = 256;
+/// Maximum inbound streams per connection.
+const MAX_INBOUND_STREAMS: usize = 512;
+/// Maximum size of a received frame body: sixteen times what this side sends.
+const MAX_RECEIVED_BODY_BYTES: u32 = 1 << 20;
+/// Frames read before yielding to other tasks.
+const FRAMES_PER_POLL: usize = 32;
 
-/// The upgrade.
+/// The Yamux connection upgrade.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Yamux;
 
@@ -84,219 +84,219 @@ impl<C: AsyncRead + AsyncWrite + Unpin> OutboundConnectionUpgrade<C> for Yamux {
     }
 }
 
-/// A connection.
+/// A Yamux connection.
 pub(super) struct Muxer<C> {
-    link: Arc<Link<C>>,
-    /// The next stream that is opened here: odd numbers are the dialler's.
-    next: u32,
-    incoming: Incoming,
-    arrived: VecDeque<Stream<C>>,
-    /// Who waits for one to arrive, and who for a place to open one.
-    taker: Option<Waker>,
-    opener: Option<Waker>,
-    /// The last word was said.
-    parted: bool,
+    shared: Arc<SharedConnection<C>>,
+    /// Id of the next outbound stream. The dialler uses odd ids.
+    next_id: u32,
+    incoming: PartialFrame,
+    backlog: VecDeque<YamuxStream<C>>,
+    /// Tasks waiting for an inbound stream, and for capacity to open a stream.
+    inbound_waker: Option<Waker>,
+    outbound_waker: Option<Waker>,
+    /// Whether the `GoAway` frame was queued.
+    closing: bool,
 }
 
 /// The frame that is being read.
 #[derive(Default)]
-struct Incoming {
+struct PartialFrame {
     head: [u8; HEADER_BYTES],
-    have: usize,
-    body: Option<(Header, Buffer)>,
+    filled: usize,
+    body: Option<(YamuxHeader, Buffer)>,
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> Muxer<C> {
     fn new(socket: C, dialler: bool) -> Self {
         Self {
-            link: Link::new(socket),
-            next: if dialler { 1 } else { 2 },
-            incoming: Incoming::default(),
-            arrived: VecDeque::new(),
-            taker: None,
-            opener: None,
-            parted: false,
+            shared: SharedConnection::new(socket),
+            next_id: if dialler { 1 } else { 2 },
+            incoming: PartialFrame::default(),
+            backlog: VecDeque::new(),
+            inbound_waker: None,
+            outbound_waker: None,
+            closing: false,
         }
     }
 
-    /// Whether the peer opens streams of this number.
-    fn is_theirs(&self, id: u32) -> bool {
-        id != 0 && id % 2 != self.next % 2
+    /// Returns whether `id` belongs to the streams that the peer opens.
+    fn is_inbound(&self, id: u32) -> bool {
+        id != 0 && id % 2 != self.next_id % 2
     }
 
-    /// Whether a stream can be opened here.
-    fn has_room(&self) -> bool {
-        self.link.count(|line| !self.is_theirs(line.id) && !line.is_acknowledged()) < UNACKNOWLEDGED
+    /// Returns whether another outbound stream may be opened.
+    fn can_open(&self) -> bool {
+        self.shared.count(|entry| !self.is_inbound(entry.id) && !entry.is_acknowledged()) < MAX_UNACKNOWLEDGED
     }
 
-    /// Does all that can be done now: writes what waits, and reads.
+    /// Writes queued frames and reads available frames.
     fn drive(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        self.link.driven_by(context.waker());
-        if self.link.has_ended() {
+        self.shared.register_driver(context.waker());
+        if self.shared.has_ended() {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        if self.opener.is_some() && self.has_room() {
-            self.opener.take().into_iter().for_each(Waker::wake);
+        if self.outbound_waker.is_some() && self.can_open() {
+            self.outbound_waker.take().into_iter().for_each(Waker::wake);
         }
-        let driven = self.read();
-        if let Err(why) = &driven {
-            tracing::trace!(%why, "a connection's streams end");
-            self.link.end();
+        let result = self.read();
+        if let Err(why) = &result {
+            tracing::trace!(%why, "connection ended, closing its streams");
+            self.shared.end();
         }
-        driven
+        result
     }
 
     fn read(&mut self) -> io::Result<()> {
-        for _ in 0..TURN {
-            // Who asks for answers and reads none is not listened to.
-            if !self.link.push()? {
+        for _ in 0..FRAMES_PER_POLL {
+            // Reading pauses while the peer does not read the replies that it triggers.
+            if !self.shared.flush_queued()? {
                 return Ok(());
             }
-            match self.frame()? {
-                Some((header, body)) => self.take(header, body)?,
-                None => return self.link.push().map(drop),
+            match self.read_frame()? {
+                Some((header, body)) => self.on_frame(header, body)?,
+                None => return self.shared.flush_queued().map(drop),
             }
         }
-        self.link.wake_driver();
+        self.shared.wake_driver();
         Ok(())
     }
 
-    /// The next frame; `None`: it has not come yet.
-    fn frame(&mut self) -> io::Result<Option<(Header, Option<Buffer>)>> {
+    /// Reads the next frame, or returns `None` if it is incomplete.
+    fn read_frame(&mut self) -> io::Result<Option<(YamuxHeader, Option<Buffer>)>> {
         loop {
-            let Incoming { head, have, body } = &mut self.incoming;
+            let PartialFrame { head, filled, body } = &mut self.incoming;
             let into = match body {
-                Some((_, body)) => &mut body[*have..],
-                None => &mut head[*have..],
+                Some((_, body)) => &mut body[*filled..],
+                None => &mut head[*filled..],
             };
             if !into.is_empty() {
-                match self.link.read(into) {
+                match self.shared.read(into) {
                     Poll::Pending => return Ok(None),
                     Poll::Ready(read) => match read? {
                         0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                        read => *have += read,
+                        read => *filled += read,
                     },
                 }
                 continue;
             }
-            *have = 0;
+            *filled = 0;
             if let Some((header, body)) = body.take() {
                 return Ok(Some((header, Some(body))));
             }
-            let header = Header::decode(head)?;
-            if header.kind != Kind::Data || header.length == 0 {
+            let header = YamuxHeader::decode(head)?;
+            if header.kind != YamuxFrameKind::Data || header.length == 0 {
                 return Ok(Some((header, None)));
             }
-            if header.length > MOST_BODY_BYTES {
-                return Err(broken("a frame is too long"));
+            if header.length > MAX_RECEIVED_BODY_BYTES {
+                return Err(protocol_error("a frame is too long"));
             }
             *body = Some((header, Buffer::new(header.length as usize)));
         }
     }
 
-    fn take(&mut self, header: Header, body: Option<Buffer>) -> io::Result<()> {
+    fn on_frame(&mut self, header: YamuxHeader, body: Option<Buffer>) -> io::Result<()> {
         match header.kind {
-            Kind::Ping if header.has(SYN) => self.link.say(Header { flags: ACK, ..header }),
-            Kind::Ping => self.link.pong(header.length),
-            Kind::Farewell => return Err(io::ErrorKind::ConnectionAborted.into()),
-            Kind::Data | Kind::Window => self.on_stream(header, body)?,
+            YamuxFrameKind::Ping if header.has(SYN) => self.shared.queue_control(YamuxHeader { flags: ACK, ..header }),
+            YamuxFrameKind::Ping => self.shared.on_pong(header.length),
+            YamuxFrameKind::GoAway => return Err(io::ErrorKind::ConnectionAborted.into()),
+            YamuxFrameKind::Data | YamuxFrameKind::WindowUpdate => self.on_stream_frame(header, body)?,
         }
         Ok(())
     }
 
-    fn on_stream(&mut self, header: Header, body: Option<Buffer>) -> io::Result<()> {
-        let line = if header.has(SYN) {
-            if !self.is_theirs(header.stream) || self.link.line(header.stream).is_some() {
-                return Err(broken("a stream was opened that cannot be"));
+    fn on_stream_frame(&mut self, header: YamuxHeader, body: Option<Buffer>) -> io::Result<()> {
+        let entry = if header.has(SYN) {
+            if !self.is_inbound(header.stream) || self.shared.stream(header.stream).is_some() {
+                return Err(protocol_error("invalid or duplicate stream id"));
             }
-            let Some(line) = self.arrive(header.stream) else { return Ok(()) };
-            line
+            let Some(entry) = self.accept_stream(header.stream) else { return Ok(()) };
+            entry
         } else {
-            // It was dropped here, and what was on its way still comes.
-            let Some(line) = self.link.line(header.stream) else { return Ok(()) };
-            line
+            // Frames may still arrive for a stream that was dropped locally.
+            let Some(entry) = self.shared.stream(header.stream) else { return Ok(()) };
+            entry
         };
-        if header.kind == Kind::Window {
-            line.grant(header.length);
+        if header.kind == YamuxFrameKind::WindowUpdate {
+            entry.grant(header.length);
         }
         if let Some(body) = body {
-            line.receive(body)?;
+            entry.receive(body)?;
         }
         if header.has(ACK) {
-            line.acknowledge();
-            // Whoever waits to open one is told in the next turn.
-            if self.opener.is_some() {
-                self.link.wake_driver();
+            entry.acknowledge();
+            // The next poll wakes the task that waits to open a stream.
+            if self.outbound_waker.is_some() {
+                self.shared.wake_driver();
             }
         }
         if header.has(FIN) {
-            line.finish();
+            entry.on_fin();
         }
         if header.has(RST) {
-            line.reset();
+            entry.reset();
         }
         Ok(())
     }
 
-    /// A stream that the peer opened, or a refusal.
-    fn arrive(&mut self, id: u32) -> Option<Arc<Line>> {
-        let open = self.link.count(|line| self.is_theirs(line.id));
-        if open >= MOST_STREAMS || self.arrived.len() >= ARRIVED {
-            self.link.say(Header { kind: Kind::Data, flags: RST, stream: id, length: 0 });
+    /// Registers an inbound stream, or resets it if a limit is reached.
+    fn accept_stream(&mut self, id: u32) -> Option<Arc<StreamEntry>> {
+        let open = self.shared.count(|entry| self.is_inbound(entry.id));
+        if open >= MAX_INBOUND_STREAMS || self.backlog.len() >= MAX_BACKLOG {
+            self.shared.queue_control(YamuxHeader { kind: YamuxFrameKind::Data, flags: RST, stream: id, length: 0 });
             return None;
         }
-        let line = self.link.open(id, ACK);
-        self.arrived.push_back(Stream::new(self.link.clone(), line.clone()));
-        if let Some(taker) = self.taker.take() {
-            taker.wake();
+        let entry = self.shared.open(id, ACK);
+        self.backlog.push_back(YamuxStream::new(self.shared.clone(), entry.clone()));
+        if let Some(waker) = self.inbound_waker.take() {
+            waker.wake();
         }
-        Some(line)
+        Some(entry)
     }
 }
 
-fn broken(what: &str) -> io::Error {
+fn protocol_error(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
-    type Substream = Stream<C>;
+    type Substream = YamuxStream<C>;
     type Error = io::Error;
 
-    fn poll_inbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<Stream<C>>> {
-        if self.arrived.is_empty() {
+    fn poll_inbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<YamuxStream<C>>> {
+        if self.backlog.is_empty() {
             self.drive(context)?;
         }
-        match self.arrived.pop_front() {
+        match self.backlog.pop_front() {
             Some(stream) => Poll::Ready(Ok(stream)),
             None => {
-                self.taker = Some(context.waker().clone());
+                self.inbound_waker = Some(context.waker().clone());
                 Poll::Pending
             }
         }
     }
 
-    fn poll_outbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<Stream<C>>> {
-        if self.link.has_ended() {
+    fn poll_outbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<YamuxStream<C>>> {
+        if self.shared.has_ended() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if !self.has_room() {
-            self.opener = Some(context.waker().clone());
+        if !self.can_open() {
+            self.outbound_waker = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let id = self.next;
-        self.next = id.checked_add(2).ok_or_else(|| broken("no numbers are left for streams"))?;
-        let line = self.link.open(id, SYN);
-        Poll::Ready(Ok(Stream::new(self.link.clone(), line)))
+        let id = self.next_id;
+        self.next_id = id.checked_add(2).ok_or_else(|| protocol_error("stream ids are exhausted"))?;
+        let entry = self.shared.open(id, SYN);
+        Poll::Ready(Ok(YamuxStream::new(self.shared.clone(), entry)))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.link.driven_by(context.waker());
-        if !self.parted {
-            self.parted = true;
-            self.link.say(Header { kind: Kind::Farewell, flags: 0, stream: 0, length: 0 });
-            self.link.end();
+        self.shared.register_driver(context.waker());
+        if !self.closing {
+            self.closing = true;
+            self.shared.queue_control(YamuxHeader { kind: YamuxFrameKind::GoAway, flags: 0, stream: 0, length: 0 });
+            self.shared.end();
         }
-        self.link.close()
+        self.shared.close()
     }
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
@@ -309,7 +309,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
 
 impl<C> Drop for Muxer<C> {
     fn drop(&mut self) {
-        self.link.end();
-        self.link.hang_up();
+        self.shared.end();
+        self.shared.drop_socket();
     }
 }

@@ -1,4 +1,4 @@
-//! Who is connected and who was: connections, what identify said, and the table that services watch.
+//! Tracks connections and identify results, and publishes the peer table that services watch.
 
 mod surplus;
 #[cfg(test)]
@@ -14,170 +14,179 @@ use libp2p::{Multiaddr, PeerId, core::ConnectedPoint, identify, swarm::Connectio
 use tokio::sync::watch;
 
 use super::{
-    Peer, PeerTable, Source, Tuning, address,
-    heard::{Ears, Heard},
+    NetTuning, PeerInfo, PeerSource, PeerTable, address,
+    liveness::{Liveness, LivenessTracker},
+    ping::Pong,
     protocol_name,
-    pulse::Pong,
 };
 
 /// How long a disconnected peer stays in the table.
-const REMEMBERED: Duration = Duration::from_secs(60 * 60);
-/// Disconnected peers in the table: an hour of a network much larger than this is meant for (a guess).
-const MAX_GONE: usize = 4096;
-/// Peers of other networks that are counted: more say no more.
-const MAX_STRANGERS: usize = 64;
-/// Protocols that are kept of what a peer lists: this node lists about ten.
+const DISCONNECTED_TTL: Duration = Duration::from_secs(60 * 60);
+/// Maximum disconnected peers in the table: an hour's worth in a network far above the target size (a guess).
+const MAX_DISCONNECTED: usize = 4096;
+/// Cap on the count of peers from other networks.
+const MAX_FOREIGN: usize = 64;
+/// Maximum protocols stored per peer. This node has about ten.
 const MAX_PROTOCOLS: usize = 64;
-/// A peer of another network is let go only now, so that it too learns why.
-const FAREWELL: Duration = Duration::from_millis(300);
-/// How long a direct connection is there before it takes the place of one through a relay: both ends know of it by then.
-const SETTLED: Duration = Duration::from_secs(1);
-/// How long a ping may take where this node's own address changed: whoever is still there answers at once.
-const HURRY: Duration = Duration::from_secs(2);
-/// What is heard so soon after that was on its way before.
-const UNDER_WAY: Duration = Duration::from_secs(1);
-/// A pause of the loop by this much means that this node slept, not that its peers fell silent.
-const SLEPT: Duration = Duration::from_secs(5);
+/// Delay before disconnecting a peer of another network, so that it also learns the reason.
+const FOREIGN_CLOSE_DELAY: Duration = Duration::from_millis(300);
+/// Age at which a direct connection replaces a relayed connection: both sides know of it by then.
+const DIRECT_SETTLE_TIME: Duration = Duration::from_secs(1);
+/// Ping timeout after a local network change: a reachable peer replies immediately.
+const SUSPECT_PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Data received this soon after a network change may have been in flight before it.
+const IN_FLIGHT_MARGIN: Duration = Duration::from_secs(1);
+/// A longer gap between ticks means that this node was suspended, not that its peers were silent.
+const SUSPEND_GAP: Duration = Duration::from_secs(5);
 
-/// A connection.
+/// The state of one connection.
 #[derive(Debug)]
-struct Connection {
+struct PeerConnection {
     id: ConnectionId,
     remote: Multiaddr,
     dialled: bool,
     relayed: bool,
     since: Instant,
-    /// When it was last known to be alive itself, rather than another one of the same peer.
-    alive: Instant,
-    /// Since when it is being pinged.
-    asked: Option<Instant>,
-    /// What it goes through may be gone.
-    doubted: bool,
+    /// When this particular connection was last known to be alive.
+    last_alive: Instant,
+    /// When the outstanding ping was sent.
+    pinged_at: Option<Instant>,
+    /// Whether a local network change may have broken the connection.
+    suspect: bool,
 }
 
-/// What is known of a peer with connections.
+/// A peer with at least one open connection.
 #[derive(Debug)]
-struct Open {
-    connections: Vec<Connection>,
+struct OpenPeer {
+    connections: Vec<PeerConnection>,
     since: Instant,
     identified: bool,
-    leaves: Option<Instant>,
-    heard: Heard,
+    close_at: Option<Instant>,
+    liveness: Liveness,
 }
 
-/// How long silence is taken for peace.
+/// When to ping a silent peer, and how long to wait for the reply.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
-    quiet: Duration,
-    doubt: Duration,
-    silence: Duration,
+pub(super) struct PingConfig {
+    after_idle: Duration,
+    after_unanswered: Duration,
+    timeout: Duration,
 }
 
-impl From<&Tuning> for Patience {
-    fn from(tuning: &Tuning) -> Self {
-        Self { quiet: tuning.quiet, doubt: tuning.doubt, silence: tuning.silence }
+impl From<&NetTuning> for PingConfig {
+    fn from(tuning: &NetTuning) -> Self {
+        Self {
+            after_idle: tuning.ping_after_idle,
+            after_unanswered: tuning.ping_after_unanswered,
+            timeout: tuning.ping_timeout,
+        }
     }
 }
 
-/// What is to be done about connections.
+/// The result of a connection check.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Overdue {
-    /// These are to be closed: dead, never identified, or of another network.
+pub(super) struct ConnectionActions {
+    /// Connections to close: dead, unidentified, foreign or needlessly relayed.
     pub close: Vec<ConnectionId>,
-    /// These are to be pinged.
-    pub ask: Vec<(PeerId, ConnectionId)>,
+    /// Connections to ping.
+    pub ping: Vec<(PeerId, ConnectionId)>,
 }
 
-/// What identify showed.
+/// The outcome of identify.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Identified {
-    /// A peer of this network, its usable addresses; `first` since it connected.
-    Ours { addresses: Vec<Multiaddr>, first: bool },
-    /// Of another network, or another program.
+pub(super) enum IdentifyOutcome {
+    /// A member and its usable addresses. `first` marks the first identify since it connected.
+    Member { addresses: Vec<Multiaddr>, first: bool },
+    /// A peer of another network, or another program.
     Foreign { speaks: String },
 }
 
-/// The connections and the table.
-pub(super) struct Peers {
-    open: HashMap<PeerId, Open>,
-    gone: HashMap<PeerId, Instant>,
-    strangers: HashSet<PeerId>,
+/// The open connections and the peer table.
+pub(super) struct PeerTracker {
+    open: HashMap<PeerId, OpenPeer>,
+    disconnected: HashMap<PeerId, Instant>,
+    foreign: HashSet<PeerId>,
     table: PeerTable,
     changed: bool,
     watch: watch::Sender<Arc<PeerTable>>,
     protocol: String,
-    patience: Patience,
-    ears: Ears,
+    ping: PingConfig,
+    liveness: LivenessTracker,
     last_tick: Instant,
 }
 
-impl Peers {
-    /// An empty table of the network `network`; `ears` have the stamps that its connections set.
-    pub fn new(network: &str, patience: Patience, ears: Ears, watch: watch::Sender<Arc<PeerTable>>) -> Self {
+impl PeerTracker {
+    /// Creates an empty table for `network`. `liveness` is the tracker that the transports update.
+    pub fn new(
+        network: &str,
+        timing: PingConfig,
+        liveness: LivenessTracker,
+        watch: watch::Sender<Arc<PeerTable>>,
+    ) -> Self {
         Self {
             open: HashMap::new(),
-            gone: HashMap::new(),
-            strangers: HashSet::new(),
+            disconnected: HashMap::new(),
+            foreign: HashSet::new(),
             table: PeerTable::default(),
             changed: true,
             watch,
             protocol: protocol_name(network, "id", 1),
-            patience,
-            ears,
+            ping: timing,
+            liveness,
             last_tick: Instant::now(),
         }
     }
 
-    /// A connection came up; nothing is known of the peer yet.
+    /// Records a new connection, before identify.
     pub fn on_established(&mut self, peer: PeerId, id: ConnectionId, endpoint: &ConnectedPoint, now: Instant) {
-        let connection = Connection {
+        let connection = PeerConnection {
             id,
-            remote: address::bare(endpoint.get_remote_address()),
+            remote: address::without_peer(endpoint.get_remote_address()),
             dialled: endpoint.is_dialer(),
             relayed: endpoint.is_relayed(),
             since: now,
-            alive: now,
-            asked: None,
-            doubted: false,
+            last_alive: now,
+            pinged_at: None,
+            suspect: false,
         };
-        let open = self.open.entry(peer).or_insert_with(|| Open {
+        let open = self.open.entry(peer).or_insert_with(|| OpenPeer {
             connections: Vec::new(),
             since: now,
             identified: false,
-            leaves: None,
-            heard: self.ears.of(&peer),
+            close_at: None,
+            liveness: self.liveness.get_or_create(&peer),
         });
         open.connections.push(connection);
-        self.note_path(&peer);
+        self.update_relayed(&peer);
     }
 
-    /// A connection went down. True if it was the last one of the peer.
+    /// Removes a closed connection. Returns `true` if it was the peer's last.
     pub fn on_closed(&mut self, peer: PeerId, id: ConnectionId, now: Instant) -> bool {
         let Some(open) = self.open.get_mut(&peer) else { return false };
         let closed = open.connections.extract_if(.., |connection| connection.id == id).any(|closed| closed.relayed);
         if !open.connections.is_empty() {
-            // What went through the relay has to begin anew.
+            // Streams on the relayed connection must be reopened.
             if closed && let Some(entry) = self.table.peers.get_mut(&peer) {
                 Arc::make_mut(entry).epoch += 1;
                 self.changed = true;
             }
-            self.note_path(&peer);
+            self.update_relayed(&peer);
             return false;
         }
         self.open.remove(&peer);
         if let Some(entry) = self.table.peers.get_mut(&peer) {
             let entry = Arc::make_mut(entry);
             entry.connected = false;
-            entry.heard.measure(None);
-            self.gone.insert(peer, now);
+            entry.liveness.set_latency(None);
+            self.disconnected.insert(peer, now);
             self.changed = true;
         }
         self.forget_old(now);
         true
     }
 
-    /// Writes down whether a peer is reached through others alone.
-    fn note_path(&mut self, peer: &PeerId) {
+    /// Updates the peer's `relayed` flag.
+    fn update_relayed(&mut self, peer: &PeerId) {
         let relayed = !self.is_direct(peer);
         if let Some(entry) = self.table.peers.get_mut(peer).filter(|entry| entry.relayed != relayed) {
             Arc::make_mut(entry).relayed = relayed;
@@ -185,232 +194,237 @@ impl Peers {
         }
     }
 
-    /// What a peer says of itself. `source` is how it was found, if that is known already.
+    /// Handles a peer's identify message. `source` is how it was discovered, if known.
     pub fn on_identify(
         &mut self,
         peer: PeerId,
-        said: &identify::Info,
-        source: Option<Source>,
+        info: &identify::Info,
+        source: Option<PeerSource>,
         now: Instant,
-    ) -> Option<Identified> {
+    ) -> Option<IdentifyOutcome> {
         let open = self.open.get_mut(&peer)?;
-        if said.protocol_version != self.protocol {
-            open.leaves = Some(now + FAREWELL);
-            return Some(Identified::Foreign { speaks: shortened(&said.protocol_version) });
+        if info.protocol_version != self.protocol {
+            open.close_at = Some(now + FOREIGN_CLOSE_DELAY);
+            return Some(IdentifyOutcome::Foreign { speaks: sanitise(&info.protocol_version) });
         }
         let first = !open.identified;
         open.identified = true;
-        // Another connection may have ended before it had said so there.
-        open.leaves = None;
+        // A failed identify on another connection may have scheduled a close.
+        open.close_at = None;
         let local = open.connections.iter().any(|c| address::is_loopback(&c.remote));
-        let mut addresses = address::usable(said.listen_addrs.iter().cloned(), local);
+        let mut addresses = address::usable(info.listen_addrs.iter().cloned(), local);
         let (mut direct, relayed) =
             (open.connections.iter().filter(|c| !c.relayed), open.connections.iter().any(|c| c.relayed));
         let dialled = open.connections.iter().any(|c| c.dialled);
         if let Some(connection) = direct.clone().find(|c| c.dialled).or(direct.next()) {
-            // Where a way was punched nobody finds it later.
+            // A hole-punched address is not added, because it cannot be dialled later.
             addresses = address::in_use_first(addresses, &connection.remote, connection.dialled && !relayed);
         }
-        let unnamed = if dialled { Source::Kademlia } else { Source::Incoming };
+        let default_source = if dialled { PeerSource::Kademlia } else { PeerSource::Incoming };
         let mut protocols: Vec<String> =
-            said.protocols.iter().take(MAX_PROTOCOLS).map(|protocol| protocol.to_string()).collect();
+            info.protocols.iter().take(MAX_PROTOCOLS).map(|protocol| protocol.to_string()).collect();
         protocols.sort_unstable();
         let old = self.table.peers.get(&peer).map(|old| &**old);
-        let entry = Peer {
+        let entry = PeerInfo {
             connected: true,
             relayed: open.connections.iter().all(|c| c.relayed),
             addresses: addresses.clone(),
             protocols,
-            agent: Some(shortened(&said.agent_version)),
+            agent: Some(sanitise(&info.agent_version)),
             source: match (old.map(|old| old.source), source) {
-                // The first way counts, except that having been dialled says less than having found.
-                (Some(Source::Incoming) | None, found) => found.unwrap_or(unnamed),
+                // The first source is kept, unless it is `Incoming`, the least informative.
+                (Some(PeerSource::Incoming) | None, found) => found.unwrap_or(default_source),
                 (Some(old), _) => old,
             },
             epoch: old.map_or(0, |old| old.epoch) + u64::from(first),
-            heard: open.heard.clone(),
+            liveness: open.liveness.clone(),
         };
         if old != Some(&entry) {
             self.table.peers.insert(peer, Arc::new(entry));
-            self.table.met_any = true;
+            self.table.ever_connected = true;
             self.changed = true;
         }
-        self.gone.remove(&peer);
-        Some(Identified::Ours { addresses, first })
+        self.disconnected.remove(&peer);
+        Some(IdentifyOutcome::Member { addresses, first })
     }
 
-    /// A peer that speaks no identify is none of ours.
+    /// Schedules the disconnection of a peer that does not support identify.
     pub fn on_unidentifiable(&mut self, peer: PeerId, now: Instant) {
         if let Some(open) = self.open.get_mut(&peer)
             && !open.identified
         {
-            open.leaves = Some(now + FAREWELL);
+            open.close_at = Some(now + FOREIGN_CLOSE_DELAY);
         }
     }
 
-    /// A ping was answered.
+    /// Handles a ping reply.
     pub fn on_pong(&mut self, pong: Pong, now: Instant) {
         let Some(open) = self.open.get_mut(&pong.peer) else { return };
-        open.heard.measure(Some(pong.round_trip));
+        open.liveness.set_latency(Some(pong.round_trip));
         if let Some(connection) = open.connections.iter_mut().find(|connection| connection.id == pong.connection) {
-            connection.alive = now;
-            // Nothing follows from a ping that was sent before the address changed: the next look asks again.
-            let before = connection.asked.is_none_or(|asked| now < asked + pong.round_trip);
-            (connection.asked, connection.doubted) = (None, connection.doubted && before);
+            connection.last_alive = now;
+            // A ping sent before the network change proves nothing, so the next check pings again.
+            let before = connection.pinged_at.is_none_or(|pinged_at| now < pinged_at + pong.round_trip);
+            (connection.pinged_at, connection.suspect) = (None, connection.suspect && before);
         }
     }
 
-    /// A peer that multicast found is of another network.
-    pub fn on_stranger(&mut self, peer: PeerId) {
-        if self.strangers.len() < MAX_STRANGERS && self.strangers.insert(peer) {
-            self.table.strangers = self.strangers.len();
+    /// Counts a peer found by mDNS that belongs to another network.
+    pub fn on_foreign(&mut self, peer: PeerId) {
+        if self.foreign.len() < MAX_FOREIGN && self.foreign.insert(peer) {
+            self.table.foreign_peers = self.foreign.len();
             self.changed = true;
         }
     }
 
-    /// The node at `address` did not accept this one's network key.
+    /// Records that the peer at `address` refused this node's network key.
     pub fn on_refused(&mut self, address: Multiaddr) {
         self.changed |= self.table.refused_by.is_none();
         self.table.refused_by.get_or_insert(address);
     }
 
-    /// How a peer was found became known after it had connected.
-    pub fn found_by(&mut self, peer: &PeerId, source: Source) {
+    /// Sets the source of a peer so far known only as `Incoming`.
+    pub fn update_source(&mut self, peer: &PeerId, source: PeerSource) {
         if let Some(entry) = self.table.peers.get_mut(peer)
-            && entry.source == Source::Incoming
-            && source != Source::Incoming
+            && entry.source == PeerSource::Incoming
+            && source != PeerSource::Incoming
         {
             Arc::make_mut(entry).source = source;
             self.changed = true;
         }
     }
 
-    /// Forgets a peer that is refused from now on.
+    /// Removes a peer from the table.
     pub fn forget(&mut self, peer: &PeerId) {
-        self.gone.remove(peer);
+        self.disconnected.remove(peer);
         if self.table.peers.remove(peer).is_some() {
             self.changed = true;
         }
     }
 
-    /// What is to be done about connections now; called every second or so.
+    /// Returns the connections to close and to ping. Called about once a second.
     ///
-    /// A peer is left in peace for as long as it is heard now and then. It is pinged when it was silent for long, or when
-    /// it owes an answer; whatever comes then, a ping's answer or not, shows that it is alive. What comes over one of
-    /// several connections does not speak for the others: each is pinged for itself.
-    pub fn overdue(&mut self, identify_within: Duration, now: Instant) -> Overdue {
-        let Patience { quiet, doubt, silence } = self.patience;
-        if now.duration_since(self.last_tick) > SLEPT {
-            // What answered meanwhile may not have been read yet.
+    /// A peer is pinged only after a long silence, or when a reply is overdue. Any received data then proves it alive.
+    /// If it has several connections, each must answer its own ping.
+    pub fn check_connections(&mut self, identify_timeout: Duration, now: Instant) -> ConnectionActions {
+        let PingConfig { after_idle, after_unanswered, timeout } = self.ping;
+        if now.duration_since(self.last_tick) > SUSPEND_GAP {
+            // Replies that arrived during the suspend may still be unread.
             let connections = self.open.values_mut().flat_map(|open| &mut open.connections);
-            connections.filter_map(|connection| connection.asked.as_mut()).for_each(|asked| *asked = now);
+            connections.filter_map(|connection| connection.pinged_at.as_mut()).for_each(|pinged_at| *pinged_at = now);
         }
         self.last_tick = now;
-        let mut overdue = Overdue::default();
+        let mut actions = ConnectionActions::default();
         for (peer, open) in &mut self.open {
-            let unwanted = open.leaves.is_some_and(|leaves| leaves <= now)
-                || (!open.identified && now.duration_since(open.since) > identify_within);
+            let unwanted = open.close_at.is_some_and(|close_at| close_at <= now)
+                || (!open.identified && now.duration_since(open.since) > identify_timeout);
             let since = |at: Instant| now.saturating_duration_since(at);
-            let owing = open.heard.unanswered().is_some_and(|said| since(said) > doubt);
-            let alone = open.connections.len() == 1;
-            let direct = open.connections.iter().any(|c| !c.relayed && since(c.since) > SETTLED);
+            let unanswered = open.liveness.unanswered_since().is_some_and(|sent| since(sent) > after_unanswered);
+            let single = open.connections.len() == 1;
+            let direct = open.connections.iter().any(|c| !c.relayed && since(c.since) > DIRECT_SETTLE_TIME);
             for connection in &mut open.connections {
-                if alone {
-                    connection.alive = connection.alive.max(open.heard.last());
+                if single {
+                    connection.last_alive = connection.last_alive.max(open.liveness.last_seen());
                 }
-                let under_way = if connection.doubted { UNDER_WAY } else { Duration::ZERO };
-                if connection.asked.is_some_and(|asked| connection.alive > asked + under_way) {
-                    (connection.asked, connection.doubted) = (None, false);
+                let margin = if connection.suspect { IN_FLIGHT_MARGIN } else { Duration::ZERO };
+                if connection.pinged_at.is_some_and(|pinged_at| connection.last_alive > pinged_at + margin) {
+                    (connection.pinged_at, connection.suspect) = (None, false);
                 }
-                let patience = if connection.doubted { HURRY } else { silence };
-                let dead = connection.asked.is_some_and(|asked| since(asked) > patience);
-                let detour = connection.relayed && direct && open.identified;
-                if unwanted || dead || detour {
-                    tracing::debug!(%peer, dead, detour, "closing a connection");
-                    overdue.close.push(connection.id);
-                } else if connection.asked.is_none() && (owing || connection.doubted || since(connection.alive) > quiet)
+                let timing = if connection.suspect { SUSPECT_PING_TIMEOUT } else { timeout };
+                let dead = connection.pinged_at.is_some_and(|pinged_at| since(pinged_at) > timing);
+                let redundant = connection.relayed && direct && open.identified;
+                if unwanted || dead || redundant {
+                    tracing::debug!(%peer, dead, redundant, "closing a connection");
+                    actions.close.push(connection.id);
+                } else if connection.pinged_at.is_none()
+                    && (unanswered || connection.suspect || since(connection.last_alive) > after_idle)
                 {
-                    tracing::debug!(%peer, owing, "is it there?");
-                    connection.asked = Some(now);
-                    overdue.ask.push((*peer, connection.id));
+                    tracing::debug!(%peer, unanswered, "pinging a silent peer");
+                    connection.pinged_at = Some(now);
+                    actions.ping.push((*peer, connection.id));
                 }
             }
         }
-        overdue
+        actions
     }
 
-    /// This node's own address changed, or it slept: every connection is to be pinged, and has little time to answer.
-    pub fn doubt(&mut self) {
+    /// Schedules a ping with a short timeout on every connection, after an address change or a resume.
+    pub fn mark_all_suspect(&mut self) {
         let connections = self.open.values_mut().flat_map(|open| &mut open.connections);
-        connections.for_each(|connection| (connection.asked, connection.doubted) = (None, true));
+        connections.for_each(|connection| (connection.pinged_at, connection.suspect) = (None, true));
     }
 
-    /// Drops what is over an hour old.
+    /// Removes peers that have been disconnected for over an hour.
     pub fn forget_old(&mut self, now: Instant) {
-        let mut over: Vec<PeerId> = Vec::new();
-        over.extend(self.gone.iter().filter(|(_, at)| now.duration_since(**at) > REMEMBERED).map(|(peer, _)| *peer));
-        if self.gone.len() > MAX_GONE
-            && let Some(oldest) = self.gone.iter().min_by_key(|(_, at)| **at).map(|(peer, _)| *peer)
+        let mut expired: Vec<PeerId> = Vec::new();
+        expired.extend(
+            self.disconnected
+                .iter()
+                .filter(|(_, at)| now.duration_since(**at) > DISCONNECTED_TTL)
+                .map(|(peer, _)| *peer),
+        );
+        if self.disconnected.len() > MAX_DISCONNECTED
+            && let Some(oldest) = self.disconnected.iter().min_by_key(|(_, at)| **at).map(|(peer, _)| *peer)
         {
-            over.push(oldest);
+            expired.push(oldest);
         }
-        for peer in over {
+        for peer in expired {
             self.forget(&peer);
         }
     }
 
-    /// Whether a connection is up and the peer is of this network.
+    /// Returns whether the peer is connected and identified as a member.
     pub fn is_connected(&self, peer: &PeerId) -> bool {
         self.open.get(peer).is_some_and(|open| open.identified)
     }
 
-    /// Whether there is a connection that does not pass through another peer.
+    /// Returns whether the peer has a connection that is not relayed.
     pub fn is_direct(&self, peer: &PeerId) -> bool {
         self.open.get(peer).is_some_and(|open| open.connections.iter().any(|connection| !connection.relayed))
     }
 
-    /// Whether this node made that connection to the peer.
+    /// Returns whether this node dialled connection `id`.
     pub fn was_dialled(&self, peer: &PeerId, id: ConnectionId) -> bool {
         self.open.get(peer).is_some_and(|open| open.connections.iter().any(|c| c.id == id && c.dialled))
     }
 
-    /// Whether there is any connection, identified or not.
+    /// Returns whether the peer has a connection, identified or not.
     pub fn is_open(&self, peer: &PeerId) -> bool {
         self.open.contains_key(peer)
     }
 
-    /// Peers with a connection, identified or not.
+    /// Returns the peers with a connection, identified or not.
     pub fn open(&self) -> impl Iterator<Item = &PeerId> {
         self.open.keys()
     }
 
-    /// Peers of this network with a connection.
+    /// Returns the connected members.
     pub fn connected(&self) -> impl Iterator<Item = &PeerId> {
         self.open.iter().filter(|(_, open)| open.identified).map(|(peer, _)| peer)
     }
 
-    /// Where a peer of the table can be dialled.
+    /// Returns a peer's dialable addresses from the table.
     pub fn addresses(&self, peer: &PeerId) -> Vec<Multiaddr> {
         self.table.peers.get(peer).map(|entry| entry.addresses.clone()).unwrap_or_default()
     }
 
-    /// The stamps of a peer, known or not.
-    pub fn heard(&self, peer: &PeerId) -> Heard {
-        self.ears.of(peer)
+    /// Returns a peer's liveness record, creating it if necessary.
+    pub fn liveness(&self, peer: &PeerId) -> Liveness {
+        self.liveness.get_or_create(peer)
     }
 
-    /// Identified peers, connected or lately so.
+    /// Returns the number of peers in the table, including disconnected peers.
     pub fn len(&self) -> usize {
         self.table.peers.len()
     }
 
-    /// An address that this node listens on came (or went).
+    /// Adds a listen address if `up`, and otherwise removes it.
     pub fn on_listen(&mut self, address: &Multiaddr, up: bool) {
-        let address = address::bare(address);
+        let address = address::without_peer(address);
         self.table.listen.retain(|known| *known != address);
         if up && address::is_dialable(&address) {
             self.table.listen.push(address);
-            // Loopback last: it is of no use to others.
+            // Loopback addresses sort last, because other machines cannot use them.
             self.table.listen.sort_by_key(address::is_loopback);
         }
         self.changed = true;
@@ -429,7 +443,7 @@ impl Peers {
     }
 }
 
-/// What a peer calls itself, without control characters and no longer than a line.
-fn shortened(text: &str) -> String {
+/// Strips control characters from a peer's text and truncates it to 100 characters.
+fn sanitise(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(100).collect()
 }

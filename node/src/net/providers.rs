@@ -1,7 +1,7 @@
-//! The provider records that Kademlia keeps on this node: bounded, and nothing but them.
+//! Bounded Kademlia store that holds only provider records.
 //!
-//! libp2p's own memory store reserves room for twenty providers a key and stops at 1,024 keys; this one takes what
-//! it needs. Value records are refused: chunks and publications never go into the DHT.
+//! libp2p's memory store preallocates twenty providers per key and stops at 1,024 keys; this store allocates on demand.
+//! Value records are refused, because chunks and publications are never stored in the DHT.
 
 use std::{
     borrow::Cow,
@@ -16,22 +16,22 @@ use libp2p::{
     },
     multiaddr::Protocol,
 };
-use p2p_protocol::addresses::ROUTED;
+use p2p_protocol::addresses::ROUTING_BUDGET;
 
 use super::address;
 
-/// Records in all: about 300 bytes each, so 10 MiB at the worst.
+/// Maximum records: about 300 bytes each, or 10 MiB in total.
 const MAX_RECORDS: usize = 32_768;
-/// Of these, records from one peer, so that one peer cannot fill the store.
-const MAX_RECORDS_OF_PEER: usize = 8_192;
-/// Providers of one key: Kademlia's k.
+/// Maximum records per peer, so that one peer cannot fill the store.
+const MAX_RECORDS_PER_PEER: usize = 8_192;
+/// Maximum providers per key: Kademlia's k.
 const MAX_PROVIDERS: usize = 20;
-/// Bytes of a key: a multihash is 34, and a hostile one is no longer than this.
+/// Maximum key size. A multihash has 34 bytes.
 const MAX_KEY_BYTES: usize = 128;
 
 /// Provider records, by key.
 #[derive(Debug)]
-pub(super) struct Providers {
+pub(super) struct ProviderStore {
     local: PeerId,
     records: HashMap<RecordKey, Vec<ProviderRecord>>,
     counts: HashMap<PeerId, usize>,
@@ -39,13 +39,13 @@ pub(super) struct Providers {
     own: BTreeSet<Vec<u8>>,
 }
 
-impl Providers {
-    /// An empty store of the node `local`.
+impl ProviderStore {
+    /// Creates an empty store for the node `local`.
     pub fn new(local: PeerId) -> Self {
         Self { local, records: HashMap::new(), counts: HashMap::new(), total: 0, own: BTreeSet::new() }
     }
 
-    fn forget(&mut self, peer: &PeerId) {
+    fn decrement_counts(&mut self, peer: &PeerId) {
         self.total -= 1;
         if let Some(count) = self.counts.get_mut(peer) {
             *count -= 1;
@@ -56,7 +56,7 @@ impl Providers {
     }
 }
 
-impl RecordStore for Providers {
+impl RecordStore for ProviderStore {
     type RecordsIter<'a> = std::iter::Empty<Cow<'a, Record>>;
     type ProvidedIter<'a> = std::vec::IntoIter<Cow<'a, ProviderRecord>>;
 
@@ -78,9 +78,9 @@ impl RecordStore for Providers {
         if record.key.as_ref().len() > MAX_KEY_BYTES {
             return Err(Error::ValueTooLarge);
         }
-        record.addresses = address::few(address::usable(record.addresses, true), ROUTED);
+        record.addresses = address::within_budget(address::usable(record.addresses, true), ROUTING_BUDGET);
         if record.provider == self.local {
-            // libp2p would name every address of this node where there is none. Who asks is connected to it.
+            // libp2p would fill an empty list with all of this node's addresses. The requester is already connected.
             record.addresses = vec![Protocol::P2p(self.local).into()];
         }
         if let Some(known) = self.records.get_mut(&record.key) {
@@ -94,7 +94,7 @@ impl RecordStore for Providers {
         }
         let own = record.provider == self.local;
         let count = self.counts.get(&record.provider).copied().unwrap_or(0);
-        if self.total >= MAX_RECORDS || (count >= MAX_RECORDS_OF_PEER && !own) {
+        if self.total >= MAX_RECORDS || (count >= MAX_RECORDS_PER_PEER && !own) {
             return Err(Error::MaxProvidedKeys);
         }
         if own {
@@ -123,15 +123,15 @@ impl RecordStore for Providers {
 
     fn remove_provider(&mut self, key: &RecordKey, peer: &PeerId) {
         let Some(records) = self.records.get_mut(key) else { return };
-        let Some(place) = records.iter().position(|record| record.provider == *peer) else { return };
-        records.swap_remove(place);
+        let Some(index) = records.iter().position(|record| record.provider == *peer) else { return };
+        records.swap_remove(index);
         if records.is_empty() {
             self.records.remove(key);
         }
         if *peer == self.local {
             self.own.remove(key.as_ref());
         }
-        self.forget(peer);
+        self.decrement_counts(peer);
     }
 }
 
@@ -146,19 +146,19 @@ mod tests {
     #[test]
     fn one_peer_cannot_fill_the_store() {
         let local = PeerId::random();
-        let mut store = Providers::new(local);
+        let mut store = ProviderStore::new(local);
         let hostile = PeerId::random();
         let taken = (0..20_000).filter(|key| store.add_provider(record(*key, hostile)).is_ok()).count();
-        assert_eq!(taken, MAX_RECORDS_OF_PEER);
+        assert_eq!(taken, MAX_RECORDS_PER_PEER);
         assert!(store.add_provider(record(1, PeerId::random())).is_ok());
         assert!(store.add_provider(record(30_000, local)).is_ok());
         assert_eq!(store.provided().count(), 1);
     }
 
     #[test]
-    fn what_is_removed_makes_room() {
+    fn removing_records_frees_capacity() {
         let local = PeerId::random();
-        let mut store = Providers::new(local);
+        let mut store = ProviderStore::new(local);
         for key in 0..10 {
             store.add_provider(record(key, local)).expect("room");
             store.add_provider(record(key, local)).expect("the same again");
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn values_are_refused() {
-        let mut store = Providers::new(PeerId::random());
+        let mut store = ProviderStore::new(PeerId::random());
         assert!(store.put(Record::new(RecordKey::new(b"key"), b"value".to_vec())).is_err());
         assert!(store.add_provider(ProviderRecord::new(vec![0; 1000], PeerId::random(), Vec::new())).is_err());
     }

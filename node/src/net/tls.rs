@@ -1,7 +1,7 @@
-//! TLS for libp2p (specs/tls/tls.md) with the cipher that the processors like.
+//! TLS for libp2p (specs/tls/tls.md), preferring the fastest cipher for the CPU.
 //!
-//! libp2p's own upgrade asks for ChaCha20 first, also where both ends have instructions for AES, which are six times as fast.
-//! Certificates, what is checked of them and the rest of the protocol are libp2p's: only the order of ciphers is chosen here.
+//! libp2p's upgrade prefers ChaCha20 even if both sides have AES instructions, which are six times as fast. Only the
+//! cipher order differs here; certificates, verification and protocol are libp2p's.
 
 use std::{
     collections::VecDeque,
@@ -36,7 +36,7 @@ use libp2p::{
     tls::{certificate, make_client_config, make_server_config},
 };
 
-/// Whether this processor encrypts by AES without a table, which is fast and tells nothing by its time.
+/// Returns whether the CPU has AES instructions, which are fast and constant-time.
 fn has_aes() -> bool {
     #[cfg(target_arch = "x86_64")]
     return std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq");
@@ -46,8 +46,8 @@ fn has_aes() -> bool {
     return false;
 }
 
-/// The ciphers, AES first, by whoever encrypts faster here. Of both libraries only ring has AES for processors that do two
-/// blocks at once (VAES) without AVX-512: 7.5 GB/s beside 4.0. With AVX-512 the other is ahead.
+/// Returns the cipher suites of the faster library, AES first. Only ring uses VAES without AVX-512 (7.5 GB/s against
+/// 4.0); with AVX-512, aws-lc is faster.
 fn ciphers() -> Vec<SupportedCipherSuite> {
     #[cfg(target_arch = "x86_64")]
     if std::arch::is_x86_feature_detected!("vaes") && !std::arch::is_x86_feature_detected!("avx512f") {
@@ -60,73 +60,73 @@ fn ciphers() -> Vec<SupportedCipherSuite> {
     vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256]
 }
 
-/// The upgrade.
+/// The TLS connection upgrade.
 #[derive(Clone)]
 pub struct Tls {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
-    checked: Checked,
+    verified: CertificateCache,
 }
 
 impl Tls {
-    /// What the upgrade is called where two agree on one.
+    /// The upgrade's protocol id.
     pub const NAME: &'static str = "/tls/1.0.0";
 
-    /// With a new certificate that `keypair` signs.
+    /// Creates the upgrade with a new certificate signed by `keypair`.
     ///
     /// # Errors
-    /// None can be made.
+    /// Fails if the certificate cannot be generated.
     pub fn new(keypair: &Keypair) -> io::Result<Self> {
-        Self::preferring(keypair, has_aes())
+        Self::with_aes_preference(keypair, has_aes())
     }
 
-    fn preferring(keypair: &Keypair, aes: bool) -> io::Result<Self> {
+    fn with_aes_preference(keypair: &Keypair, aes: bool) -> io::Result<Self> {
         let mut cipher_suites = ciphers();
         if !aes {
             cipher_suites.reverse();
         }
         let provider = Arc::new(CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() });
-        let checked = Checked::default();
-        // Of libp2p's own configurations all is taken that can be: its certificates.
-        let theirs = make_client_config(keypair, None).map_err(io::Error::other)?;
+        let verified = CertificateCache::default();
+        // The certificates are reused from libp2p's configurations.
+        let stock_config = make_client_config(keypair, None).map_err(io::Error::other)?;
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier(checked.clone())))
-            .with_client_cert_resolver(theirs.client_auth_cert_resolver);
-        client.alpn_protocols = theirs.alpn_protocols;
-        // Peers have no names, by which a session would be found again.
+            .with_custom_certificate_verifier(Arc::new(CertificateVerifier(verified.clone())))
+            .with_client_cert_resolver(stock_config.client_auth_cert_resolver);
+        client.alpn_protocols = stock_config.alpn_protocols;
+        // Sessions are cached by server name, and peers have none.
         client.resumption = Resumption::disabled();
-        let theirs = make_server_config(keypair).map_err(io::Error::other)?;
+        let stock_config = make_server_config(keypair).map_err(io::Error::other)?;
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
-            .with_client_cert_verifier(Arc::new(Verifier(checked.clone())))
-            .with_cert_resolver(theirs.cert_resolver);
-        server.alpn_protocols = theirs.alpn_protocols;
+            .with_client_cert_verifier(Arc::new(CertificateVerifier(verified.clone())))
+            .with_cert_resolver(stock_config.cert_resolver);
+        server.alpn_protocols = stock_config.alpn_protocols;
         server.send_tls13_tickets = 0;
-        // The dialler's first choice is taken, unless it is slow here.
+        // The dialler's order applies, unless this CPU lacks AES instructions.
         server.ignore_client_order = !aes;
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), checked })
+        Ok(Self { client: Arc::new(client), server: Arc::new(server), verified })
     }
 
-    /// What a dialler goes by.
+    /// Returns the dialler's configuration.
     pub fn client(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.client)
     }
 
-    /// What a listener goes by.
+    /// Returns the listener's configuration.
     pub fn server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.server)
     }
 
-    /// Who has shown these certificates in a handshake that is over.
+    /// Returns the peer id from the certificates of a completed handshake.
     ///
     /// # Errors
-    /// There is another number of them than one.
+    /// Fails unless there is exactly one valid certificate.
     pub fn peer(&self, certificates: Option<&[CertificateDer<'_>]>) -> io::Result<PeerId> {
-        self.checked.peer(certificates)
+        self.verified.peer(certificates)
     }
 }
 
@@ -160,60 +160,60 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
 
     fn upgrade_outbound(self, socket: C, _: Self::Info) -> Self::Future {
         async move {
-            // An address is not sent: the specification forbids to name the server.
-            let nobody = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::UNSPECIFIED).into());
-            let stream = TlsConnector::from(self.client()).connect(nobody, socket).await?;
+            // The libp2p spec forbids SNI, and none is sent for an IP address.
+            let server_name = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::UNSPECIFIED).into());
+            let stream = TlsConnector::from(self.client()).connect(server_name, socket).await?;
             Ok((self.peer(stream.get_ref().1.peer_certificates())?, stream.into()))
         }
         .boxed()
     }
 }
 
-/// Certificates that were checked a moment ago, and whose they are. To check one takes a fifth of a handshake.
+/// Recently verified certificates and their peer ids. Verification costs a fifth of a handshake.
 #[derive(Clone, Debug, Default)]
-struct Checked(Arc<Mutex<VecDeque<(CertificateDer<'static>, PeerId)>>>);
+struct CertificateCache(Arc<Mutex<VecDeque<(CertificateDer<'static>, PeerId)>>>);
 
-/// So many are remembered: of handshakes that end at the same time.
-const CHECKED: usize = 64;
+/// Cache capacity: enough for the handshakes that finish at the same time.
+const CERTIFICATE_CACHE_LEN: usize = 64;
 
-impl Checked {
-    fn remember(&self, certificate: &CertificateDer<'_>, peer: PeerId) {
-        let mut checked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if checked.len() >= CHECKED {
-            checked.pop_front();
+impl CertificateCache {
+    fn insert(&self, certificate: &CertificateDer<'_>, peer: PeerId) {
+        let mut verified = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if verified.len() >= CERTIFICATE_CACHE_LEN {
+            verified.pop_front();
         }
-        checked.push_back((certificate.clone().into_owned(), peer));
+        verified.push_back((certificate.clone().into_owned(), peer));
     }
 
-    /// Who is at the other end, as its certificate proves.
+    /// Returns the peer id that the certificate proves.
     fn peer(&self, certificates: Option<&[CertificateDer<'_>]>) -> io::Result<PeerId> {
         let Some([certificate]) = certificates else {
-            return Err(io::Error::other("it is to have one certificate"));
+            return Err(io::Error::other("expected exactly one certificate"));
         };
-        let mut checked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(at) = checked.iter().rposition(|(known, _)| known == certificate)
-            && let Some((_, peer)) = checked.remove(at)
+        let mut verified = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(at) = verified.iter().rposition(|(known, _)| known == certificate)
+            && let Some((_, peer)) = verified.remove(at)
         {
             return Ok(peer);
         }
-        drop(checked);
+        drop(verified);
         Ok(certificate::parse(certificate).map_err(io::Error::other)?.peer_id())
     }
 }
 
-/// Checks of a certificate what the specification wants ("Peer Authentication"), by libp2p's own reader of them: one alone,
-/// valid now, signed by itself, with the host's key and its signature. Who it is to be the swarm compares.
+/// Verifies certificates with libp2p's parser, as the spec requires ("Peer Authentication"): exactly one, currently
+/// valid, self-signed, with the host key and its signature. The expected peer id is compared later.
 #[derive(Debug)]
-struct Verifier(Checked);
+struct CertificateVerifier(CertificateCache);
 
-impl Verifier {
-    /// What there is to check before the peer has signed with it: all else is checked then, as no handshake goes without that
-    /// (RFC 8446, 4.4.3).
-    fn one(others: &[CertificateDer<'_>]) -> Result<(), Error> {
-        if others.is_empty() { Ok(()) } else { Err(Error::General("there is more than one certificate".into())) }
+impl CertificateVerifier {
+    /// Rejects certificate chains. All other checks run with the signature check, which every handshake includes (RFC
+    /// 8446, 4.4.3).
+    fn reject_chain(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
+        if intermediates.is_empty() { Ok(()) } else { Err(Error::General("there is more than one certificate".into())) }
     }
 
-    fn signature(
+    fn verify_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -221,11 +221,11 @@ impl Verifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         let parsed = certificate::parse(certificate)?;
         parsed.verify_signature(signed.scheme, message, signed.signature())?;
-        self.0.remember(certificate, parsed.peer_id());
+        self.0.insert(certificate, parsed.peer_id());
         Ok(HandshakeSignatureValid::assertion())
     }
 
-    /// Those that libp2p's reader knows, the best first.
+    /// Returns the schemes that libp2p's parser supports, best first.
     fn schemes() -> Vec<SignatureScheme> {
         vec![
             SignatureScheme::ECDSA_NISTP384_SHA384,
@@ -240,21 +240,21 @@ impl Verifier {
         ]
     }
 
-    fn old<T>() -> Result<T, Error> {
-        Err(Error::General("TLS 1.2 is not spoken".into()))
+    fn reject_tls12<T>() -> Result<T, Error> {
+        Err(Error::General("TLS 1.2 is not supported".into()))
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for CertificateVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        Self::one(others).map(|()| ServerCertVerified::assertion())
+        Self::reject_chain(intermediates).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -263,7 +263,7 @@ impl ServerCertVerifier for Verifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Self::old()
+        Self::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -272,7 +272,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signature(message, certificate, signed)
+        self.verify_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -280,7 +280,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for CertificateVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -288,10 +288,10 @@ impl ClientCertVerifier for Verifier {
     fn verify_client_cert(
         &self,
         _: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        Self::one(others).map(|()| ClientCertVerified::assertion())
+        Self::reject_chain(intermediates).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -300,7 +300,7 @@ impl ClientCertVerifier for Verifier {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Self::old()
+        Self::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -309,7 +309,7 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signature(message, certificate, signed)
+        self.verify_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -324,17 +324,17 @@ mod tests {
 
     use super::*;
 
-    /// Who each side takes the other for, and the cipher.
-    async fn meet<D, L>(dialler: D, listener: L) -> io::Result<(PeerId, PeerId, Option<CipherSuite>)>
+    /// Runs a handshake. Returns the peer id that each side sees, and the cipher.
+    async fn handshake<D, L>(dialler: D, listener: L) -> io::Result<(PeerId, PeerId, Option<CipherSuite>)>
     where
         D: OutboundConnectionUpgrade<
-                Socket,
-                Output = (PeerId, TlsStream<Socket>),
+                TlsTestSocket,
+                Output = (PeerId, TlsStream<TlsTestSocket>),
                 Error: std::error::Error + Send + Sync + 'static,
             >,
         L: InboundConnectionUpgrade<
-                Socket,
-                Output = (PeerId, TlsStream<Socket>),
+                TlsTestSocket,
+                Output = (PeerId, TlsStream<TlsTestSocket>),
                 Error: std::error::Error + Send + Sync + 'static,
             >,
     {
@@ -349,22 +349,26 @@ mod tests {
         Ok((dialled.0, listened.0, suite))
     }
 
-    type Socket = tokio_util::compat::Compat<tokio::io::DuplexStream>;
+    type TlsTestSocket = tokio_util::compat::Compat<tokio::io::DuplexStream>;
 
     #[tokio::test]
-    async fn aes_is_taken_where_both_ends_have_it_and_libp2ps_own_upgrade_is_understood() -> io::Result<()> {
+    async fn negotiates_aes_if_both_have_it_and_interoperates_with_libp2p() -> io::Result<()> {
         let (one, other) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
         let ids = (other.public().to_peer_id(), one.public().to_peer_id());
         let (aes, chacha) = (CipherSuite::TLS13_AES_128_GCM_SHA256, CipherSuite::TLS13_CHACHA20_POLY1305_SHA256);
         for (dialler, listener, expected) in
             [(true, true, aes), (true, false, chacha), (false, true, chacha), (false, false, chacha)]
         {
-            let met = meet(Tls::preferring(&one, dialler)?, Tls::preferring(&other, listener)?).await?;
+            let met = handshake(Tls::with_aes_preference(&one, dialler)?, Tls::with_aes_preference(&other, listener)?)
+                .await?;
             assert_eq!(met, (ids.0, ids.1, Some(expected)), "{dialler} {listener}");
         }
         let stock = |keypair| libp2p::tls::Config::new(keypair).map_err(io::Error::other);
-        assert_eq!(meet(stock(&one)?, Tls::preferring(&other, true)?).await?, (ids.0, ids.1, Some(chacha)));
-        assert_eq!(meet(Tls::preferring(&one, true)?, stock(&other)?).await?, (ids.0, ids.1, Some(aes)));
+        assert_eq!(
+            handshake(stock(&one)?, Tls::with_aes_preference(&other, true)?).await?,
+            (ids.0, ids.1, Some(chacha))
+        );
+        assert_eq!(handshake(Tls::with_aes_preference(&one, true)?, stock(&other)?).await?, (ids.0, ids.1, Some(aes)));
         Ok(())
     }
 }

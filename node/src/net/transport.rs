@@ -1,6 +1,6 @@
-//! Connections: TCP with TLS 1.3 first and Noise beside it over Yamux, QUIC, DNS over both; or channels in memory.
+//! Builds the transports: TCP (TLS 1.3 or else Noise, with Yamux) and QUIC, both with DNS; or in-memory channels.
 //!
-//! Whoever connects shows that it is of the network ([`admission`](super::admission)) before the connection is one.
+//! Every connection passes [`admission`](super::admission) before the swarm sees it.
 
 use std::{
     pin::Pin,
@@ -10,14 +10,14 @@ use std::{
 };
 
 use super::{
-    Config, NetError, TransportKind, Tuning, address,
+    NetConfig, NetError, NetTuning, TransportKind, address,
     admission::{Keyring, admit},
     behaviour::{Behaviour, NEVER},
-    flood::{Calm, Flood},
-    heard::{Ears, Hearing, Heeding},
-    hosts::{Hosts, Sparing},
+    dial_limit::{DialLimitTransport, DialLimiter},
+    handshake_limit::{HandshakeLimitTransport, HandshakeLimiter},
+    liveness::{LivenessTracker, TrackedMuxer, TrackingUpgrade},
     muxer::Yamux,
-    quic::Quic,
+    quic::QuicTransport,
     tls::Tls,
 };
 use futures::{AsyncRead, AsyncWrite, FutureExt as _, future::BoxFuture, io::BufReader};
@@ -38,103 +38,111 @@ use libp2p::{
 };
 use rustix::net::sockopt;
 
-/// How long QUIC waits on a local network, so that TCP, which is faster there, is first.
-const QUIC_PATIENCE: Duration = Duration::from_millis(250);
-/// How long a relay waits, so that a direct connection is first where there can be one.
-const RELAY_PATIENCE: Duration = Duration::from_millis(500);
-/// How long TCP waits where a way is punched through two routers. QUIC succeeds more often, and both ends must take the same
-/// one of two that come about.
-const PUNCH_PATIENCE: Duration = Duration::from_millis(1500);
+/// Delay of QUIC dials on a LAN, so that TCP, which is faster there, wins.
+const QUIC_LAN_DELAY: Duration = Duration::from_millis(250);
+/// Delay of relayed dials, so that a direct connection wins if possible.
+const RELAY_DELAY: Duration = Duration::from_millis(500);
+/// Delay of TCP hole punching. QUIC succeeds more often, and both sides must choose the same connection.
+const TCP_PUNCH_DELAY: Duration = Duration::from_millis(1500);
 
-/// What is read of a socket at once: TLS alone asks for a record at a time, each a call of the system. Every connection has it
-/// for as long as it lives.
-const READ_BYTES: usize = 128 * 1024;
+/// Read buffer held by each connection. Without it, TLS makes a system call per record.
+const READ_BUFFER_BYTES: usize = 128 * 1024;
 
-/// After so long without a byte the system probes a TCP connection, and closes it when this many probes, so far apart, are not
-/// answered: a machine without power or cable is missed within a minute. A probe is an empty packet, which no program
-/// wakes up for.
-const PROBED_AFTER: Duration = Duration::from_secs(40);
-const PROBES: (u32, Duration) = (3, Duration::from_secs(5));
+/// TCP keep-alive: idle time, then number and interval of probes. It detects a dead machine within a minute, with empty
+/// packets that wake no process.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(40);
+const KEEPALIVE_PROBES: (u32, Duration) = (3, Duration::from_secs(5));
 
-/// Connections whose peers are of the network.
-pub type Connections = Boxed<(PeerId, StreamMuxerBox)>;
+/// A transport whose connections have passed admission.
+pub type AdmittedTransport = Boxed<(PeerId, StreamMuxerBox)>;
 
-/// A swarm that listens nowhere yet; `relayed` are its connections through other peers.
-pub(super) fn swarm(
-    config: &Config,
+/// Builds a swarm without listeners. `relayed` is the relay client's transport.
+pub(super) fn build_swarm(
+    config: &NetConfig,
     behaviour: Behaviour,
     relayed: relay::client::Transport,
-    tuning: &Tuning,
-    ears: &Ears,
-    hosts: &Hosts,
+    tuning: &NetTuning,
+    tracker: &LivenessTracker,
+    limiter: &DialLimiter,
 ) -> Result<Swarm<Behaviour>, NetError> {
-    let direct = connections(&config.keypair, &config.keyring, config.transport, tuning, ears, hosts)?;
-    let door =
-        Door { local: config.keypair.public().to_peer_id(), keyring: config.keyring.clone(), flood: Arc::default() };
-    let relayed = Patient { inner: relayed, wait: |_, _| RELAY_PATIENCE };
-    let relayed = TransportTimeout::new(door.over(secure(relayed, &config.keypair, ears)?), tuning.handshake);
+    let direct = build_transport(&config.keypair, &config.keyring, config.transport, tuning, tracker, limiter)?;
+    let admission = AdmissionLayer {
+        local: config.keypair.public().to_peer_id(),
+        keyring: config.keyring.clone(),
+        limiter: Arc::default(),
+    };
+    let relayed = DelayedTransport { inner: relayed, delay: |_, _| RELAY_DELAY };
+    let relayed =
+        TransportTimeout::new(admission.wrap(secure(relayed, &config.keypair, tracker)?), tuning.handshake_timeout);
     let transport = OrTransport::new(relayed, direct).map(|either, _| either.into_inner()).boxed();
-    // Connections of a mesh stay for as long as both ends want them; the driver finds dead ones.
+    // Idle mesh connections stay open; the driver detects dead connections.
     let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(NEVER);
     Ok(Swarm::new(transport, behaviour, config.keypair.public().to_peer_id(), settings))
 }
 
-/// The connections of the peer `keypair` in the network of `keyring`; `ears` get their stamps, and some `hosts` are spared.
+/// Builds the direct transports for `keypair` in the network of `keyring`. `tracker` records traffic, and `limiter`
+/// limits dials.
 ///
 /// # Errors
-/// [`NetError::Unreachable`] where no certificate or name resolver can be made.
-pub fn connections(
+/// [`NetError::Unreachable`] if the certificate or DNS resolver cannot be created.
+pub fn build_transport(
     keypair: &Keypair,
     keyring: &Keyring,
     kind: TransportKind,
-    tuning: &Tuning,
-    ears: &Ears,
-    hosts: &Hosts,
-) -> Result<Connections, NetError> {
-    let door = Door { local: keypair.public().to_peer_id(), keyring: keyring.clone(), flood: Arc::default() };
-    let connections = match kind {
+    tuning: &NetTuning,
+    tracker: &LivenessTracker,
+    limiter: &DialLimiter,
+) -> Result<AdmittedTransport, NetError> {
+    let admission =
+        AdmissionLayer { local: keypair.public().to_peer_id(), keyring: keyring.clone(), limiter: Arc::default() };
+    let transport = match kind {
         TransportKind::Real => {
             let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
-            let tcp = Patient { inner: tcp, wait: punching }.map(|socket, _| probed(socket));
-            let tcp = door.over(secure(tcp, keypair, ears)?);
-            let heeding = {
-                let ears = ears.clone();
-                move |(peer, inner): (PeerId, _), _| (peer, Heeding { inner, heard: ears.met(&peer) })
+            let tcp = DelayedTransport { inner: tcp, delay: tcp_delay }.map(|socket, _| with_keepalive(socket));
+            let tcp = admission.wrap(secure(tcp, keypair, tracker)?);
+            let track = {
+                let tracker = tracker.clone();
+                move |(peer, inner): (PeerId, _), _| {
+                    (peer, TrackedMuxer { inner, liveness: tracker.on_handshake(&peer) })
+                }
             };
-            let quic = door.over(Patient { inner: Quic::new(keypair).map_err(broken)?, wait: nearby }.map(heeding));
+            let quic = admission.wrap(
+                DelayedTransport { inner: QuicTransport::new(keypair).map_err(setup_error)?, delay: quic_delay }
+                    .map(track),
+            );
             let inner = OrTransport::new(tcp, quic).map(|either, _| either.into_inner()).boxed();
-            // Below the resolver: a name may lead to any host.
-            named(Sparing { inner, hosts: hosts.clone() }.boxed())?
+            // The limit applies below the resolver, because a name can resolve to any host.
+            with_dns(DialLimitTransport { inner, limiter: limiter.clone() }.boxed())?
         }
-        TransportKind::Memory => door.over(secure(MemoryTransport::new(), keypair, ears)?),
+        TransportKind::Memory => admission.wrap(secure(MemoryTransport::new(), keypair, tracker)?),
     };
-    Ok(TransportTimeout::new(connections, tuning.handshake).boxed())
+    Ok(TransportTimeout::new(transport, tuning.handshake_timeout).boxed())
 }
 
-/// Has the system notice when the other end is gone.
-fn probed(socket: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
-    let (probes, apart) = PROBES;
-    let set = sockopt::set_tcp_keepidle(&socket.0, PROBED_AFTER)
-        .and_then(|()| sockopt::set_tcp_keepintvl(&socket.0, apart))
+/// Enables TCP keep-alive.
+fn with_keepalive(socket: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
+    let (probes, interval) = KEEPALIVE_PROBES;
+    let set = sockopt::set_tcp_keepidle(&socket.0, KEEPALIVE_IDLE)
+        .and_then(|()| sockopt::set_tcp_keepintvl(&socket.0, interval))
         .and_then(|()| sockopt::set_tcp_keepcnt(&socket.0, probes))
         .and_then(|()| sockopt::set_socket_keepalive(&socket.0, true));
     if let Err(error) = set {
-        // The driver pings what is silent for ten minutes.
-        tracing::debug!(%error, "a connection is not probed");
+        // The driver still pings after ten minutes of silence.
+        tracing::debug!(%error, "cannot enable TCP keep-alive");
     }
     socket
 }
 
-/// Where outsiders are turned away.
-struct Door {
+/// Adds admission and the handshake limit to transports.
+struct AdmissionLayer {
     local: PeerId,
     keyring: Keyring,
-    flood: Arc<Flood>,
+    limiter: Arc<HandshakeLimiter>,
 }
 
-impl Door {
-    /// The connections of `transport` that are of the network.
-    fn over<T, M>(&self, transport: T) -> Connections
+impl AdmissionLayer {
+    /// Wraps `transport` so that it yields only connections to members.
+    fn wrap<T, M>(&self, transport: T) -> AdmittedTransport
     where
         T: Transport<Output = (PeerId, M), Error: Send + Sync, Dial: Send, ListenerUpgrade: Send>
             + Send
@@ -147,15 +155,15 @@ impl Door {
             .and_then(move |connected, point| admit(connected, point, local, keyring))
             .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
             .boxed();
-        Calm { inner, flood: Arc::clone(&self.flood) }.boxed()
+        HandshakeLimitTransport { inner, limiter: Arc::clone(&self.limiter) }.boxed()
     }
 }
 
-/// Streams of bytes that prove both peer ids, are listened to, and carry many streams.
+/// Adds authentication, liveness tracking and multiplexing to a byte-stream transport.
 fn secure<T>(
     transport: T,
     keypair: &Keypair,
-    ears: &Ears,
+    tracker: &LivenessTracker,
 ) -> Result<
     impl Transport<
         Output = (PeerId, impl StreamMuxer<Substream: Unpin + Send, Error: Send + Sync> + Unpin + Send + 'static),
@@ -177,46 +185,49 @@ where
         + Unpin
         + 'static,
 {
-    let transport = transport.map(|socket, _| BufReader::with_capacity(READ_BYTES, socket));
-    // The dialler takes the first that the other side speaks.
-    let upgrade = SelectUpgrade::new(Tls::new(keypair).map_err(broken)?, noise::Config::new(keypair).map_err(broken)?);
-    Ok(transport.upgrade(Version::V1Lazy).authenticate(Hearing { upgrade, ears: ears.clone() }).multiplex(Yamux))
+    let transport = transport.map(|socket, _| BufReader::with_capacity(READ_BUFFER_BYTES, socket));
+    // The dialler uses the first protocol that the peer supports.
+    let upgrade =
+        SelectUpgrade::new(Tls::new(keypair).map_err(setup_error)?, noise::Config::new(keypair).map_err(setup_error)?);
+    Ok(transport
+        .upgrade(Version::V1Lazy)
+        .authenticate(TrackingUpgrade { upgrade, tracker: tracker.clone() })
+        .multiplex(Yamux))
 }
 
-/// The same, to which names can be dialled too.
-fn named(connections: Connections) -> Result<Connections, NetError> {
-    // Without an /etc/resolv.conf only names fail, not the node.
+/// Adds DNS resolution to a transport.
+fn with_dns(transport: AdmittedTransport) -> Result<AdmittedTransport, NetError> {
+    // A missing /etc/resolv.conf must break only name resolution, not the node.
     if let Err(error) = dns::tokio::Transport::system(DummyTransport::<()>::new()) {
-        tracing::warn!("names in addresses cannot be resolved: {error}");
+        tracing::warn!("cannot resolve host names: {error}");
         let (servers, options) = (dns::ResolverConfig::default(), dns::ResolverOpts::default());
-        return Ok(dns::tokio::Transport::custom(connections, servers, options).boxed());
+        return Ok(dns::tokio::Transport::custom(transport, servers, options).boxed());
     }
-    Ok(dns::tokio::Transport::system(connections).map_err(broken)?.boxed())
+    Ok(dns::tokio::Transport::system(transport).map_err(setup_error)?.boxed())
 }
 
-fn broken(error: impl std::fmt::Display) -> NetError {
+fn setup_error(error: impl std::fmt::Display) -> NetError {
     NetError::Unreachable { subject: "the network".to_owned(), reason: error.to_string() }
 }
 
-/// QUIC lets TCP go first to addresses on a local network. Where QUIC is all there is, it costs a quarter of a second once
-/// a connection.
-fn nearby(address: &Multiaddr, _: &DialOpts) -> Duration {
-    if address::is_private(address) { QUIC_PATIENCE } else { Duration::ZERO }
+/// Delays QUIC dials to LAN addresses in favour of TCP. A QUIC-only peer takes 250 ms longer to connect.
+fn quic_delay(address: &Multiaddr, _: &DialOpts) -> Duration {
+    if address::is_private(address) { QUIC_LAN_DELAY } else { Duration::ZERO }
 }
 
-/// TCP lets QUIC go first where a way is punched: only then does it go out from the port that it listens on.
-fn punching(_: &Multiaddr, options: &DialOpts) -> Duration {
-    if options.port_use == PortUse::Reuse { PUNCH_PATIENCE } else { Duration::ZERO }
+/// Delays TCP hole punching in favour of QUIC. Only hole punching dials from the listen port.
+fn tcp_delay(_: &Multiaddr, options: &DialOpts) -> Duration {
+    if options.port_use == PortUse::Reuse { TCP_PUNCH_DELAY } else { Duration::ZERO }
 }
 
-/// A transport that lets others go first: the swarm dials all addresses of a peer at once.
-struct Patient<T> {
+/// Delays dials to favour other transports, because the swarm dials all addresses of a peer at once.
+struct DelayedTransport<T> {
     inner: T,
-    /// How long it waits.
-    wait: fn(&Multiaddr, &DialOpts) -> Duration,
+    /// Computes the delay of a dial.
+    delay: fn(&Multiaddr, &DialOpts) -> Duration,
 }
 
-impl<T> Transport for Patient<T>
+impl<T> Transport for DelayedTransport<T>
 where
     T: Transport + Unpin,
     T::Dial: Send + 'static,
@@ -237,13 +248,13 @@ where
     }
 
     fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<T::Error>> {
-        let wait = (self.wait)(&address, &options);
+        let delay = (self.delay)(&address, &options);
         let dial = self.inner.dial(address, options)?;
-        if wait.is_zero() {
+        if delay.is_zero() {
             return Ok(dial.boxed());
         }
         Ok(async move {
-            tokio::time::sleep(wait).await;
+            tokio::time::sleep(delay).await;
             dial.await
         }
         .boxed())

@@ -1,58 +1,58 @@
-//! Tells [`ChangeLog`] now and then how this node stands, and writes its lines into the log.
+//! Passes periodic snapshots of this node to [`ChangeLog`] and logs the resulting lines.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::{Instant, sleep_until};
 
-use super::change_log::{ChangeLog, DiskFault, JournalLine, NodeState};
+use super::change_log::{ChangeLog, DiskFault, JournalLine, JournalSnapshot};
 use crate::{
     net::{Keyring, Network},
-    service::{keep::Keep, locate::Locate, worker::Work},
+    service::{locate::LocateService, repair::RepairService, worker::WorkerHandle},
     store::{DiskState, Store},
 };
 
-/// Between two looks: a fault is told of within seconds, and a look costs microseconds.
-const LOOK: Duration = Duration::from_secs(10);
+/// Interval between snapshots: faults are reported within seconds, and a snapshot costs microseconds.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where the state of a node is read.
+/// The services from which snapshots are read.
 #[derive(Debug)]
-pub(super) struct Sources {
+pub(super) struct JournalDeps {
     pub(super) network: Network,
     pub(super) keyring: Keyring,
-    pub(super) locate: Locate,
-    pub(super) keep: Keep,
+    pub(super) locate: LocateService,
+    pub(super) repair: RepairService,
     pub(super) store: Store,
 }
 
-/// Runs until it is dropped.
-pub(super) async fn run(sources: Sources, mut log: ChangeLog, work: Work) {
+/// Logs changes until the task is dropped.
+pub(super) async fn run(sources: JournalDeps, mut log: ChangeLog, work: WorkerHandle) {
     loop {
-        for JournalLine { warning, text } in log.observe(Instant::now().into_std(), sources.state()) {
+        for JournalLine { warning, text } in log.observe(Instant::now().into_std(), sources.snapshot()) {
             if warning {
                 tracing::warn!("{text}");
             } else {
                 tracing::info!("{text}");
             }
         }
-        let next = Instant::now() + LOOK;
+        let next = Instant::now() + POLL_INTERVAL;
         work.waiting(next);
         sleep_until(next).await;
     }
 }
 
-impl Sources {
-    fn state(&self) -> NodeState {
-        let (membership, health) = (self.keyring.now(), self.keep.health());
+impl JournalDeps {
+    fn snapshot(&self) -> JournalSnapshot {
+        let (membership, health) = (self.keyring.current(), self.repair.health());
         let name = |peer| self.locate.label(peer).map_or_else(|| peer.to_string(), |label| label.as_str().to_owned());
         let table = self.network.peers().borrow().clone();
-        // An open network has no members: its machines come and go.
+        // An open network has no fixed members, so its peers are not tracked.
         let members = table.peers.iter().filter(|(_, row)| row.connected && membership.is_private());
-        NodeState {
+        JournalSnapshot {
             connected: members.map(|(peer, _)| (*peer, name(peer))).collect(),
-            shut_out: membership.outs(),
+            excluded: membership.excluded_peers(),
             key_version: membership.key_version(),
             repaired_bytes: health.repaired_bytes,
-            missing: health.wanting as u64,
+            missing: health.missing as u64,
             faults: self.faults(),
         }
     }
@@ -60,15 +60,15 @@ impl Sources {
     fn faults(&self) -> BTreeMap<DiskFault, String> {
         let mut faults = BTreeMap::new();
         let (usage, disk) = (self.store.usage(), self.store.disk());
-        if let (DiskState::ReadOnly | DiskState::Failing, Some(complaint)) = (disk.state, disk.complaint()) {
+        if let (DiskState::ReadOnly | DiskState::Failing, Some(complaint)) = (disk.state, disk.problem()) {
             let text = format!("Nothing new is kept on this machine: {complaint}. Other machines take its place.");
-            faults.insert(DiskFault::Fails, text);
+            faults.insert(DiskFault::Failing, text);
         } else if disk.state == DiskState::Full || (usage.full && usage.capacity_bytes > 0) {
-            let text = "The disk is full: other machines keep the copies that this one has no room for.";
+            let text = "The disk is full: other machines keep the copies that do not fit here.";
             faults.insert(DiskFault::Full, text.to_owned());
         }
         if self.store.damaged(None, 1).is_ok_and(|damaged| !damaged.is_empty()) {
-            let text = "Some of what this disk holds is damaged, and no other machine that is here has it.";
+            let text = "Some data on this disk is damaged, and no connected machine has a copy.";
             faults.insert(DiskFault::Damage, text.to_owned());
         }
         faults

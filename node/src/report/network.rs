@@ -1,113 +1,113 @@
-//! What `network` and `web` answer.
+//! The JSON output of `network` and `web`.
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::service::carry::survey::{CarriedContent, KeepContent};
+pub use crate::service::migrate::survey::{KeepContent, MigratedContent};
 
-/// `network show --json`.
+/// Output of `network show --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct NetworkPage {
-    /// What people call it.
+pub struct NetworkReport {
+    /// Name of the network.
     pub name: String,
-    /// Whether one has to be let in.
+    /// Whether joining the network requires a code.
     pub private: bool,
-    /// This machine first, then the others, last seen first.
-    pub members: Vec<Member>,
-    /// Counts the network's keys.
+    /// The machines: this machine first, then the most recently seen.
+    pub members: Vec<NetworkMember>,
+    /// Version of the network key, increased by each rotation.
     pub key_version: u64,
-    /// Machines that were shut out.
+    /// Machines excluded by key rotation. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub shut_out: Vec<Named>,
-    /// Where this machine keeps the network's recovery code, as long as it does.
+    pub shut_out: Vec<LabelledPeer>,
+    /// Path of the recovery code on this machine. Omitted if the file does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_file: Option<String>,
 }
 
-/// A machine, by its id and what people call it.
+/// A machine's peer id and label.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Named {
-    /// Its peer id.
+pub struct LabelledPeer {
+    /// The machine's peer id.
     pub peer_id: String,
-    /// What people call it.
+    /// The machine's label. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
 }
 
-/// `network rotate --json`.
+/// Output of `network rotate --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RotatedKey {
-    /// What people call the network.
+    /// Name of the network.
     pub name: String,
-    /// Counts its keys.
+    /// Version of the network key, increased by each rotation.
     pub key_version: u64,
-    /// Machines that get the new key.
+    /// Number of machines that receive the new key.
     pub members: usize,
-    /// All that were shut out, now or before.
-    pub shut_out: Vec<Named>,
+    /// All machines excluded by this or an earlier rotation.
+    pub shut_out: Vec<LabelledPeer>,
 }
 
 /// A machine of the network.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Member {
-    /// Its peer id.
+pub struct NetworkMember {
+    /// The machine's peer id.
     pub peer_id: String,
-    /// What people call it.
+    /// The machine's label. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// When it was last connected to this one.
+    /// Time of the last connection to the machine.
     pub last_seen: String,
-    /// Whether it is this one.
+    /// True for the local machine.
     pub this: bool,
 }
 
-/// `network code --json`.
+/// Output of `network code --json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CodeLine {
+pub struct JoinCodeReport {
     /// The join code.
     pub code: String,
-    /// Where this machine keeps the network's recovery code, as long as it does.
+    /// Path of the recovery code on this machine. Omitted if the file does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_file: Option<String>,
 }
 
-/// What a daemon answers that is asked to join another network.
+/// The daemon's response to a request to join a network.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct JoinedNetwork {
-    /// What people call it.
+    /// Name of the network.
     pub name: String,
-    /// The daemon starts its node again for that, and answers nobody meanwhile.
+    /// Whether the daemon restarts its node to join. It is unavailable meanwhile.
     pub restarts: bool,
-    /// What it takes along.
+    /// Summary of the migrated content. Omitted if there was no migration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub content: Option<CarriedContent>,
+    pub content: Option<MigratedContent>,
 }
 
-/// `web --json`. Whoever has a link can do what the command line can.
+/// Output of `web --json`. The links give the same access as the command line.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DashboardLink {
-    /// For a browser on this machine.
+    /// Login link for a browser on this machine.
     pub url: String,
-    /// All that lead to the dashboard, that one first; the others are for other machines.
+    /// All login links: `url` first, then the links for other machines.
     pub urls: Vec<String>,
 }
 
-/// `network new-identity --json`.
+/// Output of `network new-identity --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NewIdentity {
-    /// The machine's peer id from now on.
+    /// The new peer id.
     pub peer_id: String,
-    /// The one that it had: what it published stays published by it.
+    /// The previous peer id, which remains the publisher of existing content.
     pub before: String,
 }
 
-/// What is wrong with the identity of a machine.
+/// A problem with this machine's identity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IdentityFault {
-    /// Another running machine has it too, and goes on with it: this one adds nothing.
+    /// Another running machine has the same identity and keeps it. This machine cannot add content.
     Copied,
-    /// Another running machine has it too, and adds nothing.
+    /// Another running machine has the same identity. That machine cannot add content.
     CopyElsewhere,
-    /// It was shut out of the network.
+    /// This machine was excluded from the network.
     ShutOut,
 }

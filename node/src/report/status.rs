@@ -1,4 +1,4 @@
-//! What `status` answers.
+//! The JSON output of `status`.
 
 use std::collections::BTreeMap;
 
@@ -7,112 +7,112 @@ use serde::{Deserialize, Serialize};
 use super::IdentityFault;
 use crate::store::DiskStatus;
 
-/// `status --json`.
+/// Output of `status --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Status {
-    /// This node.
+pub struct StatusReport {
+    /// This machine's peer id.
     pub peer_id: String,
-    /// What people call it.
+    /// The machine's label. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// Where it is reached, `/p2p/…` at the end.
+    /// Multiaddrs that this machine listens on, each ending in `/p2p/…`.
     pub listen: Vec<String>,
-    /// What people call the network.
+    /// Name of the network.
     pub network: String,
-    /// Whether one has to be let in.
+    /// Whether joining the network requires a code.
     #[serde(default)]
     pub private: bool,
     /// The program's version.
     pub version: String,
-    /// Seconds since it started.
+    /// Seconds since the node started.
     pub uptime: f64,
-    /// Connected peers.
+    /// Number of connected machines.
     pub peers: usize,
-    /// Storing peers that a chunk could be placed on now, this node not counted.
+    /// Number of other machines that can store copies now.
     pub known_peers: usize,
-    /// Chunks here, replicas and caches.
+    /// Number of chunks on this machine, including cached copies.
     pub chunks: u64,
-    /// Their bytes.
+    /// Total size of these chunks in bytes.
     pub bytes: u64,
-    /// The most that they may take.
+    /// Maximum space for chunks, in bytes.
     pub capacity: u64,
-    /// How replication is doing.
-    pub replication: Replication,
-    /// Chunks that were found damaged here and have not come again.
+    /// Replication health of this machine.
+    pub replication: ReplicationStatus,
+    /// Number of damaged local chunks that are not repaired yet, capped at 10,000.
     pub damaged: u64,
-    /// What went over the wire as chunks.
-    pub transfers: Transfers,
-    /// What works in the background.
-    pub work: Vec<Work>,
-    /// It hands its share over, and takes nothing more.
+    /// Chunk transfer traffic since the start.
+    pub transfers: TransferTotals,
+    /// Background tasks.
+    pub work: Vec<TaskReport>,
+    /// True while this machine hands over its copies and accepts no new ones. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
-    /// Over a third of the storing peers are away at once: before others take over what these hold, they are waited for
-    /// eight times as long as the repair delay.
+    /// True if over a third of the storing machines are offline. Repair then waits eight times the repair delay.
+    /// Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cautious: bool,
-    /// The catalogue has no room for all that is published: what it refused is not listed here, and its chunks are not kept.
+    /// True if the catalogue is full. Rejected entries are not listed or stored here. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub catalogue_full: bool,
-    /// It has all that was settled under names without it, so that what it says counts for `--fresh`.
+    /// Whether this machine has caught up on names published without it, so that it counts for `--fresh`.
     #[serde(default)]
     pub complete: bool,
-    /// Machines on the local network that are of another network.
+    /// Number of machines on the local network that belong to another network.
     #[serde(default)]
     pub strangers: usize,
-    /// What `p2p-node network new-identity` mends, here or on another machine.
+    /// A problem that `p2p-node network new-identity` fixes, here or on another machine. Omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<IdentityFault>,
-    /// The disk that the chunks are on.
+    /// State of the disk that holds the chunks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskStatus>,
-    /// Why no other machine was reached since the start, in words.
+    /// Human-readable reason why no other machine has been reached since the start. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alone: Option<String>,
-    /// What is wrong with this machine's clock, in words.
+    /// Human-readable problem with this machine's clock. Omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wrong_clock: Option<String>,
 }
 
-/// A piece of background work.
+/// A background task.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Work {
-    /// What it is called.
+pub struct TaskReport {
+    /// Name of the task.
     pub name: String,
     /// `idle`, `working`, `waiting` or `failed`.
     pub state: String,
-    /// How much of what it does now is done, in a unit of its own.
+    /// Progress of the current run, in the task's own unit.
     pub done: u64,
-    /// Of how much, where that is known.
+    /// Total for the current run, in the same unit; `null` if unknown.
     pub total: Option<u64>,
-    /// How much is done a second, where something is.
+    /// Units per second; `null` if there is no progress.
     pub rate: Option<f64>,
 }
 
-/// How replication is doing.
+/// Replication health of this machine.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Replication {
-    /// Copies that this node asks for.
+pub struct ReplicationStatus {
+    /// Default number of copies for content added on this machine.
     pub factor: u8,
-    /// Chunks that this node should hold.
+    /// Number of chunks assigned to this machine.
     pub duty: u64,
-    /// Of those, not here yet.
+    /// Number of assigned chunks that are not here yet.
     pub missing: u64,
-    /// Of those that this node should hold, chunks with fewer copies than wanted on machines that can be reached now.
+    /// Number of assigned chunks with fewer copies than requested on reachable machines.
     pub under_replicated: u64,
-    /// Copies that are being made now.
+    /// Number of copies being made now.
     pub in_flight: u64,
-    /// How long what is missing takes at the pace that is allowed, at least; `null`: nothing is.
+    /// Minimum seconds to fetch the missing chunks at the repair rate; `null` if none is missing.
     pub eta_seconds: Option<f64>,
-    /// Chunks that this node should hold by how many copies there are of each, as far as is known.
+    /// Number of assigned chunks, keyed by their known number of copies.
     pub copies: BTreeMap<u8, u64>,
 }
 
-/// Bytes of the transfer protocol since the start: every frame, whatever it says.
+/// Traffic of the transfer protocol since the start, including its overhead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Transfers {
-    /// Sent to peers.
+pub struct TransferTotals {
+    /// Bytes sent to other machines.
     pub sent_bytes: u64,
-    /// Received from peers.
+    /// Bytes received from other machines.
     pub received_bytes: u64,
 }

@@ -1,61 +1,60 @@
-//! Steps that block a thread, away from the async tasks: a bounded number at once.
+//! Runs blocking work off the async tasks, with bounded concurrency.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::worker::Layer;
+use super::worker::TaskGroup;
 use crate::store::StoreError;
 
-/// Steps that are begun at once, of all adds and gets of a node: more than any disk has use for. How many of them run is
-/// the runtime's to say, which has as many threads for them as the machine can use (`front/cli/daemon.rs`).
-const AT_ONCE: usize = 16;
+/// Concurrent blocking jobs across all adds and gets of a node; more than any disk can use. The runtime's thread limit
+/// decides how many actually run (`front/cli/daemon.rs`).
+const MAX_CONCURRENT: usize = 16;
 
-/// A step did not end: it panicked, or the runtime is going away.
+/// A blocking job panicked, or the runtime is shutting down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("an internal step did not end; the daemon's log says more")]
-pub struct Unfinished;
+#[error("an internal task did not finish; see the daemon's log")]
+pub struct BlockingError;
 
-/// A step of the store that did not end: nothing of it is known to be done.
-impl From<Unfinished> for StoreError {
-    fn from(_: Unfinished) -> Self {
+/// An aborted store operation counts as a closed store, because its outcome is unknown.
+impl From<BlockingError> for StoreError {
+    fn from(_: BlockingError) -> Self {
         Self::Closed
     }
 }
 
-/// The places of one node's blocking steps: clone it freely.
+/// Limits a node's concurrent blocking jobs. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Blocking {
-    places: Arc<Semaphore>,
-    tasks: Layer,
+pub struct BlockingPool {
+    permits: Arc<Semaphore>,
+    tasks: TaskGroup,
 }
 
-impl Blocking {
-    /// All places are free; what queues for one does so in tasks of the layer `tasks`.
-    pub fn new(tasks: Layer) -> Self {
-        Self { places: Arc::new(Semaphore::new(AT_ONCE)), tasks }
+impl BlockingPool {
+    /// Creates a pool. Jobs that must queue for a permit do so in the group `tasks`.
+    pub fn new(tasks: TaskGroup) -> Self {
+        Self { permits: Arc::new(Semaphore::new(MAX_CONCURRENT)), tasks }
     }
 
-    /// Runs what blocks. The work must not wait for any async task.
+    /// Runs `work` on a blocking thread. It must not wait for any async task.
     ///
-    /// Whoever calls it may stop polling it at any time: no place is held by a future that only its caller can move on.
-    /// (A fair semaphore gives its permits to those who wait, polled or not: a task that waited here for one thing while
-    /// others of its own stood in the queue before it would wait for ever, and everyone behind it.) What has begun runs to
-    /// its end, even if nobody waits for it any more.
-    pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Unfinished> {
-        let done = match self.places.clone().try_acquire_owned() {
-            Ok(permit) => tokio::task::spawn_blocking(with(Some(permit), work)).await,
+    /// The caller may stop polling at any time, because a separate task queues for the permit. A fair semaphore grants
+    /// permits even to futures that are not polled, so queueing here could deadlock the caller and all later jobs. A
+    /// job that has started always runs to completion.
+    pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, BlockingError> {
+        let done = match self.permits.clone().try_acquire_owned() {
+            Ok(permit) => tokio::task::spawn_blocking(with_permit(Some(permit), work)).await,
             Err(_) => {
-                let places = self.places.clone();
+                let permits = self.permits.clone();
                 let queued = self.tasks.task(async move {
-                    // It is never closed; if it were, the work would only run unbounded.
-                    let permit = places.acquire_owned().await.ok();
-                    tokio::task::spawn_blocking(with(permit, work)).await
+                    // The semaphore is never closed. If it were, the job would run without a limit.
+                    let permit = permits.acquire_owned().await.ok();
+                    tokio::task::spawn_blocking(with_permit(permit, work)).await
                 });
                 match AbortOnDropHandle::new(queued).await {
                     Ok(Some(done)) => done,
-                    Ok(None) => return Err(Unfinished),
+                    Ok(None) => return Err(BlockingError),
                     Err(why) => Err(why),
                 }
             }
@@ -64,13 +63,13 @@ impl Blocking {
             if why.is_panic() {
                 tracing::error!("a blocking step panicked: {why}");
             }
-            Unfinished
+            BlockingError
         })
     }
 }
 
-/// The work, with its permit until its end.
-fn with<T>(permit: Option<OwnedSemaphorePermit>, work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+/// Wraps `work` so that it holds `permit` until it returns.
+fn with_permit<T>(permit: Option<OwnedSemaphorePermit>, work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     move || {
         let _permit = permit;
         work()
@@ -85,16 +84,16 @@ mod tests {
 
     use super::*;
 
-    /// The regression: a `get` that waited for one blocking step while others of its own stood in the queue never went on.
+    /// A `get` must not deadlock when it awaits one job while its other jobs are queued.
     #[tokio::test]
-    async fn blocking_steps_that_nobody_polls_hold_up_nobody() {
-        let blocking = Blocking::new(Layer::alone());
-        // Polled once, so that all of them wait, far more than run at once.
-        let mut begun: FuturesUnordered<_> = (0..200).map(|at| blocking.run(move || at)).collect();
-        let first = begun.next().now_or_never();
+    async fn unpolled_jobs_do_not_block_other_jobs() {
+        let blocking = BlockingPool::new(TaskGroup::detached());
+        // A single poll queues far more jobs than can run at once.
+        let mut started: FuturesUnordered<_> = (0..200).map(|at| blocking.run(move || at)).collect();
+        let first = started.next().now_or_never();
         let inline = tokio::time::timeout(Duration::from_secs(120), blocking.run(|| "done"));
-        assert_eq!(inline.await.expect("it is not behind them"), Ok("done"));
-        let mut rest: Vec<_> = begun.map(|done| done.expect("it ends")).collect().await;
+        assert_eq!(inline.await.expect("unpolled jobs do not block it"), Ok("done"));
+        let mut rest: Vec<_> = started.map(|done| done.expect("it ends")).collect().await;
         rest.extend(first.flatten().map(|done| done.expect("it ends")));
         rest.sort_unstable();
         assert_eq!(rest, (0..200).collect::<Vec<_>>());

@@ -1,20 +1,20 @@
-//! What the network holds: publications, gossiped and kept.
+//! The catalogue service: gossips and stores the network's publications.
 //!
-//! This file is the handle and the gossip; [`ledger`] is the state that gossip and catch-up share, [`keep`] writes what
-//! changed into the store's log, this node's own publications and others' alike. Memory has what a merge and a comparison
-//! need; the bytes are read from the log ([`kept`], [`list`]).
+//! This file has the handle and the gossip task. [`ledger`] is the state shared by gossip and catch-up, and [`writer`]
+//! persists every change in the store's log. Memory holds only the data needed for merging and comparing; the signed
+//! bytes are read from the log ([`lookup`], [`list`]).
 
-pub mod carry;
 mod changes;
 mod conflicts;
-mod keep;
-mod kept;
 pub(in crate::service) mod ledger;
 mod list;
-mod own;
-mod pace;
+mod lookup;
+pub mod migrate;
 mod publish;
+mod rate_limit;
 mod records;
+mod recovery;
+mod writer;
 
 #[cfg(test)]
 mod tests;
@@ -31,8 +31,8 @@ use std::{
 use libp2p::identity::Keypair;
 use p2p_protocol::{
     Cid, PeerId,
-    catalogue::{EntryKey, Limits, Outcome, Publication, SignedPublication},
-    reconcile::{Bound, Fingerprint, IdRanges as _},
+    catalogue::{CatalogueLimits, EntryKey, MergeOutcome, Publication, SignedPublication},
+    reconcile::{Fingerprint, IdBound, IdRanges as _},
     wire::announce,
 };
 use tokio::{
@@ -40,126 +40,126 @@ use tokio::{
     time::timeout,
 };
 
-use super::worker::{Layer, Work, Workers};
+use super::worker::{TaskGroup, WorkerHandle, Workers};
 use crate::{
-    net::{GossipMessage, Keyring, NetError, Network, Verdict, protocol_name},
+    net::{GossipMessage, GossipVerdict, Keyring, NetError, Network, protocol_name},
     runner::now,
     store::{Store, StoreError},
 };
 use ledger::Ledger;
-use pace::Pace;
+use rate_limit::GossipLimiter;
 
 pub use self::{
-    changes::{Change, Changes, Event, Live, SinceError},
-    own::leave_identity,
-    publish::{Draft, PublishError},
+    changes::{CatalogueChange, ChangeKind, ChangeStream, LiveChange, ReplayError},
+    publish::{PublicationDraft, PublishError},
+    recovery::retire_identity,
 };
 
-/// Gossiped messages that may wait: each is under a kilobyte and takes some 50 µs to check; what is lost beyond comes
-/// by catch-up.
-const HEARD: usize = 256;
-/// The first comparison with the peers that are here is waited for no longer than this.
-const CAUGHT_UP: Duration = Duration::from_secs(10);
+/// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any
+/// that overflow.
+const GOSSIP_QUEUE_LEN: usize = 256;
+/// Maximum wait for the first catch-up with the connected peers.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why the catalogue cannot be had.
+/// An error from starting the catalogue.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// What the store has of it cannot be read.
+pub enum CatalogueStartError {
+    /// The stored catalogue cannot be read.
     #[error("cannot read the catalogue from the store: {0}")]
     Load(#[from] StoreError),
-    /// Its gossip cannot be heard.
+    /// The gossip topic cannot be joined.
     #[error("cannot join the catalogue's topic {topic}: {why}")]
     Join {
         /// The topic.
         topic: String,
-        /// Why.
+        /// The cause.
         why: Box<NetError>,
     },
 }
 
-/// The handle: clone it freely.
+/// Handle to the catalogue service. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Catalogue {
     ledger: Arc<Ledger>,
-    workers: Layer,
-    judged: Arc<Judged>,
+    workers: TaskGroup,
+    gossip_counts: Arc<GossipCounts>,
 }
 
-/// What became of gossip that was heard since the start.
+/// Number of gossip messages received since startup, by verdict.
 #[derive(Default, Debug)]
-pub struct Judged {
-    /// New and valid.
+pub struct GossipCounts {
+    /// New and valid messages.
     pub accepted: AtomicU64,
-    /// Known already, or not to be told.
+    /// Messages that were known, outdated, over a limit or of an unknown format.
     pub ignored: AtomicU64,
-    /// Invalid.
+    /// Invalid messages.
     pub rejected: AtomicU64,
 }
 
 impl Catalogue {
-    /// Loads what the store has and joins the topic.
+    /// Loads the stored catalogue and joins the gossip topic.
     ///
-    /// `keyring` says who was shut out of a private network. What the log has of another network, which this data directory
-    /// may have been used in, is left out.
+    /// `keyring` identifies the excluded members of a private network. Records of other networks in which this data
+    /// directory was used are skipped.
     pub async fn start(
         network: Network,
         store: Store,
         keypair: Keypair,
         (network_name, keyring): (&str, Option<Keyring>),
-        limits: Limits,
+        limits: CatalogueLimits,
         workers: &Workers,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, CatalogueStartError> {
         let name = protocol_name(network_name, "catalogue", 1);
-        let (done, progress) = watch::channel(keep::Progress::default());
+        let (done, progress) = watch::channel(writer::CatalogueWriteProgress::default());
         let ledger = Arc::new(
             Ledger::load(network.clone(), store, keypair, (network_name, keyring), &name, limits, progress).await?,
         );
-        // Below the rest, which waits for it.
-        let keeping = ledger.clone();
-        workers.layer().spawn("catalogue records", |work| keep::run(keeping, done, work));
-        let workers = workers.layer();
-        let cannot_join = |why| StartError::Join { topic: name.clone(), why: Box::new(why) };
-        let heard = network.subscribe(&name, HEARD).await.map_err(cannot_join)?;
-        let (judging, judged) = (ledger.clone(), Arc::<Judged>::default());
-        let counted = judged.clone();
-        workers.spawn("gossip", |work| listen(judging, counted, heard, work));
-        Ok(Self { ledger, workers, judged })
+        // The writer runs in a lower task group, because the other tasks wait for it.
+        let writer_ledger = ledger.clone();
+        workers.group().spawn("catalogue records", |work| writer::run(writer_ledger, done, work));
+        let workers = workers.group();
+        let cannot_join = |why| CatalogueStartError::Join { topic: name.clone(), why: Box::new(why) };
+        let messages = network.subscribe(&name, GOSSIP_QUEUE_LEN).await.map_err(cannot_join)?;
+        let (gossip_ledger, gossip_counts) = (ledger.clone(), Arc::<GossipCounts>::default());
+        let task_counts = gossip_counts.clone();
+        workers.spawn("gossip", |work| receive_gossip(gossip_ledger, task_counts, messages, work));
+        Ok(Self { ledger, workers, gossip_counts })
     }
 
-    /// What became of gossip.
-    pub fn judged(&self) -> &Judged {
-        &self.judged
+    /// Returns the gossip counters.
+    pub fn gossip_counts(&self) -> &GossipCounts {
+        &self.gossip_counts
     }
 
-    /// What catch-up works on.
+    /// Returns the state shared with catch-up.
     pub(in crate::service) fn ledger(&self) -> &Arc<Ledger> {
         &self.ledger
     }
 
     /// Waits until this node has compared its catalogue with each peer that is connected (10 s at the most).
     pub async fn caught_up(&self) {
-        // Without an answer in time, what is known by then is what there is.
-        let _ = timeout(CAUGHT_UP, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
+        // After a timeout the caller proceeds with the catalogue as it is.
+        let _ = timeout(CATCH_UP_TIMEOUT, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
     }
 
-    /// Those of a root that are live, as current or kept versions; this node's own first, then the newest.
+    /// Returns the live publications of a root, current or earlier: this node's first, then newest first.
     pub fn by_root(&self, root: &Cid) -> Vec<Publication> {
-        self.own_first(self.standing_with_root(root), |entry| !entry.removed)
+        self.own_first(self.all_with_root(root), |entry| !entry.removed)
     }
 
-    /// Those under a published name (not a label), one a publisher; this node's own first, then the newest.
+    /// Returns each publisher's current live version of a name (not a label): this node's first, then newest first.
     pub fn by_name(&self, name: &str) -> Vec<Publication> {
         self.own_first(self.current_with_name(name), |entry| !entry.removed)
     }
 
-    /// All versions of a root that stand, removals too; in no order.
-    pub fn standing_with_root(&self, root: &Cid) -> Vec<Publication> {
-        self.ledger.look(|map, kept| map.standing_with_root(root, kept))
+    /// Returns all retained publications of a root, including removals, in no order.
+    pub fn all_with_root(&self, root: &Cid) -> Vec<Publication> {
+        self.ledger.with_map(|map, stored| map.all_with_root(root, stored))
     }
 
-    /// What is current under a published name, one a publisher, removals too; in no order.
+    /// Returns each publisher's current version of a name, including removals, in no order.
     pub fn current_with_name(&self, name: &str) -> Vec<Publication> {
-        self.ledger.look(|map, kept| map.current_with_name(name, kept))
+        self.ledger.with_map(|map, stored| map.current_with_name(name, stored))
     }
 
     fn own_first(&self, mut entries: Vec<Publication>, keep: impl Fn(&Publication) -> bool) -> Vec<Publication> {
@@ -172,59 +172,64 @@ impl Catalogue {
         entries
     }
 
-    /// Whether a publisher was shut out of the network.
-    pub fn is_out(&self, publisher: &PeerId) -> bool {
-        self.ledger.is_out(publisher)
+    /// Returns whether a publisher was excluded from the network.
+    pub fn is_excluded(&self, publisher: &PeerId) -> bool {
+        self.ledger.is_excluded(publisher)
     }
 
-    /// What is current under a key, a removal too.
+    /// Returns an entry's current version, which may be a removal.
     pub fn current(&self, publisher: &PeerId, key: &EntryKey) -> Option<Publication> {
-        self.ledger.look(|map, kept| map.get(publisher, key, kept))
+        self.ledger.with_map(|map, stored| map.get(publisher, key, stored))
     }
 
-    /// One of the versions that stand under a key.
+    /// Returns the given version of an entry, if it is retained.
     pub fn version(&self, publisher: &PeerId, key: &EntryKey, version: u64) -> Option<Publication> {
-        self.ledger.look(|map, kept| map.version(publisher, key, version, kept))
+        self.ledger.with_map(|map, stored| map.version(publisher, key, version, stored))
     }
 
-    /// The versions that stand under a key, newest first, removals too.
+    /// Returns an entry's retained versions, newest first, including removals.
     pub fn history(&self, publisher: &PeerId, key: &EntryKey) -> Vec<Publication> {
-        self.ledger.look(|map, kept| map.history(publisher, key, kept))
+        self.ledger.with_map(|map, stored| map.history(publisher, key, stored))
     }
 
-    /// Of the ids of all publications that stand: equal where the catalogues are.
+    /// Returns the fingerprint of all retained publication ids. Equal catalogues have equal fingerprints.
     pub fn fingerprint(&self) -> Fingerprint {
-        self.ledger.map().ids().fingerprint(&(Bound::START..Bound::End))
+        self.ledger.map().ids().fingerprint(&(IdBound::START..IdBound::End))
     }
 
-    /// Another machine goes on with this node's identity: from now on this one publishes nothing.
-    pub fn yields(&self) {
-        self.ledger.yields();
+    /// Disables publishing, because another machine continues with this node's identity.
+    pub fn disable_publishing(&self) {
+        self.ledger.disable_publishing();
     }
 
-    /// Whether something was refused, or gave way, for want of room since the start.
+    /// Returns whether the size limits caused a rejection or an eviction since startup.
     pub fn has_overflowed(&self) -> bool {
         self.ledger.map().has_overflowed()
     }
 
-    /// These are storing peers that this node knows: what they publish does not give way to what strangers do.
-    pub fn know(&self, peers: impl IntoIterator<Item = PeerId>) {
-        self.ledger.know(peers);
+    /// Marks storing peers as known, so that strangers' publications cannot evict theirs.
+    pub fn add_known_publishers(&self, peers: impl IntoIterator<Item = PeerId>) {
+        self.ledger.add_known_publishers(peers);
     }
 }
 
-/// Judges what is gossiped, until the network is gone.
+/// Validates gossip until the network stops.
 ///
-/// Whether a publication of a known format is valid does not depend on who looks or when, and nobody honest passes on
-/// what is not: the network refuses whoever sent one that is not. What is of an unknown format is ignored.
-async fn listen(ledger: Arc<Ledger>, judged: Arc<Judged>, mut heard: mpsc::Receiver<GossipMessage>, _listed: Work) {
-    let mut pace = Pace::new();
-    while let Some(message) = heard.recv().await {
-        let verdict = judge(&ledger, &mut pace, &message).await;
+/// The validity of a known format is the same on every node at any time, and honest peers forward only valid
+/// publications, so the sender of an invalid publication is refused. Unknown formats are ignored.
+async fn receive_gossip(
+    ledger: Arc<Ledger>,
+    gossip_counts: Arc<GossipCounts>,
+    mut messages: mpsc::Receiver<GossipMessage>,
+    _worker: WorkerHandle,
+) {
+    let mut limiter = GossipLimiter::new();
+    while let Some(message) = messages.recv().await {
+        let verdict = validate_gossip(&ledger, &mut limiter, &message).await;
         let count = match verdict {
-            Verdict::Accept => &judged.accepted,
-            Verdict::Ignore => &judged.ignored,
-            Verdict::Reject => &judged.rejected,
+            GossipVerdict::Accept => &gossip_counts.accepted,
+            GossipVerdict::Ignore => &gossip_counts.ignored,
+            GossipVerdict::Reject => &gossip_counts.rejected,
         };
         count.fetch_add(1, Ordering::Relaxed);
         // The driver may have given up waiting.
@@ -232,28 +237,28 @@ async fn listen(ledger: Arc<Ledger>, judged: Arc<Judged>, mut heard: mpsc::Recei
     }
 }
 
-async fn judge(ledger: &Ledger, pace: &mut Pace, message: &GossipMessage) -> Verdict {
+async fn validate_gossip(ledger: &Ledger, limiter: &mut GossipLimiter, message: &GossipMessage) -> GossipVerdict {
     match announce::signed_bytes(&message.data) {
-        Ok(bytes) if ledger.knows(bytes) => return Verdict::Ignore,
-        _ if !pace.hears(message.from, now()) => return Verdict::Ignore,
+        Ok(bytes) if ledger.contains(bytes) => return GossipVerdict::Ignore,
+        _ if !limiter.allow_forwarder(message.from, now()) => return GossipVerdict::Ignore,
         _ => {}
     }
     match announce::decode(ledger.network_name(), &message.data) {
-        Ok(signed) if !pace.passes(signed.publication().publisher, now()) => Verdict::Ignore,
-        Ok(signed) => match ledger.take(signed).await {
-            Outcome::Taken { .. } => Verdict::Accept,
-            Outcome::Known | Outcome::Older | Outcome::Beyond => Verdict::Ignore,
+        Ok(signed) if !limiter.allow_publisher(signed.publication().publisher, now()) => GossipVerdict::Ignore,
+        Ok(signed) => match ledger.receive(signed).await {
+            MergeOutcome::Accepted { .. } => GossipVerdict::Accept,
+            MergeOutcome::Duplicate | MergeOutcome::Obsolete | MergeOutcome::Refused => GossipVerdict::Ignore,
         },
-        // Only a later version can tell whether it is valid, so it is not passed on.
-        Err(error) if error.is_unknown() => Verdict::Ignore,
+        // Only a newer release can validate this message, so it is not forwarded.
+        Err(error) if error.is_unknown() => GossipVerdict::Ignore,
         Err(error) => {
             tracing::debug!(from = %message.from, %error, "refused a gossiped publication");
-            Verdict::Reject
+            GossipVerdict::Reject
         }
     }
 }
 
-/// The payload that gossips a publication.
-fn payload(signed: &SignedPublication) -> bytes::Bytes {
+/// Encodes a publication as a gossip message.
+fn gossip_payload(signed: &SignedPublication) -> bytes::Bytes {
     announce::encode(signed).into()
 }

@@ -1,7 +1,7 @@
-//! Notices a wall clock that is far off (`protocol/SPEC.md`, "Clocks").
+//! Detects a wall clock that is far off (`protocol/SPEC.md`, "Clocks").
 //!
-//! A machine without a battery starts in 1970, when no TLS certificate of libp2p is valid yet, so it reaches no peer. Other
-//! wrong dates give versions wrong times. The result is only shown to people: no decision depends on it.
+//! A machine without a clock battery starts in 1970, when libp2p's TLS certificates are not yet valid, so it reaches no
+//! peer. Other wrong dates give versions wrong timestamps. The result is only displayed; no decision depends on it.
 
 use std::{
     collections::BTreeMap,
@@ -18,18 +18,18 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::worker::{Layer, Work};
-use crate::net::{Inbound, NetError, Network, PeerTable, protocol_name};
+use super::worker::{TaskGroup, WorkerHandle};
+use crate::net::{InboundStream, NetError, Network, PeerTable, protocol_name};
 
-/// Unix seconds at which this program can run: from 2025, before it was written, until 2075.
+/// Plausible times in Unix seconds: 2025 to 2075.
 const PLAUSIBLE: Range<u64> = 1_735_689_600..3_313_526_400;
 /// Seconds by which two clocks may differ: more than any wrong time zone.
 const TOLERANCE: u64 = 2 * 86_400;
-/// Peers that are asked: enough to outvote one wrong clock.
-const SAMPLE: usize = 3;
-/// Streams that are answered at once, and that wait for it.
-const SERVED: usize = 16;
-/// How long one question or answer may take.
+/// Number of peers to query: enough to outvote one wrong clock.
+const SAMPLE_SIZE: usize = 3;
+/// Maximum inbound streams being served, and maximum queued.
+const MAX_INBOUND: usize = 16;
+/// Timeout of a request or reply.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two checks while all is well.
 const CHECK_EVERY: Duration = Duration::from_secs(60 * 60);
@@ -39,29 +39,29 @@ const RECHECK_EVERY: Duration = Duration::from_secs(15);
 /// A clock that is far off. Times are Unix seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WrongClock {
-    /// What this machine's clock says.
+    /// This machine's time.
     pub local: u64,
     /// A peer that disagrees, and its time. `None`: the local time is impossible by itself.
     pub peer: Option<(PeerId, u64)>,
 }
 
-/// Starts to compare clocks; the receiver has the latest finding. Peers are asked only in a `private` network, where they
-/// are trusted.
+/// Starts comparing clocks, and returns a watch on the result. Peers are queried only in a `private` network, where
+/// they are trusted.
 ///
 /// # Errors
-/// The network has stopped.
+/// Fails if the network has stopped.
 pub async fn start(
     network: Network,
     network_id: &str,
     private: bool,
-    layer: &Layer,
+    tasks: &TaskGroup,
 ) -> Result<watch::Receiver<Option<WrongClock>>, NetError> {
     let protocol = protocol_name(network_id, "clock", 1);
-    let inbound = network.accept_streams(&*protocol, SERVED).await?;
-    let (finding, receiver) = watch::channel(judge(unix_seconds(), &[]));
-    let sample = if private { SAMPLE } else { 0 };
-    layer.spawn("clocks", move |work| async move {
-        tokio::join!(serve(inbound), check(network, protocol, sample, finding, work));
+    let inbound = network.accept_streams(&*protocol, MAX_INBOUND).await?;
+    let (finding, receiver) = watch::channel(detect_wrong_clock(unix_seconds(), &[]));
+    let sample = if private { SAMPLE_SIZE } else { 0 };
+    tasks.spawn("clocks", move |worker| async move {
+        tokio::join!(serve(inbound), check(network, protocol, sample, finding, worker));
     });
     Ok(receiver)
 }
@@ -70,16 +70,16 @@ fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-async fn serve(mut inbound: mpsc::Receiver<Inbound>) {
-    let answer = |(_, mut stream): Inbound| async move {
+async fn serve(mut inbound: mpsc::Receiver<InboundStream>) {
+    let answer = |(_, mut stream): InboundStream| async move {
         let writing = async {
             stream.write_all(&unix_seconds().to_be_bytes()).await?;
             stream.close().await
         };
-        // A peer without an answer asks again.
+        // A peer that gets no reply retries.
         let _ = timeout(TIMEOUT, writing).await;
     };
-    stream::poll_fn(|context| inbound.poll_recv(context)).for_each_concurrent(SERVED, answer).await;
+    stream::poll_fn(|context| inbound.poll_recv(context)).for_each_concurrent(MAX_INBOUND, answer).await;
 }
 
 async fn check(
@@ -87,20 +87,20 @@ async fn check(
     protocol: String,
     sample: usize,
     finding: watch::Sender<Option<WrongClock>>,
-    work: Work,
+    worker: WorkerHandle,
 ) {
-    // With the epochs of their connections: a peer that has restarted is asked again.
+    // The sample includes connection epochs, so that a restarted peer is queried again.
     let sample_of = |table: &Arc<PeerTable>| -> BTreeMap<PeerId, u64> {
         let capable = table.peers.iter().filter(|(_, row)| row.connected && row.protocols.contains(&protocol));
         capable.take(sample).map(|(peer, row)| (*peer, row.epoch)).collect()
     };
     let mut table = network.peers();
-    work.idle();
+    worker.idle();
     loop {
         let asked = sample_of(&table.borrow_and_update());
-        let answers = join_all(asked.keys().map(|peer| timeout(TIMEOUT, ask(&network, &protocol, *peer)))).await;
+        let answers = join_all(asked.keys().map(|peer| timeout(TIMEOUT, query_time(&network, &protocol, *peer)))).await;
         let answers: Vec<_> = answers.into_iter().flatten().flatten().collect();
-        let wrong = judge(unix_seconds(), &answers);
+        let wrong = detect_wrong_clock(unix_seconds(), &answers);
         finding.send_replace(wrong);
         let pause = if wrong.is_some() || answers.len() < asked.len() { RECHECK_EVERY } else { CHECK_EVERY };
         tokio::select! {
@@ -110,15 +110,15 @@ async fn check(
     }
 }
 
-async fn ask(network: &Network, protocol: &str, peer: PeerId) -> io::Result<(PeerId, u64)> {
+async fn query_time(network: &Network, protocol: &str, peer: PeerId) -> io::Result<(PeerId, u64)> {
     let mut stream = network.open_stream(peer, protocol.to_owned()).await.map_err(io::Error::other)?;
     let mut seconds = [0; 8];
     stream.read_exact(&mut seconds).await?;
     Ok((peer, u64::from_be_bytes(seconds)))
 }
 
-/// The local clock is wrong if its time is impossible, or if no peer with a possible time agrees with it.
-fn judge(local: u64, peers: &[(PeerId, u64)]) -> Option<WrongClock> {
+/// Reports the local clock as wrong if it is implausible, or if all peers with plausible times disagree.
+fn detect_wrong_clock(local: u64, peers: &[(PeerId, u64)]) -> Option<WrongClock> {
     if !PLAUSIBLE.contains(&local) {
         return Some(WrongClock { local, peer: None });
     }
@@ -130,17 +130,17 @@ fn judge(local: u64, peers: &[(PeerId, u64)]) -> Option<WrongClock> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::rig::peer;
+    use crate::service::fixture::peer;
 
     #[test]
-    fn a_clock_is_wrong_if_it_is_impossible_or_alone_with_its_date() {
+    fn clock_is_wrong_if_implausible_or_outvoted() {
         let (today, later) = (1_800_000_000, 2_000_000_000);
-        assert_eq!(judge(60, &[]), Some(WrongClock { local: 60, peer: None }));
-        assert_eq!(judge(today, &[]), None);
-        assert_eq!(judge(today, &[(peer(1), today + 86_400)]), None, "a time zone");
-        assert_eq!(judge(today, &[(peer(1), 60), (peer(2), u64::MAX)]), None, "the peers are wrong");
-        assert_eq!(judge(today, &[(peer(1), later), (peer(2), today)]), None, "one peer is wrong");
-        let outvoted = judge(later, &[(peer(1), today), (peer(2), today)]);
+        assert_eq!(detect_wrong_clock(60, &[]), Some(WrongClock { local: 60, peer: None }));
+        assert_eq!(detect_wrong_clock(today, &[]), None);
+        assert_eq!(detect_wrong_clock(today, &[(peer(1), today + 86_400)]), None, "a time zone");
+        assert_eq!(detect_wrong_clock(today, &[(peer(1), 60), (peer(2), u64::MAX)]), None, "the peers are wrong");
+        assert_eq!(detect_wrong_clock(today, &[(peer(1), later), (peer(2), today)]), None, "one peer is wrong");
+        let outvoted = detect_wrong_clock(later, &[(peer(1), today), (peer(2), today)]);
         assert_eq!(outvoted, Some(WrongClock { local: later, peer: Some((peer(1), today)) }));
     }
 }

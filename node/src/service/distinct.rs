@@ -1,9 +1,8 @@
-//! The distinct chunks of a DAG, counted exactly and listed once in the order of a manifest, in memory that does not
-//! grow: an external merge sort.
+//! External merge sort that counts a DAG's distinct chunks and lists them in manifest order, in bounded memory.
 //!
-//! Records gather in memory; each full buffer is sorted and appended as a run to a file that has no name (it goes with
-//! the process, however that ends). At the end the runs are merged, and equal neighbours counted once
-//! (Knuth, The Art of Computer Programming, volume 3, section 5.4).
+//! Each full buffer of records is sorted and appended as a run to an anonymous file, which disappears with the process.
+//! At the end the runs are merged and duplicates dropped (Knuth, The Art of Computer Programming, volume 3, section
+//! 5.4).
 
 use std::{
     cmp::Reverse,
@@ -14,61 +13,60 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_protocol::{Cid, Codec, HashCode, Key, Multihash, manifest::Entry};
+use p2p_protocol::{Cid, Codec, HashCode, Key, Multihash, manifest::ChunkRef};
 
-/// Bytes of a record: key, codec, hash function, digest, length. Records sort by key first, and of one multihash the
-/// lower codec comes first: the order of a manifest. The key is kept, not made again from the digest: comparisons would
-/// cost far more hashes than the 32 bytes do time.
+/// Record layout: key, codec, hash function, digest, length. Byte order equals manifest order: by key, then by codec.
+/// The key is stored because deriving it would cost a hash for each comparison.
 const RECORD_BYTES: usize = KEY_BYTES + 1 + 1 + 32 + 4;
 const KEY_BYTES: usize = 32;
-/// Records that are held in memory: 4.4 MiB of them, a run on disk. Up to so many nothing is written at all.
+/// Records buffered in memory (4.4 MiB) before a run is written to disk.
 const RUN_RECORDS: usize = 64 * 1024;
-/// What the merge reads ahead for all runs together, so that it takes no more than gathering did.
+/// Total read-ahead of the merge across all runs; no more than the buffer took.
 const MERGE_BYTES: usize = 4 << 20;
 
-/// Records that are read back together.
-const PIECE_RECORDS: usize = 1024;
+/// Records per read when appending a spilled set.
+const READ_RECORDS: usize = 1024;
 
-type Record = [u8; RECORD_BYTES];
+type SortRecord = [u8; RECORD_BYTES];
 
-/// Whether two records are of one chunk.
-fn same(a: &Record, b: &Record) -> bool {
+/// Returns whether two records describe the same chunk.
+fn is_same_chunk(a: &SortRecord, b: &SortRecord) -> bool {
     a[..KEY_BYTES] == b[..KEY_BYTES]
 }
 
-/// A set of chunks that is being gathered. Blocks now and then (a run is written): keep it off async tasks.
+/// A set of chunks that spills to disk. Spilling blocks, so keep it off async tasks.
 #[derive(Debug)]
-pub struct Distinct {
+pub struct DistinctChunks {
     directory: PathBuf,
     run_records: usize,
-    buffer: Vec<Record>,
-    spilled: Option<Spilled>,
+    buffer: Vec<SortRecord>,
+    spilled: Option<SpillFile>,
 }
 
 #[derive(Debug)]
-struct Spilled {
+struct SpillFile {
     file: File,
-    /// Where each run ends, in records.
+    /// End offset of each run, in records.
     ends: Vec<u64>,
 }
 
-impl Distinct {
-    /// An empty set whose runs go to `directory` (the node's `tmp`), which is made when it is needed.
+impl DistinctChunks {
+    /// Creates an empty set that spills to `directory` (the node's `tmp`), which is created on demand.
     pub fn new(directory: &Path) -> Self {
         Self::with_run(directory, RUN_RECORDS)
     }
 
-    /// With runs of another number of records.
+    /// Creates an empty set with a custom run length.
     pub(super) fn with_run(directory: &Path, run_records: usize) -> Self {
         Self { directory: directory.to_owned(), run_records, buffer: Vec::new(), spilled: None }
     }
 
-    /// An empty set that puts its runs where this one does.
-    pub fn another(&self) -> Self {
+    /// Creates an empty set with the same directory and run length.
+    pub fn empty_clone(&self) -> Self {
         Self::with_run(&self.directory, self.run_records)
     }
 
-    /// Takes one chunk, new or not, and its length.
+    /// Adds a chunk and its length. Duplicates are allowed.
     pub fn push(&mut self, cid: &Cid, bytes: u32) -> io::Result<()> {
         let mut record = [0; RECORD_BYTES];
         record[..32].copy_from_slice(&Key::from(&cid.hash).0);
@@ -76,29 +74,29 @@ impl Distinct {
         record[33] = cid.hash.code.code();
         record[34..66].copy_from_slice(&cid.hash.digest);
         record[66..].copy_from_slice(&bytes.to_be_bytes());
-        self.keep(record)
+        self.push_record(record)
     }
 
-    /// Takes all that another set gathered.
+    /// Adds all chunks of `other`.
     pub fn append(&mut self, other: Self) -> io::Result<()> {
-        if let Some(Spilled { file, ends }) = other.spilled {
+        if let Some(SpillFile { file, ends }) = other.spilled {
             let end = ends.last().copied().unwrap_or(0);
-            let mut piece = vec![[0; RECORD_BYTES]; PIECE_RECORDS];
-            for at in (0..end).step_by(PIECE_RECORDS) {
-                let count = PIECE_RECORDS.min(usize::try_from(end - at).unwrap_or(PIECE_RECORDS));
+            let mut piece = vec![[0; RECORD_BYTES]; READ_RECORDS];
+            for at in (0..end).step_by(READ_RECORDS) {
+                let count = READ_RECORDS.min(usize::try_from(end - at).unwrap_or(READ_RECORDS));
                 file.read_exact_at(piece[..count].as_flattened_mut(), at * RECORD_BYTES as u64)?;
-                piece[..count].iter().try_for_each(|record| self.keep(*record))?;
+                piece[..count].iter().try_for_each(|record| self.push_record(*record))?;
             }
         }
-        other.buffer.into_iter().try_for_each(|record| self.keep(record))
+        other.buffer.into_iter().try_for_each(|record| self.push_record(record))
     }
 
-    fn keep(&mut self, record: Record) -> io::Result<()> {
+    fn push_record(&mut self, record: SortRecord) -> io::Result<()> {
         self.buffer.push(record);
         if self.buffer.len() >= self.run_records { self.spill() } else { Ok(()) }
     }
 
-    /// How many distinct ones there were.
+    /// Returns the number of distinct chunks.
     pub fn count(self) -> io::Result<u64> {
         let mut sorted = self.sorted()?;
         let mut count = 0;
@@ -108,28 +106,28 @@ impl Distinct {
         Ok(count)
     }
 
-    /// Each multihash once, in the order of the keys; of two codecs the lower.
-    pub fn sorted(mut self) -> io::Result<Sorted> {
+    /// Returns each multihash once, in key order, with the lowest codec seen for it.
+    pub fn sorted(mut self) -> io::Result<SortedChunks> {
         let Some(_) = &self.spilled else {
-            self.tidy();
-            return Ok(Sorted { last: None, source: Source::Memory(self.buffer.into_iter()) });
+            self.sort_and_dedup();
+            return Ok(SortedChunks { last: None, source: SortSource::Memory(self.buffer.into_iter()) });
         };
         self.spill()?;
-        // The buffer's memory is the merge's now.
+        // The buffer is freed so that the merge can use its memory.
         self.buffer = Vec::new();
         let Some(spilled) = self.spilled.take() else { return Err(io::ErrorKind::Other.into()) };
-        Ok(Sorted { last: None, source: Source::Disk(Merge::new(spilled)?) })
+        Ok(SortedChunks { last: None, source: SortSource::Disk(RunMerger::new(spilled)?) })
     }
 
-    fn tidy(&mut self) {
+    fn sort_and_dedup(&mut self) {
         self.buffer.sort_unstable();
-        self.buffer.dedup_by(|a, b| same(a, b));
+        self.buffer.dedup_by(|a, b| is_same_chunk(a, b));
     }
 
     fn spill(&mut self) -> io::Result<()> {
-        self.tidy();
+        self.sort_and_dedup();
         if self.buffer.is_empty() || self.buffer.len() < self.run_records / 2 && self.spilled.is_none() {
-            // Mostly repeats: there is room again.
+            // The buffer held mostly duplicates and has space again.
             return Ok(());
         }
         let spilled = match &mut self.spilled {
@@ -137,7 +135,7 @@ impl Distinct {
             None => {
                 std::fs::create_dir_all(&self.directory)?;
                 let file = tempfile::tempfile_in(&self.directory)?;
-                self.spilled.insert(Spilled { file, ends: Vec::new() })
+                self.spilled.insert(SpillFile { file, ends: Vec::new() })
             }
         };
         let start = spilled.ends.last().copied().unwrap_or(0);
@@ -150,38 +148,38 @@ impl Distinct {
 
 /// Distinct chunks in the order of a manifest. Reading blocks.
 #[derive(Debug)]
-pub struct Sorted {
-    last: Option<Record>,
-    source: Source,
+pub struct SortedChunks {
+    last: Option<SortRecord>,
+    source: SortSource,
 }
 
 #[derive(Debug)]
-enum Source {
-    Memory(std::vec::IntoIter<Record>),
-    Disk(Merge),
+enum SortSource {
+    Memory(std::vec::IntoIter<SortRecord>),
+    Disk(RunMerger),
 }
 
-impl Sorted {
-    /// Up to `limit` more; none at the end. Lengths are as they were pushed: those of chunks that were only heard of may be
-    /// more than a chunk can have.
-    pub fn take(&mut self, limit: usize) -> io::Result<Vec<Entry>> {
+impl SortedChunks {
+    /// Returns up to `limit` more entries, or none at the end. Lengths are not validated: those taken from links may
+    /// exceed the maximum chunk size.
+    pub fn take(&mut self, limit: usize) -> io::Result<Vec<ChunkRef>> {
         let mut taken = Vec::new();
         while taken.len() < limit
             && let Some(record) = self.next_record()?
         {
-            taken.push(read(&record));
+            taken.push(decode_record(&record));
         }
         Ok(taken)
     }
 
-    fn next_record(&mut self) -> io::Result<Option<Record>> {
+    fn next_record(&mut self) -> io::Result<Option<SortRecord>> {
         loop {
             let next = match &mut self.source {
-                Source::Memory(records) => records.next(),
-                Source::Disk(merge) => merge.next()?,
+                SortSource::Memory(records) => records.next(),
+                SortSource::Disk(merge) => merge.next()?,
             };
             let Some(record) = next else { return Ok(None) };
-            if !self.last.is_some_and(|last| same(&last, &record)) {
+            if !self.last.is_some_and(|last| is_same_chunk(&last, &record)) {
                 self.last = Some(record);
                 return Ok(Some(record));
             }
@@ -189,61 +187,61 @@ impl Sorted {
     }
 }
 
-fn read(record: &Record) -> Entry {
+fn decode_record(record: &SortRecord) -> ChunkRef {
     let mut digest = [0; 32];
     digest.copy_from_slice(&record[34..66]);
     let length = u32::from_be_bytes([record[66], record[67], record[68], record[69]]);
-    // Both codes were written by `push`, from types that have no others.
+    // `push` wrote both codes from valid enum values, so the fallbacks are never used.
     let codec = Codec::from_code(u64::from(record[32])).unwrap_or(Codec::Raw);
     let code = HashCode::from_code(u64::from(record[33])).unwrap_or(HashCode::Blake3);
-    Entry { cid: Cid { codec, hash: Multihash { code, digest } }, length }
+    ChunkRef { cid: Cid { codec, hash: Multihash { code, digest } }, length }
 }
 
 #[derive(Debug)]
-struct Merge {
+struct RunMerger {
     file: File,
-    runs: Vec<Run>,
-    heads: BinaryHeap<Reverse<(Record, usize)>>,
+    runs: Vec<RunReader>,
+    heads: BinaryHeap<Reverse<(SortRecord, usize)>>,
 }
 
-impl Merge {
-    fn new(Spilled { file, ends }: Spilled) -> io::Result<Self> {
+impl RunMerger {
+    fn new(SpillFile { file, ends }: SpillFile) -> io::Result<Self> {
         let ahead = (MERGE_BYTES / RECORD_BYTES / ends.len().max(1)).max(16);
         let mut merge = Self { file, runs: Vec::with_capacity(ends.len()), heads: BinaryHeap::new() };
         let mut start = 0;
         for (index, end) in ends.into_iter().enumerate() {
-            merge.runs.push(Run { next: start, end, ahead, buffer: Vec::new(), at: 0 });
+            merge.runs.push(RunReader { next: start, end, ahead, buffer: Vec::new(), at: 0 });
             start = end;
-            merge.pull(index)?;
+            merge.advance_run(index)?;
         }
         Ok(merge)
     }
 
-    fn next(&mut self) -> io::Result<Option<Record>> {
+    fn next(&mut self) -> io::Result<Option<SortRecord>> {
         let Some(Reverse((record, index))) = self.heads.pop() else { return Ok(None) };
-        self.pull(index)?;
+        self.advance_run(index)?;
         Ok(Some(record))
     }
 
-    fn pull(&mut self, index: usize) -> io::Result<()> {
+    fn advance_run(&mut self, index: usize) -> io::Result<()> {
         let next = self.runs[index].pop(&self.file)?;
         self.heads.extend(next.map(|record| Reverse((record, index))));
         Ok(())
     }
 }
 
-/// A sorted run that is being read.
+/// Buffered reader of one sorted run.
 #[derive(Debug)]
-struct Run {
+struct RunReader {
     next: u64,
     end: u64,
     ahead: usize,
-    buffer: Vec<Record>,
+    buffer: Vec<SortRecord>,
     at: usize,
 }
 
-impl Run {
-    fn pop(&mut self, file: &File) -> io::Result<Option<Record>> {
+impl RunReader {
+    fn pop(&mut self, file: &File) -> io::Result<Option<SortRecord>> {
         if self.at == self.buffer.len() {
             let records = usize::try_from(self.end - self.next).unwrap_or(usize::MAX).min(self.ahead);
             if records == 0 {
@@ -271,7 +269,7 @@ mod tests {
         Cid::of(Codec::Raw, &number.to_be_bytes())
     }
 
-    fn all(mut sorted: Sorted) -> Vec<Entry> {
+    fn all(mut sorted: SortedChunks) -> Vec<ChunkRef> {
         let mut taken = Vec::new();
         loop {
             let next = sorted.take(7).expect("it can be read");
@@ -286,19 +284,19 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
         #[test]
-        fn it_counts_like_a_set_and_gives_the_order_of_a_manifest(
+        fn deduplicates_and_sorts_in_manifest_order(
             numbers in prop::collection::vec((0_u32..400, any::<bool>()), 0..2000),
             run in 1_usize..300,
         ) {
             let directory = tempfile::tempdir().expect("a directory");
-            let mut distinct = Distinct::with_run(&directory.path().join("tmp"), run);
+            let mut distinct = DistinctChunks::with_run(&directory.path().join("tmp"), run);
             let mut set = BTreeMap::new();
             for (number, node) in numbers {
                 // One multihash under both codecs is one chunk.
                 let codec = if node { Codec::DagPb } else { Codec::Raw };
                 let cid = Cid { codec, ..cid(number) };
-                distinct.push(&cid, number).expect("there is room");
-                let entry = Entry { cid, length: number };
+                distinct.push(&cid, number).expect("enough space");
+                let entry = ChunkRef { cid, length: number };
                 let lower = set.entry(entry.key()).or_insert(entry);
                 lower.cid = lower.cid.min(cid);
             }
@@ -308,13 +306,13 @@ mod tests {
     }
 
     #[test]
-    fn few_chunks_write_nothing_and_many_leave_nothing() {
+    fn spills_only_when_full_and_leaves_no_file() {
         let directory = tempfile::tempdir().expect("a directory");
         let tmp = directory.path().join("tmp");
-        let mut distinct = Distinct::with_run(&tmp, 100);
+        let mut distinct = DistinctChunks::with_run(&tmp, 100);
         (0..99).for_each(|number| distinct.push(&cid(number), 4).expect("no disk is needed"));
         assert!(!tmp.exists());
-        (0..1000).for_each(|number| distinct.push(&cid(number), 4).expect("there is room"));
+        (0..1000).for_each(|number| distinct.push(&cid(number), 4).expect("enough space"));
         assert!(distinct.spilled.is_some());
         assert_eq!(std::fs::read_dir(&tmp).expect("it was made").count(), 0, "the file has no name");
         assert_eq!(distinct.count().expect("it can be read"), 1000);

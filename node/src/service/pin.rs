@@ -1,16 +1,15 @@
-//! Whole copies that a user has this node keep: pinned, waited for, unpinned, listed.
+//! Pins: complete local copies that a user requests. Creates, awaits, removes and lists them.
 //!
-//! What is pinned is written down first ([`super::keep::pins`]); the loop fetches it like whatever else is this node's to
-//! hold, at the same pace, and goes on with it after a restart. Here a user waits for it, and is told what stands in its
-//! way.
+//! A pin is persisted first ([`super::keep::pins`]). The repair loop then fetches it like any assigned content, at the
+//! same rate and across restarts. This module waits for that and reports obstacles to the user.
 
 use std::time::Duration;
 
 use p2p_protocol::{
     Cid,
     catalogue::Publication,
-    duty::keeper::FULL,
-    manifest::{Entry, LEAF_ENTRIES, Writer},
+    manifest::{ChunkRef, LEAF_ENTRIES, ManifestWriter},
+    replication::repair_loop::FULL_THRESHOLD,
 };
 use tokio::{
     sync::watch::Sender,
@@ -18,44 +17,44 @@ use tokio::{
 };
 
 use super::{
-    blocking::{Blocking, Unfinished},
-    fetch::{Fetch, FetchJob},
-    inspect::{Inspect, Keepable, Naming, ReadError, Through, Walked, fetch_error},
-    keep::{
-        Keep, KeepError,
-        pins::{Content, Target},
+    blocking::{BlockingError, BlockingPool},
+    fetch::{FetchJob, FetchService},
+    inspect::{Inspect, Pinnable, PublicationChunks, ReadError, ReferenceForm, WalkedDag, fetch_error},
+    progress::JobProgress,
+    repair::{
+        RepairError, RepairService,
+        pins::{PinContent, PinTarget},
     },
-    progress::Progress,
 };
-use crate::store::{Store, StoreError, Usage};
+use crate::store::{Store, StoreError, StoreUsage};
 
-/// Chunks that are looked at together.
+/// Chunks checked per batch.
 const BATCH: usize = 1024;
 /// Entries of a manifest that are written in one step: 64 leaves.
 const STEP_ENTRIES: usize = 64 * LEAF_ENTRIES;
-/// Between looks at whether something came.
-const LOOK: Duration = Duration::from_millis(100);
-/// How long nothing has to come before everybody is asked whether it can come at all: longer than it takes to find out
-/// that a peer is dead.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Interval between checks for newly arrived chunks.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time without progress after which a missing chunk is requested from all peers. Longer than it takes to detect a dead
+/// peer.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why something is not pinned, or not unpinned.
+/// Failure to pin or unpin.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The sentences say it.
+#[allow(missing_docs)] // The messages document the variants.
 pub enum PinError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
-    Keep(#[from] KeepError),
+    Repair(#[from] RepairError),
     #[error(transparent)]
-    Unfinished(#[from] Unfinished),
-    #[error("cannot pin {reference}: {missing} bytes of it are not here, and this node has room for {room} more")]
-    NoRoom { reference: String, missing: u64, room: u64 },
-    #[error("{reference} is pinned, and not all of it is here: the disk is full")]
+    Blocking(#[from] BlockingError),
+    #[error("cannot pin {reference}: it needs {missing} more bytes, and this machine has space for {room}")]
+    NoSpace { reference: String, missing: u64, room: u64 },
+    #[error("{reference} is pinned but incomplete on this machine: the disk is full")]
     Full { reference: String },
-    #[error("{reference} is pinned, and not all of it is here: {why}")]
+    #[error("{reference} is pinned but incomplete on this machine: {why}")]
     Missing { reference: String, why: ReadError },
-    #[error("{0} was unpinned, or removed, before all of it was here")]
+    #[error("{0} was unpinned or removed before it was fully fetched")]
     Ended(String),
     #[error("{0} is not pinned on this node")]
     NotPinned(String),
@@ -65,104 +64,110 @@ pub enum PinError {
 
 impl From<StoreError> for PinError {
     fn from(why: StoreError) -> Self {
-        Self::Keep(why.into())
+        Self::Repair(why.into())
     }
 }
 
-/// A pin, and what it stands for now.
+/// A pin and the version that it currently refers to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Pinned {
-    /// What it keeps.
+pub struct ResolvedPin {
+    /// The pinned publication.
     pub content: Publication,
-    /// Later versions of its name follow.
+    /// Whether the pin follows later versions of the name.
     pub by_name: bool,
 }
 
-/// What was pinned and is all here.
+/// A pin whose chunks are all stored locally.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Whole {
+pub struct CompletedPin {
     /// The pin.
-    pub pinned: Pinned,
-    /// Chunks of it, with those of its manifest.
+    pub pinned: ResolvedPin,
+    /// Number of chunks, including those of the manifest.
     pub chunks: u64,
-    /// Their bytes.
+    /// Total bytes of those chunks.
     pub bytes: u64,
 }
 
-/// The handle: clone it freely.
+/// Manages this node's pins. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Pin {
+pub struct PinService {
     store: Store,
-    keep: Keep,
-    fetch: Fetch,
+    repair: RepairService,
+    fetch: FetchService,
     inspect: Inspect,
-    blocking: Blocking,
+    blocking: BlockingPool,
 }
 
-impl Pin {
-    /// Over these rooms.
-    pub fn new(store: Store, keep: Keep, fetch: Fetch, inspect: Inspect, blocking: Blocking) -> Self {
-        Self { store, keep, fetch, inspect, blocking }
+impl PinService {
+    /// Creates the service.
+    pub fn new(
+        store: Store,
+        repair: RepairService,
+        fetch: FetchService,
+        inspect: Inspect,
+        blocking: BlockingPool,
+    ) -> Self {
+        Self { store, repair, fetch, inspect, blocking }
     }
 
-    /// Pins what a reference means, and returns when all of it is here; of a name, all of its newest version then.
-    /// Cancel-safe: once it is written down, it stays pinned and comes all the same.
+    /// Pins `reference` and waits until all of it is local; for a name, all of its newest version. Cancel-safe: a
+    /// persisted pin remains and is still fetched.
     ///
     /// # Errors
-    /// Before it is pinned: what [`Inspect::keepable`] says; nobody has its root, or all of its manifest; there is no room
-    /// for it, or for another pin. After it: the disk is full, or nobody has some of it; it was unpinned or removed
-    /// meanwhile.
-    pub async fn pin(&self, reference: &str, progress: &Sender<Progress>) -> Result<Whole, PinError> {
-        let (target, content) = match self.inspect.keepable(reference).await? {
-            Keepable::Name(content) => (by_name(&content), *content),
-            Keepable::Published(content) => (by_root(&content), *content),
-            Keepable::Walked(walked) => {
-                let content = self.list(*walked).await?;
+    /// Before the pin is persisted: an error of [`Inspect::resolve_pinnable`], an unavailable root or manifest, too
+    /// little space, or too many pins. Afterwards: the disk is full, a chunk is unavailable, or the content was
+    /// unpinned or removed.
+    pub async fn pin(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<CompletedPin, PinError> {
+        let (target, content) = match self.inspect.resolve_pinnable(reference).await? {
+            Pinnable::Name(content) => (by_name(&content), *content),
+            Pinnable::Published(content) => (by_root(&content), *content),
+            Pinnable::Walked(walked) => {
+                let content = self.build_manifest(*walked).await?;
                 (by_root(&content), content)
             }
         };
         self.check(reference, &content).await?;
-        self.keep.pin(&target).await?;
+        self.repair.pin(&target).await?;
         let mut content = content;
         loop {
-            let (chunks, bytes, now) = self.see_through(reference, &target, content, progress).await?;
+            let (chunks, bytes, now) = self.wait_for_content(reference, &target, content, progress).await?;
             match now {
                 Some(later) => content = later,
                 None => {
-                    let Content::Is(content) = self.keep.content(&target) else {
+                    let PinContent::Current(content) = self.repair.resolve_pin(&target) else {
                         return Err(PinError::Ended(reference.to_owned()));
                     };
                     let by_name = target.name().is_some();
-                    return Ok(Whole { pinned: Pinned { content: *content, by_name }, chunks, bytes });
+                    return Ok(CompletedPin { pinned: ResolvedPin { content: *content, by_name }, chunks, bytes });
                 }
             }
         }
     }
 
-    /// Ends a pin; gives what it was of, and its name if it was pinned by that.
+    /// Removes a pin. Returns its root, and its name if it was pinned by name.
     ///
     /// # Errors
-    /// A malformed reference; there is no such pin, or several of one name; of the store.
+    /// The reference is malformed, matches no pin or matches several; or the store failed.
     pub async fn unpin(&self, reference: &str) -> Result<(Cid, Option<String>), PinError> {
-        let pinned = self.keep.pinned()?;
+        let pinned = self.repair.pinned()?;
         let not_pinned = || PinError::NotPinned(reference.to_owned());
-        let target = match self.inspect.naming(reference)? {
-            Naming::Root(root) => self.of_root(reference, root, &pinned)?,
-            Naming::Name(peer, text) => {
-                let named = |target: &&Target| {
+        let target = match self.inspect.reference_form(reference)? {
+            ReferenceForm::Root(root) => self.find_by_root(reference, root, &pinned)?,
+            ReferenceForm::Name(peer, text) => {
+                let named = |target: &&PinTarget| {
                     target
                         .name()
                         .is_some_and(|(publisher, name)| name == text && peer.is_none_or(|peer| peer == *publisher))
                 };
-                let mut named: Vec<&Target> = pinned.iter().filter(named).collect();
+                let mut named: Vec<&PinTarget> = pinned.iter().filter(named).collect();
                 match (named.pop(), named.is_empty()) {
                     (Some(one), true) => one.clone(),
                     (None, _) => {
                         // An earlier version is pinned by its root.
-                        let Keepable::Published(content) = self.inspect.keepable(reference).await? else {
+                        let Pinnable::Published(content) = self.inspect.resolve_pinnable(reference).await? else {
                             return Err(not_pinned());
                         };
-                        self.of_root(reference, content.root, &pinned)?
+                        self.find_by_root(reference, content.root, &pinned)?
                     }
                     (Some(one), false) => {
                         named.push(one);
@@ -172,32 +177,32 @@ impl Pin {
                     }
                 }
             }
-            Naming::Inside => {
+            ReferenceForm::Inside => {
                 let root = *self.inspect.resolve(reference).await?.chunk.cid();
-                self.of_root(reference, root, &pinned)?
+                self.find_by_root(reference, root, &pinned)?
             }
         };
-        let root = match self.keep.content(&target) {
-            Content::Is(content) => content.root,
-            Content::Removed | Content::Unknown => target.pinned().root,
+        let root = match self.repair.resolve_pin(&target) {
+            PinContent::Current(content) => content.root,
+            PinContent::Removed | PinContent::Unknown => target.pinned().root,
         };
-        self.keep.unpin(&target).await?;
+        self.repair.unpin(&target).await?;
         Ok((root, target.name().map(|(_, name)| name.to_owned())))
     }
 
-    /// All that is pinned, as it stands now, in the order of names (labels) and roots. A name that the catalogue does not
-    /// have, because it is full, stands as it did when it was pinned; one that was removed is left out.
-    pub fn list_all(&self) -> Result<Vec<Pinned>, StoreError> {
-        let pinned = self.keep.pinned()?;
-        let mut lines: Vec<Pinned> = pinned
+    /// Returns all pins at their current version, sorted by name or label, then root. A name that is missing from a
+    /// full catalogue keeps the version it was pinned at. Removed names are omitted.
+    pub fn list_all(&self) -> Result<Vec<ResolvedPin>, StoreError> {
+        let pinned = self.repair.pinned()?;
+        let mut lines: Vec<ResolvedPin> = pinned
             .iter()
             .filter_map(|target| {
-                let content = match self.keep.content(target) {
-                    Content::Is(content) => *content,
-                    Content::Unknown => target.pinned().clone(),
-                    Content::Removed => return None,
+                let content = match self.repair.resolve_pin(target) {
+                    PinContent::Current(content) => *content,
+                    PinContent::Unknown => target.pinned().clone(),
+                    PinContent::Removed => return None,
                 };
-                Some(Pinned { content, by_name: target.name().is_some() })
+                Some(ResolvedPin { content, by_name: target.name().is_some() })
             })
             .collect();
         let shown = |content: &Publication| content.name.clone().unwrap_or_else(|| content.label.clone());
@@ -205,14 +210,14 @@ impl Pin {
         Ok(lines)
     }
 
-    /// The pin of a root.
-    fn of_root(&self, reference: &str, root: Cid, pinned: &[Target]) -> Result<Target, PinError> {
-        let of_root = |target: &&Target| matches!(target, Target::Root(content) if content.root == root);
+    /// Finds the pin of `root`. Fails if it is not pinned, or pinned only by name.
+    fn find_by_root(&self, reference: &str, root: Cid, pinned: &[PinTarget]) -> Result<PinTarget, PinError> {
+        let of_root = |target: &&PinTarget| matches!(target, PinTarget::Root(content) if content.root == root);
         if let Some(target) = pinned.iter().find(of_root) {
             return Ok(target.clone());
         }
-        let names = pinned.iter().filter_map(|target| match (target.name(), self.keep.content(target)) {
-            (Some((_, name)), Content::Is(content)) if content.root == root => Some(name.to_owned()),
+        let names = pinned.iter().filter_map(|target| match (target.name(), self.repair.resolve_pin(target)) {
+            (Some((_, name)), PinContent::Current(content)) if content.root == root => Some(name.to_owned()),
             _ => None,
         });
         match names.collect::<Vec<_>>() {
@@ -221,10 +226,10 @@ impl Pin {
         }
     }
 
-    /// Writes the manifest of what was walked: the same that its publication would have.
-    async fn list(&self, walked: Walked) -> Result<Publication, PinError> {
-        let Walked { mut content, mut sorted } = walked;
-        let mut writer = Writer::new();
+    /// Builds and stores the manifest of a walked DAG, identical to the manifest that a publication would have.
+    async fn build_manifest(&self, walked: WalkedDag) -> Result<Publication, PinError> {
+        let WalkedDag { mut content, mut sorted } = walked;
+        let mut writer = ManifestWriter::new();
         loop {
             let step = self.blocking.run(move || {
                 let entries = sorted.take(STEP_ENTRIES);
@@ -232,44 +237,44 @@ impl Pin {
             });
             let (rest, entries) = step.await?;
             sorted = rest;
-            // The scratch file cannot be read, or a node says that a chunk below it is longer than chunks are.
-            let entries = entries.map_err(|_| KeepError::Unpinnable)?;
+            // The DAG cannot be pinned if the scratch file is unreadable or a link states an oversized chunk.
+            let entries = entries.map_err(|_| RepairError::Unpinnable)?;
             let (mut chunks, ended) = (Vec::new(), entries.is_empty());
             if ended {
                 content.chunks = writer.entries();
                 content.listing = writer.finish_listing(&mut chunks);
                 for chunk in chunks {
-                    self.keep.put(chunk).await?;
+                    self.repair.put(chunk).await?;
                 }
                 return Ok(content);
             }
             for entry in entries {
-                writer.push(entry, &mut chunks).map_err(|_| KeepError::Unpinnable)?;
+                writer.push(entry, &mut chunks).map_err(|_| RepairError::Unpinnable)?;
             }
             for chunk in chunks {
-                self.keep.put(chunk).await?;
+                self.repair.put(chunk).await?;
             }
         }
     }
 
-    /// Whether its root can be had, its manifest can be read, and there is room for what is not here.
+    /// Checks that the root and manifest are available and that the missing chunks fit in the store.
     async fn check(&self, reference: &str, content: &Publication) -> Result<(), PinError> {
         let job = self.reader(content);
         job.chunk(content.root).await.map_err(|why| fetch_error(reference, &why))?;
-        let mut listed = Through::new(content, reference, &job);
+        let mut listed = PublicationChunks::new(content, reference, &job);
         let mut missing = 0;
         loop {
             let batch = listed.next(BATCH).await?;
             if batch.is_empty() {
                 break;
             }
-            let lacking = self.keep.not_kept(&batch).await?.missing;
+            let lacking = self.repair.pin_backlog(&batch).await?.missing;
             missing += lacking.iter().map(|entry| u64::from(entry.length)).sum::<u64>();
         }
         let usage = self.store.usage();
-        let room = room(&usage);
+        let room = available_bytes(&usage);
         if missing > 0 && (usage.full || missing > room) {
-            return Err(PinError::NoRoom { reference: reference.to_owned(), missing, room });
+            return Err(PinError::NoSpace { reference: reference.to_owned(), missing, room });
         }
         Ok(())
     }
@@ -278,17 +283,17 @@ impl Pin {
         self.fetch.begin(content.root, vec![content.publisher], content.replicas)
     }
 
-    /// Waits until all of `content` is here and pinned; gives how many chunks that is and how many bytes, and what the
-    /// pin stands for if that has become another version.
-    async fn see_through(
+    /// Waits until all of `content` is local and pinned. Returns its chunk and byte counts, and the new version if the
+    /// pin has moved on.
+    async fn wait_for_content(
         &self,
         reference: &str,
-        target: &Target,
+        target: &PinTarget,
         content: Publication,
-        progress: &Sender<Progress>,
+        progress: &Sender<JobProgress>,
     ) -> Result<(u64, u64, Option<Publication>), PinError> {
         let job = self.reader(&content);
-        let mut listed = Through::new(&content, reference, &job);
+        let mut listed = PublicationChunks::new(&content, reference, &job);
         let (mut chunks, mut bytes) = (0, 0);
         loop {
             let read = listed.next(BATCH).await;
@@ -296,14 +301,14 @@ impl Pin {
             if batch.is_empty() {
                 return Ok((chunks, bytes, None));
             }
-            let waiting = Waiting { pin: self, reference, target, content: &content, job: &job };
-            let told = |here: u64| {
+            let waiter = PinWaiter { pin: self, reference, target, content: &content, job: &job };
+            let on_progress = |here: u64| {
                 let bytes = bytes + here;
                 progress.send_modify(|now| {
                     (now.bytes, now.total_bytes) = (now.bytes.max(bytes), Some(content.size.max(bytes)));
                 });
             };
-            if let Some(later) = waiting.until_here(&batch, told).await? {
+            if let Some(later) = waiter.wait_for_batch(&batch, on_progress).await? {
                 return Ok((chunks, bytes, Some(later)));
             }
             chunks += batch.len() as u64;
@@ -313,36 +318,39 @@ impl Pin {
     }
 }
 
-/// Somebody who waits for some chunks of a pin.
-struct Waiting<'a> {
-    pin: &'a Pin,
+/// Context for awaiting the chunks of a pin.
+struct PinWaiter<'a> {
+    pin: &'a PinService,
     reference: &'a str,
-    target: &'a Target,
+    target: &'a PinTarget,
     content: &'a Publication,
     job: &'a FetchJob,
 }
 
-impl Waiting<'_> {
-    /// Waits for these, and tells how many bytes of them are here; gives what the pin stands for if that has become
-    /// another version.
-    async fn until_here(&self, batch: &[Entry], told: impl Fn(u64)) -> Result<Option<Publication>, PinError> {
-        let keep = &self.pin.keep;
+impl PinWaiter<'_> {
+    /// Waits for `batch`, reporting its local bytes to `on_progress`. Returns the new version if the pin has moved on.
+    async fn wait_for_batch(
+        &self,
+        batch: &[ChunkRef],
+        on_progress: impl Fn(u64),
+    ) -> Result<Option<Publication>, PinError> {
+        let repair = &self.pin.repair;
         let ended = || PinError::Ended(self.reference.to_owned());
         let (mut fewest, mut since) = (usize::MAX, Instant::now());
         loop {
-            let left = keep.not_kept(batch).await?;
-            told(length_of(batch) - length_of(&left.missing));
+            let left = repair.pin_backlog(batch).await?;
+            on_progress(length_of(batch) - length_of(&left.missing));
             if left.missing.is_empty() && left.unpinned == 0 {
                 return Ok(None);
             }
-            if !keep.is_pinned(self.target)? {
+            if !repair.is_pinned(self.target)? {
                 return Err(ended());
             }
-            match keep.content(self.target) {
-                Content::Is(now) if now.root == self.content.root => {}
-                Content::Is(now) => return Ok(Some(*now)),
-                Content::Removed => return Err(ended()),
-                Content::Unknown => {}
+            match repair.resolve_pin(self.target) {
+                PinContent::Current(now) if now.root == self.content.root => {}
+                PinContent::Current(now) => return Ok(Some(*now)),
+                PinContent::Removed => return Err(ended()),
+                PinContent::Unknown => {}
             }
             let usage = self.pin.store.usage();
             if !left.missing.is_empty() && (usage.full || length_of(&left.missing) > usage.free_bytes) {
@@ -350,50 +358,50 @@ impl Waiting<'_> {
             }
             if left.missing.len() < fewest {
                 (fewest, since) = (left.missing.len(), Instant::now());
-            } else if since.elapsed() >= PATIENCE
+            } else if since.elapsed() >= STALL_TIMEOUT
                 && let Some(entry) = left.missing.first()
             {
-                self.ask_everybody(entry).await?;
+                self.fetch_directly(entry).await?;
                 since = Instant::now();
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Fetches one that does not come by itself, from whoever there is.
-    async fn ask_everybody(&self, entry: &Entry) -> Result<(), PinError> {
+    /// Fetches a chunk that the repair loop has not delivered, trying all peers.
+    async fn fetch_directly(&self, entry: &ChunkRef) -> Result<(), PinError> {
         let found = self.job.sized_chunk(entry.cid, entry.length.into()).await;
         let (chunk, _) = found.map_err(|why| PinError::Missing {
             reference: self.reference.to_owned(),
             why: fetch_error(self.reference, &why),
         })?;
-        self.pin.keep.put(chunk).await?;
+        self.pin.repair.put(chunk).await?;
         Ok(())
     }
 }
 
-fn by_name(content: &Publication) -> Target {
+fn by_name(content: &Publication) -> PinTarget {
     match &content.name {
-        Some(_) => Target::Name(Box::new(as_it_was(content))),
+        Some(_) => PinTarget::Name(Box::new(clear_removed(content))),
         None => by_root(content),
     }
 }
 
-fn by_root(content: &Publication) -> Target {
-    Target::Root(Box::new(as_it_was(content)))
+fn by_root(content: &Publication) -> PinTarget {
+    PinTarget::Root(Box::new(clear_removed(content)))
 }
 
-/// Content that was removed is pinned as what it was.
-fn as_it_was(content: &Publication) -> Publication {
+/// Clears the `removed` flag, so that removed content can be pinned.
+fn clear_removed(content: &Publication) -> Publication {
     Publication { removed: false, ..content.clone() }
 }
 
-fn length_of(entries: &[Entry]) -> u64 {
+fn length_of(entries: &[ChunkRef]) -> u64 {
     entries.iter().map(|entry| u64::from(entry.length)).sum()
 }
 
-/// Bytes that can come before the store is full.
-fn room(usage: &Usage) -> u64 {
-    let most = usage.bytes.saturating_add(usage.free_bytes) as f64 * FULL;
+/// Returns the bytes that can be added before the store counts as full.
+fn available_bytes(usage: &StoreUsage) -> u64 {
+    let most = usage.bytes.saturating_add(usage.free_bytes) as f64 * FULL_THRESHOLD;
     (most as u64).saturating_sub(usage.bytes)
 }

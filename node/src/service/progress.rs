@@ -1,16 +1,16 @@
-//! How far an add or a get is.
+//! Progress reporting for adds and gets.
 
-/// Counters only grow.
+/// Progress of an operation. The counters never decrease.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Progress {
+pub struct JobProgress {
     /// Content bytes that were read (by an add) or written (by a get).
     pub bytes: u64,
-    /// Content bytes in all, where that is known.
+    /// Total content bytes, if known.
     pub total_bytes: Option<u64>,
     /// Chunks that are done.
     pub chunks: u64,
     /// Copies on other peers that were acknowledged.
     pub copies: u64,
-    /// What is being worked on.
+    /// The item that is being processed.
     pub current: Option<String>,
 }

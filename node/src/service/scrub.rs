@@ -1,10 +1,10 @@
-//! Reading every chunk again, so that what a disk loses is found while others still have it.
+//! Scrub: re-reads every chunk, so that disk corruption is found while peers still have copies.
 //!
-//! A worker goes through the log at a gentle pace, and goes on after a restart where it was. What is damaged is set
-//! aside by the store and then simply missing: the keeper is told, and fetches it again. At the end of each pass the
-//! wanted table is compared with the store and the catalogue. [`Scrub::verify`] does the same at once (`verify.rs`).
+//! A worker reads the log at a limited rate and resumes after a restart. The store quarantines damaged chunks, and the
+//! repair loop fetches them again. After each pass the reference table is checked against the store and the catalogue.
+//! [`ScrubService::verify`] does the same at full speed (`verify.rs`).
 //!
-//! Time is this node's own clock ([`Moment`](p2p_protocol::duty::Moment)): what counts is how long it runs.
+//! Times are the node's running time ([`LocalTime`](p2p_protocol::duty::LocalTime)).
 
 mod pass;
 mod verify;
@@ -18,186 +18,189 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-pub use self::verify::{Verified, VerifyError};
+pub use self::verify::{VerifyError, VerifyOutcome};
 use self::{
-    pass::{Pace, Scrubbing},
-    verify::Left,
+    pass::{ScrubPace, ScrubProgress},
+    verify::RemainingDamage,
 };
 use super::{
-    blocking::Blocking,
-    holders::Holders,
-    keep::{Keep, KeepError, Part},
-    locate::Locate,
-    transfer::Transfer,
-    worker::{Layer, Work},
+    blocking::BlockingPool,
+    holders::HolderFinder,
+    locate::LocateService,
+    repair::{CopyKind, RepairError, RepairService},
+    transfer::TransferService,
+    worker::{TaskGroup, WorkerHandle},
 };
 use crate::store::{Store, StoreError};
 
-/// Payload bytes of one step: it is in hand one chunk after the other, and a disk that is wanted for something else has
-/// it back within milliseconds.
+/// Payload bytes per step. Chunks are read one at a time, and the disk is free for other work within milliseconds.
 const STEP_BYTES: u64 = 1 << 20;
-/// How often it is written down how far a pass is: so much is read again after a kill.
-const NOTE_EVERY: Duration = Duration::from_secs(2);
-/// After a failure of the store.
-const AGAIN: Duration = Duration::from_secs(60);
-/// How often it is looked whether something damaged is to be seen to; it doubles to the longest while nothing comes of it.
-const SEE_TO: Duration = Duration::from_secs(60);
-const SEE_TO_SELDOM: Duration = Duration::from_secs(3600);
-/// Damaged chunks that are looked at at once.
+/// Interval between saves of the position. This much work is repeated after a crash.
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+/// Delay after a store error.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Interval between checks of damaged chunks. It doubles up to the maximum while there is no progress.
+const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_DAMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// Damaged chunks checked per batch.
 const DAMAGED_PAGE: usize = 1024;
-/// Where the store keeps how far the pass is: lost with the index, and then a pass begins.
+/// Index tree that holds the position. If the index is lost, a new pass starts.
 const TREE: &str = "scrub";
 const PASS: &[u8] = b"pass";
 
-/// The handle: clone it freely.
+/// Detects damaged local chunks. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Scrub {
-    inner: Arc<Inner>,
+pub struct ScrubService {
+    inner: Arc<ScrubInner>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct ScrubInner {
     store: Store,
-    keep: Keep,
-    transfer: Transfer,
-    locate: Locate,
-    blocking: Blocking,
-    /// `None`: never.
-    pace: Option<Pace>,
-    /// Held by whoever reads.
-    pass: Mutex<Scrubbing>,
+    repair: RepairService,
+    transfer: TransferService,
+    locate: LocateService,
+    blocking: BlockingPool,
+    /// `None` disables the periodic scrub.
+    pace: Option<ScrubPace>,
+    /// Locked while chunks are read.
+    pass: Mutex<ScrubProgress>,
 }
 
-impl Scrub {
-    /// Starts reading each chunk again within `period` (zero: never).
+impl ScrubService {
+    /// Starts the workers. Every chunk is re-read within `period`; zero disables that.
     pub fn start(
         store: Store,
-        keep: Keep,
-        transfer: Transfer,
-        locate: Locate,
-        blocking: Blocking,
+        repair: RepairService,
+        transfer: TransferService,
+        locate: LocateService,
+        blocking: BlockingPool,
         period: Duration,
-        workers: &Layer,
+        workers: &TaskGroup,
     ) -> Self {
-        let pace = (!period.is_zero()).then_some(Pace { period });
-        let pass = Mutex::new(Scrubbing::default());
-        let scrub = Self { inner: Arc::new(Inner { store, keep, transfer, locate, blocking, pace, pass }) };
-        let (reading, mending) = (scrub.clone(), scrub.clone());
-        workers.spawn("scrub", |work| async move { reading.run(&work).await });
-        workers.spawn("seeing to damage", |work| async move { mending.see_to(&work).await });
+        let pace = (!period.is_zero()).then_some(ScrubPace { period });
+        let pass = Mutex::new(ScrubProgress::default());
+        let scrub = Self { inner: Arc::new(ScrubInner { store, repair, transfer, locate, blocking, pace, pass }) };
+        let (reading, checking) = (scrub.clone(), scrub.clone());
+        workers.spawn("scrub", |worker| async move { reading.run(&worker).await });
+        workers.spawn("seeing to damage", |worker| async move { checking.watch_damage(&worker).await });
         scrub
     }
 
-    async fn run(&self, work: &Work) {
+    async fn run(&self, worker: &WorkerHandle) {
         let Some(pace) = self.inner.pace else { return pending().await };
-        match self.kept() {
-            Ok(kept) => {
-                if let Some(kept) = kept {
-                    if kept.is_under_way() && kept.chunks > 0 {
-                        let (chunks, bytes) = (kept.chunks, kept.bytes);
-                        tracing::debug!(chunks, bytes, "reading every chunk again goes on where it was");
+        match self.load_progress() {
+            Ok(saved) => {
+                if let Some(saved) = saved {
+                    if saved.is_running() && saved.chunks > 0 {
+                        let (chunks, bytes) = (saved.chunks, saved.bytes);
+                        tracing::debug!(chunks, bytes, "resuming the scrub");
                     }
-                    *self.inner.pass.lock().await = kept;
+                    *self.inner.pass.lock().await = saved;
                 }
             }
-            Err(error) => tracing::warn!(%error, "how far reading every chunk again was cannot be read"),
+            Err(error) => tracing::warn!(%error, "cannot load the progress of the stored data check"),
         }
-        let mut noted = Instant::now();
+        let mut saved_at = Instant::now();
         loop {
             let mut pass = self.inner.pass.lock().await;
-            let now = self.inner.keep.moment();
-            if let Some(rest) = pass.rests(&pace, now) {
+            let now = self.inner.repair.local_time();
+            if let Some(delay) = pass.idle_time(&pace, now) {
                 drop(pass);
-                let until = Instant::now() + rest;
-                work.waiting(until);
+                let until = Instant::now() + delay;
+                worker.waiting(until);
                 sleep_until(until).await;
                 continue;
             }
             let usage = self.inner.store.usage();
-            let left = usage.bytes.saturating_sub(pass.bytes);
-            work.working(pass.bytes, Some(usage.bytes.max(pass.bytes)));
+            let remaining = usage.bytes.saturating_sub(pass.bytes);
+            worker.working(pass.bytes, Some(usage.bytes.max(pass.bytes)));
             let began = Instant::now();
             let stepped = self.step(&mut pass, STEP_BYTES).await;
             let wait = match stepped {
                 Ok(read) => {
-                    if !pass.is_under_way() || noted.elapsed() >= NOTE_EVERY {
-                        self.note(&pass);
-                        noted = Instant::now();
+                    if !pass.is_running() || saved_at.elapsed() >= SAVE_INTERVAL {
+                        self.save_progress(&pass);
+                        saved_at = Instant::now();
                     }
-                    // Beside other work a step takes longer, and then the next one waits for longer.
-                    pace.wait(read, left, pass.began, now).max(began.elapsed() * 3)
+                    // Steps take longer under load, which also lengthens the pause.
+                    pace.wait(read, remaining, pass.began, now).max(began.elapsed() * 3)
                 }
                 Err(StoreError::Closed) => return,
                 Err(error) => {
-                    tracing::warn!(%error, "reading every chunk again stops for a minute");
-                    AGAIN
+                    tracing::warn!(%error, "cannot check stored data; retrying in a minute");
+                    RETRY_DELAY
                 }
             };
-            let over = !pass.is_under_way();
+            let done = !pass.is_running();
             drop(pass);
-            if over {
-                self.inner.keep.compare().await;
+            if done {
+                self.inner.repair.check_table().await;
             }
             sleep(wait).await;
         }
     }
 
-    /// Reads about `bytes` on, from the beginning where no pass is under way; gives how many were read.
-    async fn step(&self, pass: &mut Scrubbing, bytes: u64) -> Result<u64, StoreError> {
-        if !pass.is_under_way() {
-            *pass = Scrubbing::begin(self.inner.keep.moment());
+    /// Reads about `bytes` more bytes, starting a new pass if none is running. Returns the bytes read.
+    async fn step(&self, pass: &mut ScrubProgress, bytes: u64) -> Result<u64, StoreError> {
+        if !pass.is_running() {
+            *pass = ScrubProgress::begin(self.inner.repair.local_time());
         }
-        let step = self.inner.store.read_pass(pass.position, bytes).await?;
-        pass.take(&step);
+        let step = self.inner.store.scrub_step(pass.position, bytes).await?;
+        pass.record_step(&step);
         if !step.damaged.is_empty() {
             let damaged = step.damaged.iter().map(|entry| entry.cid.hash).collect();
-            self.inner.keep.look_at(damaged).await;
+            self.inner.repair.rescan(damaged).await;
         }
-        if !pass.is_under_way() && pass.chunks > 0 {
-            let Scrubbing { chunks, bytes, damaged, .. } = *pass;
-            tracing::info!(chunks, bytes, damaged, "every chunk was read again");
+        if !pass.is_running() && pass.chunks > 0 {
+            let ScrubProgress { chunks, bytes, damaged, .. } = *pass;
+            tracing::info!(chunks, bytes, damaged, "finished checking all stored data");
         }
         Ok(step.bytes)
     }
 
-    fn kept(&self) -> Result<Option<Scrubbing>, StoreError> {
-        let kept = self.inner.store.meta(TREE)?;
-        Ok(kept.iter().find(|(key, _)| key == PASS).and_then(|(_, value)| Scrubbing::from_bytes(value)))
+    fn load_progress(&self) -> Result<Option<ScrubProgress>, StoreError> {
+        let saved = self.inner.store.meta(TREE)?;
+        Ok(saved.iter().find(|(key, _)| key == PASS).and_then(|(_, value)| ScrubProgress::from_bytes(value)))
     }
 
-    /// A failure costs that some is read again.
-    fn note(&self, pass: &Scrubbing) {
+    /// Saves the position. A failure only causes some chunks to be read again.
+    fn save_progress(&self, pass: &ScrubProgress) {
         if let Err(error) = self.inner.store.set_meta(TREE, PASS, &pass.to_bytes()) {
-            tracing::debug!(%error, "how far reading every chunk again is could not be written down");
+            tracing::debug!(%error, "cannot save the scrub position");
         }
     }
 
-    /// Sees to what was found damaged by whoever read it.
-    async fn see_to(&self, work: &Work) {
-        let (mut wait, mut before) = (SEE_TO, 0);
+    /// Periodically handles chunks that any reader has found damaged.
+    async fn watch_damage(&self, worker: &WorkerHandle) {
+        let (mut wait, mut before) = (DAMAGE_CHECK_INTERVAL, 0);
         loop {
-            // Before the loop runs nothing is known to be listed.
-            let mended = if self.inner.keep.is_running() { self.mend().await } else { Ok(Left::default()) };
-            match mended {
-                Ok(left) => {
-                    let same = left.damaged == before && left.damaged > 0;
-                    wait = if same { (wait * 2).min(SEE_TO_SELDOM) } else { SEE_TO };
-                    before = left.damaged;
+            // References are unknown until the repair loop is running.
+            let checked = if self.inner.repair.is_running() {
+                self.triage_damage().await
+            } else {
+                Ok(RemainingDamage::default())
+            };
+            match checked {
+                Ok(remaining) => {
+                    let same = remaining.damaged == before && remaining.damaged > 0;
+                    wait = if same { (wait * 2).min(MAX_DAMAGE_CHECK_INTERVAL) } else { DAMAGE_CHECK_INTERVAL };
+                    before = remaining.damaged;
                 }
-                Err(KeepError::Store(StoreError::Closed)) => return,
-                Err(error) => tracing::warn!(%error, "what is damaged cannot be looked at"),
+                Err(RepairError::Store(StoreError::Closed)) => return,
+                Err(error) => tracing::warn!(%error, "cannot check damaged data"),
             }
-            work.idle();
+            worker.idle();
             sleep(wait).await;
         }
     }
 
-    /// Looks at everything that is marked damaged: what nothing lists any more, and what others should hold and one of
-    /// them has, is forgotten. What this node should hold is the keeper's to fetch. Gives what is left.
-    async fn mend(&self) -> Result<Left, KeepError> {
-        let mut left = Left::default();
+    /// Forgets damaged chunks that are unreferenced, or that are not assigned here and that a peer holds. Assigned
+    /// chunks are left to the repair loop. Returns the remaining damage.
+    async fn triage_damage(&self) -> Result<RemainingDamage, RepairError> {
+        let mut remaining = RemainingDamage::default();
         let mut after = None;
-        let mut holders = Holders::new(self.inner.transfer.clone(), self.inner.locate.clone());
+        let mut holders = HolderFinder::new(self.inner.transfer.clone(), self.inner.locate.clone());
         loop {
             let store = self.inner.store.clone();
             let page = self
@@ -207,25 +210,25 @@ impl Scrub {
                 .await
                 .map_err(StoreError::from)??;
             let page: Vec<Multihash> = page.into_iter().map(|entry| entry.cid.hash).collect();
-            let Some(last) = page.last() else { return Ok(left) };
+            let Some(last) = page.last() else { return Ok(remaining) };
             after = Some(Key::from(last));
-            let (mut over, mut caches, mut copies) = (Vec::new(), Vec::new(), 1);
-            for (hash, (part, wanted)) in page.iter().zip(&self.inner.keep.parts(page.clone()).await?) {
-                match part {
-                    Part::Pending => over.push(*hash),
-                    Part::Cache => {
+            let (mut done, mut caches, mut copies) = (Vec::new(), Vec::new(), 1);
+            for (hash, (role, wanted)) in page.iter().zip(&self.inner.repair.copy_kinds(page.clone()).await?) {
+                match role {
+                    CopyKind::Pending => done.push(*hash),
+                    CopyKind::Cache => {
                         caches.push(*hash);
                         copies = copies.max(*wanted);
                     }
-                    Part::Replica => left.duty.push(*hash),
+                    CopyKind::Replica => remaining.assigned.push(*hash),
                 }
             }
-            let held: Vec<Vec<PeerId>> = holders.of(&caches, copies).await;
-            over.extend(caches.iter().zip(&held).filter(|(_, held)| !held.is_empty()).map(|(hash, _)| *hash));
-            left.damaged += (page.len() - over.len()) as u64;
-            left.duty.truncate(verify::MOST_NAMED);
-            if !over.is_empty() {
-                self.inner.store.remove(over).await?;
+            let held: Vec<Vec<PeerId>> = holders.find(&caches, copies).await;
+            done.extend(caches.iter().zip(&held).filter(|(_, held)| !held.is_empty()).map(|(hash, _)| *hash));
+            remaining.damaged += (page.len() - done.len()) as u64;
+            remaining.assigned.truncate(verify::MAX_TRACKED);
+            if !done.is_empty() {
+                self.inner.store.remove(done).await?;
             }
         }
     }

@@ -1,10 +1,9 @@
-//! The one kind of background work: named, asked to end, and waited for.
+//! Background tasks: naming, status and ordered shutdown.
 //!
-//! Whoever builds the rooms owns [`Workers`]. Each room gets a [`Layer`] of it, in the order in which they are built, and
-//! starts all of its tasks there; [`Workers::stop`] ends the layers in the reverse order, so that nothing is stopped
-//! while something above still uses it. A task ends in one of two ways: it is dropped where it waits ([`Layer::spawn`],
-//! [`Layer::task`]), or, where dropping it would leave something half done, it comes to its own end
-//! ([`Layer::carry_through`]), but for one that takes too long, which is then dropped as well.
+//! The owner of the services owns [`Workers`]. Each service gets a [`TaskGroup`] when it is built and spawns all its
+//! tasks there. [`Workers::stop`] stops the groups in reverse order, so no service stops while a higher one uses it. A
+//! task is either cancelled at an await point ([`TaskGroup::spawn`], [`TaskGroup::task`]) or, if that would leave work
+//! half done, may finish until the shutdown deadline ([`TaskGroup::graceful_task`]).
 
 use std::{
     collections::BTreeMap,
@@ -23,54 +22,54 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument as _;
 
-/// How long a task that is dropped may take to come to a place where it waits.
-const DROPPING: Duration = Duration::from_millis(500);
+/// Time that a cancelled task gets to reach an await point.
+const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What a worker is doing.
+/// Current activity of a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
-    /// Nothing is to be done.
+pub enum WorkerActivity {
+    /// The worker has nothing to do.
     Idle,
-    /// Something is.
+    /// The worker is busy.
     Working {
-        /// How much of it is done, in the worker's own unit.
+        /// Completed work, in the worker's own unit.
         done: u64,
-        /// Of how much, where that is known.
+        /// Total work, if known.
         total: Option<u64>,
     },
-    /// Nothing before this instant, unless something happens.
+    /// The worker sleeps until a deadline or an event.
     Waiting {
-        /// Until when.
+        /// The deadline.
         until: Instant,
     },
-    /// It ended by a panic: what it did is not done any more. A bug.
+    /// The worker panicked and is not restarted. This is a bug.
     Failed,
 }
 
-/// A worker and what it is doing.
+/// Snapshot of a worker's status.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Standing {
-    /// Its name.
+pub struct WorkerSnapshot {
+    /// The worker's name.
     pub name: &'static str,
-    /// What it does.
-    pub state: State,
-    /// Since when it is in this kind of state.
+    /// The current activity.
+    pub state: WorkerActivity,
+    /// Time at which `state` last changed to another variant.
     pub since: Instant,
 }
 
-impl Standing {
-    /// How much is done a second, while it works and something is done.
+impl WorkerSnapshot {
+    /// Returns the units completed per second, if the worker is busy and has made progress.
     pub fn rate(&self) -> Option<f64> {
-        let State::Working { done, .. } = self.state else { return None };
+        let WorkerActivity::Working { done, .. } = self.state else { return None };
         let seconds = self.since.elapsed().as_secs_f64();
         (done > 0 && seconds > 0.0).then(|| done as f64 / seconds)
     }
 }
 
-/// Everything that runs in the background of a node. Dropped, it cuts off what still runs.
+/// All background tasks of a node. Dropping it cancels them.
 #[derive(Default)]
 pub struct Workers {
-    layers: Mutex<Vec<Layer>>,
+    groups: Mutex<Vec<TaskGroup>>,
 }
 
 impl fmt::Debug for Workers {
@@ -80,38 +79,37 @@ impl fmt::Debug for Workers {
 }
 
 impl Workers {
-    /// A layer that ends before all that were made earlier.
-    pub fn layer(&self) -> Layer {
-        let layer = Layer { inner: Arc::default() };
-        lock(&self.layers).push(layer.clone());
-        layer
+    /// Creates a task group that stops before all earlier groups.
+    pub fn group(&self) -> TaskGroup {
+        let group = TaskGroup { inner: Arc::default() };
+        lock(&self.groups).push(group.clone());
+        group
     }
 
-    /// Every worker, in the order in which their layers were made, then of their start.
-    pub fn list(&self) -> Vec<Standing> {
-        let layers = lock(&self.layers).clone();
-        layers.iter().flat_map(|layer| lock(&layer.inner.standings).values().cloned().collect::<Vec<_>>()).collect()
+    /// Returns all workers, ordered by group creation and then by start.
+    pub fn list(&self) -> Vec<WorkerSnapshot> {
+        let groups = lock(&self.groups).clone();
+        groups.iter().flat_map(|group| lock(&group.inner.statuses).values().cloned().collect::<Vec<_>>()).collect()
     }
 
-    /// Ends the layers, the last made first: each is told, waited for, and cut off where the time is over. `within` is
-    /// for all of them together. Returns whether all ended in time; nothing runs any more in either case, but for what
-    /// blocks its thread.
+    /// Stops the groups, newest first, and cancels any tasks left after the shared timeout `within`. Returns whether
+    /// all ended in time. Afterwards only tasks that block their thread can still be running.
     pub async fn stop(&self, within: Duration) -> bool {
         let deadline = Instant::now() + within;
         let mut in_time = true;
-        let layers = lock(&self.layers).clone();
-        for layer in layers.iter().rev() {
-            let Inner { tasks, stopping, cut, .. } = &*layer.inner;
+        let groups = lock(&self.groups).clone();
+        for group in groups.iter().rev() {
+            let TaskGroupInner { tasks, stopping, abort, .. } = &*group.inner;
             stopping.cancel();
             tasks.close();
             if timeout_at(deadline, tasks.wait()).await.is_err() {
                 in_time = false;
-                let names: Vec<_> = lock(&layer.inner.standings).values().map(|standing| standing.name).collect();
-                tracing::warn!(?names, tasks = tasks.len(), "background work did not end in time and is cut off");
+                let names: Vec<_> = lock(&group.inner.statuses).values().map(|status| status.name).collect();
+                tracing::warn!(?names, tasks = tasks.len(), "background work did not stop in time and is cancelled");
             }
-            cut.cancel();
-            // What is left then blocks its thread: there is no way to end it.
-            let _ = timeout_at(deadline.max(Instant::now() + DROPPING), tasks.wait()).await;
+            abort.cancel();
+            // A task that outlasts this wait is blocking its thread and cannot be stopped.
+            let _ = timeout_at(deadline.max(Instant::now() + CANCEL_TIMEOUT), tasks.wait()).await;
         }
         in_time
     }
@@ -119,122 +117,122 @@ impl Workers {
 
 impl Drop for Workers {
     fn drop(&mut self) {
-        for layer in lock(&self.layers).iter().rev() {
-            layer.inner.stopping.cancel();
-            layer.inner.cut.cancel();
+        for group in lock(&self.groups).iter().rev() {
+            group.inner.stopping.cancel();
+            group.inner.abort.cancel();
         }
     }
 }
 
-/// The tasks of one room, which end together. Clone it freely.
+/// The tasks of one service, which stop together. Cheap to clone.
 #[derive(Clone)]
-pub struct Layer {
-    inner: Arc<Inner>,
+pub struct TaskGroup {
+    inner: Arc<TaskGroupInner>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct TaskGroupInner {
     tasks: TaskTracker,
-    /// Every task is to end.
+    /// Cancelled when shutdown starts.
     stopping: CancellationToken,
-    /// Those that end by themselves have had their time.
-    cut: CancellationToken,
-    standings: Mutex<BTreeMap<u64, Standing>>,
+    /// Cancelled when graceful tasks have run out of time.
+    abort: CancellationToken,
+    statuses: Mutex<BTreeMap<u64, WorkerSnapshot>>,
     next: AtomicU64,
 }
 
-impl fmt::Debug for Layer {
+impl fmt::Debug for TaskGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Layer").field("tasks", &self.inner.tasks.len()).finish_non_exhaustive()
+        f.debug_struct("TaskGroup").field("tasks", &self.inner.tasks.len()).finish_non_exhaustive()
     }
 }
 
-impl Layer {
-    /// Starts a worker that may be dropped wherever it waits.
-    pub fn spawn<F>(&self, name: &'static str, work: impl FnOnce(Work) -> F)
+impl TaskGroup {
+    /// Spawns a named worker that may be cancelled at any await point.
+    pub fn spawn<F>(&self, name: &'static str, work: impl FnOnce(WorkerHandle) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.start(&self.inner.stopping, work(self.listed(name)));
+        self.start(&self.inner.stopping, work(self.register(name)));
     }
 
-    /// Starts a piece of work, of which there are many and which no list names, that may be dropped wherever it waits.
-    /// Its handle gives `None` if it was. The log says on whose request it runs, if on one.
+    /// Spawns an unnamed task in the current tracing span. It may be cancelled at any await point, and its handle then
+    /// yields `None`.
     pub fn task<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<Option<T>> {
         self.start(&self.inner.stopping, work.in_current_span())
     }
 
-    /// Starts a piece of work that is not dropped half done, whoever waits for it: it ends by itself within moments.
-    /// `None` where the layer ended before it could.
-    pub fn carry_through<T: Send + 'static>(
+    /// Spawns a short task that may finish during shutdown, even if its handle is dropped. The handle yields `None` if
+    /// the group stopped first.
+    pub fn graceful_task<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<Option<T>> {
-        self.start(&self.inner.cut, work.in_current_span())
+        self.start(&self.inner.abort, work.in_current_span())
     }
 
-    /// Starts what is dropped where it waits once `end` is cancelled.
+    /// Spawns a task that is dropped once `end` is cancelled.
     fn start<T: Send + 'static>(
         &self,
         end: &CancellationToken,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<Option<T>> {
-        // In a box: what ends it early would have room for it three times, and there is one for each chunk.
+        // The future is boxed, because the cancellation wrapper would triple its size and there is a task per chunk.
         self.inner.tasks.spawn(end.clone().run_until_cancelled_owned(Box::pin(work)))
     }
 
-    /// A layer that nobody stops, for the tests of one room.
+    /// Creates a group that is never stopped, for tests of a single service.
     #[cfg(test)]
-    pub(crate) fn alone() -> Self {
+    pub(crate) fn detached() -> Self {
         Self { inner: Arc::default() }
     }
 
-    fn listed(&self, name: &'static str) -> Work {
+    fn register(&self, name: &'static str) -> WorkerHandle {
         let id = self.inner.next.fetch_add(1, Ordering::Relaxed);
-        let standing = Standing { name, state: State::Idle, since: Instant::now() };
-        lock(&self.inner.standings).insert(id, standing);
-        Work { inner: self.inner.clone(), id }
+        let status = WorkerSnapshot { name, state: WorkerActivity::Idle, since: Instant::now() };
+        lock(&self.inner.statuses).insert(id, status);
+        WorkerHandle { inner: self.inner.clone(), id }
     }
 }
 
-/// A worker's own place in the list; it leaves the list with it, unless by a panic.
-pub struct Work {
-    inner: Arc<Inner>,
+/// Reports a worker's status. Dropping it unregisters the worker, or marks it as failed during a panic.
+pub struct WorkerHandle {
+    inner: Arc<TaskGroupInner>,
     id: u64,
 }
 
-impl Work {
-    /// Nothing is to be done.
+impl WorkerHandle {
+    /// Marks the worker as idle.
     pub fn idle(&self) {
-        self.set(State::Idle);
+        self.set(WorkerActivity::Idle);
     }
 
-    /// So much of it is done.
+    /// Marks the worker as busy and reports its progress.
     pub fn working(&self, done: u64, total: Option<u64>) {
-        self.set(State::Working { done, total });
+        self.set(WorkerActivity::Working { done, total });
     }
 
-    /// Nothing before `until`, unless something happens.
+    /// Marks the worker as sleeping until `until` or an earlier event.
     pub fn waiting(&self, until: Instant) {
-        self.set(State::Waiting { until });
+        self.set(WorkerActivity::Waiting { until });
     }
 
-    fn set(&self, state: State) {
-        if let Some(standing) = lock(&self.inner.standings).get_mut(&self.id) {
-            if std::mem::discriminant(&standing.state) != std::mem::discriminant(&state) {
-                standing.since = Instant::now();
+    fn set(&self, state: WorkerActivity) {
+        if let Some(status) = lock(&self.inner.statuses).get_mut(&self.id) {
+            if std::mem::discriminant(&status.state) != std::mem::discriminant(&state) {
+                status.since = Instant::now();
             }
-            standing.state = state;
+            status.state = state;
         }
     }
 }
 
-impl Drop for Work {
+impl Drop for WorkerHandle {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.set(State::Failed);
+            self.set(WorkerActivity::Failed);
         } else {
-            lock(&self.inner.standings).remove(&self.id);
+            lock(&self.inner.statuses).remove(&self.id);
         }
     }
 }
@@ -252,68 +250,68 @@ mod tests {
 
     use super::*;
 
-    /// Says its name when it is dropped.
-    struct Said(&'static str, mpsc::UnboundedSender<&'static str>);
+    /// Sends its name when dropped.
+    struct DropSignal(&'static str, mpsc::UnboundedSender<&'static str>);
 
-    impl Drop for Said {
+    impl Drop for DropSignal {
         fn drop(&mut self) {
             let _ = self.1.send(self.0);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn layers_end_from_the_top_and_nothing_is_left() {
+    async fn groups_stop_in_reverse_order() {
         let workers = Workers::default();
-        let (below, above) = (workers.layer(), workers.layer());
+        let (below, above) = (workers.group(), workers.group());
         let (ends, mut ended) = mpsc::unbounded_channel();
-        let said = Said("below", ends.clone());
+        let signal = DropSignal("below", ends.clone());
         below.spawn("below", |work| async move {
-            let _both = (work, said);
+            let _both = (work, signal);
             pending().await
         });
-        let said = Said("above", ends.clone());
-        drop(above.carry_through(async move {
+        let signal = DropSignal("above", ends.clone());
+        drop(above.graceful_task(async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            drop(said);
+            drop(signal);
         }));
         above.spawn("idle", |work| async move {
-            let _listed = work;
+            let _worker = work;
             pending().await
         });
-        let said = Said("task", ends.clone());
+        let signal = DropSignal("task", ends.clone());
         above.task(async move {
-            let _until_dropped = said;
+            let _until_dropped = signal;
             pending::<()>().await
         });
-        assert_eq!(workers.list().iter().map(|standing| standing.name).collect::<Vec<_>>(), ["below", "idle"]);
+        assert_eq!(workers.list().iter().map(|status| status.name).collect::<Vec<_>>(), ["below", "idle"]);
         assert!(workers.stop(Duration::from_secs(4)).await);
         assert_eq!(
             [ended.recv().await, ended.recv().await, ended.recv().await],
             [Some("task"), Some("above"), Some("below")]
         );
         assert!(workers.list().is_empty());
-        // What is started too late never runs.
-        let late = below.task(async { unreachable!("the layer has ended") });
+        // A task spawned after the stop never runs.
+        let late = below.task(async { unreachable!("the group has stopped") });
         assert_eq!(late.await.ok(), Some(None::<()>));
-        assert_eq!(below.carry_through(async {}).await.ok(), Some(None));
+        assert_eq!(below.graceful_task(async {}).await.ok(), Some(None));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_does_not_end_in_time_is_cut_off() {
+    async fn graceful_task_is_cancelled_at_the_deadline() {
         let workers = Workers::default();
-        let layer = workers.layer();
-        drop(layer.carry_through(pending::<()>()));
+        let group = workers.group();
+        drop(group.graceful_task(pending::<()>()));
         let began = Instant::now();
         assert!(!workers.stop(Duration::from_secs(4)).await);
         assert!(began.elapsed() < Duration::from_secs(5) && workers.list().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_begun_is_carried_through_when_nobody_waits_for_it() {
+    async fn graceful_task_finishes_without_its_handle() {
         let workers = Workers::default();
-        let layer = workers.layer();
+        let group = workers.group();
         let (done, mut was_done) = mpsc::unbounded_channel();
-        drop(layer.carry_through(async move {
+        drop(group.graceful_task(async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let _ = done.send(());
         }));
@@ -322,26 +320,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_worker_says_what_it_does_and_how_fast() {
+    async fn worker_reports_state_and_rate() {
         let workers = Workers::default();
-        let work = workers.layer().listed("counting");
+        let work = workers.group().register("counting");
         work.working(0, Some(100));
         tokio::time::advance(Duration::from_secs(2)).await;
         work.working(50, Some(100));
-        let [standing] = &workers.list()[..] else { panic!("one worker") };
-        assert_eq!((standing.state, standing.rate()), (State::Working { done: 50, total: Some(100) }, Some(25.0)));
+        let [status] = &workers.list()[..] else { panic!("one worker") };
+        assert_eq!((status.state, status.rate()), (WorkerActivity::Working { done: 50, total: Some(100) }, Some(25.0)));
         work.idle();
-        assert_eq!((workers.list()[0].state, workers.list()[0].rate()), (State::Idle, None));
+        assert_eq!((workers.list()[0].state, workers.list()[0].rate()), (WorkerActivity::Idle, None));
     }
 
     #[tokio::test]
-    async fn a_worker_that_panicked_is_seen_and_holds_up_nobody() {
+    async fn panicked_worker_is_reported_and_does_not_block_stop() {
         let workers = Workers::default();
-        workers.layer().spawn("broken", |work| async move {
-            let _listed = work;
-            panic!("as the test wants it");
+        workers.group().spawn("broken", |work| async move {
+            let _worker = work;
+            panic!("deliberate test panic");
         });
-        while workers.list().iter().all(|standing| standing.state != State::Failed) {
+        while workers.list().iter().all(|status| status.state != WorkerActivity::Failed) {
             tokio::task::yield_now().await;
         }
         assert!(workers.stop(Duration::from_secs(4)).await);

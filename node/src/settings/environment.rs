@@ -1,4 +1,4 @@
-//! Settings from the environment: `P2P_NODE_` and the option's name. An empty variable says nothing.
+//! Settings from the environment: `P2P_NODE_` plus the option's name. An empty variable counts as unset.
 
 use std::{ffi::OsString, path::PathBuf};
 
@@ -6,7 +6,7 @@ use libp2p::Multiaddr;
 use p2p_protocol::admission::Admission;
 
 use super::{
-    Partial, admission, multiaddr, read_code,
+    PartialSettings, admission, multiaddr, read_code,
     units::{parse_duration, parse_period, parse_size},
 };
 use crate::error::{Error, Result};
@@ -14,27 +14,27 @@ use crate::error::{Error, Result};
 /// The variable that names the data directory.
 pub const DATA_DIR_VARIABLE: &str = "P2P_NODE_DATA_DIR";
 
-/// The settings file that the environment names.
+/// Returns the settings file named by the environment.
 pub(super) fn config(variable: &impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     variable("P2P_NODE_CONFIG").filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
-/// Every setting that the environment gives.
-pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Partial> {
-    Ok(Partial {
+/// Reads all settings from the environment.
+pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<PartialSettings> {
+    Ok(PartialSettings {
         listen: value(variable, "P2P_NODE_LISTEN", addresses)?,
         bootstrap: value(variable, "P2P_NODE_BOOTSTRAP", addresses)?,
-        mdns: value(variable, "P2P_NODE_NO_MDNS", switch)?.map(|off| !off),
-        relay: value(variable, "P2P_NODE_RELAY", switch)?,
+        mdns: value(variable, "P2P_NODE_NO_MDNS", parse_bool)?.map(|off| !off),
+        relay: value(variable, "P2P_NODE_RELAY", parse_bool)?,
         replicas: value(variable, "P2P_NODE_REPLICAS", |text| {
             text.trim().parse().map_err(|_| format!("\"{}\" is not a number from 1 to 16", text.escape_debug()))
         })?,
-        keep_going: value(variable, "P2P_NODE_KEEP_GOING", switch)?,
+        keep_going: value(variable, "P2P_NODE_KEEP_GOING", parse_bool)?,
         repair_delay: value(variable, "P2P_NODE_REPAIR_DELAY", parse_duration)?,
         repair_rate: value(variable, "P2P_NODE_REPAIR_RATE", parse_size)?,
         audit_interval: value(variable, "P2P_NODE_AUDIT_INTERVAL", parse_duration)?,
         gc_grace: value(variable, "P2P_NODE_GC_GRACE", parse_duration)?,
-        // For tests alone, so that no flag and no line of a file says it.
+        // This setting is only for tests, so it has no flag or file key.
         probation: value(variable, "P2P_NODE_PROBATION", parse_duration)?,
         scrub_period: value(variable, "P2P_NODE_SCRUB_PERIOD", parse_period)?,
         capacity_bytes: value(variable, "P2P_NODE_CAPACITY", parse_size)?,
@@ -54,7 +54,7 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
     })
 }
 
-/// The network, by the variable of an open one or of a private one.
+/// Reads the network from the variables for an open network or a join code.
 fn network(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Option<Admission>> {
     let open = value(variable, "P2P_NODE_NETWORK", |name| Ok(name.to_owned()))?;
     let joined = |code: &str| admission(open.as_deref(), Some(code));
@@ -80,12 +80,12 @@ fn value<T>(
     })
 }
 
-/// Several addresses stand with commas between them.
+/// Parses comma-separated multiaddrs.
 fn addresses(text: &str) -> Result<Vec<Multiaddr>, String> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(multiaddr).collect()
 }
 
-fn switch(text: &str) -> Result<bool, String> {
+fn parse_bool(text: &str) -> Result<bool, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "1" | "true" | "yes" | "on" => Ok(true),
         "0" | "false" | "no" | "off" => Ok(false),
@@ -102,7 +102,7 @@ mod tests {
     const CODE: &str = "p2p1qycrzv3nxs6nvdec89skycmyv4nqg6r0d4jsds9gqy2ppysxccekgpcsjgwjatlw";
 
     #[test]
-    fn two_networks_are_none() {
+    fn open_network_and_join_code_conflict() {
         let both = |asked: &str| match asked {
             "P2P_NODE_NETWORK" => Some("lab".into()),
             "P2P_NODE_JOIN" => Some(CODE.into()),
@@ -113,34 +113,40 @@ mod tests {
         );
     }
 
-    fn one(name: &'static str, value: &'static str) -> impl Fn(&str) -> Option<OsString> {
+    fn single_variable(name: &'static str, value: &'static str) -> impl Fn(&str) -> Option<OsString> {
         move |asked| (asked == name).then(|| value.into())
     }
 
     #[test]
     fn every_setting_has_a_variable() -> Result<()> {
         let addresses = "/ip4/127.0.0.1/tcp/1, /ip4/127.0.0.1/tcp/2,";
-        assert_eq!(read(&one("P2P_NODE_LISTEN", addresses))?.listen.map(|l| l.len()), Some(2));
-        assert_eq!(read(&one("P2P_NODE_BOOTSTRAP", addresses))?.bootstrap.map(|l| l.len()), Some(2));
-        assert_eq!(read(&one("P2P_NODE_NO_MDNS", "1"))?.mdns, Some(false));
-        assert_eq!(read(&one("P2P_NODE_NO_MDNS", "off"))?.mdns, Some(true));
-        assert_eq!(read(&one("P2P_NODE_RELAY", "yes"))?.relay, Some(true));
-        assert_eq!(read(&one("P2P_NODE_REPLICAS", "7"))?.replicas, Some(7));
-        assert_eq!(read(&one("P2P_NODE_CAPACITY", "1GiB"))?.capacity_bytes, Some(1 << 30));
-        assert_eq!(read(&one("P2P_NODE_REPAIR_DELAY", "2m"))?.repair_delay, Some(Duration::from_secs(120)));
-        assert_eq!(read(&one("P2P_NODE_REPAIR_RATE", "1MiB"))?.repair_rate, Some(1 << 20));
-        assert_eq!(read(&one("P2P_NODE_AUDIT_INTERVAL", "1h"))?.audit_interval, Some(Duration::from_secs(3600)));
-        assert_eq!(read(&one("P2P_NODE_PROBATION", "5s"))?.probation, Some(Duration::from_secs(5)));
-        assert_eq!(read(&one("P2P_NODE_GC_GRACE", "7d"))?.gc_grace, Some(Duration::from_secs(7 * 86_400)));
-        assert_eq!(read(&one("P2P_NODE_SCRUB_PERIOD", "0"))?.scrub_period, Some(Duration::ZERO));
-        assert_eq!(read(&one("P2P_NODE_SCRUB_PERIOD", "90d"))?.scrub_period, Some(Duration::from_secs(90 * 86_400)));
-        assert_eq!(read(&one("P2P_NODE_NETWORK", "lab"))?.network, Some(Admission::Open("lab".to_owned())));
-        let joined = read(&one("P2P_NODE_JOIN", CODE))?.network;
+        assert_eq!(read(&single_variable("P2P_NODE_LISTEN", addresses))?.listen.map(|l| l.len()), Some(2));
+        assert_eq!(read(&single_variable("P2P_NODE_BOOTSTRAP", addresses))?.bootstrap.map(|l| l.len()), Some(2));
+        assert_eq!(read(&single_variable("P2P_NODE_NO_MDNS", "1"))?.mdns, Some(false));
+        assert_eq!(read(&single_variable("P2P_NODE_NO_MDNS", "off"))?.mdns, Some(true));
+        assert_eq!(read(&single_variable("P2P_NODE_RELAY", "yes"))?.relay, Some(true));
+        assert_eq!(read(&single_variable("P2P_NODE_REPLICAS", "7"))?.replicas, Some(7));
+        assert_eq!(read(&single_variable("P2P_NODE_CAPACITY", "1GiB"))?.capacity_bytes, Some(1 << 30));
+        assert_eq!(read(&single_variable("P2P_NODE_REPAIR_DELAY", "2m"))?.repair_delay, Some(Duration::from_secs(120)));
+        assert_eq!(read(&single_variable("P2P_NODE_REPAIR_RATE", "1MiB"))?.repair_rate, Some(1 << 20));
+        assert_eq!(
+            read(&single_variable("P2P_NODE_AUDIT_INTERVAL", "1h"))?.audit_interval,
+            Some(Duration::from_secs(3600))
+        );
+        assert_eq!(read(&single_variable("P2P_NODE_PROBATION", "5s"))?.probation, Some(Duration::from_secs(5)));
+        assert_eq!(read(&single_variable("P2P_NODE_GC_GRACE", "7d"))?.gc_grace, Some(Duration::from_secs(7 * 86_400)));
+        assert_eq!(read(&single_variable("P2P_NODE_SCRUB_PERIOD", "0"))?.scrub_period, Some(Duration::ZERO));
+        assert_eq!(
+            read(&single_variable("P2P_NODE_SCRUB_PERIOD", "90d"))?.scrub_period,
+            Some(Duration::from_secs(90 * 86_400))
+        );
+        assert_eq!(read(&single_variable("P2P_NODE_NETWORK", "lab"))?.network, Some(Admission::Open("lab".to_owned())));
+        let joined = read(&single_variable("P2P_NODE_JOIN", CODE))?.network;
         assert_eq!(joined.as_ref().map(Admission::name), Some("home"));
-        let origins = read(&one("P2P_NODE_HTTP_ORIGIN", "https://a.example, http://b:1"))?.http_origin;
+        let origins = read(&single_variable("P2P_NODE_HTTP_ORIGIN", "https://a.example, http://b:1"))?.http_origin;
         assert_eq!(origins.map(|origins| origins.len()), Some(2));
-        assert_eq!(read(&one("P2P_NODE_LABEL", "nas"))?.label.as_deref(), Some("nas"));
-        assert_eq!(config(&one("P2P_NODE_CONFIG", "/x")), Some(PathBuf::from("/x")));
+        assert_eq!(read(&single_variable("P2P_NODE_LABEL", "nas"))?.label.as_deref(), Some("nas"));
+        assert_eq!(config(&single_variable("P2P_NODE_CONFIG", "/x")), Some(PathBuf::from("/x")));
         Ok(())
     }
 
@@ -154,7 +160,7 @@ mod tests {
             ("P2P_NODE_NETWORK", "a name"),
             ("P2P_NODE_JOIN", "p2p1qq"),
         ] {
-            let refused = read(&one(name, value));
+            let refused = read(&single_variable(name, value));
             assert!(refused.is_err_and(|e| e.message.contains(name)), "{name}");
         }
     }

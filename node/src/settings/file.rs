@@ -1,4 +1,4 @@
-//! Settings from a TOML file: the daemon's options without their dashes, an unknown key being an error.
+//! Settings from a TOML file. Keys are the daemon's options without the leading dashes; an unknown key is an error.
 
 use std::{
     io::{ErrorKind, Read as _},
@@ -10,7 +10,7 @@ use libp2p::Multiaddr;
 use serde::Deserialize;
 
 use super::{
-    HttpOrigin, Partial, Served, admission, multiaddr, read_code,
+    HttpOrigin, ListenSetting, PartialSettings, admission, multiaddr, read_code,
     units::{parse_duration, parse_period, parse_size},
 };
 use crate::{
@@ -21,12 +21,12 @@ use crate::{
 /// The settings file in the data directory.
 pub const CONFIG_FILE: &str = "config.toml";
 
-/// The most that is read of it: a list of a thousand addresses is a tenth of this.
+/// Maximum bytes read from the file, ten times the size of a list of 1,000 addresses.
 const MAX_BYTES: u64 = 1024 * 1024;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct File {
+struct SettingsFile {
     listen: Option<OneOrMany>,
     bootstrap: Option<OneOrMany>,
     #[serde(alias = "no_mdns")]
@@ -35,11 +35,11 @@ struct File {
     replicas: Option<u8>,
     #[serde(alias = "keep_going")]
     keep_going: Option<bool>,
-    capacity: Option<Size>,
+    capacity: Option<SizeValue>,
     #[serde(alias = "repair_delay")]
     repair_delay: Option<String>,
     #[serde(alias = "repair_rate")]
-    repair_rate: Option<Size>,
+    repair_rate: Option<SizeValue>,
     #[serde(alias = "audit_interval")]
     audit_interval: Option<String>,
     #[serde(alias = "gc_grace")]
@@ -75,7 +75,7 @@ enum OneOrMany {
 }
 
 impl OneOrMany {
-    fn all(self) -> Vec<String> {
+    fn into_vec(self) -> Vec<String> {
         match self {
             Self::One(text) => vec![text],
             Self::Many(list) => list,
@@ -85,18 +85,18 @@ impl OneOrMany {
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "a number of bytes, or a size such as \"10GiB\" in quotes")]
-enum Size {
+enum SizeValue {
     Bytes(u64),
     Text(String),
 }
 
-/// What the file at `path` says; `None` if there is none.
-pub(super) fn read(path: &Path) -> Result<Option<Partial>> {
+/// Reads the settings file; `None` if it does not exist.
+pub(super) fn read(path: &Path) -> Result<Option<PartialSettings>> {
     let failed =
         |error: std::io::Error| Error::usage(format!("The settings file {} cannot be read: {error}", path.display()));
     let file = match std::fs::File::open(path) {
         Ok(file) => file,
-        // Whoever makes the data directory says what is wrong with one that is no directory.
+        // A data directory that is not a directory is reported later, when it is created.
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         Err(error) => return Err(failed(error)),
     };
@@ -109,9 +109,9 @@ pub(super) fn read(path: &Path) -> Result<Option<Partial>> {
     })
 }
 
-/// Shortens serde's message on an unknown key, which lists every key, to the nearest one.
+/// Replaces the list of all keys in serde's unknown-field error with the most similar key.
 fn with_nearest_key(message: &str) -> Option<String> {
-    /// The similarity from which clap suggests an option.
+    /// The similarity threshold that clap uses for suggestions.
     const SIMILAR: f64 = 0.7;
     let (key, known) = message.strip_prefix("unknown field `")?.rsplit_once("`, expected one of ")?;
     let similarity = |known: &&str| strsim::jaro(&key.to_lowercase(), known);
@@ -121,8 +121,8 @@ fn with_nearest_key(message: &str) -> Option<String> {
     Some(format!("unknown field `{key}`{tip}"))
 }
 
-fn parse(text: &str) -> Result<Partial, String> {
-    let file: File = toml::from_str(text).map_err(|error| {
+fn parse(text: &str) -> Result<PartialSettings, String> {
+    let file: SettingsFile = toml::from_str(text).map_err(|error| {
         let line = error.span().map(|span| 1 + text.bytes().take(span.start).filter(|b| *b == b'\n').count());
         let message =
             with_nearest_key(error.message()).unwrap_or_else(|| error.message().trim_end().replace('\n', ", "));
@@ -130,7 +130,7 @@ fn parse(text: &str) -> Result<Partial, String> {
     })?;
     let code = file.join_file.as_deref().map(read_code).transpose()?;
     let join = file.join.as_deref().or(code.as_ref().map(|code| code.as_str()));
-    Ok(Partial {
+    Ok(PartialSettings {
         listen: file.listen.map(|list| addresses("listen", list)).transpose()?,
         bootstrap: file.bootstrap.map(|list| addresses("bootstrap", list)).transpose()?,
         mdns: file.no_mdns.map(|off| !off),
@@ -150,26 +150,26 @@ fn parse(text: &str) -> Result<Partial, String> {
         catalogue_entries: file.catalogue_entries,
         network: admission(file.network.as_deref(), join)?,
         label: file.label,
-        http: served("http", file.http)?,
+        http: listen_setting("http", file.http)?,
         http_origin: file.http_origin.map(origins).transpose()?,
-        gateway: served("gateway", file.gateway)?,
+        gateway: listen_setting("gateway", file.gateway)?,
         gateway_timeout: duration("gateway-timeout", file.gateway_timeout)?,
-        metrics: served("metrics", file.metrics)?,
+        metrics: listen_setting("metrics", file.metrics)?,
         log_format: file.log_format.map(|text| text.parse().map_err(|why| format!("log-format: {why}"))).transpose()?,
         group: file.group,
         mount_check: file.mount_check,
     })
 }
 
-fn size(key: &str, size: Option<Size>) -> Result<Option<u64>, String> {
+fn size(key: &str, size: Option<SizeValue>) -> Result<Option<u64>, String> {
     match size {
         None => Ok(None),
-        Some(Size::Bytes(bytes)) => Ok(Some(bytes)),
-        Some(Size::Text(text)) => parse_size(&text).map(Some).map_err(|why| format!("{key}: {why}")),
+        Some(SizeValue::Bytes(bytes)) => Ok(Some(bytes)),
+        Some(SizeValue::Text(text)) => parse_size(&text).map(Some).map_err(|why| format!("{key}: {why}")),
     }
 }
 
-fn served(key: &str, text: Option<String>) -> Result<Option<Served>, String> {
+fn listen_setting(key: &str, text: Option<String>) -> Result<Option<ListenSetting>, String> {
     text.map(|text| text.parse().map_err(|why| format!("{key}: {why}"))).transpose()
 }
 
@@ -178,11 +178,11 @@ fn duration(key: &str, text: Option<String>) -> Result<Option<Duration>, String>
 }
 
 fn origins(list: OneOrMany) -> Result<Vec<HttpOrigin>, String> {
-    list.all().iter().map(|text| text.parse().map_err(|why| format!("http-origin: {why}"))).collect()
+    list.into_vec().iter().map(|text| text.parse().map_err(|why| format!("http-origin: {why}"))).collect()
 }
 
 fn addresses(key: &str, list: OneOrMany) -> Result<Vec<Multiaddr>, String> {
-    list.all().iter().map(|text| multiaddr(text).map_err(|why| format!("{key}: {why}"))).collect()
+    list.into_vec().iter().map(|text| multiaddr(text).map_err(|why| format!("{key}: {why}"))).collect()
 }
 
 #[cfg(test)]
@@ -209,12 +209,12 @@ mod tests {
         assert_eq!(parse("capacity = '2MiB'").map(|p| p.capacity_bytes), Ok(Some(2 << 20)));
         assert_eq!(parse("scrub-period = '0'").map(|p| p.scrub_period), Ok(Some(Duration::ZERO)));
         assert_eq!(parse("scrub-period = '7d'").map(|p| p.scrub_period), Ok(Some(Duration::from_secs(7 * 86_400))));
-        assert_eq!(parse(""), Ok(Partial::default()));
+        assert_eq!(parse(""), Ok(PartialSettings::default()));
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
-        for (text, says) in [
+    fn errors_name_the_key_or_line() {
+        for (text, expected) in [
             ("replicas = 2\nreplcas = 3", "line 2: unknown field `replcas` (did you mean `replicas`?)"),
             ("replicas = 'x'", "line 1"),
             ("replicas = 300", "line 1"),
@@ -224,7 +224,7 @@ mod tests {
             ("[net]\nlisten = 3", "unknown field `net`"),
             ("listen", "line 1"),
         ] {
-            assert!(parse(text).is_err_and(|why| why.contains(says)), "{text}: {:?}", parse(text));
+            assert!(parse(text).is_err_and(|why| why.contains(expected)), "{text}: {:?}", parse(text));
         }
     }
 }

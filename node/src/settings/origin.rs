@@ -1,8 +1,8 @@
-//! An address of the dashboard that this machine does not know by itself: a proxy's, or a name in somebody's DNS.
+//! A dashboard address that must be configured, such as a proxy's URL or a DNS name.
 
 use std::{fmt, str::FromStr};
 
-/// What a browser calls the origin of a page (RFC 6454): `https://nas.example.org`, with a port where it is not the usual one.
+/// A web origin (RFC 6454), such as `https://nas.example.org`. A default port is omitted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HttpOrigin {
     secure: bool,
@@ -10,12 +10,12 @@ pub struct HttpOrigin {
 }
 
 impl HttpOrigin {
-    /// Whether it is one with TLS.
+    /// Whether the scheme is `https`.
     pub fn is_secure(&self) -> bool {
         self.secure
     }
 
-    /// What a request to it has as its Host.
+    /// The `HostTrust` header of requests to this origin.
     pub fn host(&self) -> &str {
         &self.host
     }
@@ -31,21 +31,21 @@ impl FromStr for HttpOrigin {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("\"{}\" is no address such as https://nas.example.org", text.escape_debug());
+        let wrong = || format!("\"{}\" is not an address such as https://nas.example.org", text.escape_debug());
         let lower = text.trim().to_ascii_lowercase();
         let (scheme, rest) = lower.split_once("://").ok_or_else(wrong)?;
-        let (secure, usual) = match scheme {
+        let (secure, default_port) = match scheme {
             "https" => (true, ":443"),
             "http" => (false, ":80"),
             _ => return Err(wrong()),
         };
         let host = rest.strip_suffix('/').unwrap_or(rest);
-        let host = host.strip_suffix(usual).unwrap_or(host);
+        let host = host.strip_suffix(default_port).unwrap_or(host);
         let (name, port) = match host.rsplit_once(':') {
             Some((name, port)) if !port.ends_with(']') => (name, Some(port)),
             _ => (host, None),
         };
-        // An IPv6 address stands in brackets.
+        // An IPv6 address is enclosed in brackets.
         let bracketed = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
         let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
         let good = bracketed.map_or_else(
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_is_written_as_browsers_write_it() {
+    fn origin_is_normalised_as_in_browsers() {
         for (text, origin) in [
             ("https://nas.example.org", "https://nas.example.org"),
             ("HTTPS://NAS.example.org:443/", "https://nas.example.org"),

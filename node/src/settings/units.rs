@@ -1,12 +1,12 @@
-//! Sizes and durations as people write them, and as they read them.
+//! Parses and formats sizes and durations.
 
 use std::time::Duration;
 
-/// The longest duration that is understood: sums of a few stay far below what clocks can hold.
+/// Maximum accepted duration, small enough that sums cannot overflow a clock.
 const MAX_DURATION_MILLISECONDS: u64 = 100 * 366 * 86_400_000;
 
-/// Units of time and their milliseconds.
-const TIMES: [(&[&str], u64); 6] = [
+/// Names of the time units, with their length in milliseconds.
+const TIME_UNITS: [(&[&str], u64); 6] = [
     (&["ms"], 1),
     (&["s", "sec", "second", "seconds"], 1000),
     (&["m", "min", "minute", "minutes"], 60_000),
@@ -15,10 +15,9 @@ const TIMES: [(&[&str], u64); 6] = [
     (&["w", "week", "weeks"], 7 * 86_400_000),
 ];
 
-/// A duration as users write it: numbers with their units, such as `250ms`, `5m` or `1h30m`.
+/// Parses a duration such as `250ms`, `5m` or `1h30m`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let malformed =
-        || format!("\"{}\" is no duration; one looks like 250ms, 30s, 5m, 1h30m or 7d", text.escape_debug());
+    let malformed = || format!("\"{}\" is not a duration; examples: 250ms, 30s, 5m, 1h30m, 7d", text.escape_debug());
     let (mut rest, mut total) = (text.trim(), 0_u64);
     if rest.is_empty() {
         return Err(malformed());
@@ -27,9 +26,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         let (number, behind) = split_number(rest);
         let end = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
         let (unit, after) = behind.split_at(end);
-        let known = TIMES.iter().find(|(names, _)| names.contains(&&*unit.to_lowercase()));
+        let known = TIME_UNITS.iter().find(|(names, _)| names.contains(&&*unit.to_lowercase()));
         let (_, milliseconds) = known.filter(|_| !number.is_empty()).ok_or_else(malformed)?;
-        let part = times(number, (*milliseconds).into()).and_then(|part| u64::try_from(part).ok());
+        let part = scale(number, (*milliseconds).into()).and_then(|part| u64::try_from(part).ok());
         total = part
             .and_then(|part| total.checked_add(part))
             .filter(|total| *total <= MAX_DURATION_MILLISECONDS)
@@ -39,7 +38,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(total))
 }
 
-/// The number at the beginning of a text, with a fraction if it has one, and what stands behind it and a blank.
+/// Splits `text` into a leading decimal number and the rest, without whitespace between them.
 fn split_number(text: &str) -> (&str, &str) {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     let mut end = digits(text);
@@ -51,10 +50,10 @@ fn split_number(text: &str) -> (&str, &str) {
     (number, rest.trim_start())
 }
 
-/// So many of a unit, rounded down. `None`: they are more than can be counted.
-fn times(number: &str, unit: u128) -> Option<u128> {
+/// Multiplies a decimal number by `unit`, rounding down. Returns `None` on overflow.
+fn scale(number: &str, unit: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once(['.', ',']).unwrap_or((number, ""));
-    // More digits than that say nothing.
+    // Further digits are insignificant.
     let fraction = &fraction[..fraction.len().min(15)];
     let part = if fraction.is_empty() {
         0
@@ -64,21 +63,21 @@ fn times(number: &str, unit: u128) -> Option<u128> {
     whole.parse::<u128>().ok()?.checked_mul(unit)?.checked_add(part)
 }
 
-/// A duration, or `0`: never.
+/// Parses a duration, or `0` for never.
 pub fn parse_period(text: &str) -> Result<Duration, String> {
     if text.trim() == "0" { Ok(Duration::ZERO) } else { parse_duration(text) }
 }
 
-/// The units of a size on the command line and in the settings file.
-const UNITS: [(&str, u32); 4] = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)];
+/// Names of the size units, with their power of two.
+const SIZE_UNITS: [(&str, u32); 4] = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)];
 
-/// Reads a size in bytes: a plain number, or one with a unit. `GiB` and `G` count by 1024, `GB` by 1000, as disks are sold.
+/// Parses a size in bytes, with an optional unit. `GiB` and `G` are powers of 1024, `GB` of 1000.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let (number, unit) = split_number(text.trim());
     let lower = unit.to_lowercase();
     let bytes = match &*lower {
         "" | "b" | "byte" | "bytes" => Some(1),
-        _ => UNITS.iter().find_map(|(name, shift)| {
+        _ => SIZE_UNITS.iter().find_map(|(name, shift)| {
             let name = name.to_lowercase();
             let letter = &name[..1];
             match lower.strip_prefix(letter)? {
@@ -89,21 +88,21 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         }),
     };
     let bytes = bytes.filter(|_| !number.is_empty()).ok_or_else(|| malformed(text))?;
-    let total = times(number, bytes).and_then(|total| u64::try_from(total).ok());
-    total.ok_or_else(|| format!("\"{}\" is more bytes than can be counted", text.escape_debug()))
+    let total = scale(number, bytes).and_then(|total| u64::try_from(total).ok());
+    total.ok_or_else(|| format!("\"{}\" is too large", text.escape_debug()))
 }
 
 fn malformed(text: &str) -> String {
-    format!("\"{}\" is not a size: one looks like 500MiB, 10GiB, 1.5TiB or 2TB", text.escape_debug())
+    format!("\"{}\" is not a size; examples: 500MiB, 10GiB, 1.5TiB, 2TB", text.escape_debug())
 }
 
-/// A size as [`parse_size`] reads it, in the largest unit that it is whole in.
+/// Formats a size for [`parse_size`], in the largest unit that divides it.
 pub fn write_size(bytes: u64) -> String {
-    let whole = UNITS.iter().rev().find(|(_, shift)| bytes > 0 && bytes.trailing_zeros() >= *shift);
+    let whole = SIZE_UNITS.iter().rev().find(|(_, shift)| bytes > 0 && bytes.trailing_zeros() >= *shift);
     whole.map_or_else(|| bytes.to_string(), |(unit, shift)| format!("{}{unit}", bytes >> shift))
 }
 
-/// A duration as [`parse_period`] reads it, in the largest unit that it is whole in.
+/// Formats a duration for [`parse_period`], in the largest unit that divides it.
 pub fn write_duration(duration: Duration) -> String {
     let milliseconds = duration.as_millis();
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")];
@@ -111,21 +110,21 @@ pub fn write_duration(duration: Duration) -> String {
     whole.map_or_else(|| "0".to_owned(), |(length, unit)| format!("{}{unit}", milliseconds / length))
 }
 
-/// A size for people: three digits or so, in the largest unit that fits.
-pub fn show_size(bytes: u64) -> String {
-    match UNITS.iter().rev().find(|(_, shift)| bytes >> shift > 0) {
+/// Formats a size for display, with one decimal in the largest unit that fits.
+pub fn human_size(bytes: u64) -> String {
+    match SIZE_UNITS.iter().rev().find(|(_, shift)| bytes >> shift > 0) {
         None => format!("{bytes} B"),
         Some((unit, shift)) => {
-            // Tenths, rounded down, without floats: a full disk must not read as more than it is.
+            // Integer arithmetic rounds down, so that a size is never overstated.
             let tenths = (u128::from(bytes) * 10) >> shift;
             format!("{}.{} {unit}", tenths / 10, tenths % 10)
         }
     }
 }
 
-/// A duration for people: two units at most.
-pub fn show_seconds(seconds: f64) -> String {
-    // A negative or absurd number of seconds saturates: this is only shown.
+/// Formats a duration for display, with at most two units.
+pub fn human_duration(seconds: f64) -> String {
+    // The cast saturates on negative or huge values, which is fine for display.
     let whole = seconds as u64;
     let (days, hours, minutes) = (whole / 86_400, whole / 3_600 % 24, whole / 60 % 60);
     if days > 0 {
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_read_as_the_contract_says() {
+    fn sizes_parse_with_binary_and_decimal_units() {
         for (text, bytes) in [
             ("0", 0),
             ("1048576", 1 << 20),
@@ -191,14 +190,14 @@ mod tests {
 
     #[test]
     fn sizes_are_shown_in_the_unit_that_fits() {
-        assert_eq!(show_size(0), "0 B");
-        assert_eq!(show_size(1023), "1023 B");
-        assert_eq!(show_size(1536), "1.5 KiB");
-        assert_eq!(show_size((1 << 30) - 1), "1023.9 MiB");
-        assert_eq!(show_size(u64::MAX), "16777215.9 TiB");
-        assert_eq!(show_seconds(59.9), "59 s");
-        assert_eq!(show_seconds(3_661.0), "1 h 1 min");
-        assert_eq!(show_seconds(-1.0), "0 s");
+        assert_eq!(human_size(0), "0 B");
+        assert_eq!(human_size(1023), "1023 B");
+        assert_eq!(human_size(1536), "1.5 KiB");
+        assert_eq!(human_size((1 << 30) - 1), "1023.9 MiB");
+        assert_eq!(human_size(u64::MAX), "16777215.9 TiB");
+        assert_eq!(human_duration(59.9), "59 s");
+        assert_eq!(human_duration(3_661.0), "1 h 1 min");
+        assert_eq!(human_duration(-1.0), "0 s");
     }
 
     proptest! {
@@ -217,7 +216,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_makes_the_reader_panic(text: String) {
+        fn size_parser_never_panics(text: String) {
             let _outcome = parse_size(&text);
         }
     }

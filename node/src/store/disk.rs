@@ -1,5 +1,5 @@
-//! What the store needs of a disk, so that tests can put one in its place that loses, tears and reorders what was not
-//! synced: files that are read and written at offsets, directories whose entries are synced apart, and the index.
+//! File system abstraction of the store: files, directories and the index. Tests substitute a disk that loses, tears
+//! and reorders unsynced writes.
 
 use std::{
     fmt,
@@ -14,78 +14,76 @@ use std::{
 
 use super::{
     StoreError,
-    health::Space,
-    index::{Index, packed::Packed, sled::SledIndex},
+    health::DiskSpace,
+    index::{Index, merge_tree::MergeTree, sled::SledIndex},
     read_only::ReadOnlyDisk,
 };
 
-/// The most that one write takes: bigger ones make `add` uneven (docs/dev/store.md).
+/// Maximum size of one write. Larger writes make the speed of `add` erratic (docs/dev/store.md).
 pub(super) const WRITE_BYTES: usize = 256 * 1024;
 
-/// Bytes after which the disk begins with what was written, while more comes: it would stand idle until the sync. Measured:
-/// 1 GiB in chunks of 1 MiB is in the store in 1.9 s instead of 2.3; with 256 KiB and 4 MiB too.
-const BEGIN_BYTES: u64 = 1024 * 1024;
+/// Bytes after which write-back starts, so that the disk is not idle until the sync. Measured: storing 1 GiB takes 1.9
+/// s instead of 2.3 s, also with 256 KiB or 4 MiB.
+const WRITEBACK_BYTES: u64 = 1024 * 1024;
 
-/// Bytes that are read ahead at once, and in all: the index of four million chunks (guess: more might push out of the
-/// cache of a small machine what is not looked at yet).
+/// Read-ahead size per call and in total. The total covers the index of four million chunks; more might evict unscanned
+/// pages from a small machine's cache (not measured).
 const READ_BYTES: usize = 1024 * 1024;
 const READ_AHEAD_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// A disk. What was made, renamed or removed in a directory survives a power cut once that directory was synced.
+/// A file system. Creations, renames and removals survive a power cut once their directory is synced.
 pub(super) trait Disk: fmt::Debug + Send + Sync {
-    /// Makes the file, or cuts it to nothing where there is one; only this user can read it.
+    /// Creates or truncates a file that only this user can read.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
-    /// Opens a file that is there, to be read and, where `writable`, written.
+    /// Opens an existing file for reading, and for writing if `writable`.
     fn open(&self, path: &Path, writable: bool) -> io::Result<Arc<dyn DiskFile>>;
-    /// The names in a directory, in no order.
-    fn names(&self, directory: &Path) -> io::Result<Vec<String>>;
-    /// Whether there is a file or a directory.
+    /// Lists the names in a directory, unordered.
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
+    /// Returns whether a file or directory exists at `path`.
     fn exists(&self, path: &Path) -> bool;
-    /// Moves a file or a directory within its directory; a file that has the name is replaced.
+    /// Renames a file or directory within its parent, replacing any file of that name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Makes a directory, if there is none; only this user can enter it.
+    /// Creates a directory that only this user can enter, unless it exists.
     fn make_directory(&self, path: &Path) -> io::Result<()>;
-    /// Removes a directory with all that is in it, if it is there.
+    /// Removes a directory recursively, if it exists.
     fn remove_directory(&self, path: &Path) -> io::Result<()>;
     /// Makes the entries of a directory survive a power cut.
     fn sync_directory(&self, directory: &Path) -> io::Result<()>;
-    /// What the file system of a directory says of itself.
-    fn space(&self, directory: &Path) -> io::Result<Space>;
-    /// Forgets what is cached of the index in a directory, if there is one, after a sync of it: what is read next is what
-    /// is on the disk.
-    fn forget(&self, directory: &Path) -> io::Result<()>;
-    /// Begins to read the index in a directory from its files' beginning to their end, so that what is asked of it soon is
-    /// cached: whoever looks through it asks in another order. It only makes that faster; failures show when they are met.
+    /// Returns the size, free space and mount mode of the directory's file system.
+    fn space(&self, directory: &Path) -> io::Result<DiskSpace>;
+    /// Syncs the index files in `directory` and evicts them from the page cache, so that later reads hit the disk.
+    fn drop_cache(&self, directory: &Path) -> io::Result<()>;
+    /// Starts reading the index files sequentially to warm the page cache, because a scan reads them in random order.
+    /// Errors are ignored.
     fn read_ahead(&self, _directory: &Path) {}
-    /// Opens the index in a directory, or makes it there.
-    fn index(&self, directory: &Path) -> Result<Arc<dyn Index>, StoreError>;
-    /// The same disk where it takes no writes: the data directory `root` can be opened on it, and stays as it is.
+    /// Opens or creates the index in `directory`.
+    fn open_index(&self, directory: &Path) -> Result<Arc<dyn Index>, StoreError>;
+    /// Returns a view of this disk on which the data directory `root` can be opened without modifying it.
     fn read_only(&self, root: &Path) -> io::Result<Arc<dyn Disk>>;
 }
 
 /// An open file.
 pub(super) trait DiskFile: fmt::Debug + Send + Sync {
-    /// Its bytes.
+    /// Returns the length in bytes.
     fn length(&self) -> io::Result<u64>;
-    /// Fills `bytes` from `offset` on; `UnexpectedEof` where there are fewer.
+    /// Fills `bytes` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()>;
-    /// The same where the system has all of it in memory; `WouldBlock` where the disk would have to be waited for, and where
-    /// nobody can say.
+    /// Like `read_at`, but fails with `WouldBlock` unless all bytes are known to be in the page cache.
     fn read_cached(&self, _bytes: &mut [u8], _offset: u64) -> io::Result<()> {
         Err(io::ErrorKind::WouldBlock.into())
     }
-    /// Writes all of `slices`, none of which is empty or over [`WRITE_BYTES`], from `offset` on.
+    /// Writes all `slices` at `offset`. No slice may be empty or longer than [`WRITE_BYTES`].
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
-    /// Cuts it off, or fills it up with zeros.
+    /// Truncates the file or extends it with zeros.
     fn set_length(&self, length: u64) -> io::Result<()>;
-    /// Returns when what was written, and the length, is on disk. After a failure nobody knows what is, and a later
-    /// success says nothing of it.
+    /// Makes the data and length durable. After a failure the state of the unsynced writes is unknown, even if a later
+    /// sync succeeds.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// The system's.
+/// The real file system.
 #[derive(Debug)]
 pub(super) struct SystemDisk;
 
@@ -99,8 +97,8 @@ impl Disk for SystemDisk {
         Ok(Arc::new(OpenOptions::new().read(true).write(writable).open(path)?))
     }
 
-    fn names(&self, directory: &Path) -> io::Result<Vec<String>> {
-        // A name that is not text is none of the store's.
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        // The store's own file names are always UTF-8.
         let names = fs::read_dir(directory)?.map(|found| found.map(|found| found.file_name().into_string().ok()));
         names.filter_map(Result::transpose).collect()
     }
@@ -129,22 +127,22 @@ impl Disk for SystemDisk {
         File::open(directory)?.sync_all()
     }
 
-    fn space(&self, directory: &Path) -> io::Result<Space> {
+    fn space(&self, directory: &Path) -> io::Result<DiskSpace> {
         let found = rustix::fs::statvfs(directory)?;
-        Ok(Space {
+        Ok(DiskSpace {
             free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
             total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
             read_only: found.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY),
         })
     }
 
-    fn forget(&self, directory: &Path) -> io::Result<()> {
+    fn drop_cache(&self, directory: &Path) -> io::Result<()> {
         for found in fs::read_dir(directory)? {
             let path = found?.path();
             if path.is_file() {
                 let file = OpenOptions::new().read(true).write(true).open(path)?;
                 file.sync_data()?;
-                // macOS has no such call; there the index is checked against its sum as the cache has it.
+                // macOS lacks this call, so there the checksum is verified against the cached index.
                 #[cfg(target_os = "linux")]
                 rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
             }
@@ -154,12 +152,12 @@ impl Disk for SystemDisk {
 
     fn read_ahead(&self, directory: &Path) {
         let directory = directory.to_owned();
-        // Where it cannot be started, or nothing be read, nothing is read ahead.
-        drop(thread::Builder::new().name("store-read-ahead".into()).spawn(move || read_all(&directory)));
+        // Read-ahead is best effort.
+        drop(thread::Builder::new().name("store-read-ahead".into()).spawn(move || warm_cache(&directory)));
     }
 
-    fn index(&self, directory: &Path) -> Result<Arc<dyn Index>, StoreError> {
-        Ok(Arc::new(Packed::open(Arc::new(SledIndex::open(directory)?))?))
+    fn open_index(&self, directory: &Path) -> Result<Arc<dyn Index>, StoreError> {
+        Ok(Arc::new(MergeTree::open(Arc::new(SledIndex::open(directory)?))?))
     }
 
     fn read_only(&self, root: &Path) -> io::Result<Arc<dyn Disk>> {
@@ -167,8 +165,8 @@ impl Disk for SystemDisk {
     }
 }
 
-/// Reads the files in a directory, and lets go of what it reads; what keeps it is the system's cache.
-fn read_all(directory: &Path) -> io::Result<()> {
+/// Reads the files in `directory` only to load them into the page cache.
+fn warm_cache(directory: &Path) -> io::Result<()> {
     let mut bytes = vec![0; READ_BYTES];
     let mut left = READ_AHEAD_BYTES;
     for found in fs::read_dir(directory)? {
@@ -187,14 +185,13 @@ fn read_all(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Has the system begin to write these bytes of a file to the disk, and waits for nothing. It only makes a sync faster: what
-/// fails shows there.
+/// Starts write-back of `range` without waiting, to speed up the next sync. That sync reports any error.
 #[cfg(target_os = "linux")]
-fn begin_to_write(file: &File, range: Range<u64>) {
+fn start_writeback(file: &File, range: Range<u64>) {
     use std::os::fd::AsRawFd as _;
 
     let [start, length] = [range.start, range.end - range.start].map(|bytes| i64::try_from(bytes).unwrap_or_default());
-    // SAFETY: it reads four numbers, and the file is open.
+    // SAFETY: the call takes only integers, and the file descriptor is open.
     #[allow(unsafe_code)]
     unsafe {
         libc::sync_file_range(file.as_raw_fd(), start, length, libc::SYNC_FILE_RANGE_WRITE);
@@ -202,21 +199,20 @@ fn begin_to_write(file: &File, range: Range<u64>) {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn begin_to_write(_file: &File, _range: Range<u64>) {}
+fn start_writeback(_file: &File, _range: Range<u64>) {}
 
-/// Has ext4 put these bytes of a file in their place before they are written, which costs it less than to find one for each
-/// block as it comes. The file gets no longer. Other file systems are left alone: btrfs would not compress what is written
-/// there. Here too, what fails shows later.
+/// Preallocates `range` on ext4 without extending the file, which is cheaper than allocating block by block. Other file
+/// systems are skipped: btrfs would not compress the range. The following write reports any error.
 #[cfg(target_os = "linux")]
 fn preallocate(file: &File, range: Range<u64>) {
     use rustix::fs::{FallocateFlags, fallocate, fstatfs};
 
     /// `EXT4_SUPER_MAGIC` (linux/magic.h).
     const EXT4: u32 = 0xEF53;
-    /// Fewer are not worth the call.
-    const LEAST_BYTES: u64 = 256 * 1024;
+    /// Smaller ranges are not worth the system call.
+    const MIN_BYTES: u64 = 256 * 1024;
     let bytes = range.end - range.start;
-    if bytes >= LEAST_BYTES && fstatfs(file).is_ok_and(|found| found.f_type as u32 == EXT4) {
+    if bytes >= MIN_BYTES && fstatfs(file).is_ok_and(|found| found.f_type as u32 == EXT4) {
         let _ = fallocate(file, FallocateFlags::KEEP_SIZE, range.start, bytes);
     }
 }
@@ -239,7 +235,7 @@ impl DiskFile for File {
         let into = &mut [io::IoSliceMut::new(bytes)];
         match rustix::io::preadv2(self, into, offset, rustix::io::ReadWriteFlags::NOWAIT) {
             Ok(read) if read == length => Ok(()),
-            // A part of it, or a file system that cannot tell.
+            // The range is only partly cached, or the file system does not support `NOWAIT`.
             _ => Err(io::ErrorKind::WouldBlock.into()),
         }
     }
@@ -260,8 +256,8 @@ impl DiskFile for File {
                 Ok(written) => {
                     offset += written as u64;
                     IoSlice::advance_slices(&mut slices, written);
-                    if offset - begun >= BEGIN_BYTES {
-                        begin_to_write(self, begun..offset);
+                    if offset - begun >= WRITEBACK_BYTES {
+                        start_writeback(self, begun..offset);
                         begun = offset;
                     }
                 }

@@ -1,19 +1,16 @@
-//! Overwriting what was removed: the bytes of a chunk that is not here any more must not stay in a segment for good.
+//! Overwrites removed chunks, so that their bytes do not stay readable on the disk.
 //!
-//! A compaction takes a segment once a quarter of it is dead, and with it what was removed. What is removed of a segment
-//! that stays mostly live, or of the one that is written to, would stay readable to whoever takes the disk. A pass over
-//! the store (`scrub.rs`) goes by every record anyway: it overwrites the payload of each chunk's record that the index
-//! does not have at that place. So the next pass that begins bounds how long it stays, and its pace what it costs: what
-//! is dead is read in each pass, and written once.
+//! Compaction only deletes sealed segments that are over a quarter dead. For the others, the scrub (`scrub.rs`)
+//! overwrites the payload of each chunk record that the index does not point to. Removed bytes are therefore gone after
+//! the next full pass. Dead payloads are read in every pass and written once.
 //!
-//! The index forgets a place only after the record that says so, the deletion or the copy made by a compaction, is
-//! synced: whoever reads the log again finds that record behind the one that was overwritten. An index is believed here
-//! as a compaction believes it. Headers stay, so that the log can be walked. What is written is a pattern and not zeros:
-//! a record that has it is known to be gone, while one whose bytes the disk lost is damaged, and its chunk comes back.
+//! This is safe because the index drops a location only after the deletion or the compacted copy is synced, so a replay
+//! always finds that later record. Like compaction, erasure trusts the index. Headers stay, so that the log remains
+//! readable. The filler is a pattern rather than zeros, to tell erased records from damaged ones, whose chunks are
+//! fetched again.
 //!
-//! Values of the log (the catalogue's entries) are not overwritten, and what is promised is the bytes in the files of
-//! segments: a damaged record that was set aside is a copy, and a file system that copies on write, or a flash disk, may
-//! keep old blocks that are in no file, as any may of a segment that a compaction removed.
+//! The guarantee covers only chunk payloads in segment files. It excludes values (publications), quarantined copies,
+//! old blocks on copy-on-write file systems or flash, and the freed blocks of deleted segments.
 
 use std::{
     io::{self, IoSlice},
@@ -23,31 +20,31 @@ use std::{
 
 use super::disk::{Disk, DiskFile, WRITE_BYTES};
 
-/// What a payload is overwritten with, again and again from its first byte on.
+/// Filler that is repeated from the first byte of an erased payload.
 const PATTERN: [u8; 8] = *b"p2pgone\n";
 
-/// Whether nothing is left of a payload that is not what its record says.
+/// Returns whether the payload is completely overwritten with the pattern.
 pub(super) fn is_erased(payload: &[u8]) -> bool {
     payload.chunks(PATTERN.len()).all(|part| PATTERN.starts_with(part))
 }
 
-/// Overwrites payloads of one segment. What fails is said once, and left to the next pass: reading goes on.
+/// Overwrites payloads in one segment. After an error it logs once and leaves the rest to the next pass.
 pub(super) struct Eraser<'a> {
     disk: &'a dyn Disk,
     path: &'a Path,
-    /// Opened to be written to when something is.
+    /// The segment, opened for writing on first use.
     file: Option<Arc<dyn DiskFile>>,
     failed: bool,
 }
 
 impl<'a> Eraser<'a> {
-    /// Of the segment in the file `path`.
+    /// Creates an eraser for the segment file at `path`.
     pub(super) fn new(disk: &'a dyn Disk, path: &'a Path) -> Self {
         Self { disk, path, file: None, failed: false }
     }
 
-    /// Overwrites the `length` bytes from `offset` on, a payload: at most 2 MiB; on disk after [`Self::finish`]. Gives
-    /// how many were overwritten.
+    /// Overwrites a payload of `length` bytes (at most 2 MiB) at `offset`, and returns the bytes written. Durable after
+    /// [`Self::finish`].
     pub(super) fn erase(&mut self, offset: u64, length: usize) -> u64 {
         if self.failed {
             return 0;
@@ -74,7 +71,7 @@ impl<'a> Eraser<'a> {
         }
     }
 
-    /// Returns when all that was overwritten is on disk.
+    /// Syncs the overwritten payloads.
     pub(super) fn finish(mut self) {
         if let Some(Err(error)) = self.file.take().map(|file| file.sync()) {
             self.fail(&error);
@@ -83,7 +80,7 @@ impl<'a> Eraser<'a> {
 
     fn fail(&mut self, error: &io::Error) {
         self.failed = true;
-        tracing::warn!(segment = %self.path.display(), %error, "what was removed could not be overwritten; the next pass tries again");
+        tracing::warn!(segment = %self.path.display(), %error, "cannot overwrite removed data; the next disk check tries again");
     }
 }
 
@@ -92,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_the_pattern_to_its_end_is_erased() {
+    fn only_a_fully_overwritten_payload_counts_as_erased() {
         let whole: Vec<u8> = PATTERN.iter().copied().cycle().take(30).collect();
         for length in 0..30 {
             assert!(is_erased(&whole[..length]), "{length}");

@@ -1,52 +1,52 @@
-//! Why the store did not do as it was asked.
+//! The store's error type.
 
 use std::sync::Arc;
 
-/// Why the store did not do as it was asked.
+/// Failure of a store operation.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// No room under the capacity, or on the disk.
+    /// The capacity is reached or the disk is full.
     #[error("{}", no_space(*needed, reason))]
     NoSpace {
-        /// How many were asked for; none where the index fails on a disk that is full, and something was to be read.
+        /// Bytes requested, or 0 if a read failed because the index failed on a full disk.
         needed: u64,
-        /// Whose limit it was.
+        /// The limit that was hit.
         reason: String,
     },
-    /// The file system of the data directory takes no writes.
+    /// The data directory's file system is read-only.
     #[error("the disk is read-only")]
     ReadOnly,
-    /// Another daemon has it open.
+    /// Another daemon has the data directory open.
     #[error("another daemon already runs on {0}")]
     Locked(std::path::PathBuf),
-    /// Made by a newer version.
+    /// A newer version created the data directory.
     #[error("the data directory has format {found}, and this version reads up to {known}")]
     TooNew {
-        /// Its format.
+        /// Format of the directory.
         found: u32,
-        /// What is known here.
+        /// Newest supported format.
         known: u32,
     },
-    /// The disk has too little room to convert the directory from an earlier format.
+    /// The disk has too little space to convert the directory from an earlier format.
     #[error("converting the data directory from format 1 needs {} MiB of free space, and its disk has {} MiB", needed.div_ceil(1 << 20), free >> 20)]
     NoSpaceToConvert {
-        /// Bytes that have to be free.
+        /// Free bytes required.
         needed: u64,
-        /// Bytes that are.
+        /// Free bytes available.
         free: u64,
     },
-    /// Made in a format that is not converted. Every format so far is.
-    #[error("the data directory has format {found}, which no version reads any more; this one makes format {known}")]
+    /// The directory's format can no longer be converted. No format is that old yet.
+    #[error("the data directory has format {found}, which is no longer supported; this version uses format {known}")]
     TooOld {
-        /// Its format.
+        /// Format of the directory.
         found: u32,
-        /// What is made here.
+        /// Format that this version writes.
         known: u32,
     },
-    /// The system failed.
+    /// An I/O operation failed.
     #[error("{doing}: {source}")]
     Io {
-        /// What was being done, on which file.
+        /// The operation and its file.
         doing: String,
         /// The system's error.
         source: Arc<std::io::Error>,

@@ -1,9 +1,9 @@
 //! Converts the store of a data directory from format 1 (protocol/SPEC.md, "Format 1").
 //!
-//! Each segment is rewritten beside itself, synced, and renamed over the old one. So the conversion needs disk space for
-//! one segment and memory for one chunk, and after an interruption each segment's header says whether it is done.
+//! Each segment is rewritten to a temporary file, synced, and renamed over the original. This needs disk space for one
+//! segment and memory for one chunk. After an interruption, each segment's header shows whether it is done.
 //!
-//! Publications have to be signed anew, which the store cannot do. They become records under [`PUBLICATIONS`].
+//! Publications must be re-signed, which the store cannot do. They become records under [`PUBLICATIONS`].
 
 mod reader;
 
@@ -19,36 +19,36 @@ use p2p_protocol::catalogue::{Publication, format_1};
 
 use self::reader::OldSegment;
 use super::{
-    MANY, StoreError,
+    PUBLICATION_PREFIX, StoreError,
     disk::{Disk, DiskFile, WRITE_BYTES},
     index::{Index as _, sled::SledIndex},
-    layout::{FORMAT, Layout},
-    log::{failed, full_or_failed},
-    record::{MAX_KEY_BYTES, MAX_VALUE_BYTES, Record, Salt},
-    segment::{self, SegmentHead},
+    layout::{FORMAT, StoreLayout},
+    log::{io_error, write_error},
+    record::{LogRecord, MAX_KEY_BYTES, MAX_VALUE_BYTES, SegmentSalt},
+    segment::{self, SegmentHeader},
 };
 
-/// Key prefix of the publications of format 1, until all are signed anew; the entry's key (32) and the version (8) follow.
+/// Key prefix of format 1 publications awaiting re-signing. The entry key (32 bytes) and version (8 bytes) follow.
 pub const PUBLICATIONS: &[u8] = b"format-1/publication/";
 /// Key prefix of the peers that the old index remembered; the peer id follows.
 pub const PEERS: &[u8] = b"format-1/peer/";
 /// An empty record that stays until the node has started once.
 pub const UNSTARTED: &[u8] = b"format-1/unstarted";
-/// The time of the conversion, in Unix milliseconds (8). No chunk is freed while this record exists.
+/// Key of the conversion time, in Unix milliseconds (8 bytes). No chunk is freed while this record exists.
 pub const CONVERTED: &[u8] = b"format-1/converted";
 
-/// The segment that is being written.
+/// Temporary file name of the segment being written.
 const PARTIAL: &str = "converting";
-/// Between two lines of progress in the log.
+/// Time between progress lines in the log.
 const PROGRESS_EVERY: Duration = Duration::from_secs(30);
 
-/// The key under [`PUBLICATIONS`] of this version of an entry.
+/// Returns the publication's key under [`PUBLICATIONS`].
 pub fn publication_key(publication: &Publication) -> Bytes {
     [PUBLICATIONS, &publication.key().0, &publication.version.to_be_bytes()].concat().into()
 }
 
 /// Converts the directory, or finishes a conversion that was interrupted. The new index is built when the store opens.
-pub(super) fn convert(disk: &dyn Disk, layout: &Layout, reserve_bytes: u64) -> Result<(), StoreError> {
+pub(super) fn convert(disk: &dyn Disk, layout: &StoreLayout, reserve_bytes: u64) -> Result<(), StoreError> {
     check_space(disk, &layout.segments, reserve_bytes)?;
     tracing::info!(
         "The data directory has format 1 and is converted to format {FORMAT}: all data is copied once and indexed again. \
@@ -60,50 +60,51 @@ pub(super) fn convert(disk: &dyn Disk, layout: &Layout, reserve_bytes: u64) -> R
     let mut last = NewSegment::create(disk, &layout.segments, next)?;
     if disk.exists(&index) {
         match copy_from_index(&index, &mut last) {
-            // Format 1 took these for a cache too: peers are met again, and publish their own entries again.
+            // The data was only a cache: peers are rediscovered and publish their entries again.
             Err(StoreError::Index(reason)) => tracing::warn!(%reason, "the index of format 1 cannot be read"),
             other => other?,
         }
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    last.append(&Record::Value(CONVERTED.into(), now.to_be_bytes().to_vec().into()))?;
-    last.append(&Record::Value(UNSTARTED.into(), Bytes::new()))?;
+    last.append(&LogRecord::Value(CONVERTED.into(), now.to_be_bytes().to_vec().into()))?;
+    last.append(&LogRecord::Value(UNSTARTED.into(), Bytes::new()))?;
     last.finish()?;
     let discard = || {
         disk.remove_directory(&discarded)?;
-        // Renamed first, so that half an index is never opened.
+        // The rename ensures that a half-deleted index is never opened.
         if disk.exists(&index) {
             disk.rename(&index, &discarded)?;
         }
         disk.sync_directory(&layout.root)?;
         disk.remove_directory(&discarded)
     };
-    discard().map_err(|e| failed("removing", &index, e))?;
+    discard().map_err(|e| io_error("removing", &index, e))?;
     layout.mark_converted()
 }
 
-/// Fails unless the largest segment fits on the disk once more, beside the store's reserve.
+/// Fails unless the disk has space for a copy of the largest segment plus the store's reserve.
 fn check_space(disk: &dyn Disk, directory: &Path, reserve_bytes: u64) -> Result<(), StoreError> {
     let partial = directory.join(PARTIAL);
     if disk.exists(&partial) {
-        disk.remove(&partial).map_err(|e| failed("removing", &partial, e))?;
+        disk.remove(&partial).map_err(|e| io_error("removing", &partial, e))?;
     }
     let mut needed = reserve_bytes;
-    for number in numbers(disk, directory)? {
+    for number in segment_numbers(disk, directory)? {
         let path = segment::path(directory, number);
-        let length = disk.open(&path, false).and_then(|file| file.length()).map_err(|e| failed("reading", &path, e))?;
+        let length =
+            disk.open(&path, false).and_then(|file| file.length()).map_err(|e| io_error("reading", &path, e))?;
         needed = needed.max(reserve_bytes + length);
     }
-    let free = disk.space(directory).map_err(|e| failed("reading", directory, e))?.free_bytes;
+    let free = disk.space(directory).map_err(|e| io_error("reading", directory, e))?.free_bytes;
     if free < needed {
         return Err(StoreError::NoSpaceToConvert { needed, free });
     }
     Ok(())
 }
 
-/// The numbers of the segments, ascending.
-fn numbers(disk: &dyn Disk, directory: &Path) -> Result<Vec<u32>, StoreError> {
-    let names = disk.names(directory).map_err(|e| failed("listing", directory, e))?;
+/// Returns the segment numbers in ascending order.
+fn segment_numbers(disk: &dyn Disk, directory: &Path) -> Result<Vec<u32>, StoreError> {
+    let names = disk.list(directory).map_err(|e| io_error("listing", directory, e))?;
     let mut numbers: Vec<u32> = names.iter().filter_map(|name| segment::number(name, ".seg")).collect();
     numbers.sort_unstable();
     Ok(numbers)
@@ -111,7 +112,7 @@ fn numbers(disk: &dyn Disk, directory: &Path) -> Result<Vec<u32>, StoreError> {
 
 /// Converts the segments that are still of format 1, and returns the next free number.
 pub(super) fn convert_segments(disk: &dyn Disk, directory: &Path) -> Result<u32, StoreError> {
-    let numbers = numbers(disk, directory)?;
+    let numbers = segment_numbers(disk, directory)?;
     let mut logged = Instant::now();
     for (done, number) in numbers.iter().enumerate() {
         if logged.elapsed() >= PROGRESS_EVERY {
@@ -125,26 +126,26 @@ pub(super) fn convert_segments(disk: &dyn Disk, directory: &Path) -> Result<u32,
 
 fn convert_segment(disk: &dyn Disk, directory: &Path, number: u32) -> Result<(), StoreError> {
     let path = segment::path(directory, number);
-    let reading = |error| failed("reading", &path, error);
+    let reading = |error| io_error("reading", &path, error);
     let file = disk.open(&path, false).map_err(reading)?;
     let Some(mut old) = OldSegment::open(&*file, number).map_err(reading)? else {
-        if !disk.exists(&segment::side_path(directory, number)) {
-            // Not converted either. Under its own name a compaction could take it for empty.
+        if !disk.exists(&segment::sidecar_path(directory, number)) {
+            // The segment has neither format. Unless renamed, compaction could mistake it for empty.
             let aside = path.with_extension("unreadable");
-            tracing::warn!(file = %aside.display(), "the header of a segment is damaged; the segment is set aside");
-            disk.rename(&path, &aside).map_err(|e| failed("moving", &path, e))?;
+            tracing::warn!(file = %aside.display(), "moving a data file aside because its header is damaged");
+            disk.rename(&path, &aside).map_err(|e| io_error("moving", &path, e))?;
         }
         return Ok(());
     };
     let mut new = NewSegment::create(disk, directory, number)?;
     while let Some(record) = old.next_record().map_err(reading)? {
         match record {
-            Record::Value(key, value) if key.starts_with(MANY) => new.append_publication(&value)?,
+            LogRecord::Value(key, value) if key.starts_with(PUBLICATION_PREFIX) => new.append_publication(&value)?,
             record => new.append(&record)?,
         }
     }
     if old.damaged_bytes > 0 {
-        tracing::warn!(segment = %path.display(), bytes = old.damaged_bytes, "damaged parts of a segment are left out");
+        tracing::warn!(segment = %path.display(), bytes = old.damaged_bytes, "skipped damaged parts of a data file");
     }
     new.finish()
 }
@@ -159,50 +160,50 @@ fn copy_from_index(directory: &Path, into: &mut NewSegment<'_>) -> Result<(), St
         if key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
             return Ok(());
         }
-        into.append(&Record::Value(key.into(), Bytes::copy_from_slice(value)))
+        into.append(&LogRecord::Value(key.into(), Bytes::copy_from_slice(value)))
     })?;
     index.walk(b"\x06\x09catalogue", b"\x06\x09cataloguf", &mut |_, value| into.append_publication(value))
 }
 
-/// A segment that gets its name once it is complete and on disk.
+/// A converted segment, which gets its final name once it is complete and synced.
 struct NewSegment<'a> {
     disk: &'a dyn Disk,
     directory: &'a Path,
     number: u32,
-    salt: Salt,
+    salt: SegmentSalt,
     partial: PathBuf,
     file: Arc<dyn DiskFile>,
     written: u64,
-    /// Not written yet: less than [`WRITE_BYTES`] and one record.
+    /// Unwritten bytes: fewer than [`WRITE_BYTES`] plus one record.
     buffer: Vec<u8>,
 }
 
 impl<'a> NewSegment<'a> {
     fn create(disk: &'a dyn Disk, directory: &'a Path, number: u32) -> Result<Self, StoreError> {
-        let (partial, salt) = (directory.join(PARTIAL), Salt(rand::random()));
+        let (partial, salt) = (directory.join(PARTIAL), SegmentSalt(rand::random()));
         // An interrupted run may have left its last rename unsynced, and the name is used again now.
         let file = disk.sync_directory(directory).and_then(|()| disk.create(&partial));
-        let file = file.map_err(|e| full_or_failed(0, "making", &partial, e))?;
-        let buffer = SegmentHead { salt, end: 0 }.encode(number);
+        let file = file.map_err(|e| write_error(0, "creating", &partial, e))?;
+        let buffer = SegmentHeader { salt, end: 0 }.encode(number);
         Ok(Self { disk, directory, number, salt, partial, file, written: 0, buffer })
     }
 
-    fn append(&mut self, record: &Record) -> Result<(), StoreError> {
-        record.encode_head(self.salt, self.written + self.buffer.len() as u64, &mut self.buffer);
+    fn append(&mut self, record: &LogRecord) -> Result<(), StoreError> {
+        record.encode_header(self.salt, self.written + self.buffer.len() as u64, &mut self.buffer);
         record.body().iter().for_each(|part| self.buffer.extend_from_slice(part));
         if self.buffer.len() >= WRITE_BYTES {
-            self.flush().map_err(|e| full_or_failed(0, "writing", &self.partial, e))?;
+            self.flush().map_err(|e| write_error(0, "writing", &self.partial, e))?;
         }
         Ok(())
     }
 
-    /// Gives each version a key of its own. Format 1 had one for all, but its log still holds the earlier values.
+    /// Appends a publication under a per-version key. Format 1 used one key, but its log still has older versions.
     fn append_publication(&mut self, signed_bytes: &[u8]) -> Result<(), StoreError> {
         let Some(publication) = format_1::decode(signed_bytes) else {
-            tracing::warn!("a publication of format 1 cannot be read; it is left out");
+            tracing::warn!("skipping an unreadable catalogue entry of format 1");
             return Ok(());
         };
-        self.append(&Record::Value(publication_key(&publication), Bytes::copy_from_slice(signed_bytes)))
+        self.append(&LogRecord::Value(publication_key(&publication), Bytes::copy_from_slice(signed_bytes)))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -218,19 +219,23 @@ impl<'a> NewSegment<'a> {
         let mut replace = || {
             self.flush()?;
             self.file.sync()?;
-            SegmentHead { salt: self.salt, end: self.written }.write_side(self.disk, self.directory, self.number)?;
+            SegmentHeader { salt: self.salt, end: self.written }.write_sidecar(
+                self.disk,
+                self.directory,
+                self.number,
+            )?;
             self.disk.sync_directory(self.directory)?;
             self.disk.rename(&self.partial, &path)?;
             self.disk.sync_directory(self.directory)
         };
-        replace().map_err(|e| full_or_failed(0, "writing", &path, e))
+        replace().map_err(|e| write_error(0, "writing", &path, e))
     }
 }
 
-/// Gives the disk its space back after a failure.
+/// Deletes the temporary file after a failure.
 impl Drop for NewSegment<'_> {
     fn drop(&mut self) {
-        // A finished segment has another name by now. The next start removes what is left.
+        // A finished segment is already renamed. The next start removes any leftover.
         let _ = self.disk.remove(&self.partial);
     }
 }

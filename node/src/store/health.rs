@@ -1,5 +1,5 @@
-//! The health of the disk that holds the store: a small state machine, fed with what reads, writes and looks at the file
-//! system meet. `status`, `/health/ready`, the metrics and the greeting to peers all read its one answer.
+//! Tracks disk health from the results of reads, writes and file system checks. It is the single source for `status`,
+//! `/health/ready`, the metrics and the greeting to peers.
 
 use std::{
     io,
@@ -12,55 +12,55 @@ use serde::{Deserialize, Serialize};
 use super::StoreError;
 
 /// How long after an I/O error the disk still counts as failing.
-const RECENT: Duration = Duration::from_secs(60 * 60);
-/// A write that takes longer is a failure: disks that die retry for minutes. (A guess: a busy one takes a few seconds.)
-const STUCK: Duration = Duration::from_secs(30);
-/// Without a write for so long, one is tried, so that an idle node notices within a minute.
-const QUIET: Duration = Duration::from_secs(40);
-/// Free bytes under which even the index has no room: it writes half a MiB at once, and a few more when it is opened.
+const ERROR_WINDOW: Duration = Duration::from_secs(60 * 60);
+/// A slower write counts as a failure. Dying disks retry for minutes; busy ones should need only seconds.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Idle time after which a probe write is made, so that an idle node notices a fault within a minute.
+const PROBE_INTERVAL: Duration = Duration::from_secs(40);
+/// Free space that the index needs. It writes 512 KiB at a time, and a few MiB when opened.
 const INDEX_BYTES: u64 = 16 * 1024 * 1024;
 
-/// How a disk is.
+/// Health of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskState {
-    /// It reads and writes.
+    /// Reads and writes work.
     #[default]
     Ok,
-    /// Its file system takes no writes.
+    /// The file system is read-only.
     ReadOnly,
-    /// It gave I/O errors lately, or does not answer.
+    /// The disk returned I/O errors recently, or is unresponsive.
     Failing,
-    /// It has no room left for chunks.
+    /// The disk has no space for more chunks.
     Full,
 }
 
-/// What is said of the disk.
+/// Health and space of the store's disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct DiskStatus {
-    /// How it is.
+    /// Overall health.
     pub state: DiskState,
-    /// Whether new chunks can be written to it.
+    /// Whether new chunks can be written.
     pub writable: bool,
-    /// What the system said, where it is failing.
+    /// Error text, if the disk is failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Bytes free for this user.
     pub free_bytes: u64,
-    /// Bytes of its file system.
+    /// Size of the file system in bytes.
     pub total_bytes: u64,
     /// I/O errors since the start.
     pub errors: u64,
 }
 
 impl DiskStatus {
-    /// A disk that is never full and never fails: memory.
+    /// Returns the status of an in-memory store, which is never full or failing.
     pub(super) fn memory() -> Self {
         Self { writable: true, ..Self::default() }
     }
 
-    /// In words, such as "the disk is read-only"; `None`: it is well.
-    pub fn complaint(&self) -> Option<String> {
+    /// Describes the fault, such as "the disk is read-only". Returns `None` for a healthy disk.
+    pub fn problem(&self) -> Option<String> {
         let what = match self.state {
             DiskState::Ok => return None,
             DiskState::ReadOnly => "the disk is read-only",
@@ -71,28 +71,28 @@ impl DiskStatus {
     }
 }
 
-/// What a file system says of itself.
+/// Size, free space and mount mode of a file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Space {
+pub(super) struct DiskSpace {
     /// Bytes free for this user.
     pub(super) free_bytes: u64,
-    /// All bytes.
+    /// Total size in bytes.
     pub(super) total_bytes: u64,
-    /// It is mounted read-only.
+    /// Whether the file system is mounted read-only.
     pub(super) read_only: bool,
 }
 
-/// Why nothing can be written.
+/// A condition that prevents all writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Blocked {
+pub(super) enum WriteFault {
     ReadOnly,
     Full,
     Failing(String),
 }
 
-impl Blocked {
-    /// What an error of the system says of the disk; `None`: nothing.
-    pub(super) fn by(error: &io::Error) -> Option<Self> {
+impl WriteFault {
+    /// Classifies an I/O error. Returns `None` if it does not indicate a disk fault.
+    pub(super) fn from_io(error: &io::Error) -> Option<Self> {
         use rustix::io::Errno;
 
         match error.kind() {
@@ -109,17 +109,17 @@ impl Blocked {
         Some(Self::Failing(error.to_string()))
     }
 
-    /// The same of an error of the store. No room for a chunk says nothing: a small one may fit.
-    pub(super) fn of(error: &StoreError) -> Option<Self> {
+    /// Classifies a store error. `NoSpace` is no fault, because a smaller chunk may still fit.
+    pub(super) fn from_store_error(error: &StoreError) -> Option<Self> {
         match error {
-            StoreError::Io { source, .. } => Self::by(source),
+            StoreError::Io { source, .. } => Self::from_io(source),
             StoreError::ReadOnly => Some(Self::ReadOnly),
             _ => None,
         }
     }
 
-    /// What those are told who want to write `needed` bytes.
-    pub(super) fn refusal(&self, needed: u64) -> StoreError {
+    /// Returns the error for a refused write of `needed` bytes.
+    pub(super) fn to_error(&self, needed: u64) -> StoreError {
         match self {
             Self::ReadOnly => StoreError::ReadOnly,
             Self::Full => StoreError::NoSpace { needed, reason: "the disk is full".into() },
@@ -131,103 +131,103 @@ impl Blocked {
     }
 }
 
-/// See the module's text.
+/// State machine that derives the disk's status from observed results.
 #[derive(Debug)]
 pub(super) struct DiskHealth {
-    /// Bytes that chunks leave free.
+    /// Disk space that chunks may not use.
     reserve_bytes: u64,
-    space: Space,
-    /// Why the last write failed; `None`: it succeeded.
-    blocked: Option<Blocked>,
-    /// I/O errors since the start, and the last one.
+    space: DiskSpace,
+    /// Why the last write failed, or `None` if it succeeded.
+    fault: Option<WriteFault>,
+    /// Number of I/O errors since the start.
     errors: u64,
     last_error: Option<(Instant, String)>,
-    /// When the write began that is under way.
+    /// Start time of the write in progress.
     writing: Option<Instant>,
-    /// When the last one succeeded.
-    wrote: Instant,
+    /// Time of the last successful write.
+    last_write: Instant,
 }
 
 impl DiskHealth {
-    /// Of a disk that is taken for well until it is looked at.
+    /// Creates a tracker that assumes a healthy disk until the first check.
     pub(super) fn new(now: Instant, reserve_bytes: u64) -> Self {
-        let space = Space { free_bytes: u64::MAX, total_bytes: u64::MAX, read_only: false };
-        Self { reserve_bytes, space, blocked: None, errors: 0, last_error: None, writing: None, wrote: now }
+        let space = DiskSpace { free_bytes: u64::MAX, total_bytes: u64::MAX, read_only: false };
+        Self { reserve_bytes, space, fault: None, errors: 0, last_error: None, writing: None, last_write: now }
     }
 
-    /// The file system says this of itself.
-    pub(super) fn looked(&mut self, space: Space) {
+    /// Records the result of a file system check.
+    pub(super) fn update_space(&mut self, space: DiskSpace) {
         self.space = space;
         if space.read_only {
-            self.blocked = Some(Blocked::ReadOnly);
+            self.fault = Some(WriteFault::ReadOnly);
         } else if space.free_bytes < INDEX_BYTES.min(self.reserve_bytes) {
-            self.blocked = Some(Blocked::Full);
+            self.fault = Some(WriteFault::Full);
         }
     }
 
-    /// A write begins.
-    pub(super) fn began(&mut self, now: Instant) {
+    /// Records the start of a write.
+    pub(super) fn on_write_start(&mut self, now: Instant) {
         self.writing = Some(now);
     }
 
-    /// It is on disk.
-    pub(super) fn wrote(&mut self, now: Instant) {
-        (self.writing, self.blocked, self.wrote) = (None, None, now);
+    /// Records that a write reached the disk.
+    pub(super) fn on_synced(&mut self, now: Instant) {
+        (self.writing, self.fault, self.last_write) = (None, None, now);
     }
 
-    /// A write ended without having been on disk: there was nothing to write, or it failed, for this reason if that was the
-    /// disk's.
-    pub(super) fn ended(&mut self, now: Instant, blocked: Option<Blocked>) {
+    /// Records the end of a write that may have been empty or failed. `fault` is set if the disk caused a failure.
+    pub(super) fn on_write_end(&mut self, now: Instant, fault: Option<WriteFault>) {
         self.writing = None;
-        if let Some(Blocked::Failing(reason)) = &blocked {
-            self.erred(now, reason.clone());
+        if let Some(WriteFault::Failing(reason)) = &fault {
+            self.on_io_error(now, reason.clone());
         }
-        self.blocked = blocked.or(self.blocked.take());
+        self.fault = fault.or(self.fault.take());
     }
 
-    /// A read met an I/O error.
-    pub(super) fn erred(&mut self, now: Instant, reason: String) {
+    /// Records an I/O error.
+    pub(super) fn on_io_error(&mut self, now: Instant, reason: String) {
         self.errors += 1;
         self.last_error = Some((now, reason));
     }
 
-    /// Whether a write is to be tried, to learn how the disk is: one that was blocked may take writes again, and one that
-    /// nobody wrote to may not any more. `doubtful`: something failed, and did not say why.
-    pub(super) fn wants_trial(&self, now: Instant, doubtful: bool) -> bool {
-        let hopeless = self.space.read_only || self.space.free_bytes < INDEX_BYTES.min(self.reserve_bytes);
-        !hopeless && (doubtful || self.blocked.is_some() || now.saturating_duration_since(self.wrote) >= QUIET)
+    /// Returns whether a probe write is due: a faulty disk may have recovered, and an idle one may have failed.
+    /// `suspect` means that an operation failed for an unknown reason.
+    pub(super) fn needs_probe(&self, now: Instant, suspect: bool) -> bool {
+        let unwritable = self.space.read_only || self.space.free_bytes < INDEX_BYTES.min(self.reserve_bytes);
+        !unwritable
+            && (suspect || self.fault.is_some() || now.saturating_duration_since(self.last_write) >= PROBE_INTERVAL)
     }
 
-    /// Whether a write may succeed now.
-    pub(super) fn takes_writes(&self, now: Instant) -> bool {
-        self.blocked.is_none() && self.stuck(now).is_none()
+    /// Returns whether a write may succeed now.
+    pub(super) fn is_writable(&self, now: Instant) -> bool {
+        self.fault.is_none() && self.stalled_for(now).is_none()
     }
 
-    /// How long a write has been under way that takes too long.
-    fn stuck(&self, now: Instant) -> Option<Duration> {
-        self.writing.map(|began| now.saturating_duration_since(began)).filter(|time| *time >= STUCK)
+    /// Returns the age of the current write if it has timed out.
+    fn stalled_for(&self, now: Instant) -> Option<Duration> {
+        self.writing.map(|began| now.saturating_duration_since(began)).filter(|time| *time >= WRITE_TIMEOUT)
     }
 
-    /// Why nothing can be written.
-    pub(super) fn blocked(&self) -> Option<&Blocked> {
-        self.blocked.as_ref()
+    /// Returns the fault that prevents writes, if any.
+    pub(super) fn fault(&self) -> Option<&WriteFault> {
+        self.fault.as_ref()
     }
 
-    /// How the disk is now.
+    /// Returns the disk's status at `now`.
     pub(super) fn status(&self, now: Instant) -> DiskStatus {
-        let recent = self.last_error.as_ref().filter(|(at, _)| now.saturating_duration_since(*at) < RECENT);
-        let (state, writable, reason) = match (&self.blocked, self.stuck(now), recent) {
-            (Some(Blocked::ReadOnly), ..) => (DiskState::ReadOnly, false, None),
-            (Some(Blocked::Full), ..) => (DiskState::Full, false, None),
-            (Some(Blocked::Failing(reason)), ..) => (DiskState::Failing, false, Some(reason.clone())),
+        let recent = self.last_error.as_ref().filter(|(at, _)| now.saturating_duration_since(*at) < ERROR_WINDOW);
+        let (state, writable, reason) = match (&self.fault, self.stalled_for(now), recent) {
+            (Some(WriteFault::ReadOnly), ..) => (DiskState::ReadOnly, false, None),
+            (Some(WriteFault::Full), ..) => (DiskState::Full, false, None),
+            (Some(WriteFault::Failing(reason)), ..) => (DiskState::Failing, false, Some(reason.clone())),
             (None, Some(time), _) => {
-                (DiskState::Failing, false, Some(format!("a write has not ended for {} s", time.as_secs())))
+                (DiskState::Failing, false, Some(format!("a write has been stuck for {} s", time.as_secs())))
             }
             (None, None, _) if self.space.free_bytes < self.reserve_bytes => (DiskState::Full, false, None),
             (None, None, Some((_, reason))) => (DiskState::Failing, true, Some(reason.clone())),
             (None, None, None) => (DiskState::Ok, true, None),
         };
-        let Space { free_bytes, total_bytes, .. } = self.space;
+        let DiskSpace { free_bytes, total_bytes, .. } = self.space;
         DiskStatus { state, writable, reason, free_bytes, total_bytes, errors: self.errors }
     }
 }
@@ -238,84 +238,83 @@ mod tests {
 
     const RESERVE: u64 = 64 << 20;
 
-    fn roomy(free_bytes: u64) -> Space {
-        Space { free_bytes, total_bytes: 1 << 40, read_only: false }
+    fn with_free(free_bytes: u64) -> DiskSpace {
+        DiskSpace { free_bytes, total_bytes: 1 << 40, read_only: false }
     }
 
-    /// The error that the system gives by this number.
-    fn system(errno: rustix::io::Errno) -> io::Error {
+    fn os_error(errno: rustix::io::Errno) -> io::Error {
         io::Error::from_raw_os_error(errno.raw_os_error())
     }
 
     #[test]
-    fn each_fault_has_its_state_and_passes_with_the_next_write() {
+    fn each_fault_sets_its_state_until_a_write_succeeds() {
         use rustix::io::Errno;
 
         let now = Instant::now();
-        for (errno, state, complaint) in [
+        for (errno, state, problem) in [
             (Errno::ROFS, DiskState::ReadOnly, "the disk is read-only"),
             (Errno::NOSPC, DiskState::Full, "the disk is full"),
             (Errno::DQUOT, DiskState::Full, "the disk is full"),
             (Errno::IO, DiskState::Failing, "the disk is failing (Input/output error (os error 5))"),
         ] {
             let mut health = DiskHealth::new(now, RESERVE);
-            health.looked(roomy(1 << 30));
-            assert_eq!(health.status(now).complaint(), None);
-            health.ended(now, Blocked::by(&system(errno)));
+            health.update_space(with_free(1 << 30));
+            assert_eq!(health.status(now).problem(), None);
+            health.on_write_end(now, WriteFault::from_io(&os_error(errno)));
             let status = health.status(now);
             assert_eq!((status.state, status.writable), (state, false));
-            assert_eq!(status.complaint().as_deref(), Some(complaint));
-            assert!(health.wants_trial(now, false), "it may pass");
-            // What says nothing of the disk changes nothing.
-            health.ended(now, Blocked::by(&system(Errno::NOENT)));
+            assert_eq!(status.problem().as_deref(), Some(problem));
+            assert!(health.needs_probe(now, false), "the fault may be temporary");
+            // An error unrelated to the disk changes nothing.
+            health.on_write_end(now, WriteFault::from_io(&os_error(Errno::NOENT)));
             assert_eq!(health.status(now), status);
-            health.wrote(now);
+            health.on_synced(now);
             assert!(health.status(now).writable);
         }
     }
 
     #[test]
-    fn what_the_file_system_says_of_itself_needs_no_write() {
+    fn read_only_and_full_disks_are_detected_without_a_write() {
         let now = Instant::now();
         let mut health = DiskHealth::new(now, RESERVE);
-        health.looked(Space { read_only: true, ..roomy(1 << 30) });
+        health.update_space(DiskSpace { read_only: true, ..with_free(1 << 30) });
         assert_eq!(health.status(now).state, DiskState::ReadOnly);
-        assert!(!health.wants_trial(now, false), "it would fail");
-        health.looked(roomy(1 << 30));
-        assert!(health.wants_trial(now, false) && !health.status(now).writable, "it is believed when a write succeeds");
-        health.wrote(now);
-        // The index has room yet, and chunks have none.
-        health.looked(roomy(RESERVE - 1));
-        assert_eq!((health.status(now).state, health.blocked()), (DiskState::Full, None));
-        health.looked(roomy(0));
-        assert_eq!((health.status(now).state, health.blocked()), (DiskState::Full, Some(&Blocked::Full)));
-        health.looked(roomy(RESERVE));
-        health.wrote(now);
+        assert!(!health.needs_probe(now, false), "a probe would fail");
+        health.update_space(with_free(1 << 30));
+        assert!(health.needs_probe(now, false) && !health.status(now).writable, "only a write proves recovery");
+        health.on_synced(now);
+        // The index still has space, but chunks do not.
+        health.update_space(with_free(RESERVE - 1));
+        assert_eq!((health.status(now).state, health.fault()), (DiskState::Full, None));
+        health.update_space(with_free(0));
+        assert_eq!((health.status(now).state, health.fault()), (DiskState::Full, Some(&WriteFault::Full)));
+        health.update_space(with_free(RESERVE));
+        health.on_synced(now);
         assert_eq!(health.status(now).state, DiskState::Ok);
     }
 
     #[test]
-    fn a_disk_that_erred_or_does_not_answer_is_failing() {
+    fn io_error_or_stalled_write_marks_the_disk_as_failing() {
         let now = Instant::now();
         let mut health = DiskHealth::new(now, RESERVE);
-        health.erred(now, "bad sector".to_owned());
+        health.on_io_error(now, "bad sector".to_owned());
         let status = health.status(now);
         assert_eq!((status.state, status.writable, status.errors), (DiskState::Failing, true, 1));
-        assert_eq!(health.status(now + RECENT).state, DiskState::Ok, "long ago");
-        health.began(now + RECENT);
-        assert_eq!(health.status(now + RECENT).state, DiskState::Ok);
-        let status = health.status(now + RECENT + STUCK);
-        assert_eq!(status.complaint().as_deref(), Some("the disk is failing (a write has not ended for 30 s)"));
-        health.wrote(now + RECENT + STUCK);
-        assert_eq!(health.status(now + RECENT + STUCK).state, DiskState::Ok);
+        assert_eq!(health.status(now + ERROR_WINDOW).state, DiskState::Ok, "long ago");
+        health.on_write_start(now + ERROR_WINDOW);
+        assert_eq!(health.status(now + ERROR_WINDOW).state, DiskState::Ok);
+        let status = health.status(now + ERROR_WINDOW + WRITE_TIMEOUT);
+        assert_eq!(status.problem().as_deref(), Some("the disk is failing (a write has been stuck for 30 s)"));
+        health.on_synced(now + ERROR_WINDOW + WRITE_TIMEOUT);
+        assert_eq!(health.status(now + ERROR_WINDOW + WRITE_TIMEOUT).state, DiskState::Ok);
     }
 
     #[test]
-    fn a_disk_that_nobody_writes_to_is_tried_within_a_minute() {
+    fn idle_disk_is_probed_within_a_minute() {
         let now = Instant::now();
         let mut health = DiskHealth::new(now, RESERVE);
-        assert!(!health.wants_trial(now, false) && health.wants_trial(now + QUIET, false));
-        health.wrote(now + QUIET);
-        assert!(!health.wants_trial(now + QUIET, false));
+        assert!(!health.needs_probe(now, false) && health.needs_probe(now + PROBE_INTERVAL, false));
+        health.on_synced(now + PROBE_INTERVAL);
+        assert!(!health.needs_probe(now + PROBE_INTERVAL, false));
     }
 }

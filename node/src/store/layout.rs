@@ -1,4 +1,4 @@
-//! The data directory: what is in it, its lock, its format version.
+//! Layout, lock and format version of the data directory.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -10,77 +10,76 @@ use std::{
 use super::{
     StoreError,
     disk::{Disk as _, SystemDisk},
-    health::Blocked,
-    log::failed,
+    health::WriteFault,
+    log::io_error,
 };
 
 /// The format that this version writes. Each format has a fixture in `tests/fixtures`.
 pub const FORMAT: u32 = 2;
-/// What the file `format` says while segments of both formats exist. It is no number, so that versions that cannot finish
-/// the conversion refuse the directory.
+/// Content of the `format` file during conversion. It is not a number, so versions that cannot finish the conversion
+/// refuse the directory.
 const CONVERTING: &str = "1 to 2";
 
-/// The paths, and the lock that is held while this lives.
+/// Paths of the data directory. Holds the directory's lock until dropped.
 #[derive(Debug)]
-pub(super) struct Layout {
+pub(super) struct StoreLayout {
     pub(super) root: PathBuf,
     pub(super) segments: PathBuf,
-    /// All or a part of the directory had format 1 when it was opened.
+    /// Whether any part of the directory had format 1 when it was opened.
     pub(super) is_format_1: bool,
     lock: File,
 }
 
-/// The lock is of the open file, which a process that is being started by another thread shares for a moment: closing it
-/// here would not be the end of it.
-impl Drop for Layout {
+/// Unlocks explicitly. Closing is not enough, because a child forked by another thread briefly shares the file.
+impl Drop for StoreLayout {
     fn drop(&mut self) {
-        // If that fails, it ends with the file.
+        // If this fails, closing the file releases the lock.
         let _ = self.lock.unlock();
     }
 }
 
-impl Layout {
-    /// Takes the lock, checks the format, makes what is missing.
+impl StoreLayout {
+    /// Takes the lock, checks the format and creates missing directories.
     pub(super) fn open(root: &Path) -> Result<Self, StoreError> {
         make_directory(root)?;
         let lock_path = root.join("lock");
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        // One that is there can be locked where nothing can be written.
+        // An existing lock file can be locked even on a read-only disk.
         let opened = options.open(&lock_path).or_else(|error| File::open(&lock_path).map_err(|_| error));
-        let lock = opened.map_err(|e| failed("opening", &lock_path, e))?;
+        let lock = opened.map_err(|e| io_error("opening", &lock_path, e))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(StoreError::Locked(root.to_owned())),
-            Err(TryLockError::Error(error)) => return Err(failed("locking", &lock_path, error)),
+            Err(TryLockError::Error(error)) => return Err(io_error("locking", &lock_path, error)),
         }
         let is_format_1 = read_format(root)? == 1;
         let layout = Self { root: root.to_owned(), segments: root.join("segments"), is_format_1, lock };
-        match layout.tidy() {
-            // A disk that takes no writes can be read all the same.
-            Err(error) if is_disks(&error) && layout.segments.is_dir() => {
-                tracing::debug!(%error, "the data directory stays as it was left");
+        match layout.prepare() {
+            // An unwritable disk can still serve reads.
+            Err(error) if is_disk_fault(&error) && layout.segments.is_dir() => {
+                tracing::debug!(%error, "cannot clean up the data directory");
                 Ok(layout)
             }
             tidied => tidied.map(|()| layout),
         }
     }
 
-    /// Notes that the conversion from format 1 has begun.
+    /// Records that the conversion from format 1 has started.
     pub(super) fn mark_converting(&self) -> Result<(), StoreError> {
         replace(&self.root, "format", &format!("{CONVERTING}\n"))
     }
 
-    /// Notes that it is complete.
+    /// Records that the conversion is complete.
     pub(super) fn mark_converted(&self) -> Result<(), StoreError> {
         replace(&self.root, "format", &format!("{FORMAT}\n"))
     }
 
-    fn tidy(&self) -> Result<(), StoreError> {
-        // What is in `tmp` belonged to a run that is over.
+    fn prepare(&self) -> Result<(), StoreError> {
+        // Files in `tmp` are leftovers of an earlier run.
         let tmp = self.root.join("tmp");
         if tmp.exists() {
-            fs::remove_dir_all(&tmp).map_err(|e| failed("removing", &tmp, e))?;
+            fs::remove_dir_all(&tmp).map_err(|e| io_error("removing", &tmp, e))?;
         }
         for directory in [&self.segments, &self.root.join("quarantine"), &tmp] {
             make_directory(directory)?;
@@ -89,12 +88,12 @@ impl Layout {
     }
 }
 
-/// Whether the disk is why something was not written.
-fn is_disks(error: &StoreError) -> bool {
-    Blocked::of(error).is_some()
+/// Returns whether a disk fault caused `error`.
+fn is_disk_fault(error: &StoreError) -> bool {
+    WriteFault::from_store_error(error).is_some()
 }
 
-/// Returns the format of the directory; a new one gets this version's.
+/// Returns the directory's format. A new directory is marked with the current format.
 fn read_format(root: &Path) -> Result<u32, StoreError> {
     let path = root.join("format");
     match fs::read_to_string(&path) {
@@ -104,17 +103,17 @@ fn read_format(root: &Path) -> Result<u32, StoreError> {
             Ok(found @ 1..) => Ok(found),
             _ => {
                 let reason = io::Error::new(io::ErrorKind::InvalidData, "it holds no format version");
-                Err(failed("reading", &path, reason))
+                Err(io_error("reading", &path, reason))
             }
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             replace(root, "format", &format!("{FORMAT}\n")).map(|()| FORMAT)
         }
-        Err(error) => Err(failed("reading", &path, error)),
+        Err(error) => Err(io_error("reading", &path, error)),
     }
 }
 
-/// Puts `text` into the file `name`, all of it or none.
+/// Atomically replaces the file `name` with `text`.
 fn replace(root: &Path, name: &str, text: &str) -> Result<(), StoreError> {
     let path = root.join(name);
     let partial = root.join(format!("{name}.new"));
@@ -125,16 +124,16 @@ fn replace(root: &Path, name: &str, text: &str) -> Result<(), StoreError> {
         file.sync_all()?;
         fs::rename(&partial, &path)
     };
-    write().map_err(|e| failed("writing", &path, e))?;
+    write().map_err(|e| io_error("writing", &path, e))?;
     sync(root)
 }
 
 fn sync(directory: &Path) -> Result<(), StoreError> {
-    SystemDisk.sync_directory(directory).map_err(|e| failed("syncing", directory, e))
+    SystemDisk.sync_directory(directory).map_err(|e| io_error("syncing", directory, e))
 }
 
 fn make_directory(path: &Path) -> Result<(), StoreError> {
-    SystemDisk.make_directory(path).map_err(|e| failed("making", path, e))
+    SystemDisk.make_directory(path).map_err(|e| io_error("creating", path, e))
 }
 
 #[cfg(test)]
@@ -142,14 +141,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lock_ends_with_it_though_a_process_that_starts_has_its_file_still() {
+    fn drop_releases_the_lock_although_a_child_shares_the_file() {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
-        let layout = Layout::open(directory.path()).expect("it opens");
-        assert!(matches!(Layout::open(directory.path()), Err(StoreError::Locked(_))));
-        // As a child has it between its fork and its exec.
+        let layout = StoreLayout::open(directory.path()).expect("it opens");
+        assert!(matches!(StoreLayout::open(directory.path()), Err(StoreError::Locked(_))));
+        // The clone mimics a child process between fork and exec.
         let inherited = layout.lock.try_clone().expect("it is duplicated");
         drop(layout);
-        Layout::open(directory.path()).expect("nobody has it open");
+        StoreLayout::open(directory.path()).expect("the lock is free");
         drop(inherited);
     }
 }

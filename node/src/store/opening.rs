@@ -1,5 +1,5 @@
-//! Opening log and index on the disk as it is: to read and write, or, where it takes no writes, to read alone. The writer
-//! goes from one to the other while it runs.
+//! Opens the log and index read-write, or read-only if the disk is not writable. The writer switches between the two
+//! modes at run time.
 
 use std::{
     io::{self, IoSlice},
@@ -9,36 +9,36 @@ use std::{
 };
 
 use super::{
-    StoreError, Tuning,
+    StoreError, StoreTuning,
     disk::Disk,
-    health::{Blocked, DiskHealth, DiskState, Space},
+    health::{DiskHealth, DiskSpace, DiskState, WriteFault},
     log::SegmentLog,
     read_only,
-    recover::{self, IndexPaths, Recovered},
+    recover::{self, IndexPaths, RecoveredIndex},
     shared::IndexState,
-    writer::Writer,
+    writer::StoreWriter,
 };
 
-/// The file that is written where nothing else was for a while.
-const TRIAL: &str = "trial";
-/// The share of the free space, and of what the store takes already, that is its capacity unless one was set.
+/// Name of the file used for probe writes.
+const PROBE_FILE: &str = "trial";
+/// Default capacity, as a share of the free space plus the store's own size.
 const CAPACITY_PERCENT: u64 = 80;
-/// How long after a failure the store is not opened again: each try may copy the index.
-const AGAIN: Duration = Duration::from_secs(60);
+/// Delay before retrying a failed reopen. Each attempt may copy the index.
+const REOPEN_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Where the writer of a store on disk works, and how.
-pub(super) struct Home {
-    pub(super) place: StoreDisk,
-    /// Why it is only read; `None`: it is written too.
-    pub(super) read_only: Option<Blocked>,
-    /// The disk took no writes at some time since the index was opened: that is why it failed, if it does.
-    pub(super) blocked_before: bool,
-    /// When it may be tried again to open the store, after it could not be opened as the disk seemed to allow.
-    pub(super) again: Option<Instant>,
-    /// The most that chunks may take, as it was set; `None`: a share of the disk.
+/// Writer state that only an on-disk store has.
+pub(super) struct DiskBackend {
+    pub(super) storage: StoreDisk,
+    /// The fault that forced read-only mode, if any.
+    pub(super) read_only: Option<WriteFault>,
+    /// Whether the disk was ever unwritable since the index was opened, which would explain an index failure.
+    pub(super) had_fault: bool,
+    /// Earliest time to retry after a failed reopen.
+    pub(super) retry_at: Option<Instant>,
+    /// Configured capacity, or `None` for a share of the disk.
     pub(super) capacity_bytes: Option<u64>,
-    /// What the log was told last.
-    pub(super) said: DiskState,
+    /// The most recently logged disk state.
+    pub(super) logged_state: DiskState,
 }
 
 /// The disk and the data directory of a store.
@@ -46,15 +46,15 @@ pub(super) struct Home {
 pub(super) struct StoreDisk {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) root: PathBuf,
-    pub(super) tuning: Tuning,
+    pub(super) tuning: StoreTuning,
 }
 
-/// An open store.
-pub(super) struct Opened {
+/// The log and index of a newly opened store.
+pub(super) struct OpenedStore {
     pub(super) log: SegmentLog,
-    pub(super) recovered: Recovered,
-    /// Why it is only read.
-    pub(super) read_only: Option<Blocked>,
+    pub(super) recovered: RecoveredIndex,
+    /// The fault that forced read-only mode, if any.
+    pub(super) read_only: Option<WriteFault>,
 }
 
 fn lock(health: &Mutex<DiskHealth>) -> MutexGuard<'_, DiskHealth> {
@@ -62,189 +62,193 @@ fn lock(health: &Mutex<DiskHealth>) -> MutexGuard<'_, DiskHealth> {
 }
 
 impl StoreDisk {
-    /// Opens the store as the disk allows.
-    pub(super) fn open(&self, health: &Mutex<DiskHealth>) -> Result<Opened, StoreError> {
-        if let Some(blocked) = self.examine(health, false) {
-            return self.open_to_read(blocked);
+    /// Opens the store read-write, or read-only if the disk is not writable.
+    pub(super) fn open(&self, health: &Mutex<DiskHealth>) -> Result<OpenedStore, StoreError> {
+        if let Some(fault) = self.check_health(health, false) {
+            return self.open_read_only(fault);
         }
-        let error = match self.open_to_write() {
-            Ok((log, recovered)) => return Ok(Opened { log, recovered, read_only: None }),
+        let error = match self.open_writable() {
+            Ok((log, recovered)) => return Ok(OpenedStore { log, recovered, read_only: None }),
             Err(error) => error,
         };
-        let blocked = match &error {
-            StoreError::NoSpace { .. } => Some(Blocked::Full),
-            // The index says only that it failed, and what could not be read may be one bad sector.
-            StoreError::ReadOnly | StoreError::Index(_) | StoreError::Io { .. } => self.examine(health, true),
+        let fault = match &error {
+            StoreError::NoSpace { .. } => Some(WriteFault::Full),
+            // A probe decides: index errors hide their cause, and a read error may be a single bad sector.
+            StoreError::ReadOnly | StoreError::Index(_) | StoreError::Io { .. } => self.check_health(health, true),
             _ => None,
         };
-        let Some(blocked) = blocked else { return Err(error) };
-        lock(health).ended(Instant::now(), Some(blocked.clone()));
-        self.open_to_read(blocked)
+        let Some(fault) = fault else { return Err(error) };
+        lock(health).on_write_end(Instant::now(), Some(fault.clone()));
+        self.open_read_only(fault)
     }
 
-    /// Opens it to read and write.
-    fn open_to_write(&self) -> Result<(SegmentLog, Recovered), StoreError> {
-        read_only::clear(&self.root);
+    /// Opens the store read-write.
+    fn open_writable(&self) -> Result<(SegmentLog, RecoveredIndex), StoreError> {
+        read_only::remove_stale_copies(&self.root);
         self.open_on(&self.disk)
     }
 
-    /// Opens it without a change to the disk, which is `blocked`.
-    pub(super) fn open_to_read(&self, blocked: Blocked) -> Result<Opened, StoreError> {
+    /// Opens the store without modifying the disk, because of `fault`.
+    pub(super) fn open_read_only(&self, fault: WriteFault) -> Result<OpenedStore, StoreError> {
         let disk = self.disk.read_only(&self.root).map_err(|source| StoreError::Io {
-            doing: format!("opening {} without writing to it ({})", self.root.display(), blocked.refusal(0)),
+            doing: format!("opening {} without writing to it ({})", self.root.display(), fault.to_error(0)),
             source: Arc::new(source),
         })?;
         let (log, recovered) = self.open_on(&disk)?;
-        Ok(Opened { log, recovered, read_only: Some(blocked) })
+        Ok(OpenedStore { log, recovered, read_only: Some(fault) })
     }
 
-    fn open_on(&self, disk: &Arc<dyn Disk>) -> Result<(SegmentLog, Recovered), StoreError> {
-        let Tuning { segment_bytes, reserve_bytes, .. } = self.tuning;
+    fn open_on(&self, disk: &Arc<dyn Disk>) -> Result<(SegmentLog, RecoveredIndex), StoreError> {
+        let StoreTuning { segment_bytes, reserve_bytes, .. } = self.tuning;
         let mut log = SegmentLog::open(disk, &self.root.join("segments"), segment_bytes, reserve_bytes)?;
-        let recovered = recover::index(&IndexPaths::below(&self.root), &mut log, None)?;
+        let recovered = recover::open_index(&IndexPaths::new(&self.root), &mut log, None)?;
         Ok((log, recovered))
     }
 
-    /// Has `health` know how the disk is, by a write where that is needed, and gives what stands in the way of others.
-    /// `doubtful`: as [`DiskHealth::wants_trial`] has it.
-    fn examine(&self, health: &Mutex<DiskHealth>, doubtful: bool) -> Option<Blocked> {
-        // Neither is done under the lock: a disk that dies takes minutes to answer, and others ask how it is.
+    /// Updates `health`, with a probe write if needed, and returns any fault that prevents writes. For `suspect` see
+    /// [`DiskHealth::needs_probe`].
+    fn check_health(&self, health: &Mutex<DiskHealth>, suspect: bool) -> Option<WriteFault> {
+        // I/O runs outside the lock: a dying disk can block for minutes, and status queries must not wait.
         let space = self.disk.space(&self.root);
         let now = Instant::now();
         {
             let mut health = lock(health);
             match space {
-                Ok(space) => health.looked(space),
-                Err(error) => health.ended(now, Blocked::by(&error)),
+                Ok(space) => health.update_space(space),
+                Err(error) => health.on_write_end(now, WriteFault::from_io(&error)),
             }
-            if !health.wants_trial(now, doubtful) {
-                return health.blocked().cloned();
+            if !health.needs_probe(now, suspect) {
+                return health.fault().cloned();
             }
-            health.began(now);
+            health.on_write_start(now);
         }
-        let tried = self.try_to_write();
+        let tried = self.probe();
         let mut health = lock(health);
         match tried {
-            Ok(()) => health.wrote(Instant::now()),
-            Err(error) => health.ended(Instant::now(), Blocked::by(&error)),
+            Ok(()) => health.on_synced(Instant::now()),
+            Err(error) => health.on_write_end(Instant::now(), WriteFault::from_io(&error)),
         }
-        health.blocked().cloned()
+        health.fault().cloned()
     }
 
-    /// Writes a few bytes in their place, and syncs them.
-    fn try_to_write(&self) -> io::Result<()> {
-        let path = self.root.join(TRIAL);
+    /// Overwrites and syncs a few bytes in the probe file.
+    fn probe(&self) -> io::Result<()> {
+        let path = self.root.join(PROBE_FILE);
         let file = if self.disk.exists(&path) { self.disk.open(&path, true)? } else { self.disk.create(&path)? };
         file.write_at(&mut [IoSlice::new(b"p2p-node\n")], 0)?;
         file.sync()
     }
 }
 
-impl Writer {
-    /// Makes the index again if it failed.
-    pub(super) fn heal(&mut self) -> Result<(), StoreError> {
-        self.shared.healing.store(false, Ordering::SeqCst);
+impl StoreWriter {
+    /// Rebuilds or reopens the index if it has failed.
+    pub(super) fn recover_index(&mut self) -> Result<(), StoreError> {
+        self.shared.recovering.store(false, Ordering::SeqCst);
         let failed = match &*self.shared.index.read().unwrap_or_else(PoisonError::into_inner) {
             IndexState::Failed(reason) => reason.clone(),
             _ => return Ok(()),
         };
-        let Some(home) = &mut self.home else { return Ok(()) };
-        if home.again.is_some_and(|again| Instant::now() < again) {
+        let Some(backend) = &mut self.backend else { return Ok(()) };
+        if backend.retry_at.is_some_and(|again| Instant::now() < again) {
             return Err(StoreError::Index(failed));
         }
-        let blocked = home.place.examine(&self.shared.health, true);
-        // Where the disk took no writes, the index is good as far as it was written.
-        if blocked.is_some() || home.blocked_before || home.read_only.is_some() {
-            return self.reopen(blocked);
+        let fault = backend.storage.check_health(&self.shared.health, true);
+        // An index that failed on an unwritable disk is valid up to its last write, so reopening is enough.
+        if fault.is_some() || backend.had_fault || backend.read_only.is_some() {
+            return self.reopen(fault);
         }
-        self.log.ready()?;
+        self.log.ensure_ready()?;
         let Some(segments) = self.log.segments() else { return Ok(()) };
-        let recovered = recover::index(&IndexPaths::below(&home.place.root), segments, Some(failed))?;
-        self.adopt(recovered);
+        let recovered = recover::open_index(&IndexPaths::new(&backend.storage.root), segments, Some(failed))?;
+        self.install_index(recovered);
         Ok(())
     }
 
-    /// Opens log and index anew: to read and write, or to read alone where the disk is `blocked`.
-    fn reopen(&mut self, blocked: Option<Blocked>) -> Result<(), StoreError> {
-        let Some(home) = &mut self.home else { return Ok(()) };
-        // It is closed first: sled has a lock.
-        self.shared.replace(IndexState::Failed("it is being opened".into()));
-        home.again = Some(Instant::now() + AGAIN);
-        let (Opened { log, recovered, read_only }, as_expected) = match blocked {
-            Some(blocked) => (home.place.open_to_read(blocked)?, true),
+    /// Reopens the log and index, read-only if there is a `fault`.
+    fn reopen(&mut self, fault: Option<WriteFault>) -> Result<(), StoreError> {
+        let Some(backend) = &mut self.backend else { return Ok(()) };
+        // The old index is closed first to release sled's lock.
+        self.shared.set_index(IndexState::Failed("it is being opened".into()));
+        backend.retry_at = Some(Instant::now() + REOPEN_BACKOFF);
+        let (OpenedStore { log, recovered, read_only }, as_expected) = match fault {
+            Some(fault) => (backend.storage.open_read_only(fault)?, true),
             None => {
-                let opened = home.place.open(&self.shared.health)?;
+                let opened = backend.storage.open(&self.shared.health)?;
                 let writes = opened.read_only.is_none();
-                if writes && home.read_only.is_some() {
-                    // What changed since then did so in the copy of the index alone.
-                    opened.recovered.table.keys().lose()?;
+                if writes && backend.read_only.is_some() {
+                    // Key table changes in read-only mode reached only the temporary copy of the index.
+                    opened.recovered.table.keys().invalidate()?;
                 }
                 (opened, writes)
             }
         };
         if as_expected {
-            home.again = None;
+            backend.retry_at = None;
         }
-        (home.blocked_before, home.read_only) = (false, read_only);
+        (backend.had_fault, backend.read_only) = (false, read_only);
         self.log = Box::new(log);
-        self.adopt(recovered);
+        self.install_index(recovered);
         Ok(())
     }
 
-    fn adopt(&mut self, recovered: Recovered) {
+    fn install_index(&mut self, recovered: RecoveredIndex) {
         *self.shared.counters() = recovered.counters;
         self.live = recovered.live;
-        self.kept = recovered.kept;
-        self.shared.replace(IndexState::Open(recovered.table));
+        self.deletions = recovered.deletions;
+        self.shared.set_index(IndexState::Open(recovered.table));
     }
 
-    /// Looks at the disk, and follows it where it takes writes again, or has another size.
-    pub(super) fn look(&mut self) {
-        let Some(home) = &mut self.home else { return };
-        let blocked = home.place.examine(&self.shared.health, false);
-        home.blocked_before |= blocked.is_some();
-        let due = home.again.is_none_or(|again| Instant::now() >= again);
-        let reopened =
-            if blocked.is_none() && home.read_only.is_some() && due { self.reopen(None) } else { self.heal() };
+    /// Checks the disk, reopens the store if the disk is writable again, and updates the capacity.
+    pub(super) fn check_disk(&mut self) {
+        let Some(backend) = &mut self.backend else { return };
+        let fault = backend.storage.check_health(&self.shared.health, false);
+        backend.had_fault |= fault.is_some();
+        let due = backend.retry_at.is_none_or(|again| Instant::now() >= again);
+        let reopened = if fault.is_none() && backend.read_only.is_some() && due {
+            self.reopen(None)
+        } else {
+            self.recover_index()
+        };
         if let Err(error) = reopened {
-            tracing::debug!(%error, "the store cannot be opened anew yet");
+            tracing::debug!(%error, "cannot reopen the store yet");
         }
-        self.say_health();
-        self.follow_disk();
+        self.log_health();
+        self.update_capacity();
     }
 
-    /// Notes in the log when the disk changes its state; the node's journal tells its operator.
-    pub(super) fn say_health(&mut self) {
-        let Some(home) = &mut self.home else { return };
+    /// Logs a change of disk state at debug level. The node's journal informs the operator.
+    pub(super) fn log_health(&mut self) {
+        let Some(backend) = &mut self.backend else { return };
         let status = self.shared.health().status(Instant::now());
-        if status.state == std::mem::replace(&mut home.said, status.state) {
+        if status.state == std::mem::replace(&mut backend.logged_state, status.state) {
             return;
         }
-        let directory = home.place.root.display();
-        match status.complaint() {
-            Some(complaint) if status.writable => tracing::debug!("{complaint}; data directory: {directory}"),
-            Some(complaint) => tracing::debug!("{complaint}: nothing new is stored; data directory: {directory}"),
-            None => tracing::debug!("the disk is well again; data directory: {directory}"),
+        let directory = backend.storage.root.display();
+        match status.problem() {
+            Some(problem) if status.writable => tracing::debug!("{problem}; data directory: {directory}"),
+            Some(problem) => tracing::debug!("{problem}: nothing new is stored; data directory: {directory}"),
+            None => tracing::debug!("the disk has recovered; data directory: {directory}"),
         }
     }
 
-    /// Has the capacity follow the disk, unless it was set: a share of what is free and of what the store takes already.
-    pub(super) fn follow_disk(&mut self) {
-        let Some(home) = &self.home else { return };
+    /// Sets the capacity to the configured value, or else to a share of the free space plus the store's own size.
+    pub(super) fn update_capacity(&mut self) {
+        let Some(backend) = &self.backend else { return };
         let Some(segments) = self.log.segments() else { return };
-        let Ok(Space { free_bytes, total_bytes, .. }) = home.place.disk.space(&home.place.root) else { return };
-        let capacity_bytes = home.capacity_bytes.unwrap_or_else(|| {
+        let Ok(DiskSpace { free_bytes, total_bytes, .. }) = backend.storage.disk.space(&backend.storage.root) else {
+            return;
+        };
+        let capacity_bytes = backend.capacity_bytes.unwrap_or_else(|| {
             let own: u64 = segments.all().iter().map(|(.., length)| length).sum();
-            // In two steps, so that the greatest number of bytes does not overflow. One of 0 would be a node that never
-            // stores; this one does when there is room.
+            // Dividing first avoids overflow. The minimum is 1, because 0 denotes a node that never stores.
             (free_bytes.saturating_add(own) / 100 * CAPACITY_PERCENT).max(1)
         });
         let before = self.shared.capacity_bytes.swap(capacity_bytes, Ordering::Relaxed);
-        if home.capacity_bytes.is_some() && capacity_bytes > total_bytes && before == 0 {
+        if backend.capacity_bytes.is_some() && capacity_bytes > total_bytes && before == 0 {
             tracing::warn!(
                 capacity_bytes,
                 total_bytes,
-                "this node may take more than its disk has: give it a smaller capacity, or none"
+                "the capacity is larger than the disk: lower it or leave it unset"
             );
         }
     }

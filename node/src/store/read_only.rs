@@ -1,9 +1,8 @@
-//! A data directory whose disk takes no writes, as the store opens it all the same: segments are read where they are, and
-//! the index is a copy on another file system, because sled writes whenever it is opened.
+//! Opens a data directory on an unwritable disk. Segments are read in place. The index is copied to another file
+//! system, because sled writes whenever it is opened.
 //!
-//! What recovery writes to the segments stands there already (it writes the last bytes once more, in case they were only
-//! in the cache), so it is left out. New records are refused. The next start on a disk that takes writes finds everything
-//! as it was.
+//! Recovery only rewrites segment bytes that already exist, so its writes are ignored. New records are refused. The
+//! next start on a writable disk finds the directory unchanged.
 
 use std::{
     fs::{self, DirBuilder, OpenOptions},
@@ -16,44 +15,44 @@ use std::{
 use super::{
     StoreError,
     disk::{Disk, DiskFile, SystemDisk},
-    health::Space,
+    health::DiskSpace,
     index::Index,
 };
 
-/// Free bytes that a copy leaves where it is made: others use that place too.
+/// Space to leave free for other programs on the file system that holds the copy.
 const SPARE_BYTES: u64 = 32 * 1024 * 1024;
 
-/// See the module's text.
+/// A disk that leaves the data directory untouched and redirects the index to a temporary copy.
 #[derive(Debug)]
 pub(super) struct ReadOnlyDisk {
     root: PathBuf,
-    /// Stands for the data directory, with the directories of the index alone.
+    /// Temporary stand-in for the data directory, holding only the index directories.
     copy: PathBuf,
 }
 
 impl ReadOnlyDisk {
-    /// Copies the index of the data directory `root` to where there is room for it.
+    /// Copies the index of `root` to the first temporary directory with enough space.
     pub(super) fn new(root: &Path) -> io::Result<Self> {
         let index = root.join("index");
-        // One that cannot be read is made again from the segments, and takes as much.
+        // An unreadable index is rebuilt from the segments instead, at a similar size.
         let bytes = size(&index).unwrap_or_default();
-        let mut refused = String::new();
-        for place in PLACES {
-            // A name of its own: the one before may be in use until this one is.
+        let mut errors = String::new();
+        for temp_dir in TEMP_DIRS {
+            // The name is unique, because the previous copy may still be in use.
             let name = format!("{}{:08x}", prefix(root), rand::random::<u32>());
-            let disk = Self { root: root.to_owned(), copy: place().join(name) };
-            match disk.make(&index, bytes) {
+            let disk = Self { root: root.to_owned(), copy: temp_dir().join(name) };
+            match disk.copy_index(&index, bytes) {
                 Ok(()) => {
-                    tracing::info!(copy = %disk.copy.display(), bytes, "the index is used from a copy");
+                    tracing::info!(copy = %disk.copy.display(), bytes, "using a temporary copy of the index because the disk is not writable");
                     return Ok(disk);
                 }
-                Err(error) => refused.push_str(&format!("; {}: {error}", disk.copy.display())),
+                Err(error) => errors.push_str(&format!("; {}: {error}", disk.copy.display())),
             }
         }
-        Err(io::Error::other(format!("the index needs {bytes} bytes on another disk{refused}")))
+        Err(io::Error::other(format!("the index needs {bytes} bytes on another disk{errors}")))
     }
 
-    fn make(&self, index: &Path, bytes: u64) -> io::Result<()> {
+    fn copy_index(&self, index: &Path, bytes: u64) -> io::Result<()> {
         DirBuilder::new().mode(0o700).create(&self.copy)?;
         if SystemDisk.space(&self.copy)?.free_bytes < bytes + SPARE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
@@ -61,14 +60,14 @@ impl ReadOnlyDisk {
         if index.exists()
             && let Err(error) = copy(index, &self.copy.join("index"))
         {
-            tracing::warn!(%error, "the index cannot be copied; it is made again from the store's segments");
+            tracing::warn!(%error, "cannot copy the index; rebuilding it from the data files");
             remove(&self.copy.join("index"))?;
         }
         Ok(())
     }
 
-    /// Where a path of the index is in the copy; `None`: it is no path of the index.
-    fn copied(&self, path: &Path) -> Option<PathBuf> {
+    /// Maps an index path into the copy. Returns `None` for other paths.
+    fn redirect(&self, path: &Path) -> Option<PathBuf> {
         let inside = path.strip_prefix(&self.root).ok()?;
         inside.to_str().is_some_and(|inside| inside.starts_with("index")).then(|| self.copy.join(inside))
     }
@@ -76,18 +75,18 @@ impl ReadOnlyDisk {
 
 impl Drop for ReadOnlyDisk {
     fn drop(&mut self) {
-        // What is left is removed by the next start.
+        // The next start removes any leftover.
         let _ = remove(&self.copy);
     }
 }
 
-/// Removes what killed processes left of copies for this data directory, whose lock is held.
-pub(super) fn clear(root: &Path) {
+/// Deletes index copies of `root` left by killed processes. The caller holds the directory's lock.
+pub(super) fn remove_stale_copies(root: &Path) {
     let prefix = prefix(root);
-    for place in PLACES {
-        let Ok(found) = fs::read_dir(place()) else { continue };
-        let left = found.flatten().filter(|found| found.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()));
-        for copy in left {
+    for temp_dir in TEMP_DIRS {
+        let Ok(found) = fs::read_dir(temp_dir()) else { continue };
+        let stale = found.flatten().filter(|found| found.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()));
+        for copy in stale {
             if let Err(error) = remove(&copy.path()) {
                 tracing::debug!(copy = %copy.path().display(), %error, "an old copy of the index cannot be removed");
             }
@@ -95,10 +94,10 @@ pub(super) fn clear(root: &Path) {
     }
 }
 
-/// Where a copy may be: memory comes last.
-const PLACES: [fn() -> PathBuf; 2] = [std::env::temp_dir, || "/dev/shm".into()];
+/// Candidate directories for the copy. The memory-backed one is the last resort.
+const TEMP_DIRS: [fn() -> PathBuf; 2] = [std::env::temp_dir, || "/dev/shm".into()];
 
-/// What the names of copies for a data directory begin with.
+/// Returns the name prefix of the index copies of `root`.
 fn prefix(root: &Path) -> String {
     format!("p2p-node-index-{}-", &blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex()[..16])
 }
@@ -136,23 +135,23 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 impl Disk for ReadOnlyDisk {
     fn create(&self, _: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(Unwritten))
+        Ok(Arc::new(NullFile))
     }
 
     fn open(&self, path: &Path, _: bool) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(Unchanged(SystemDisk.open(path, false)?)))
+        Ok(Arc::new(ReadOnlyFile(SystemDisk.open(path, false)?)))
     }
 
-    fn names(&self, directory: &Path) -> io::Result<Vec<String>> {
-        SystemDisk.names(directory)
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        SystemDisk.list(directory)
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.copied(path).as_deref().unwrap_or(path).exists()
+        self.redirect(path).as_deref().unwrap_or(path).exists()
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        match (self.copied(from), self.copied(to)) {
+        match (self.redirect(from), self.redirect(to)) {
             (Some(from), Some(to)) => SystemDisk.rename(&from, &to),
             _ => Ok(()),
         }
@@ -163,27 +162,27 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn make_directory(&self, path: &Path) -> io::Result<()> {
-        self.copied(path).map_or(Ok(()), |copied| SystemDisk.make_directory(&copied))
+        self.redirect(path).map_or(Ok(()), |copied| SystemDisk.make_directory(&copied))
     }
 
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        self.copied(path).map_or(Ok(()), |copied| SystemDisk.remove_directory(&copied))
+        self.redirect(path).map_or(Ok(()), |copied| SystemDisk.remove_directory(&copied))
     }
 
     fn sync_directory(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    fn space(&self, directory: &Path) -> io::Result<Space> {
+    fn space(&self, directory: &Path) -> io::Result<DiskSpace> {
         SystemDisk.space(directory)
     }
 
-    fn forget(&self, _: &Path) -> io::Result<()> {
+    fn drop_cache(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    fn index(&self, directory: &Path) -> Result<Arc<dyn Index>, StoreError> {
-        SystemDisk.index(self.copied(directory).as_deref().unwrap_or(directory))
+    fn open_index(&self, directory: &Path) -> Result<Arc<dyn Index>, StoreError> {
+        SystemDisk.open_index(self.redirect(directory).as_deref().unwrap_or(directory))
     }
 
     fn read_only(&self, root: &Path) -> io::Result<Arc<dyn Disk>> {
@@ -191,11 +190,11 @@ impl Disk for ReadOnlyDisk {
     }
 }
 
-/// A file that is only read.
+/// An existing file that ignores overwrites and refuses appends.
 #[derive(Debug)]
-struct Unchanged(Arc<dyn DiskFile>);
+struct ReadOnlyFile(Arc<dyn DiskFile>);
 
-impl DiskFile for Unchanged {
+impl DiskFile for ReadOnlyFile {
     fn length(&self) -> io::Result<u64> {
         self.0.length()
     }
@@ -206,7 +205,7 @@ impl DiskFile for Unchanged {
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
-        // Of a new record nothing would be there to be read.
+        // An append must fail, because the record could not be read back.
         if offset + bytes as u64 > self.length()? { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
@@ -219,11 +218,11 @@ impl DiskFile for Unchanged {
     }
 }
 
-/// A file that would have been made: a segment that nothing is appended to.
+/// Stand-in for a newly created file, such as an empty segment. Discards all writes.
 #[derive(Debug)]
-struct Unwritten;
+struct NullFile;
 
-impl DiskFile for Unwritten {
+impl DiskFile for NullFile {
     fn length(&self) -> io::Result<u64> {
         Ok(0)
     }

@@ -14,8 +14,8 @@ use super::disk::DiskFile;
 
 /// The unit in which the system reports a bad sector.
 const PAGE_BYTES: u64 = 4096;
-/// Bad pages of one segment that are passed over. More point to a loose cable or a lost mount: the data is not gone then,
-/// and must not be written off.
+/// Maximum bad pages skipped per segment. More suggest a loose cable or a lost mount, where the data still exists and
+/// must not be written off.
 const MAX_BAD_PAGES: usize = 64;
 
 /// A file whose bad pages read as zeros.

@@ -1,11 +1,10 @@
-//! Reading every chunk again, in the order of the log: sequential on the disk, in steps, resumable.
+//! Scrub: verifies every chunk sequentially in log order, in resumable steps.
 //!
-//! A pass goes from the first segment to where the log ended when it began. A chunk that is in the store all the while
-//! is read at its place, or a compaction moved it away before the pass came there: then the compaction read and
-//! verified it meanwhile, and its copy may be read again where that is before the end. Places in the log only grow, so
-//! that nothing can move to where the pass has been. What is put while it goes on is for the next one.
+//! A pass runs from the first segment to where the log ended when the pass began; newer chunks wait for the next pass.
+//! A chunk that compaction moves before the pass reaches it is verified by the compaction, and may be read twice.
+//! Locations only increase, so no chunk can move behind the cursor.
 //!
-//! What it meets of chunks that are not here any more it overwrites (`erase.rs`).
+//! The pass also overwrites removed chunks (`erase.rs`).
 
 use std::{io, ops::Range, path::Path, sync::Arc};
 
@@ -13,29 +12,29 @@ use p2p_protocol::{Key, Multihash};
 use tokio::task;
 
 use super::{
-    Door, Entry, Store, StoreError,
+    Store, StoreError, StoredChunk, WriterAccess,
     disk::Disk,
     erase::{Eraser, is_erased},
-    log::failed,
-    record::{HEAD_BYTES, Head, array},
-    segment::{self, Location, SEGMENT_HEAD_BYTES, SegmentHead, Step, Walk},
-    shared::{Shared, Volume},
+    log::io_error,
+    record::{HEADER_BYTES, RecordHeader, array},
+    segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentItem, SegmentReader},
+    shared::{StoreState, StoreVolume},
 };
 
-/// Records that one step looks at, at most: about a tenth of a second where they are small.
+/// Maximum records per step: about 0.1 s of small records.
 const STEP_RECORDS: usize = 16 * 1024;
-/// Index entries read at once where a stretch of a segment cannot be walked.
+/// Index entries per page when searching for the chunks of an unreadable range.
 const PAGE: usize = 1024;
 
-/// How far a pass has got, and where it ends: 24 bytes to be kept anywhere.
+/// Position and end of a scrub pass. Serialises to 24 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PassPosition {
-    next: Location,
-    end: Location,
+pub struct ScrubCursor {
+    next: LogLocation,
+    end: LogLocation,
 }
 
-impl PassPosition {
-    /// As it is kept.
+impl ScrubCursor {
+    /// Serialises the cursor.
     pub fn to_bytes(&self) -> [u8; 24] {
         let mut out = [0; 24];
         for (at, location) in [(0, self.next), (12, self.end)] {
@@ -45,63 +44,69 @@ impl PassPosition {
         out
     }
 
-    /// `None` where it has another length. One of another store leads through a part of this one.
+    /// Returns `None` for a wrong length. A cursor from another store merely causes a partial pass.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let location = |at| {
             let (segment, offset) = (array(bytes, at)?, array(bytes, at + 4)?);
-            Some(Location { segment: u32::from_be_bytes(segment), offset: u64::from_be_bytes(offset) })
+            Some(LogLocation { segment: u32::from_be_bytes(segment), offset: u64::from_be_bytes(offset) })
         };
         if bytes.len() == 24 { Some(Self { next: location(0)?, end: location(12)? }) } else { None }
     }
 }
 
-/// What a step of a pass did.
+/// Result of one scrub step.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Pass {
-    /// Where the next step begins; `None`: the pass is over.
-    pub next: Option<PassPosition>,
-    /// Chunks that were read.
+pub struct ScrubStep {
+    /// Start of the next step, or `None` if the pass is complete.
+    pub next: Option<ScrubCursor>,
+    /// Number of chunks verified.
     pub chunks: u64,
-    /// Their payload bytes.
+    /// Payload bytes verified.
     pub bytes: u64,
-    /// Those of them that are damaged: set aside, said in the log, and not here any more.
-    pub damaged: Vec<Entry>,
-    /// Payload bytes of chunks that are not here any more that were overwritten.
+    /// Damaged chunks, which have been quarantined, logged and removed.
+    pub damaged: Vec<StoredChunk>,
+    /// Payload bytes of removed chunks that were overwritten.
     pub erased: u64,
 }
 
-/// What a step found, before anything is done about it.
+/// Findings of a step, before its suspects are rechecked.
 #[derive(Default)]
-struct Found {
-    pass: Pass,
-    /// Chunks that did not read well where they were; they may have moved.
-    suspects: Vec<Entry>,
+struct ScrubFindings {
+    pass: ScrubStep,
+    /// Chunks that failed verification. They may only have moved.
+    suspects: Vec<StoredChunk>,
 }
 
 impl Store {
-    /// Whether a chunk is one of those that were [damaged](Self::damaged) and have not been put again.
+    /// Returns whether a chunk is marked as [damaged](Self::damaged) and not yet replaced.
     pub fn is_damaged(&self, hash: &Multihash) -> Result<bool, StoreError> {
-        Ok(self.with(|table| table.damaged(&Key::from(hash)))?.is_some())
+        Ok(self.with_index(|table| table.damaged(&Key::from(hash)))?.is_some())
     }
 
-    /// Reads and verifies the chunks from `position` on (`None`: a new pass begins), about `bytes` of them and of those
-    /// that are not here any more, which it overwrites: at least one of either. Whoever calls it sets the pace. A store in
-    /// memory has nothing to be read.
-    pub async fn read_pass(&self, position: Option<PassPosition>, bytes: u64) -> Result<Pass, StoreError> {
+    /// Verifies chunks and erases removed ones from `position` on; `None` starts a new pass. Covers about `bytes` of
+    /// payload, and at least one chunk. The caller sets the pace. Does nothing for an in-memory store.
+    pub async fn scrub_step(&self, position: Option<ScrubCursor>, bytes: u64) -> Result<ScrubStep, StoreError> {
         let shared = Arc::clone(&self.inner.shared);
         let step = move || {
-            Reading { shared: &shared, least: bytes, found: Found::default(), payload: Vec::new(), gone: 0 }
-                .run(position)
+            ScrubReader {
+                shared: &shared,
+                budget: bytes,
+                found: ScrubFindings::default(),
+                payload: Vec::new(),
+                dead_bytes: 0,
+            }
+            .run(position)
         };
-        let found = match &self.inner.door {
-            Door::Inline(_) => step(),
-            Door::Thread { .. } => task::spawn_blocking(step).await.map_err(|_| StoreError::Closed)?,
+        let found = match &self.inner.writer {
+            WriterAccess::Inline(_) => step(),
+            WriterAccess::Thread { .. } => task::spawn_blocking(step).await.map_err(|_| StoreError::Closed)?,
         };
-        let Found { mut pass, suspects } = self.healing(found)?;
+        let ScrubFindings { mut pass, suspects } = self.handle_error(found)?;
         for entry in suspects {
-            // Read once more, and set aside where it is still bad.
+            // `get` reads the chunk again and quarantines it if it is still bad.
             let hash = entry.cid.hash;
-            if self.get(&hash).await?.is_none() && self.with(|table| table.damaged(&Key::from(&hash)))?.is_some() {
+            if self.get(&hash).await?.is_none() && self.with_index(|table| table.damaged(&Key::from(&hash)))?.is_some()
+            {
                 pass.damaged.push(entry);
             }
         }
@@ -109,163 +114,162 @@ impl Store {
     }
 }
 
-/// One step.
-struct Reading<'a> {
-    shared: &'a Shared,
-    /// Payload bytes after which it ends.
-    least: u64,
-    found: Found,
-    /// The payload that is read, one after the other.
+/// State of one scrub step.
+struct ScrubReader<'a> {
+    shared: &'a StoreState,
+    /// Payload bytes after which the step ends.
+    budget: u64,
+    found: ScrubFindings,
+    /// Reused payload buffer.
     payload: Vec<u8>,
-    /// Payload bytes that were read of chunks that are not here any more: they take time as well.
-    gone: u64,
+    /// Payload bytes read from removed chunks, which also count against the budget.
+    dead_bytes: u64,
 }
 
-impl Reading<'_> {
-    /// It has read as much as a step does.
-    fn is_enough(&self) -> bool {
-        self.found.pass.bytes + self.gone >= self.least
+impl ScrubReader<'_> {
+    /// Returns whether the step has used its budget.
+    fn is_done(&self) -> bool {
+        self.found.pass.bytes + self.dead_bytes >= self.budget
     }
 
-    fn run(mut self, position: Option<PassPosition>) -> Result<Found, StoreError> {
-        let Some(Volume { disk, directory, .. }) = &self.shared.volume else { return Ok(self.found) };
+    fn run(mut self, position: Option<ScrubCursor>) -> Result<ScrubFindings, StoreError> {
+        let Some(StoreVolume { disk, directory, .. }) = &self.shared.volume else { return Ok(self.found) };
         let position = match position {
             Some(position) => position,
             None => {
-                let Some(end) = self.shared.with(|table| table.position())? else { return Ok(self.found) };
-                let end = Location { segment: end.segment, offset: end.offset };
-                PassPosition { next: Location { segment: 0, offset: 0 }, end }
+                let Some(end) = self.shared.with_index(|table| table.position())? else { return Ok(self.found) };
+                let end = LogLocation { segment: end.segment, offset: end.offset };
+                ScrubCursor { next: LogLocation { segment: 0, offset: 0 }, end }
             }
         };
-        let names = disk.names(directory).map_err(|e| failed("listing", directory, e))?;
+        let names = disk.list(directory).map_err(|e| io_error("listing", directory, e))?;
         let mut numbers: Vec<u32> = names.iter().filter_map(|name| segment::number(name, ".seg")).collect();
         numbers.sort_unstable();
-        let PassPosition { mut next, end } = position;
+        let ScrubCursor { mut next, end } = position;
         numbers.retain(|number| (next.segment..=end.segment).contains(number));
         for number in numbers {
             if number > next.segment {
-                next = Location { segment: number, offset: SEGMENT_HEAD_BYTES };
+                next = LogLocation { segment: number, offset: SEGMENT_HEADER_BYTES };
             }
             let limit = if number == end.segment { end.offset } else { u64::MAX };
-            next = match self.segment(&**disk, directory, next, limit)? {
-                Some(offset) => Location { segment: number, offset },
-                None => Location { segment: number + 1, offset: SEGMENT_HEAD_BYTES },
+            next = match self.scrub_segment(&**disk, directory, next, limit)? {
+                Some(offset) => LogLocation { segment: number, offset },
+                None => LogLocation { segment: number + 1, offset: SEGMENT_HEADER_BYTES },
             };
-            if next.segment == number || (self.is_enough() && next.segment <= end.segment) {
-                self.found.pass.next = Some(PassPosition { next, end });
+            if next.segment == number || (self.is_done() && next.segment <= end.segment) {
+                self.found.pass.next = Some(ScrubCursor { next, end });
                 return Ok(self.found);
             }
         }
         Ok(self.found)
     }
 
-    /// Reads a segment from `from` to `limit`; gives where to go on if the step ends before that.
-    fn segment(
+    /// Scrubs a segment from `from` to `limit`. Returns the offset to resume at if the step ends earlier.
+    fn scrub_segment(
         &mut self,
         disk: &dyn Disk,
         directory: &Path,
-        from: Location,
+        from: LogLocation,
         limit: u64,
     ) -> Result<Option<u64>, StoreError> {
         let number = from.segment;
         let path = segment::path(directory, number);
         let file = match disk.open(&path, false) {
             Ok(file) => file,
-            // Compacted just now: what was live in it has been read.
+            // The segment was just compacted, which verified its live chunks.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failed("opening", &path, error)),
+            Err(error) => return Err(io_error("opening", &path, error)),
         };
-        let reading = |error| failed("reading", &path, error);
-        let own = SegmentHead::read(&*file, number).map_err(reading)?;
-        let side = SegmentHead::read_side(disk, directory, number).map_err(reading)?;
+        let reading = |error| io_error("reading", &path, error);
+        let own = SegmentHeader::read(&*file, number).map_err(reading)?;
+        let sidecar = SegmentHeader::read_sidecar(disk, directory, number).map_err(reading)?;
         let length = file.length().map_err(reading)?.min(limit);
-        let Some(head) = side.or(own) else {
-            // Only the index knows what is in it.
-            self.unwalkable(number, 0..u64::MAX)?;
+        let Some(header) = sidecar.or(own) else {
+            // Without a header, only the index can locate the chunks.
+            self.suspect_range(number, 0..u64::MAX)?;
             return Ok(None);
         };
-        let end = if head.end == 0 { length } else { length.min(head.end) };
-        let mut walk = Walk::new(&*file, head.salt, from.offset, end);
+        let end = if header.end == 0 { length } else { length.min(header.end) };
+        let mut walk = SegmentReader::new(&*file, header.salt, from.offset, end);
         let mut eraser = Eraser::new(disk, &path);
-        let next = self.records(&mut walk, number, &path, &mut eraser);
+        let next = self.scrub_records(&mut walk, number, &path, &mut eraser);
         eraser.finish();
         next
     }
 
-    /// Goes on by the records of segment `number`, in the file `path`; gives where to go on if the step ends before that.
-    fn records(
+    /// Scrubs the records of segment `number`. Returns the offset to resume at if the step ends first.
+    fn scrub_records(
         &mut self,
-        walk: &mut Walk<'_>,
+        walk: &mut SegmentReader<'_>,
         number: u32,
         path: &Path,
         eraser: &mut Eraser<'_>,
     ) -> Result<Option<u64>, StoreError> {
         for _ in 0..STEP_RECORDS {
-            match walk.step().map_err(|error| failed("reading", path, error))? {
-                Step::Record { offset, head: Head::Chunk(entry) } => {
-                    self.chunk(walk, Location { segment: number, offset }, entry, eraser)?;
+            match walk.next_item().map_err(|error| io_error("reading", path, error))? {
+                SegmentItem::Record { offset, header: RecordHeader::Chunk(entry) } => {
+                    self.scrub_chunk(walk, LogLocation { segment: number, offset }, entry, eraser)?;
                 }
-                Step::Record { .. } => {}
-                Step::Damage { offset, length } => self.unwalkable(number, offset..offset + length)?,
-                Step::Torn { offset } => {
-                    self.unwalkable(number, offset..u64::MAX)?;
+                SegmentItem::Record { .. } => {}
+                SegmentItem::Damage { offset, length } => self.suspect_range(number, offset..offset + length)?,
+                SegmentItem::Torn { offset } => {
+                    self.suspect_range(number, offset..u64::MAX)?;
                     return Ok(None);
                 }
-                Step::End => return Ok(None),
+                SegmentItem::End => return Ok(None),
             }
-            if self.is_enough() {
+            if self.is_done() {
                 break;
             }
         }
         Ok(Some(walk.offset()))
     }
 
-    /// Verifies a chunk, if the index has it there, and overwrites it if it does not.
-    fn chunk(
+    /// Verifies a chunk if the index points to `location`, and erases it otherwise.
+    fn scrub_chunk(
         &mut self,
-        walk: &Walk<'_>,
-        location: Location,
-        entry: Entry,
+        walk: &SegmentReader<'_>,
+        location: LogLocation,
+        entry: StoredChunk,
         eraser: &mut Eraser<'_>,
     ) -> Result<(), StoreError> {
-        let held = self.shared.with(|table| table.chunk(&Key::from(&entry.cid.hash)))?;
-        // The header bounds it.
+        let indexed = self.shared.with_index(|table| table.chunk(&Key::from(&entry.cid.hash)))?;
+        // The length was bounded when the header was decoded.
         self.payload.resize(entry.length as usize, 0);
-        let at = location.offset + HEAD_BYTES as u64;
+        let at = location.offset + HEADER_BYTES as u64;
         let read = walk.read_into(at, &mut self.payload);
-        let Some(held) = held.filter(|held| held.location == location) else {
-            self.gone += u64::from(entry.length);
-            // What cannot be read is overwritten all the same, if it can be.
+        let Some(indexed) = indexed.filter(|indexed| indexed.location == location) else {
+            self.dead_bytes += u64::from(entry.length);
+            // An unreadable payload is overwritten too, if possible.
             if read.is_err() || !is_erased(&self.payload) {
                 self.found.pass.erased += eraser.erase(at, self.payload.len());
             }
             return Ok(());
         };
-        let Multihash { code, digest } = held.entry.cid.hash;
+        let Multihash { code, digest } = indexed.entry.cid.hash;
         self.found.pass.chunks += 1;
         self.found.pass.bytes += u64::from(entry.length);
         if read.is_err() || code.digest(&self.payload) != digest {
-            self.found.suspects.push(held.entry);
+            self.found.suspects.push(indexed.entry);
         }
         Ok(())
     }
 
-    /// Takes what the index has in a stretch of a segment that no walk leads through for suspect. Looks through all of
-    /// the index, once for each such stretch.
-    fn unwalkable(&mut self, number: u32, stretch: Range<u64>) -> Result<(), StoreError> {
+    /// Marks all chunks indexed in an unreadable range of a segment as suspects. Each call scans the whole index.
+    fn suspect_range(&mut self, number: u32, range: Range<u64>) -> Result<(), StoreError> {
         let mut after = None;
         loop {
-            let page = self.shared.with(|table| table.chunks(after, PAGE))?;
+            let page = self.shared.with_index(|table| table.chunks(after, PAGE))?;
             let Some((last, _)) = page.last() else { return Ok(()) };
             after = Some(*last);
             let inside = page
                 .iter()
-                .map(|(_, held)| held)
-                .filter(|held| held.location.segment == number && stretch.contains(&held.location.offset));
-            for held in inside {
+                .map(|(_, indexed)| indexed)
+                .filter(|indexed| indexed.location.segment == number && range.contains(&indexed.location.offset));
+            for indexed in inside {
                 self.found.pass.chunks += 1;
-                self.found.pass.bytes += u64::from(held.entry.length);
-                self.found.suspects.push(held.entry);
+                self.found.pass.bytes += u64::from(indexed.entry.length);
+                self.found.suspects.push(indexed.entry);
             }
         }
     }

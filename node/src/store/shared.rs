@@ -1,4 +1,4 @@
-//! What the handles, the writer and the compaction share: the index, the source of payloads, the counters.
+//! State shared by the store handles, the writer and the compactor: index, payload source and counters.
 
 use std::{
     io,
@@ -14,151 +14,153 @@ use bytes::Bytes;
 use p2p_protocol::{Chunk, Multihash};
 
 use super::{
-    Entry, StoreError, Usage,
+    StoreError, StoreUsage, StoredChunk,
+    change_set::ChunkCounters,
     disk::Disk,
-    draft::Counters,
-    health::{Blocked, DiskHealth, DiskStatus},
-    index::table::{Held, HeldValue, Table},
-    part::Outboards,
-    read::{Source, Wait},
-    segment::unreadable,
+    health::{DiskHealth, DiskStatus, WriteFault},
+    index::table::{IndexTable, IndexedChunk, IndexedValue},
+    range_read::OutboardCache,
+    read::{BlockingMode, PayloadSource},
+    segment::is_unreadable,
     usage::is_full,
-    writer::blamed,
+    writer::map_full_disk,
 };
-use crate::timing::Timing;
+use crate::timing::DurationHistogram;
 
-/// How often a read asks the index again where the chunk is, when it was not where the index said: each time a whole
-/// compaction must have gone by.
+/// Maximum attempts to read a record that keeps moving. Each retry implies a whole compaction in between.
 const READ_TRIES: usize = 8;
 
-/// Free space is asked for with each chunk that comes; where there is so much, that of so long ago will do.
+/// Free space is queried for every incoming chunk, so a result of at least this size is cached briefly.
 const PLENTY_BYTES: u64 = 4 << 30;
-const LATELY: Duration = Duration::from_millis(100);
+const FREE_SPACE_TTL: Duration = Duration::from_millis(100);
 
-/// The index, as it stands.
+/// Availability of the index.
 pub(super) enum IndexState {
-    /// It can be used.
-    Open(Table),
-    /// It failed; the writer makes it again.
+    /// The index is usable.
+    Open(IndexTable),
+    /// The index has failed, and the writer will rebuild it.
     Failed(String),
     /// The store is closed.
     Closed,
 }
 
-/// How long the writer took.
+/// Latencies of the writer.
 #[derive(Clone, Default, Debug)]
-pub struct Timings {
-    /// From taking a batch to having it on disk.
-    pub commit: Timing,
-    /// Of that, waiting for the disk to have a segment.
-    pub sync: Timing,
+pub struct StoreTimings {
+    /// Time from the start of a commit until the batch is durable.
+    pub commit: DurationHistogram,
+    /// The part of a commit spent syncing the segment.
+    pub sync: DurationHistogram,
 }
 
-/// See the module's text.
-pub(super) struct Shared {
+/// State shared by the store handles, the writer and the compactor.
+pub(super) struct StoreState {
     pub(super) index: RwLock<IndexState>,
-    pub(super) source: Source,
-    pub(super) outboards: Outboards,
-    pub(super) counters: Mutex<Counters>,
-    /// The writer has been asked to make the index again: one request at a time.
-    pub(super) healing: AtomicBool,
-    /// Batches that were committed, each with its two syncs.
+    pub(super) source: PayloadSource,
+    pub(super) outboards: OutboardCache,
+    pub(super) counters: Mutex<ChunkCounters>,
+    /// Whether an index recovery is already queued. Prevents duplicate requests.
+    pub(super) recovering: AtomicBool,
+    /// Number of committed batches. Each costs two syncs.
     pub(super) batches: AtomicU64,
-    pub(super) timings: Timings,
-    /// The most that chunks may take.
+    pub(super) timings: StoreTimings,
+    /// Maximum space for chunks.
     pub(super) capacity_bytes: AtomicU64,
     pub(super) health: Mutex<DiskHealth>,
-    /// What [`Usage::full`] was when it was asked for last.
+    /// Last value of [`StoreUsage::full`], for hysteresis.
     pub(super) full: AtomicBool,
-    /// What the disk has; `None` in memory.
-    pub(super) volume: Option<Volume>,
+    /// The store's file system, or `None` in memory.
+    pub(super) volume: Option<StoreVolume>,
 }
 
-/// Where free space is asked for, and how much of it is left alone.
-pub(super) struct Volume {
+/// The file system that holds the segments, and the space reserved on it.
+pub(super) struct StoreVolume {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) directory: PathBuf,
     reserve_bytes: u64,
-    /// When it was asked last, and what it said.
-    lately: Mutex<Option<(Instant, u64)>>,
+    /// Time and result of the last free space query.
+    cached: Mutex<Option<(Instant, u64)>>,
 }
 
-impl Volume {
+impl StoreVolume {
     pub(super) fn new(disk: &Arc<dyn Disk>, directory: PathBuf, reserve_bytes: u64) -> Self {
-        Self { disk: Arc::clone(disk), directory, reserve_bytes, lately: Mutex::default() }
+        Self { disk: Arc::clone(disk), directory, reserve_bytes, cached: Mutex::default() }
     }
 
-    /// Bytes free, above what is left alone; as many as there may be, where nobody can say.
+    /// Returns the free space above the reserve, or `u64::MAX` if unknown.
     fn free_bytes(&self) -> u64 {
         let space = self.disk.space(&self.directory);
         space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(self.reserve_bytes))
     }
 
-    /// The same as it was a moment ago, if that was so much that it is not used up by now.
-    fn about_free_bytes(&self) -> u64 {
-        let mut lately = self.lately.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((at, free)) = *lately
+    /// Like `free_bytes`, but reuses a recent result that is too large to have been used up.
+    fn cached_free_bytes(&self) -> u64 {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((at, free)) = *cached
             && free >= PLENTY_BYTES
-            && at.elapsed() < LATELY
+            && at.elapsed() < FREE_SPACE_TTL
         {
             return free;
         }
         let free = self.free_bytes();
-        *lately = Some((Instant::now(), free));
+        *cached = Some((Instant::now(), free));
         free
     }
 }
 
-/// What a read gave.
-pub(super) enum Read<T = Chunk> {
-    /// The chunk, or what was wanted of it.
+/// Result of reading a chunk.
+pub(super) enum ChunkRead<T = Chunk> {
+    /// The chunk, or the requested part of it.
     Found(T),
-    /// It is not here.
+    /// The chunk is not stored.
     Missing,
-    /// It is here, and damaged.
-    Damaged(Held),
+    /// The stored copy is damaged.
+    Damaged(IndexedChunk),
 }
 
-/// What a read of a value gave.
-pub(super) enum ReadValue {
-    /// The value.
+/// Result of reading a value.
+pub(super) enum ValueRead {
+    /// The verified value.
     Value(Bytes),
-    /// It is not here any more.
+    /// The value has been removed.
     Missing,
-    /// It is here, and damaged.
-    Damaged(HeldValue),
+    /// The stored value is damaged.
+    Damaged(IndexedValue),
 }
 
-impl Shared {
-    /// Runs `work` on the index; a failure of it is remembered, so that the writer makes the index again.
-    pub(super) fn with<T>(&self, work: impl FnOnce(&Table) -> Result<T, StoreError>) -> Result<T, StoreError> {
+impl StoreState {
+    /// Runs `work` on the index. An index error marks the index as failed, so that the writer rebuilds it.
+    pub(super) fn with_index<T>(
+        &self,
+        work: impl FnOnce(&IndexTable) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         let outcome = match &*self.index.read().unwrap_or_else(PoisonError::into_inner) {
             IndexState::Open(table) => work(table),
             IndexState::Failed(reason) => return Err(StoreError::Index(reason.clone())),
             IndexState::Closed => return Err(StoreError::Closed),
         };
         if let Err(StoreError::Index(reason)) = &outcome {
-            self.fail(reason);
+            self.fail_index(reason);
         }
         outcome
     }
 
-    /// Takes the index out of use.
-    pub(super) fn fail(&self, reason: &str) {
+    /// Marks the index as failed and closes it.
+    pub(super) fn fail_index(&self, reason: &str) {
         let mut state = self.index.write().unwrap_or_else(PoisonError::into_inner);
         if matches!(&*state, IndexState::Open(_)) {
-            tracing::warn!(%reason, "the index failed; it is made again from the log");
+            tracing::warn!(%reason, "the index failed; rebuilding it from the data files");
             *state = IndexState::Failed(reason.to_owned());
         }
     }
 
-    /// Puts `state` in its place; the old index is closed on return.
-    pub(super) fn replace(&self, state: IndexState) {
+    /// Replaces the index state. The old index is closed on return.
+    pub(super) fn set_index(&self, state: IndexState) {
         let old = std::mem::replace(&mut *self.index.write().unwrap_or_else(PoisonError::into_inner), state);
         drop(old);
     }
 
-    pub(super) fn counters(&self) -> MutexGuard<'_, Counters> {
+    pub(super) fn counters(&self) -> MutexGuard<'_, ChunkCounters> {
         self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -166,128 +168,134 @@ impl Shared {
         self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A read failed: perhaps the disk did.
-    fn note(&self, error: &io::Error) {
-        if let Some(Blocked::Failing(reason)) = Blocked::by(error) {
-            self.health().erred(Instant::now(), reason);
+    /// Records a read error if it indicates a failing disk.
+    fn on_read_error(&self, error: &io::Error) {
+        if let Some(WriteFault::Failing(reason)) = WriteFault::from_io(error) {
+            self.health().on_io_error(Instant::now(), reason);
         }
     }
 
-    /// How the disk is now.
+    /// Returns the current disk status.
     pub(super) fn disk(&self) -> DiskStatus {
         let Some(volume) = &self.volume else { return DiskStatus::memory() };
         let space = volume.disk.space(&volume.directory);
         let mut health = self.health();
         if let Ok(space) = space {
-            health.looked(space);
+            health.update_space(space);
         }
         health.status(Instant::now())
     }
 
-    pub(super) fn entry(&self, hash: &Multihash) -> Result<Option<Entry>, StoreError> {
-        self.with(|table| Ok(table.chunk_of(hash)?.map(|held| held.entry)))
+    pub(super) fn lookup(&self, hash: &Multihash) -> Result<Option<StoredChunk>, StoreError> {
+        self.with_index(|table| Ok(table.chunk_by_hash(hash)?.map(|indexed| indexed.entry)))
     }
 
-    /// Reads and verifies.
-    pub(super) fn read(&self, hash: &Multihash, wait: Wait) -> Result<Read, StoreError> {
-        self.read_as(hash, |held| self.intact(held, wait))
+    /// Reads and verifies a chunk.
+    pub(super) fn read(&self, hash: &Multihash, mode: BlockingMode) -> Result<ChunkRead, StoreError> {
+        self.read_with(hash, |indexed| self.read_verified(indexed, mode))
     }
 
-    /// The chunk, if it stands there intact.
-    pub(super) fn intact(&self, held: &Held, wait: Wait) -> io::Result<Option<Chunk>> {
-        let bytes = self.source.payload(held.location, 0..held.entry.length as usize, wait)?;
-        Ok(Chunk::verify(held.entry.cid, bytes).ok())
+    /// Reads the chunk at its indexed location. Returns `None` if it fails its hash.
+    pub(super) fn read_verified(&self, indexed: &IndexedChunk, mode: BlockingMode) -> io::Result<Option<Chunk>> {
+        let bytes = self.source.payload(indexed.location, 0..indexed.entry.length as usize, mode)?;
+        Ok(Chunk::verify(indexed.entry.cid, bytes).ok())
     }
 
-    /// Reads where the index says that a chunk is; `read` gives nothing where something else stands there.
-    pub(super) fn read_as<T>(
+    /// Calls `read` on the chunk's location, retrying if it has moved. `read` returns `None` for wrong bytes.
+    pub(super) fn read_with<T>(
         &self,
         hash: &Multihash,
-        read: impl Fn(&Held) -> io::Result<Option<T>>,
-    ) -> Result<Read<T>, StoreError> {
-        let mut last: Option<Held> = None;
+        read: impl Fn(&IndexedChunk) -> io::Result<Option<T>>,
+    ) -> Result<ChunkRead<T>, StoreError> {
+        let mut last: Option<IndexedChunk> = None;
         for _ in 0..READ_TRIES {
-            let Some(held) = self.with(|table| table.chunk_of(hash))? else { return Ok(Read::Missing) };
-            if last.is_some_and(|last| last.location == held.location) {
-                return Ok(Read::Damaged(held));
+            let Some(indexed) = self.with_index(|table| table.chunk_by_hash(hash))? else {
+                return Ok(ChunkRead::Missing);
+            };
+            if last.is_some_and(|last| last.location == indexed.location) {
+                return Ok(ChunkRead::Damaged(indexed));
             }
-            match read(&held) {
-                Ok(Some(found)) => return Ok(Read::Found(found)),
+            match read(&indexed) {
+                Ok(Some(found)) => return Ok(ChunkRead::Found(found)),
                 Ok(None) => {}
-                // The segment is gone or too short (it may have been compacted meanwhile), or the disk cannot read it.
-                Err(error) if error.kind() == io::ErrorKind::NotFound || unreadable(&error) => self.note(&error),
+                // The segment is unreadable, too short or missing. It may have been compacted meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
+                    self.on_read_error(&error)
+                }
                 Err(source) => {
                     return Err(StoreError::Io {
-                        doing: format!("reading chunk {}", held.entry.cid),
+                        doing: format!("reading chunk {}", indexed.entry.cid),
                         source: Arc::new(source),
                     });
                 }
             }
-            last = Some(held);
+            last = Some(indexed);
         }
-        // It moved each time: it is here, and a later try will find it.
+        // The chunk moved during every attempt. It still exists, so the caller can retry.
         Err(StoreError::Io { doing: "reading a chunk".into(), source: Arc::new(io::ErrorKind::Interrupted.into()) })
     }
 
-    /// Reads the value of `key`, which the index just said to be `held`. Blocks, on disk.
-    pub(super) fn read_value(&self, key: &[u8], held: HeldValue) -> Result<ReadValue, StoreError> {
-        let mut held = held;
+    /// Reads the value of `key` at its indexed location, retrying if it has moved. Blocks on disk I/O.
+    pub(super) fn read_value(&self, key: &[u8], indexed: IndexedValue) -> Result<ValueRead, StoreError> {
+        let mut indexed = indexed;
         for _ in 0..READ_TRIES {
-            match self.source.value(key, held.location, &held.content) {
-                Ok(Some(value)) => return Ok(ReadValue::Value(value)),
+            match self.source.value(key, indexed.location, &indexed.content) {
+                Ok(Some(value)) => return Ok(ValueRead::Value(value)),
                 Ok(None) => {}
-                // As of a chunk.
-                Err(error) if error.kind() == io::ErrorKind::NotFound || unreadable(&error) => self.note(&error),
+                // The segment is unreadable or has been compacted meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
+                    self.on_read_error(&error)
+                }
                 Err(source) => {
                     return Err(StoreError::Io { doing: "reading a record".into(), source: Arc::new(source) });
                 }
             }
-            match self.with(|table| table.value(key))? {
-                None => return Ok(ReadValue::Missing),
-                Some(found) if found == held => return Ok(ReadValue::Damaged(held)),
-                Some(found) => held = found,
+            match self.with_index(|table| table.value(key))? {
+                None => return Ok(ValueRead::Missing),
+                Some(found) if found == indexed => return Ok(ValueRead::Damaged(indexed)),
+                Some(found) => indexed = found,
             }
         }
         Err(StoreError::Io { doing: "reading a record".into(), source: Arc::new(io::ErrorKind::Interrupted.into()) })
     }
 
-    /// Says that a chunk is damaged, and keeps its record for whoever wants to look at it. Blocks.
-    pub(super) fn set_aside(&self, held: &Held) {
-        let cid = held.entry.cid;
-        let kept = self.source.set_aside(&cid.to_string(), held.location, held.entry.length);
+    /// Logs a damaged chunk and keeps a copy of its record for inspection. Blocks.
+    pub(super) fn quarantine(&self, indexed: &IndexedChunk) {
+        let cid = indexed.entry.cid;
+        let kept = self.source.quarantine(&cid.to_string(), indexed.location, indexed.entry.length);
         let kept = kept.map_or_else(|| "nowhere".to_owned(), |path| path.display().to_string());
-        tracing::warn!(%cid, segment = held.location.segment, offset = held.location.offset, %kept, "a chunk is damaged and was set aside; it will be fetched again");
+        tracing::warn!(%cid, segment = indexed.location.segment, offset = indexed.location.offset, quarantine = %kept, "a chunk is damaged and was quarantined; it will be fetched again");
     }
 
-    /// Bytes free on the disk, above what is left alone; as many as there may be, where nobody can say.
+    /// Returns the free disk space above the reserve, or `u64::MAX` if unknown.
     pub(super) fn free_on_disk(&self) -> u64 {
-        self.volume.as_ref().map_or(u64::MAX, Volume::free_bytes)
+        self.volume.as_ref().map_or(u64::MAX, StoreVolume::free_bytes)
     }
 
-    /// What callers are told of a failure: an index says of its own only that it failed, and the disk is known to be why.
-    pub(super) fn blame(&self, error: StoreError, needed: u64) -> StoreError {
-        let blocked = self.health().blocked().cloned();
-        match (&error, blocked) {
-            (StoreError::Index(_), Some(blocked @ (Blocked::ReadOnly | Blocked::Failing(_)))) => {
-                blocked.refusal(needed)
+    /// Replaces an opaque index error with the disk fault that caused it, if one is known.
+    pub(super) fn map_disk_error(&self, error: StoreError, needed: u64) -> StoreError {
+        let fault = self.health().fault().cloned();
+        match (&error, fault) {
+            (StoreError::Index(_), Some(fault @ (WriteFault::ReadOnly | WriteFault::Failing(_)))) => {
+                fault.to_error(needed)
             }
-            _ => blamed(error, needed, self.free_on_disk()),
+            _ => map_full_disk(error, needed, self.free_on_disk()),
         }
     }
 
-    pub(super) fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> StoreUsage {
         let counters = *self.counters();
         let capacity_bytes = self.capacity_bytes.load(Ordering::Relaxed);
         let under_capacity = capacity_bytes.saturating_sub(counters.used_bytes());
-        // A disk that takes no writes has no room: so this node is full for itself and for its peers.
+        // An unwritable disk counts as full, both locally and for peers.
         let on_disk = match &self.volume {
-            Some(volume) if self.health().takes_writes(Instant::now()) => volume.about_free_bytes(),
+            Some(volume) if self.health().is_writable(Instant::now()) => volume.cached_free_bytes(),
             Some(_) => 0,
             None => u64::MAX,
         };
         let free_bytes = under_capacity.min(on_disk);
         let full = is_full(self.full.load(Ordering::Relaxed), counters.used_bytes(), free_bytes);
         self.full.store(full, Ordering::Relaxed);
-        Usage { full, chunks: counters.chunks, bytes: counters.payload_bytes, capacity_bytes, free_bytes }
+        StoreUsage { full, chunks: counters.chunks, bytes: counters.payload_bytes, capacity_bytes, free_bytes }
     }
 }

@@ -1,67 +1,67 @@
-//! What is said of chunks, and what the store holds in all.
+//! Result types of chunk operations, and the store's space usage.
 
 use p2p_protocol::{Chunk, Cid};
 
-/// What the index says of a chunk.
+/// CID and length of a stored chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Entry {
-    /// The address under which it came first.
+pub struct StoredChunk {
+    /// The CID under which the chunk was first stored.
     pub cid: Cid,
-    /// Payload bytes.
+    /// Payload length in bytes.
     pub length: u32,
 }
 
-/// A chunk that is here, if it is not too long.
+/// Result of a read with a size limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Within {
-    /// It, verified.
+pub enum BoundedRead {
+    /// The verified chunk.
     Chunk(Chunk),
-    /// It has so many bytes.
-    Longer(u32),
+    /// The chunk's length in bytes, which exceeds the limit.
+    TooLarge(u32),
 }
 
-/// Whether a chunk was here before.
+/// Result of storing a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Put {
-    /// It was not.
+pub enum PutOutcome {
+    /// The chunk was written.
     New,
-    /// It was, and is intact.
-    Known,
+    /// An intact copy was already stored.
+    Existing,
 }
 
-/// What a removal was of.
+/// Totals of a removal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Removed {
-    /// Chunks that were here, and are not any more.
+pub struct RemovedChunks {
+    /// Number of chunks removed.
     pub chunks: u64,
-    /// What they took: payloads and the headers of their records. A compaction gives it back to the disk.
+    /// Bytes of their payloads and record headers. Compaction returns this space to the disk.
     pub bytes: u64,
 }
 
-/// What the store holds.
+/// Space usage of the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Usage {
-    /// Chunks.
+pub struct StoreUsage {
+    /// Number of chunks.
     pub chunks: u64,
-    /// Their payload bytes.
+    /// Total payload bytes.
     pub bytes: u64,
-    /// The most that they may take.
+    /// Maximum space for chunks.
     pub capacity_bytes: u64,
-    /// Bytes that a new chunk could have now.
+    /// Space currently available for new chunks.
     pub free_bytes: u64,
-    /// It is full, as others are told: from 95 % of what it may take, until 85 % are left again. A disk that others fill
-    /// is part of what it may take.
+    /// Whether peers see this node as full: set at 95 % of the usable space and cleared below 85 %. Both the capacity
+    /// and the disk's free space limit the usable space.
     pub full: bool,
 }
 
-/// From which share of what a store may take it is full, and under which it is no more.
+/// Usage at which the store becomes full, and below which it stops being full.
 const FULL_PERCENT: u128 = 95;
 const FREE_PERCENT: u128 = 85;
 
-/// Whether a store is full that `was` full or not, keeps `used_bytes`, and has room for `room_bytes` more. Between the
-/// two shares it stays what it was: peers that are told must not be told otherwise with each chunk that comes or goes.
-pub(super) fn is_full(was: bool, used_bytes: u64, room_bytes: u64) -> bool {
-    let (used, total) = (u128::from(used_bytes), u128::from(used_bytes) + u128::from(room_bytes));
-    let percent = if was { FREE_PERCENT } else { FULL_PERCENT };
+/// Returns whether the store is full. Between the two thresholds it keeps its previous state, so that the status sent
+/// to peers does not flap with every chunk.
+pub(super) fn is_full(was_full: bool, used_bytes: u64, free_bytes: u64) -> bool {
+    let (used, total) = (u128::from(used_bytes), u128::from(used_bytes) + u128::from(free_bytes));
+    let percent = if was_full { FREE_PERCENT } else { FULL_PERCENT };
     used * 100 >= total * percent
 }

@@ -1,5 +1,4 @@
-//! The writer: the only one that changes the store. It takes operations in batches and commits each batch in the
-//! order that makes "acknowledged" mean "on disk":
+//! The store's single writer. It commits operations in batches, in an order that makes acknowledgements durable:
 //!
 //! append → fdatasync the segment → apply to the index → flush it → fdatasync its file → acknowledge.
 
@@ -19,75 +18,75 @@ use p2p_protocol::{Chunk, Key, Multihash};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{
-    Entry, Put, Removed, StoreError, Tuning,
-    census::{Census, SegmentCount},
+    PutOutcome, RemovedChunks, StoreError, StoreTuning, StoredChunk,
+    change_set::{IndexChangeSet, LiveDelta, RecordRef, stored_bytes},
     disk::Disk,
-    draft::{At, Draft, Shift, cost},
-    health::{Blocked, DiskHealth, DiskState},
-    index::table::{Content, Position, Table},
+    health::{DiskHealth, DiskState, WriteFault},
+    index::table::{IndexTable, LogPosition, ValueInfo},
     key_table::TableChange,
-    log::{Log, Sealed, SegmentLog},
-    opening::{Home, Opened, StoreDisk},
-    part::Outboards,
-    read::{Segments, Source},
-    record::{Gone, Record},
-    segment::Location,
-    shared::{IndexState, Shared, Timings, Volume},
+    log::{RecordLog, SealedSegment, SegmentLog},
+    opening::{DiskBackend, OpenedStore, StoreDisk},
+    range_read::OutboardCache,
+    read::{PayloadSource, SegmentFileCache},
+    record::{DeletionReason, LogRecord},
+    segment::LogLocation,
+    shared::{IndexState, StoreState, StoreTimings, StoreVolume},
+    shutdown_record::{SegmentStats, ShutdownRecord},
 };
 
-/// What is answered.
+/// The writer's reply to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Answer {
-    /// To a put.
-    Put(Put),
-    /// To a put with a change of the key table, and whether that was made.
-    PutWith(Put, bool),
-    /// To a change of the key table: whether it was made.
+pub(super) enum WriteReply {
+    /// Result of a put.
+    Put(PutOutcome),
+    /// Result of a put, and whether its key table change was applied.
+    PutWith(PutOutcome, bool),
+    /// Whether a key table change was applied.
     Table(bool),
-    /// To a removal: what it was of.
-    Removed(Removed),
-    /// To everything else.
+    /// Totals of a removal.
+    Removed(RemovedChunks),
+    /// Success of any other request.
     Done,
 }
 
-/// What is answered, or why it was not done.
-pub(super) type Outcome = Result<Answer, StoreError>;
+/// Result of a request to the writer.
+pub(super) type WriteResult = Result<WriteReply, StoreError>;
 
-/// What is asked of the writer.
-pub(super) enum Request {
-    /// Keep a chunk.
+/// A request to the writer.
+pub(super) enum WriteRequest {
+    /// Store a chunk.
     Put(Chunk),
-    /// Keep a chunk, and change the key table.
+    /// Store a chunk and change the key table.
     PutWith(Chunk, TableChange),
     /// Change the key table.
     Table(TableChange),
-    /// Sync what was changed without a commit.
+    /// Sync index changes made outside a commit.
     Flush,
     /// Remove chunks.
     Remove(Vec<Multihash>),
-    /// Keep values, or remove them where there is none.
+    /// Set (`Some`) or remove (`None`) values.
     Values(Vec<(Bytes, Option<Bytes>)>),
-    /// A read found that the record there is damaged.
-    Damaged(Multihash, Location),
-    /// A read found that the value there is damaged.
-    DamagedValue(Bytes, Location),
-    /// Records of a segment that is being compacted.
-    Relocate(Vec<(Location, Record)>),
-    /// Nothing live is in this segment any more: remove it.
+    /// Mark a chunk as damaged, if it is still at this location.
+    Damaged(Multihash, LogLocation),
+    /// Drop a damaged value, if it is still at this location.
+    DamagedValue(Bytes, LogLocation),
+    /// Copy records out of a segment that is being compacted.
+    Relocate(Vec<(LogLocation, LogRecord)>),
+    /// Delete a segment that has no live records.
     Retire(u32),
-    /// The compaction is idle again.
+    /// The compactor has finished its job.
     Compacted {
-        /// The segment that it could not remove.
+        /// The segment that could not be compacted, if any.
         stuck: Option<u32>,
     },
-    /// Make the index again if it failed; commit nothing.
-    Heal,
-    /// End.
+    /// Recover the index if it has failed, and commit nothing.
+    Recover,
+    /// Close the store.
     Close,
 }
 
-impl Request {
-    /// What it brings, in bytes.
+impl WriteRequest {
+    /// Returns the payload size.
     fn bytes(&self) -> u64 {
         match self {
             Self::Put(chunk) | Self::PutWith(chunk, _) => chunk.len() as u64,
@@ -99,7 +98,7 @@ impl Request {
         }
     }
 
-    /// What it changes of the key table.
+    /// Returns the request's key table change, if any.
     fn change(&self) -> Option<&TableChange> {
         match self {
             Self::PutWith(_, change) | Self::Table(change) => Some(change),
@@ -107,93 +106,102 @@ impl Request {
         }
     }
 
-    /// Whether it waits for a sync though it changes nothing.
+    /// Returns whether the request needs a sync although it changes nothing.
     fn flushes(&self) -> bool {
         matches!(self, Self::Flush)
     }
 }
 
-/// A request, where its answer goes, and its share of the queue.
-pub(super) struct Operation {
-    pub(super) request: Request,
-    pub(super) reply: oneshot::Sender<Outcome>,
-    /// Held until the answer is given: what is under way is bounded by bytes.
+/// A queued request with its reply channel.
+pub(super) struct WriteOp {
+    pub(super) request: WriteRequest,
+    pub(super) reply: oneshot::Sender<WriteResult>,
+    /// Held until the reply is sent, which bounds the bytes in flight.
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
-/// See the module's text.
-pub(super) struct Writer {
-    pub(super) shared: Arc<Shared>,
-    pub(super) log: Box<dyn Log>,
+/// Commits batches to the log and the index.
+pub(super) struct StoreWriter {
+    pub(super) shared: Arc<StoreState>,
+    pub(super) log: Box<dyn RecordLog>,
     /// Bytes of the live chunks and values of each segment.
     pub(super) live: BTreeMap<u32, u64>,
-    /// Bytes of the deletions of each segment since the store was opened: perhaps still needed.
-    pub(super) kept: BTreeMap<u32, u64>,
-    /// `None` in memory.
-    pub(super) home: Option<Home>,
+    /// Bytes of the known deletion records of each segment, which may still be needed.
+    pub(super) deletions: BTreeMap<u32, u64>,
+    /// `None` for an in-memory store.
+    pub(super) backend: Option<DiskBackend>,
 }
 
-/// Opens the segments and the index below `root`, on `disk`. `capacity_bytes`: as [`Home`] has it.
+/// Opens the segments and the index under `root`. For `capacity_bytes` see [`DiskBackend`].
 pub(super) fn open(
     disk: &Arc<dyn Disk>,
     root: &Path,
     capacity_bytes: Option<u64>,
-    tuning: Tuning,
-) -> Result<Writer, StoreError> {
+    tuning: StoreTuning,
+) -> Result<StoreWriter, StoreError> {
     let segments = root.join("segments");
     let health = Mutex::new(DiskHealth::new(Instant::now(), tuning.reserve_bytes));
-    let place = StoreDisk { disk: Arc::clone(disk), root: root.to_owned(), tuning };
-    let Opened { log, recovered, read_only } = place.open(&health)?;
-    let home = Home { place, read_only, blocked_before: false, again: None, capacity_bytes, said: DiskState::Ok };
-    let shared = Arc::new(Shared {
+    let storage = StoreDisk { disk: Arc::clone(disk), root: root.to_owned(), tuning };
+    let OpenedStore { log, recovered, read_only } = storage.open(&health)?;
+    let backend = DiskBackend {
+        storage,
+        read_only,
+        had_fault: false,
+        retry_at: None,
+        capacity_bytes,
+        logged_state: DiskState::Ok,
+    };
+    let shared = Arc::new(StoreState {
         index: RwLock::new(IndexState::Open(recovered.table)),
-        source: Source::Disk(Segments::new(disk, &segments, &root.join("quarantine"))),
-        outboards: Outboards::default(),
+        source: PayloadSource::Disk(SegmentFileCache::new(disk, &segments, &root.join("quarantine"))),
+        outboards: OutboardCache::default(),
         counters: Mutex::new(recovered.counters),
-        healing: AtomicBool::new(false),
+        recovering: AtomicBool::new(false),
         batches: AtomicU64::new(0),
-        timings: Timings::default(),
+        timings: StoreTimings::default(),
         capacity_bytes: AtomicU64::new(0),
         health,
         full: AtomicBool::new(false),
-        volume: Some(Volume::new(disk, segments, tuning.reserve_bytes)),
+        volume: Some(StoreVolume::new(disk, segments, tuning.reserve_bytes)),
     });
-    let (live, kept) = (recovered.live, recovered.kept);
-    let mut writer = Writer { shared, log: Box::new(log), live, kept, home: Some(home) };
-    writer.say_health();
-    writer.follow_disk();
+    let (live, deletions) = (recovered.live, recovered.deletions);
+    let mut writer = StoreWriter { shared, log: Box::new(log), live, deletions, backend: Some(backend) };
+    writer.log_health();
+    writer.update_capacity();
     Ok(writer)
 }
 
-/// What a batch will append, and what is answered when that is done.
-struct Plan<'a> {
-    draft: Draft<'a>,
-    records: Vec<Record>,
-    /// What puts may still take of the disk.
+/// The records and index changes of a batch being prepared.
+struct BatchPlan<'a> {
+    changes: IndexChangeSet<'a>,
+    records: Vec<LogRecord>,
+    /// Disk space still available to this batch's puts.
     disk_bytes: u64,
     capacity_bytes: u64,
 }
 
-impl Writer {
-    /// Commits `operations` and answers each.
-    pub(super) fn commit(&mut self, operations: Vec<Operation>) {
+impl StoreWriter {
+    /// Commits `operations` and replies to each.
+    pub(super) fn commit(&mut self, operations: Vec<WriteOp>) {
         if operations.is_empty() {
             return;
         }
         let began = Instant::now();
-        self.shared.health().began(began);
+        self.shared.health().on_write_start(began);
         let outcome = self.try_commit(&operations);
-        self.shared.health().ended(Instant::now(), outcome.as_ref().err().and_then(Blocked::of));
-        self.shared.timings.commit.ended(began);
+        self.shared
+            .health()
+            .on_write_end(Instant::now(), outcome.as_ref().err().and_then(WriteFault::from_store_error));
+        self.shared.timings.commit.record_since(began);
         match outcome {
             Ok(outcomes) => {
                 for (operation, outcome) in operations.into_iter().zip(outcomes) {
                     drop(operation.permit);
-                    // Whoever asked may have gone; it is done all the same.
+                    // The caller may have gone, but the operation is committed anyway.
                     let _ = operation.reply.send(outcome);
                 }
             }
-            // One that does not fit must not fail the others: each tries alone.
+            // Each operation is retried alone, so that an oversized one does not fail the others.
             Err(StoreError::NoSpace { .. }) if operations.len() > 1 => {
                 for operation in operations {
                     self.commit(vec![operation]);
@@ -201,8 +209,8 @@ impl Writer {
             }
             Err(error) => {
                 let needed = operations.iter().map(|operation| operation.request.bytes()).sum();
-                let error = self.shared.blame(error, needed);
-                self.say_health();
+                let error = self.shared.map_disk_error(error, needed);
+                self.log_health();
                 for operation in operations {
                     drop(operation.permit);
                     let _ = operation.reply.send(Err(error.clone()));
@@ -211,12 +219,12 @@ impl Writer {
         }
     }
 
-    fn try_commit(&mut self, operations: &[Operation]) -> Result<Vec<Outcome>, StoreError> {
-        self.heal()?;
-        if let Some(blocked) = self.home.as_ref().and_then(|home| home.read_only.as_ref()) {
-            return Ok(operations.iter().map(|operation| refused(&operation.request, blocked)).collect());
+    fn try_commit(&mut self, operations: &[WriteOp]) -> Result<Vec<WriteResult>, StoreError> {
+        self.recover_index()?;
+        if let Some(fault) = self.backend.as_ref().and_then(|backend| backend.read_only.as_ref()) {
+            return Ok(operations.iter().map(|operation| read_only_reply(&operation.request, fault)).collect());
         }
-        self.log.ready()?;
+        self.log.ensure_ready()?;
         let shared = Arc::clone(&self.shared);
         let table = match &*shared.index.read().unwrap_or_else(PoisonError::into_inner) {
             IndexState::Open(table) => table.clone(),
@@ -225,28 +233,28 @@ impl Writer {
         };
         let mut logged = None;
         let outcome = self.commit_to(&table, operations, &mut logged);
-        // The index can only be made again when nobody has it open.
+        // The index can be rebuilt only after all its handles are dropped.
         drop(table);
         if let Err(StoreError::Index(reason)) = &outcome {
-            self.shared.fail(reason);
-            self.heal()?;
+            self.shared.fail_index(reason);
+            self.recover_index()?;
             if let Some(outcomes) = logged {
-                // The batch was in the log, which the index has followed now.
+                // The batch is durable in the log, and the recovered index includes it.
                 return Ok(outcomes);
             }
         }
         outcome
     }
 
-    /// `logged` is what will be answered, once the batch is on disk in the log.
+    /// Commits a batch. Sets `logged` to the replies as soon as the batch is durable in the log.
     fn commit_to(
         &mut self,
-        table: &Table,
-        operations: &[Operation],
-        logged: &mut Option<Vec<Outcome>>,
-    ) -> Result<Vec<Outcome>, StoreError> {
-        let mut plan = Plan {
-            draft: Draft::new(table, *self.shared.counters()),
+        table: &IndexTable,
+        operations: &[WriteOp],
+        logged: &mut Option<Vec<WriteResult>>,
+    ) -> Result<Vec<WriteResult>, StoreError> {
+        let mut plan = BatchPlan {
+            changes: IndexChangeSet::new(table, *self.shared.counters()),
             records: Vec::new(),
             disk_bytes: self.log.free_bytes(),
             capacity_bytes: self.shared.capacity_bytes.load(Ordering::Relaxed),
@@ -259,29 +267,30 @@ impl Writer {
                 Err(error) => return Err(error),
             });
         }
-        let Plan { draft, records, .. } = plan;
-        let asked = operations.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
-        let apart = asked.filter(|(operation, _)| operation.request.change().is_some() || operation.request.flushes());
-        if records.is_empty() && apart.count() == 0 {
+        let BatchPlan { changes: change_set, records, .. } = plan;
+        let accepted = operations.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
+        let index_only =
+            accepted.filter(|(operation, _)| operation.request.change().is_some() || operation.request.flushes());
+        if records.is_empty() && index_only.count() == 0 {
             return Ok(outcomes);
         }
-        let counters = draft.counters();
+        let counters = change_set.counters();
         let mut batches = (Vec::new(), Vec::new());
         let mut locations = Vec::new();
         if !records.is_empty() {
             locations = self.log.append(&records)?;
             let began = Instant::now();
             let synced = self.log.sync();
-            self.shared.timings.sync.ended(began);
+            self.shared.timings.sync.record_since(began);
             if let Err(error) = synced {
-                self.log.undo();
+                self.log.roll_back();
                 return Err(error);
             }
-            batches = draft.finish(&locations, &self.log.position())?;
+            batches = change_set.finish(&locations, &self.log.position())?;
         }
-        // Without the changes of the key table: where the index fails now, the table is lost.
+        // These replies report key table changes as not applied, because an index failure now loses the table.
         *logged = Some(outcomes.clone());
-        let (batches, shifts) = batches;
+        let (batches, deltas) = batches;
         for batch in batches {
             table.index().apply(batch)?;
         }
@@ -289,139 +298,149 @@ impl Writer {
             .iter()
             .zip(&mut outcomes)
             .filter_map(|(operation, outcome)| match outcome {
-                Ok(Answer::PutWith(_, made) | Answer::Table(made)) => Some((operation.request.change()?, made)),
+                Ok(WriteReply::PutWith(_, applied) | WriteReply::Table(applied)) => {
+                    Some((operation.request.change()?, applied))
+                }
                 _ => None,
             })
             .unzip();
-        // All at once: most of what they cost is the same for each.
-        for (answer, made) in answers.into_iter().zip(table.keys().apply(changes)?) {
-            *answer = made;
+        // The changes are applied together, because most of the cost is per index batch.
+        for (answer, applied) in answers.into_iter().zip(table.keys().apply(changes)?) {
+            *answer = applied;
         }
         table.index().sync()?;
-        self.shared.health().wrote(Instant::now());
+        self.shared.health().on_synced(Instant::now());
         self.shared.batches.fetch_add(1, Ordering::Relaxed);
         *self.shared.counters() = counters;
-        self.account(&records, &locations, &shifts);
+        self.update_segment_stats(&records, &locations, &deltas);
         Ok(outcomes)
     }
 
-    fn account(&mut self, records: &[Record], locations: &[Location], shifts: &[Shift]) {
+    fn update_segment_stats(&mut self, records: &[LogRecord], locations: &[LogLocation], deltas: &[LiveDelta]) {
         for (record, location) in records.iter().zip(locations) {
-            // They are live until a compaction finds that nothing needs them.
-            if matches!(record, Record::Deletion(..) | Record::Unset(..)) {
-                *self.kept.entry(location.segment).or_default() += record.total_bytes();
+            // Deletions count as live until compaction finds them unnecessary.
+            if matches!(record, LogRecord::Deletion(..) | LogRecord::Unset(..)) {
+                *self.deletions.entry(location.segment).or_default() += record.total_bytes();
             }
         }
-        for shift in shifts {
-            let live = self.live.entry(shift.location.segment).or_default();
-            if shift.live {
-                *live += shift.bytes;
+        for delta in deltas {
+            let live = self.live.entry(delta.location.segment).or_default();
+            if delta.live {
+                *live += delta.bytes;
             } else {
-                *live = live.saturating_sub(shift.bytes);
-                self.log.release(shift.location);
+                *live = live.saturating_sub(delta.bytes);
+                self.log.release(delta.location);
             }
         }
     }
 
-    fn plan(&mut self, plan: &mut Plan<'_>, request: &Request) -> Outcome {
+    fn plan(&mut self, plan: &mut BatchPlan<'_>, request: &WriteRequest) -> WriteResult {
         match request {
-            Request::Put(chunk) => return plan_put(plan, chunk).map(Answer::Put),
-            Request::PutWith(chunk, _) => return plan_put(plan, chunk).map(|put| Answer::PutWith(put, false)),
-            Request::Table(_) => return Ok(Answer::Table(false)),
-            Request::Remove(hashes) => {
-                let mut removed = Removed::default();
+            WriteRequest::Put(chunk) => return plan_put(plan, chunk).map(WriteReply::Put),
+            WriteRequest::PutWith(chunk, _) => return plan_put(plan, chunk).map(|put| WriteReply::PutWith(put, false)),
+            WriteRequest::Table(_) => return Ok(WriteReply::Table(false)),
+            WriteRequest::Remove(hashes) => {
+                let mut removed = RemovedChunks::default();
                 for hash in hashes {
                     let key = Key::from(hash);
-                    if let Some((entry, _)) = plan.draft.chunk(&key)? {
-                        plan.draft.drop_chunk(key, None)?;
-                        plan.records.push(Record::Deletion(entry, Gone::Removed, None));
+                    if let Some((entry, _)) = plan.changes.chunk(&key)? {
+                        plan.changes.drop_chunk(key, None)?;
+                        plan.records.push(LogRecord::Deletion(entry, DeletionReason::Removed, None));
                         removed.chunks += 1;
-                        removed.bytes += cost(&entry);
-                    } else if let Some(entry) = plan.draft.damaged(&key)? {
-                        // Nobody waits for it any more.
-                        plan.draft.drop_chunk(key, None)?;
-                        plan.records.push(Record::Deletion(entry, Gone::Removed, None));
+                        removed.bytes += stored_bytes(&entry);
+                    } else if let Some(entry) = plan.changes.damaged(&key)? {
+                        // The damaged chunk no longer needs to be fetched.
+                        plan.changes.drop_chunk(key, None)?;
+                        plan.records.push(LogRecord::Deletion(entry, DeletionReason::Removed, None));
                     }
                 }
-                return Ok(Answer::Removed(removed));
+                return Ok(WriteReply::Removed(removed));
             }
-            Request::Values(changes) => {
+            WriteRequest::Values(changes) => {
                 for (key, value) in changes {
                     match value {
                         Some(value) => {
-                            let content = Content::of(key, value);
-                            plan.draft.keep_value(key.clone(), content, At::Batch(plan.records.len()))?;
-                            plan.records.push(Record::Value(key.clone(), value.clone()));
+                            let content = ValueInfo::of(key, value);
+                            plan.changes.put_value(key.clone(), content, RecordRef::Batch(plan.records.len()))?;
+                            plan.records.push(LogRecord::Value(key.clone(), value.clone()));
                         }
-                        None if plan.draft.value(key)?.is_some() => {
-                            plan.draft.drop_value(key.clone())?;
-                            plan.records.push(Record::Unset(key.clone(), None));
+                        None if plan.changes.value(key)?.is_some() => {
+                            plan.changes.drop_value(key.clone())?;
+                            plan.records.push(LogRecord::Unset(key.clone(), None));
                         }
                         None => {}
                     }
                 }
             }
-            Request::Damaged(hash, location) => {
+            WriteRequest::Damaged(hash, location) => {
                 let key = Key::from(hash);
-                if let Some((entry, At::Log(found))) = plan.draft.chunk(&key)?
+                if let Some((entry, RecordRef::Log(found))) = plan.changes.chunk(&key)?
                     && found == *location
                 {
-                    plan.draft.drop_chunk(key, Some(entry))?;
-                    plan.records.push(Record::Deletion(entry, Gone::Damaged, None));
+                    plan.changes.drop_chunk(key, Some(entry))?;
+                    plan.records.push(LogRecord::Deletion(entry, DeletionReason::Damaged, None));
                 }
             }
-            Request::DamagedValue(key, location) => {
-                if plan.draft.value(key)? == Some(At::Log(*location)) {
-                    plan.draft.drop_value(key.clone())?;
-                    plan.records.push(Record::Unset(key.clone(), None));
+            WriteRequest::DamagedValue(key, location) => {
+                if plan.changes.value(key)? == Some(RecordRef::Log(*location)) {
+                    plan.changes.drop_value(key.clone())?;
+                    plan.records.push(LogRecord::Unset(key.clone(), None));
                 }
             }
-            Request::Relocate(moved) => {
+            WriteRequest::Relocate(moved) => {
                 for (from, record) in moved {
                     self.plan_move(plan, *from, record)?;
                 }
             }
-            Request::Flush | Request::Retire(_) | Request::Compacted { .. } | Request::Heal | Request::Close => {}
+            WriteRequest::Flush
+            | WriteRequest::Retire(_)
+            | WriteRequest::Compacted { .. }
+            | WriteRequest::Recover
+            | WriteRequest::Close => {}
         }
-        Ok(Answer::Done)
+        Ok(WriteReply::Done)
     }
 
-    /// Appends again what is still needed of a record that stands at `from`.
-    fn plan_move(&mut self, plan: &mut Plan<'_>, from: Location, record: &Record) -> Result<(), StoreError> {
+    /// Plans a copy of the record at `from`, if it is still needed.
+    fn plan_move(&mut self, plan: &mut BatchPlan<'_>, from: LogLocation, record: &LogRecord) -> Result<(), StoreError> {
         match record {
-            Record::Chunk(entry, payload) => {
+            LogRecord::Chunk(entry, payload) => {
                 let key = Key::from(&entry.cid.hash);
-                if let Some((current, At::Log(found))) = plan.draft.chunk(&key)?
+                if let Some((current, RecordRef::Log(found))) = plan.changes.chunk(&key)?
                     && found == from
                 {
-                    plan.draft.keep(key, current, At::Batch(plan.records.len()))?;
-                    plan.records.push(Record::Chunk(current, payload.clone()));
+                    plan.changes.put_chunk(key, current, RecordRef::Batch(plan.records.len()))?;
+                    plan.records.push(LogRecord::Chunk(current, payload.clone()));
                 }
             }
-            Record::Deletion(entry, gone, origin) => {
-                // Needed while the deleted record may still be in an older segment; a mark of damage, until the chunk
-                // is here again.
+            LogRecord::Deletion(entry, reason, origin) => {
+                // A deletion is needed while an older segment may hold the deleted record. A damage mark is needed
+                // until the chunk is stored again.
                 let key = Key::from(&entry.cid.hash);
-                let needed = match gone {
-                    Gone::Damaged => plan.draft.damaged(&key)?.is_some(),
-                    Gone::Removed => true,
+                let needed = match reason {
+                    DeletionReason::Damaged => plan.changes.damaged(&key)?.is_some(),
+                    DeletionReason::Removed => true,
                 };
                 let origin = origin.unwrap_or(from.segment);
                 let older = self.log.segments().is_some_and(|segments| segments.has_older(origin));
-                if plan.draft.chunk(&key)?.is_none() && needed && (older || *gone == Gone::Damaged) {
-                    plan.records.push(Record::Deletion(*entry, *gone, Some(origin)));
+                if plan.changes.chunk(&key)?.is_none() && needed && (older || *reason == DeletionReason::Damaged) {
+                    plan.records.push(LogRecord::Deletion(*entry, *reason, Some(origin)));
                 }
             }
-            Record::Unset(key, origin) => {
+            LogRecord::Unset(key, origin) => {
                 let origin = origin.unwrap_or(from.segment);
                 let older = self.log.segments().is_some_and(|segments| segments.has_older(origin));
-                if plan.draft.value(key)?.is_none() && older {
-                    plan.records.push(Record::Unset(key.clone(), Some(origin)));
+                if plan.changes.value(key)?.is_none() && older {
+                    plan.records.push(LogRecord::Unset(key.clone(), Some(origin)));
                 }
             }
-            Record::Value(key, value) => {
-                if plan.draft.value(key)? == Some(At::Log(from)) {
-                    plan.draft.keep_value(key.clone(), Content::of(key, value), At::Batch(plan.records.len()))?;
+            LogRecord::Value(key, value) => {
+                if plan.changes.value(key)? == Some(RecordRef::Log(from)) {
+                    plan.changes.put_value(
+                        key.clone(),
+                        ValueInfo::of(key, value),
+                        RecordRef::Batch(plan.records.len()),
+                    )?;
                     plan.records.push(record.clone());
                 }
             }
@@ -429,92 +448,92 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes a sealed segment in which nothing is live.
-    pub(super) fn retire(&mut self, number: u32) -> Outcome {
-        if let Some(blocked) = self.home.as_ref().and_then(|home| home.read_only.as_ref()) {
-            return Err(blocked.refusal(0));
+    /// Deletes a sealed segment that has no live records.
+    pub(super) fn retire(&mut self, number: u32) -> WriteResult {
+        if let Some(fault) = self.backend.as_ref().and_then(|backend| backend.read_only.as_ref()) {
+            return Err(fault.to_error(0));
         }
-        let Some(segments) = self.log.segments() else { return Ok(Answer::Done) };
+        let Some(segments) = self.log.segments() else { return Ok(WriteReply::Done) };
         if self.live.get(&number).is_some_and(|live| *live > 0) {
-            return Err(StoreError::Index(format!("something live is still in segment {number}")));
+            return Err(StoreError::Index(format!("segment {number} still has live records")));
         }
         segments.remove(number)?;
         self.live.remove(&number);
-        self.kept.remove(&number);
-        self.shared.source.forget(number);
-        Ok(Answer::Done)
+        self.deletions.remove(&number);
+        self.shared.source.evict(number);
+        Ok(WriteReply::Done)
     }
 
-    /// The sealed segment that is most worth compacting: live bytes under `percent` of it, room for their copy,
-    /// and not one of `except`.
-    pub(super) fn worth_compacting(&mut self, percent: u64, except: &BTreeSet<u32>) -> Option<(u32, Sealed)> {
-        if self.home.as_ref().is_some_and(|home| home.read_only.is_some()) {
+    /// Returns the sealed segment with the fewest live bytes among those that are under `percent` live, fit in the free
+    /// space, and are not in `except`.
+    pub(super) fn next_to_compact(&mut self, percent: u64, except: &BTreeSet<u32>) -> Option<(u32, SealedSegment)> {
+        if self.backend.as_ref().is_some_and(|backend| backend.read_only.is_some()) {
             return None;
         }
-        let room = self.log.free_bytes();
-        let (live, kept) = (&self.live, &self.kept);
+        let free = self.log.free_bytes();
+        let (live, deletions) = (&self.live, &self.deletions);
         let segments: &SegmentLog = self.log.segments()?;
         let candidates = segments.sealed().iter().filter_map(|(number, sealed)| {
-            // Without its salt its records cannot be walked; what is live in it stays where it is.
+            // A segment cannot be read without its salt, so its live records stay in place.
             sealed.salt?;
             if except.contains(number) {
                 return None;
             }
             let bytes = |of: &BTreeMap<u32, u64>| of.get(number).copied().unwrap_or(0);
-            let live = (bytes(live) + bytes(kept)).min(sealed.length);
-            (live * 100 < sealed.length * percent && (live == 0 || live < room)).then_some((live, *number, *sealed))
+            let live = (bytes(live) + bytes(deletions)).min(sealed.length);
+            (live * 100 < sealed.length * percent && (live == 0 || live < free)).then_some((live, *number, *sealed))
         });
         candidates.min_by_key(|(live, number, _)| (*live, *number)).map(|(_, number, sealed)| (number, sealed))
     }
 
-    /// Whether something of the key table does not count any more.
+    /// Returns whether the key table may have stale generations.
     pub(super) fn has_garbage(&self) -> bool {
-        self.shared.with(|table| Ok(table.keys().has_garbage())).unwrap_or(false)
+        self.shared.with_index(|table| Ok(table.keys().has_garbage())).unwrap_or(false)
     }
 
-    /// Ends: the index is closed, and what is counted in it written down.
+    /// Closes the index and writes the clean-shutdown record.
     pub(super) fn close(&mut self) {
-        let counted = self.shared.with(|table| {
+        let counted = self.shared.with_index(|table| {
             table.index().sync()?;
             Ok((table.position()?, table.sum()?))
         });
-        self.shared.replace(IndexState::Closed);
+        self.shared.set_index(IndexState::Closed);
         let written = match counted {
-            Ok((Some(position), sum)) => self.write_census(position, sum),
+            Ok((Some(position), sum)) => self.write_shutdown_record(position, sum),
             Ok((None, _)) => Ok(()),
             Err(error) => Err(error),
         };
         if let Err(error) = written {
-            tracing::debug!(%error, "the store was not closed in good order; the next start looks through its index");
+            tracing::debug!(%error, "the store did not close cleanly; the next start scans the index");
         }
     }
 
-    fn write_census(&mut self, position: Position, sum: u64) -> Result<(), StoreError> {
-        let (Some(home), Some(segments)) = (&self.home, self.log.segments()) else { return Ok(()) };
-        if home.read_only.is_some() {
+    fn write_shutdown_record(&mut self, position: LogPosition, sum: u64) -> Result<(), StoreError> {
+        let (Some(backend), Some(segments)) = (&self.backend, self.log.segments()) else { return Ok(()) };
+        if backend.read_only.is_some() {
             return Ok(());
         }
         let count = |(number, _, length)| {
             let bytes = |of: &BTreeMap<u32, u64>| of.get(&number).copied().unwrap_or(0);
-            (number, SegmentCount { length, live: bytes(&self.live), kept: bytes(&self.kept) })
+            (number, SegmentStats { length, live: bytes(&self.live), deletions: bytes(&self.deletions) })
         };
         let counted = segments.all().into_iter().map(count).collect();
-        let census = Census { position, sum, counters: *self.shared.counters(), segments: counted };
-        census.write(&**segments.disk(), &home.place.root)
+        let record = ShutdownRecord { position, sum, counters: *self.shared.counters(), segments: counted };
+        record.write(&**segments.disk(), &backend.storage.root)
     }
 }
 
-/// The answer of a store that is only read.
-fn refused(request: &Request, blocked: &Blocked) -> Outcome {
+/// Returns the reply to `request` in read-only mode.
+fn read_only_reply(request: &WriteRequest, fault: &WriteFault) -> WriteResult {
     match request {
-        Request::Heal => Ok(Answer::Done),
-        _ => Err(blocked.refusal(request.bytes())),
+        WriteRequest::Recover => Ok(WriteReply::Done),
+        _ => Err(fault.to_error(request.bytes())),
     }
 }
 
-/// What callers are told of a failure. An index says of its own failure only that it failed, and where the disk has no room
-/// (`free_bytes`, above the reserve) that is why: neither it nor the one that is to be made in its place can be written.
-pub(super) fn blamed(error: StoreError, needed: u64, free_bytes: u64) -> StoreError {
+/// Converts errors caused by a full disk to `NoSpace`. Index errors hide their cause, so they are converted whenever
+/// `free_bytes`, the space above the reserve, is zero.
+pub(super) fn map_full_disk(error: StoreError, needed: u64, free_bytes: u64) -> StoreError {
     let full = match &error {
         StoreError::Index(_) => free_bytes == 0,
         StoreError::Io { source, .. } => {
@@ -528,23 +547,23 @@ pub(super) fn blamed(error: StoreError, needed: u64, free_bytes: u64) -> StoreEr
     }
 }
 
-fn plan_put(plan: &mut Plan<'_>, chunk: &Chunk) -> Result<Put, StoreError> {
+fn plan_put(plan: &mut BatchPlan<'_>, chunk: &Chunk) -> Result<PutOutcome, StoreError> {
     let key = Key::from(&chunk.cid().hash);
-    if plan.draft.chunk(&key)?.is_some() {
-        return Ok(Put::Known);
+    if plan.changes.chunk(&key)?.is_some() {
+        return Ok(PutOutcome::Existing);
     }
     // A chunk's constructors bound its length.
-    let entry = Entry { cid: *chunk.cid(), length: chunk.len() as u32 };
-    let needed = cost(&entry);
+    let entry = StoredChunk { cid: *chunk.cid(), length: chunk.len() as u32 };
+    let needed = stored_bytes(&entry);
     let no_space = |reason: &str| Err(StoreError::NoSpace { needed, reason: reason.into() });
-    if plan.draft.counters().used_bytes() + needed > plan.capacity_bytes {
+    if plan.changes.counters().used_bytes() + needed > plan.capacity_bytes {
         return no_space("the store's capacity is reached");
     }
     if plan.disk_bytes < needed {
         return no_space("the disk is nearly full");
     }
     plan.disk_bytes -= needed;
-    plan.draft.keep(key, entry, At::Batch(plan.records.len()))?;
-    plan.records.push(Record::Chunk(entry, chunk.bytes().clone()));
-    Ok(Put::New)
+    plan.changes.put_chunk(key, entry, RecordRef::Batch(plan.records.len()))?;
+    plan.records.push(LogRecord::Chunk(entry, chunk.bytes().clone()));
+    Ok(PutOutcome::New)
 }

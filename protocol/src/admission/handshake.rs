@@ -1,13 +1,11 @@
-//! The proof of admission, after the security handshake and before anything else: one round trip for who opens.
+//! The admission handshake. It directly follows the security handshake, and costs the opener one round trip.
 //!
-//! Each side has proven its peer id to the other by then. The opener says hello with a nonce and a hint of its key; the
-//! acceptor cuts the connection where the hint is not of its own key, and else answers with a nonce and its proof; the
-//! opener checks it and gives its own. A proof is BLAKE3 keyed by the network's key over the role of who gives it, both
-//! peer ids and all that was said before. So it is worth nothing in another connection (replay), to a third peer
-//! (relaying) or sent back to who gave it (reflection).
+//! Both peer ids are already authenticated. The opener sends a hello with a nonce and a key hint. The acceptor
+//! disconnects if the hint does not match its key, and otherwise answers with a nonce and its proof. The opener
+//! verifies that and sends its own proof. A proof is BLAKE3, keyed with the network key, over the sender's role, both
+//! peer ids and the transcript. This prevents replay, relaying and reflection.
 //!
-//! A network's key may have changed while one of them was away. Then both meet by an older one, to exchange what they know
-//! of the keys and for nothing else ([`EXCHANGE`]).
+//! If one side missed a rotation, both use an older key, solely to exchange rotations ([`EXCHANGE`]).
 
 use libp2p_identity::PeerId;
 use zeroize::Zeroize as _;
@@ -16,26 +14,26 @@ use super::AdmissionKey;
 
 /// The newest version of the handshake.
 pub const VERSION: u8 = 1;
-/// Set in the version of either side: the key is not the one in force, and both are to exchange their rotations.
+/// Flag in either side's version byte: the key is not current, so both sides only exchange rotations.
 pub const EXCHANGE: u8 = 0x80;
 /// Bytes of a nonce: fresh and random on either side of each connection.
 pub const NONCE_BYTES: usize = 16;
 /// Bytes of a proof.
 pub const PROOF_BYTES: usize = blake3::OUT_LEN;
-/// Bytes of what the opener says first: version, nonce, hint.
+/// Bytes of the opener's hello: version, nonce, hint.
 pub const HELLO_BYTES: usize = 1 + NONCE_BYTES + HINT_BYTES;
 /// Bytes of the answer: version, nonce, proof.
 pub const ANSWER_BYTES: usize = 1 + NONCE_BYTES + PROOF_BYTES;
-/// Bytes that tell an acceptor which key is meant. Who has not got the key finds a right one in 2^64 tries.
+/// Bytes of the hint that identifies the key. Guessing it takes 2^64 tries.
 const HINT_BYTES: usize = 8;
 
 /// A nonce.
 pub type Nonce = [u8; NONCE_BYTES];
 
-/// What a keyed hash is for; none can stand for another.
+/// Domain separator of a keyed hash.
 #[derive(Clone, Copy)]
 #[repr(u8)]
-enum Role {
+enum HandshakeDomain {
     Hint = 0,
     Acceptor = 1,
     Opener = 2,
@@ -43,33 +41,33 @@ enum Role {
 
 /// The two ends of a connection, by the peer ids that they have proven.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Parties {
-    /// Who opens the substream.
+pub struct HandshakeParties {
+    /// The peer that opens the substream.
     pub opener: PeerId,
-    /// Who accepts it.
+    /// The peer that accepts it.
     pub acceptor: PeerId,
 }
 
-/// Why a connection is cut. The other side is told nothing.
+/// Why the handshake failed. The reason is not sent to the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refused {
-    /// It speaks no version that this side speaks.
-    #[error("it speaks version {0} of the admission, which is unknown here")]
+pub enum HandshakeError {
+    /// The peer's handshake version is unsupported.
+    #[error("it uses unsupported handshake version {0}")]
     Version(u8),
-    /// It knows another key, or none.
+    /// The peer has a different key, or none.
     #[error("it does not know this network's key")]
     Key,
 }
 
 impl AdmissionKey {
-    fn hash(&self, role: Role, parties: &Parties, said: &[&[u8]]) -> blake3::Hash {
+    fn hash(&self, domain: HandshakeDomain, parties: &HandshakeParties, message: &[&[u8]]) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new_keyed(&self.0);
-        hasher.update(&[role as u8]);
+        hasher.update(&[domain as u8]);
         for id in [parties.opener, parties.acceptor].map(PeerId::to_bytes) {
             // A peer id has at most 66 bytes.
             hasher.update(&[id.len() as u8]).update(&id);
         }
-        for part in said {
+        for part in message {
             hasher.update(part);
         }
         let hash = hasher.finalize();
@@ -77,101 +75,106 @@ impl AdmissionKey {
         hash
     }
 
-    fn hint(&self, parties: &Parties, begun: &[u8]) -> blake3::Hash {
-        let mut hint = *self.hash(Role::Hint, parties, &[begun]).as_bytes();
+    fn hint(&self, parties: &HandshakeParties, prefix: &[u8]) -> blake3::Hash {
+        let mut hint = *self.hash(HandshakeDomain::Hint, parties, &[prefix]).as_bytes();
         hint[HINT_BYTES..].fill(0);
         hint.into()
     }
 }
 
-/// The side that opened the substream, once it has said hello.
+/// The opener's state after sending the hello.
 #[derive(Debug)]
-pub struct Opener {
+pub struct HandshakeOpener {
     key: AdmissionKey,
-    parties: Parties,
+    parties: HandshakeParties,
     hello: [u8; HELLO_BYTES],
 }
 
-impl Opener {
-    /// Begins, with a nonce that was never used before. What it gives is to be sent. `exchange`: the key is an older one.
-    pub fn begin(key: AdmissionKey, parties: Parties, nonce: Nonce, exchange: bool) -> (Self, [u8; HELLO_BYTES]) {
-        let mut hello = [said(exchange); HELLO_BYTES];
-        let (begun, hint) = hello.split_at_mut(1 + NONCE_BYTES);
-        begun[1..].copy_from_slice(&nonce);
-        hint.copy_from_slice(&key.hint(&parties, begun).as_bytes()[..HINT_BYTES]);
+impl HandshakeOpener {
+    /// Starts the handshake and returns the hello to send. `nonce` must be fresh. Set `exchange` if `key` is an older
+    /// key.
+    pub fn start(
+        key: AdmissionKey,
+        parties: HandshakeParties,
+        nonce: Nonce,
+        exchange: bool,
+    ) -> (Self, [u8; HELLO_BYTES]) {
+        let mut hello = [version_byte(exchange); HELLO_BYTES];
+        let (prefix, hint) = hello.split_at_mut(1 + NONCE_BYTES);
+        prefix[1..].copy_from_slice(&nonce);
+        hint.copy_from_slice(&key.hint(&parties, prefix).as_bytes()[..HINT_BYTES]);
         (Self { key, parties, hello }, hello)
     }
 
-    /// Checks the answer. The proof that it gives is to be sent, and the connection is of the network; or it is there for an
-    /// exchange alone, if that is true.
+    /// Verifies the answer. Returns the proof to send, and whether the connection is only for exchanging rotations.
     ///
     /// # Errors
-    /// [`Refused`] where the other side is not; the connection is to be cut.
-    pub fn answered(self, answer: &[u8; ANSWER_BYTES]) -> Result<([u8; PROOF_BYTES], bool), Refused> {
-        let (begun, proof) = answer.split_at(1 + NONCE_BYTES);
-        let (version, exchange) = (begun[0] & !EXCHANGE, begun[0] & EXCHANGE != 0);
-        // Whoever opens for an exchange is not let in.
+    /// [`HandshakeError`] if the answer is invalid. The caller must close the connection.
+    pub fn on_answer(self, answer: &[u8; ANSWER_BYTES]) -> Result<([u8; PROOF_BYTES], bool), HandshakeError> {
+        let (prefix, proof) = answer.split_at(1 + NONCE_BYTES);
+        let (version, exchange) = (prefix[0] & !EXCHANGE, prefix[0] & EXCHANGE != 0);
+        // A handshake opened for an exchange must not end in admission.
         if version != VERSION || (!exchange && self.hello[0] & EXCHANGE != 0) {
-            return Err(Refused::Version(version));
+            return Err(HandshakeError::Version(version));
         }
-        let expected = self.key.hash(Role::Acceptor, &self.parties, &[&self.hello, begun]);
-        // In constant time, as all comparisons of these hashes.
+        let expected = self.key.hash(HandshakeDomain::Acceptor, &self.parties, &[&self.hello, prefix]);
+        // `blake3::Hash` compares in constant time.
         if expected != *proof {
-            return Err(Refused::Key);
+            return Err(HandshakeError::Key);
         }
-        Ok((*self.key.hash(Role::Opener, &self.parties, &[&self.hello, answer]).as_bytes(), exchange))
+        Ok((*self.key.hash(HandshakeDomain::Opener, &self.parties, &[&self.hello, answer]).as_bytes(), exchange))
     }
 }
 
-/// The side that accepted the substream, once it has answered.
+/// The acceptor's state after sending the answer.
 #[derive(Debug)]
-pub struct Acceptor {
+pub struct HandshakeAcceptor {
     expected: blake3::Hash,
     exchange: bool,
 }
 
-impl Acceptor {
-    /// Checks what the opener said first. The answer, with a nonce that was never used before, is to be sent. `exchange`: the
-    /// key is an older one.
+impl HandshakeAcceptor {
+    /// Verifies the hello and returns the answer to send. `nonce` must be fresh. Set `exchange` if `key` is an older
+    /// key.
     ///
     /// # Errors
-    /// [`Refused`] where the opener means another key; the connection is to be cut, without a word.
-    pub fn hello(
+    /// [`HandshakeError`] if the opener uses another key. The caller must close the connection without replying.
+    pub fn on_hello(
         key: &AdmissionKey,
-        parties: &Parties,
+        parties: &HandshakeParties,
         hello: &[u8; HELLO_BYTES],
         nonce: Nonce,
         exchange: bool,
-    ) -> Result<(Self, [u8; ANSWER_BYTES]), Refused> {
-        let (begun, hint) = hello.split_at(1 + NONCE_BYTES);
+    ) -> Result<(Self, [u8; ANSWER_BYTES]), HandshakeError> {
+        let (prefix, hint) = hello.split_at(1 + NONCE_BYTES);
         let mut padded = [0; blake3::OUT_LEN];
         padded[..HINT_BYTES].copy_from_slice(hint);
-        if key.hint(parties, begun) != padded {
-            return Err(Refused::Key);
+        if key.hint(parties, prefix) != padded {
+            return Err(HandshakeError::Key);
         }
-        // A later version is answered with the newest that is known here, which the opener then may speak or not.
-        if begun[0] & !EXCHANGE == 0 {
-            return Err(Refused::Version(0));
+        // A newer version is answered with this side's newest, and the opener decides whether to continue.
+        if prefix[0] & !EXCHANGE == 0 {
+            return Err(HandshakeError::Version(0));
         }
-        let exchange = exchange || begun[0] & EXCHANGE != 0;
-        let mut answer = [said(exchange); ANSWER_BYTES];
+        let exchange = exchange || prefix[0] & EXCHANGE != 0;
+        let mut answer = [version_byte(exchange); ANSWER_BYTES];
         answer[1..=NONCE_BYTES].copy_from_slice(&nonce);
-        let proof = key.hash(Role::Acceptor, parties, &[hello, &answer[..=NONCE_BYTES]]);
+        let proof = key.hash(HandshakeDomain::Acceptor, parties, &[hello, &answer[..=NONCE_BYTES]]);
         answer[1 + NONCE_BYTES..].copy_from_slice(proof.as_bytes());
-        let expected = key.hash(Role::Opener, parties, &[hello, &answer]);
+        let expected = key.hash(HandshakeDomain::Opener, parties, &[hello, &answer]);
         Ok((Self { expected, exchange }, answer))
     }
 
-    /// Checks the opener's proof: the connection is of the network; or it is there for an exchange alone, if it gives true.
+    /// Verifies the opener's proof. Returns whether the connection is only for exchanging rotations.
     ///
     /// # Errors
-    /// [`Refused::Key`] where it is wrong; the connection is to be cut.
-    pub fn proven(self, proof: &[u8; PROOF_BYTES]) -> Result<bool, Refused> {
-        if self.expected == *proof { Ok(self.exchange) } else { Err(Refused::Key) }
+    /// [`HandshakeError::Key`] if the proof is wrong. The caller must close the connection.
+    pub fn on_proof(self, proof: &[u8; PROOF_BYTES]) -> Result<bool, HandshakeError> {
+        if self.expected == *proof { Ok(self.exchange) } else { Err(HandshakeError::Key) }
     }
 }
 
-fn said(exchange: bool) -> u8 {
+fn version_byte(exchange: bool) -> u8 {
     if exchange { VERSION | EXCHANGE } else { VERSION }
 }
 
@@ -181,7 +184,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::{super::Membership, *};
-    use crate::chance::Chance;
+    use crate::rng::SeededRng;
 
     fn peer(seed: u8) -> PeerId {
         // Any 32 bytes are an ed25519 secret key.
@@ -192,8 +195,8 @@ mod tests {
         Membership::open(name).key().clone()
     }
 
-    fn parties(opener: u8, acceptor: u8) -> Parties {
-        Parties { opener: peer(opener), acceptor: peer(acceptor) }
+    fn parties(opener: u8, acceptor: u8) -> HandshakeParties {
+        HandshakeParties { opener: peer(opener), acceptor: peer(acceptor) }
     }
 
     fn hex(bytes: &[u8]) -> String {
@@ -201,13 +204,14 @@ mod tests {
     }
 
     #[test]
-    fn members_are_let_in_and_say_what_the_specification_has() {
+    fn handshake_admits_members_and_matches_the_spec_vectors() {
         let parties = parties(1, 2);
-        let (opener, hello) = Opener::begin(key("home"), parties, [3; 16], false);
-        let (acceptor, answer) = Acceptor::hello(&key("home"), &parties, &hello, [4; 16], false).expect("a member");
-        let (proof, exchange) = opener.answered(&answer).expect("a member");
-        assert_eq!((exchange, acceptor.proven(&proof)), (false, Ok(false)));
-        // The vectors of SPEC.md.
+        let (opener, hello) = HandshakeOpener::start(key("home"), parties, [3; 16], false);
+        let (acceptor, answer) =
+            HandshakeAcceptor::on_hello(&key("home"), &parties, &hello, [4; 16], false).expect("a member");
+        let (proof, exchange) = opener.on_answer(&answer).expect("a member");
+        assert_eq!((exchange, acceptor.on_proof(&proof)), (false, Ok(false)));
+        // Test vectors from SPEC.md.
         assert_eq!(hex(&hello), "0103030303030303030303030303030303128a9ec90dadae24");
         assert_eq!(
             hex(&answer),
@@ -217,106 +221,116 @@ mod tests {
     }
 
     #[test]
-    fn who_has_another_key_is_cut_off_before_anything_is_said() {
+    fn wrong_key_is_refused_without_an_answer() {
         let parties = parties(1, 2);
-        let (opener, hello) = Opener::begin(key("a"), parties, [3; 16], false);
-        assert_eq!(Acceptor::hello(&key("b"), &parties, &hello, [4; 16], false).err(), Some(Refused::Key));
-        // An impostor answers all the same: it gets no proof.
-        let (_, own_hello) = Opener::begin(key("b"), parties, [3; 16], false);
-        let (_, answer) = Acceptor::hello(&key("b"), &parties, &own_hello, [4; 16], false).expect("its own");
-        assert_eq!(opener.answered(&answer), Err(Refused::Key));
+        let (opener, hello) = HandshakeOpener::start(key("a"), parties, [3; 16], false);
+        assert_eq!(
+            HandshakeAcceptor::on_hello(&key("b"), &parties, &hello, [4; 16], false).err(),
+            Some(HandshakeError::Key)
+        );
+        // An impostor that answers anyway gets no proof.
+        let (_, own_hello) = HandshakeOpener::start(key("b"), parties, [3; 16], false);
+        let (_, answer) =
+            HandshakeAcceptor::on_hello(&key("b"), &parties, &own_hello, [4; 16], false).expect("its own");
+        assert_eq!(opener.on_answer(&answer), Err(HandshakeError::Key));
     }
 
     #[test]
-    fn by_an_older_key_nobody_is_let_in() {
+    fn older_key_only_allows_an_exchange() {
         let parties = parties(1, 2);
-        // The acceptor knows that it is one; the opener does; or both.
+        // The acceptor, the opener or both know that the key is old.
         for (opens, accepts) in [(false, true), (true, false), (true, true)] {
-            let (opener, hello) = Opener::begin(key("a"), parties, [3; 16], opens);
-            let (acceptor, answer) = Acceptor::hello(&key("a"), &parties, &hello, [4; 16], accepts).expect("a member");
-            let (proof, exchange) = opener.answered(&answer).expect("a member");
-            assert_eq!((exchange, acceptor.proven(&proof)), (true, Ok(true)));
+            let (opener, hello) = HandshakeOpener::start(key("a"), parties, [3; 16], opens);
+            let (acceptor, answer) =
+                HandshakeAcceptor::on_hello(&key("a"), &parties, &hello, [4; 16], accepts).expect("a member");
+            let (proof, exchange) = opener.on_answer(&answer).expect("a member");
+            assert_eq!((exchange, acceptor.on_proof(&proof)), (true, Ok(true)));
         }
     }
 
     #[test]
-    fn what_was_recorded_opens_no_other_connection() {
+    fn replayed_messages_are_refused() {
         let parties = parties(1, 2);
-        let (opener, hello) = Opener::begin(key("a"), parties, [3; 16], false);
-        let (_, answer) = Acceptor::hello(&key("a"), &parties, &hello, [4; 16], false).expect("a member");
-        let (proof, _) = opener.answered(&answer).expect("a member");
-        // The whole of the opener's side is sent again.
+        let (opener, hello) = HandshakeOpener::start(key("a"), parties, [3; 16], false);
+        let (_, answer) = HandshakeAcceptor::on_hello(&key("a"), &parties, &hello, [4; 16], false).expect("a member");
+        let (proof, _) = opener.on_answer(&answer).expect("a member");
+        // The opener's messages are replayed.
         let (acceptor, _) =
-            Acceptor::hello(&key("a"), &parties, &hello, [5; 16], false).expect("the hint is right again");
-        assert_eq!(acceptor.proven(&proof), Err(Refused::Key));
-        // So is the acceptor's.
-        let (opener, _) = Opener::begin(key("a"), parties, [6; 16], false);
-        assert_eq!(opener.answered(&answer), Err(Refused::Key));
+            HandshakeAcceptor::on_hello(&key("a"), &parties, &hello, [5; 16], false).expect("the hint is right again");
+        assert_eq!(acceptor.on_proof(&proof), Err(HandshakeError::Key));
+        // The acceptor's answer is replayed.
+        let (opener, _) = HandshakeOpener::start(key("a"), parties, [6; 16], false);
+        assert_eq!(opener.on_answer(&answer), Err(HandshakeError::Key));
     }
 
     #[test]
-    fn an_outsider_between_two_members_cannot_pass_on_what_they_say() {
+    fn messages_relayed_by_an_outsider_are_refused() {
         let (member, outsider, other) = (1, 9, 2);
-        // The member opens a connection to the outsider, which opens one to the other member.
-        let (opener, hello) = Opener::begin(key("a"), parties(member, outsider), [3; 16], false);
+        // The member connects to the outsider, which connects to the other member.
+        let (opener, hello) = HandshakeOpener::start(key("a"), parties(member, outsider), [3; 16], false);
         assert_eq!(
-            Acceptor::hello(&key("a"), &parties(outsider, other), &hello, [4; 16], false).err(),
-            Some(Refused::Key),
-            "the hint is of other parties"
+            HandshakeAcceptor::on_hello(&key("a"), &parties(outsider, other), &hello, [4; 16], false).err(),
+            Some(HandshakeError::Key),
+            "the hint is bound to other peer ids"
         );
-        // Nor would the other one's answer to a true hello satisfy it.
-        let (_, true_hello) = Opener::begin(key("a"), parties(outsider, other), [3; 16], false);
+        // The other member's answer to a valid hello is refused too.
+        let (_, true_hello) = HandshakeOpener::start(key("a"), parties(outsider, other), [3; 16], false);
         let (_, answer) =
-            Acceptor::hello(&key("a"), &parties(outsider, other), &true_hello, [4; 16], false).expect("true");
-        assert_eq!(opener.answered(&answer), Err(Refused::Key));
+            HandshakeAcceptor::on_hello(&key("a"), &parties(outsider, other), &true_hello, [4; 16], false)
+                .expect("true");
+        assert_eq!(opener.on_answer(&answer), Err(HandshakeError::Key));
     }
 
     #[test]
-    fn a_proof_sent_back_is_none() {
-        // Both dial each other, and an outsider that holds both lines hands back what it gets.
+    fn reflected_proof_is_refused() {
+        // Both sides dial, and an outsider on both connections reflects their messages.
         let parties = parties(1, 2);
-        let (_, hello) = Opener::begin(key("a"), parties, [3; 16], false);
-        let (acceptor, answer) = Acceptor::hello(&key("a"), &parties, &hello, [4; 16], false).expect("a member");
+        let (_, hello) = HandshakeOpener::start(key("a"), parties, [3; 16], false);
+        let (acceptor, answer) =
+            HandshakeAcceptor::on_hello(&key("a"), &parties, &hello, [4; 16], false).expect("a member");
         let mut reflected = [0; PROOF_BYTES];
         reflected.copy_from_slice(&answer[1 + NONCE_BYTES..]);
-        assert_eq!(acceptor.proven(&reflected), Err(Refused::Key));
-        let back = Parties { opener: parties.acceptor, acceptor: parties.opener };
-        assert_eq!(Acceptor::hello(&key("a"), &back, &hello, [4; 16], false).err(), Some(Refused::Key));
+        assert_eq!(acceptor.on_proof(&reflected), Err(HandshakeError::Key));
+        let back = HandshakeParties { opener: parties.acceptor, acceptor: parties.opener };
+        assert_eq!(
+            HandshakeAcceptor::on_hello(&key("a"), &back, &hello, [4; 16], false).err(),
+            Some(HandshakeError::Key)
+        );
     }
 
     proptest! {
         #[test]
-        fn any_bit_that_is_changed_on_the_way_ends_it(at in 0..(HELLO_BYTES + ANSWER_BYTES + PROOF_BYTES), bit in 0..8_u8) {
+        fn any_flipped_bit_fails_the_handshake(at in 0..(HELLO_BYTES + ANSWER_BYTES + PROOF_BYTES), bit in 0..8_u8) {
             let flip = |bytes: &mut [u8], at: Option<usize>| {
                 if let Some(byte) = at.and_then(|at| bytes.get_mut(at)) {
                     *byte ^= 1_u8 << bit;
                 }
             };
             let parties = parties(1, 2);
-            let (opener, mut hello) = Opener::begin(key("a"), parties, [3; 16], false);
+            let (opener, mut hello) = HandshakeOpener::start(key("a"), parties, [3; 16], false);
             flip(&mut hello, Some(at));
-            let Ok((acceptor, mut answer)) = Acceptor::hello(&key("a"), &parties, &hello, [4; 16], false) else { return Ok(()) };
+            let Ok((acceptor, mut answer)) = HandshakeAcceptor::on_hello(&key("a"), &parties, &hello, [4; 16], false) else { return Ok(()) };
             flip(&mut answer, at.checked_sub(HELLO_BYTES));
-            let Ok((mut proof, _)) = opener.answered(&answer) else { return Ok(()) };
+            let Ok((mut proof, _)) = opener.on_answer(&answer) else { return Ok(()) };
             flip(&mut proof, at.checked_sub(HELLO_BYTES + ANSWER_BYTES));
-            prop_assert_eq!(acceptor.proven(&proof), Err(Refused::Key));
+            prop_assert_eq!(acceptor.on_proof(&proof), Err(HandshakeError::Key));
         }
     }
 
     #[test]
     fn a_million_guesses_get_no_answer() {
-        let (key, parties, mut chance) = (key("a"), parties(1, 2), Chance::new(1));
-        let (_, hello) = Opener::begin(key.clone(), parties, [3; 16], false);
+        let (key, parties, mut rng) = (key("a"), parties(1, 2), SeededRng::new(1));
+        let (_, hello) = HandshakeOpener::start(key.clone(), parties, [3; 16], false);
         for guess in 0..1_000_000 {
-            // Half of them are a true one that was changed, the others are noise.
-            let mut said = [0; HELLO_BYTES];
-            said.copy_from_slice(&chance.bytes()[..HELLO_BYTES]);
+            // Half of the guesses are a corrupted valid hello; the rest are random.
+            let mut message = [0; HELLO_BYTES];
+            message.copy_from_slice(&rng.bytes()[..HELLO_BYTES]);
             if guess % 2 == 0 {
-                let at = chance.below(HELLO_BYTES);
-                let noise = std::mem::replace(&mut said, hello)[at] | 1;
-                said[at] ^= noise;
+                let at = rng.below(HELLO_BYTES);
+                let noise = std::mem::replace(&mut message, hello)[at] | 1;
+                message[at] ^= noise;
             }
-            assert!(Acceptor::hello(&key, &parties, &said, [4; 16], false).is_err());
+            assert!(HandshakeAcceptor::on_hello(&key, &parties, &message, [4; 16], false).is_err());
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The recovery code: what only who made a private network has (`SPEC.md`, "Join codes").
+//! The recovery code, held only by the creator of a private network (`SPEC.md`, "Join codes").
 //!
-//! The network's first secret is derived from the public key that the code stands for. So each member can tell by the
-//! secret alone whether somebody who shows that key made the network.
+//! The network's first secret derives from the code's public key. Every member can therefore check whether a public key
+//! is the creator's.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use super::{
     InvalidCode, SECRET_BYTES, Secret,
-    code::{read, write},
+    code::{decode, encode},
 };
 
 /// Bytes of a recovery code's seed.
@@ -21,7 +21,7 @@ const VERSION: u8 = 1;
 const KEY_CONTEXT: &str = "p2p-node 2026 recovery key";
 const SECRET_CONTEXT: &str = "p2p-node 2026 first secret of a network";
 
-/// Shown once, and to be kept away from the machines. It is wiped when it is dropped.
+/// The code that authorises key rotations. It is shown once and should be kept off the machines. Zeroed on drop.
 #[derive(Clone)]
 pub struct RecoveryCode(Zeroizing<[u8; RECOVERY_BYTES]>);
 
@@ -32,42 +32,42 @@ impl fmt::Debug for RecoveryCode {
 }
 
 impl RecoveryCode {
-    /// Of random bytes.
+    /// Creates a code from a random seed.
     pub fn new(seed: [u8; RECOVERY_BYTES]) -> Self {
         Self(Zeroizing::new(seed))
     }
 
-    /// The first secret of the network that is made with it.
+    /// Returns the first secret of the network created with this code.
     pub fn first_secret(&self) -> Secret {
         first_secret(&self.keypair().public())
     }
 
-    /// What its holder signs with.
+    /// Returns the key pair that signs rotations.
     pub(super) fn keypair(&self) -> Keypair {
         let seed = Zeroizing::new(blake3::derive_key(KEY_CONTEXT, &*self.0));
         // Any 32 bytes are an ed25519 secret key.
         Keypair::ed25519_from_bytes(*seed).expect("32 bytes are a key")
     }
 
-    /// The code, lower case.
+    /// Encodes the code in lower case.
     pub fn to_text(&self) -> Zeroizing<String> {
-        write(PREFIX, &Zeroizing::new([&[VERSION], &self.0[..]].concat()))
+        encode(PREFIX, &Zeroizing::new([&[VERSION], &self.0[..]].concat()))
     }
 
-    /// Reads a code as people write it down.
+    /// Parses a code, ignoring case, spaces, dashes and line breaks.
     ///
     /// # Errors
-    /// [`InvalidCode`], which says what to tell who typed it.
+    /// [`InvalidCode`], whose message is meant for the user.
     pub fn parse(text: &str) -> Result<Self, InvalidCode> {
-        match read(PREFIX, text)?.split_first() {
+        match decode(PREFIX, text)?.split_first() {
             Some((&VERSION, seed)) => seed.try_into().map(Self::new).map_err(|_| InvalidCode::Damaged),
-            Some((later, _)) if *later > VERSION => Err(InvalidCode::Later),
+            Some((later, _)) if *later > VERSION => Err(InvalidCode::NewerVersion),
             _ => Err(InvalidCode::Damaged),
         }
     }
 }
 
-/// The first secret of the network that was made with the code of this public key.
+/// Derives a network's first secret from the public key of its recovery code.
 pub(super) fn first_secret(public: &PublicKey) -> Secret {
     let hash = Zeroizing::new(blake3::derive_key(SECRET_CONTEXT, &public.encode_protobuf()));
     let mut secret = [0; SECRET_BYTES];
@@ -80,15 +80,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_gives_its_networks_secret_again() {
+    fn code_round_trips_and_derives_the_first_secret() {
         let code = RecoveryCode::new([5; 16]);
         let text = code.to_text();
-        // The vectors of SPEC.md.
+        // Test vectors from SPEC.md.
         assert_eq!(text.as_str(), "recover1qyzs2pg9q5zs2pg9q5zs2pg9q5zsa3c920");
         assert_eq!(code.first_secret().bytes()[..4], [112, 64, 108, 248]);
         let read = RecoveryCode::parse(&text.to_uppercase()).expect("it was just written");
         assert!(read.first_secret() == code.first_secret());
         assert!(matches!(RecoveryCode::parse(&text[..text.len() - 2]), Err(InvalidCode::Damaged)));
-        assert!(matches!(RecoveryCode::parse("p2p1qq"), Err(InvalidCode::Other("recover"))));
+        assert!(matches!(RecoveryCode::parse("p2p1qq"), Err(InvalidCode::WrongPrefix("recover"))));
     }
 }

@@ -1,9 +1,9 @@
-//! A new key for a private network, without those that are to stay out (`SPEC.md`, "Rotations").
+//! Key rotation for private networks, optionally excluding peers (`SPEC.md`, "Rotations").
 //!
-//! A rotation is signed with the recovery code: who has stolen a machine has the network's key, and not that. It brings a
-//! fresh secret, says which members get it, and names the rotations that it replaces. Those that nothing replaces are in
-//! force together, so that two that were made on two sides of a partition become one: the key is made of both secrets,
-//! and whoever either one shut out is out. Rotations are only ever added, and so all members arrive at the same.
+//! A rotation is signed with the recovery code, which a stolen machine does not reveal. It contains a fresh secret, the
+//! members that receive it, and the rotations that it replaces. All unreplaced rotations are active together, so
+//! rotations from two sides of a partition merge: the key derives from both secrets, and both exclusions apply. The set
+//! only grows, so all members converge.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,19 +20,19 @@ use crate::{
     seal::{ContentKey, RootKey, WrappedKey},
 };
 
-/// Peers that one rotation keeps, and that it shuts out: as many as a node remembers.
-pub const MAX_NAMED: usize = 1024;
-/// Rotations of one network: a machine lost each month for five years.
+/// Maximum retained peers, and maximum excluded peers, per rotation: the size of the peer cache.
+pub const MAX_LISTED_PEERS: usize = 1024;
+/// Maximum rotations per network: one lost machine a month for five years.
 pub const MAX_ROTATIONS: usize = 64;
-/// The longest list of them.
+/// Maximum size of an encoded list of rotations.
 pub const MAX_ROTATIONS_BYTES: usize = MAX_ROTATIONS * (4 + MAX_BYTES);
-const MAX_BYTES: usize = FIXED_BYTES + 32 * (MAX_ROTATIONS + 2 * MAX_NAMED);
-/// Version, maker, three counts, secret and signature.
+const MAX_BYTES: usize = FIXED_BYTES + 32 * (MAX_ROTATIONS + 2 * MAX_LISTED_PEERS);
+/// Size of the version, signer, three counts, secret and signature.
 const FIXED_BYTES: usize = 1 + 32 + 1 + 2 + 2 + SECRET_BYTES + SIGNATURE_BYTES;
 const SIGNATURE_BYTES: usize = 64;
 
 const VERSION: u8 = 1;
-const SIGNED: &[u8] = b"p2p-node 2026 rotation\n";
+const SIGNATURE_PREFIX: &[u8] = b"p2p-node 2026 rotation\n";
 const CONTENT_CONTEXT: &str = "p2p-node 2026 convergent content";
 const WRAP_CONTEXT: &str = "p2p-node 2026 content keys for members";
 const MERGED_CONTEXT: &str = "p2p-node 2026 secret of several rotations";
@@ -40,17 +40,17 @@ const MERGED_CONTEXT: &str = "p2p-node 2026 secret of several rotations";
 /// The BLAKE3 hash of a rotation's bytes.
 type RotationId = [u8; 32];
 
-/// Why a rotation is none, or cannot be made.
+/// Why a rotation is invalid or cannot be created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidRotation {
-    /// It is cut off, too long or of another form.
-    #[error("it is damaged, or of a later version of this program")]
+    /// The rotation is truncated, too long or malformed.
+    #[error("it is damaged, or needs a newer version of this program")]
     Damaged,
-    /// Who signed it did not make this network.
+    /// The signer is not the network's creator.
     #[error("it was not made with this network's recovery code")]
-    Maker,
-    /// There are too many.
-    #[error("the network had {MAX_ROTATIONS} keys, which is the most")]
+    WrongSigner,
+    /// The network has reached the rotation limit.
+    #[error("the network's key has been changed {MAX_ROTATIONS} times, which is the limit")]
     TooMany,
     /// An open network has no secret.
     #[error("the network is open")]
@@ -61,59 +61,64 @@ pub enum InvalidRotation {
 #[derive(Clone)]
 struct Rotation {
     bytes: Zeroizing<Vec<u8>>,
-    maker: PublicKey,
+    signer: PublicKey,
     replaces: Vec<RotationId>,
     secret: Secret,
-    kept: BTreeSet<[u8; 32]>,
-    out: BTreeSet<[u8; 32]>,
+    retained: BTreeSet<[u8; 32]>,
+    excluded: BTreeSet<[u8; 32]>,
 }
 
 impl Rotation {
-    fn make(code: &RecoveryCode, replaces: &[RotationId], secret: &Secret, named: [&BTreeSet<[u8; 32]>; 2]) -> Vec<u8> {
+    fn encode_signed(
+        code: &RecoveryCode,
+        replaces: &[RotationId],
+        secret: &Secret,
+        lists: [&BTreeSet<[u8; 32]>; 2],
+    ) -> Vec<u8> {
         let keypair = code.keypair();
         let mut bytes = Vec::with_capacity(MAX_BYTES);
         bytes.push(VERSION);
         bytes.extend(public_bytes(&keypair.public()).unwrap_or_default());
-        // At most 64.
+        // A network has at most 64 rotations.
         bytes.push(replaces.len() as u8);
         replaces.iter().for_each(|id| bytes.extend(id));
         bytes.extend(secret.bytes());
-        for peers in named {
-            // At most 1,024.
+        for peers in lists {
+            // A list has at most 1,024 peers.
             bytes.extend((peers.len() as u16).to_be_bytes());
             peers.iter().for_each(|peer| bytes.extend(peer));
         }
-        // Keys of Ed25519 sign anything.
-        let signature = keypair.sign(&[SIGNED, &bytes].concat()).unwrap_or_default();
+        // Ed25519 signing cannot fail.
+        let signature = keypair.sign(&[SIGNATURE_PREFIX, &bytes].concat()).unwrap_or_default();
         bytes.extend(signature);
         bytes
     }
 
-    fn read(bytes: &[u8]) -> Result<Self, InvalidRotation> {
+    fn decode(bytes: &[u8]) -> Result<Self, InvalidRotation> {
         let damaged = InvalidRotation::Damaged;
         let (body, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>().ok_or(damaged)?;
         let mut rest = body;
         if bytes.len() > MAX_BYTES || take::<1>(&mut rest)? != [VERSION] {
             return Err(damaged);
         }
-        let maker = ed25519::PublicKey::try_from_bytes(&take::<32>(&mut rest)?).map_err(|_| damaged)?;
+        let signer = ed25519::PublicKey::try_from_bytes(&take::<32>(&mut rest)?).map_err(|_| damaged)?;
         let [replaced] = take::<1>(&mut rest)?;
         let replaces = (0..replaced).map(|_| take::<32>(&mut rest)).collect::<Result<Vec<_>, _>>()?;
         let secret = Secret::new(take(&mut rest)?);
         let mut peers = || {
             let count = usize::from(u16::from_be_bytes(take(&mut rest)?));
-            if count > MAX_NAMED {
+            if count > MAX_LISTED_PEERS {
                 return Err(damaged);
             }
             let peers = (0..count).map(|_| take::<32>(&mut rest)).collect::<Result<Vec<_>, _>>()?;
             if peers.is_sorted_by(|one, next| one < next) { Ok(peers.into_iter().collect()) } else { Err(damaged) }
         };
-        let (kept, out) = (peers()?, peers()?);
-        let signed = maker.verify(&Zeroizing::new([SIGNED, body].concat()), signature);
+        let (retained, excluded) = (peers()?, peers()?);
+        let signed = signer.verify(&Zeroizing::new([SIGNATURE_PREFIX, body].concat()), signature);
         if !rest.is_empty() || !signed {
             return Err(damaged);
         }
-        Ok(Self { bytes: Zeroizing::new(bytes.to_vec()), maker: maker.into(), replaces, secret, kept, out })
+        Ok(Self { bytes: Zeroizing::new(bytes.to_vec()), signer: signer.into(), replaces, secret, retained, excluded })
     }
 
     fn id(&self) -> RotationId {
@@ -121,7 +126,7 @@ impl Rotation {
     }
 }
 
-fn wrapping(key: &AdmissionKey) -> ContentKey {
+fn wrapping_key(key: &AdmissionKey) -> ContentKey {
     ContentKey::new(blake3::derive_key(WRAP_CONTEXT, &*key.0))
 }
 
@@ -135,37 +140,37 @@ fn public_bytes(key: &PublicKey) -> Option<[u8; 32]> {
     public_key_bytes(&key.to_peer_id()).ok()
 }
 
-/// What a member of a private network knows of its keys.
+/// The secrets and rotations of a private network, as known to one member.
 #[derive(Clone)]
-pub(super) struct Ring {
-    /// What it was let in with.
-    entered: Secret,
-    /// What the key in force is made of.
+pub(super) struct KeyHistory {
+    /// The secret that this node joined with.
+    join_secret: Secret,
+    /// The secret of the current key.
     secret: Secret,
     rotations: BTreeMap<RotationId, Rotation>,
-    /// Keys that were in force, or may be where others are.
-    others: Vec<AdmissionKey>,
+    /// Earlier keys, which other members may still use.
+    other_keys: Vec<AdmissionKey>,
 }
 
-impl fmt::Debug for Ring {
+impl fmt::Debug for KeyHistory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ring").field("rotations", &self.rotations.len()).finish_non_exhaustive()
+        f.debug_struct("KeyHistory").field("rotations", &self.rotations.len()).finish_non_exhaustive()
     }
 }
 
-impl Ring {
-    pub(super) fn new(entered: &Secret) -> Self {
-        let (entered, secret) = (entered.clone(), entered.clone());
-        Self { entered, secret, rotations: BTreeMap::new(), others: Vec::new() }
+impl KeyHistory {
+    pub(super) fn new(join_secret: &Secret) -> Self {
+        let (join_secret, secret) = (join_secret.clone(), join_secret.clone());
+        Self { join_secret, secret, rotations: BTreeMap::new(), other_keys: Vec::new() }
     }
 
-    /// Those that nothing replaces.
-    fn in_force(&self) -> Vec<RotationId> {
+    /// Returns the rotations that no other rotation replaces.
+    fn active(&self) -> Vec<RotationId> {
         let replaced: BTreeSet<_> = self.rotations.values().flat_map(|rotation| &rotation.replaces).collect();
         self.rotations.keys().filter(|id| !replaced.contains(id)).copied().collect()
     }
 
-    /// What the key is made of while these are in force; `None` for none of them.
+    /// Returns the combined secret of the rotations `ids`, or `None` if none of them is known.
     fn secret_of(&self, ids: &[RotationId]) -> Option<Secret> {
         let mut secrets: Vec<_> = ids.iter().filter_map(|id| Some(self.rotations.get(id)?.secret.bytes())).collect();
         secrets.sort_unstable();
@@ -181,11 +186,11 @@ impl Ring {
         }
     }
 
-    fn settle(&mut self) {
-        self.secret = self.secret_of(&self.in_force()).unwrap_or_else(|| self.entered.clone());
-        let mut others = vec![self.entered.clone()];
+    fn recompute_keys(&mut self) {
+        self.secret = self.secret_of(&self.active()).unwrap_or_else(|| self.join_secret.clone());
+        let mut others = vec![self.join_secret.clone()];
         for (id, rotation) in &self.rotations {
-            others.push(self.secret_of(&rotation.replaces).unwrap_or_else(|| first_secret(&rotation.maker)));
+            others.push(self.secret_of(&rotation.replaces).unwrap_or_else(|| first_secret(&rotation.signer)));
             others.push(self.secret_of(&[*id]).unwrap_or_else(|| rotation.secret.clone()));
         }
         let mut known = vec![self.secret.clone()];
@@ -194,141 +199,146 @@ impl Ring {
                 known.push(secret);
             }
         }
-        self.others = known[1..].iter().map(AdmissionKey::private).collect();
+        self.other_keys = known[1..].iter().map(AdmissionKey::private).collect();
     }
 }
 
 impl Membership {
-    /// Of the private network `id`, which has had other secrets before this one.
-    pub(super) fn entered(id: String, secret: &Secret) -> Self {
-        Self { id, key: AdmissionKey::private(secret), ring: Some(Ring::new(secret)) }
+    /// Returns the membership of private network `id`, joined with `secret`, which may be a rotated secret.
+    pub(super) fn with_secret(id: String, secret: &Secret) -> Self {
+        Self { id, key: AdmissionKey::private(secret), history: Some(KeyHistory::new(secret)) }
     }
 
-    /// What a private network's key is made of now.
+    /// Returns the current secret, or `None` for an open network.
     pub fn secret(&self) -> Option<&Secret> {
-        self.ring.as_ref().map(|ring| &ring.secret)
+        self.history.as_ref().map(|history| &history.secret)
     }
 
-    /// Keys that members may have who were away when it changed; at most twice [`MAX_ROTATIONS`] and one.
+    /// Returns the keys that members may have after missing a rotation: at most 2 × [`MAX_ROTATIONS`] + 1.
     pub fn other_keys(&self) -> &[AdmissionKey] {
-        self.ring.as_ref().map_or(&[], |ring| &ring.others)
+        self.history.as_ref().map_or(&[], |history| &history.other_keys)
     }
 
-    /// What content is encrypted with that is to be the same whoever of the network adds it; `root` is that of the content.
-    /// Whoever is or was a member can tell by it whether somebody has a file that he has too.
+    /// Derives the convergent encryption key for the content `root`, which is the same for all members. Current and
+    /// former members can thus test whether the network has a file that they know.
     pub fn content_key(&self, root: &Cid) -> ContentKey {
-        // The first secret is the same for all members, whenever they came.
-        let first = self.ring.as_ref().map(|ring| {
-            ring.rotations.values().next().map_or_else(|| ring.entered.clone(), |known| first_secret(&known.maker))
+        // The first secret is the same for all members, whenever they joined.
+        let first = self.history.as_ref().map(|history| {
+            history
+                .rotations
+                .values()
+                .next()
+                .map_or_else(|| history.join_secret.clone(), |known| first_secret(&known.signer))
         });
         let material = first.as_ref().map_or(self.id.as_bytes(), |secret| secret.bytes());
         let network = Zeroizing::new(blake3::derive_key(CONTENT_CONTEXT, material));
         ContentKey::new(*blake3::keyed_hash(&network, &root.to_bytes()).as_bytes())
     }
 
-    /// A content's key for who is a member now, or becomes one. `None`: in an open network everybody would be.
+    /// Encrypts a content key for current and future members. Returns `None` in an open network, where it would protect
+    /// nothing.
     pub fn wrap(&self, key: &RootKey) -> Option<WrappedKey> {
-        self.ring.as_ref()?;
-        wrapping(&self.key).seal_bytes(Codec::Raw, &key.to_bytes())?.try_into().ok()
+        self.history.as_ref()?;
+        wrapping_key(&self.key).seal_bytes(Codec::Raw, &key.to_bytes())?.try_into().ok()
     }
 
-    /// The key that a member wrapped, now or while an earlier key was in force.
+    /// Decrypts a content key wrapped with the current or an earlier network key.
     pub fn unwrap(&self, wrapped: &WrappedKey) -> Option<RootKey> {
         let keys = std::iter::once(&self.key).chain(self.other_keys());
         let mut opened = keys.filter_map(|key| {
             let mut bytes = Zeroizing::new(*wrapped);
-            let opened = wrapping(key).open_bytes(Codec::Raw, &mut *bytes).ok()?;
+            let opened = wrapping_key(key).open_bytes(Codec::Raw, &mut *bytes).ok()?;
             RootKey::from_bytes(opened).ok()
         });
         opened.next()
     }
 
-    /// Counts the network's keys.
+    /// Returns the number of known rotations plus one.
     pub fn key_version(&self) -> usize {
-        1 + self.ring.as_ref().map_or(0, |ring| ring.rotations.len())
+        1 + self.history.as_ref().map_or(0, |history| history.rotations.len())
     }
 
-    /// Whether a rotation is known to have been that this node was not told of.
+    /// Returns whether this node joined with a rotated secret and has not yet received the rotations.
     pub fn lacks_rotations(&self) -> bool {
-        let untold = |ring: &Ring| ring.rotations.is_empty() && Self::private(&ring.entered).id != self.id;
-        self.ring.as_ref().is_some_and(untold)
+        let missing =
+            |history: &KeyHistory| history.rotations.is_empty() && Self::private(&history.join_secret).id != self.id;
+        self.history.as_ref().is_some_and(missing)
     }
 
-    /// Whether the peer was shut out.
-    pub fn is_out(&self, peer: &PeerId) -> bool {
-        self.names(peer, |rotation| &rotation.out)
+    /// Returns whether a rotation excludes the peer.
+    pub fn is_excluded(&self, peer: &PeerId) -> bool {
+        self.any_rotation_lists(peer, |rotation| &rotation.excluded)
     }
 
-    /// Whether the peer is to be given new keys though it has an old one: it was a member, and is not shut out.
-    pub fn is_kept(&self, peer: &PeerId) -> bool {
-        !self.is_out(peer) && self.names(peer, |rotation| &rotation.kept)
+    /// Returns whether the peer may use an old key to obtain new keys: a rotation retains it, and none excludes it.
+    pub fn is_retained(&self, peer: &PeerId) -> bool {
+        !self.is_excluded(peer) && self.any_rotation_lists(peer, |rotation| &rotation.retained)
     }
 
-    fn names(&self, peer: &PeerId, list: impl Fn(&Rotation) -> &BTreeSet<[u8; 32]>) -> bool {
-        let (Some(ring), Ok(peer)) = (&self.ring, public_key_bytes(peer)) else { return false };
-        ring.rotations.values().any(|rotation| list(rotation).contains(&peer))
+    fn any_rotation_lists(&self, peer: &PeerId, list: impl Fn(&Rotation) -> &BTreeSet<[u8; 32]>) -> bool {
+        let (Some(history), Ok(peer)) = (&self.history, public_key_bytes(peer)) else { return false };
+        history.rotations.values().any(|rotation| list(rotation).contains(&peer))
     }
 
-    /// Who was shut out.
-    pub fn outs(&self) -> BTreeSet<PeerId> {
-        let rotations = self.ring.iter().flat_map(|ring| ring.rotations.values());
-        let keys = rotations.flat_map(|rotation| &rotation.out).filter_map(|key| {
+    /// Returns all excluded peers.
+    pub fn excluded_peers(&self) -> BTreeSet<PeerId> {
+        let rotations = self.history.iter().flat_map(|history| history.rotations.values());
+        let keys = rotations.flat_map(|rotation| &rotation.excluded).filter_map(|key| {
             let key = ed25519::PublicKey::try_from_bytes(key).ok()?;
             Some(PublicKey::from(key).to_peer_id())
         });
         keys.collect()
     }
 
-    /// All rotations, for members alone: they have the secrets in them.
+    /// Encodes all rotations. They contain secrets, so only members may see them.
     pub fn rotations(&self) -> Zeroizing<Vec<u8>> {
-        let rotations = || self.ring.iter().flat_map(|ring| ring.rotations.values());
-        // All at once: a buffer that grows leaves copies behind.
+        let rotations = || self.history.iter().flat_map(|history| history.rotations.values());
+        // The capacity is reserved up front, because reallocation would leave copies of the secrets.
         let length = rotations().map(|rotation| 4 + rotation.bytes.len()).sum();
         let mut bytes = Zeroizing::new(Vec::with_capacity(length));
         for rotation in rotations() {
-            // At most some 70 KB.
+            // A rotation has at most about 70 KB.
             bytes.extend((rotation.bytes.len() as u32).to_be_bytes());
             bytes.extend_from_slice(&rotation.bytes);
         }
         bytes
     }
 
-    /// The same member with the rotations of another one, as [`rotations`](Self::rotations) gives them; `None`: they are all
-    /// known.
+    /// Returns this membership merged with another member's [`rotations`](Self::rotations), or `None` if none is new.
     ///
     /// # Errors
-    /// [`InvalidRotation`]; nothing is taken then.
+    /// [`InvalidRotation`], in which case nothing is merged.
     pub fn merged(&self, mut rotations: &[u8]) -> Result<Option<Self>, InvalidRotation> {
-        let mut ring = self.ring.clone().ok_or(InvalidRotation::Open)?;
-        let known = ring.rotations.len();
+        let mut history = self.history.clone().ok_or(InvalidRotation::Open)?;
+        let known = history.rotations.len();
         while !rotations.is_empty() {
             let length = u32::from_be_bytes(take(&mut rotations)?) as usize;
             let (one, rest) = rotations.split_at_checked(length).ok_or(InvalidRotation::Damaged)?;
             rotations = rest;
-            if ring.rotations.contains_key(blake3::hash(one).as_bytes()) {
+            if history.rotations.contains_key(blake3::hash(one).as_bytes()) {
                 continue;
             }
-            let rotation = Rotation::read(one)?;
-            if Self::private(&first_secret(&rotation.maker)).id != self.id {
-                return Err(InvalidRotation::Maker);
+            let rotation = Rotation::decode(one)?;
+            if Self::private(&first_secret(&rotation.signer)).id != self.id {
+                return Err(InvalidRotation::WrongSigner);
             }
-            if ring.rotations.len() == MAX_ROTATIONS {
+            if history.rotations.len() == MAX_ROTATIONS {
                 return Err(InvalidRotation::TooMany);
             }
-            ring.rotations.insert(rotation.id(), rotation);
+            history.rotations.insert(rotation.id(), rotation);
         }
-        if ring.rotations.len() == known {
+        if history.rotations.len() == known {
             return Ok(None);
         }
-        ring.settle();
-        Ok(Some(Self { id: self.id.clone(), key: AdmissionKey::private(&ring.secret), ring: Some(ring) }))
+        history.recompute_keys();
+        Ok(Some(Self { id: self.id.clone(), key: AdmissionKey::private(&history.secret), history: Some(history) }))
     }
 
-    /// The same member after a rotation to the secret `fresh`: of `members` those that are not in `without`, nor out
-    /// already, get it. Of more than [`MAX_NAMED`] the first.
+    /// Returns this membership after a rotation to the secret `fresh`. Retains the first [`MAX_LISTED_PEERS`] of
+    /// `members` that are neither in `without` nor already excluded.
     ///
     /// # Errors
-    /// [`InvalidRotation::Maker`] where `code` is another network's.
+    /// [`InvalidRotation::WrongSigner`] if `code` belongs to another network.
     pub fn rotated(
         &self,
         code: &RecoveryCode,
@@ -336,15 +346,20 @@ impl Membership {
         members: impl IntoIterator<Item = PeerId>,
         without: &BTreeSet<PeerId>,
     ) -> Result<Self, InvalidRotation> {
-        let ring = self.ring.as_ref().ok_or(InvalidRotation::Open)?;
-        let stays = |peer: &PeerId| !without.contains(peer) && !self.is_out(peer);
+        let history = self.history.as_ref().ok_or(InvalidRotation::Open)?;
+        let stays = |peer: &PeerId| !without.contains(peer) && !self.is_excluded(peer);
         let key = |peer: PeerId| public_key_bytes(&peer).ok();
-        let kept = members.into_iter().filter(stays).filter_map(key).take(MAX_NAMED).collect();
-        let out = without.iter().copied().filter_map(key).take(MAX_NAMED).collect();
-        let rotation = Zeroizing::new(Rotation::make(code, &ring.in_force(), &Secret::new(fresh), [&kept, &out]));
+        let retained = members.into_iter().filter(stays).filter_map(key).take(MAX_LISTED_PEERS).collect();
+        let excluded = without.iter().copied().filter_map(key).take(MAX_LISTED_PEERS).collect();
+        let rotation = Zeroizing::new(Rotation::encode_signed(
+            code,
+            &history.active(),
+            &Secret::new(fresh),
+            [&retained, &excluded],
+        ));
         let length = (rotation.len() as u32).to_be_bytes();
         let merged = self.merged(&Zeroizing::new([&length, &rotation[..]].concat()))?;
-        // It was just made, with a secret that nobody had before.
+        // A rotation with a fresh secret is always new.
         merged.ok_or(InvalidRotation::Damaged)
     }
 }
@@ -359,7 +374,7 @@ mod tests {
         Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes").public().to_peer_id()
     }
 
-    fn out<const N: usize>(seeds: [u8; N]) -> BTreeSet<PeerId> {
+    fn peer_set<const N: usize>(seeds: [u8; N]) -> BTreeSet<PeerId> {
         seeds.map(peer).into()
     }
 
@@ -374,36 +389,42 @@ mod tests {
     }
 
     #[test]
-    fn who_is_shut_out_has_no_key_and_who_was_away_may_have_the_next() {
+    fn rotation_changes_the_key_and_records_retained_and_excluded_peers() {
         let (code, first) = network();
-        let second = first.rotated(&code, [1; 16], [1, 2, 3].map(peer), &out([3])).expect("the right code");
+        let second = first.rotated(&code, [1; 16], [1, 2, 3].map(peer), &peer_set([3])).expect("the right code");
         assert_eq!((second.id(), second.key_version()), (first.id(), 2));
         assert_ne!(key(&second), key(&first));
-        assert!(second.is_kept(&peer(1)) && !second.is_kept(&peer(3)) && !second.is_kept(&peer(9)));
-        assert!(second.is_out(&peer(3)) && !second.is_out(&peer(9)));
-        assert_eq!(second.outs(), out([3]));
+        assert!(second.is_retained(&peer(1)) && !second.is_retained(&peer(3)) && !second.is_retained(&peer(9)));
+        assert!(second.is_excluded(&peer(3)) && !second.is_excluded(&peer(9)));
+        assert_eq!(second.excluded_peers(), peer_set([3]));
         assert_eq!(second.other_keys().iter().map(|other| *other.0).collect::<Vec<_>>(), [key(&first)]);
-        // The other member is handed it, once.
-        let told = first.merged(&second.rotations()).expect("it is valid").expect("it is new");
-        assert_eq!((key(&told), told.merged(&second.rotations()).expect("valid").is_none()), (key(&second), true));
-        // A member that is named again by mistake stays out.
-        let third = told.rotated(&code, [2; 16], [1, 2, 3].map(peer), &out([])).expect("the right code");
-        assert!(third.is_out(&peer(3)) && !third.is_kept(&peer(3)) && third.key_version() == 3);
+        // Another member merges the rotation; a second merge changes nothing.
+        let updated = first.merged(&second.rotations()).expect("it is valid").expect("it is new");
+        assert_eq!(
+            (key(&updated), updated.merged(&second.rotations()).expect("valid").is_none()),
+            (key(&second), true)
+        );
+        // An excluded peer stays excluded even if it is listed again by mistake.
+        let third = updated.rotated(&code, [2; 16], [1, 2, 3].map(peer), &peer_set([])).expect("the right code");
+        assert!(third.is_excluded(&peer(3)) && !third.is_retained(&peer(3)) && third.key_version() == 3);
         assert_eq!(third.other_keys().len(), 2, "the two before it");
     }
 
     #[test]
-    fn nobody_rotates_without_the_code() {
+    fn rotation_requires_the_recovery_code() {
         let (code, first) = network();
         let other = RecoveryCode::new([6; 16]);
-        assert_eq!(first.rotated(&other, [1; 16], [], &out([])).err(), Some(InvalidRotation::Maker));
-        assert_eq!(Membership::open("lab").rotated(&code, [1; 16], [], &out([])).err(), Some(InvalidRotation::Open));
-        // A rotation of another network is none of this one's, however it comes.
-        let elsewhere = Membership::private(&other.first_secret()).rotated(&other, [1; 16], [], &out([]));
+        assert_eq!(first.rotated(&other, [1; 16], [], &peer_set([])).err(), Some(InvalidRotation::WrongSigner));
+        assert_eq!(
+            Membership::open("lab").rotated(&code, [1; 16], [], &peer_set([])).err(),
+            Some(InvalidRotation::Open)
+        );
+        // A rotation of another network is rejected.
+        let elsewhere = Membership::private(&other.first_secret()).rotated(&other, [1; 16], [], &peer_set([]));
         let foreign = elsewhere.expect("the right code").rotations();
-        assert_eq!(first.merged(&foreign).err(), Some(InvalidRotation::Maker));
-        // Nor is one that was changed on its way.
-        let second = first.rotated(&code, [1; 16], [peer(1)], &out([2])).expect("the right code").rotations();
+        assert_eq!(first.merged(&foreign).err(), Some(InvalidRotation::WrongSigner));
+        // A modified or truncated rotation is rejected.
+        let second = first.rotated(&code, [1; 16], [peer(1)], &peer_set([2])).expect("the right code").rotations();
         for at in 0..second.len() {
             let mut changed = second.clone();
             changed[at] ^= 1;
@@ -413,20 +434,23 @@ mod tests {
     }
 
     #[test]
-    fn rotations_on_two_sides_of_a_partition_become_one() {
+    fn concurrent_rotations_merge() {
         let (code, first) = network();
-        let one = first.rotated(&code, [1; 16], [1, 2, 3, 4].map(peer), &out([3])).expect("the right code");
-        let other = first.rotated(&code, [2; 16], [1, 2, 3, 4].map(peer), &out([4])).expect("the right code");
+        let one = first.rotated(&code, [1; 16], [1, 2, 3, 4].map(peer), &peer_set([3])).expect("the right code");
+        let other = first.rotated(&code, [2; 16], [1, 2, 3, 4].map(peer), &peer_set([4])).expect("the right code");
         let merged = one.merged(&other.rotations()).expect("valid").expect("new");
         let back = other.merged(&one.rotations()).expect("valid").expect("new");
         assert_eq!(key(&merged), key(&back), "whatever the order");
-        assert!(![&first, &one, &other].map(key).contains(&key(&merged)), "whoever was out on one side has one secret");
-        assert_eq!(merged.outs(), out([3, 4]));
-        assert!(merged.is_kept(&peer(1)) && !merged.is_kept(&peer(3)) && !merged.is_kept(&peer(4)));
+        assert!(![&first, &one, &other].map(key).contains(&key(&merged)), "the merged key needs both secrets");
+        assert_eq!(merged.excluded_peers(), peer_set([3, 4]));
+        assert!(merged.is_retained(&peer(1)) && !merged.is_retained(&peer(3)) && !merged.is_retained(&peer(4)));
         let others: Vec<_> = merged.other_keys().iter().map(|other| *other.0).collect();
-        assert!([&first, &one, &other].iter().all(|known| others.contains(&key(known))), "each side is still heard");
-        // The next one replaces both.
-        let next = merged.rotated(&code, [3; 16], [peer(1)], &out([])).expect("the right code");
+        assert!(
+            [&first, &one, &other].iter().all(|known| others.contains(&key(known))),
+            "each side's key is still known"
+        );
+        // The next rotation replaces both.
+        let next = merged.rotated(&code, [3; 16], [peer(1)], &peer_set([])).expect("the right code");
         let alone = first.merged(&next.rotations()).expect("valid").expect("new");
         assert_eq!((key(&alone), next.key_version()), (key(&next), 4));
     }
@@ -435,16 +459,16 @@ mod tests {
     fn equal_content_has_one_key_in_one_network() {
         let (code, first) = network();
         let (one, other) = (Cid::of(Codec::Raw, b"one"), Cid::of(Codec::Raw, b"other"));
-        let second = first.rotated(&code, [1; 16], [], &out([])).expect("the right code");
-        assert!(first.content_key(&one) == second.content_key(&one), "a new key changes nothing of it");
+        let second = first.rotated(&code, [1; 16], [], &peer_set([])).expect("the right code");
+        assert!(first.content_key(&one) == second.content_key(&one), "rotation keeps content keys");
         assert!(first.content_key(&one) != first.content_key(&other));
         assert!(first.content_key(&one) != Membership::open(first.id()).content_key(&one));
     }
 
     #[test]
-    fn members_open_what_members_wrapped_and_who_is_out_only_what_was_wrapped_before() {
+    fn old_key_cannot_unwrap_keys_wrapped_after_rotation() {
         let (code, first) = network();
-        let second = first.rotated(&code, [1; 16], [], &out([])).expect("the right code");
+        let second = first.rotated(&code, [1; 16], [], &peer_set([])).expect("the right code");
         let key = RootKey { codec: Codec::DagPb, key: ContentKey::new([1; 32]) };
         let [before, after] = [&first, &second].map(|member| member.wrap(&key).expect("a private network"));
         assert_eq!((second.unwrap(&before), second.unwrap(&after)), (Some(key.clone()), Some(key.clone())));
@@ -456,17 +480,17 @@ mod tests {
     fn the_number_of_rotations_is_bounded() {
         let (code, mut membership) = network();
         for fresh in 0..MAX_ROTATIONS {
-            membership = membership.rotated(&code, [fresh as u8; 16], [], &out([])).expect("there is room");
+            membership = membership.rotated(&code, [fresh as u8; 16], [], &peer_set([])).expect("below the limit");
         }
-        assert_eq!(membership.rotated(&code, [99; 16], [], &out([])).err(), Some(InvalidRotation::TooMany));
+        assert_eq!(membership.rotated(&code, [99; 16], [], &peer_set([])).err(), Some(InvalidRotation::TooMany));
         assert!(membership.rotations().len() <= MAX_ROTATIONS_BYTES);
     }
 
     #[test]
-    fn a_rotation_is_the_specification() {
+    fn rotation_matches_the_spec_vector() {
         let (code, first) = network();
-        let second = first.rotated(&code, [1; 16], [peer(1)], &out([2])).expect("the right code");
-        // The vector of SPEC.md.
+        let second = first.rotated(&code, [1; 16], [peer(1)], &peer_set([2])).expect("the right code");
+        // Test vector from SPEC.md.
         let hash = blake3::hash(&second.rotations()).to_hex();
         assert_eq!((second.rotations().len(), &hash[..16]), (186, "ea30876e0a68b1c3"));
     }

@@ -1,51 +1,50 @@
-//! The body of a publication: its bytes, and what is valid in it (`SPEC.md`, "Publications").
+//! Encodes, decodes and validates the body of a publication (`SPEC.md`, "Publications").
 //!
-//! The encoding is canonical: one publication has one body, so that equal content has equal bytes everywhere. How the
-//! chunks are listed follows from their number.
+//! The encoding is canonical, so equal publications have equal bytes everywhere. The chunk count determines the form of
+//! the listing.
 
 use libp2p_identity::PeerId;
 
-use super::{InvalidPublication, Kind, MAX_REPLICAS, MIN_REPLICAS, Publication, check_label, check_name};
+use super::{ContentKind, InvalidPublication, MAX_REPLICAS, MIN_REPLICAS, Publication, check_label, check_name};
 use crate::{
     Cid, Codec, HashCode, Key,
     cid::CID_BYTES,
-    manifest::{self, ENTRY_BYTES, Entry, LEAF_ENTRIES, Listing, MAX_INLINE_ENTRIES},
-    peer::{PEER_BYTES, bytes_of, peer_of, public_key_of},
+    manifest::{self, ChunkListing, ChunkRef, ENTRY_BYTES, LEAF_ENTRIES, MAX_INLINE_ENTRIES},
+    peer_id::{PEER_BYTES, decode_peer_id, encode_peer_id, public_key_of},
     seal::WRAPPED_BYTES,
 };
 
-/// The first byte of a body: this format.
+/// The format version, which is the first byte of a body.
 pub const FORMAT_VERSION: u8 = 2;
-/// The latest time that a publication may carry, 9999-12-30T22:00:00Z: the last that RFC 3339 and the time
-/// libraries behind it can write in every time zone.
+/// The latest valid timestamp, 9999-12-30T22:00:00Z: the last that RFC 3339 and time libraries can represent in every
+/// time zone.
 pub const MAX_TIME_MILLISECONDS: u64 = 253_402_207_200_000;
-/// The most content bytes that a publication may claim: sums of a few of them stay below 2^64, and signed 64-bit
-/// readers understand each.
+/// Maximum content size in bytes. It fits a signed 64-bit integer, and the sum of two stays below 2^64.
 pub const MAX_SIZE_BYTES: u64 = i64::MAX as u64;
-/// The most distinct chunks that a publication may claim: what a manifest may list.
+/// Maximum number of distinct chunks, equal to a manifest's capacity.
 pub const MAX_CHUNKS: u64 = manifest::MAX_ENTRIES;
-/// The most bytes of the extension area: a dozen addresses, and a full catalogue of the longest still takes about
-/// 100 MiB (a guess at what will be wanted).
+/// Maximum size of the extension area. An estimate of future needs: it holds a dozen addresses, and a full catalogue of
+/// maximum-size publications still takes about 100 MiB.
 pub const MAX_EXTENSION_BYTES: usize = 512;
-/// The longest body without name, label and extension: what has one length, and a full list of chunks.
+/// Maximum body length without name, label and extension: the fixed fields and a full inline listing.
 pub(super) const LONGEST_FIXED_BYTES: usize = FIXED_BYTES + MAX_INLINE_ENTRIES * ENTRY_BYTES;
 
 const REMOVED: u8 = 1;
-/// Of a removal: somebody else than the publisher signed it.
+/// Flag of a removal signed by a peer other than the publisher.
 pub(super) const ON_BEHALF: u8 = 2;
-/// Where the flags stand in a body.
-pub(super) const FLAGS_AT: usize = 1;
-/// What a wrapped key begins with, where an extension area begins with one: its tag, and its length.
-const WRAPPED_KEY: [u8; 2] = [1, WRAPPED_BYTES as u8];
-/// Format, flags, kind, copies, publisher, root, and size, version, floor, time and chunks.
+/// Offset of the flags in a body.
+pub(super) const FLAGS_OFFSET: usize = 1;
+/// Tag and length that precede a wrapped key at the start of the extension area.
+const WRAPPED_KEY_HEADER: [u8; 2] = [1, WRAPPED_BYTES as u8];
+/// Length of the fixed fields: format, flags, kind, copies, publisher, root, size, version, floor, time and chunks.
 const FIXED_BYTES: usize = 4 + PEER_BYTES + CID_BYTES + 5 * 8;
 
-/// The 32 bytes of the public key inside an ed25519 peer id.
+/// Returns the public key embedded in an ed25519 peer id.
 pub(crate) fn public_key_bytes(peer: &PeerId) -> Result<[u8; 32], InvalidPublication> {
     public_key_of(peer).ok_or(InvalidPublication::Publisher)
 }
 
-/// Whether a publication can be signed, and is valid where it was.
+/// Validates a publication's fields, before signing and after decoding.
 pub(super) fn check(publication: &Publication) -> Result<(), InvalidPublication> {
     if let Some(name) = &publication.name {
         check_name(name).map_err(InvalidPublication::Name)?;
@@ -78,40 +77,40 @@ fn check_listing(publication: &Publication) -> Result<(), InvalidPublication> {
     }
     let wrong = |what| Err(InvalidPublication::Listing(what));
     match &publication.listing {
-        Listing::Inline(entries) => {
+        ChunkListing::Inline(entries) => {
             if chunks > MAX_INLINE_ENTRIES as u64 || entries.len() as u64 != chunks {
-                return wrong("their number is another");
+                return wrong("the chunk count does not match");
             }
-            if entries.iter().any(|entry| Entry::from_bytes(&entry.to_bytes()) != Some(*entry)) {
-                return wrong("one of them is too long");
+            if entries.iter().any(|entry| ChunkRef::from_bytes(&entry.to_bytes()) != Some(*entry)) {
+                return wrong("a chunk is too long");
             }
-            let keys: Vec<Key> = entries.iter().map(Entry::key).collect();
+            let keys: Vec<Key> = entries.iter().map(ChunkRef::key).collect();
             if !keys.is_sorted_by(|a, b| a < b) {
-                return wrong("they are not in order");
+                return wrong("the chunks are not in order");
             }
-            // A chunk is one whatever the codec of the addresses that lead to it.
+            // A chunk is identified by its hash, regardless of codec.
             if entries.iter().all(|entry| entry.cid.hash != publication.root.hash) {
-                return wrong("the root is not among them");
+                return wrong("the root is missing");
             }
         }
-        Listing::Manifest(manifest) => {
+        ChunkListing::Manifest(manifest) => {
             if chunks <= MAX_INLINE_ENTRIES as u64 {
-                return wrong("so few stand in the publication itself");
+                return wrong("so few chunks must be listed inline");
             }
-            // A manifest of one leaf is that leaf.
+            // The root of a single-leaf manifest is the leaf itself.
             let codec = if chunks <= LEAF_ENTRIES as u64 { Codec::Raw } else { Codec::DagPb };
             if (manifest.codec, manifest.hash.code) != (codec, HashCode::Blake3) {
-                return wrong("a manifest of so many has another kind of address");
+                return wrong("the manifest's CID has the wrong type for this chunk count");
             }
         }
     }
     Ok(())
 }
 
-/// The body, with `spare` bytes of room behind it. The publication is one that [`check`] passed.
+/// Encodes the body, reserving `spare` extra bytes of capacity. The publication must have passed [`check`].
 pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) -> Result<Vec<u8>, InvalidPublication> {
-    let own = publication.wrapped_key.as_ref().map_or(0, |key| WRAPPED_KEY.len() + key.len());
-    let length = own + extension.len();
+    let key_bytes = publication.wrapped_key.as_ref().map_or(0, |key| WRAPPED_KEY_HEADER.len() + key.len());
+    let length = key_bytes + extension.len();
     let extension_bytes = u16::try_from(length).map_err(|_| InvalidPublication::Length)?;
     if length > MAX_EXTENSION_BYTES {
         return Err(InvalidPublication::Length);
@@ -125,7 +124,7 @@ pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) 
         publication.kind.code(),
         publication.replicas,
     ]);
-    body.extend_from_slice(&bytes_of(&publication.publisher).ok_or(InvalidPublication::Publisher)?);
+    body.extend_from_slice(&encode_peer_id(&publication.publisher).ok_or(InvalidPublication::Publisher)?);
     body.extend_from_slice(&publication.root.to_bytes());
     for number in
         [publication.size, publication.version, publication.floor, publication.time_milliseconds, publication.chunks]
@@ -133,25 +132,25 @@ pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) 
         body.extend_from_slice(&number.to_be_bytes());
     }
     match &publication.listing {
-        Listing::Inline(entries) => entries.iter().for_each(|entry| body.extend_from_slice(&entry.to_bytes())),
-        Listing::Manifest(manifest) => body.extend_from_slice(&manifest.to_bytes()),
+        ChunkListing::Inline(entries) => entries.iter().for_each(|entry| body.extend_from_slice(&entry.to_bytes())),
+        ChunkListing::Manifest(manifest) => body.extend_from_slice(&manifest.to_bytes()),
     }
     for text in [name, &publication.label] {
-        // `check` keeps both within 255 bytes; an empty name is none.
+        // `check` limits both texts to 255 bytes. An empty name means no name.
         body.push(text.len() as u8);
         body.extend_from_slice(text.as_bytes());
     }
     body.extend_from_slice(&extension_bytes.to_be_bytes());
     if let Some(key) = &publication.wrapped_key {
-        body.extend_from_slice(&WRAPPED_KEY);
+        body.extend_from_slice(&WRAPPED_KEY_HEADER);
         body.extend_from_slice(key);
     }
     body.extend_from_slice(extension);
     Ok(body)
 }
 
-/// Tells what is not known here from what is wrong, by its first bytes alone: it may be longer or shorter than any body
-/// of this format.
+/// Rejects an unknown format, flag or redundancy. Reads only the first bytes, because a future body may have any
+/// length.
 pub(super) fn check_known(body: &[u8]) -> Result<(), InvalidPublication> {
     match *body {
         [FORMAT_VERSION, flags, ..] if flags & !(REMOVED | ON_BEHALF) != 0 || flags == ON_BEHALF => {
@@ -165,13 +164,13 @@ pub(super) fn check_known(body: &[u8]) -> Result<(), InvalidPublication> {
     }
 }
 
-/// What a body says whose format and flags are known, and what of its extension area is not known here. What it says is not
-/// [checked](check).
+/// Decodes a body with known format and flags, and also returns the unrecognised rest of the extension area. The fields
+/// are not [validated](check).
 pub(super) fn decode(body: &[u8]) -> Result<(Publication, &[u8]), InvalidPublication> {
     let rest = &mut &*body;
     let [_version, flags, kind, replicas] = take(rest)?;
-    let kind = Kind::from_code(kind).ok_or(InvalidPublication::Kind(kind))?;
-    let publisher = peer_of(&take(rest)?).ok_or(InvalidPublication::Publisher)?;
+    let kind = ContentKind::from_code(kind).ok_or(InvalidPublication::Kind(kind))?;
+    let publisher = decode_peer_id(&take(rest)?).ok_or(InvalidPublication::Publisher)?;
     let root = take_cid(rest).ok_or(InvalidPublication::Root)?;
     let mut numbers = [0; 5];
     for number in &mut numbers {
@@ -186,7 +185,7 @@ pub(super) fn decode(body: &[u8]) -> Result<(Publication, &[u8]), InvalidPublica
     if extension.len() != extension_bytes || extension_bytes > MAX_EXTENSION_BYTES {
         return Err(InvalidPublication::Length);
     }
-    let wrapped_key = extension.strip_prefix(&WRAPPED_KEY).and_then(|rest| rest.split_first_chunk());
+    let wrapped_key = extension.strip_prefix(&WRAPPED_KEY_HEADER).and_then(|rest| rest.split_first_chunk());
     let wrapped_key = wrapped_key.map(|(key, rest)| {
         extension = rest;
         *key
@@ -216,21 +215,20 @@ pub(super) fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], InvalidP
     Ok(*head)
 }
 
-/// An address in the one form that is written.
+/// Reads a CID, accepting only the canonical encoding.
 pub(super) fn take_cid(rest: &mut &[u8]) -> Option<Cid> {
     let bytes: [u8; CID_BYTES] = take(rest).ok()?;
     Cid::from_bytes(&bytes).ok().filter(|cid| cid.to_bytes() == bytes)
 }
 
-fn take_listing(rest: &mut &[u8], chunks: u64) -> Result<Listing, InvalidPublication> {
+fn take_listing(rest: &mut &[u8], chunks: u64) -> Result<ChunkListing, InvalidPublication> {
     if chunks > MAX_INLINE_ENTRIES as u64 {
-        let manifest = take_cid(rest).ok_or(InvalidPublication::Listing("the manifest has no address"))?;
-        return Ok(Listing::Manifest(manifest));
+        let manifest = take_cid(rest).ok_or(InvalidPublication::Listing("the manifest's CID is invalid"))?;
+        return Ok(ChunkListing::Manifest(manifest));
     }
-    let entries = (0..chunks).map(|_| {
-        Entry::from_bytes(&take(rest)?).ok_or(InvalidPublication::Listing("one of them is no entry of a manifest"))
-    });
-    Ok(Listing::Inline(entries.collect::<Result<_, _>>()?))
+    let entries = (0..chunks)
+        .map(|_| ChunkRef::from_bytes(&take(rest)?).ok_or(InvalidPublication::Listing("an inline entry is malformed")));
+    Ok(ChunkListing::Inline(entries.collect::<Result<_, _>>()?))
 }
 
 pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Result<&'a str, InvalidPublication> {

@@ -3,21 +3,21 @@
 use libp2p_identity::ed25519;
 
 use super::{
-    Kind, Publication,
+    ContentKind, Publication,
     body::{public_key_bytes, take, take_cid, take_text},
     signed::{SIGNATURE_BYTES, check_network, signed_message},
 };
-use crate::{manifest::Listing, peer::peer_of};
+use crate::{manifest::ChunkListing, peer_id::decode_peer_id};
 
-/// Decodes a signed publication without checking its signature; `None`: the bytes are none of format 1.
+/// Decodes a signed publication without verifying its signature. Returns `None` if the bytes are not format 1.
 ///
-/// Format 1 lists no chunks: the caller sets `chunks` and `listing` before it signs the result. Nor had it a way to
-/// remove a publication, so no flag is ever set.
+/// Format 1 lists no chunks, so the caller must set `chunks` and `listing` before signing. It has no removals either,
+/// so no flag is ever set.
 pub fn decode(signed_bytes: &[u8]) -> Option<Publication> {
     let (body, _) = signed_bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
     let rest = &mut &*body;
     let [1, 0, kind, replicas] = take(rest).ok()? else { return None };
-    let publisher = peer_of(&take(rest).ok()?)?;
+    let publisher = decode_peer_id(&take(rest).ok()?)?;
     let root = take_cid(rest)?;
     let mut number = || take(rest).ok().map(u64::from_be_bytes);
     let (size, version, time_milliseconds) = (number()?, number()?, number()?);
@@ -27,11 +27,11 @@ pub fn decode(signed_bytes: &[u8]) -> Option<Publication> {
         name: (!name.is_empty()).then(|| name.to_owned()),
         label: label.to_owned(),
         root,
-        kind: Kind::from_code(kind)?,
+        kind: ContentKind::from_code(kind)?,
         size,
         replicas,
         chunks: 0,
-        listing: Listing::Inline(Vec::new()),
+        listing: ChunkListing::Inline(Vec::new()),
         version,
         floor: 1,
         time_milliseconds,
@@ -40,7 +40,7 @@ pub fn decode(signed_bytes: &[u8]) -> Option<Publication> {
     })
 }
 
-/// Whether its publisher signed a publication for the network of this name.
+/// Returns whether a publication was signed by its publisher for `network`.
 pub fn is_signed_for(network: &str, signed_bytes: &[u8]) -> bool {
     let verified = || {
         check_network(network).ok()?;

@@ -1,82 +1,84 @@
-//! Many small numbers in an order that whoever has them knows: by what they stand for.
+//! A compact sorted list of handles, ordered by a key that only the caller knows.
 
-/// The most of a block: 2 KiB, which an insertion moves a half of.
-const BLOCK: usize = 512;
-/// Neighbours that together have fewer are joined.
-const SPARSE: usize = BLOCK / 2;
-/// By how many places a block grows.
+/// Maximum handles per block: 2 KiB, of which an insertion moves half on average.
+const MAX_BLOCK_LEN: usize = 512;
+/// Adjacent blocks are merged if their combined length is below this.
+const MERGE_THRESHOLD: usize = MAX_BLOCK_LEN / 2;
+/// Number of slots by which a block's capacity grows.
 const GROWTH: usize = 16;
 
-/// Handles in blocks of at most 512, about 5 bytes each. What a handle stands for does not change while it is here.
+/// Sorted handles in blocks of at most 512, about 5 bytes each. A handle's sort key must not change while it is listed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Handles {
-    /// None is empty.
+pub(super) struct SortedHandles {
+    /// The blocks, none of them empty.
     blocks: Vec<Vec<u32>>,
 }
 
-/// Where a handle is, or would be: block, and place in it. Good until the next change.
+/// A block index and an offset in that block. Valid until the next change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct At(usize, usize);
+pub(super) struct HandlePosition(usize, usize);
 
-impl Handles {
-    /// Behind all of which `is_before` is true: true of some from the first on, and of none behind them.
-    pub(super) fn behind(&self, is_before: impl Fn(u32) -> bool) -> At {
+impl SortedHandles {
+    /// Returns the position after all handles that satisfy `is_before`, which must hold for a prefix of the list.
+    pub(super) fn partition_point(&self, is_before: impl Fn(u32) -> bool) -> HandlePosition {
         let block = self.blocks.partition_point(|block| block.last().is_some_and(|last| is_before(*last)));
-        let place = self.blocks.get(block).map_or(0, |block| block.partition_point(|handle| is_before(*handle)));
-        At(block, place)
+        let offset = self.blocks.get(block).map_or(0, |block| block.partition_point(|handle| is_before(*handle)));
+        HandlePosition(block, offset)
     }
 
-    /// The handle there.
-    pub(super) fn get(&self, at: At) -> Option<u32> {
+    /// Returns the handle at `at`.
+    pub(super) fn get(&self, at: HandlePosition) -> Option<u32> {
         self.blocks.get(at.0)?.get(at.1).copied()
     }
 
-    /// The handle just before.
-    pub(super) fn before(&self, at: At) -> Option<u32> {
-        let At(block, place) = at;
-        match place.checked_sub(1) {
-            Some(place) => self.get(At(block, place)),
+    /// Returns the handle just before `at`.
+    pub(super) fn before(&self, at: HandlePosition) -> Option<u32> {
+        let HandlePosition(block, offset) = at;
+        match offset.checked_sub(1) {
+            Some(offset) => self.get(HandlePosition(block, offset)),
             None => self.blocks.get(block.checked_sub(1)?)?.last().copied(),
         }
     }
 
-    /// Those from there on.
-    pub(super) fn from(&self, at: At) -> impl Iterator<Item = u32> + '_ {
+    /// Iterates over the handles starting at `at`.
+    pub(super) fn iter_from(&self, at: HandlePosition) -> impl Iterator<Item = u32> + '_ {
         let blocks = self.blocks.get(at.0..).unwrap_or_default();
         blocks.iter().flatten().skip(at.1).copied()
     }
 
-    pub(super) fn insert(&mut self, at: At, handle: u32) {
-        let At(mut block, mut place) = at;
+    pub(super) fn insert(&mut self, at: HandlePosition, handle: u32) {
+        let HandlePosition(mut block, mut offset) = at;
         if block == self.blocks.len() {
-            // Behind all: into the last block.
+            // An insertion at the end appends to the last block.
             match block.checked_sub(1) {
-                Some(last) => (block, place) = (last, self.blocks[last].len()),
+                Some(last) => (block, offset) = (last, self.blocks[last].len()),
                 None => self.blocks.push(Vec::with_capacity(GROWTH)),
             }
         }
-        if self.blocks[block].len() >= BLOCK {
-            let upper = self.blocks[block].split_off(BLOCK / 2);
+        if self.blocks[block].len() >= MAX_BLOCK_LEN {
+            let upper = self.blocks[block].split_off(MAX_BLOCK_LEN / 2);
             self.blocks[block].shrink_to_fit();
             self.blocks.insert(block + 1, upper);
-            if place > BLOCK / 2 {
-                (block, place) = (block + 1, place - BLOCK / 2);
+            if offset > MAX_BLOCK_LEN / 2 {
+                (block, offset) = (block + 1, offset - MAX_BLOCK_LEN / 2);
             }
         }
         let handles = &mut self.blocks[block];
         if handles.len() == handles.capacity() {
             handles.reserve_exact(GROWTH);
         }
-        handles.insert(place, handle);
+        handles.insert(offset, handle);
     }
 
-    /// Takes out the one that is there.
-    pub(super) fn remove(&mut self, at: At) {
-        let At(block, place) = at;
-        self.blocks[block].remove(place);
+    /// Removes the handle at `at`.
+    pub(super) fn remove(&mut self, at: HandlePosition) {
+        let HandlePosition(block, offset) = at;
+        self.blocks[block].remove(offset);
         if self.blocks[block].is_empty() {
             self.blocks.remove(block);
-        } else if block + 1 < self.blocks.len() && self.blocks[block].len() + self.blocks[block + 1].len() < SPARSE {
+        } else if block + 1 < self.blocks.len()
+            && self.blocks[block].len() + self.blocks[block + 1].len() < MERGE_THRESHOLD
+        {
             let upper = self.blocks.remove(block + 1);
             self.blocks[block].extend(upper);
         }
@@ -93,33 +95,33 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn they_are_what_a_sorted_list_is(changes in vec((any::<bool>(), 0u32..3000), 0..6000)) {
-            let (mut handles, mut list) = (Handles::default(), Vec::new());
+        fn behaves_like_a_sorted_vec(changes in vec((any::<bool>(), 0u32..3000), 0..6000)) {
+            let (mut handles, mut list) = (SortedHandles::default(), Vec::new());
             for (insert, handle) in changes {
-                let at = handles.behind(|other| other < handle);
+                let at = handles.partition_point(|other| other < handle);
                 match list.binary_search(&handle) {
-                    Ok(place) => {
+                    Ok(offset) => {
                         prop_assert_eq!(handles.get(at), Some(handle));
                         if !insert {
                             handles.remove(at);
-                            list.remove(place);
+                            list.remove(offset);
                         }
                     }
-                    Err(place) => {
+                    Err(offset) => {
                         prop_assert_ne!(handles.get(at), Some(handle));
                         if insert {
                             handles.insert(at, handle);
-                            list.insert(place, handle);
+                            list.insert(offset, handle);
                         }
                     }
                 }
             }
-            prop_assert!(handles.blocks.iter().all(|block| (1..=BLOCK).contains(&block.len())));
+            prop_assert!(handles.blocks.iter().all(|block| (1..=MAX_BLOCK_LEN).contains(&block.len())));
             for from in [0, 1500, 2999] {
-                let at = handles.behind(|other| other < from);
-                let place = list.partition_point(|other| *other < from);
-                prop_assert_eq!(handles.from(at).collect::<Vec<_>>(), &list[place..]);
-                prop_assert_eq!(handles.before(at), place.checked_sub(1).map(|place| list[place]));
+                let at = handles.partition_point(|other| other < from);
+                let offset = list.partition_point(|other| *other < from);
+                prop_assert_eq!(handles.iter_from(at).collect::<Vec<_>>(), &list[offset..]);
+                prop_assert_eq!(handles.before(at), offset.checked_sub(1).map(|offset| list[offset]));
             }
         }
     }

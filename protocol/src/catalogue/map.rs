@@ -1,380 +1,385 @@
-//! The map of publications: bounded, and the same whatever the order of arrival.
+//! The map of publications: bounded, and independent of arrival order.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use bytes::Bytes;
 
 use super::{
-    Class, EntryKey, Limits, Merged, Publication, PublicationId, SignedPublication, Standing, VersionKey, Versions,
-    body,
-    entries::{Entries, Entry},
-    shares::{Publisher, Shares},
+    CatalogueLimits, EntryKey, EntryVersions, Publication, PublicationId, PublisherClass, RetainedVersion,
+    SignedPublication, VersionKey, VersionOutcome, body,
+    quotas::{PublisherKey, PublisherQuotas},
     signed,
+    table::{VersionRow, VersionTable},
 };
 use crate::{Cid, PeerId, reconcile::IdMap};
 
-/// Where the signed bytes of what stands are: not in the map, which is in memory.
-pub trait Kept {
-    /// Those of a version that stands. `None` where they are lost: the map goes on without them, and whoever is asked for
-    /// them says that it does not have them.
+/// A source of the signed bytes of retained publications, which the in-memory map does not hold.
+pub trait SignedBytesSource {
+    /// Returns the signed bytes of a retained version, or `None` if they are lost. The map tolerates the loss, and
+    /// lookups then find nothing.
     fn signed_bytes(&self, key: &VersionKey) -> Option<Bytes>;
 }
 
-impl Kept for BTreeMap<VersionKey, Bytes> {
+impl SignedBytesSource for BTreeMap<VersionKey, Bytes> {
     fn signed_bytes(&self, key: &VersionKey) -> Option<Bytes> {
         self.get(key).cloned()
     }
 }
 
-/// The publications that stand: for each [`EntryKey`] its [`Versions`].
+/// The retained publications: the [`EntryVersions`] of each [`EntryKey`].
 ///
-/// The map has what a merge and a comparison need of each; their bytes are [kept](Kept) elsewhere, under their
-/// [`VersionKey`]: before a publication that was [taken](Outcome::Taken) is asked for, and until one is
-/// [dropped](Merge::dropped).
+/// The map holds only the data needed for merging and comparing. The caller [stores](SignedBytesSource) the signed
+/// bytes under their [`VersionKey`], from when a publication is [accepted](MergeOutcome::Accepted) until it is
+/// [dropped](MergeReport::dropped).
 ///
 /// # Laws
 ///
-/// [`merge`](Self::merge) is the least upper bound of a semilattice, as [`Versions::merge`] is for each key: two nodes that
-/// were given the same publications hold the same entries, whatever the order, the number of deliveries and the way. A
-/// removal is a publication like any other, and stays, so that it goes on winning over what it removed.
+/// [`merge`](Self::merge) is the least upper bound of a semilattice, as [`EntryVersions::merge`] is for each key: two
+/// nodes given the same publications hold the same entries, regardless of order, duplicates and route. A removal is
+/// retained like any publication, so that it keeps overriding the versions it removed.
 ///
-/// # Which are live
+/// # Live publications
 ///
-/// Each that stands and is no removal: the current version, and those before it that are kept. Whoever holds chunks for
-/// live publications learns of each change from what [`merge`](Self::merge) gives: the publication that was
-/// [taken](Outcome::Taken), if it is no removal, became live, and those that were [dropped](Merge::dropped), as far as they
-/// are no removals, ceased to be.
+/// Every retained publication other than a removal is live, whether current or earlier. The result of
+/// [`merge`](Self::merge) reports each change: removals aside, an [accepted](MergeOutcome::Accepted) publication
+/// becomes live and the [dropped](MergeReport::dropped) publications stop being live.
 ///
 /// # Bounds
 ///
-/// Each version counts as an entry. What gives way does so by what came, not by when it came, as long as no floor rises
+/// Each version counts towards the limits. Eviction is independent of arrival order, as long as no floor rises
 /// meanwhile:
 ///
-/// - A publisher over its share loses the entries of its greatest keys (keys are hashes: its arbitrary ones), there the
-///   lowest versions first.
-/// - Over the bound in all, [strangers](Class::Stranger) give way, and only where there are none,
-///   [storing peers that are known](Class::Known). The shares of a class shrink together, to the greatest share with which
-///   all fit: whoever has most gives way first, and who has little is not touched. Where there are more publishers than
-///   room for entries, those with the greatest public keys give way. This node's [own](Class::Own) never do.
+/// - A publisher over its quota loses the entries with its greatest keys (hashes, so the choice is
+///   arbitrary), lowest versions first.
+/// - Over the total limit, [strangers](PublisherClass::Stranger) are evicted first, and only then
+///   [known storing peers](PublisherClass::Known). The quota of a class shrinks to the greatest value at
+///   which all fit, so the largest publishers lose entries first. If there are more publishers than slots,
+///   the greatest public keys are evicted. This node's [own](PublisherClass::Own) entries never are.
 ///
-/// Shares do not grow again while the catalogue lives, so that what gave way does not come and go. After a restart it may
-/// come back, where there is room by then.
+/// Quotas never grow again at runtime, so evicted entries do not oscillate. They may return after a restart if there is
+/// space.
 ///
 /// # Costs
 ///
-/// Some 105 bytes an entry. `merge` is O(log n) and one BLAKE3 of the signed bytes, and beyond that O(versions of the key);
-/// it reads bytes only of what it drops, and of what ties with it. Over the bounds O(publishers that have most).
+/// About 105 bytes per version. `merge` takes O(log n), one BLAKE3 hash of the signed bytes, and O(versions of the
+/// key). It reads the bytes only of dropped and tied publications. Eviction takes O(largest publishers).
 #[derive(Clone, Debug, Default)]
-pub struct Catalogue {
-    entries: Entries,
-    shares: Shares,
-    /// The ids of all, and their handles.
+pub struct CatalogueMap {
+    table: VersionTable,
+    quotas: PublisherQuotas,
+    /// The handle of each retained publication, by id.
     ids: IdMap<u32>,
 }
 
-/// What a merge did.
+/// The result of a merge.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Merge {
-    /// What became of the publication itself.
-    pub outcome: Outcome,
-    /// Others that stood before and do not any more.
-    pub dropped: Vec<Dropped>,
+pub struct MergeReport {
+    /// The outcome for the merged publication.
+    pub outcome: MergeOutcome,
+    /// Previously retained publications that the merge dropped.
+    pub dropped: Vec<DroppedPublication>,
 }
 
-/// A publication that ceased to stand.
+/// A publication that is no longer retained.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Dropped {
-    /// Which.
+pub struct DroppedPublication {
+    /// The publication's key.
     pub key: VersionKey,
-    /// What it said; `None` where its bytes are lost.
+    /// The publication, or `None` if its bytes are lost.
     pub publication: Option<Publication>,
-    /// Nobody superseded it: there was no room.
-    pub for_room: bool,
+    /// Whether it was evicted for lack of space rather than superseded.
+    pub evicted: bool,
 }
 
-/// What became of a publication that was merged.
+/// The outcome of merging a publication.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
-    /// It stands now.
-    Taken {
-        /// It is the current version, and not one of those before it.
+pub enum MergeOutcome {
+    /// The publication is new and now retained.
+    Accepted {
+        /// Whether it is the entry's current version.
         current: bool,
-        /// The version that was current before, if anything stood there.
+        /// The previously current version, if any.
         previous: Option<u64>,
     },
-    /// These very bytes stood already.
-    Known,
-    /// It is under the floor, or less than what stands as its version.
-    Older,
-    /// There is no room for it.
-    Beyond,
+    /// The same bytes were already retained.
+    Duplicate,
+    /// The publication is below the floor, or loses to another with the same version.
+    Obsolete,
+    /// The publication cannot be accepted now, normally for lack of space.
+    Refused,
 }
 
-impl Catalogue {
-    /// An empty catalogue with other limits than the default ones (each is at least 1).
-    pub fn with_limits(limits: Limits) -> Self {
-        Self { shares: Shares::new(limits), ..Self::default() }
+impl CatalogueMap {
+    /// Creates an empty catalogue with the given limits, each raised to at least 1.
+    pub fn with_limits(limits: CatalogueLimits) -> Self {
+        Self { quotas: PublisherQuotas::new(limits), ..Self::default() }
     }
 
-    /// How much it holds.
-    pub fn limits(&self) -> Limits {
-        self.shares.limits()
+    /// Returns the size limits.
+    pub fn limits(&self) -> CatalogueLimits {
+        self.quotas.limits()
     }
 
-    /// Says what a publisher is to this node. What gave way before does not come back by it.
-    pub fn set_class(&mut self, publisher: &PeerId, class: Class) {
-        // Nobody else can publish.
+    /// Sets a publisher's eviction class. Already evicted entries are not restored.
+    pub fn set_class(&mut self, publisher: &PeerId, class: PublisherClass) {
+        // Only ed25519 peers can publish.
         if let Ok(publisher) = body::public_key_bytes(publisher) {
-            self.shares.set_class(publisher, class);
+            self.quotas.set_class(publisher, class);
         }
     }
 
-    /// What a publisher is to this node.
-    pub fn class(&self, publisher: &PeerId) -> Class {
-        body::public_key_bytes(publisher).map_or(Class::Stranger, |publisher| self.shares.class(&publisher))
+    /// Returns a publisher's eviction class.
+    pub fn class(&self, publisher: &PeerId) -> PublisherClass {
+        body::public_key_bytes(publisher).map_or(PublisherClass::Stranger, |publisher| self.quotas.class(&publisher))
     }
 
-    /// Takes a publication in, where it stands beside those that are here and there is room. `kept` has what stood before,
-    /// and does not need to have this one.
-    pub fn merge(&mut self, signed: &SignedPublication, kept: &impl Kept) -> Merge {
+    /// Merges a publication, unless it is obsolete or does not fit. `stored` must have the previously retained
+    /// publications, but need not have the new publication.
+    pub fn merge(&mut self, signed: &SignedPublication, stored: &impl SignedBytesSource) -> MergeReport {
         let (id, publication) = (signed.id(), signed.publication());
         if self.ids.contains(&id) {
-            return Outcome::Known.alone();
+            return MergeOutcome::Duplicate.into_report();
         }
         // A signed publication's publisher always embeds its key.
-        let Ok(publisher) = body::public_key_bytes(&publication.publisher) else { return Outcome::Beyond.alone() };
-        if self.shares.is_out(&publisher) {
-            return Outcome::Beyond.alone();
+        let Ok(publisher) = body::public_key_bytes(&publication.publisher) else {
+            return MergeOutcome::Refused.into_report();
+        };
+        if self.quotas.is_evicted(&publisher) {
+            return MergeOutcome::Refused.into_report();
         }
         let mut versions = self.versions_of(&publisher, &publication.key());
         let previous = versions.current().map(|current| current.version);
-        // Its handle is not known yet, and not asked for.
-        let new = Standing { version: publication.version, floor: publication.floor, held: u32::MAX };
-        let merged = versions.merge(new, |_| match kept.signed_bytes(&publication.version_key()) {
-            // What stands was decoded before, so it decodes.
-            Some(bytes) => signed::read_checked(&bytes)
-                .map_or(Ordering::Greater, |standing| rank(publication, signed.bytes()).cmp(&rank(&standing, &bytes))),
-            // Nobody can say any more what stood there.
+        // The handle is a placeholder that is never read.
+        let new = RetainedVersion { version: publication.version, floor: publication.floor, value: u32::MAX };
+        let merged = versions.merge(new, |_| match stored.signed_bytes(&publication.version_key()) {
+            // Retained bytes were decoded before, so decoding succeeds.
+            Some(bytes) => signed::decode_unchecked(&bytes)
+                .map_or(Ordering::Greater, |retained| rank(publication, signed.bytes()).cmp(&rank(&retained, &bytes))),
+            // The rival's bytes are lost, so the new publication wins.
             None => Ordering::Greater,
         });
         let superseded = match merged {
-            Merged::Taken(superseded) => superseded,
-            Merged::Known => return Outcome::Known.alone(),
-            Merged::Older => return Outcome::Older.alone(),
+            VersionOutcome::Accepted(superseded) => superseded,
+            VersionOutcome::Duplicate => return MergeOutcome::Duplicate.into_report(),
+            VersionOutcome::Obsolete => return MergeOutcome::Obsolete.into_report(),
         };
-        let number = self.shares.add(publisher);
-        self.shares.subtract(publisher, superseded.len());
+        let number = self.quotas.add(publisher);
+        self.quotas.subtract(publisher, superseded.len());
         let mut dropped: Vec<_> =
-            superseded.into_iter().filter_map(|standing| self.unlink(standing.held, false, kept)).collect();
-        let handle = self.entries.add(Entry::of(publication, number));
+            superseded.into_iter().filter_map(|retained| self.unlink(retained.value, false, stored)).collect();
+        let handle = self.table.add(VersionRow::new(publication, number));
         self.ids.put(id, handle);
-        let mut stands = true;
-        for (number, gone) in self.shares.make_room(publisher) {
-            for _ in 0..gone {
-                match self.entries.greatest(number) {
-                    Some(greatest) if greatest == handle => {
+        let mut is_retained = true;
+        for (number, count) in self.quotas.enforce_limits(publisher) {
+            for _ in 0..count {
+                match self.table.eviction_candidate(number) {
+                    Some(victim) if victim == handle => {
                         self.ids.take(&id);
-                        self.entries.remove(handle);
-                        stands = false;
+                        self.table.remove(handle);
+                        is_retained = false;
                     }
-                    Some(greatest) => dropped.extend(self.unlink(greatest, true, kept)),
+                    Some(victim) => dropped.extend(self.unlink(victim, true, stored)),
                     None => break,
                 }
             }
         }
-        let outcome = if stands {
+        let outcome = if is_retained {
             let current = previous.is_none_or(|previous| publication.version >= previous);
-            Outcome::Taken { current, previous }
+            MergeOutcome::Accepted { current, previous }
         } else {
-            Outcome::Beyond
+            MergeOutcome::Refused
         };
-        Merge { outcome, dropped }
+        MergeReport { outcome, dropped }
     }
 
-    /// Forgets what stands under a key, whose bytes are lost: whoever has them is asked for them again.
+    /// Forgets a version, so that catch-up can fetch it again if its bytes are lost.
     pub fn forget(&mut self, publisher: &PeerId, key: &EntryKey, version: u64) {
         let Ok(publisher) = body::public_key_bytes(publisher) else { return };
-        if let Some(held) = self.versions_of(&publisher, key).get(version).map(|standing| standing.held) {
+        if let Some(held) = self.versions_of(&publisher, key).get(version).map(|retained| retained.value) {
             self.forget_handle(held, publisher);
         }
     }
 
-    /// Forgets what stands by an id, whose bytes are lost, as [`forget`](Self::forget) does.
+    /// Like [`forget`](Self::forget), but by publication id.
     pub fn forget_id(&mut self, id: &PublicationId) {
         let Some(handle) = self.ids.get(id) else { return };
-        let Some(number) = self.entries.get(handle).map(|entry| entry.publisher) else { return };
-        if let Some(publisher) = self.shares.publisher(number) {
+        let Some(number) = self.table.get(handle).map(|entry| entry.publisher) else { return };
+        if let Some(publisher) = self.quotas.publisher(number) {
             self.forget_handle(handle, publisher);
         }
     }
 
-    fn forget_handle(&mut self, handle: u32, publisher: Publisher) {
+    fn forget_handle(&mut self, handle: u32, publisher: PublisherKey) {
         if let Some(id) = self.ids.find(|held| held == handle) {
             self.ids.take(&id);
         }
-        self.entries.remove(handle);
-        self.shares.subtract(publisher, 1);
+        self.table.remove(handle);
+        self.quotas.subtract(publisher, 1);
     }
 
-    /// Whether something gave way or was refused for want of room since the start: then it differs for good from the
-    /// catalogues of those that have more room, or other entries that never give way.
+    /// Returns whether the limits caused an eviction or refusal since startup. The catalogue then differs permanently
+    /// from nodes with higher limits or other protected entries.
     pub fn has_overflowed(&self) -> bool {
-        self.shares.have_overflowed()
+        self.quotas.has_overflowed()
     }
 
-    /// Whether a publication of `version` and `floor` under a key is within the share of its publisher, so that none of the
-    /// publisher's others gives way to it.
-    pub fn has_room(&self, publisher: &PeerId, key: &EntryKey, version: u64, floor: u64) -> bool {
+    /// Returns whether a publication with `version` and `floor` fits its publisher's quota without evicting another.
+    pub fn fits_quota(&self, publisher: &PeerId, key: &EntryKey, version: u64, floor: u64) -> bool {
         body::public_key_bytes(publisher).is_ok_and(|publisher| {
-            self.shares.has_room(&publisher, self.versions_of(&publisher, key).growth(version, floor))
+            self.quotas.fits(&publisher, self.versions_of(&publisher, key).growth(version, floor))
         })
     }
 
-    /// The version that is current under a key.
+    /// Returns an entry's current version number.
     pub fn current(&self, publisher: &PeerId, key: &EntryKey) -> Option<u64> {
         Some(self.versions(publisher, key)?.current()?.version)
     }
 
-    /// The versions that stand under a key, ascending, without a look at what they say.
-    pub fn versions_under(&self, publisher: &PeerId, key: &EntryKey) -> Vec<u64> {
-        self.versions(publisher, key).unwrap_or_default().iter().map(|standing| standing.version).collect()
+    /// Returns an entry's retained version numbers, ascending, without reading their bytes.
+    pub fn version_numbers(&self, publisher: &PeerId, key: &EntryKey) -> Vec<u64> {
+        self.versions(publisher, key).unwrap_or_default().iter().map(|retained| retained.version).collect()
     }
 
-    /// Whether a version stands under a key.
-    pub fn stands(&self, publisher: &PeerId, key: &EntryKey, version: u64) -> bool {
+    /// Returns whether a version of an entry is retained.
+    pub fn contains(&self, publisher: &PeerId, key: &EntryKey, version: u64) -> bool {
         self.versions(publisher, key).is_some_and(|versions| versions.get(version).is_some())
     }
 
-    /// What is current under a key, a removal too.
-    pub fn get(&self, publisher: &PeerId, key: &EntryKey, kept: &impl Kept) -> Option<Publication> {
+    /// Returns an entry's current version, which may be a removal.
+    pub fn get(&self, publisher: &PeerId, key: &EntryKey, stored: &impl SignedBytesSource) -> Option<Publication> {
         let current = *self.versions(publisher, key)?.current()?;
-        self.read(current.held, kept)
+        self.read(current.value, stored)
     }
 
-    /// The floor that is in force under a key: the lowest version that can stand there. 0: nothing stands.
+    /// Returns an entry's floor, the lowest version that can be retained, or 0 for an unknown entry.
     pub fn floor(&self, publisher: &PeerId, key: &EntryKey) -> u64 {
         self.versions(publisher, key).map_or(0, |versions| versions.floor())
     }
 
-    /// One of the versions that stand under a key.
-    pub fn version(&self, publisher: &PeerId, key: &EntryKey, version: u64, kept: &impl Kept) -> Option<Publication> {
-        let standing = *self.versions(publisher, key)?.get(version)?;
-        self.read(standing.held, kept)
+    /// Returns the given version of an entry, if it is retained.
+    pub fn version(
+        &self,
+        publisher: &PeerId,
+        key: &EntryKey,
+        version: u64,
+        stored: &impl SignedBytesSource,
+    ) -> Option<Publication> {
+        let retained = *self.versions(publisher, key)?.get(version)?;
+        self.read(retained.value, stored)
     }
 
-    /// The versions that stand under a key, the current one first, removals too.
-    pub fn history(&self, publisher: &PeerId, key: &EntryKey, kept: &impl Kept) -> Vec<Publication> {
+    /// Returns an entry's retained versions, newest first, including removals.
+    pub fn history(&self, publisher: &PeerId, key: &EntryKey, stored: &impl SignedBytesSource) -> Vec<Publication> {
         let versions = self.versions(publisher, key).unwrap_or_default();
-        versions.iter().rev().filter_map(|standing| self.read(standing.held, kept)).collect()
+        versions.iter().rev().filter_map(|retained| self.read(retained.value, stored)).collect()
     }
 
-    /// What stands by an id: under which key its bytes are kept.
+    /// Returns the storage key of the retained publication `id`.
     pub fn key_of(&self, id: &PublicationId) -> Option<VersionKey> {
-        self.ids.get(id).and_then(|handle| self.entries.get(handle)).map(Entry::key)
+        self.ids.get(id).and_then(|handle| self.table.get(handle)).map(VersionRow::key)
     }
 
-    /// The signed bytes of what stands, by their id.
-    pub fn signed_bytes(&self, id: &PublicationId, kept: &impl Kept) -> Option<Bytes> {
-        kept.signed_bytes(&self.key_of(id)?).filter(|bytes| signed::publication_id(bytes) == *id)
+    /// Returns the signed bytes of the retained publication `id`.
+    pub fn signed_bytes(&self, id: &PublicationId, stored: &impl SignedBytesSource) -> Option<Bytes> {
+        stored.signed_bytes(&self.key_of(id)?).filter(|bytes| signed::publication_id(bytes) == *id)
     }
 
-    /// Those of a root that stand, in no particular order: current and kept, removals too.
-    pub fn standing_with_root(&self, root: &Cid, kept: &impl Kept) -> Vec<Publication> {
-        let found = self.entries.with_root(root).filter_map(|handle| self.read(handle, kept));
+    /// Returns all retained publications of a root, including removals, in no order.
+    pub fn all_with_root(&self, root: &Cid, stored: &impl SignedBytesSource) -> Vec<Publication> {
+        let found = self.table.with_root(root).filter_map(|handle| self.read(handle, stored));
         found.filter(|publication| publication.root == *root).collect()
     }
 
-    /// What is current under a name (not a label), one a publisher, removals too.
-    pub fn current_with_name(&self, name: &str, kept: &impl Kept) -> Vec<Publication> {
-        let found = self.entries.with_name(name).filter_map(|handle| self.read(handle, kept));
+    /// Returns each publisher's current version of a name (not a label), including removals.
+    pub fn current_with_name(&self, name: &str, stored: &impl SignedBytesSource) -> Vec<Publication> {
+        let found = self.table.with_name(name).filter_map(|handle| self.read(handle, stored));
         let named = found.filter(|publication| publication.name.as_deref() == Some(name));
         named.filter(|entry| self.current(&entry.publisher, &entry.key()) == Some(entry.version)).collect()
     }
 
-    /// Under which keys the bytes of what may have a name are kept, one publisher's or everybody's: those of what is
-    /// current, then those of the versions before it, removals too. Whoever looks compares the name: among everybody's may
-    /// be some of another whose hash begins alike.
+    /// Returns the storage keys of the current and of the earlier versions of a name, including removals. Without
+    /// `publisher`, the caller must compare names, because another name's hash may have the same prefix.
     pub fn keys_with_name(&self, publisher: Option<&PeerId>, name: &str) -> (Vec<VersionKey>, Vec<VersionKey>) {
         let handles: Vec<u32> = match publisher {
             Some(publisher) => {
                 let versions = self.versions(publisher, &EntryKey::named(publisher, name)).unwrap_or_default();
-                versions.iter().map(|standing| standing.held).collect()
+                versions.iter().map(|retained| retained.value).collect()
             }
-            None => self.entries.with_name(name).collect(),
+            None => self.table.with_name(name).collect(),
         };
         let mut keys: Vec<_> =
-            handles.into_iter().filter_map(|handle| self.entries.get(handle)).map(Entry::key).collect();
-        // Each place's together, the current one first.
+            handles.into_iter().filter_map(|handle| self.table.get(handle)).map(VersionRow::key).collect();
+        // The descending sort groups the keys by entry, current version first.
         keys.sort_unstable_by(|a, b| b.cmp(a));
-        let places = keys.chunk_by(|a, b| a.place == b.place).filter_map(<[VersionKey]>::split_first);
-        let (current, earlier): (Vec<_>, Vec<_>) = places.unzip();
+        let by_entry = keys.chunk_by(|a, b| a.entry == b.entry).filter_map(<[VersionKey]>::split_first);
+        let (current, earlier): (Vec<_>, Vec<_>) = by_entry.unzip();
         (current.into_iter().copied().collect(), earlier.concat())
     }
 
-    /// The ids of all that stand, removals too: what catch-up compares.
+    /// Returns the ids of all retained publications, including removals. Catch-up reconciles this set.
     pub fn ids(&self) -> &IdMap<u32> {
         &self.ids
     }
 
-    /// How many entries stand, removals too.
+    /// Returns the number of retained publications, including removals.
     pub fn len(&self) -> usize {
-        self.shares.len()
+        self.quotas.len()
     }
 
-    /// Whether none stands.
+    /// Returns whether no publication is retained.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    fn versions(&self, publisher: &PeerId, key: &EntryKey) -> Option<Versions<u32>> {
+    fn versions(&self, publisher: &PeerId, key: &EntryKey) -> Option<EntryVersions<u32>> {
         Some(self.versions_of(&body::public_key_bytes(publisher).ok()?, key))
     }
 
-    fn versions_of(&self, publisher: &Publisher, key: &EntryKey) -> Versions<u32> {
-        self.shares.number(publisher).map(|number| self.entries.versions(number, key)).unwrap_or_default()
+    fn versions_of(&self, publisher: &PublisherKey, key: &EntryKey) -> EntryVersions<u32> {
+        self.quotas.number(publisher).map(|number| self.table.versions(number, key)).unwrap_or_default()
     }
 
-    fn read(&self, handle: u32, kept: &impl Kept) -> Option<Publication> {
-        let bytes = kept.signed_bytes(&self.entries.get(handle)?.key())?;
-        signed::read_checked(&bytes).ok()
+    fn read(&self, handle: u32, stored: &impl SignedBytesSource) -> Option<Publication> {
+        let bytes = stored.signed_bytes(&self.table.get(handle)?.key())?;
+        signed::decode_unchecked(&bytes).ok()
     }
 
-    /// Forgets what does not stand any more, and frees its handle; it is counted out already.
-    fn unlink(&mut self, handle: u32, for_room: bool, kept: &impl Kept) -> Option<Dropped> {
-        let key = self.entries.remove(handle)?.key();
-        let bytes = kept.signed_bytes(&key);
+    /// Removes a dropped publication and frees its handle. The quota must already be updated.
+    fn unlink(&mut self, handle: u32, evicted: bool, stored: &impl SignedBytesSource) -> Option<DroppedPublication> {
+        let key = self.table.remove(handle)?.key();
+        let bytes = stored.signed_bytes(&key);
         let id =
             bytes.as_ref().map(|bytes| signed::publication_id(bytes)).filter(|id| self.ids.get(id) == Some(handle));
-        // Where nobody knows its bytes any more, it is looked for.
+        // Lost bytes cannot be hashed, so the id is found by a scan.
         if let Some(id) = id.or_else(|| self.ids.find(|held| held == handle)) {
             self.ids.take(&id);
         }
-        let publication = bytes.and_then(|bytes| signed::read_checked(&bytes).ok());
-        Some(Dropped { key, publication, for_room })
+        let publication = bytes.and_then(|bytes| signed::decode_unchecked(&bytes).ok());
+        Some(DroppedPublication { key, publication, evicted })
     }
 }
 
-impl PartialEq for Catalogue {
-    /// Equal entries; limits and what happened on the way do not count.
+impl PartialEq for CatalogueMap {
+    /// Compares only the retained publications, not limits or history.
     fn eq(&self, other: &Self) -> bool {
         self.ids == other.ids
     }
 }
 
-impl Eq for Catalogue {}
+impl Eq for CatalogueMap {}
 
-impl Outcome {
-    fn alone(self) -> Merge {
-        Merge { outcome: self, dropped: Vec::new() }
+impl MergeOutcome {
+    fn into_report(self) -> MergeReport {
+        MergeReport { outcome: self, dropped: Vec::new() }
     }
 
-    /// Whether it stands now and did not before.
-    pub fn is_taken(&self) -> bool {
-        matches!(self, Self::Taken { .. })
+    /// Returns whether the publication is newly retained.
+    pub fn is_accepted(&self) -> bool {
+        matches!(self, Self::Accepted { .. })
     }
 }
 
-/// The order among the publications of one key, version and floor.
+/// Returns the tie-breaker between publications with the same key, version and floor.
 fn rank<'a>(publication: &Publication, signed_bytes: &'a [u8]) -> ([u8; crate::cid::CID_BYTES], &'a [u8]) {
     (publication.root.to_bytes(), signed_bytes)
 }

@@ -1,16 +1,15 @@
-//! Which names and labels a publication may carry.
+//! Validates the names and labels of publications.
 
 use crate::{Cid, CidError, PeerId};
 
-/// The most bytes of a name or a label: what file systems allow for one path component.
+/// Maximum length of a name or label in bytes: the file systems' limit for one path component.
 pub const MAX_NAME_BYTES: usize = 255;
 
-/// From this many bytes on, text that parses as a CID or a peer id is one. Shorter text is not taken for an
-/// address (the word "11" decodes to an empty peer id), and no real one of either is shorter: a 20-byte digest in
-/// base32 is the shortest in use.
+/// Minimum length of text treated as a CID or peer id. No real address is shorter (the shortest in use is a 20-byte
+/// digest in base32), whereas "11" would decode to an empty peer id.
 const MIN_ADDRESS_BYTES: usize = 40;
 
-/// Whether a label (a file's name, for people) can be published: a single path component.
+/// Checks that a label (a file name for display) is a single path component.
 pub fn check_label(label: &str) -> Result<(), NameError> {
     match label {
         "" => return Err(NameError::Empty),
@@ -20,13 +19,13 @@ pub fn check_label(label: &str) -> Result<(), NameError> {
     if label.len() > MAX_NAME_BYTES {
         return Err(NameError::TooLong { bytes: label.len() });
     }
-    match label.chars().find(|&c| forbidden(c)) {
+    match label.chars().find(|&c| is_forbidden(c)) {
         Some(character) => Err(NameError::Character { character }),
         None => Ok(()),
     }
 }
 
-/// Whether a name can be published under: a label that nobody can take for a CID or a peer id.
+/// Checks that a name is a valid label and cannot be mistaken for a CID or peer id.
 pub fn check_name(name: &str) -> Result<(), NameError> {
     check_label(name)?;
     if name.len() >= MIN_ADDRESS_BYTES {
@@ -40,50 +39,50 @@ pub fn check_name(name: &str) -> Result<(), NameError> {
     Ok(())
 }
 
-/// A label that can be published, made of any file name: what is forbidden becomes `_`, what is too long is cut;
-/// where nothing is left (standard input has no name), it is `otherwise`, which must be a valid label.
-pub fn label_from(file_name: &str, otherwise: &str) -> String {
+/// Converts any file name to a valid label by replacing forbidden characters with `_` and truncating. If no valid label
+/// results (standard input has no name), returns `fallback`, which must be valid.
+pub fn label_from(file_name: &str, fallback: &str) -> String {
     let mut label = String::with_capacity(file_name.len().min(MAX_NAME_BYTES));
     for character in file_name.chars() {
-        let character = if forbidden(character) { '_' } else { character };
+        let character = if is_forbidden(character) { '_' } else { character };
         if label.len() + character.len_utf8() > MAX_NAME_BYTES {
             break;
         }
         label.push(character);
     }
-    if check_label(&label).is_ok() { label } else { otherwise.to_owned() }
+    if check_label(&label).is_ok() { label } else { fallback.to_owned() }
 }
 
-fn forbidden(character: char) -> bool {
+fn is_forbidden(character: char) -> bool {
     character == '/' || character.is_control()
 }
 
 /// Why a name or a label was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NameError {
-    /// Nothing at all.
+    /// The text is empty.
     #[error("it is empty")]
     Empty,
     /// `.` or `..`.
     #[error("`.` and `..` are not names")]
     Dots,
     /// Over [`MAX_NAME_BYTES`].
-    #[error("it has {bytes} bytes, and {MAX_NAME_BYTES} are the most")]
+    #[error("it has {bytes} bytes, but the limit is {MAX_NAME_BYTES}")]
     TooLong {
-        /// How many it has.
+        /// Length of the text in bytes.
         bytes: usize,
     },
     /// A slash, NUL or another control character.
-    #[error("it contains {character:?}, which no name may")]
+    #[error("it contains {character:?}, which is not allowed in names")]
     Character {
         /// The first such character.
         character: char,
     },
-    /// It reads as a content address.
-    #[error("it reads as a CID, and would be taken for one")]
+    /// The name parses as a CID.
+    #[error("it would be mistaken for a CID")]
     Cid,
-    /// It reads as a peer id.
-    #[error("it reads as a peer id, and would be taken for one")]
+    /// The name parses as a peer id.
+    #[error("it would be mistaken for a peer id")]
     Peer,
 }
 
@@ -112,7 +111,7 @@ mod tests {
         for cid in [
             "bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku",
             "QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn",
-            // A CID of a hash function that is not stored here is one all the same.
+            // A CID with an unsupported hash function still counts as a CID.
             "bafybgqgsm3fxzyqmb25u4vsuqw2rylkxv3nrjgh4j26lqyhrbwgmnrxmohgvmovg4ck6gzuvnbxthc5mpkdysuyxjznzwqdxd2ygnbl4vmvne",
         ] {
             assert_eq!(check_label(cid), Ok(()));

@@ -1,18 +1,18 @@
-//! Laws of the chunker, and the cuts that must never move.
+//! Property tests and golden cut points of the chunker.
 
 use chacha20::cipher::{KeyIvInit as _, StreamCipher as _};
 use proptest::prelude::*;
 
 use super::*;
 
-/// Bytes that do not repeat: a ChaCha20 key stream.
+/// Returns pseudo-random bytes from a ChaCha20 key stream.
 fn noise(seed: u8, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     chacha20::ChaCha20::new(&[seed; 32].into(), &[0; 12].into()).apply_keystream(&mut bytes);
     bytes
 }
 
-/// Cuts `bytes` as they come in pieces of these lengths, over and over; pushed or read into the spare room.
+/// Chunks `bytes`, cycling through the read sizes in `pieces`. Feeds them through `push` or `spare`.
 fn cut(chunker: &mut Chunker, mut bytes: &[u8], pieces: &[usize], push: bool) -> Vec<Bytes> {
     let mut chunks = Vec::new();
     for piece in pieces.iter().cycle() {
@@ -52,16 +52,16 @@ fn sizes_out_of_range_are_refused() {
     }
 }
 
-/// The cuts as SPEC.md words them, a byte at a time.
+/// Computes the chunk lengths byte by byte, as SPEC.md describes.
 fn cut_by_the_spec(mut bytes: &[u8]) -> Vec<usize> {
     let (gear, _) = v2020::get_gear_with_seed(0);
     let mut lengths = Vec::new();
     while !bytes.is_empty() {
         let window = bytes.len().min(2_097_152);
-        // The last byte of an odd window is not looked at.
-        let looked_at = (window - window % 2).max(262_144.min(window));
+        // The last byte of an odd-sized window is not hashed.
+        let scan_end = (window - window % 2).max(262_144.min(window));
         let mut hash = 0_u64;
-        let cut = (262_144..looked_at).find(|position| {
+        let cut = (262_144..scan_end).find(|position| {
             hash = (hash << 1).wrapping_add(gear[usize::from(bytes[*position])]);
             let mask = if *position < 1_048_576 { 0xd917_6753_7000 } else { 0xd917_0753_7000 };
             hash & mask == 0
@@ -74,12 +74,12 @@ fn cut_by_the_spec(mut bytes: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn the_content_defined_cuts_never_move() {
+fn fastcdc_cuts_match_golden_vector() {
     let bytes = noise(1, 12 << 20);
     let mut chunker = Chunker::new(ChunkerKind::FastCdc).expect("fixed parameters");
     let chunks = cut(&mut chunker, &bytes, &[1 << 20], true);
     assert_eq!(lengths(&chunks), cut_by_the_spec(&bytes));
-    // Written down once: a release of the library that cut elsewhere would change the addresses of users' files.
+    // A library release that moved these cuts would change the CIDs of users' files.
     assert_eq!(lengths(&chunks), GOLDEN_CUTS);
 }
 
@@ -87,7 +87,7 @@ const GOLDEN_CUTS: &[usize] =
     &[1053206, 354496, 939408, 2097152, 1281767, 1288987, 1415747, 447627, 1165369, 1789198, 749955];
 
 #[test]
-fn an_edit_leaves_most_content_defined_chunks_as_they_were() {
+fn edit_keeps_most_fastcdc_chunks() {
     let before = noise(2, 12 << 20);
     let mut after = before.clone();
     after.splice(5 << 20..5 << 20, *b"inserted");
@@ -99,7 +99,7 @@ fn an_edit_leaves_most_content_defined_chunks_as_they_were() {
 }
 
 #[test]
-fn a_small_file_keeps_the_buffer_and_holds_no_more_than_its_bytes() {
+fn small_file_is_copied_and_buffer_is_reused() {
     let mut chunker = Chunker::new(ChunkerKind::default()).expect("the default size");
     assert_eq!(chunker.push(b"small"), 5);
     assert_eq!(chunker.finish(), ["small"]);
@@ -107,14 +107,14 @@ fn a_small_file_keeps_the_buffer_and_holds_no_more_than_its_bytes() {
     assert_eq!(chunker.finish(), [""; 0], "an empty file has no chunks here");
     assert_eq!(chunker.push(b"next"), 4);
     assert_eq!(chunker.finish(), ["next"]);
-    let room = chunker.spare().len();
-    chunker.advance(room.min(700_000));
+    let space = chunker.spare().len();
+    chunker.advance(space.min(700_000));
     assert_eq!(lengths(&chunker.finish()), [700_000]);
-    assert_eq!(chunker.buffer.len(), 0, "a large rest takes the buffer along");
+    assert_eq!(chunker.buffer.len(), 0, "a large remainder takes ownership of the buffer");
 }
 
 #[test]
-fn a_chunk_that_is_due_stops_the_stream_until_it_is_taken() {
+fn pending_chunk_blocks_input_until_taken() {
     let mut chunker = Chunker::new(ChunkerKind::Fixed { bytes: 1024 }).expect("in range");
     assert_eq!(chunker.next_length(), Some(1024));
     assert_eq!(chunker.push(&[1; 3000]), 1024);
@@ -150,7 +150,7 @@ proptest! {
     #[test]
     fn content_defined_cuts_depend_on_the_bytes_alone(
         seed: u8,
-        // Zeros are never cut before the largest size.
+        // A run of zeros is cut only at the maximum chunk size.
         zeros in 0_usize..5 << 20,
         length in 0_usize..5 << 20,
         pieces in prop::collection::vec(1_usize..3 << 20, 1..6),

@@ -1,60 +1,59 @@
-//! Building a file: leaves in, inner nodes out, balanced (the layout of the `unixfs-v1-2025` profile).
+//! Builds a file's balanced tree from its leaves (the layout of the `unixfs-v1-2025` profile).
 
 use super::{
-    Link, Metadata, Profile,
+    DagLink, DagProfile, FileMetadata,
     pb::{put_data, put_link},
-    unixfs::{Message, Type},
+    unixfs::{UnixFsData, UnixFsType},
 };
 use crate::{Chunk, Codec};
 
-/// Builds the inner nodes of one file while its leaves come. Holds one node's links for each level: 1024 links of 56
-/// bytes, and three levels lay out a petabyte.
+/// Builds a file's inner nodes as its leaves arrive. Holds up to 1024 links of 56 bytes per level; three levels cover a
+/// petabyte.
 #[derive(Debug)]
 pub struct FileBuilder {
-    profile: Profile,
-    metadata: Metadata,
-    /// From the leaves up: what is not under a node yet. A level is folded into the next when it is full and one more
-    /// comes, so that a level that is exactly full can still be the root's.
-    levels: Vec<Vec<Link>>,
+    profile: DagProfile,
+    metadata: FileMetadata,
+    /// Links without a parent yet, per level, leaves first. A full level is folded into a node only when another link
+    /// arrives, so an exactly full level can still become the root.
+    levels: Vec<Vec<DagLink>>,
 }
 
 impl FileBuilder {
-    /// A builder of the standard profile. With metadata the root is always a node that carries it.
-    pub fn new(metadata: Metadata) -> Self {
-        Self::with_profile(metadata, Profile::STANDARD)
+    /// Creates a builder with the standard profile. With metadata, the root is always a DAG-PB node.
+    pub fn new(metadata: FileMetadata) -> Self {
+        Self::with_profile(metadata, DagProfile::STANDARD)
     }
 
-    /// A builder of another profile; the leaves' addresses are the caller's.
-    pub fn with_profile(metadata: Metadata, profile: Profile) -> Self {
+    /// Creates a builder with the given profile. The caller computes the leaves' CIDs.
+    pub fn with_profile(metadata: FileMetadata, profile: DagProfile) -> Self {
         Self { profile, metadata, levels: Vec::new() }
     }
 
-    /// Takes the next leaf of the file and appends to `out` the inner nodes that are complete by that: none for most leaves,
-    /// one for a level at most.
-    pub fn leaf(&mut self, link: Link, out: &mut Vec<Chunk>) {
+    /// Adds the next leaf and appends the inner nodes that it completes to `out`: usually none, at most one per level.
+    pub fn add_leaf(&mut self, link: DagLink, out: &mut Vec<Chunk>) {
         self.add(0, link, out);
     }
 
-    fn add(&mut self, level: usize, link: Link, out: &mut Vec<Chunk>) {
+    fn add(&mut self, level: usize, link: DagLink, out: &mut Vec<Chunk>) {
         if level == self.levels.len() {
             self.levels.push(Vec::new());
         }
         if self.levels[level].len() == self.profile.width {
             let full = std::mem::take(&mut self.levels[level]);
-            let node = self.node(&full, Metadata::default(), out);
+            let node = self.emit_node(&full, FileMetadata::default(), out);
             self.add(level + 1, node, out);
         }
         self.levels[level].push(link);
     }
 
-    /// Ends the file: appends the remaining inner nodes to `out`, the root last, and gives the root. A file of one leaf
-    /// is that leaf, an empty file is an empty raw leaf (made here), unless there is metadata to carry.
-    pub fn finish(mut self, out: &mut Vec<Chunk>) -> Link {
+    /// Appends the remaining inner nodes to `out`, root last, and returns the link to the root. Without metadata, a
+    /// single leaf is its own root, and an empty file emits an empty raw leaf.
+    pub fn finish(mut self, out: &mut Vec<Chunk>) -> DagLink {
         let metadata = self.metadata;
         let mut level = 0;
         while level + 1 < self.levels.len() {
             let links = std::mem::take(&mut self.levels[level]);
-            let node = self.node(&links, Metadata::default(), out);
+            let node = self.emit_node(&links, FileMetadata::default(), out);
             self.add(level + 1, node, out);
             level += 1;
         }
@@ -63,30 +62,30 @@ impl FileBuilder {
             [] if metadata.is_empty() => {
                 let (cid, empty) = self.profile.chunk(Codec::Raw, Vec::new());
                 out.push(empty);
-                Link { cid, size: 0, tsize: 0 }
+                DagLink { cid, size: 0, tsize: 0 }
             }
             [only] if metadata.is_empty() => only,
-            _ => self.node(&links, metadata, out),
+            _ => self.emit_node(&links, metadata, out),
         }
     }
 
-    fn node(&self, links: &[Link], metadata: Metadata, out: &mut Vec<Chunk>) -> Link {
+    fn emit_node(&self, links: &[DagLink], metadata: FileMetadata, out: &mut Vec<Chunk>) -> DagLink {
         let size = links.iter().fold(0_u64, |sum, link| sum.saturating_add(link.size));
-        let below = links.iter().fold(0_u64, |sum, link| sum.saturating_add(link.tsize));
+        let children_tsize = links.iter().fold(0_u64, |sum, link| sum.saturating_add(link.tsize));
         let (cid, chunk) = self.profile.chunk(Codec::DagPb, node_bytes(links, metadata));
-        let link = Link { cid, size, tsize: below.saturating_add(chunk.len() as u64) };
+        let link = DagLink { cid, size, tsize: children_tsize.saturating_add(chunk.len() as u64) };
         out.push(chunk);
         link
     }
 }
 
-/// The bytes of a file's node with these links: the only ones that a builder makes of them.
-pub(crate) fn node_bytes(links: &[Link], metadata: Metadata) -> Vec<u8> {
-    let message = Message {
+/// Returns the canonical encoding of a file node with these links.
+pub(crate) fn node_bytes(links: &[DagLink], metadata: FileMetadata) -> Vec<u8> {
+    let message = UnixFsData {
         file_size: Some(links.iter().fold(0_u64, |sum, link| sum.saturating_add(link.size))),
         block_sizes: links.iter().map(|link| link.size).collect(),
         metadata,
-        ..Message::new(Type::File)
+        ..UnixFsData::new(UnixFsType::File)
     };
     let mut bytes = Vec::new();
     for link in links {

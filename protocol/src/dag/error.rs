@@ -1,8 +1,8 @@
-//! What can be wrong with a DAG: in what others made, or in what is to be made.
+//! Errors from reading or building a DAG.
 
 use crate::{Cid, CidError};
 
-/// Why a node, a directory or a walk was refused.
+/// Error from decoding, walking or building a DAG.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DagError {
     /// The bytes are not DAG-PB.
@@ -11,61 +11,61 @@ pub enum DagError {
     /// The DAG-PB node does not hold valid UnixFS.
     #[error("not a UnixFS node: {0}")]
     UnixFs(&'static str),
-    /// A link to what the network does not store.
+    /// A link's CID is malformed or unsupported.
     #[error("a link cannot be followed: {0}")]
     Link(#[from] CidError),
-    /// The sizes that a node states overflow, or differ from what is there.
-    #[error("sizes that do not add up: {0}")]
+    /// The sizes that a node declares overflow or are inconsistent.
+    #[error("inconsistent sizes: {0}")]
     Sizes(&'static str),
-    /// A leaf has another length than its parent says.
-    #[error("{cid} has {found} bytes where its parent says {expected}")]
+    /// A leaf's length differs from the length that its parent declares.
+    #[error("{cid} has {found} bytes, but its parent declares {expected}")]
     Length {
         /// The leaf.
         cid: Cid,
-        /// What the parent says.
+        /// Declared length in bytes.
         expected: u64,
-        /// What there is.
+        /// Actual length in bytes.
         found: u64,
     },
-    /// A name that no directory may have.
-    #[error("the name {name:?} is refused: {why}")]
+    /// A directory entry has an invalid name.
+    #[error("the name {name:?} is invalid: {why}")]
     Name {
-        /// The name, as far as it is text; at most [`MAX_NAME_BYTES`](super::MAX_NAME_BYTES) bytes of it.
+        /// The first [`MAX_NAME_BYTES`](super::MAX_NAME_BYTES) bytes of the name, decoded lossily.
         name: String,
-        /// What is wrong with it.
+        /// Reason the name is invalid.
         why: &'static str,
     },
-    /// Two entries of one name.
-    #[error("the name {name:?} stands in the directory twice")]
+    /// Two entries have the same name.
+    #[error("the name {name:?} appears twice in a folder")]
     DuplicateName {
-        /// The name.
+        /// The duplicated name.
         name: String,
     },
-    /// A sharded directory that breaks its own rules.
+    /// A directory shard is invalid.
     #[error("not a valid directory shard: {0}")]
     Shard(&'static str),
-    /// More levels than any honest DAG has: it may contain itself.
+    /// The DAG exceeds the depth limit and may be cyclic.
     #[error("the DAG is over {0} levels deep")]
     TooDeep(usize),
-    /// More to remember at once than any honest DAG asks for.
-    #[error("the DAG is too wide: over {0} links wait at once")]
+    /// A walk exceeds the limit on pending links.
+    #[error("the DAG is too wide: over {0} links are pending")]
     TooWide(usize),
-    /// More entries than this node puts into one directory.
-    #[error("a directory has at most {0} entries")]
+    /// A directory being built exceeds the entry limit.
+    #[error("a folder can have at most {0} entries")]
     TooManyEntries(usize),
-    /// A symbolic link's target that is empty or too long.
-    #[error("a symbolic link's target has 1 to {} bytes, not {length}", super::MAX_TARGET_BYTES)]
+    /// A symbolic link's target is empty or too long.
+    #[error("a symbolic link's target must have 1 to {} bytes, not {length}", super::MAX_TARGET_BYTES)]
     Target {
-        /// Its bytes.
+        /// Length of the target in bytes.
         length: usize,
     },
-    /// A file was asked for.
+    /// A file was expected.
     #[error("{0} is not a file")]
     NotAFile(Cid),
-    /// A directory was asked for.
+    /// A directory was expected.
     #[error("{0} is not a directory")]
     NotADirectory(Cid),
-    /// A chunk was supplied that was not asked for.
-    #[error("{0} was not asked for")]
-    Unasked(Cid),
+    /// The supplied chunk was not requested.
+    #[error("{0} was not requested")]
+    Unrequested(Cid),
 }

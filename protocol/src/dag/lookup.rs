@@ -1,83 +1,89 @@
-//! Finding one name in a directory: asks only for the shards on its path.
+//! Looks up one name in a directory, requesting only the shards on its path.
 
 use super::{
-    DagError, Entry, Node, ShardLink, decode,
-    hamt::{self, Fanout, Position},
-    walk_directory::{check_place, same_fanout},
+    DagError, DagNode, DirectoryEntry, ShardLink, decode,
+    hamt::{self, Fanout, ShardPosition},
+    walk_directory::{check_fanout, check_slot},
 };
 use crate::{Chunk, Cid};
 
-/// What became of a lookup.
+/// State of a name lookup.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Lookup {
+pub enum NameLookupState {
     /// Fetch this shard and [`supply`](NameLookup::supply) it.
-    Wanted(Cid),
-    /// The directory has the name.
-    Found(Entry),
-    /// It does not.
+    NeedShard(Cid),
+    /// The directory contains the name.
+    Found(DirectoryEntry),
+    /// The directory does not contain the name.
     Absent,
 }
 
-/// A lookup of one name. Ends after as many shards as a hash has places for: 8 in the directories that are made here.
+/// A lookup of one name. Reads one shard per level: at most 8 with the standard fanout.
 #[derive(Debug)]
 pub struct NameLookup {
     name: String,
     fanout: Option<Fanout>,
-    position: Position,
-    state: Lookup,
+    position: ShardPosition,
+    state: NameLookupState,
 }
 
 impl NameLookup {
-    /// A lookup of `name` in the directory whose root is this chunk.
+    /// Starts a lookup of `name` in the directory at `root`.
     pub fn new(root: &Chunk, name: &str) -> Result<Self, DagError> {
-        let mut lookup = Self { name: name.to_owned(), fanout: None, position: Position::ROOT, state: Lookup::Absent };
+        let mut lookup =
+            Self { name: name.to_owned(), fanout: None, position: ShardPosition::ROOT, state: NameLookupState::Absent };
         match decode(root)? {
-            Node::Directory { entries, .. } => {
+            DagNode::Directory { entries, .. } => {
                 if let Some(entry) = entries.into_iter().find(|entry| entry.name == name) {
-                    lookup.state = Lookup::Found(entry);
+                    lookup.state = NameLookupState::Found(entry);
                 }
             }
-            Node::Shard { fanout, links, .. } => lookup.descend(fanout, links)?,
-            Node::Leaf(_) | Node::File { .. } | Node::Symlink { .. } => {
+            DagNode::Shard { fanout, links, .. } => lookup.descend(fanout, links)?,
+            DagNode::Leaf(_) | DagNode::File { .. } | DagNode::Symlink { .. } => {
                 return Err(DagError::NotADirectory(*root.cid()));
             }
         }
         Ok(lookup)
     }
 
-    /// What is known: the answer, or the shard that is wanted for it.
-    pub fn state(&self) -> &Lookup {
+    /// Returns the result, or the shard that is needed next.
+    pub fn state(&self) -> &NameLookupState {
         &self.state
     }
 
-    /// Takes the wanted shard.
+    /// Supplies the requested shard.
     ///
     /// # Errors
     ///
-    /// [`DagError::Unasked`] for another chunk (the lookup can go on); anything else means that the directory is broken.
+    /// [`DagError::Unrequested`] for any other chunk; the lookup can continue. Other errors mean the directory is
+    /// invalid.
     pub fn supply(&mut self, chunk: &Chunk) -> Result<(), DagError> {
-        if self.state != Lookup::Wanted(*chunk.cid()) {
-            return Err(DagError::Unasked(*chunk.cid()));
+        if self.state != NameLookupState::NeedShard(*chunk.cid()) {
+            return Err(DagError::Unrequested(*chunk.cid()));
         }
         match decode(chunk)? {
-            Node::Shard { fanout, links, .. } => self.descend(fanout, links),
-            _ => Err(DagError::Shard("what is below it is not a shard")),
+            DagNode::Shard { fanout, links, .. } => self.descend(fanout, links),
+            _ => Err(DagError::Shard("its child is not a shard")),
         }
     }
 
-    /// Goes on in the shard at the position.
+    /// Continues the lookup in the shard at the current position.
     fn descend(&mut self, fanout: u64, links: Vec<ShardLink>) -> Result<(), DagError> {
-        let fanout = same_fanout(&mut self.fanout, fanout)?;
-        let place = fanout.place(hamt::hash(&self.name), self.position.level);
-        self.state = match links.into_iter().find(|link| link.place == place) {
-            None => Lookup::Absent,
+        let fanout = check_fanout(&mut self.fanout, fanout)?;
+        let slot = fanout.slot(hamt::hash(&self.name), self.position.level);
+        self.state = match links.into_iter().find(|link| link.slot == slot) {
+            None => NameLookupState::Absent,
             Some(ShardLink { cid, tsize, name: Some(name), .. }) => {
-                check_place(self.position, fanout, place, &name)?;
-                if name == self.name { Lookup::Found(Entry { name, cid, tsize }) } else { Lookup::Absent }
+                check_slot(self.position, fanout, slot, &name)?;
+                if name == self.name {
+                    NameLookupState::Found(DirectoryEntry { name, cid, tsize })
+                } else {
+                    NameLookupState::Absent
+                }
             }
             Some(ShardLink { cid, name: None, .. }) => {
-                self.position = self.position.below(fanout, place)?;
-                Lookup::Wanted(cid)
+                self.position = self.position.child(fanout, slot)?;
+                NameLookupState::NeedShard(cid)
             }
         };
         Ok(())

@@ -1,116 +1,116 @@
-//! Reading one chunk: what it is, and what it links to. Total: any bytes give a [`Node`] or a [`DagError`].
+//! Decodes a single chunk. Never panics: any bytes yield a [`DagNode`] or a [`DagError`].
 
 use std::collections::HashSet;
 
 use bytes::Bytes;
 
 use super::{
-    DagError, MAX_TARGET_BYTES, Metadata, check_name,
+    DagError, FileMetadata, MAX_TARGET_BYTES, check_name,
     hamt::Fanout,
     pb::{self, PbNode},
-    unixfs::{MURMUR3_X64_64, Message, Type},
+    unixfs::{MURMUR3_X64_64, UnixFsData, UnixFsType},
 };
 use crate::{Chunk, Cid, Codec};
 
-/// What a chunk is. Everything that one node can state wrongly was checked; what its children are is the walkers' to check.
+/// A decoded chunk, checked for internal consistency. The walkers check it against its children.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Node {
-    /// Bytes of a file, or a file of its own: a raw chunk, or a UnixFS node with its content inside.
-    Leaf(Leaf),
-    /// A file, or a part of one, with parts below.
+pub enum DagNode {
+    /// Content of a file or of a part of it: a raw chunk, or a UnixFS node with inline content.
+    Leaf(DagLeaf),
+    /// The root or an inner node of a file.
     File {
-        /// Content bytes, inline ones and all parts': they add up.
+        /// Content size in bytes: the inline content plus all parts.
         size: u64,
-        /// Content before that of the parts; empty in all common layouts.
+        /// Content that precedes the parts. Empty in all common layouts.
         inline: Bytes,
-        /// In the order of the file.
-        parts: Vec<Part>,
-        /// Of the root only.
-        metadata: Metadata,
+        /// Children in file order.
+        parts: Vec<FilePart>,
+        /// Mode and time, set only on the root.
+        metadata: FileMetadata,
     },
     /// A directory in one chunk.
     Directory {
-        /// In the order they stand in; names were checked and are distinct.
-        entries: Vec<Entry>,
-        /// Its mode and time.
-        metadata: Metadata,
+        /// Entries in encoded order, with valid and distinct names.
+        entries: Vec<DirectoryEntry>,
+        /// Mode and time of the directory.
+        metadata: FileMetadata,
     },
     /// A sharded directory's root, or one of its inner shards.
     Shard {
-        /// How many places it has, 8 to 1024, a power of two.
+        /// Number of slots: a power of two from 8 to 1024.
         fanout: u64,
-        /// In the order of their places.
+        /// Links in slot order.
         links: Vec<ShardLink>,
-        /// Of the root only.
-        metadata: Metadata,
+        /// Mode and time, set only on the root.
+        metadata: FileMetadata,
     },
     /// A symbolic link.
     Symlink {
-        /// As it was written: any bytes, 1 to [`MAX_TARGET_BYTES`].
+        /// The verbatim target: 1 to [`MAX_TARGET_BYTES`] arbitrary bytes.
         target: Bytes,
-        /// Its mode and time.
-        metadata: Metadata,
+        /// Mode and time of the link.
+        metadata: FileMetadata,
     },
 }
 
 /// Content without links.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Leaf {
+pub struct DagLeaf {
     /// The content.
     pub bytes: Bytes,
-    /// None for raw chunks.
-    pub metadata: Metadata,
+    /// Mode and time. Empty for raw chunks.
+    pub metadata: FileMetadata,
 }
 
-/// A part of a file.
+/// A child of a file node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Part {
-    /// Its chunk.
+pub struct FilePart {
+    /// CID of the child.
     pub cid: Cid,
-    /// Content bytes under it, as its parent says.
+    /// Content size in bytes, as declared by the parent.
     pub size: u64,
-    /// Bytes of all chunks under it, as its parent says; nothing checks it.
+    /// Declared total bytes of the subtree's chunks. Never verified.
     pub tsize: u64,
 }
 
 /// An entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Entry {
-    /// A checked name ([`check_name`]).
+pub struct DirectoryEntry {
+    /// The name, validated by [`check_name`].
     pub name: String,
-    /// Its root.
+    /// Root of the entry's DAG.
     pub cid: Cid,
-    /// Bytes of all chunks under it, as the directory says; nothing checks it.
+    /// Declared total bytes of the subtree's chunks. Never verified.
     pub tsize: u64,
 }
 
 /// A link of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardLink {
-    /// Its place, below the fanout.
-    pub place: usize,
-    /// An entry's root, or the shard below.
+    /// Slot index, less than the fanout.
+    pub slot: usize,
+    /// Root of the entry, or the child shard.
     pub cid: Cid,
-    /// As the shard says; nothing checks it.
+    /// Declared total bytes of the subtree's chunks. Never verified.
     pub tsize: u64,
-    /// The entry's checked name; `None` for a shard below.
+    /// The entry's validated name, or `None` for a child shard.
     pub name: Option<String>,
 }
 
 /// A child of any node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ChildLink {
-    /// Its chunk.
+    /// CID of the child.
     pub cid: Cid,
-    /// Bytes of all chunks under it, as its parent says; nothing checks it.
+    /// Declared total bytes of the subtree's chunks. Never verified.
     pub tsize: u64,
 }
 
-impl Node {
-    /// Mode and time, where they were kept.
-    pub fn metadata(&self) -> Metadata {
+impl DagNode {
+    /// Returns the stored mode and time.
+    pub fn metadata(&self) -> FileMetadata {
         match self {
-            Self::Leaf(Leaf { metadata, .. })
+            Self::Leaf(DagLeaf { metadata, .. })
             | Self::File { metadata, .. }
             | Self::Directory { metadata, .. }
             | Self::Shard { metadata, .. }
@@ -118,7 +118,7 @@ impl Node {
         }
     }
 
-    /// Content bytes, where the node says: a file's or a leaf's.
+    /// Returns the content size in bytes of a file node or leaf.
     pub fn file_size(&self) -> Option<u64> {
         match self {
             Self::Leaf(leaf) => Some(leaf.bytes.len() as u64),
@@ -127,60 +127,60 @@ impl Node {
         }
     }
 
-    /// Whether it is a directory, sharded or not.
+    /// Returns whether the node is a flat or sharded directory.
     pub fn is_directory(&self) -> bool {
         matches!(self, Self::Directory { .. } | Self::Shard { .. })
     }
 }
 
-/// Reads a chunk. Allocates in proportion to it.
-pub fn decode(chunk: &Chunk) -> Result<Node, DagError> {
+/// Decodes a chunk. Allocation is proportional to the chunk's size.
+pub fn decode(chunk: &Chunk) -> Result<DagNode, DagError> {
     if chunk.cid().codec == Codec::Raw {
-        return Ok(Node::Leaf(Leaf { bytes: chunk.bytes().clone(), metadata: Metadata::default() }));
+        return Ok(DagNode::Leaf(DagLeaf { bytes: chunk.bytes().clone(), metadata: FileMetadata::default() }));
     }
     let PbNode { links, data } = pb::decode(chunk.bytes())?;
     let data = data.ok_or(DagError::UnixFs("it has no data"))?;
-    let message = Message::decode(&data, links.len())?;
+    let message = UnixFsData::decode(&data, links.len())?;
     match message.kind {
-        Type::Raw | Type::File => file(links, message),
-        Type::Directory => directory(links, &message),
-        Type::HamtShard => shard(links, message),
-        Type::Symlink if !links.is_empty() => Err(DagError::UnixFs("a symbolic link has links")),
-        Type::Symlink => {
+        UnixFsType::Raw | UnixFsType::File => decode_file(links, message),
+        UnixFsType::Directory => decode_directory(links, &message),
+        UnixFsType::HamtShard => decode_shard(links, message),
+        UnixFsType::Symlink if !links.is_empty() => Err(DagError::UnixFs("a symbolic link has links")),
+        UnixFsType::Symlink => {
             let target = message.data.unwrap_or_default();
             if target.is_empty() || target.len() > MAX_TARGET_BYTES {
                 return Err(DagError::Target { length: target.len() });
             }
-            Ok(Node::Symlink { target, metadata: message.metadata })
+            Ok(DagNode::Symlink { target, metadata: message.metadata })
         }
     }
 }
 
-fn file(links: Vec<pb::PbLink>, message: Message) -> Result<Node, DagError> {
+fn decode_file(links: Vec<pb::PbLink>, message: UnixFsData) -> Result<DagNode, DagError> {
     let inline = message.data.unwrap_or_default();
     if links.len() != message.block_sizes.len() {
         return Err(DagError::Sizes("there are fewer block sizes than links"));
     }
-    let parts: Vec<Part> = links
+    let parts: Vec<FilePart> = links
         .iter()
         .zip(&message.block_sizes)
-        .map(|(link, size)| Part { cid: link.cid, size: *size, tsize: link.tsize })
+        .map(|(link, size)| FilePart { cid: link.cid, size: *size, tsize: link.tsize })
         .collect();
     let size = parts
         .iter()
         .try_fold(inline.len() as u64, |sum, part| sum.checked_add(part.size))
         .ok_or(DagError::Sizes("the parts of a file have over 2^64 bytes"))?;
     if message.file_size.is_some_and(|stated| stated != size) {
-        return Err(DagError::Sizes("the parts of a file are not as long as the file"));
+        return Err(DagError::Sizes("the parts of a file do not add up to its size"));
     }
     let metadata = message.metadata;
     if parts.is_empty() {
-        return Ok(Node::Leaf(Leaf { bytes: inline, metadata }));
+        return Ok(DagNode::Leaf(DagLeaf { bytes: inline, metadata }));
     }
-    Ok(Node::File { size, inline, parts, metadata })
+    Ok(DagNode::File { size, inline, parts, metadata })
 }
 
-fn directory(links: Vec<pb::PbLink>, message: &Message) -> Result<Node, DagError> {
+fn decode_directory(links: Vec<pb::PbLink>, message: &UnixFsData) -> Result<DagNode, DagError> {
     let mut entries = Vec::with_capacity(links.len());
     let mut names = HashSet::with_capacity(links.len());
     for link in &links {
@@ -188,36 +188,36 @@ fn directory(links: Vec<pb::PbLink>, message: &Message) -> Result<Node, DagError
         if !names.insert(name) {
             return Err(DagError::DuplicateName { name: name.to_owned() });
         }
-        entries.push(Entry { name: name.to_owned(), cid: link.cid, tsize: link.tsize });
+        entries.push(DirectoryEntry { name: name.to_owned(), cid: link.cid, tsize: link.tsize });
     }
-    Ok(Node::Directory { entries, metadata: message.metadata })
+    Ok(DagNode::Directory { entries, metadata: message.metadata })
 }
 
-fn shard(links: Vec<pb::PbLink>, message: Message) -> Result<Node, DagError> {
+fn decode_shard(links: Vec<pb::PbLink>, message: UnixFsData) -> Result<DagNode, DagError> {
     if message.hash_type != Some(MURMUR3_X64_64) {
         return Err(DagError::Shard("its hash function is not murmur3-x64-64"));
     }
     let fanout = Fanout::new(message.fanout.unwrap_or_default())?;
-    let places = fanout.taken(&message.data.unwrap_or_default())?;
-    if places.len() != links.len() {
-        return Err(DagError::Shard("its bitfield has another number of places than it has links"));
+    let slots = fanout.occupied_slots(&message.data.unwrap_or_default())?;
+    if slots.len() != links.len() {
+        return Err(DagError::Shard("its bitfield does not match its number of links"));
     }
-    let mut read = Vec::with_capacity(links.len());
-    for (place, link) in places.into_iter().zip(links) {
-        let Some(name) = link.name.strip_prefix(fanout.prefix(place).as_bytes()) else {
-            return Err(DagError::Shard("a link's name does not begin with its place"));
+    let mut decoded = Vec::with_capacity(links.len());
+    for (slot, link) in slots.into_iter().zip(links) {
+        let Some(name) = link.name.strip_prefix(fanout.prefix(slot).as_bytes()) else {
+            return Err(DagError::Shard("a link's name does not begin with its slot"));
         };
         let name = if name.is_empty() { None } else { Some(check_name(name)?.to_owned()) };
-        read.push(ShardLink { place, cid: link.cid, tsize: link.tsize, name });
+        decoded.push(ShardLink { slot, cid: link.cid, tsize: link.tsize, name });
     }
-    Ok(Node::Shard { fanout: fanout.places() as u64, links: read, metadata: message.metadata })
+    Ok(DagNode::Shard { fanout: fanout.slots() as u64, links: decoded, metadata: message.metadata })
 }
 
-/// The content of a leaf that its parent says has `expected` bytes: a raw chunk's, or that inside a UnixFS node.
+/// Returns the content of a raw or UnixFS leaf after checking that it has `expected` bytes.
 pub fn check_leaf(chunk: &Chunk, expected: u64) -> Result<Bytes, DagError> {
     let cid = *chunk.cid();
     match decode(chunk)? {
-        Node::Leaf(Leaf { bytes, .. }) if bytes.len() as u64 == expected => Ok(bytes),
+        DagNode::Leaf(DagLeaf { bytes, .. }) if bytes.len() as u64 == expected => Ok(bytes),
         node => match node.file_size() {
             Some(found) => Err(DagError::Length { cid, expected, found }),
             None => Err(DagError::NotAFile(cid)),
@@ -225,7 +225,7 @@ pub fn check_leaf(chunk: &Chunk, expected: u64) -> Result<Bytes, DagError> {
     }
 }
 
-/// All children of a chunk, in order, repeats included: none for a raw one. Works for any DAG-PB, UnixFS or not.
+/// Returns a chunk's children in order, including duplicates. Accepts any DAG-PB node; a raw chunk has no children.
 pub fn links(chunk: &Chunk) -> Result<Vec<ChildLink>, DagError> {
     if chunk.cid().codec == Codec::Raw {
         return Ok(Vec::new());

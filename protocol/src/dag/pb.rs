@@ -1,6 +1,6 @@
-//! DAG-PB (ipld.io/specs/codecs/dag-pb): the protobuf of a node with links, and the wire primitives it shares with UnixFS.
+//! DAG-PB codec (ipld.io/specs/codecs/dag-pb), and the protobuf primitives that it shares with UnixFS.
 //!
-//! Written canonically: links first, then the data. Read strictly: only the fields that DAG-PB has, each once, in any order.
+//! Encoding is canonical: links, then data. Decoding is strict: only DAG-PB's fields, each once, in any order.
 
 use bytes::Bytes;
 
@@ -16,9 +16,9 @@ const FIXED32: u8 = 5;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct PbLink {
     pub(super) cid: Cid,
-    /// Empty when there is none.
+    /// Link name, empty if absent.
     pub(super) name: Bytes,
-    /// 0 when there is none.
+    /// Tsize, 0 if absent.
     pub(super) tsize: u64,
 }
 
@@ -29,37 +29,37 @@ pub(super) struct PbNode {
     pub(super) data: Option<Bytes>,
 }
 
-/// Reads a node. What it allocates is in proportion to `bytes`: a link has 36 bytes or more.
+/// Decodes a node. Allocation is proportional to `bytes`, because a link takes at least 36 bytes.
 pub(super) fn decode(bytes: &Bytes) -> Result<PbNode, DagError> {
     let mut node = PbNode::default();
-    let mut reader = Reader::new(bytes, DagError::DagPb);
-    while let Some((field, value)) = reader.field()? {
+    let mut reader = PbReader::new(bytes, DagError::DagPb);
+    while let Some((field, value)) = reader.next_field()? {
         match (field, value) {
-            (1, Value::Bytes(data)) if node.data.is_none() => node.data = Some(bytes.slice_ref(data)),
-            (2, Value::Bytes(link)) => {
+            (1, PbValue::Bytes(data)) if node.data.is_none() => node.data = Some(bytes.slice_ref(data)),
+            (2, PbValue::Bytes(link)) => {
                 let read = decode_link(bytes, link)?;
                 if node.links.is_empty() {
-                    // Most are as long as the first.
+                    // Most links have the same length as the first.
                     node.links.reserve(bytes.len() / link.len());
                 }
                 node.links.push(read);
             }
-            (1, Value::Bytes(_)) => return Err(DagError::DagPb("its data stands there twice")),
+            (1, PbValue::Bytes(_)) => return Err(DagError::DagPb("its data field appears twice")),
             _ => return Err(DagError::DagPb("it has an unknown field")),
         }
     }
     Ok(node)
 }
 
-/// Reads a link, which stands in `node`.
+/// Decodes `link`, which must be a subslice of `node`.
 fn decode_link(node: &Bytes, link: &[u8]) -> Result<PbLink, DagError> {
     let (mut cid, mut name, mut tsize) = (None, None, None);
-    let mut reader = Reader::new(link, DagError::DagPb);
-    while let Some((field, value)) = reader.field()? {
+    let mut reader = PbReader::new(link, DagError::DagPb);
+    while let Some((field, value)) = reader.next_field()? {
         match (field, value) {
-            (1, Value::Bytes(hash)) if cid.is_none() => cid = Some(Cid::from_bytes(hash)?),
-            (2, Value::Bytes(text)) if name.is_none() => name = Some(node.slice_ref(text)),
-            (3, Value::Varint(size)) if tsize.is_none() => tsize = Some(size),
+            (1, PbValue::Bytes(hash)) if cid.is_none() => cid = Some(Cid::from_bytes(hash)?),
+            (2, PbValue::Bytes(text)) if name.is_none() => name = Some(node.slice_ref(text)),
+            (3, PbValue::Varint(size)) if tsize.is_none() => tsize = Some(size),
             _ => return Err(DagError::DagPb("a link has an unknown or repeated field")),
         }
     }
@@ -86,13 +86,13 @@ pub(super) fn put_data(out: &mut Vec<u8>, data: &[u8]) {
     put_bytes(out, 1, data);
 }
 
-/// How many bytes [`put_link`] appends.
+/// Returns the number of bytes that [`put_link`] appends.
 pub(super) fn framed_link_bytes(name_bytes: usize, tsize: u64) -> usize {
     let link = link_bytes(name_bytes, tsize);
     1 + varint_bytes(link as u64) + link
 }
 
-/// How many bytes [`put_data`] appends.
+/// Returns the number of bytes that [`put_data`] appends.
 pub(super) fn framed_data_bytes(data_bytes: usize) -> usize {
     1 + varint_bytes(data_bytes as u64) + data_bytes
 }
@@ -120,7 +120,7 @@ pub(super) fn put_fixed32(out: &mut Vec<u8>, field: u8, number: u32) {
     out.extend_from_slice(&number.to_le_bytes());
 }
 
-/// Appends a number, seven bits a byte, the lowest first.
+/// Appends a varint: seven bits per byte, least significant first.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -134,54 +134,54 @@ fn varint_bytes(number: u64) -> usize {
 }
 
 /// A field's value.
-pub(super) enum Value<'a> {
+pub(super) enum PbValue<'a> {
     Varint(u64),
     Fixed32(u32),
-    /// Read over: nothing here has such fields.
+    /// Skipped, because no known field has this type.
     Fixed64,
     Bytes(&'a [u8]),
 }
 
-/// Reads fields one after the other; `error` says whose format is broken.
-pub(super) struct Reader<'a> {
+/// Sequential reader of protobuf fields. `error` builds the error for the format being read.
+pub(super) struct PbReader<'a> {
     rest: &'a [u8],
     error: fn(&'static str) -> DagError,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> PbReader<'a> {
     pub(super) fn new(rest: &'a [u8], error: fn(&'static str) -> DagError) -> Self {
         Self { rest, error }
     }
 
-    /// The next field's number and value; `None` at the end.
+    /// Returns the next field's number and value, or `None` at the end.
     #[inline]
-    pub(super) fn field(&mut self) -> Result<Option<(u64, Value<'a>)>, DagError> {
+    pub(super) fn next_field(&mut self) -> Result<Option<(u64, PbValue<'a>)>, DagError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
         let tag = self.varint()?;
         let value = match (tag & 7) as u8 {
-            VARINT => Value::Varint(self.varint()?),
+            VARINT => PbValue::Varint(self.varint()?),
             FIXED64 => {
                 self.take(8)?;
-                Value::Fixed64
+                PbValue::Fixed64
             }
             LENGTH => {
                 let length = self.varint()?;
-                Value::Bytes(self.take(length)?)
+                PbValue::Bytes(self.take(length)?)
             }
             FIXED32 => {
                 let mut number = [0; 4];
                 number.copy_from_slice(self.take(4)?);
-                Value::Fixed32(u32::from_le_bytes(number))
+                PbValue::Fixed32(u32::from_le_bytes(number))
             }
             _ => return Err((self.error)("a field has an unknown type")),
         };
         Ok(Some((tag >> 3, value)))
     }
 
-    /// The next bare varint of a packed field; `None` at the end.
-    pub(super) fn packed(&mut self) -> Result<Option<u64>, DagError> {
+    /// Returns the next varint of a packed field, or `None` at the end.
+    pub(super) fn next_packed(&mut self) -> Result<Option<u64>, DagError> {
         if self.rest.is_empty() { Ok(None) } else { self.varint().map(Some) }
     }
 
@@ -202,7 +202,7 @@ impl<'a> Reader<'a> {
             };
             self.rest = rest;
             let bits = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit.
+            // The tenth byte may carry only one bit.
             if shift == 63 && bits > 1 {
                 break;
             }
@@ -217,7 +217,7 @@ impl<'a> Reader<'a> {
     fn take(&mut self, length: u64) -> Result<&'a [u8], DagError> {
         let parts = usize::try_from(length).ok().and_then(|length| self.rest.split_at_checked(length));
         let Some((taken, rest)) = parts else {
-            return Err((self.error)("a field is longer than what is there"));
+            return Err((self.error)("a field is truncated"));
         };
         self.rest = rest;
         Ok(taken)
@@ -229,13 +229,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_are_counted_as_they_are_written() {
+    fn varint_size_matches_encoding() {
         for number in [0, 1, 127, 128, 16383, 16384, u64::from(u32::MAX), u64::MAX >> 1, u64::MAX] {
             let mut out = Vec::new();
             put_varint(&mut out, number);
             assert_eq!(out.len(), varint_bytes(number), "{number}");
             let out = Bytes::from(out);
-            assert_eq!(Reader::new(&out, DagError::DagPb).varint(), Ok(number));
+            assert_eq!(PbReader::new(&out, DagError::DagPb).varint(), Ok(number));
         }
     }
 
@@ -243,12 +243,12 @@ mod tests {
     fn numbers_over_64_bits_are_refused() {
         for long in [&[0xff; 10][..], &[0xff; 11], &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2]] {
             let long = Bytes::copy_from_slice(long);
-            assert!(Reader::new(&long, DagError::DagPb).varint().is_err());
+            assert!(PbReader::new(&long, DagError::DagPb).varint().is_err());
         }
     }
 
     #[test]
-    fn a_node_is_read_as_it_was_written() {
+    fn node_round_trips() {
         let cid = Cid::of(crate::Codec::Raw, b"x");
         let mut out = Vec::new();
         put_link(&mut out, &cid, &["0A", "name"], 300);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_dag_pb_does_not_have_is_refused() {
+    fn invalid_dag_pb_is_rejected() {
         let decode = |bytes: &'static [u8]| decode(&Bytes::from_static(bytes));
         assert!(decode(&[0x0a, 0, 0x0a, 0]).is_err(), "the data twice");
         assert!(decode(&[0x1a, 0]).is_err(), "a third field");

@@ -1,21 +1,21 @@
 //! The UnixFS `Data` message inside a DAG-PB node (ipfs/specs UNIXFS.md, version 1.5).
 //!
-//! Unknown fields are skipped, as protobuf asks; known ones with the wrong type are refused.
+//! Unknown fields are skipped, as protobuf requires. Known fields with the wrong type are rejected.
 
 use bytes::Bytes;
 
 use super::{
-    DagError, Metadata,
-    pb::{self, Reader, Value},
+    DagError, FileMetadata,
+    pb::{self, PbReader, PbValue},
 };
 
-/// The murmur3-x64-64 of the multicodec table: the only hash of directory shards.
+/// Multicodec code of murmur3-x64-64, the only hash function for directory shards.
 pub(super) const MURMUR3_X64_64: u64 = 0x22;
 
-/// What a node is.
+/// Type of a UnixFS node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Type {
-    /// A leaf of a file, wrapped (old layouts).
+pub(super) enum UnixFsType {
+    /// A file leaf wrapped in DAG-PB (legacy layouts).
     Raw,
     Directory,
     File,
@@ -23,7 +23,7 @@ pub(super) enum Type {
     HamtShard,
 }
 
-impl Type {
+impl UnixFsType {
     fn code(self) -> u64 {
         match self {
             Self::Raw => 0,
@@ -39,7 +39,7 @@ impl Type {
             0 => Ok(Self::Raw),
             1 => Ok(Self::Directory),
             2 => Ok(Self::File),
-            3 => Err(DagError::UnixFs("its type is the retired Metadata")),
+            3 => Err(DagError::UnixFs("it has the obsolete type Metadata")),
             4 => Ok(Self::Symlink),
             5 => Ok(Self::HamtShard),
             _ => Err(DagError::UnixFs("its type is unknown")),
@@ -47,21 +47,21 @@ impl Type {
     }
 }
 
-/// The message. `None` is an absent field.
+/// The UnixFS `Data` message. `None` marks an absent field.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Message {
-    pub(super) kind: Type,
+pub(super) struct UnixFsData {
+    pub(super) kind: UnixFsType,
     pub(super) data: Option<Bytes>,
     pub(super) file_size: Option<u64>,
     pub(super) block_sizes: Vec<u64>,
     pub(super) hash_type: Option<u64>,
     pub(super) fanout: Option<u64>,
-    pub(super) metadata: Metadata,
+    pub(super) metadata: FileMetadata,
 }
 
-impl Message {
-    /// With nothing but a type.
-    pub(super) fn new(kind: Type) -> Self {
+impl UnixFsData {
+    /// Creates a message with only the type set.
+    pub(super) fn new(kind: UnixFsType) -> Self {
         Self {
             kind,
             data: None,
@@ -69,11 +69,11 @@ impl Message {
             block_sizes: Vec::new(),
             hash_type: None,
             fanout: None,
-            metadata: Metadata::default(),
+            metadata: FileMetadata::default(),
         }
     }
 
-    /// The fields in their order, block sizes unpacked: as other implementations write them.
+    /// Encodes the fields in order, with block sizes unpacked, as other implementations do.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         pb::put_number(&mut out, 1, self.kind.code());
@@ -106,10 +106,10 @@ impl Message {
         out
     }
 
-    /// Reads a message with at most `max_blocks` block sizes (the node's number of links).
+    /// Decodes a message with at most `max_blocks` block sizes (the node's number of links).
     pub(super) fn decode(bytes: &Bytes, max_blocks: usize) -> Result<Self, DagError> {
         let mut kind = None;
-        let mut message = Self::new(Type::Raw);
+        let mut message = Self::new(UnixFsType::Raw);
         let block = |message: &mut Self, size| {
             if message.block_sizes.len() == max_blocks {
                 return Err(DagError::Sizes("there are more block sizes than links"));
@@ -117,24 +117,24 @@ impl Message {
             message.block_sizes.push(size);
             Ok(())
         };
-        let mut reader = Reader::new(bytes, DagError::UnixFs);
-        while let Some((field, value)) = reader.field()? {
+        let mut reader = PbReader::new(bytes, DagError::UnixFs);
+        while let Some((field, value)) = reader.next_field()? {
             match (field, value) {
-                (1, Value::Varint(code)) => kind = Some(Type::from_code(code)?),
-                (2, Value::Bytes(data)) => message.data = Some(bytes.slice_ref(data)),
-                (3, Value::Varint(size)) => message.file_size = Some(size),
-                (4, Value::Varint(size)) => block(&mut message, size)?,
-                (4, Value::Bytes(packed)) => {
-                    let mut sizes = Reader::new(packed, DagError::UnixFs);
-                    while let Some(size) = sizes.packed()? {
+                (1, PbValue::Varint(code)) => kind = Some(UnixFsType::from_code(code)?),
+                (2, PbValue::Bytes(data)) => message.data = Some(bytes.slice_ref(data)),
+                (3, PbValue::Varint(size)) => message.file_size = Some(size),
+                (4, PbValue::Varint(size)) => block(&mut message, size)?,
+                (4, PbValue::Bytes(packed)) => {
+                    let mut sizes = PbReader::new(packed, DagError::UnixFs);
+                    while let Some(size) = sizes.next_packed()? {
                         block(&mut message, size)?;
                     }
                 }
-                (5, Value::Varint(hash_type)) => message.hash_type = Some(hash_type),
-                (6, Value::Varint(fanout)) => message.fanout = Some(fanout),
-                // A uint32 in the message's definition: the low bits of a longer number count.
-                (7, Value::Varint(mode)) => message.metadata.mode = Some(mode as u32 & MODE_BITS),
-                (8, Value::Bytes(time)) => message.metadata.mtime = Some(decode_time(time)?),
+                (5, PbValue::Varint(hash_type)) => message.hash_type = Some(hash_type),
+                (6, PbValue::Varint(fanout)) => message.fanout = Some(fanout),
+                // The field is a uint32, so longer values are truncated.
+                (7, PbValue::Varint(mode)) => message.metadata.mode = Some(mode as u32 & MODE_BITS),
+                (8, PbValue::Bytes(time)) => message.metadata.mtime = Some(decode_time(time)?),
                 (1..=8, _) => return Err(DagError::UnixFs("a field has the wrong type")),
                 _ => {}
             }
@@ -149,16 +149,16 @@ const MAX_NANOSECONDS: u32 = 999_999_999;
 
 fn decode_time(bytes: &[u8]) -> Result<(i64, u32), DagError> {
     let (mut seconds, mut nanoseconds) = (None, 0);
-    let mut reader = Reader::new(bytes, DagError::UnixFs);
-    while let Some((field, value)) = reader.field()? {
+    let mut reader = PbReader::new(bytes, DagError::UnixFs);
+    while let Some((field, value)) = reader.next_field()? {
         match (field, value) {
-            (1, Value::Varint(number)) => seconds = Some(number as i64),
-            (2, Value::Fixed32(number)) if number <= MAX_NANOSECONDS => nanoseconds = number,
-            (1 | 2, _) => return Err(DagError::UnixFs("its time is not one")),
+            (1, PbValue::Varint(number)) => seconds = Some(number as i64),
+            (2, PbValue::Fixed32(number)) if number <= MAX_NANOSECONDS => nanoseconds = number,
+            (1 | 2, _) => return Err(DagError::UnixFs("its modification time is invalid")),
             _ => {}
         }
     }
-    Ok((seconds.ok_or(DagError::UnixFs("its time has no seconds"))?, nanoseconds))
+    Ok((seconds.ok_or(DagError::UnixFs("its modification time has no seconds"))?, nanoseconds))
 }
 
 #[cfg(test)]
@@ -166,30 +166,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_read_as_it_was_written() {
-        let message = Message {
+    fn message_round_trips() {
+        let message = UnixFsData {
             data: Some(Bytes::from_static(b"inline")),
             file_size: Some(306),
             block_sizes: vec![200, 100],
             hash_type: Some(MURMUR3_X64_64),
             fanout: Some(256),
-            metadata: Metadata { mode: Some(0o4755), mtime: Some((-1, 999_999_999)) },
-            ..Message::new(Type::File)
+            metadata: FileMetadata { mode: Some(0o4755), mtime: Some((-1, 999_999_999)) },
+            ..UnixFsData::new(UnixFsType::File)
         };
-        assert_eq!(Message::decode(&Bytes::from(message.encode()), 2), Ok(message.clone()));
-        assert!(Message::decode(&Bytes::from(message.encode()), 1).is_err(), "a block size with no link");
+        assert_eq!(UnixFsData::decode(&Bytes::from(message.encode()), 2), Ok(message.clone()));
+        assert!(UnixFsData::decode(&Bytes::from(message.encode()), 1).is_err(), "a block size with no link");
     }
 
     #[test]
     fn packed_block_sizes_and_unknown_fields_are_read() {
         let bytes = Bytes::from_static(&[0x08, 2, 0x22, 3, 1, 0x80, 1, 0x7a, 1, 9, 0x79, 1, 2, 3, 4, 5, 6, 7, 8]);
-        let message = Message { block_sizes: vec![1, 128], ..Message::new(Type::File) };
-        assert_eq!(Message::decode(&bytes, 2), Ok(message));
+        let message = UnixFsData { block_sizes: vec![1, 128], ..UnixFsData::new(UnixFsType::File) };
+        assert_eq!(UnixFsData::decode(&bytes, 2), Ok(message));
     }
 
     #[test]
-    fn what_is_no_message_is_refused() {
-        let decode = |bytes: &'static [u8]| Message::decode(&Bytes::from_static(bytes), 9);
+    fn invalid_message_is_rejected() {
+        let decode = |bytes: &'static [u8]| UnixFsData::decode(&Bytes::from_static(bytes), 9);
         assert!(decode(&[]).is_err(), "no type");
         assert!(decode(&[0x08, 3]).is_err(), "a retired type");
         assert!(decode(&[0x08, 6]).is_err(), "an unknown type");

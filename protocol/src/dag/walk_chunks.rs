@@ -1,228 +1,225 @@
-//! Walking over the chunks of a DAG, all or those that it takes to read a part of it, depth first: each before what is
-//! below it, in the order of its links (specs.ipfs.tech/http-gateways/trustless-gateway, `dag-scope` and `order=dfs`).
+//! Walks all or some chunks of a DAG depth first, in pre-order and link order
+//! (specs.ipfs.tech/http-gateways/trustless-gateway, `dag-scope` and `order=dfs`).
 
 use std::{collections::HashSet, ops::Range};
 
-use super::{DagError, MAX_WAITING, Node, decode, links};
+use super::{DagError, DagNode, MAX_PENDING_LINKS, decode, links};
 use crate::{Chunk, Cid, Codec, Multihash};
 
-/// Chunks that are known again, at about 20 bytes each: a terabyte in chunks of the usual size. What repeats beyond them
-/// comes again.
-const MAX_KNOWN: usize = 1 << 20;
+/// Maximum number of chunks remembered for deduplication, at about 20 bytes each: a terabyte of standard chunks. Beyond
+/// that, duplicates are visited again.
+const MAX_VISITED: usize = 1 << 20;
 
-/// Which chunks below a root are walked over.
+/// Selects the chunks under a root that a walk visits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Scope {
-    /// All of them.
+pub enum DagScope {
+    /// The whole DAG.
     All,
-    /// None.
+    /// Only the root.
     Block,
-    /// Those that make it what it is: of a file the parts that have these bytes, of a directory its shards, and nothing
-    /// of what its entries lead to.
-    Entity(Span),
+    /// For a file, the chunks that cover this range. For a directory, its shards but not its entries' DAGs.
+    Entity(EntityRange),
 }
 
-/// Bytes of a file, both ends included. What is below zero is counted from the file's end, and what the file has not is
-/// left out.
+/// An inclusive byte range, clamped to the file. Negative offsets count from the end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Span {
-    /// The first.
+pub struct EntityRange {
+    /// Offset of the first byte.
     pub first: i64,
-    /// The last; `None`: the file's.
+    /// Offset of the last byte, or `None` for the end of the file.
     pub last: Option<i64>,
 }
 
-impl Span {
+impl EntityRange {
     /// The whole file.
     pub const WHOLE: Self = Self { first: 0, last: None };
 
-    fn of(self, size: u64) -> Range<u64> {
-        let place = |at: i64| if at < 0 { size.checked_sub(at.unsigned_abs()) } else { Some(at.unsigned_abs()) };
-        let first = place(self.first).unwrap_or(0).min(size);
+    fn resolve(self, size: u64) -> Range<u64> {
+        let absolute = |at: i64| if at < 0 { size.checked_sub(at.unsigned_abs()) } else { Some(at.unsigned_abs()) };
+        let first = absolute(self.first).unwrap_or(0).min(size);
         let end = match self.last {
             None => size,
-            // Before the file's first byte there is none.
-            Some(last) => place(last).map_or(0, |last| last.saturating_add(1)).min(size),
+            // The range is empty if it ends before the start of the file.
+            Some(last) => absolute(last).map_or(0, |last| last.saturating_add(1)).min(size),
         };
         first..end.max(first)
     }
 }
 
-/// What a walk wants next.
+/// The chunk that a walk needs next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Wanted {
-    /// Its chunk, for [`ChunkWalker::supply`].
+pub struct ChunkStep {
+    /// The chunk to pass to [`ChunkWalker::supply`].
     pub cid: Cid,
-    /// It was walked over before, and is read only for what is below it.
-    pub again: bool,
+    /// Whether the chunk was visited before and is needed only for its children.
+    pub revisit: bool,
 }
 
-/// A walk. Holds at most [`MAX_WAITING`] links.
+/// A depth-first walk over a DAG's chunks. Holds at most [`MAX_PENDING_LINKS`] links.
 #[derive(Debug)]
 pub struct ChunkWalker {
-    /// What is to come, the next last.
-    waiting: Vec<Waiting>,
-    /// Bytes of the file that are wanted.
+    /// Stack of chunks to visit.
+    pending: Vec<PendingVisit>,
+    /// Requested byte range of the file.
     range: Range<u64>,
-    /// Whether what repeats comes as often as it stands there.
-    repeats: bool,
-    /// Chunks that were walked over with all below them: half of a digest tells them apart.
-    known: HashSet<u128>,
-    /// Nodes of which only a part was wanted: two on each level of a file.
-    parted: HashSet<Multihash>,
+    /// Whether a chunk is visited once for each link to it.
+    duplicates: bool,
+    /// Chunks visited with their whole subtree, identified by half of their digest.
+    visited: HashSet<u128>,
+    /// Nodes whose subtree was visited only in part: two per level of a file.
+    partly_visited: HashSet<Multihash>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct PendingVisit {
     cid: Cid,
-    below: Below,
+    descent: Descent,
 }
 
-/// What is wanted below a chunk.
+/// Selects the descendants of a chunk to visit.
 #[derive(Clone, Copy, Debug)]
-enum Below {
+enum Descent {
     All,
     Nothing,
-    Entity(Span),
-    /// Of a file's node, what is in the range: where it begins, and how long it must be.
+    Entity(EntityRange),
+    /// The parts of a file node that overlap the range. Holds the node's offset and expected size.
     Part(u64, u64),
     Shards,
 }
 
 impl ChunkWalker {
-    /// A walk over the chunks on the `way` to a root, over that, and over what `scope` says below it. Without `repeats` each
-    /// comes once.
-    pub fn new(way: &[Cid], root: Cid, scope: Scope, repeats: bool) -> Self {
-        let below = match scope {
-            Scope::All => Below::All,
-            Scope::Block => Below::Nothing,
-            Scope::Entity(span) => Below::Entity(span),
+    /// Creates a walk over the chunks on the `path` to `root`, then `root`, then the descendants in `scope`. Unless
+    /// `duplicates` is set, each chunk is visited once.
+    pub fn new(path: &[Cid], root: Cid, scope: DagScope, duplicates: bool) -> Self {
+        let descent = match scope {
+            DagScope::All => Descent::All,
+            DagScope::Block => Descent::Nothing,
+            DagScope::Entity(span) => Descent::Entity(span),
         };
-        let before = way.iter().rev().map(|cid| Waiting { cid: *cid, below: Below::Nothing });
-        let waiting = [Waiting { cid: root, below }].into_iter().chain(before).collect();
-        Self { waiting, range: 0..0, repeats, known: HashSet::new(), parted: HashSet::new() }
+        let before = path.iter().rev().map(|cid| PendingVisit { cid: *cid, descent: Descent::Nothing });
+        let pending = [PendingVisit { cid: root, descent }].into_iter().chain(before).collect();
+        Self { pending, range: 0..0, duplicates, visited: HashSet::new(), partly_visited: HashSet::new() }
     }
 
-    /// The next chunk; given again until it was supplied. `None` at the end.
-    pub fn next_step(&mut self) -> Option<Wanted> {
-        while self.is_done_with(self.waiting.last()?) {
-            self.waiting.pop();
+    /// Returns the next chunk, repeatedly until it is supplied, or `None` at the end.
+    pub fn next_step(&mut self) -> Option<ChunkStep> {
+        while self.can_skip(self.pending.last()?) {
+            self.pending.pop();
         }
-        let cid = self.waiting.last()?.cid;
-        Some(Wanted { cid, again: !self.repeats && self.parted.contains(&cid.hash) })
+        let cid = self.pending.last()?.cid;
+        Some(ChunkStep { cid, revisit: !self.duplicates && self.partly_visited.contains(&cid.hash) })
     }
 
-    /// The first `limit` chunks among what is known to come, in order, the next one included: for fetching them ahead.
+    /// Returns up to `limit` pending chunks in order, starting with the next, for prefetching.
     pub fn upcoming(&self, limit: usize) -> impl Iterator<Item = Cid> {
-        self.waiting.iter().rev().filter(|waiting| !self.is_done_with(waiting)).map(|waiting| waiting.cid).take(limit)
+        self.pending.iter().rev().filter(|pending| !self.can_skip(pending)).map(|pending| pending.cid).take(limit)
     }
 
-    fn is_done_with(&self, waiting: &Waiting) -> bool {
-        !self.repeats && self.known.contains(&short(&waiting.cid))
+    fn can_skip(&self, pending: &PendingVisit) -> bool {
+        !self.duplicates && self.visited.contains(&digest_prefix(&pending.cid))
     }
 
-    /// Takes the next chunk.
+    /// Supplies the next chunk.
     ///
     /// # Errors
-    /// [`DagError::Unasked`] for another chunk (the walk can go on); anything else means that the DAG is broken.
+    /// [`DagError::Unrequested`] for any other chunk; the walk can continue. Other errors mean the DAG is invalid.
     pub fn supply(&mut self, chunk: &Chunk) -> Result<(), DagError> {
         let cid = *chunk.cid();
-        let below = match self.waiting.last() {
-            Some(waiting) if waiting.cid == cid => waiting.below,
-            _ => return Err(DagError::Unasked(cid)),
+        let descent = match self.pending.last() {
+            Some(pending) if pending.cid == cid => pending.descent,
+            _ => return Err(DagError::Unrequested(cid)),
         };
-        self.waiting.pop();
-        let before = self.waiting.len();
-        let whole = match below {
-            // What is on the way may come again with all below it.
-            Below::Nothing => false,
-            Below::All => {
-                self.expect(links(chunk)?.into_iter().map(|link| (link.cid, Below::All)))?;
+        self.pending.pop();
+        let before = self.pending.len();
+        let whole = match descent {
+            // A chunk on the path may be visited again later with its whole subtree.
+            Descent::Nothing => false,
+            Descent::All => {
+                self.push_all(links(chunk)?.into_iter().map(|link| (link.cid, Descent::All)))?;
                 true
             }
-            Below::Shards => {
-                let Node::Shard { links, .. } = decode(chunk)? else {
-                    return Err(DagError::Shard("what is below it is not a shard"));
+            Descent::Shards => {
+                let DagNode::Shard { links, .. } = decode(chunk)? else {
+                    return Err(DagError::Shard("its child is not a shard"));
                 };
-                self.shards(links)?
+                self.push_shards(links)?
             }
-            Below::Part(offset, expected) => {
+            Descent::Part(offset, expected) => {
                 let node = decode(chunk)?;
                 match node.file_size() {
                     None => return Err(DagError::NotAFile(cid)),
-                    // So that no sum of offsets overflows.
+                    // This check keeps sums of offsets from overflowing.
                     Some(found) if found != expected => return Err(DagError::Length { cid, expected, found }),
-                    Some(_) => self.parts(node, offset)?,
+                    Some(_) => self.push_parts(node, offset)?,
                 }
             }
-            Below::Entity(span) => match decode(chunk)? {
-                Node::Shard { links, .. } => self.shards(links)?,
+            Descent::Entity(span) => match decode(chunk)? {
+                DagNode::Shard { links, .. } => self.push_shards(links)?,
                 node => {
-                    self.range = span.of(node.file_size().unwrap_or(0));
-                    self.parts(node, 0)?
+                    self.range = span.resolve(node.file_size().unwrap_or(0));
+                    self.push_parts(node, 0)?
                 }
             },
         };
-        self.waiting[before..].reverse();
-        if !self.repeats {
-            if whole && self.known.len() < MAX_KNOWN {
-                self.known.insert(short(&cid));
+        self.pending[before..].reverse();
+        if !self.duplicates {
+            if whole && self.visited.len() < MAX_VISITED {
+                self.visited.insert(digest_prefix(&cid));
             } else if !whole {
-                self.parted.insert(cid.hash);
+                self.partly_visited.insert(cid.hash);
             }
         }
         Ok(())
     }
 
-    fn expect(&mut self, below: impl IntoIterator<Item = (Cid, Below)>) -> Result<(), DagError> {
-        for (cid, below) in below {
-            if self.waiting.len() >= MAX_WAITING {
-                return Err(DagError::TooWide(MAX_WAITING));
+    fn push_all(&mut self, descent: impl IntoIterator<Item = (Cid, Descent)>) -> Result<(), DagError> {
+        for (cid, descent) in descent {
+            if self.pending.len() >= MAX_PENDING_LINKS {
+                return Err(DagError::TooWide(MAX_PENDING_LINKS));
             }
-            self.waiting.push(Waiting { cid, below });
+            self.pending.push(PendingVisit { cid, descent });
         }
         Ok(())
     }
 
-    /// The shards below one. Whether that is all below it: what its entries lead to is not.
-    fn shards(&mut self, links: Vec<super::ShardLink>) -> Result<bool, DagError> {
+    /// Queues a shard's child shards. Returns `true` if the shard has no other links.
+    fn push_shards(&mut self, links: Vec<super::ShardLink>) -> Result<bool, DagError> {
         let whole = links.iter().all(|link| link.name.is_none());
-        self.expect(links.into_iter().filter(|link| link.name.is_none()).map(|link| (link.cid, Below::Shards)))?;
+        self.push_all(links.into_iter().filter(|link| link.name.is_none()).map(|link| (link.cid, Descent::Shards)))?;
         Ok(whole)
     }
 
-    /// The parts of a file's node that are in the range. Whether they are all that it has.
-    fn parts(&mut self, node: Node, offset: u64) -> Result<bool, DagError> {
+    /// Queues the parts of a file node that overlap the range. Returns whether the range covers all parts.
+    fn push_parts(&mut self, node: DagNode, offset: u64) -> Result<bool, DagError> {
         let (inline, parts) = match node {
-            Node::File { inline, parts, .. } => (inline, parts),
-            Node::Leaf(_) | Node::Symlink { .. } => return Ok(true),
-            Node::Directory { .. } | Node::Shard { .. } => return Ok(false),
+            DagNode::File { inline, parts, .. } => (inline, parts),
+            DagNode::Leaf(_) | DagNode::Symlink { .. } => return Ok(true),
+            DagNode::Directory { .. } | DagNode::Shard { .. } => return Ok(false),
         };
         let (range, mut whole, mut at) = (self.range.clone(), true, offset + inline.len() as u64);
-        let mut wanted = Vec::new();
+        let mut selected = Vec::new();
         for part in parts {
             let end = at + part.size;
             let inside = range.start <= at && end <= range.end;
-            // Parts of no bytes add nothing.
+            // Empty parts are skipped.
             if !range.is_empty() && range.start < end && at < range.end && at < end {
-                let below =
-                    if inside || part.cid.codec == Codec::Raw { Below::All } else { Below::Part(at, part.size) };
-                wanted.push((part.cid, below));
+                let descent =
+                    if inside || part.cid.codec == Codec::Raw { Descent::All } else { Descent::Part(at, part.size) };
+                selected.push((part.cid, descent));
             }
             whole &= inside;
             at = end;
         }
-        self.expect(wanted)?;
+        self.push_all(selected)?;
         Ok(whole)
     }
 }
 
-fn short(cid: &Cid) -> u128 {
+fn digest_prefix(cid: &Cid) -> u128 {
     let mut half = [0; 16];
     half.copy_from_slice(&cid.hash.digest[..16]);
     u128::from_le_bytes(half)
 }
 
 #[cfg(test)]
-#[path = "walk_chunks_tests.rs"]
 mod tests;

@@ -1,26 +1,26 @@
-//! Listing a directory, flat or sharded: asks for the shards it needs, several at once.
+//! Lists a flat or sharded directory, requesting several shards at a time.
 
 use super::{
-    DagError, Entry, Node, ShardLink, decode,
-    hamt::{Fanout, Position},
+    DagError, DagNode, DirectoryEntry, ShardLink, decode,
+    hamt::{Fanout, ShardPosition},
 };
 use crate::{Chunk, Cid};
 
-/// The most shards that are asked for at once: they are small, and sixteen hide the delay of any link.
-pub const MAX_WANTED: usize = 16;
+/// Maximum number of shard requests in flight. Shards are small, and sixteen hide any network latency.
+pub const MAX_SHARD_REQUESTS: usize = 16;
 
-/// A listing. Entries come in the order of the shards that were supplied, not of the names. Holds what one path of shards
-/// for each shard under way links to (at most 16 × 11 levels × 1024 links), and the entries until they are taken.
+/// Lists a directory. Entries follow the order in which shards are supplied, not name order. Holds the links along one
+/// path per requested shard (at most 16 × 11 levels × 1024), and the entries until they are taken.
 ///
 /// ```
 /// # use p2p_protocol::{Chunk, Cid, dag::{DagError, DirectoryWalker}};
 /// # fn list(root: &Chunk, fetch: impl Fn(Cid) -> Chunk) -> Result<(), DagError> {
 /// let mut walker = DirectoryWalker::new(root)?;
-/// while !walker.done() {
+/// while !walker.is_done() {
 ///     for entry in walker.take_entries() {
 ///         println!("{}", entry.name);
 ///     }
-///     for cid in walker.wanted() {
+///     for cid in walker.next_requests() {
 ///         walker.supply(&fetch(cid))?;
 ///     }
 /// }
@@ -29,100 +29,103 @@ pub const MAX_WANTED: usize = 16;
 /// ```
 #[derive(Debug)]
 pub struct DirectoryWalker {
-    /// The root's; every shard below has the same.
+    /// Fanout of the root, which all shards must share.
     fanout: Option<Fanout>,
-    /// Shards that were not asked for yet, the next last: deeper ones first, so that few wait.
-    waiting: Vec<(Cid, Position)>,
-    /// Shards that were asked for.
-    asked: Vec<(Cid, Position)>,
-    entries: Vec<Entry>,
+    /// Stack of shards not yet requested. Depth-first order keeps it small.
+    pending: Vec<(Cid, ShardPosition)>,
+    /// Shards requested but not yet supplied.
+    in_flight: Vec<(Cid, ShardPosition)>,
+    entries: Vec<DirectoryEntry>,
 }
 
 impl DirectoryWalker {
-    /// A listing of the directory whose root is this chunk.
+    /// Starts listing the directory at `root`.
     pub fn new(root: &Chunk) -> Result<Self, DagError> {
-        let mut walker = Self { fanout: None, waiting: Vec::new(), asked: Vec::new(), entries: Vec::new() };
+        let mut walker = Self { fanout: None, pending: Vec::new(), in_flight: Vec::new(), entries: Vec::new() };
         match decode(root)? {
-            Node::Directory { entries, .. } => walker.entries = entries,
-            Node::Shard { fanout, links, .. } => walker.unfold(fanout, links, Position::ROOT)?,
-            Node::Leaf(_) | Node::File { .. } | Node::Symlink { .. } => {
+            DagNode::Directory { entries, .. } => walker.entries = entries,
+            DagNode::Shard { fanout, links, .. } => walker.push_links(fanout, links, ShardPosition::ROOT)?,
+            DagNode::Leaf(_) | DagNode::File { .. } | DagNode::Symlink { .. } => {
                 return Err(DagError::NotADirectory(*root.cid()));
             }
         }
         Ok(walker)
     }
 
-    /// Shards to fetch and [`supply`](Self::supply) now: each is given once, and at most [`MAX_WANTED`] are under way.
-    /// Empty while enough are.
-    pub fn wanted(&mut self) -> Vec<Cid> {
-        let room = MAX_WANTED - self.asked.len().min(MAX_WANTED);
-        let start = self.waiting.len() - self.waiting.len().min(room);
-        let next = self.waiting.split_off(start);
-        self.asked.extend(next.iter().rev());
+    /// Returns the shards to fetch and [`supply`](Self::supply) now, each only once. Keeps at most
+    /// [`MAX_SHARD_REQUESTS`] in flight.
+    pub fn next_requests(&mut self) -> Vec<Cid> {
+        let available = MAX_SHARD_REQUESTS - self.in_flight.len().min(MAX_SHARD_REQUESTS);
+        let start = self.pending.len() - self.pending.len().min(available);
+        let next = self.pending.split_off(start);
+        self.in_flight.extend(next.iter().rev());
         next.iter().rev().map(|(cid, _)| *cid).collect()
     }
 
-    /// Takes a shard that was wanted; in any order.
+    /// Supplies a requested shard, in any order.
     ///
     /// # Errors
     ///
-    /// [`DagError::Unasked`] for another chunk (the listing can go on); anything else means that the directory is broken.
+    /// [`DagError::Unrequested`] for any other chunk; the listing can continue. Other errors mean the directory is
+    /// invalid.
     pub fn supply(&mut self, chunk: &Chunk) -> Result<(), DagError> {
         let cid = *chunk.cid();
-        let index = self.asked.iter().position(|(asked, _)| *asked == cid).ok_or(DagError::Unasked(cid))?;
-        let (_, position) = self.asked.swap_remove(index);
-        let Node::Shard { fanout, links, .. } = decode(chunk)? else {
-            return Err(DagError::Shard("what is below it is not a shard"));
+        let index =
+            self.in_flight.iter().position(|(requested, _)| *requested == cid).ok_or(DagError::Unrequested(cid))?;
+        let (_, position) = self.in_flight.swap_remove(index);
+        let DagNode::Shard { fanout, links, .. } = decode(chunk)? else {
+            return Err(DagError::Shard("its child is not a shard"));
         };
         if links.is_empty() {
-            // Else a small DAG of empty shards could be walked for ever.
-            return Err(DagError::Shard("a shard below it is empty"));
+            // A small DAG of empty shards could otherwise be walked practically for ever.
+            return Err(DagError::Shard("a child shard is empty"));
         }
-        self.unfold(fanout, links, position)
+        self.push_links(fanout, links, position)
     }
 
-    /// The entries found since the last call. Take them after each [`supply`](Self::supply) to keep memory bounded.
-    pub fn take_entries(&mut self) -> Vec<Entry> {
+    /// Returns the entries found since the last call. Call after each [`supply`](Self::supply) to bound memory.
+    pub fn take_entries(&mut self) -> Vec<DirectoryEntry> {
         std::mem::take(&mut self.entries)
     }
 
-    /// Whether there is nothing more to want, to supply or to take.
-    pub fn done(&self) -> bool {
-        self.waiting.is_empty() && self.asked.is_empty() && self.entries.is_empty()
+    /// Returns whether all shards were supplied and all entries taken.
+    pub fn is_done(&self) -> bool {
+        self.pending.is_empty() && self.in_flight.is_empty() && self.entries.is_empty()
     }
 
-    fn unfold(&mut self, fanout: u64, links: Vec<ShardLink>, position: Position) -> Result<(), DagError> {
-        let fanout = same_fanout(&mut self.fanout, fanout)?;
-        let before = self.waiting.len();
-        for ShardLink { place, cid, tsize, name } in links {
+    fn push_links(&mut self, fanout: u64, links: Vec<ShardLink>, position: ShardPosition) -> Result<(), DagError> {
+        let fanout = check_fanout(&mut self.fanout, fanout)?;
+        let before = self.pending.len();
+        for ShardLink { slot, cid, tsize, name } in links {
             match name {
                 Some(name) => {
-                    check_place(position, fanout, place, &name)?;
-                    self.entries.push(Entry { name, cid, tsize });
+                    check_slot(position, fanout, slot, &name)?;
+                    self.entries.push(DirectoryEntry { name, cid, tsize });
                 }
-                None => self.waiting.push((cid, position.below(fanout, place)?)),
+                None => self.pending.push((cid, position.child(fanout, slot)?)),
             }
         }
-        self.waiting[before..].reverse();
+        self.pending[before..].reverse();
         Ok(())
     }
 }
 
-/// Checks a shard's fanout against the root's, which is remembered.
-pub(super) fn same_fanout(known: &mut Option<Fanout>, fanout: u64) -> Result<Fanout, DagError> {
+/// Checks a shard's fanout against the root's. The first call records the root's fanout.
+pub(super) fn check_fanout(root_fanout: &mut Option<Fanout>, fanout: u64) -> Result<Fanout, DagError> {
     let fanout = Fanout::new(fanout)?;
-    if *known.get_or_insert(fanout) == fanout {
+    if *root_fanout.get_or_insert(fanout) == fanout {
         Ok(fanout)
     } else {
-        Err(DagError::Shard("its fanout is not that of the directory's root"))
+        Err(DagError::Shard("its fanout differs from the root's"))
     }
 }
 
-/// Checks that a name stands where its hash says. By this no shard with a name under it can stand in two places.
-pub(super) fn check_place(position: Position, fanout: Fanout, place: usize, name: &str) -> Result<(), DagError> {
-    if position.holds(fanout, place, name) {
+/// Checks that `name` is in the slot that its hash selects. This keeps a non-empty shard from appearing at two
+/// positions.
+pub(super) fn check_slot(position: ShardPosition, fanout: Fanout, slot: usize, name: &str) -> Result<(), DagError> {
+    if position.holds(fanout, slot, name) {
         Ok(())
     } else {
-        Err(DagError::Shard("a name does not stand where its hash says"))
+        Err(DagError::Shard("a name is in the wrong slot for its hash"))
     }
 }

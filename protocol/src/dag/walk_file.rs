@@ -1,97 +1,97 @@
-//! Walking a file in order, or a range of it: says which chunk is next, never fetches one.
+//! Walks a byte range of a file in order. The caller fetches the chunks.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{DagError, Leaf, Node, Part, decode};
+use super::{DagError, DagLeaf, DagNode, FilePart, decode};
 use crate::{Chunk, Cid, Codec};
 
-/// The most levels of a file. The balanced layout has three for a petabyte; others (trickle) go deeper, never so deep.
+/// Maximum depth of a file. The balanced layout needs three levels for a petabyte; trickle DAGs are deeper but fit too.
 pub const MAX_DEPTH: usize = 32;
-/// The most links that wait at once: depth times 1024 in the layout made here is a few thousand, and others' wide nodes
-/// fit too. At 64 bytes each, 8 MiB.
-pub const MAX_WAITING: usize = 128 * 1024;
+/// Maximum number of pending links in a walk: 8 MiB at 64 bytes each. The standard layout needs depth × 1024, and the
+/// wider nodes of other implementations fit too.
+pub const MAX_PENDING_LINKS: usize = 128 * 1024;
 
-/// What is next in the file.
+/// The next step of a file walk.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum FileStep {
     /// A raw leaf: fetch it, check its length ([`check_leaf`](super::check_leaf) with `length`), and use
     /// `bytes[skip..skip + take]`.
     Leaf {
-        /// Its chunk.
+        /// CID of the leaf.
         cid: Cid,
-        /// Where its first byte stands in the file.
+        /// Byte offset of the leaf in the file.
         offset: u64,
-        /// How long it must be, from its parent: 1 or more.
+        /// Length in bytes that the parent declares, at least 1.
         length: u64,
-        /// How many of its first bytes are before the range.
+        /// Number of leading bytes that precede the range.
         skip: u64,
-        /// How many bytes from there are in the range: 1 or more.
+        /// Number of bytes inside the range, at least 1.
         take: u64,
     },
-    /// A node to be read first: fetch it and give it to [`FileWalker::expand`].
+    /// A DAG-PB node: fetch it and pass it to [`FileWalker::expand`].
     Inner(Cid),
-    /// Content that stood inside a node, cut to the range.
+    /// Inline content of a node, trimmed to the range.
     Bytes {
-        /// Where its first byte stands in the file.
+        /// Byte offset of the content in the file.
         offset: u64,
-        /// One byte or more.
+        /// The content, never empty.
         bytes: Bytes,
     },
 }
 
-/// An in-order walk over a byte range of a file. Holds at most [`MAX_WAITING`] links.
+/// An in-order walk over a byte range of a file. Holds at most [`MAX_PENDING_LINKS`] links.
 #[derive(Debug)]
 pub struct FileWalker {
     size: u64,
     range: Range<u64>,
-    /// What is to come, the next last. Everything in it overlaps the range and has a byte or more.
-    waiting: Vec<Waiting>,
+    /// Stack of parts to visit. Each is non-empty and overlaps the range.
+    pending: Vec<PendingPart>,
 }
 
 #[derive(Debug)]
-enum Waiting {
+enum PendingPart {
     Part { cid: Cid, offset: u64, size: u64, depth: u8 },
     Inline { offset: u64, bytes: Bytes },
 }
 
 impl FileWalker {
-    /// A walk over the bytes of `range` that the file has. The root may be a leaf: its bytes are then a step.
+    /// Creates a walk over `range`, clamped to the file. If the root is a leaf, its bytes are the only step.
     pub fn new(root: &Chunk, range: Range<u64>) -> Result<Self, DagError> {
-        Self::below(&decode(root)?, *root.cid(), range)
+        Self::from_node(&decode(root)?, *root.cid(), range)
     }
 
-    /// The same where the root, whose address is `cid`, was decoded already.
-    pub fn below(root: &Node, cid: Cid, range: Range<u64>) -> Result<Self, DagError> {
+    /// Like `new`, for a root with address `cid` that is already decoded.
+    pub fn from_node(root: &DagNode, cid: Cid, range: Range<u64>) -> Result<Self, DagError> {
         let size = root.file_size().ok_or(DagError::NotAFile(cid))?;
         let range = range.start.min(size)..range.end.min(size);
-        let mut walker = Self { size, range, waiting: Vec::new() };
-        walker.unfold(root, 0, 0)?;
+        let mut walker = Self { size, range, pending: Vec::new() };
+        walker.push_children(root, 0, 0)?;
         Ok(walker)
     }
 
-    /// Content bytes of the whole file.
+    /// Returns the size of the whole file in bytes.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// The bytes that are walked over: what was asked for, as far as the file has it.
+    /// Returns the requested range, clamped to the file.
     pub fn range(&self) -> Range<u64> {
         self.range.clone()
     }
 
-    /// The next step, in the order of the file; `None` at the end. A leaf or bytes are given once. [`Step::Inner`] is
-    /// given again until [`expand`](Self::expand) was called with that node.
-    pub fn next_step(&mut self) -> Option<Step> {
-        match self.waiting.last()? {
-            Waiting::Part { cid, .. } if cid.codec == Codec::DagPb => return Some(Step::Inner(*cid)),
+    /// Returns the next step in file order, or `None` at the end. [`FileStep::Inner`] repeats until its node is passed
+    /// to [`expand`](Self::expand); other steps are returned once.
+    pub fn next_step(&mut self) -> Option<FileStep> {
+        match self.pending.last()? {
+            PendingPart::Part { cid, .. } if cid.codec == Codec::DagPb => return Some(FileStep::Inner(*cid)),
             _ => {}
         }
-        Some(match self.waiting.pop()? {
-            Waiting::Part { cid, offset, size, .. } => {
+        Some(match self.pending.pop()? {
+            PendingPart::Part { cid, offset, size, .. } => {
                 let overlap = self.overlap(offset, size);
-                Step::Leaf {
+                FileStep::Leaf {
                     cid,
                     offset,
                     length: size,
@@ -99,28 +99,28 @@ impl FileWalker {
                     take: overlap.end - overlap.start,
                 }
             }
-            Waiting::Inline { offset, bytes } => Step::Bytes { offset, bytes },
+            PendingPart::Inline { offset, bytes } => FileStep::Bytes { offset, bytes },
         })
     }
 
-    /// Answers [`Step::Inner`] with its chunk, which may turn out to be a leaf: its bytes are then the next step.
+    /// Supplies the chunk for [`FileStep::Inner`]. If it is a leaf, its bytes become the next step.
     ///
     /// # Errors
     ///
-    /// [`DagError::Unasked`] for another chunk (the walk can go on); anything else means that the file is broken.
+    /// [`DagError::Unrequested`] for any other chunk; the walk can continue. Other errors mean the file is invalid.
     pub fn expand(&mut self, chunk: &Chunk) -> Result<(), DagError> {
         let found = *chunk.cid();
-        match self.waiting.last() {
-            Some(Waiting::Part { cid, .. }) if *cid == found && found.codec == Codec::DagPb => {}
-            _ => return Err(DagError::Unasked(found)),
+        match self.pending.last() {
+            Some(PendingPart::Part { cid, .. }) if *cid == found && found.codec == Codec::DagPb => {}
+            _ => return Err(DagError::Unrequested(found)),
         }
-        self.answer(found, &decode(chunk)?)
+        self.expand_node(found, &decode(chunk)?)
     }
 
-    /// [`expand`](Self::expand) after decoding; the next waiting part is `cid`.
-    fn answer(&mut self, cid: Cid, node: &Node) -> Result<(), DagError> {
-        let Some(Waiting::Part { offset, size, depth, .. }) = self.waiting.pop() else {
-            return Err(DagError::Unasked(cid));
+    /// Like [`expand`](Self::expand), for a decoded node. The next pending part must be `cid`.
+    fn expand_node(&mut self, cid: Cid, node: &DagNode) -> Result<(), DagError> {
+        let Some(PendingPart::Part { offset, size, depth, .. }) = self.pending.pop() else {
+            return Err(DagError::Unrequested(cid));
         };
         let found = node.file_size().ok_or(DagError::NotAFile(cid))?;
         if found != size {
@@ -130,55 +130,55 @@ impl FileWalker {
         if usize::from(depth) > MAX_DEPTH {
             return Err(DagError::TooDeep(MAX_DEPTH));
         }
-        self.unfold(node, offset, depth)
+        self.push_children(node, offset, depth)
     }
 
-    /// The first `limit` nodes among what is known to come, in order, the current one included: those that will be
-    /// [`Step::Inner`] unless the walk ends before. For fetching them ahead.
+    /// Returns up to `limit` pending [`FileStep::Inner`] nodes in order, starting with the current node, for
+    /// prefetching.
     pub fn upcoming_inner(&self, limit: usize) -> Vec<Cid> {
-        let inner = self.waiting.iter().rev().filter_map(|waiting| match waiting {
-            Waiting::Part { cid, .. } if cid.codec == Codec::DagPb => Some(*cid),
+        let inner = self.pending.iter().rev().filter_map(|pending| match pending {
+            PendingPart::Part { cid, .. } if cid.codec == Codec::DagPb => Some(*cid),
             _ => None,
         });
         inner.take(limit).collect()
     }
 
-    /// Puts what a node at `offset` holds before everything that waits.
-    fn unfold(&mut self, node: &Node, offset: u64, depth: u8) -> Result<(), DagError> {
+    /// Pushes the inline content and parts of the node at `offset` onto the stack.
+    fn push_children(&mut self, node: &DagNode, offset: u64, depth: u8) -> Result<(), DagError> {
         let (inline, parts) = match node {
-            Node::Leaf(Leaf { bytes, .. }) => (bytes, &[][..]),
-            Node::File { inline, parts, .. } => (inline, &parts[..]),
-            // `file_size` was asked before, and these have none.
-            Node::Directory { .. } | Node::Shard { .. } | Node::Symlink { .. } => return Ok(()),
+            DagNode::Leaf(DagLeaf { bytes, .. }) => (bytes, &[][..]),
+            DagNode::File { inline, parts, .. } => (inline, &parts[..]),
+            // The callers have rejected these types, which have no `file_size`.
+            DagNode::Directory { .. } | DagNode::Shard { .. } | DagNode::Symlink { .. } => return Ok(()),
         };
-        let before = self.waiting.len();
-        self.inline(offset, inline);
+        let before = self.pending.len();
+        self.push_inline(offset, inline);
         let mut at = offset + inline.len() as u64;
-        for &Part { cid, size, .. } in parts {
-            // Parts of no bytes are passed over: they add nothing, and a DAG of them could be walked for ever.
+        for &FilePart { cid, size, .. } in parts {
+            // Empty parts are skipped, because a DAG of them could be walked practically for ever.
             if !self.overlap(at, size).is_empty() {
-                if self.waiting.len() >= MAX_WAITING {
-                    return Err(DagError::TooWide(MAX_WAITING));
+                if self.pending.len() >= MAX_PENDING_LINKS {
+                    return Err(DagError::TooWide(MAX_PENDING_LINKS));
                 }
-                self.waiting.push(Waiting::Part { cid, offset: at, size, depth });
+                self.pending.push(PendingPart::Part { cid, offset: at, size, depth });
             }
             at += size;
         }
-        self.waiting[before..].reverse();
+        self.pending[before..].reverse();
         Ok(())
     }
 
-    fn inline(&mut self, offset: u64, bytes: &Bytes) {
+    fn push_inline(&mut self, offset: u64, bytes: &Bytes) {
         let overlap = self.overlap(offset, bytes.len() as u64);
         if !overlap.is_empty() {
-            // Both are at most the length of a chunk behind `offset`.
+            // Both bounds are within one chunk length of `offset`, so the casts are lossless.
             let bytes = bytes.slice((overlap.start - offset) as usize..(overlap.end - offset) as usize);
-            self.waiting.push(Waiting::Inline { offset: overlap.start, bytes });
+            self.pending.push(PendingPart::Inline { offset: overlap.start, bytes });
         }
     }
 
-    /// What of `size` bytes at `offset` is in the range. Every node's sizes were checked to add up within the file's,
-    /// so that no sum here overflows.
+    /// Intersects `offset..offset + size` with the range. The sum cannot overflow, because every node's sizes were
+    /// checked against the file size.
     fn overlap(&self, offset: u64, size: u64) -> Range<u64> {
         self.range.start.max(offset)..self.range.end.min(offset + size)
     }
@@ -187,22 +187,22 @@ impl FileWalker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dag::Metadata;
+    use crate::dag::FileMetadata;
 
-    /// No chunk can link to itself; a hash function that broke could make one.
+    /// A chunk could link to itself only if the hash function were broken.
     #[test]
     fn a_file_that_contains_itself_ends_in_an_error() {
         let chunk = |cid| {
-            let part = Part { cid, size: 5, tsize: 5 };
-            Node::File { size: 5, inline: Bytes::new(), parts: vec![part], metadata: Metadata::default() }
+            let part = FilePart { cid, size: 5, tsize: 5 };
+            DagNode::File { size: 5, inline: Bytes::new(), parts: vec![part], metadata: FileMetadata::default() }
         };
         let cid = Cid::of(Codec::DagPb, b"itself");
-        let mut walker = FileWalker { size: 5, range: 0..5, waiting: Vec::new() };
-        walker.unfold(&chunk(cid), 0, 0).expect("the root is fine");
+        let mut walker = FileWalker { size: 5, range: 0..5, pending: Vec::new() };
+        walker.push_children(&chunk(cid), 0, 0).expect("the root is fine");
         for _ in 0..MAX_DEPTH {
-            assert_eq!(walker.next_step(), Some(Step::Inner(cid)));
-            walker.answer(cid, &chunk(cid)).expect("a level that could be honest");
+            assert_eq!(walker.next_step(), Some(FileStep::Inner(cid)));
+            walker.expand_node(cid, &chunk(cid)).expect("within the depth limit");
         }
-        assert_eq!(walker.answer(cid, &chunk(cid)), Err(DagError::TooDeep(MAX_DEPTH)));
+        assert_eq!(walker.expand_node(cid, &chunk(cid)), Err(DagError::TooDeep(MAX_DEPTH)));
     }
 }

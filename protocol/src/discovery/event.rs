@@ -1,4 +1,4 @@
-//! What discovery is told, and what it has its driver do.
+//! Inputs, outputs and configuration of the discovery state machine.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::MAX_ADDRESSES;
 use crate::PeerId;
 
-/// How a peer came to be known.
+/// How a peer was discovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Source {
+pub enum PeerSource {
     /// Multicast on the local network.
     Mdns,
     /// A lookup or another peer's routing table.
@@ -17,152 +17,152 @@ pub enum Source {
     Bootstrap,
     /// It dialled this node.
     Incoming,
-    /// `connect`.
+    /// The `connect` command.
     Manual,
 }
 
-/// Times and sizes.
+/// Timeouts and limits of discovery.
 #[derive(Clone, Debug)]
-pub struct Settings {
-    /// Up to so many known peers, every one of them is connected; beyond, the nearest.
+pub struct DiscoveryConfig {
+    /// Number of nearest known peers to stay connected to. Smaller networks form a full mesh.
     pub full_mesh: usize,
-    /// How long the first look around by multicast takes; `None`: there is no multicast.
-    pub mdns_first: Option<Duration>,
-    /// The longest that the first round may take.
+    /// Time allowed for the initial mDNS query; `None` if mDNS is disabled.
+    pub mdns_wait: Option<Duration>,
+    /// Timeout of the first discovery round.
     pub first_round: Duration,
-    /// The first wait before a peer that dropped is dialled again; it doubles up to `redial_most`.
-    pub redial_least: Duration,
-    /// The longest wait between two attempts at a peer that answered once, or at a bootstrap address.
-    pub redial_most: Duration,
+    /// Initial delay before redialling a lost peer. It doubles up to `redial_max`.
+    pub redial_min: Duration,
+    /// Maximum backoff for a previously connected peer or a bootstrap address.
+    pub redial_max: Duration,
 }
 
-/// The name of an attempt to reach somebody, never used twice.
+/// Unique id of a dial attempt.
 pub type AttemptId = u64;
 
-/// Why an attempt brought no connection.
+/// Why a dial failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Failure {
-    /// The peer is connected, or being dialled, for somebody else.
+pub enum DialFailure {
+    /// The peer is already connected, or another component is dialling it.
     Busy,
-    /// It could not begin.
-    Refused,
+    /// This node could not start the dial.
+    NotStarted,
     /// The address is this node's own.
     OwnAddress,
-    /// Nobody answered, or another than the one who was meant.
+    /// No peer answered, or the wrong peer did.
     Unreachable,
-    /// It does not let this node in, as a peer of another network does, or one that stops just then.
+    /// The peer refused admission: it belongs to another network, or is shutting down.
     Foreign,
 }
 
-/// What happened outside.
+/// An event for the discovery state machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Input<A> {
-    /// Somebody named a peer and where it is.
-    Learnt {
+pub enum DiscoveryInput<A> {
+    /// A peer's addresses were discovered.
+    Discovered {
         /// The peer.
         peer: PeerId,
         /// Where it can be dialled.
         addresses: Vec<A>,
-        /// Who named it.
-        source: Source,
+        /// The origin of the addresses.
+        source: PeerSource,
     },
-    /// An attempt brought a connection. [`Input::Connected`], [`Input::Foreign`] or [`Input::Lost`] follows, unless the
-    /// peer is connected already.
+    /// A dial succeeded. [`DiscoveryInput::Connected`], [`DiscoveryInput::Foreign`] or [`DiscoveryInput::Lost`]
+    /// follows, unless the peer was already connected.
     Established {
         /// The attempt, which is over.
         attempt: AttemptId,
-        /// Who answered.
+        /// The peer that answered.
         peer: PeerId,
     },
-    /// An attempt brought none.
+    /// A dial failed.
     Failed {
         /// The attempt, which is over.
         attempt: AttemptId,
-        /// Why.
-        why: Failure,
+        /// The cause.
+        reason: DialFailure,
     },
-    /// Another peer answers at an address of `peer`'s.
+    /// A different peer answered at an address of `peer`.
     WrongAddress {
-        /// The peer that was meant.
+        /// The expected peer.
         peer: PeerId,
-        /// Not its address any more.
+        /// The stale address.
         address: A,
     },
-    /// A peer is connected and of this network; whoever dialled.
+    /// A peer was identified as a member, on an inbound or outbound connection.
     Connected {
         /// The peer.
         peer: PeerId,
-        /// Where it says that it can be dialled; may be empty.
+        /// Its advertised addresses; may be empty.
         addresses: Vec<A>,
         /// How it was found.
-        source: Source,
+        source: PeerSource,
     },
-    /// A connected peer has other addresses now: those that it does not name any more are over.
+    /// A connected peer announced addresses that replace its previous list.
     Announced {
         /// The peer.
         peer: PeerId,
-        /// Where it says that it can be dialled.
+        /// Its advertised addresses.
         addresses: Vec<A>,
     },
-    /// The last connection of a peer is gone.
+    /// A peer's last connection closed.
     Lost {
         /// The peer.
         peer: PeerId,
     },
-    /// This node has another address, or slept: whom it did not find may be found now, and whom it loses in the next moments
-    /// is there.
-    Moved,
-    /// The known peers are probably not all: the looks around begin anew, as those of a newcomer.
-    Explore,
-    /// A peer is of another network: it is forgotten, and left alone for a while. One that the user named as a
-    /// bootstrap peer is tried again, and so is one that was of this network before. [`Input::Lost`] follows.
+    /// This node's address changed, or it resumed from suspend. Unreachable peers, and peers lost shortly afterwards,
+    /// are redialled immediately.
+    NetworkChanged,
+    /// Peers are probably missing, so the lookup schedule restarts.
+    RestartLookups,
+    /// A peer belongs to another network. It is forgotten and ignored for a while, but bootstrap peers and former
+    /// members are retried. [`DiscoveryInput::Lost`] follows.
     Foreign {
         /// The peer.
         peer: PeerId,
     },
-    /// A peer broke the rules: it is forgotten, and not dialled for so long.
+    /// A peer was banned. It is forgotten, and not dialled during the ban.
     Banned {
         /// The peer.
         peer: PeerId,
-        /// From now on.
-        lasts: Duration,
+        /// Length of the ban.
+        duration: Duration,
     },
-    /// The lookup of one target of [`Output::LookAround`] is over.
-    Looked,
+    /// The lookup of one target of [`DiscoveryOutput::Lookup`] has finished.
+    LookupDone,
 }
 
-/// What the driver is to do.
+/// An action for the driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Output<A> {
-    /// Dial a peer; [`Input::Established`] or [`Input::Failed`] is the answer.
+pub enum DiscoveryOutput<A> {
+    /// Dial a peer, and reply with [`DiscoveryInput::Established`] or [`DiscoveryInput::Failed`].
     DialPeer {
         /// The attempt.
         attempt: AttemptId,
         /// The peer.
         peer: PeerId,
-        /// Where it may be, at most [`MAX_ADDRESSES`].
+        /// At most [`MAX_ADDRESSES`] addresses to try.
         addresses: Vec<A>,
     },
-    /// Dial an address of which the peer is not known; the answer is as above.
+    /// Dial an address whose peer is unknown, and reply as for `DialPeer`.
     DialBootstrap {
         /// The attempt.
         attempt: AttemptId,
         /// The address.
         address: A,
     },
-    /// Take a peer out of the routing table: it is away.
-    Unroute {
+    /// Remove an unreachable peer from the routing table.
+    RemoveRoute {
         /// The peer.
         peer: PeerId,
     },
-    /// Ask the others in the DHT where a peer is now. There is no answer but [`Input::Learnt`].
-    Seek {
+    /// Look up a peer's current addresses in the DHT. Results arrive as [`DiscoveryInput::Discovered`].
+    FindPeer {
         /// The peer.
         peer: PeerId,
     },
-    /// Look up the peers nearest to each of these in the DHT; [`Input::Looked`] for each is the answer.
-    LookAround {
-        /// Preimages of places in the keyspace.
+    /// Look up the peers nearest to each target, and reply with [`DiscoveryInput::LookupDone`] for each.
+    Lookup {
+        /// Preimages of the keys to look up.
         targets: Vec<Vec<u8>>,
     },
 }

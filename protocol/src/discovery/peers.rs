@@ -1,51 +1,52 @@
-//! The peers that are known, connected or not, nearest to this node first; and those that are left alone for a while.
+//! The table of known peers, ordered by distance, and the temporary ignore list.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use super::Source;
+use super::PeerSource;
 use crate::{Distance, Key, PeerId};
 
-/// Peers that are known at once, connected or not: several times what is ever connected (a guess).
+/// Maximum known peers: well above the number of connections (a guess).
 pub const MAX_KNOWN: usize = 2048;
 /// The most addresses that are kept of one peer: two transports on eight interface addresses (a guess).
 pub const MAX_ADDRESSES: usize = 16;
-/// How long a peer is dialled again after it was last seen or named.
-const REMEMBERED: Duration = Duration::from_secs(60 * 60);
-/// The longest that a peer is left alone, so that a clock's sum cannot overflow.
-const LEFT_ALONE_MOST: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// How long a peer is redialled after it was last seen or reported.
+const PEER_TTL: Duration = Duration::from_secs(60 * 60);
+/// Cap that keeps `Instant` addition from overflowing.
+const MAX_IGNORE_DURATION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// What is known of a peer.
+/// The addresses and dial state of a known peer.
 #[derive(Clone, Debug)]
-pub(super) struct Known<A> {
+pub(super) struct DiscoveredPeer<A> {
     pub peer: PeerId,
     pub addresses: Vec<A>,
-    pub source: Source,
-    /// It is connected and of this network.
+    pub source: PeerSource,
+    /// Whether it is connected and identified as a member.
     pub connected: bool,
     /// When it was last connected.
-    pub seen: Option<Instant>,
-    /// When somebody last named it.
-    pub named: Instant,
+    pub last_seen: Option<Instant>,
+    /// When any source last reported it.
+    pub last_reported: Instant,
     /// Attempts in a row that failed.
     pub failures: u32,
     /// When it is dialled next, if it is not connected.
-    pub next: Instant,
-    /// It was reached, or not, at least once.
+    pub next_dial: Instant,
+    /// Whether it has connected, or a dial has failed, at least once.
     pub tried: bool,
 }
 
-impl<A> Known<A> {
-    /// When it is forgotten, unless it is connected.
-    pub fn forgotten(&self) -> Instant {
-        self.seen.map_or(self.named, |seen| seen.max(self.named)) + REMEMBERED
+impl<A> DiscoveredPeer<A> {
+    /// Returns when the entry expires, unless the peer is connected.
+    pub fn expires_at(&self) -> Instant {
+        self.last_seen.map_or(self.last_reported, |seen| seen.max(self.last_reported)) + PEER_TTL
     }
 }
 
-impl<A: Eq> Known<A> {
-    /// Adds what others say. It may be old or wrong, so that half of the room stays with what was known.
+impl<A: Eq> DiscoveredPeer<A> {
+    /// Adds addresses reported by other peers. They may be stale or wrong, so existing addresses keep half of the
+    /// slots.
     pub fn add_addresses(&mut self, mut addresses: Vec<A>) {
         let rest = addresses.split_off(addresses.len().min(MAX_ADDRESSES / 2));
         let old = std::mem::take(&mut self.addresses);
@@ -53,7 +54,7 @@ impl<A: Eq> Known<A> {
     }
 }
 
-/// Each once, at most [`MAX_ADDRESSES`], those that come first.
+/// Returns the first [`MAX_ADDRESSES`] distinct addresses.
 pub(super) fn distinct<A: Eq>(addresses: impl IntoIterator<Item = A>) -> Vec<A> {
     let mut kept = Vec::new();
     for address in addresses {
@@ -69,54 +70,54 @@ pub(super) fn distinct<A: Eq>(addresses: impl IntoIterator<Item = A>) -> Vec<A> 
 
 /// Every known peer: at most [`MAX_KNOWN`].
 #[derive(Clone, Debug)]
-pub(super) struct Peers<A> {
-    own: Key,
-    peers: BTreeMap<Distance, Known<A>>,
+pub(super) struct DiscoveredPeers<A> {
+    local_key: Key,
+    peers: BTreeMap<Distance, DiscoveredPeer<A>>,
 }
 
-impl<A> Peers<A> {
-    /// None yet, around `local`.
+impl<A> DiscoveredPeers<A> {
+    /// Creates an empty table ordered by distance from `local`.
     pub fn new(local: &PeerId) -> Self {
-        Self { own: Key::from(local), peers: BTreeMap::new() }
+        Self { local_key: Key::from(local), peers: BTreeMap::new() }
     }
 
-    fn place(&self, peer: &PeerId) -> Distance {
-        Key::from(peer).distance(&self.own)
+    fn distance(&self, peer: &PeerId) -> Distance {
+        Key::from(peer).distance(&self.local_key)
     }
 
-    pub fn get(&self, peer: &PeerId) -> Option<&Known<A>> {
-        self.peers.get(&self.place(peer))
+    pub fn get(&self, peer: &PeerId) -> Option<&DiscoveredPeer<A>> {
+        self.peers.get(&self.distance(peer))
     }
 
-    pub fn get_mut(&mut self, peer: &PeerId) -> Option<&mut Known<A>> {
-        let place = self.place(peer);
-        self.peers.get_mut(&place)
+    pub fn get_mut(&mut self, peer: &PeerId) -> Option<&mut DiscoveredPeer<A>> {
+        let distance = self.distance(peer);
+        self.peers.get_mut(&distance)
     }
 
-    /// Adds a peer; where there is no room, in place of the one that was not connected and not named for longest.
-    /// Left out where all are connected.
-    pub fn insert(&mut self, known: Known<A>) {
+    /// Adds a peer. A full table evicts its stalest disconnected peer, or drops the new peer if all are connected.
+    pub fn insert(&mut self, known: DiscoveredPeer<A>) {
         if self.peers.len() >= MAX_KNOWN {
             let idle = self.peers.iter().filter(|(_, known)| !known.connected);
-            let stale = idle.min_by_key(|(_, known)| (known.seen, known.named)).map(|(place, _)| *place);
-            if stale.and_then(|place| self.peers.remove(&place)).is_none() {
+            let stale =
+                idle.min_by_key(|(_, known)| (known.last_seen, known.last_reported)).map(|(distance, _)| *distance);
+            if stale.and_then(|distance| self.peers.remove(&distance)).is_none() {
                 return;
             }
         }
-        self.peers.insert(self.place(&known.peer), known);
+        self.peers.insert(self.distance(&known.peer), known);
     }
 
     pub fn remove(&mut self, peer: &PeerId) {
-        let place = self.place(peer);
-        self.peers.remove(&place);
+        let distance = self.distance(peer);
+        self.peers.remove(&distance);
     }
 
-    /// Nearest first.
-    pub fn iter(&self) -> impl Iterator<Item = &Known<A>> {
+    /// Iterates over the peers, nearest first.
+    pub fn iter(&self) -> impl Iterator<Item = &DiscoveredPeer<A>> {
         self.peers.values()
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Known<A>> {
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut DiscoveredPeer<A>> {
         self.peers.values_mut()
     }
 
@@ -124,30 +125,30 @@ impl<A> Peers<A> {
         self.peers.len()
     }
 
-    /// Forgets whom nobody has seen or named for long.
+    /// Removes disconnected peers that have expired.
     pub fn forget_old(&mut self, now: Instant) {
-        self.peers.retain(|_, known| known.connected || known.forgotten() > now);
+        self.peers.retain(|_, known| known.connected || known.expires_at() > now);
     }
 }
 
-/// Peers that are left alone until a time.
+/// Peers that are ignored until a deadline.
 #[derive(Clone, Debug)]
-pub(super) struct LeftAlone {
+pub(super) struct IgnoredPeers {
     until: BTreeMap<PeerId, Instant>,
-    most: usize,
+    capacity: usize,
 }
 
-impl LeftAlone {
-    /// None yet, and never more than `most`.
-    pub fn new(most: usize) -> Self {
-        Self { until: BTreeMap::new(), most }
+impl IgnoredPeers {
+    /// Creates an empty list of at most `capacity` peers.
+    pub fn new(capacity: usize) -> Self {
+        Self { until: BTreeMap::new(), capacity }
     }
 
-    /// Leaves a peer alone for so long; a longer time that was said before stands. Where there is no room, the one
-    /// whose time is over first is let go.
-    pub fn add(&mut self, peer: PeerId, lasts: Duration, now: Instant) {
-        let until = now + lasts.min(LEFT_ALONE_MOST);
-        if self.until.len() >= self.most
+    /// Ignores a peer for `duration`, never shortening an existing entry. A full list evicts the entry that expires
+    /// first.
+    pub fn add(&mut self, peer: PeerId, duration: Duration, now: Instant) {
+        let until = now + duration.min(MAX_IGNORE_DURATION);
+        if self.until.len() >= self.capacity
             && !self.until.contains_key(&peer)
             && let Some(soonest) = self.until.iter().min_by_key(|(_, until)| **until).map(|(peer, _)| *peer)
         {
@@ -165,13 +166,13 @@ impl LeftAlone {
         self.until.remove(peer);
     }
 
-    /// Lets those go whose time is over.
+    /// Removes expired entries.
     pub fn expire(&mut self, now: Instant) {
         self.until.retain(|_, until| *until > now);
     }
 
-    /// When the next one's time is over.
-    pub fn next(&self) -> Option<Instant> {
+    /// Returns the earliest expiry.
+    pub fn next_expiry(&self) -> Option<Instant> {
         self.until.values().min().copied()
     }
 }

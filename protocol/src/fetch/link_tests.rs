@@ -1,4 +1,4 @@
-//! The machine against links of known speeds, in time that the test makes: how long a file takes, and what came twice.
+//! Runs the scheduler against simulated links of known speed, measuring read time and duplicate transfers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,103 +9,108 @@ use super::{tests::peers, *};
 
 const CHUNK_BYTES: u32 = 1 << 20;
 const ROOT_BYTES: u32 = 2 << 10;
-/// What a `get` has open at once.
-const OPEN: u64 = 40;
-/// From the ask to the first byte of the answer, where nothing is before it.
+/// Number of wants that a `get` keeps open.
+const OPEN_WANTS: u64 = 40;
+/// Time from a request to the first response byte on an idle link.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
-/// What is asked of a peer comes in order over its link, whether anybody still waits for it or not.
+/// A peer's link. It delivers responses in order, even for abandoned requests.
 #[derive(Clone, Copy)]
-struct Link {
+struct ModelLink {
     chunks_per_second: f64,
-    /// Nothing comes after so many chunks, although the connection stands.
+    /// Number of chunks after which the link stalls while staying connected.
     stalls_after: u64,
 }
 
-const fn link(chunks_per_second: f64) -> Link {
-    Link { chunks_per_second, stalls_after: u64::MAX }
+const fn link(chunks_per_second: f64) -> ModelLink {
+    ModelLink { chunks_per_second, stalls_after: u64::MAX }
 }
 
-/// What became of a file that all peers have.
-struct Read {
+/// Measurements from reading a file that all peers have.
+struct ModelReadStats {
     seconds: f64,
-    /// Chunks that came over each link.
-    carried: Vec<u64>,
-    /// The longest that a chunk was waited for from its first ask on.
-    longest: Duration,
-    /// The longest until it was asked of a second peer, where it was.
-    second: Duration,
+    /// Number of chunks transferred over each link.
+    transferred: Vec<u64>,
+    /// Longest time from a chunk's first request to its delivery.
+    max_latency: Duration,
+    /// Longest time from a chunk's first request to its first hedge.
+    max_hedge_delay: Duration,
 }
 
-fn read(chunks: u64, links: &[Link]) -> Read {
+fn read(chunks: u64, links: &[ModelLink]) -> ModelReadStats {
     let ids = peers(links.len());
-    let began = Instant::now();
-    let mut free_at = vec![began; links.len()];
-    let mut carried = vec![0; links.len()];
+    let start = Instant::now();
+    let mut free_at = vec![start; links.len()];
+    let mut transferred = vec![0; links.len()];
     let mut asked_at = BTreeMap::new();
-    let [mut longest, mut second] = [Duration::ZERO; 2];
-    let mut machine = Fetch::new(3);
+    let [mut max_latency, mut max_hedge_delay] = [Duration::ZERO; 2];
+    let mut scheduler = FetchScheduler::new(3);
     let mut answers = BTreeSet::<(Instant, WantId, PeerId)>::new();
-    let (mut now, mut next, mut found) = (began, 0, 0);
+    let (mut now, mut next, mut found) = (start, 0, 0);
     while found < chunks {
-        // The root says what the others are. It is small, and nobody knows that before.
-        while next < chunks && (next == 0 || found > 0) && next < found + OPEN {
-            machine
-                .handle(now, Input::Want { want: next, bytes: if next == 0 { CHUNK_BYTES / 4 } else { CHUNK_BYTES } });
+        // The root must arrive first, because it names the other chunks. Its small size is not known in advance.
+        while next < chunks && (next == 0 || found > 0) && next < found + OPEN_WANTS {
+            scheduler.handle(
+                now,
+                FetchInput::Want { want: next, bytes: if next == 0 { CHUNK_BYTES / 4 } else { CHUNK_BYTES } },
+            );
             next += 1;
         }
         let answer = answers.first().map(|(at, ..)| *at);
-        let timeout = machine.poll_timeout().map(|(at, _)| at);
-        if machine.outputs.is_empty() {
+        let timeout = scheduler.poll_timeout().map(|(at, _)| at);
+        if scheduler.outputs.is_empty() {
             now = answer.into_iter().chain(timeout).min().expect("it waits for something").max(now);
             match answers.pop_first() {
                 Some((at, want, peer)) if at <= now => {
                     let bytes = if want == 0 { ROOT_BYTES } else { CHUNK_BYTES };
-                    machine.handle(now, Input::Delivered { want, peer, bytes });
+                    scheduler.handle(now, FetchInput::Delivered { want, peer, bytes });
                 }
                 later => {
                     answers.extend(later);
-                    machine.handle_timeout(now);
+                    scheduler.handle_timeout(now);
                 }
             }
         }
-        while let Some(output) = machine.poll_output() {
+        while let Some(output) = scheduler.poll_output() {
             match output {
-                Output::Locate { want, most } => {
-                    machine.handle(now, Input::Candidates { want, peers: ids.iter().copied().take(most).collect() });
+                FetchOutput::Locate { want, limit } => {
+                    scheduler
+                        .handle(now, FetchInput::Candidates { want, peers: ids.iter().copied().take(limit).collect() });
                 }
-                Output::Ask { want, peer } => {
+                FetchOutput::Request { want, peer } => {
                     let asked: &mut Vec<Instant> = asked_at.entry(want).or_default();
                     asked.push(now);
                     if let [first, again] = asked[..] {
-                        second = second.max(again - first);
+                        max_hedge_delay = max_hedge_delay.max(again - first);
                     }
-                    let place = ids.iter().position(|id| *id == peer).expect("one of them");
-                    let link = links[place];
-                    if carried[place] < link.stalls_after {
+                    let index = ids.iter().position(|id| *id == peer).expect("one of them");
+                    let link = links[index];
+                    if transferred[index] < link.stalls_after {
                         let chunks = if want == 0 { 0.0 } else { 1.0 };
                         let takes = Duration::from_secs_f64(chunks / link.chunks_per_second);
-                        free_at[place] = free_at[place].max(now) + takes;
-                        carried[place] += 1;
-                        answers.insert((free_at[place] + ROUND_TRIP, want, peer));
+                        free_at[index] = free_at[index].max(now) + takes;
+                        transferred[index] += 1;
+                        answers.insert((free_at[index] + ROUND_TRIP, want, peer));
                     }
                 }
-                Output::Found { want, .. } => {
+                FetchOutput::Found { want, .. } => {
                     found += 1;
-                    longest = longest.max(now - asked_at[&want][0]);
+                    max_latency = max_latency.max(now - asked_at[&want][0]);
                 }
-                Output::Abandon { .. } => {}
-                Output::Widen { .. } | Output::NotFound { .. } => panic!("all have it: {output:?}"),
+                FetchOutput::Abandon { .. } => {}
+                FetchOutput::Widen { .. } | FetchOutput::NotFound { .. } => {
+                    panic!("every peer has the chunk: {output:?}")
+                }
             }
         }
     }
-    Read { seconds: (now - began).as_secs_f64(), carried, longest, second }
+    ModelReadStats { seconds: (now - start).as_secs_f64(), transferred, max_latency, max_hedge_delay }
 }
 
-impl Read {
-    /// Chunks that came twice.
-    fn twice(&self, chunks: u64) -> u64 {
-        self.carried.iter().sum::<u64>() - chunks
+impl ModelReadStats {
+    /// Returns the number of duplicate transfers.
+    fn duplicates(&self, chunks: u64) -> u64 {
+        self.transferred.iter().sum::<u64>() - chunks
     }
 }
 
@@ -113,29 +118,44 @@ impl Read {
 fn three_equal_links_carry_a_third_each() {
     let [one, three] = [1, 3].map(|links| read(200, &vec![link(10.0); links]));
     assert!(three.seconds * 2.9 < one.seconds, "{} s over one, {} s over three", one.seconds, three.seconds);
-    assert_eq!(three.twice(200), 0, "{:?}", three.carried);
+    assert_eq!(three.duplicates(200), 0, "{:?}", three.transferred);
 }
 
 #[test]
 fn a_slow_link_among_fast_ones_costs_nothing() {
     for chunks in [48, 200, 1024] {
-        let alone = read(chunks, &[link(10.0), link(10.0)]);
-        let beside = read(chunks, &[link(10.0), link(10.0), link(0.6)]);
-        assert!(beside.seconds < alone.seconds * 1.05, "{chunks}: {} s, {} s with it", alone.seconds, beside.seconds);
-        assert!(beside.twice(chunks) * 50 <= chunks, "{chunks}: {:?}", beside.carried);
+        let fast_only = read(chunks, &[link(10.0), link(10.0)]);
+        let with_slow = read(chunks, &[link(10.0), link(10.0), link(0.6)]);
+        assert!(
+            with_slow.seconds < fast_only.seconds * 1.05,
+            "{chunks}: {} s, {} s with it",
+            fast_only.seconds,
+            with_slow.seconds
+        );
+        assert!(with_slow.duplicates(chunks) * 50 <= chunks, "{chunks}: {:?}", with_slow.transferred);
     }
 }
 
 #[test]
-fn what_a_stalled_peer_has_is_asked_of_another_before_twice_the_usual_time() {
-    let stalls = Link { stalls_after: 20, ..link(10.0) };
+fn stalled_requests_are_hedged_within_twice_the_usual_latency() {
+    let stalls = ModelLink { stalls_after: 20, ..link(10.0) };
     for chunks in [200, 1024] {
         let usual = read(chunks, &[link(10.0); 2]);
         for links in [&[link(10.0), stalls][..], &[link(10.0), link(10.0), stalls]] {
             let found = read(chunks, links);
-            assert!(found.second < usual.longest * 2, "{chunks}: usually {:?}, {:?}", usual.longest, found.second);
-            assert!(found.longest < usual.longest * 3, "{chunks}: usually {:?}, {:?}", usual.longest, found.longest);
-            assert!(found.twice(chunks) <= 2 + chunks / 50, "{chunks}: {:?}", found.carried);
+            assert!(
+                found.max_hedge_delay < usual.max_latency * 2,
+                "{chunks}: usually {:?}, {:?}",
+                usual.max_latency,
+                found.max_hedge_delay
+            );
+            assert!(
+                found.max_latency < usual.max_latency * 3,
+                "{chunks}: usually {:?}, {:?}",
+                usual.max_latency,
+                found.max_latency
+            );
+            assert!(found.duplicates(chunks) <= 2 + chunks / 50, "{chunks}: {:?}", found.transferred);
         }
     }
 }

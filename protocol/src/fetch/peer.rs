@@ -1,177 +1,181 @@
-//! What a reader knows of one peer: its window, how fast it delivers, whether it can be trusted.
+//! A reader's state for one peer: request window, throughput, backoff and ban.
 
 use std::time::{Duration, Instant};
 
 use crate::MAX_CHUNK_BYTES;
 
-/// Asks that a peer gets before anything is known of it.
-pub(super) const FIRST_WINDOW: usize = 4;
-/// And the most bytes: whoever turns out to be slow has these for long.
-const FIRST_WINDOW_BYTES: u64 = 2 << 20;
-/// The same where others can be asked too: they would give all but the first large chunk before it, and that comes twice.
-const FIRST_SHARE_BYTES: u64 = 1 << 20;
-/// The most asks in flight to one peer: what 20 ms of round trip needs at full speed (measured).
+/// Initial window, in requests.
+pub(super) const INITIAL_WINDOW: usize = 4;
+/// Limit on bytes in flight while throughput is unknown. Small, because the peer may turn out to be slow.
+const INITIAL_WINDOW_BYTES: u64 = 2 << 20;
+/// The initial byte limit when there are other candidates. They would overtake a slow peer on all but its first large
+/// chunk, causing duplicate transfers.
+const INITIAL_SHARED_WINDOW_BYTES: u64 = 1 << 20;
+/// Maximum number of requests in flight per peer: enough for full speed at a 20 ms round trip (measured).
 const MAX_WINDOW: usize = 64;
-/// The most bytes in flight from one peer, so that a window of large chunks stays within a reader's memory.
+/// Maximum bytes in flight per peer, which bounds a reader's memory with large chunks.
 const MAX_WINDOW_BYTES: u64 = 32 << 20;
-/// No peer is asked for more than it delivers in this time, longer than any round trip: others may be done before it.
-const AHEAD: Duration = Duration::from_secs(1);
-/// When an ask to a peer that never delivered is late: it can have to be dialled first.
-const FIRST_PATIENCE: Duration = Duration::from_secs(1);
-/// No answer is late before this: below it, hedging costs more than it gains.
-pub(super) const MIN_PATIENCE: Duration = Duration::from_millis(100);
-/// And every answer is late after this.
-const MAX_PATIENCE: Duration = Duration::from_secs(5);
-/// A peer that delivers nothing for so long has stalled; a disk that is busy, or a radio that wakes up, is back before.
-const MIN_STALL: Duration = Duration::from_millis(500);
-/// The same for one that never delivered: a chunk of 1 MiB over 5 Mbit/s.
-const FIRST_STALL: Duration = Duration::from_secs(2);
-/// How long a peer is passed over after its first failure; doubled by each failure in a row.
-const FIRST_PUT_OFF: Duration = Duration::from_millis(500);
-/// The most that the doubling gives: 500 ms × 2⁴ = 8 s.
+/// Maximum work queued at a peer, as delivery time, because other peers may finish sooner. Longer than any round trip.
+const MAX_QUEUE_TIME: Duration = Duration::from_secs(1);
+/// Hedge delay for a peer that has never delivered and may need to be dialled first.
+const INITIAL_HEDGE_DELAY: Duration = Duration::from_secs(1);
+/// Minimum hedge delay. Hedging sooner costs more than it gains.
+pub(super) const MIN_HEDGE_DELAY: Duration = Duration::from_millis(100);
+/// Time after which any request counts as late.
+const MAX_HEDGE_DELAY: Duration = Duration::from_secs(5);
+/// Minimum time without a delivery before a peer counts as stalled. A busy disk or a waking radio recovers sooner.
+const MIN_STALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Stall timeout while throughput is unknown: the time for a 1 MiB chunk at 5 Mbit/s.
+const INITIAL_STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Backoff after a peer's first failure. Each consecutive failure doubles it.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+/// Caps the backoff at 500 ms × 2⁴ = 8 s.
 const MAX_DOUBLINGS: u32 = 4;
 
-/// A chunk costs as much as so many bytes more than it has: its round trip, and the work for each.
+/// Fixed overhead per chunk (round trip and processing), expressed in bytes.
 const CHUNK_COST: f64 = 32.0 * 1024.0;
-/// A pace is known once so much was delivered: one chunk of a large file, or eight small ones.
-const KNOWN_COST: f64 = 128.0 * 1024.0;
+/// Delivered cost needed for a throughput estimate: one large chunk, or eight small chunks.
+const MIN_SAMPLE_COST: f64 = 128.0 * 1024.0;
 
-/// How fast chunks come.
+/// Moving estimate of a peer's throughput.
 #[derive(Clone, Copy, Debug, Default)]
-struct Pace {
+struct ThroughputEstimate {
     cost: f64,
     seconds: f64,
 }
 
-impl Pace {
-    fn delivered(&mut self, bytes: u32, took: Duration) {
+impl ThroughputEstimate {
+    fn record(&mut self, bytes: u32, elapsed: Duration) {
         self.cost = self.cost * 7.0 / 8.0 + f64::from(bytes) + CHUNK_COST;
-        self.seconds = self.seconds * 7.0 / 8.0 + took.as_secs_f64();
+        self.seconds = self.seconds * 7.0 / 8.0 + elapsed.as_secs_f64();
     }
 
-    /// How long so many bytes in so many chunks take.
-    fn time(&self, bytes: u64, chunks: usize) -> Option<Duration> {
+    /// Estimates the time to deliver `bytes` in `chunks` chunks. Returns `None` without enough samples.
+    fn transfer_time(&self, bytes: u64, chunks: usize) -> Option<Duration> {
         let cost = bytes as f64 + chunks as f64 * CHUNK_COST;
-        (self.cost >= KNOWN_COST).then(|| Duration::from_secs_f64(cost * self.seconds / self.cost))
+        (self.cost >= MIN_SAMPLE_COST).then(|| Duration::from_secs_f64(cost * self.seconds / self.cost))
     }
 }
 
-/// One peer, as a reader sees it.
+/// A reader's state for one peer.
 #[derive(Debug)]
-pub(super) struct Peer {
-    /// In asks; grows by one for each delivery until the first trouble, then by one for each window delivered.
+pub(super) struct FetchPeer {
+    /// Window in requests. Grows by 1 per delivery until a request is late or fails, then by 1 per window delivered.
     window: f64,
-    ramping: bool,
+    slow_start: bool,
     in_flight: usize,
     in_flight_bytes: u64,
-    /// Smoothed time from ask to delivery and its mean deviation, as TCP keeps them (RFC 6298).
+    /// Smoothed time from request to delivery and its mean deviation, as in TCP (RFC 6298).
     latency: Option<(Duration, Duration)>,
-    /// What it delivered lately and how long the pipe took for it, others being in it too: each delivery counts 7/8 of
-    /// what it did before the next one.
-    pace: Pace,
+    /// Recent throughput over all pipelined requests. Each delivery decays earlier samples by 7/8.
+    throughput: ThroughputEstimate,
     last_delivery: Option<Instant>,
-    /// Since when something is in flight and nothing was delivered.
+    /// Start of the current period with requests in flight but no delivery.
     silent_since: Option<Instant>,
     failures: u32,
-    put_off_until: Option<Instant>,
+    backoff_until: Option<Instant>,
     banned: bool,
 }
 
-impl Default for Peer {
+impl Default for FetchPeer {
     fn default() -> Self {
         Self {
-            window: FIRST_WINDOW as f64,
-            ramping: true,
+            window: INITIAL_WINDOW as f64,
+            slow_start: true,
             in_flight: 0,
             in_flight_bytes: 0,
             latency: None,
-            pace: Pace::default(),
+            throughput: ThroughputEstimate::default(),
             last_delivery: None,
             silent_since: None,
             failures: 0,
-            put_off_until: None,
+            backoff_until: None,
             banned: false,
         }
     }
 }
 
-impl Peer {
+impl FetchPeer {
     pub(super) fn window(&self) -> usize {
         self.window as usize
     }
 
-    /// Whether another ask of so many bytes fits; an idle peer takes one of any size. `alone`: nobody else can be asked.
-    pub(super) fn has_room(&self, bytes: u32, alone: bool) -> bool {
-        let ahead_bytes = self.in_flight_bytes + u64::from(bytes);
-        let fits = match self.pace.time(ahead_bytes, self.in_flight + 1) {
-            // One more than is being sent, so that its link never waits.
-            Some(time) => ahead_bytes <= MAX_WINDOW_BYTES && (time <= AHEAD || self.in_flight < 2),
-            None => ahead_bytes <= if alone { FIRST_WINDOW_BYTES } else { FIRST_SHARE_BYTES },
+    /// Returns whether another request of `bytes` fits the window. An idle peer accepts any size.
+    pub(super) fn has_capacity(&self, bytes: u32, only_candidate: bool) -> bool {
+        let queued_bytes = self.in_flight_bytes + u64::from(bytes);
+        let fits = match self.throughput.transfer_time(queued_bytes, self.in_flight + 1) {
+            // A second request is allowed even on a slow link, so that the link never idles.
+            Some(time) => queued_bytes <= MAX_WINDOW_BYTES && (time <= MAX_QUEUE_TIME || self.in_flight < 2),
+            None => queued_bytes <= if only_candidate { INITIAL_WINDOW_BYTES } else { INITIAL_SHARED_WINDOW_BYTES },
         };
         self.in_flight == 0 || (fits && self.in_flight < self.window())
     }
 
-    /// When another ask, of so many bytes, would be answered from now, as far as is known: nobody tried is tried at once.
-    pub(super) fn expected(&self, now: Instant, bytes: u32) -> Duration {
+    /// Estimates the response time for another request of `bytes`. Near zero for an untried peer, so it is tried at
+    /// once.
+    pub(super) fn expected_latency(&self, now: Instant, bytes: u32) -> Duration {
         let chunks = self.in_flight + 1;
-        // With nothing known yet, the emptier pipe goes first. Whoever is silent takes at least as long as that.
+        // Without an estimate, the shorter queue wins. A silent peer is assumed to need at least its silence per chunk.
         let unknown = Duration::from_nanos(1).max(self.silence(now)).saturating_mul(chunks as u32);
-        self.pace.time(self.in_flight_bytes + u64::from(bytes), chunks).map_or(unknown, |time| time.max(unknown))
+        self.throughput
+            .transfer_time(self.in_flight_bytes + u64::from(bytes), chunks)
+            .map_or(unknown, |time| time.max(unknown))
     }
 
-    /// Whether it is known how fast it delivers.
-    pub(super) fn delivers(&self) -> bool {
-        self.pace.time(0, 0).is_some()
+    /// Returns whether the peer's throughput is known.
+    pub(super) fn has_estimate(&self) -> bool {
+        self.throughput.transfer_time(0, 0).is_some()
     }
 
-    /// How long it has delivered nothing of what it was asked for.
+    /// Returns how long the peer has had requests in flight without delivering.
     pub(super) fn silence(&self, now: Instant) -> Duration {
         self.silent_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
-    /// When it will have stalled, unless it delivers before: then others are asked for all that it was asked for.
+    /// Returns when the peer counts as stalled unless it delivers first. All its requests are then hedged.
     pub(super) fn stalls_at(&self) -> Option<Instant> {
-        let largest = self.pace.time(MAX_CHUNK_BYTES as u64, 1);
-        let patience = largest.map_or(FIRST_STALL, |time| time.saturating_mul(2).clamp(MIN_STALL, MAX_PATIENCE));
-        Some(self.silent_since? + patience)
+        let largest = self.throughput.transfer_time(MAX_CHUNK_BYTES as u64, 1);
+        let timeout = largest
+            .map_or(INITIAL_STALL_TIMEOUT, |time| time.saturating_mul(2).clamp(MIN_STALL_TIMEOUT, MAX_HEDGE_DELAY));
+        Some(self.silent_since? + timeout)
     }
 
-    pub(super) fn stalls(&self, now: Instant) -> bool {
+    pub(super) fn is_stalled(&self, now: Instant) -> bool {
         self.stalls_at().is_some_and(|at| now >= at)
     }
 
-    pub(super) fn banned(&self) -> bool {
+    pub(super) fn is_banned(&self) -> bool {
         self.banned
     }
 
-    /// Until when it is passed over, if it is.
-    pub(super) fn put_off_until(&self) -> Option<Instant> {
-        self.put_off_until
+    /// Returns the end of the current backoff, if any.
+    pub(super) fn backoff_until(&self) -> Option<Instant> {
+        self.backoff_until
     }
 
-    /// Ends its time of being passed over, if that is past.
-    pub(super) fn forgive(&mut self, now: Instant) {
-        self.put_off_until = self.put_off_until.filter(|until| *until > now);
+    /// Clears the backoff if it has expired.
+    pub(super) fn expire_backoff(&mut self, now: Instant) {
+        self.backoff_until = self.backoff_until.filter(|until| *until > now);
     }
 
-    /// How long an answer of so many bytes may take before it is late.
-    pub(super) fn patience(&self, now: Instant, bytes: u32) -> Duration {
-        let Some((mean, deviation)) = self.latency else { return FIRST_PATIENCE };
-        if !self.delivers() {
-            // It gave something small, and that says nothing of this.
-            return FIRST_STALL;
+    /// Returns how long a request of `bytes` may take before it counts as late.
+    pub(super) fn hedge_delay(&self, now: Instant, bytes: u32) -> Duration {
+        let Some((mean, deviation)) = self.latency else { return INITIAL_HEDGE_DELAY };
+        if !self.has_estimate() {
+            // The peer has delivered only small chunks, whose latency does not predict this request's.
+            return INITIAL_STALL_TIMEOUT;
         }
         let usual = mean.saturating_mul(2) + deviation.saturating_mul(4);
-        usual.max(self.expected(now, bytes).saturating_mul(2)).clamp(MIN_PATIENCE, MAX_PATIENCE)
+        usual.max(self.expected_latency(now, bytes).saturating_mul(2)).clamp(MIN_HEDGE_DELAY, MAX_HEDGE_DELAY)
     }
 
-    pub(super) fn took_off(&mut self, now: Instant, bytes: u32) {
+    pub(super) fn on_request_sent(&mut self, now: Instant, bytes: u32) {
         self.silent_since.get_or_insert(now);
         self.in_flight += 1;
         self.in_flight_bytes += u64::from(bytes);
     }
 
-    pub(super) fn landed(&mut self, bytes: u32) {
+    pub(super) fn on_request_ended(&mut self, bytes: u32) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.in_flight_bytes = self.in_flight_bytes.saturating_sub(u64::from(bytes));
         if self.in_flight == 0 {
@@ -179,39 +183,39 @@ impl Peer {
         }
     }
 
-    pub(super) fn answered(&mut self) {
+    pub(super) fn on_response(&mut self) {
         self.failures = 0;
-        self.put_off_until = None;
+        self.backoff_until = None;
     }
 
-    pub(super) fn delivered(&mut self, now: Instant, asked_at: Instant, bytes: u32, late: bool) {
-        self.answered();
-        let took = now.saturating_duration_since(asked_at);
+    pub(super) fn on_delivery(&mut self, now: Instant, sent_at: Instant, bytes: u32, late: bool) {
+        self.on_response();
+        let elapsed = now.saturating_duration_since(sent_at);
         self.latency = Some(match self.latency {
-            None => (took, took / 2),
-            Some((mean, deviation)) => ((mean * 7 + took) / 8, (deviation * 3 + mean.abs_diff(took)) / 4),
+            None => (elapsed, elapsed / 2),
+            Some((mean, deviation)) => ((mean * 7 + elapsed) / 8, (deviation * 3 + mean.abs_diff(elapsed)) / 4),
         });
-        let busy_since = self.last_delivery.map_or(asked_at, |last| last.max(asked_at));
-        self.pace.delivered(bytes, now.saturating_duration_since(busy_since));
+        let busy_since = self.last_delivery.map_or(sent_at, |last| last.max(sent_at));
+        self.throughput.record(bytes, now.saturating_duration_since(busy_since));
         self.last_delivery = Some(now);
         self.silent_since = self.silent_since.map(|_| now);
         if !late {
-            let step = if self.ramping { 1.0 } else { 1.0 / self.window };
+            let step = if self.slow_start { 1.0 } else { 1.0 / self.window };
             self.window = (self.window + step).min(MAX_WINDOW as f64);
         }
     }
 
-    pub(super) fn was_late(&mut self) {
+    pub(super) fn on_late(&mut self) {
         self.shrink();
     }
 
-    pub(super) fn failed(&mut self, now: Instant) {
-        if self.put_off_until.is_some() {
-            // A session that breaks fails all that was asked on it: that is one failure.
+    pub(super) fn on_failure(&mut self, now: Instant) {
+        if self.backoff_until.is_some() {
+            // A broken session fails all its requests, which counts as a single failure.
             return;
         }
         self.shrink();
-        self.put_off_until = Some(now + FIRST_PUT_OFF * 2_u32.pow(self.failures.min(MAX_DOUBLINGS)));
+        self.backoff_until = Some(now + INITIAL_BACKOFF * 2_u32.pow(self.failures.min(MAX_DOUBLINGS)));
         self.failures = self.failures.saturating_add(1);
     }
 
@@ -220,7 +224,7 @@ impl Peer {
     }
 
     fn shrink(&mut self) {
-        self.ramping = false;
+        self.slow_start = false;
         self.window = (self.window / 2.0).max(1.0);
     }
 }

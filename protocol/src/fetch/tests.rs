@@ -1,4 +1,4 @@
-//! The machine against a model of a network: every want ends once, rightly, whatever happens in whatever order.
+//! Runs the scheduler against a model network: every want ends once and correctly, in any order of events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,138 +18,148 @@ fn peer(seed: u8) -> PeerId {
     Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes are a key").public().to_peer_id()
 }
 
-fn drain(machine: &mut Fetch) -> Vec<Output> {
-    std::iter::from_fn(|| machine.poll_output()).collect()
+fn drain(scheduler: &mut FetchScheduler) -> Vec<FetchOutput> {
+    std::iter::from_fn(|| scheduler.poll_output()).collect()
 }
 
-/// How a peer of the model answers.
+/// How a model peer responds to requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Temper {
+enum FetchPeerModel {
     Has,
     Lacks,
-    Breaks,
-    BreaksOnce,
+    Fails,
+    FailsOnce,
     Lies,
     Silent,
 }
 
-/// A small generator (Steele et al., SplitMix64): the model needs no quality, only the seed.
-struct Dice(u64);
+/// A small seeded random generator (Steele et al., SplitMix64). The model needs only reproducibility.
+struct SplitMix64(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
+impl SplitMix64 {
+    fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((z ^ (z >> 31)) % sides as u64).expect("below a usize")
+        usize::try_from((z ^ (z >> 31)) % bound as u64).expect("below a usize")
     }
 }
 
 #[derive(Default)]
-struct Seen {
+struct FetchTrace {
     ended: BTreeMap<WantId, Option<PeerId>>,
     in_flight: BTreeSet<(WantId, PeerId)>,
     banned: BTreeSet<PeerId>,
-    broke: BTreeSet<(WantId, PeerId)>,
+    failed_once: BTreeSet<(WantId, PeerId)>,
 }
 
-/// Runs `wants` wants against peers of these tempers until all is quiet, in an order that `seed` decides. Unless
-/// `prompt`, lookups are lost now and then, and time runs out while answers are on their way.
-fn run(tempers: &[Temper], extra: &[Temper], wants: u64, replicas: u8, seed: u64, prompt: bool) -> Seen {
-    let ids = peers(tempers.len() + extra.len());
-    let (ranked, more) = ids.split_at(tempers.len());
-    let temper: BTreeMap<PeerId, Temper> = ids.iter().copied().zip(tempers.iter().chain(extra).copied()).collect();
-    let mut dice = Dice(seed);
-    let mut machine = Fetch::new(replicas);
+/// Runs `wants` wants to completion against the model peers, in an order determined by `seed`. Unless `prompt` is set,
+/// some lookups are lost and timeouts fire while responses are pending.
+fn run(
+    models: &[FetchPeerModel],
+    extra: &[FetchPeerModel],
+    wants: u64,
+    replicas: u8,
+    seed: u64,
+    prompt: bool,
+) -> FetchTrace {
+    let ids = peers(models.len() + extra.len());
+    let (ranked, more) = ids.split_at(models.len());
+    let model: BTreeMap<PeerId, FetchPeerModel> =
+        ids.iter().copied().zip(models.iter().chain(extra).copied()).collect();
+    let mut rng = SplitMix64(seed);
+    let mut scheduler = FetchScheduler::new(replicas);
     let mut now = Instant::now();
-    let mut seen = Seen::default();
-    let mut pending: Vec<Input> = (0..wants).map(|want| Input::Want { want, bytes: 1 << 20 }).collect();
+    let mut trace = FetchTrace::default();
+    let mut pending: Vec<FetchInput> = (0..wants).map(|want| FetchInput::Want { want, bytes: 1 << 20 }).collect();
     for _ in 0..200_000 {
-        while let Some(output) = machine.poll_output() {
+        while let Some(output) = scheduler.poll_output() {
             match output {
-                Output::Locate { want, most } => {
-                    if prompt || dice.roll(20) > 0 {
-                        let peers = ranked.iter().take(most).copied().collect();
-                        pending.push(Input::Candidates { want, peers });
+                FetchOutput::Locate { want, limit } => {
+                    if prompt || rng.below(20) > 0 {
+                        let peers = ranked.iter().take(limit).copied().collect();
+                        pending.push(FetchInput::Candidates { want, peers });
                     }
                 }
-                Output::Widen { want } => {
-                    if prompt || dice.roll(20) > 0 {
+                FetchOutput::Widen { want } => {
+                    if prompt || rng.below(20) > 0 {
                         let mut peers = more.to_vec();
                         peers.extend(ranked.first());
-                        pending.push(Input::More { want, peers });
+                        pending.push(FetchInput::Providers { want, peers });
                     }
                 }
-                Output::Ask { want, peer } => {
-                    assert!(!seen.ended.contains_key(&want), "want {want} is over and still asks");
-                    assert!(!seen.banned.contains(&peer), "a liar is asked again");
-                    assert!(seen.in_flight.insert((want, peer)), "asked twice at once");
-                    assert!(seen.in_flight.iter().filter(|(of, _)| *of == want).count() <= MAX_ASKS);
-                    assert!(seen.in_flight.iter().filter(|(_, of)| *of == peer).count() <= 64);
-                    match temper[&peer] {
-                        Temper::Has => pending.push(Input::Delivered { want, peer, bytes: 1 << 20 }),
-                        Temper::Lacks => pending.push(Input::Missing { want, peer }),
-                        Temper::Breaks => pending.push(Input::Failed { want, peer }),
-                        Temper::BreaksOnce if seen.broke.insert((want, peer)) => {
-                            pending.push(Input::Failed { want, peer });
+                FetchOutput::Request { want, peer } => {
+                    assert!(!trace.ended.contains_key(&want), "want {want} sent a request after it ended");
+                    assert!(!trace.banned.contains(&peer), "a liar is asked again");
+                    assert!(trace.in_flight.insert((want, peer)), "asked twice at once");
+                    assert!(trace.in_flight.iter().filter(|(of, _)| *of == want).count() <= MAX_REQUESTS_PER_WANT);
+                    assert!(trace.in_flight.iter().filter(|(_, of)| *of == peer).count() <= 64);
+                    match model[&peer] {
+                        FetchPeerModel::Has => pending.push(FetchInput::Delivered { want, peer, bytes: 1 << 20 }),
+                        FetchPeerModel::Lacks => pending.push(FetchInput::Missing { want, peer }),
+                        FetchPeerModel::Fails => pending.push(FetchInput::Failed { want, peer }),
+                        FetchPeerModel::FailsOnce if trace.failed_once.insert((want, peer)) => {
+                            pending.push(FetchInput::Failed { want, peer });
                         }
-                        Temper::BreaksOnce => pending.push(Input::Delivered { want, peer, bytes: 1 << 20 }),
-                        Temper::Lies => pending.push(Input::Wrong { want, peer }),
-                        Temper::Silent => {}
+                        FetchPeerModel::FailsOnce => pending.push(FetchInput::Delivered { want, peer, bytes: 1 << 20 }),
+                        FetchPeerModel::Lies => pending.push(FetchInput::Misbehaved { want, peer }),
+                        FetchPeerModel::Silent => {}
                     }
                 }
-                Output::Abandon { want, peer } => {
-                    assert!(seen.in_flight.remove(&(want, peer)), "abandons what is not in flight");
-                    // The answer can be on its way all the same: it stays in `pending`.
+                FetchOutput::Abandon { want, peer } => {
+                    assert!(trace.in_flight.remove(&(want, peer)), "abandoned a request that is not in flight");
+                    // The response may still arrive, so it stays in `pending`.
                 }
-                Output::Found { want, peer } => {
-                    assert!(seen.ended.insert(want, Some(peer)).is_none(), "want {want} ended twice");
+                FetchOutput::Found { want, peer } => {
+                    assert!(trace.ended.insert(want, Some(peer)).is_none(), "want {want} ended twice");
                 }
-                Output::NotFound { want, .. } => {
-                    assert!(seen.ended.insert(want, None).is_none(), "want {want} ended twice");
+                FetchOutput::NotFound { want, .. } => {
+                    assert!(trace.ended.insert(want, None).is_none(), "want {want} ended twice");
                 }
             }
         }
-        if pending.is_empty() || (!prompt && dice.roll(8) == 0) {
-            let Some((at, _)) = machine.poll_timeout() else {
+        if pending.is_empty() || (!prompt && rng.below(8) == 0) {
+            let Some((at, _)) = scheduler.poll_timeout() else {
                 if pending.is_empty() {
                     break;
                 }
                 continue;
             };
             now = now.max(at);
-            machine.handle_timeout(now);
+            scheduler.handle_timeout(now);
         } else {
-            let input = pending.swap_remove(dice.roll(pending.len()));
+            let input = pending.swap_remove(rng.below(pending.len()));
             match &input {
-                Input::Delivered { want, peer, .. } | Input::Missing { want, peer } | Input::Failed { want, peer } => {
-                    seen.in_flight.remove(&(*want, *peer));
+                FetchInput::Delivered { want, peer, .. }
+                | FetchInput::Missing { want, peer }
+                | FetchInput::Failed { want, peer } => {
+                    trace.in_flight.remove(&(*want, *peer));
                 }
-                Input::Wrong { want, peer } => {
-                    seen.in_flight.remove(&(*want, *peer));
-                    seen.banned.insert(*peer);
+                FetchInput::Misbehaved { want, peer } => {
+                    trace.in_flight.remove(&(*want, *peer));
+                    trace.banned.insert(*peer);
                 }
                 _ => {}
             }
-            now += Duration::from_millis(dice.roll(200) as u64);
-            machine.handle(now, input);
+            now += Duration::from_millis(rng.below(200) as u64);
+            scheduler.handle(now, input);
         }
     }
-    assert_eq!(machine.open(), 0, "some want never ended");
-    assert_eq!((machine.asks, machine.hedges), (0, 0), "the counters of what is in flight drifted");
-    assert!(seen.in_flight.is_empty());
-    seen
+    assert_eq!(scheduler.open_wants(), 0, "some want never ended");
+    assert_eq!((scheduler.in_flight, scheduler.hedges), (0, 0), "the in-flight counters drifted");
+    assert!(trace.in_flight.is_empty());
+    trace
 }
 
-fn any_temper() -> impl Strategy<Value = Temper> {
+fn any_peer_model() -> impl Strategy<Value = FetchPeerModel> {
     prop_oneof![
-        Just(Temper::Has),
-        Just(Temper::Lacks),
-        Just(Temper::Breaks),
-        Just(Temper::BreaksOnce),
-        Just(Temper::Lies),
-        Just(Temper::Silent)
+        Just(FetchPeerModel::Has),
+        Just(FetchPeerModel::Lacks),
+        Just(FetchPeerModel::Fails),
+        Just(FetchPeerModel::FailsOnce),
+        Just(FetchPeerModel::Lies),
+        Just(FetchPeerModel::Silent)
     ]
 }
 
@@ -157,163 +167,163 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_want_ends_once_and_rightly(
-        tempers in prop::collection::vec(any_temper(), 0..12),
-        extra in prop::collection::vec(any_temper(), 0..3),
+    fn every_want_ends_once_and_correctly(
+        models in prop::collection::vec(any_peer_model(), 0..12),
+        extra in prop::collection::vec(any_peer_model(), 0..3),
         wants in 1_u64..40,
         replicas in 1_u8..6,
         seed in any::<u64>(),
     ) {
-        let seen = run(&tempers, &extra, wants, replicas, seed, false);
-        prop_assert_eq!(seen.ended.len() as u64, wants);
-        let ids = peers(tempers.len() + extra.len());
-        let giving: BTreeSet<PeerId> = ids
+        let trace = run(&models, &extra, wants, replicas, seed, false);
+        prop_assert_eq!(trace.ended.len() as u64, wants);
+        let ids = peers(models.len() + extra.len());
+        let holders: BTreeSet<PeerId> = ids
             .iter()
-            .zip(tempers.iter().chain(&extra))
-            .filter(|(_, temper)| matches!(temper, Temper::Has | Temper::BreaksOnce))
+            .zip(models.iter().chain(&extra))
+            .filter(|(_, model)| matches!(model, FetchPeerModel::Has | FetchPeerModel::FailsOnce))
             .map(|(id, _)| *id)
             .collect();
-        for (want, end) in &seen.ended {
+        for (want, end) in &trace.ended {
             if let Some(peer) = end {
-                prop_assert!(giving.contains(peer), "want {} came from a peer that does not have it", want);
+                prop_assert!(holders.contains(peer), "want {} came from a peer that does not have it", want);
             }
         }
-        if giving.is_empty() {
-            prop_assert!(seen.ended.values().all(Option::is_none));
+        if holders.is_empty() {
+            prop_assert!(trace.ended.values().all(Option::is_none));
         }
     }
 
     #[test]
-    fn what_an_honest_peer_has_is_found(
-        mut tempers in prop::collection::vec(
-            prop_oneof![Just(Temper::Lacks), Just(Temper::Lies), Just(Temper::Breaks), Just(Temper::Silent)], 0..9),
+    fn chunk_on_an_honest_peer_is_found(
+        mut models in prop::collection::vec(
+            prop_oneof![Just(FetchPeerModel::Lacks), Just(FetchPeerModel::Lies), Just(FetchPeerModel::Fails), Just(FetchPeerModel::Silent)], 0..9),
         at in any::<prop::sample::Index>(),
         wants in 1_u64..20,
         seed in any::<u64>(),
     ) {
-        let place = at.index(tempers.len() + 1);
-        tempers.insert(place, Temper::Has);
-        let seen = run(&tempers, &[], wants, 3, seed, true);
-        prop_assert!(seen.ended.values().all(Option::is_some), "{:?}", seen.ended);
+        let index = at.index(models.len() + 1);
+        models.insert(index, FetchPeerModel::Has);
+        let trace = run(&models, &[], wants, 3, seed, true);
+        prop_assert!(trace.ended.values().all(Option::is_some), "{:?}", trace.ended);
     }
 }
 
 #[test]
-fn the_rounds_widen_from_the_closest_to_all_and_then_beyond() {
+fn rounds_widen_from_nearest_peers_to_providers() {
     let ids = peers(20);
-    let mut machine = Fetch::new(3);
+    let mut scheduler = FetchScheduler::new(3);
     let now = Instant::now();
-    machine.handle(now, Input::Want { want: 1, bytes: 100 });
+    scheduler.handle(now, FetchInput::Want { want: 1, bytes: 100 });
     let (mut asked, mut located) = (Vec::new(), Vec::new());
     loop {
-        let outputs = drain(&mut machine);
+        let outputs = drain(&mut scheduler);
         match outputs.as_slice() {
-            [Output::Locate { want: 1, most }] => {
-                located.push((*most, asked.len()));
-                let peers = ids[..18].iter().take(*most).copied().collect();
-                machine.handle(now, Input::Candidates { want: 1, peers });
+            [FetchOutput::Locate { want: 1, limit }] => {
+                located.push((*limit, asked.len()));
+                let peers = ids[..18].iter().take(*limit).copied().collect();
+                scheduler.handle(now, FetchInput::Candidates { want: 1, peers });
             }
-            [Output::Ask { want: 1, peer }] => {
+            [FetchOutput::Request { want: 1, peer }] => {
                 asked.push(*peer);
-                machine.handle(now, Input::Missing { want: 1, peer: *peer });
+                scheduler.handle(now, FetchInput::Missing { want: 1, peer: *peer });
             }
-            [Output::Widen { want: 1 }] => break,
+            [FetchOutput::Widen { want: 1 }] => break,
             other => panic!("{other:?}"),
         }
     }
     assert_eq!(asked, ids[..18], "nearest first, each once");
-    assert_eq!(located, [(7, 0), (14, 7), (28, 14)], "more are ranked only when those before were asked");
-    machine.handle(now, Input::More { want: 1, peers: vec![ids[0], ids[19]] });
-    assert_eq!(drain(&mut machine), [Output::Ask { want: 1, peer: ids[19] }], "who was asked is not asked again");
-    machine.handle(now, Input::Missing { want: 1, peer: ids[19] });
-    assert_eq!(drain(&mut machine), [Output::NotFound { want: 1, asked: 19 }]);
-    assert_eq!(machine.poll_timeout(), None);
+    assert_eq!(located, [(7, 0), (14, 7), (28, 14)], "more peers are ranked only when a round is exhausted");
+    scheduler.handle(now, FetchInput::Providers { want: 1, peers: vec![ids[0], ids[19]] });
+    assert_eq!(drain(&mut scheduler), [FetchOutput::Request { want: 1, peer: ids[19] }], "no peer is asked twice");
+    scheduler.handle(now, FetchInput::Missing { want: 1, peer: ids[19] });
+    assert_eq!(drain(&mut scheduler), [FetchOutput::NotFound { want: 1, asked: 19 }]);
+    assert_eq!(scheduler.poll_timeout(), None);
 }
 
 #[test]
-fn what_is_late_is_asked_of_a_second_peer_and_the_first_answer_wins() {
+fn late_request_is_hedged_and_first_response_wins() {
     let ids = peers(3);
-    let mut machine = Fetch::new(3);
+    let mut scheduler = FetchScheduler::new(3);
     let start = Instant::now();
-    machine.handle(start, Input::Want { want: 7, bytes: 100 });
-    machine.handle(start, Input::Candidates { want: 7, peers: ids.clone() });
-    drain(&mut machine);
-    let (late, _) = machine.poll_timeout().expect("an ask is in flight");
-    machine.handle_timeout(late);
-    assert_eq!(drain(&mut machine), [Output::Ask { want: 7, peer: ids[1] }]);
-    machine.handle(late, Input::Delivered { want: 7, peer: ids[1], bytes: 1 << 20 });
+    scheduler.handle(start, FetchInput::Want { want: 7, bytes: 100 });
+    scheduler.handle(start, FetchInput::Candidates { want: 7, peers: ids.clone() });
+    drain(&mut scheduler);
+    let (late, _) = scheduler.poll_timeout().expect("a request is in flight");
+    scheduler.handle_timeout(late);
+    assert_eq!(drain(&mut scheduler), [FetchOutput::Request { want: 7, peer: ids[1] }]);
+    scheduler.handle(late, FetchInput::Delivered { want: 7, peer: ids[1], bytes: 1 << 20 });
     assert_eq!(
-        drain(&mut machine),
-        [Output::Abandon { want: 7, peer: ids[0] }, Output::Found { want: 7, peer: ids[1] }]
+        drain(&mut scheduler),
+        [FetchOutput::Abandon { want: 7, peer: ids[0] }, FetchOutput::Found { want: 7, peer: ids[1] }]
     );
-    machine.handle(late, Input::Delivered { want: 7, peer: ids[0], bytes: 1 << 20 });
-    assert_eq!(drain(&mut machine), []);
+    scheduler.handle(late, FetchInput::Delivered { want: 7, peer: ids[0], bytes: 1 << 20 });
+    assert_eq!(drain(&mut scheduler), []);
 }
 
 #[test]
-fn windows_grow_with_what_is_delivered_and_shrink_with_trouble() {
+fn window_grows_on_delivery_and_shrinks_on_failure() {
     let ids = peers(1);
-    let mut machine = Fetch::new(1);
+    let mut scheduler = FetchScheduler::new(1);
     let mut now = Instant::now();
     let mut next = 0;
     let mut in_flight = VecDeque::new();
-    let want = |machine: &mut Fetch, now, next: &mut u64| {
-        machine.handle(now, Input::Want { want: *next, bytes: 1024 });
-        machine.handle(now, Input::Candidates { want: *next, peers: ids.clone() });
+    let want = |scheduler: &mut FetchScheduler, now, next: &mut u64| {
+        scheduler.handle(now, FetchInput::Want { want: *next, bytes: 1024 });
+        scheduler.handle(now, FetchInput::Candidates { want: *next, peers: ids.clone() });
         *next += 1;
     };
     for _ in 0..200 {
-        want(&mut machine, now, &mut next);
+        want(&mut scheduler, now, &mut next);
     }
     for _ in 0..150 {
-        in_flight.extend(drain(&mut machine).into_iter().filter_map(|output| match output {
-            Output::Ask { want, .. } => Some(want),
+        in_flight.extend(drain(&mut scheduler).into_iter().filter_map(|output| match output {
+            FetchOutput::Request { want, .. } => Some(want),
             _ => None,
         }));
         let want = in_flight.pop_front().expect("something is in flight");
         now += Duration::from_millis(1);
-        machine.handle(now, Input::Delivered { want, peer: ids[0], bytes: 1 << 20 });
+        scheduler.handle(now, FetchInput::Delivered { want, peer: ids[0], bytes: 1 << 20 });
     }
-    assert_eq!(machine.window(&ids[0]), 64);
-    drain(&mut machine);
+    assert_eq!(scheduler.window(&ids[0]), 64);
+    drain(&mut scheduler);
     let want = in_flight.pop_front().expect("something is in flight");
-    machine.handle(now, Input::Failed { want, peer: ids[0] });
-    assert_eq!(machine.window(&ids[0]), 32);
+    scheduler.handle(now, FetchInput::Failed { want, peer: ids[0] });
+    assert_eq!(scheduler.window(&ids[0]), 32);
 }
 
 #[test]
-fn each_peer_is_given_as_much_as_it_delivers() {
+fn load_follows_peer_throughput() {
     let ids = peers(2);
-    let mut machine = Fetch::new(2);
+    let mut scheduler = FetchScheduler::new(2);
     let start = Instant::now();
     let (wants, step) = (400_u64, Duration::from_millis(1));
-    let mut given = BTreeMap::<PeerId, u64>::new();
-    // A link that takes a fixed time for each chunk, one after the other: the second is five times as slow.
+    let mut delivered = BTreeMap::<PeerId, u64>::new();
+    // Each link delivers chunks serially at a fixed rate. The second is five times slower.
     let pace = [Duration::from_millis(2), Duration::from_millis(10)];
     let mut pipes = [VecDeque::<WantId>::new(), VecDeque::new()];
     let mut ready = [start; 2];
     let (mut now, mut asked, mut done) = (start, 0, 0);
     while done < wants {
-        while asked < wants && machine.open() < 32 {
-            machine.handle(now, Input::Want { want: asked, bytes: 1 << 20 });
-            machine.handle(now, Input::Candidates { want: asked, peers: ids.clone() });
+        while asked < wants && scheduler.open_wants() < 32 {
+            scheduler.handle(now, FetchInput::Want { want: asked, bytes: 1 << 20 });
+            scheduler.handle(now, FetchInput::Candidates { want: asked, peers: ids.clone() });
             asked += 1;
         }
-        for output in drain(&mut machine) {
+        for output in drain(&mut scheduler) {
             match output {
-                Output::Ask { want, peer } => {
+                FetchOutput::Request { want, peer } => {
                     let at = usize::from(peer == ids[1]);
                     if pipes[at].is_empty() {
                         ready[at] = now + pace[at];
                     }
                     pipes[at].push_back(want);
                 }
-                Output::Abandon { want, peer } => pipes[usize::from(peer == ids[1])].retain(|of| *of != want),
-                Output::Found { peer, .. } => {
-                    *given.entry(peer).or_default() += 1;
+                FetchOutput::Abandon { want, peer } => pipes[usize::from(peer == ids[1])].retain(|of| *of != want),
+                FetchOutput::Found { peer, .. } => {
+                    *delivered.entry(peer).or_default() += 1;
                     done += 1;
                 }
-                other => assert!(matches!(other, Output::Locate { .. }), "{other:?}"),
+                other => assert!(matches!(other, FetchOutput::Locate { .. }), "{other:?}"),
             }
         }
         now += step;
@@ -322,28 +332,28 @@ fn each_peer_is_given_as_much_as_it_delivers() {
                 && let Some(want) = pipes[at].pop_front()
             {
                 ready[at] = now + pace[at];
-                machine.handle(now, Input::Delivered { want, peer: ids[at], bytes: 1 << 20 });
+                scheduler.handle(now, FetchInput::Delivered { want, peer: ids[at], bytes: 1 << 20 });
             }
         }
-        if machine.poll_timeout().is_some_and(|(due, _)| due <= now) {
-            machine.handle_timeout(now);
+        if scheduler.poll_timeout().is_some_and(|(due, _)| due <= now) {
+            scheduler.handle_timeout(now);
         }
     }
-    let (fast, slow) = (given[&ids[0]], given[&ids[1]]);
+    let (fast, slow) = (delivered[&ids[0]], delivered[&ids[1]]);
     assert!(fast > 3 * slow && slow > wants / 20, "the fast gave {fast}, the slow {slow}");
 }
 
 #[test]
 fn a_cancelled_want_leaves_nothing_behind() {
     let ids = peers(2);
-    let mut machine = Fetch::new(2);
+    let mut scheduler = FetchScheduler::new(2);
     let now = Instant::now();
-    machine.handle(now, Input::Want { want: 1, bytes: 1 });
-    machine.handle(now, Input::Candidates { want: 1, peers: ids.clone() });
-    drain(&mut machine);
-    machine.handle(now, Input::Cancel { want: 1 });
-    assert_eq!(drain(&mut machine), [Output::Abandon { want: 1, peer: ids[0] }]);
-    assert_eq!((machine.open(), machine.asks, machine.poll_timeout()), (0, 0, None));
-    machine.handle(now, Input::Delivered { want: 1, peer: ids[0], bytes: 1 << 20 });
-    assert_eq!(drain(&mut machine), []);
+    scheduler.handle(now, FetchInput::Want { want: 1, bytes: 1 });
+    scheduler.handle(now, FetchInput::Candidates { want: 1, peers: ids.clone() });
+    drain(&mut scheduler);
+    scheduler.handle(now, FetchInput::Cancel { want: 1 });
+    assert_eq!(drain(&mut scheduler), [FetchOutput::Abandon { want: 1, peer: ids[0] }]);
+    assert_eq!((scheduler.open_wants(), scheduler.in_flight, scheduler.poll_timeout()), (0, 0, None));
+    scheduler.handle(now, FetchInput::Delivered { want: 1, peer: ids[0], bytes: 1 << 20 });
+    assert_eq!(drain(&mut scheduler), []);
 }

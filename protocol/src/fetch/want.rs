@@ -1,163 +1,163 @@
-//! One want: whom it may ask next, round by round, and what it has in flight.
+//! State of one want: its rounds of candidates and its requests in flight.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use super::{CANDIDATES_TIMEOUT, peer::Peer};
+use super::{CANDIDATES_TIMEOUT, peer::FetchPeer};
 use crate::{PeerId, placement::EXTRA_CANDIDATES};
 
-/// A peer with room is left alone where one without will answer so many times sooner.
-const WORTH_THE_WAIT: u32 = 2;
+/// A want waits for a busy peer if that peer is expected to respond this many times sooner than any free peer.
+const MIN_SPEEDUP_TO_WAIT: u32 = 2;
 
-/// An ask in flight.
+/// A request in flight.
 #[derive(Clone, Debug)]
-pub(super) struct Attempt {
-    pub(super) asked_at: Instant,
-    /// When it should be answered, as far as was known when it was asked.
+pub(super) struct FetchAttempt {
+    pub(super) sent_at: Instant,
+    /// Expected time of the response, estimated when the request was sent.
     pub(super) due_at: Instant,
-    /// When it is looked at (again) as late.
+    /// Time of the next check for lateness.
     pub(super) late_at: Instant,
     pub(super) late: bool,
     pub(super) hedge: bool,
     pub(super) bytes: u32,
 }
 
-impl Attempt {
-    /// When it is late (or is looked at again): with its peer, if that stalls before.
-    pub(super) fn looked_at(&self, peer: Option<&Peer>) -> Instant {
-        let stalls_at = peer.and_then(Peer::stalls_at).filter(|_| !self.late);
+impl FetchAttempt {
+    /// Returns the time of the next check for lateness, which is earlier if the peer stalls first.
+    pub(super) fn next_check(&self, peer: Option<&FetchPeer>) -> Instant {
+        let stalls_at = peer.and_then(FetchPeer::stalls_at).filter(|_| !self.late);
         stalls_at.map_or(self.late_at, |at| at.min(self.late_at))
     }
 }
 
-/// Where a want stands.
+/// Stage of a want's search for peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
-    /// Waits for its ranked candidates, of which it will ask the first `reach`.
+enum WantStage {
+    /// Waiting for ranked candidates, of which the first `reach` will be tried.
     Locating { until: Instant, reach: usize },
-    /// Asks the first `reach` of them.
+    /// Trying the first `reach` ranked candidates.
     Ranked { reach: usize },
-    /// Waits for publishers and providers.
+    /// Waiting for publishers and providers.
     Widening { until: Instant },
-    /// Asks those.
+    /// Trying publishers and providers.
     Widened,
-    /// Asks once more those whose session broke.
+    /// Retrying peers whose session failed.
     Retrying,
 }
 
-/// What a want does next.
-pub(super) enum Next {
-    Ask(PeerId),
+/// The next action for a want.
+pub(super) enum WantAction {
+    Request(PeerId),
     Wait,
-    /// More candidates are needed: so many in all.
+    /// More candidates are needed, `limit` in total.
     Locate {
-        most: usize,
+        limit: usize,
     },
     Widen,
-    /// The stage changed: look again.
-    Again,
+    /// The stage changed, so the caller must poll again.
+    StageChanged,
     NotFound {
         asked: usize,
     },
 }
 
-/// One want.
+/// A reader's demand for one chunk.
 #[derive(Debug)]
-pub(super) struct Want {
+pub(super) struct WantState {
     bytes: u32,
-    stage: Stage,
-    /// Ranked candidates not asked yet, those within reach first.
+    stage: WantStage,
+    /// Candidates not tried yet, starting with the current round.
     untried: Vec<PeerId>,
-    /// How many of the ranked were taken out of `untried` so far.
+    /// Number of candidates removed from `untried` so far.
     tried: usize,
-    /// How many ranked candidates it asked for; `None`: there are no more than came.
-    most: Option<usize>,
-    /// Asked, but their session broke: they get a second chance at the very end.
-    broken: Vec<PeerId>,
+    /// Number of ranked candidates requested, or `None` if no more exist.
+    candidate_limit: Option<usize>,
+    /// Peers whose session failed. They are retried once at the end.
+    to_retry: Vec<PeerId>,
     seen: Vec<PeerId>,
     asked: usize,
-    attempts: Vec<(PeerId, Attempt)>,
+    attempts: Vec<(PeerId, FetchAttempt)>,
 }
 
-impl Want {
+impl WantState {
     pub(super) fn new(bytes: u32, replicas: usize, until: Instant) -> Self {
         Self {
             bytes,
-            stage: Stage::Locating { until, reach: replicas },
+            stage: WantStage::Locating { until, reach: replicas },
             untried: Vec::new(),
             tried: 0,
-            // The first two rounds.
-            most: Some(replicas + EXTRA_CANDIDATES),
-            broken: Vec::new(),
+            // The first lookup covers two rounds.
+            candidate_limit: Some(replicas + EXTRA_CANDIDATES),
+            to_retry: Vec::new(),
             seen: Vec::new(),
             asked: 0,
             attempts: Vec::new(),
         }
     }
 
-    /// How many candidates it has asked for.
-    pub(super) fn most(&self) -> usize {
-        self.most.unwrap_or(usize::MAX)
+    /// Returns the number of ranked candidates requested.
+    pub(super) fn candidate_limit(&self) -> usize {
+        self.candidate_limit.unwrap_or(usize::MAX)
     }
 
     pub(super) fn bytes(&self) -> u32 {
         self.bytes
     }
 
-    /// Whether it waits for a peer to be asked, with nothing in flight.
-    pub(super) fn needs_ask(&self) -> bool {
-        self.attempts.is_empty() && !matches!(self.stage, Stage::Locating { .. } | Stage::Widening { .. })
+    /// Returns whether the want has no request in flight and is not waiting for candidates.
+    pub(super) fn needs_request(&self) -> bool {
+        self.attempts.is_empty() && !matches!(self.stage, WantStage::Locating { .. } | WantStage::Widening { .. })
     }
 
     pub(super) fn in_flight(&self) -> usize {
         self.attempts.len()
     }
 
-    /// Whom it was asked of first, and when that one should answer.
-    pub(super) fn due(&self) -> Option<(PeerId, Instant)> {
+    /// Returns the peer and expected response time of the first request in flight.
+    pub(super) fn first_due(&self) -> Option<(PeerId, Instant)> {
         self.attempts.first().map(|(peer, attempt)| (*peer, attempt.due_at))
     }
 
-    pub(super) fn attempts(&self) -> impl Iterator<Item = &(PeerId, Attempt)> {
+    pub(super) fn attempts(&self) -> impl Iterator<Item = &(PeerId, FetchAttempt)> {
         self.attempts.iter()
     }
 
-    pub(super) fn attempts_mut(&mut self) -> impl Iterator<Item = (&PeerId, &mut Attempt)> {
+    pub(super) fn attempts_mut(&mut self) -> impl Iterator<Item = (&PeerId, &mut FetchAttempt)> {
         self.attempts.iter_mut().map(|(peer, attempt)| (&*peer, attempt))
     }
 
-    pub(super) fn attempt_mut(&mut self, peer: &PeerId) -> Option<&mut Attempt> {
+    pub(super) fn attempt_mut(&mut self, peer: &PeerId) -> Option<&mut FetchAttempt> {
         self.attempts.iter_mut().find(|(of, _)| of == peer).map(|(_, attempt)| attempt)
     }
 
-    pub(super) fn take_attempt(&mut self, peer: &PeerId) -> Option<Attempt> {
+    pub(super) fn take_attempt(&mut self, peer: &PeerId) -> Option<FetchAttempt> {
         let at = self.attempts.iter().position(|(of, _)| of == peer)?;
         Some(self.attempts.swap_remove(at).1)
     }
 
-    pub(super) fn take_attempts(&mut self) -> Vec<(PeerId, Attempt)> {
+    pub(super) fn take_attempts(&mut self) -> Vec<(PeerId, FetchAttempt)> {
         std::mem::take(&mut self.attempts)
     }
 
-    pub(super) fn candidates(&mut self, peers: Vec<PeerId>) {
-        if let Stage::Locating { reach, .. } = self.stage {
-            self.most = self.most.filter(|most| peers.len() >= *most);
-            self.take_in(peers);
-            self.stage = Stage::Ranked { reach };
+    pub(super) fn on_candidates(&mut self, peers: Vec<PeerId>) {
+        if let WantStage::Locating { reach, .. } = self.stage {
+            self.candidate_limit = self.candidate_limit.filter(|limit| peers.len() >= *limit);
+            self.add_candidates(peers);
+            self.stage = WantStage::Ranked { reach };
         }
     }
 
-    pub(super) fn more(&mut self, peers: Vec<PeerId>) {
-        if matches!(self.stage, Stage::Widening { .. }) {
-            self.take_in(peers);
-            self.stage = Stage::Widened;
+    pub(super) fn on_providers(&mut self, peers: Vec<PeerId>) {
+        if matches!(self.stage, WantStage::Widening { .. }) {
+            self.add_candidates(peers);
+            self.stage = WantStage::Widened;
         }
     }
 
-    /// Adds peers that were not named before: nobody is asked twice because it was named twice.
-    fn take_in(&mut self, peers: Vec<PeerId>) {
+    /// Adds candidates, skipping duplicates so that no peer is asked twice.
+    fn add_candidates(&mut self, peers: Vec<PeerId>) {
         for peer in peers {
             if let Err(at) = self.seen.binary_search(&peer) {
                 self.seen.insert(at, peer);
@@ -166,143 +166,154 @@ impl Want {
         }
     }
 
-    /// When it stops to wait for candidates.
+    /// Returns when the wait for candidates times out.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match self.stage {
-            Stage::Locating { until, .. } | Stage::Widening { until } => Some(until),
-            Stage::Ranked { .. } | Stage::Widened | Stage::Retrying => None,
+            WantStage::Locating { until, .. } | WantStage::Widening { until } => Some(until),
+            WantStage::Ranked { .. } | WantStage::Widened | WantStage::Retrying => None,
         }
     }
 
-    pub(super) fn give_up_waiting(&mut self, now: Instant) {
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
         match self.stage {
-            Stage::Locating { until, reach } if now >= until => {
-                self.most = None;
-                self.stage = Stage::Ranked { reach };
+            WantStage::Locating { until, reach } if now >= until => {
+                self.candidate_limit = None;
+                self.stage = WantStage::Ranked { reach };
             }
-            Stage::Widening { until } if now >= until => self.stage = Stage::Widened,
+            WantStage::Widening { until } if now >= until => self.stage = WantStage::Widened,
             _ => {}
         }
     }
 
-    /// Those that may be asked in this stage.
-    fn in_reach(&self) -> &[PeerId] {
+    /// Returns the untried candidates of the current round.
+    fn current_round(&self) -> &[PeerId] {
         let reach = match self.stage {
-            Stage::Ranked { reach } => reach.saturating_sub(self.tried).min(self.untried.len()),
-            Stage::Widened | Stage::Retrying => self.untried.len(),
-            Stage::Locating { .. } | Stage::Widening { .. } => 0,
+            WantStage::Ranked { reach } => reach.saturating_sub(self.tried).min(self.untried.len()),
+            WantStage::Widened | WantStage::Retrying => self.untried.len(),
+            WantStage::Locating { .. } | WantStage::Widening { .. } => 0,
         };
         &self.untried[..reach]
     }
 
-    /// The one of those in reach that has room and will answer first; the nearer where that is equal. None where it is
-    /// worth the wait for one that has no room now; what is `late` does not wait for room.
-    fn best(&self, now: Instant, peers: &BTreeMap<PeerId, Peer>, late: bool) -> Option<(PeerId, Duration)> {
-        let unknown = Peer::default();
-        let able = || {
-            let known = self.in_reach().iter().map(|id| (*id, peers.get(id).unwrap_or(&unknown)));
-            known.filter(|(_, peer)| !peer.banned() && peer.put_off_until().is_none())
+    /// Picks the fastest peer of the current round that has capacity; ties go to the nearer peer. Returns `None` if
+    /// waiting for a busy peer is faster. With `late`, capacity is ignored.
+    fn best_peer(&self, now: Instant, peers: &BTreeMap<PeerId, FetchPeer>, late: bool) -> Option<(PeerId, Duration)> {
+        let unknown = FetchPeer::default();
+        let eligible = || {
+            let states = self.current_round().iter().map(|id| (*id, peers.get(id).unwrap_or(&unknown)));
+            states.filter(|(_, peer)| !peer.is_banned() && peer.backoff_until().is_none())
         };
-        let alone = able().nth(1).is_none();
-        let best = able()
-            .filter(|(_, peer)| late || peer.has_room(self.bytes, alone))
-            .map(|(id, peer)| (id, peer.expected(now, self.bytes)))
+        let only_candidate = eligible().nth(1).is_none();
+        let best = eligible()
+            .filter(|(_, peer)| late || peer.has_capacity(self.bytes, only_candidate))
+            .map(|(id, peer)| (id, peer.expected_latency(now, self.bytes)))
             .min_by_key(|(_, expected)| *expected)?;
-        // Nobody waits for one that never delivered.
-        let soonest = able().filter(|(_, peer)| peer.delivers()).map(|(_, peer)| peer.expected(now, self.bytes)).min();
-        soonest.is_none_or(|soonest| best.1 <= soonest.saturating_mul(WORTH_THE_WAIT)).then_some(best)
+        // A want waits only for peers whose throughput is known.
+        let soonest = eligible()
+            .filter(|(_, peer)| peer.has_estimate())
+            .map(|(_, peer)| peer.expected_latency(now, self.bytes))
+            .min();
+        soonest.is_none_or(|soonest| best.1 <= soonest.saturating_mul(MIN_SPEEDUP_TO_WAIT)).then_some(best)
     }
 
-    /// What to do next when nothing is in flight.
-    pub(super) fn next(&mut self, now: Instant, peers: &BTreeMap<PeerId, Peer>, replicas: usize) -> Next {
+    /// Decides the next action when no request is in flight.
+    pub(super) fn next_action(
+        &mut self,
+        now: Instant,
+        peers: &BTreeMap<PeerId, FetchPeer>,
+        replicas: usize,
+    ) -> WantAction {
         self.drop_banned(peers);
-        if let Some((peer, _)) = self.best(now, peers, false) {
-            return Next::Ask(peer);
+        if let Some((peer, _)) = self.best_peer(now, peers, false) {
+            return WantAction::Request(peer);
         }
-        // Busy peers of this round are waited for; those put off are not, where there is somebody else to ask.
-        let busy = self.in_reach().iter().any(|id| peers.get(id).is_none_or(|peer| peer.put_off_until().is_none()));
+        // The want waits for busy peers of this round, but skips peers in backoff while other candidates remain.
+        let busy =
+            self.current_round().iter().any(|id| peers.get(id).is_none_or(|peer| peer.backoff_until().is_none()));
         if busy {
-            return Next::Wait;
+            return WantAction::Wait;
         }
         match self.stage {
-            Stage::Locating { .. } | Stage::Widening { .. } => Next::Wait,
-            Stage::Ranked { reach } if self.most.is_some() || self.in_reach().len() < self.untried.len() => {
+            WantStage::Locating { .. } | WantStage::Widening { .. } => WantAction::Wait,
+            WantStage::Ranked { reach }
+                if self.candidate_limit.is_some() || self.current_round().len() < self.untried.len() =>
+            {
                 let reach = if reach < replicas + EXTRA_CANDIDATES { replicas + EXTRA_CANDIDATES } else { reach * 2 };
-                match self.most {
-                    Some(most) if most < reach => {
-                        self.most = Some(reach);
-                        self.stage = Stage::Locating { until: now + CANDIDATES_TIMEOUT, reach };
-                        Next::Locate { most: reach }
+                match self.candidate_limit {
+                    Some(limit) if limit < reach => {
+                        self.candidate_limit = Some(reach);
+                        self.stage = WantStage::Locating { until: now + CANDIDATES_TIMEOUT, reach };
+                        WantAction::Locate { limit: reach }
                     }
                     _ => {
-                        self.stage = Stage::Ranked { reach };
-                        Next::Again
+                        self.stage = WantStage::Ranked { reach };
+                        WantAction::StageChanged
                     }
                 }
             }
-            Stage::Ranked { .. } => {
-                self.stage = Stage::Widening { until: now + CANDIDATES_TIMEOUT };
-                Next::Widen
+            WantStage::Ranked { .. } => {
+                self.stage = WantStage::Widening { until: now + CANDIDATES_TIMEOUT };
+                WantAction::Widen
             }
-            // Everybody else was asked: whoever is put off is now worth the wait.
-            Stage::Widened | Stage::Retrying if !self.untried.is_empty() => Next::Wait,
-            Stage::Widened => {
-                self.untried = std::mem::take(&mut self.broken);
-                self.stage = Stage::Retrying;
-                Next::Again
+            // Only peers in backoff remain, so the want waits for them.
+            WantStage::Widened | WantStage::Retrying if !self.untried.is_empty() => WantAction::Wait,
+            WantStage::Widened => {
+                self.untried = std::mem::take(&mut self.to_retry);
+                self.stage = WantStage::Retrying;
+                WantAction::StageChanged
             }
-            Stage::Retrying => Next::NotFound { asked: self.asked },
+            WantStage::Retrying => WantAction::NotFound { asked: self.asked },
         }
     }
 
-    /// A second peer to ask beside the first: of this round, or else of the next. And when it will answer.
-    pub(super) fn second(
+    /// Picks a peer for a hedge from the current or next round. Returns it with its expected latency.
+    pub(super) fn hedge_peer(
         &mut self,
         now: Instant,
-        peers: &BTreeMap<PeerId, Peer>,
+        peers: &BTreeMap<PeerId, FetchPeer>,
         late: bool,
     ) -> Option<(PeerId, Duration)> {
         self.drop_banned(peers);
-        if let Some(best) = self.best(now, peers, late) {
+        if let Some(best) = self.best_peer(now, peers, late) {
             return Some(best);
         }
-        if let Stage::Ranked { reach } = self.stage
-            && self.in_reach().is_empty()
+        if let WantStage::Ranked { reach } = self.stage
+            && self.current_round().is_empty()
             && !self.untried.is_empty()
         {
-            self.stage = Stage::Ranked { reach: reach + EXTRA_CANDIDATES };
-            return self.best(now, peers, late);
+            self.stage = WantStage::Ranked { reach: reach + EXTRA_CANDIDATES };
+            return self.best_peer(now, peers, late);
         }
         None
     }
 
-    fn drop_banned(&mut self, peers: &BTreeMap<PeerId, Peer>) {
+    fn drop_banned(&mut self, peers: &BTreeMap<PeerId, FetchPeer>) {
         let before = self.untried.len();
-        self.untried.retain(|id| peers.get(id).is_none_or(|peer| !peer.banned()));
+        self.untried.retain(|id| peers.get(id).is_none_or(|peer| !peer.is_banned()));
         self.tried += before - self.untried.len();
     }
 
-    /// When the first of those that it waits for is no longer put off.
-    pub(super) fn put_off_until(&self, peers: &BTreeMap<PeerId, Peer>) -> Option<Instant> {
-        self.in_reach().iter().filter_map(|id| peers.get(id)?.put_off_until()).min()
+    /// Returns the earliest end of a backoff in the current round.
+    pub(super) fn backoff_until(&self, peers: &BTreeMap<PeerId, FetchPeer>) -> Option<Instant> {
+        self.current_round().iter().filter_map(|id| peers.get(id)?.backoff_until()).min()
     }
 
-    /// Records that `peer` is asked now.
-    pub(super) fn begin(&mut self, peer: PeerId, attempt: Attempt) {
+    /// Records a request sent to `peer`.
+    pub(super) fn add_attempt(&mut self, peer: PeerId, attempt: FetchAttempt) {
         if let Some(at) = self.untried.iter().position(|id| *id == peer) {
             self.untried.remove(at);
             self.tried += 1;
         }
-        if self.stage != Stage::Retrying {
+        if self.stage != WantStage::Retrying {
             self.asked += 1;
         }
         self.attempts.push((peer, attempt));
     }
 
-    /// The session to `peer` broke: it gets one more chance if it is one that was reachable when it was ranked.
-    pub(super) fn failed(&mut self, peer: PeerId) {
-        if matches!(self.stage, Stage::Ranked { .. }) && !self.broken.contains(&peer) {
-            self.broken.push(peer);
+    /// Records a failed session. Ranked candidates, which were reachable when ranked, get one retry.
+    pub(super) fn on_failure(&mut self, peer: PeerId) {
+        if matches!(self.stage, WantStage::Ranked { .. }) && !self.to_retry.contains(&peer) {
+            self.to_retry.push(peer);
         }
     }
 }

@@ -1,319 +1,349 @@
-//! Attacks on the rules themselves: a few nodes, every message by itself and as late as chance has it, while nodes join,
-//! lose their disks and are cut off from each other. A settled write that a later fresh read misses is a violation.
+//! A randomised model of the quorum rules: every message is delayed independently while nodes join, lose their disks
+//! and are partitioned. A fresh read must never miss an earlier committed write.
 //!
-//! `tests/tests/rooms/fresh_history.rs` does the same with the services, slower and with far fewer coincidences.
+//! `tests/tests/services/fresh_history.rs` does the same with the real services, more slowly and with far fewer
+//! interleavings.
 
 use libp2p_identity::{Keypair, PeerId};
 
-use super::{Begun, Inquiry, Members, Settling, Verdict, witnesses};
-use crate::{chance::Chance, wire::sync_fresh::Told};
+use super::{LogOrigin, QuorumMembers, QuorumStatus, ReadQuorum, WriteQuorum, write_quorum};
+use crate::{rng::SeededRng, wire::sync_fresh::FreshResponse};
 
 const NOW: u64 = 1_800_000_000;
-/// Nodes of one run at the most: every number of witnesses, and joins beyond.
-const MOST: usize = 7;
+/// Maximum nodes per run: enough for every write quorum size, plus further joins.
+const MAX_NODES: usize = 7;
 const STEPS: usize = 300;
 
-/// The greatest version of each node's name that one node has.
-type Versions = Vec<u32>;
+/// The highest version that one node has of each node's name.
+type VersionVector = Vec<u32>;
 
-struct Node {
-    members: Members,
-    has: Versions,
-    /// Another one after each loss of its disk.
-    life: u32,
-    /// Who hears whom: those of one group.
-    group: usize,
+struct QuorumModelNode {
+    members: QuorumMembers,
+    versions: VersionVector,
+    /// Incremented each time the node loses its disk.
+    incarnation: u32,
+    /// The node's partition. Only nodes in the same partition can communicate.
+    partition: usize,
 }
 
-/// What a peer said and has not arrived yet.
-struct Answer {
+/// A response in flight.
+struct QuorumModelResponse {
     peer: usize,
-    life: u32,
-    told: Told,
-    has: Versions,
+    incarnation: u32,
+    response: FreshResponse,
+    versions: VersionVector,
 }
 
-enum Task {
-    /// Told of each other already; then they compare.
-    Meeting(Answer),
+enum QuorumModelTask {
+    /// An introduction whose member exchange is done and whose catch-up is pending.
+    Introduction(QuorumModelResponse),
     Write {
         version: u32,
-        settling: Settling,
-        answers: Vec<Answer>,
+        quorum: WriteQuorum,
+        answers: Vec<QuorumModelResponse>,
     },
     Read {
         publisher: Option<usize>,
-        before: Versions,
-        inquiry: Box<Inquiry>,
+        before: VersionVector,
+        quorum: Box<ReadQuorum>,
         waiting: Vec<usize>,
-        answers: Vec<Answer>,
+        answers: Vec<QuorumModelResponse>,
     },
 }
 
-struct Run {
-    chance: Chance,
-    /// Nodes of this run at the most: what goes wrong among three may never do so among seven.
-    most: usize,
-    /// Writes, reads and introductions that are under way at once: the more, the later is each message.
-    at_once: usize,
-    /// Who can hear whom changes once in so many beginnings.
-    calm: usize,
+struct QuorumModel {
+    rng: SeededRng,
+    /// Maximum nodes in this run. A bug that shows with three nodes may never show with seven.
+    max_nodes: usize,
+    /// Maximum concurrent writes, reads and introductions. More tasks mean longer message delays.
+    max_tasks: usize,
+    /// Mean number of `begin` steps between partition changes.
+    repartition_period: usize,
     peers: Vec<PeerId>,
-    nodes: Vec<Node>,
-    /// Whose it is, in which life, and what.
-    tasks: Vec<(usize, u32, Task)>,
-    settled: Versions,
+    nodes: Vec<QuorumModelNode>,
+    /// Running tasks, each with its node's index and incarnation.
+    tasks: Vec<(usize, u32, QuorumModelTask)>,
+    committed: VersionVector,
     log: Vec<String>,
-    fresh: usize,
+    fresh_reads: usize,
     writes: usize,
 }
 
-fn merge(into: &mut Versions, from: &Versions) {
+fn merge(into: &mut VersionVector, from: &VersionVector) {
     into.iter_mut().zip(from).for_each(|(one, other)| *one = (*one).max(*other));
 }
 
-impl Run {
+impl QuorumModel {
     fn new(seed: u64) -> Self {
         let id =
             |seed: u8| Keypair::ed25519_from_bytes([seed + 1; 32]).expect("32 bytes are a key").public().to_peer_id();
-        let peers = (0..MOST as u8).map(id).collect();
-        let mut chance = Chance::new(seed);
-        let (most, at_once, calm) = (2 + chance.below(MOST - 1), 2 + chance.below(7), 10 + chance.below(50));
+        let peers = (0..MAX_NODES as u8).map(id).collect();
+        let mut rng = SeededRng::new(seed);
+        let (max_nodes, max_tasks, repartition_period) =
+            (2 + rng.below(MAX_NODES - 1), 2 + rng.below(7), 10 + rng.below(50));
         let mut run = Self {
-            chance,
-            most,
-            at_once,
-            calm,
+            rng,
+            max_nodes,
+            max_tasks,
+            repartition_period,
             peers,
             nodes: Vec::new(),
             tasks: Vec::new(),
-            settled: vec![0; MOST],
+            committed: vec![0; MAX_NODES],
             log: Vec::new(),
-            fresh: 0,
+            fresh_reads: 0,
             writes: 0,
         };
         run.join();
         run
     }
 
-    fn number(&self, peer: &PeerId) -> usize {
+    fn index_of(&self, peer: &PeerId) -> usize {
         self.peers.iter().position(|other| other == peer).expect("there are no others")
     }
 
-    fn members(&self, number: usize, begun: Begun, stores: bool) -> Members {
-        let mut members = Members::new(self.peers[number], stores, begun, []);
-        members.complete(NOW);
+    fn members(&self, number: usize, begun: LogOrigin, stores: bool) -> QuorumMembers {
+        let mut members = QuorumMembers::new(self.peers[number], stores, begun, []);
+        members.mark_if_complete(NOW);
         members
     }
 
     fn join(&mut self) {
         let number = self.nodes.len();
-        let begun = if number == 0 { Begun::Founding } else { Begun::Joining };
-        let stores = number == 0 || self.chance.below(8) > 0;
-        let group = if number == 0 { 0 } else { self.nodes[self.chance.below(number)].group };
-        let node = Node { members: self.members(number, begun, stores), has: vec![0; MOST], life: 0, group };
+        let begun = if number == 0 { LogOrigin::Founding } else { LogOrigin::Joining };
+        let stores = number == 0 || self.rng.below(8) > 0;
+        let partition = if number == 0 { 0 } else { self.nodes[self.rng.below(number)].partition };
+        let node = QuorumModelNode {
+            members: self.members(number, begun, stores),
+            versions: vec![0; MAX_NODES],
+            incarnation: 0,
+            partition,
+        };
         self.nodes.push(node);
         self.log.push(format!("{number} joins, stores: {stores}"));
     }
 
-    fn hear_each_other(&self, a: usize, b: usize) -> bool {
-        a != b && self.nodes[a].group == self.nodes[b].group
+    fn are_connected(&self, a: usize, b: usize) -> bool {
+        a != b && self.nodes[a].partition == self.nodes[b].partition
     }
 
-    /// Those that a node hears, in an order of their own.
-    fn around(&self, number: usize) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|other| self.hear_each_other(number, *other)).collect()
+    /// Returns the nodes that a node can reach.
+    fn reachable_from(&self, number: usize) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|other| self.are_connected(number, *other)).collect()
     }
 
-    /// What a peer answers that was asked.
-    fn ask(&mut self, from: usize, peer: usize) -> Answer {
-        let (stores, told) = (self.nodes[from].members.stores(), self.nodes[from].members.told(NOW, |_| true));
+    /// Delivers a request to `peer` and returns its response.
+    fn query(&mut self, from: usize, peer: usize) -> QuorumModelResponse {
+        let (stores, reported) = (self.nodes[from].members.stores(), self.nodes[from].members.report(NOW, |_| true));
         let (id, node) = (self.peers[from], &mut self.nodes[peer]);
-        node.members.learn(NOW, &told);
+        node.members.merge(NOW, &reported);
         if stores {
-            node.members.saw(NOW, id, false);
+            node.members.record_seen(NOW, id, false);
         }
-        node.members.complete(NOW);
+        node.members.mark_if_complete(NOW);
         let members = &node.members;
-        let told = Told {
+        let reported = FreshResponse {
             complete: members.is_complete(),
-            own: members.has_own(),
+            has_own_history: members.has_own_publications(),
             stores: members.stores(),
-            members: members.told(NOW, |_| true),
-            ..Told::default()
+            members: members.report(NOW, |_| true),
+            ..FreshResponse::default()
         };
-        self.log.push(format!("{peer} answers {from}, complete: {}, counts {}", told.complete, told.members.len()));
-        Answer { peer, life: node.life, told, has: node.has.clone() }
+        self.log.push(format!(
+            "{peer} answers {from}, complete: {}, counts {}",
+            reported.complete,
+            reported.members.len()
+        ));
+        QuorumModelResponse { peer, incarnation: node.incarnation, response: reported, versions: node.versions.clone() }
     }
 
-    /// Takes in what a peer said.
-    fn hear(&mut self, number: usize, answer: &Answer) {
+    /// Merges the members in a peer's response.
+    fn receive(&mut self, number: usize, answer: &QuorumModelResponse) {
         let (peer, members) = (self.peers[answer.peer], &mut self.nodes[number].members);
-        members.learn(NOW, &answer.told.members);
-        if answer.told.stores {
-            members.saw(NOW, peer, answer.told.complete);
+        members.merge(NOW, &answer.response.members);
+        if answer.response.stores {
+            members.record_seen(NOW, peer, answer.response.complete);
         }
-        members.complete(NOW);
+        members.mark_if_complete(NOW);
     }
 
-    /// Fewer lost their disk and are not complete than there are witnesses of anything, and each settled write is at
-    /// another that can answer for it: what is assumed of disks.
-    fn may_lose(&self, number: usize) -> bool {
+    /// Returns whether losing this node's disk respects the assumptions: fewer than a write quorum are recovering, and
+    /// another complete member has every committed write.
+    fn may_lose_disk(&self, number: usize) -> bool {
         let others = || self.nodes.iter().enumerate().filter(|(other, _)| *other != number).map(|(_, node)| node);
-        let lost = others().filter(|node| node.life > 0 && !node.members.is_complete()).count();
+        let lost = others().filter(|node| node.incarnation > 0 && !node.members.is_complete()).count();
         let storing = self.nodes.iter().filter(|node| node.members.stores()).count();
-        let answers = |node: &&Node| node.members.stores() && node.members.is_complete();
-        let elsewhere = |(publisher, version)| others().filter(answers).any(|node| node.has[publisher] >= version);
-        lost + 1 < witnesses(storing) && self.settled.iter().copied().enumerate().all(elsewhere)
+        let answers = |node: &&QuorumModelNode| node.members.stores() && node.members.is_complete();
+        let elsewhere = |(publisher, version)| others().filter(answers).any(|node| node.versions[publisher] >= version);
+        lost + 1 < write_quorum(storing) && self.committed.iter().copied().enumerate().all(elsewhere)
     }
 
     fn begin(&mut self) {
         let count = self.nodes.len();
-        let number = self.chance.below(count);
-        let life = self.nodes[number].life;
-        if self.chance.below(self.calm) == 0 {
-            let groups = 1 + self.chance.below(3);
+        let number = self.rng.below(count);
+        let incarnation = self.nodes[number].incarnation;
+        if self.rng.below(self.repartition_period) == 0 {
+            let groups = 1 + self.rng.below(3);
             for node in 0..count {
-                self.nodes[node].group = self.chance.below(groups);
+                self.nodes[node].partition = self.rng.below(groups);
             }
-            let groups: Vec<usize> = self.nodes.iter().map(|node| node.group).collect();
-            self.log.push(format!("who hears whom: {groups:?}"));
+            let groups: Vec<usize> = self.nodes.iter().map(|node| node.partition).collect();
+            self.log.push(format!("partitions: {groups:?}"));
             return;
         }
-        match self.chance.below(40) {
-            0..3 if count < self.most => self.join(),
-            3..5 if self.may_lose(number) => {
+        match self.rng.below(40) {
+            0..3 if count < self.max_nodes => self.join(),
+            3..5 if self.may_lose_disk(number) => {
                 let stores = self.nodes[number].members.stores();
-                let members = self.members(number, Begun::Lost, stores);
+                let members = self.members(number, LogOrigin::Lost, stores);
                 let node = &mut self.nodes[number];
-                (node.members, node.has, node.life) = (members, vec![0; MOST], life + 1);
+                (node.members, node.versions, node.incarnation) = (members, vec![0; MAX_NODES], incarnation + 1);
                 self.log.push(format!("{number} loses its disk"));
             }
             5 if self.nodes.iter().all(|node| !node.members.is_complete()) => {
                 let members = &mut self.nodes[number].members;
-                members.waited();
-                members.complete(NOW);
+                members.end_founding_delay();
+                members.mark_if_complete(NOW);
             }
-            _ if self.tasks.len() >= self.at_once => {}
-            6..12 if self.nodes[number].members.has_own() => {
+            _ if self.tasks.len() >= self.max_tasks => {}
+            6..12 if self.nodes[number].members.has_own_publications() => {
                 let node = &mut self.nodes[number];
-                node.has[number] += 1;
-                let (version, settling) = (node.has[number], Settling::begin(&node.members));
+                node.versions[number] += 1;
+                let (version, settling) = (node.versions[number], WriteQuorum::begin(&node.members));
                 self.log.push(format!("{number} writes {version}"));
-                self.tasks.push((number, life, Task::Write { version, settling, answers: Vec::new() }));
+                self.tasks.push((
+                    number,
+                    incarnation,
+                    QuorumModelTask::Write { version, quorum: settling, answers: Vec::new() },
+                ));
             }
             12..22 => {
-                let publisher = (self.chance.below(3) > 0).then(|| self.chance.below(count));
-                let connected: Vec<PeerId> = self.around(number).into_iter().map(|peer| self.peers[peer]).collect();
+                let publisher = (self.rng.below(3) > 0).then(|| self.rng.below(count));
+                let connected: Vec<PeerId> =
+                    self.reachable_from(number).into_iter().map(|peer| self.peers[peer]).collect();
                 let id = publisher.map(|publisher| self.peers[publisher]);
-                let inquiry = Box::new(Inquiry::new(id, &self.nodes[number].members, connected));
-                let before = self.settled.clone();
+                let quorum = Box::new(ReadQuorum::new(id, &self.nodes[number].members, connected));
+                let before = self.committed.clone();
                 self.log.push(format!("{number} reads {publisher:?}, to see {before:?}"));
                 let (waiting, answers) = (Vec::new(), Vec::new());
-                self.tasks.push((number, life, Task::Read { publisher, before, inquiry, waiting, answers }));
+                self.tasks.push((
+                    number,
+                    incarnation,
+                    QuorumModelTask::Read { publisher, before, quorum, waiting, answers },
+                ));
             }
             _ => {
-                let around = self.around(number);
-                if around.is_empty() {
+                let reachable = self.reachable_from(number);
+                if reachable.is_empty() {
                     return;
                 }
-                let peer = around[self.chance.below(around.len())];
+                let peer = reachable[self.rng.below(reachable.len())];
                 let met = self.nodes[number].members.get(&self.peers[peer]);
                 if met.is_none_or(|row| row.introduced != Some(true)) {
-                    let answer = self.ask(number, peer);
-                    self.hear(number, &answer);
-                    if answer.told.stores {
-                        self.tasks.push((number, life, Task::Meeting(answer)));
+                    let answer = self.query(number, peer);
+                    self.receive(number, &answer);
+                    if answer.response.stores {
+                        self.tasks.push((number, incarnation, QuorumModelTask::Introduction(answer)));
                     }
                 }
             }
         }
     }
 
-    /// One message of one task arrives, or is lost.
+    /// Delivers or drops one message of a random task.
     fn advance(&mut self) -> Result<(), String> {
-        let at = self.chance.below(self.tasks.len());
-        let (number, life, task) = self.tasks.swap_remove(at);
-        if self.nodes[number].life != life {
+        let at = self.rng.below(self.tasks.len());
+        let (number, incarnation, task) = self.tasks.swap_remove(at);
+        if self.nodes[number].incarnation != incarnation {
             return Ok(());
         }
-        let around = self.around(number);
+        let reachable = self.reachable_from(number);
         match task {
-            Task::Meeting(answer) => {
+            QuorumModelTask::Introduction(answer) => {
                 let peer = answer.peer;
-                if self.hear_each_other(number, peer) && self.nodes[peer].life == answer.life {
-                    let theirs = self.nodes[peer].has.clone();
-                    merge(&mut self.nodes[number].has, &theirs);
-                    let own = self.nodes[number].has.clone();
-                    merge(&mut self.nodes[peer].has, &own);
+                if self.are_connected(number, peer) && self.nodes[peer].incarnation == answer.incarnation {
+                    let theirs = self.nodes[peer].versions.clone();
+                    merge(&mut self.nodes[number].versions, &theirs);
+                    let own = self.nodes[number].versions.clone();
+                    merge(&mut self.nodes[peer].versions, &own);
                     let members = &mut self.nodes[number].members;
-                    members.introduced(self.peers[peer], answer.told.complete);
-                    members.complete(NOW);
+                    members.record_introduction(self.peers[peer], answer.response.complete);
+                    members.mark_if_complete(NOW);
                     self.log.push(format!("{number} compares with {peer}, complete: {}", members.is_complete()));
                 }
             }
-            Task::Write { version, mut settling, mut answers } => {
-                let late = !answers.is_empty() && self.chance.below(2) == 0;
+            QuorumModelTask::Write { version, quorum: mut settling, mut answers } => {
+                let late = !answers.is_empty() && self.rng.below(2) == 0;
                 if late {
-                    let answer = answers.swap_remove(self.chance.below(answers.len()));
-                    if self.hear_each_other(number, answer.peer) {
-                        self.hear(number, &answer);
-                        settling.acknowledged(self.peers[answer.peer], answer.told.complete);
+                    let answer = answers.swap_remove(self.rng.below(answers.len()));
+                    if self.are_connected(number, answer.peer) {
+                        self.receive(number, &answer);
+                        settling.on_ack(self.peers[answer.peer], answer.response.complete);
                     }
-                } else if !around.is_empty() {
-                    let peer = around[self.chance.below(around.len())];
+                } else if !reachable.is_empty() {
+                    let peer = reachable[self.rng.below(reachable.len())];
                     if self.nodes[peer].members.stores() {
-                        self.nodes[peer].has[number] = self.nodes[peer].has[number].max(version);
-                        let answer = self.ask(number, peer);
+                        self.nodes[peer].versions[number] = self.nodes[peer].versions[number].max(version);
+                        let answer = self.query(number, peer);
                         answers.push(answer);
                     }
                 }
                 if settling.missing(&self.nodes[number].members) == 0 {
-                    self.settled[number] = self.settled[number].max(version);
-                    self.log.push(format!("{number} settled {version}"));
+                    self.committed[number] = self.committed[number].max(version);
+                    self.log.push(format!("{number} committed {version}"));
                     self.writes += 1;
-                } else if self.chance.below(12) > 0 {
-                    self.tasks.push((number, life, Task::Write { version, settling, answers }));
+                } else if self.rng.below(12) > 0 {
+                    self.tasks.push((
+                        number,
+                        incarnation,
+                        QuorumModelTask::Write { version, quorum: settling, answers },
+                    ));
                 }
             }
-            Task::Read { publisher, before, mut inquiry, mut waiting, mut answers } => {
-                let asked = inquiry.ask();
-                waiting.extend(asked.iter().map(|peer| self.number(peer)));
-                match inquiry.verdict(&self.nodes[number].members) {
-                    Verdict::Open => {}
-                    Verdict::Short { .. } => return Ok(()),
-                    Verdict::Fresh => {
-                        let has = &self.nodes[number].has;
-                        self.log.push(format!("{number} has read {publisher:?}: {has:?}"));
-                        self.fresh += 1;
-                        let missed = (0..MOST).filter(|of| publisher.is_none_or(|publisher| publisher == *of));
-                        let missed: Vec<usize> = missed.filter(|of| has[*of] < before[*of]).collect();
+            QuorumModelTask::Read { publisher, before, mut quorum, mut waiting, mut answers } => {
+                let asked = quorum.next_queries();
+                waiting.extend(asked.iter().map(|peer| self.index_of(peer)));
+                match quorum.status(&self.nodes[number].members) {
+                    QuorumStatus::Pending => {}
+                    QuorumStatus::NoQuorum { .. } => return Ok(()),
+                    QuorumStatus::Fresh => {
+                        let versions = &self.nodes[number].versions;
+                        self.log.push(format!("{number} has read {publisher:?}: {versions:?}"));
+                        self.fresh_reads += 1;
+                        let missed = (0..MAX_NODES).filter(|of| publisher.is_none_or(|publisher| publisher == *of));
+                        let missed: Vec<usize> = missed.filter(|of| versions[*of] < before[*of]).collect();
                         return match missed[..] {
                             [] => Ok(()),
-                            _ => Err(format!("node {number} misses what {missed:?} wrote: {before:?}, not {has:?}")),
+                            _ => {
+                                Err(format!("node {number} misses what {missed:?} wrote: {before:?}, not {versions:?}"))
+                            }
                         };
                     }
                 }
-                if !answers.is_empty() && (waiting.is_empty() || self.chance.below(2) == 0) {
-                    let answer = answers.swap_remove(self.chance.below(answers.len()));
+                if !answers.is_empty() && (waiting.is_empty() || self.rng.below(2) == 0) {
+                    let answer = answers.swap_remove(self.rng.below(answers.len()));
                     let peer = self.peers[answer.peer];
-                    if self.hear_each_other(number, answer.peer) {
-                        merge(&mut self.nodes[number].has, &answer.has);
-                        self.hear(number, &answer);
-                        inquiry.told(peer, &answer.told);
+                    if self.are_connected(number, answer.peer) {
+                        merge(&mut self.nodes[number].versions, &answer.versions);
+                        self.receive(number, &answer);
+                        quorum.on_response(peer, &answer.response);
                     } else {
-                        inquiry.failed(peer);
+                        quorum.on_failure(peer);
                     }
                 } else if !waiting.is_empty() {
-                    let peer = waiting.swap_remove(self.chance.below(waiting.len()));
-                    if self.hear_each_other(number, peer) {
-                        let answer = self.ask(number, peer);
+                    let peer = waiting.swap_remove(self.rng.below(waiting.len()));
+                    if self.are_connected(number, peer) {
+                        let answer = self.query(number, peer);
                         answers.push(answer);
                     } else {
-                        inquiry.failed(self.peers[peer]);
+                        quorum.on_failure(self.peers[peer]);
                     }
                 }
-                self.tasks.push((number, life, Task::Read { publisher, before, inquiry, waiting, answers }));
+                self.tasks.push((
+                    number,
+                    incarnation,
+                    QuorumModelTask::Read { publisher, before, quorum, waiting, answers },
+                ));
             }
         }
         Ok(())
@@ -321,7 +351,7 @@ impl Run {
 
     fn run(&mut self) -> Result<(), String> {
         for _ in 0..STEPS {
-            if self.tasks.is_empty() || self.chance.below(3) == 0 {
+            if self.tasks.is_empty() || self.rng.below(3) == 0 {
                 self.begin();
             } else {
                 self.advance()?;
@@ -332,17 +362,17 @@ impl Run {
 }
 
 #[test]
-fn a_fresh_read_sees_what_was_settled_before_it_began_however_late_each_message_is() {
+fn fresh_read_sees_committed_writes_under_any_delay() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = number("P2P_TEST_SEED").unwrap_or(1);
     let runs = number("P2P_TEST_RUNS").unwrap_or(if number("P2P_TEST_SEED").is_some() { 1 } else { 3000 });
     let (mut fresh, mut writes) = (0, 0);
     for seed in first..first + runs {
-        let mut run = Run::new(seed);
+        let mut run = QuorumModel::new(seed);
         if let Err(what) = run.run() {
             panic!("seed {seed}: {what}\n  {}", run.log.join("\n  "));
         }
-        (fresh, writes) = (fresh + run.fresh, writes + run.writes);
+        (fresh, writes) = (fresh + run.fresh_reads, writes + run.writes);
     }
-    assert!(runs < 1000 || (fresh > 10_000 && writes > 5000), "too little was seen: {fresh} reads, {writes} writes");
+    assert!(runs < 1000 || (fresh > 10_000 && writes > 5000), "too little coverage: {fresh} reads, {writes} writes");
 }

@@ -1,7 +1,6 @@
-//! Who is greeted when: each peer on each of its connections, again after a failure, and anew now and then because its
-//! free space changes.
+//! Schedules greetings: once per connection, again after a failure, and periodically to refresh free space.
 //!
-//! Both ends of a session hear a greeting, so one session of a pair is enough: the one with the smaller peer id opens it.
+//! Both ends of a session receive a greeting, so a pair needs only one session. The peer with the smaller id opens it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -10,161 +9,161 @@ use std::{
 
 use libp2p_identity::PeerId;
 
-use crate::machine::StateMachine;
+use crate::state_machine::StateMachine;
 
-/// Peers greeted at once: a handshake each, on a link that may be slow (a guess).
-pub const GREETINGS: usize = 16;
-/// A peer that could not be greeted is tried again after this, doubled each time up to [`RETRY_MOST`].
-const RETRY: Duration = Duration::from_millis(500);
-const RETRY_MOST: Duration = Duration::from_secs(60);
-/// A peer's free space changes, and hardly anything hangs on it: whoever is full says so when it is asked to keep something.
-/// It is asked again after so long (a guess), which costs some 600 bytes in all.
-const REFRESH: Duration = Duration::from_secs(60 * 60);
-/// Of a pair, the one with the greater peer id leaves the first word to the other for this long.
-pub(super) const COURTESY: Duration = Duration::from_millis(1500);
+/// Maximum number of concurrent greetings (a guess). Each is a handshake on a possibly slow link.
+pub const MAX_CONCURRENT_GREETINGS: usize = 16;
+/// Base backoff after a failed greeting, doubled per failure up to [`MAX_BACKOFF`].
+const BASE_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// Interval between greetings that refresh a peer's free space (a guess), at about 600 bytes each. A stale value does
+/// little harm, because a full peer refuses new chunks.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// How long the peer with the greater id waits for the other to greet first.
+pub(super) const TIE_BREAK_DELAY: Duration = Duration::from_millis(1500);
 
-/// What happened outside.
+/// An event for the greeter.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Input {
-    /// Who is connected and can be greeted, and which of its connections that is; all of them.
+pub enum GreeterInput {
+    /// The full set of connected peers that can be greeted.
     Peers {
-        /// The peers, each with a number that changes when it connects anew.
+        /// The peers, each with an epoch that changes on reconnect.
         connected: Vec<(PeerId, u64)>,
-        /// The first round of discovery is over.
+        /// Whether the first discovery round has finished.
         discovered: bool,
     },
-    /// A peer said what it is.
+    /// A peer responded to a greeting.
     Greeted {
         /// The peer.
         peer: PeerId,
-        /// The connection of the [`Greet`] that this answers.
+        /// Connection epoch of the corresponding [`GreetRequest`].
         epoch: u64,
     },
-    /// A peer said what it is by itself.
-    Heard {
+    /// A peer sent an unsolicited greeting.
+    Received {
         /// The peer.
         peer: PeerId,
-        /// The connection that it said it on.
+        /// Epoch of the connection on which the greeting arrived.
         epoch: u64,
     },
     /// A peer could not be greeted.
     Failed {
         /// The peer.
         peer: PeerId,
-        /// As of [`Input::Greeted`].
+        /// Connection epoch, as in [`GreeterInput::Greeted`].
         epoch: u64,
     },
 }
 
-/// What is to be done: greet a peer.
+/// Instructs the driver to greet a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Greet {
-    /// The peer.
+pub struct GreetRequest {
+    /// The peer to greet.
     pub peer: PeerId,
-    /// Its connection.
+    /// Epoch of the peer's connection.
     pub epoch: u64,
-    /// It was greeted on this connection before: what it said then does not do.
-    pub anew: bool,
+    /// Whether the peer was already greeted on this connection, so the cached greeting must not be reused.
+    pub refresh: bool,
 }
 
-/// A peer that is connected.
+/// Greeting state of a connected peer.
 #[derive(Debug)]
-struct Standing {
+struct GreetingState {
     epoch: u64,
-    /// Whether it was greeted on this connection.
+    /// Whether the peer was greeted on this connection.
     greeted: bool,
     failures: u32,
-    /// When it is to be greeted (again).
+    /// Time of the next greeting.
     due: Instant,
 }
 
-/// The machine. Its size follows the peers that are connected.
+/// State machine that schedules greetings. Its memory is proportional to the connected peers.
 #[derive(Debug)]
 pub struct Greeter {
     local: PeerId,
-    peers: BTreeMap<PeerId, Standing>,
-    running: BTreeSet<PeerId>,
-    outputs: VecDeque<Greet>,
+    peers: BTreeMap<PeerId, GreetingState>,
+    in_flight: BTreeSet<PeerId>,
+    outputs: VecDeque<GreetRequest>,
     discovered: bool,
     settled: bool,
 }
 
 impl Greeter {
-    /// Nobody is connected yet.
+    /// Creates a greeter without connected peers.
     pub fn new(local: PeerId) -> Self {
-        let (peers, running, outputs) = (BTreeMap::new(), BTreeSet::new(), VecDeque::new());
-        Self { local, peers, running, outputs, discovered: false, settled: false }
+        let (peers, in_flight, outputs) = (BTreeMap::new(), BTreeSet::new(), VecDeque::new());
+        Self { local, peers, in_flight, outputs, discovered: false, settled: false }
     }
 
-    /// Whether the first round of discovery is over, and everybody that it found was greeted, or could not be.
+    /// Returns whether the first discovery round has finished and a greeting was attempted with every peer it found.
     pub fn is_settled(&self) -> bool {
         self.settled
     }
 
-    /// How many are connected, and how many of these were greeted.
+    /// Returns the numbers of connected peers and of greeted peers.
     pub fn counts(&self) -> (usize, usize) {
-        (self.peers.len(), self.peers.values().filter(|standing| standing.greeted).count())
+        (self.peers.len(), self.peers.values().filter(|state| state.greeted).count())
     }
 
     fn advance(&mut self, now: Instant) {
-        // Strangers first: everybody else was counted before.
+        // Ungreeted peers sort first, because the others are already counted.
         let mut due: Vec<_> = self
             .peers
             .iter()
-            .filter(|(peer, standing)| standing.due <= now && !self.running.contains(peer))
-            .map(|(peer, standing)| (standing.greeted, standing.due, *peer))
+            .filter(|(peer, state)| state.due <= now && !self.in_flight.contains(peer))
+            .map(|(peer, state)| (state.greeted, state.due, *peer))
             .collect();
         due.sort_unstable();
-        let room = GREETINGS.saturating_sub(self.running.len());
-        for (anew, _, peer) in due.into_iter().take(room) {
-            if let Some(standing) = self.peers.get(&peer) {
-                self.running.insert(peer);
-                self.outputs.push_back(Greet { peer, epoch: standing.epoch, anew });
+        let available = MAX_CONCURRENT_GREETINGS.saturating_sub(self.in_flight.len());
+        for (refresh, _, peer) in due.into_iter().take(available) {
+            if let Some(state) = self.peers.get(&peer) {
+                self.in_flight.insert(peer);
+                self.outputs.push_back(GreetRequest { peer, epoch: state.epoch, refresh });
             }
         }
-        let tried = |standing: &Standing| standing.greeted || standing.failures > 0;
+        let tried = |state: &GreetingState| state.greeted || state.failures > 0;
         self.settled |= self.discovered && self.peers.values().all(tried);
     }
 
-    /// What came of a greeting, or came without one.
-    fn answered(&mut self, now: Instant, peer: PeerId, epoch: u64, greeted: bool) {
-        // Of an older connection: the new one is greeted yet.
-        let Some(standing) = self.peers.get_mut(&peer).filter(|standing| standing.epoch == epoch) else { return };
+    /// Records a received or failed greeting and schedules the next.
+    fn on_result(&mut self, now: Instant, peer: PeerId, epoch: u64, greeted: bool) {
+        // A result from an older connection is ignored; the new connection still needs a greeting.
+        let Some(state) = self.peers.get_mut(&peer).filter(|state| state.epoch == epoch) else { return };
         if greeted {
-            standing.greeted = true;
-            standing.failures = 0;
-            standing.due = now + REFRESH;
+            state.greeted = true;
+            state.failures = 0;
+            state.due = now + REFRESH_INTERVAL;
         } else {
-            standing.failures = standing.failures.saturating_add(1);
-            standing.due = now + RETRY.saturating_mul(1 << standing.failures.min(10)).min(RETRY_MOST);
+            state.failures = state.failures.saturating_add(1);
+            state.due = now + BASE_BACKOFF.saturating_mul(1 << state.failures.min(10)).min(MAX_BACKOFF);
         }
     }
 }
 
 impl StateMachine for Greeter {
-    type Input = Input;
-    type Output = Greet;
+    type Input = GreeterInput;
+    type Output = GreetRequest;
 
-    fn handle(&mut self, now: Instant, input: Input) {
+    fn handle(&mut self, now: Instant, input: GreeterInput) {
         match input {
-            Input::Peers { connected, discovered } => {
+            GreeterInput::Peers { connected, discovered } => {
                 self.discovered |= discovered;
                 let mut before = std::mem::take(&mut self.peers);
                 for (peer, epoch) in connected {
-                    let known = before.remove(&peer).filter(|standing| standing.epoch == epoch);
-                    let due = now + if self.local < peer { Duration::ZERO } else { COURTESY };
-                    let standing = known.unwrap_or(Standing { epoch, greeted: false, failures: 0, due });
-                    self.peers.insert(peer, standing);
+                    let known = before.remove(&peer).filter(|state| state.epoch == epoch);
+                    let due = now + if self.local < peer { Duration::ZERO } else { TIE_BREAK_DELAY };
+                    let state = known.unwrap_or(GreetingState { epoch, greeted: false, failures: 0, due });
+                    self.peers.insert(peer, state);
                 }
             }
-            Input::Heard { peer, epoch } => self.answered(now, peer, epoch, true),
-            Input::Greeted { peer, epoch } => {
-                self.running.remove(&peer);
-                self.answered(now, peer, epoch, true);
+            GreeterInput::Received { peer, epoch } => self.on_result(now, peer, epoch, true),
+            GreeterInput::Greeted { peer, epoch } => {
+                self.in_flight.remove(&peer);
+                self.on_result(now, peer, epoch, true);
             }
-            Input::Failed { peer, epoch } => {
-                self.running.remove(&peer);
-                self.answered(now, peer, epoch, false);
+            GreeterInput::Failed { peer, epoch } => {
+                self.in_flight.remove(&peer);
+                self.on_result(now, peer, epoch, false);
             }
         }
         self.advance(now);
@@ -175,15 +174,15 @@ impl StateMachine for Greeter {
     }
 
     fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        // With all places taken, the end of one greeting is what is waited for.
-        if self.running.len() >= GREETINGS {
+        // At the concurrency limit, only a finished greeting allows progress.
+        if self.in_flight.len() >= MAX_CONCURRENT_GREETINGS {
             return None;
         }
-        let waiting = self.peers.iter().filter(|(peer, _)| !self.running.contains(peer));
-        waiting.map(|(_, standing)| (standing.due, "greeting")).min()
+        let waiting = self.peers.iter().filter(|(peer, _)| !self.in_flight.contains(peer));
+        waiting.map(|(_, state)| (state.due, "greeting")).min()
     }
 
-    fn poll_output(&mut self) -> Option<Greet> {
+    fn poll_output(&mut self) -> Option<GreetRequest> {
         self.outputs.pop_front()
     }
 }

@@ -1,26 +1,26 @@
-//! One line of a manifest: a chunk's codec, multihash and length, in 40 bytes (`SPEC.md`, "Manifests").
+//! A manifest entry: a chunk's codec, multihash and length, in 40 bytes (`SPEC.md`, "Manifests").
 
 use crate::{Cid, Codec, Key, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
 
-/// Bytes of an entry: codec, multihash, length, one spare.
+/// Size of an encoded entry: codec, multihash, length and a reserved byte.
 pub const ENTRY_BYTES: usize = 1 + MULTIHASH_BYTES + 4 + 1;
 
-/// A chunk that a manifest lists.
+/// A chunk's CID and length.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Entry {
+pub struct ChunkRef {
     /// The chunk's address.
     pub cid: Cid,
-    /// Its bytes, at most [`MAX_CHUNK_BYTES`].
+    /// Length in bytes, at most [`MAX_CHUNK_BYTES`].
     pub length: u32,
 }
 
-impl Entry {
-    /// Where the chunk stands in the keyspace, and so in the manifest.
+impl ChunkRef {
+    /// Returns the chunk's key, which determines its order in a manifest.
     pub fn key(&self) -> Key {
         Key::from(&self.cid.hash)
     }
 
-    /// The binary form; the spare byte is zero.
+    /// Encodes a manifest entry. The reserved byte is zero.
     pub fn to_bytes(&self) -> [u8; ENTRY_BYTES] {
         let mut bytes = [0; ENTRY_BYTES];
         bytes[0] = self.cid.codec.code();
@@ -29,8 +29,8 @@ impl Entry {
         bytes
     }
 
-    /// Reads the binary form; `None` where it is malformed: another codec or hash function, a length over the bound, a
-    /// spare byte that is not zero.
+    /// Decodes a manifest entry. Returns `None` for an unsupported codec or hash function, an excessive length, or a
+    /// non-zero reserved byte.
     pub fn from_bytes(bytes: &[u8; ENTRY_BYTES]) -> Option<Self> {
         let codec = Codec::from_code(u64::from(bytes[0]))?;
         let hash = Multihash::from_bytes(&bytes[1..35]).ok()?;

@@ -1,59 +1,59 @@
 //! A leaf of a manifest: up to 128 entries in strictly ascending order of their keys.
 
-use super::{ENTRY_BYTES, Entry, LEAF_ENTRIES, Malformed};
+use super::{ChunkRef, ENTRY_BYTES, LEAF_ENTRIES, MalformedManifest};
 use crate::Key;
 
-/// A leaf that was read: every entry is valid, and their keys ascend strictly.
+/// A decoded leaf: valid entries in strictly ascending key order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Leaf {
-    /// 1 to [`LEAF_ENTRIES`], with their keys.
-    entries: Vec<(Key, Entry)>,
+pub struct ManifestLeaf {
+    /// 1 to [`LEAF_ENTRIES`] entries, with their keys.
+    entries: Vec<(Key, ChunkRef)>,
 }
 
-impl Leaf {
-    /// Reads a leaf's bytes. Total: anything but 1 to [`LEAF_ENTRIES`] valid entries in strictly ascending order is
-    /// malformed, all of it.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+impl ManifestLeaf {
+    /// Decodes a leaf. The whole leaf is malformed unless it has 1 to [`LEAF_ENTRIES`] valid entries in strictly
+    /// ascending order.
+    pub fn decode(bytes: &[u8]) -> Result<Self, MalformedManifest> {
         let (entries, rest) = bytes.as_chunks::<ENTRY_BYTES>();
         if !rest.is_empty() || entries.is_empty() || entries.len() > LEAF_ENTRIES {
-            return Err(Malformed("a leaf has 1 to 128 entries of 40 bytes"));
+            return Err(MalformedManifest("a leaf must have 1 to 128 entries of 40 bytes"));
         }
-        let mut read: Vec<(Key, Entry)> = Vec::with_capacity(entries.len());
+        let mut read: Vec<(Key, ChunkRef)> = Vec::with_capacity(entries.len());
         for bytes in entries {
-            let entry = Entry::from_bytes(bytes).ok_or(Malformed("an entry is not valid"))?;
+            let entry = ChunkRef::from_bytes(bytes).ok_or(MalformedManifest("an entry is not valid"))?;
             let key = entry.key();
             if read.last().is_some_and(|(before, _)| *before >= key) {
-                return Err(Malformed("the entries of a leaf do not ascend"));
+                return Err(MalformedManifest("the entries of a leaf are out of order"));
             }
             read.push((key, entry));
         }
         Ok(Self { entries: read })
     }
 
-    /// The entries, ascending, with their keys.
-    pub fn entries(&self) -> &[(Key, Entry)] {
+    /// Returns the entries with their keys, ascending.
+    pub fn entries(&self) -> &[(Key, ChunkRef)] {
         &self.entries
     }
 
-    /// The entries, given away.
-    pub fn into_entries(self) -> Vec<(Key, Entry)> {
+    /// Converts the leaf into its entries.
+    pub fn into_entries(self) -> Vec<(Key, ChunkRef)> {
         self.entries
     }
 
-    /// The least key.
+    /// Returns the smallest key.
     pub fn first(&self) -> Key {
         self.entries[0].0
     }
 
-    /// The greatest key.
+    /// Returns the largest key.
     pub fn last(&self) -> Key {
         self.entries[self.entries.len() - 1].0
     }
 
-    /// Whether it may stand between other leaves: all its keys lie above `after` (the last key of a leaf before it, where
-    /// one is known) and below `before` (the first key of a leaf behind it).
-    pub fn check_between(&self, after: Option<&Key>, before: Option<&Key>) -> Result<(), Malformed> {
+    /// Checks that all keys are above `after` (the last key of an earlier leaf) and below `before` (the first key of a
+    /// later leaf).
+    pub fn check_between(&self, after: Option<&Key>, before: Option<&Key>) -> Result<(), MalformedManifest> {
         let fits = after.is_none_or(|after| self.first() > *after) && before.is_none_or(|before| self.last() < *before);
-        if fits { Ok(()) } else { Err(Malformed("a leaf does not lie between its neighbours")) }
+        if fits { Ok(()) } else { Err(MalformedManifest("a leaf does not lie between its neighbours")) }
     }
 }

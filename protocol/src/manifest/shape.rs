@@ -1,101 +1,101 @@
-//! The tree of a manifest: the number of its entries gives every node's place, links, length and sizes.
+//! Layout of a manifest's tree. The entry count determines every node's position, links, length and sizes.
 
 use std::{collections::HashSet, ops::Range};
 
-use super::{ENTRY_BYTES, Entry, Malformed, Manifest};
+use super::{ChunkRef, ENTRY_BYTES, MalformedManifest, ManifestRef};
 use crate::{
     Chunk, Cid, Codec, HashCode, Multihash,
-    dag::{self, Link, Metadata, node_bytes},
+    dag::{self, DagLink, FileMetadata, node_bytes},
 };
 
-/// Entries of a leaf; only the last leaf has fewer. A reader of a part of a manifest reads whole leaves, and above each
-/// leaf a link of about 50 bytes: of a million entries, a thousandth costs 95 KB with leaves of 128 (101 of 256, 134 of
-/// 1,024) and a hundredth 456 KB (460, 491); of 100,000, a thousandth 47 KB (33, 49).
+/// Entries per leaf; only the last leaf has fewer. A range read costs whole leaves plus a link of about 50 bytes per
+/// leaf. Reading a thousandth of a million entries takes 95 KB with 128 per leaf, 101 KB with 256 and 134 KB with
+/// 1,024.
 pub const LEAF_ENTRIES: usize = 128;
-/// Bytes of a full leaf.
+/// Size of a full leaf.
 pub const LEAF_BYTES: usize = LEAF_ENTRIES * ENTRY_BYTES;
-/// The most entries of a manifest: 4 PiB in chunks of 1 MiB. It bounds what can be made of a claim, and keeps every
-/// size far below 2^64.
+/// Maximum number of entries: 4 PiB in chunks of 1 MiB. Bounds the cost of a claimed count and keeps all sizes far
+/// below 2^64.
 pub const MAX_ENTRIES: u64 = 1 << 32;
 
-/// Links of a full inner node, as the standard profile has it.
+/// Links per full inner node, as in the standard profile.
 const NODE_LINKS: u64 = 1024;
 
-/// Where a node stands in the tree.
+/// Position of a node in a manifest's tree.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
-pub struct Place {
-    /// 0 for leaves; the root's is the height of the tree: at most 3.
+pub struct TreePosition {
+    /// Height of the node: 0 for leaves, at most 3 for the root.
     pub level: u8,
-    /// Which one of its level, from 0.
+    /// Zero-based index within the level.
     pub index: u64,
 }
 
-/// A chunk of a manifest, as its parent refers to it.
+/// A link to one of a manifest's own chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Child {
-    /// Where it stands.
-    pub place: Place,
-    /// Its address, and its length as it must be.
-    pub entry: Entry,
+pub struct ManifestLink {
+    /// Position of the chunk in the tree.
+    pub position: TreePosition,
+    /// CID and expected length of the chunk.
+    pub entry: ChunkRef,
 }
 
 /// The tree of a manifest with a given number of entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Shape {
+pub struct ManifestShape {
     entries: u64,
-    /// From the leaves up; the last has the root alone.
-    levels: Vec<Level>,
+    /// Levels from the leaves up. The last holds only the root.
+    levels: Vec<ManifestLevel>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Level {
+struct ManifestLevel {
     nodes: u64,
-    /// Each but the last.
-    full: Below,
-    last: Below,
+    /// Sizes of every node on the level except the last.
+    full: SubtreeSizes,
+    last: SubtreeSizes,
 }
 
-/// A node and what is below it.
+/// Sizes of a node and its subtree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Below {
+struct SubtreeSizes {
     /// Bytes of the node alone.
     length: u32,
     /// Content bytes: 40 for each entry.
     size: u64,
-    /// Bytes of all its chunks.
+    /// Total bytes of the subtree's chunks.
     tsize: u64,
 }
 
-impl Below {
+impl SubtreeSizes {
     fn leaf(entries: u64) -> Self {
         let size = entries * ENTRY_BYTES as u64;
         Self { length: size as u32, size, tsize: size }
     }
 
     fn node(links: &[Self]) -> Self {
-        // Every address has the same length, so that any will do to measure.
+        // All CIDs have the same length, so a dummy CID gives the right node size.
         let cid = Cid { codec: Codec::Raw, hash: Multihash { code: HashCode::Blake3, digest: [0; 32] } };
-        let links: Vec<Link> = links.iter().map(|below| below.link(cid)).collect();
-        let length = node_bytes(&links, Metadata::default()).len();
-        let sum = |of: fn(&Link) -> u64| links.iter().map(of).sum::<u64>();
+        let links: Vec<DagLink> = links.iter().map(|below| below.link(cid)).collect();
+        let length = node_bytes(&links, FileMetadata::default()).len();
+        let sum = |of: fn(&DagLink) -> u64| links.iter().map(of).sum::<u64>();
         Self { length: length as u32, size: sum(|link| link.size), tsize: sum(|link| link.tsize) + length as u64 }
     }
 
-    fn link(self, cid: Cid) -> Link {
-        Link { cid, size: self.size, tsize: self.tsize }
+    fn link(self, cid: Cid) -> DagLink {
+        DagLink { cid, size: self.size, tsize: self.tsize }
     }
 }
 
-impl Shape {
-    /// The tree for `entries` entries, 1 to [`MAX_ENTRIES`].
-    pub fn new(entries: u64) -> Result<Self, Malformed> {
+impl ManifestShape {
+    /// Computes the shape for 1 to [`MAX_ENTRIES`] entries.
+    pub fn new(entries: u64) -> Result<Self, MalformedManifest> {
         if !(1..=MAX_ENTRIES).contains(&entries) {
-            return Err(Malformed("it has no entries, or more than any manifest"));
+            return Err(MalformedManifest("the number of entries is out of range"));
         }
-        let each = LEAF_ENTRIES as u64;
-        let leaves = entries.div_ceil(each);
-        let last = Below::leaf(entries - (leaves - 1) * each);
-        let mut level = Level { nodes: leaves, full: Below::leaf(each), last };
+        let per_leaf = LEAF_ENTRIES as u64;
+        let leaves = entries.div_ceil(per_leaf);
+        let last = SubtreeSizes::leaf(entries - (leaves - 1) * per_leaf);
+        let mut level = ManifestLevel { nodes: leaves, full: SubtreeSizes::leaf(per_leaf), last };
         let mut levels = vec![level];
         while level.nodes > 1 {
             let nodes = level.nodes.div_ceil(NODE_LINKS);
@@ -103,98 +103,100 @@ impl Shape {
             if let Some(last) = links.last_mut() {
                 *last = level.last;
             }
-            let last = Below::node(&links);
-            // With one node on the level there is no full one beside it, and nothing asks for it.
-            let full = if nodes > 1 { Below::node(&vec![level.full; NODE_LINKS as usize]) } else { last };
-            level = Level { nodes, full, last };
+            let last = SubtreeSizes::node(&links);
+            // A level with a single node never uses `full`.
+            let full = if nodes > 1 { SubtreeSizes::node(&vec![level.full; NODE_LINKS as usize]) } else { last };
+            level = ManifestLevel { nodes, full, last };
             levels.push(level);
         }
         Ok(Self { entries, levels })
     }
 
-    /// How many entries there are.
+    /// Returns the number of entries.
     pub fn entries(&self) -> u64 {
         self.entries
     }
 
-    /// How many leaves there are.
+    /// Returns the number of leaves.
     pub fn leaves(&self) -> u64 {
         self.levels[0].nodes
     }
 
-    /// Where the root stands.
-    pub fn root(&self) -> Place {
-        Place { level: (self.levels.len() - 1) as u8, index: 0 }
+    /// Returns the root's position.
+    pub fn root(&self) -> TreePosition {
+        TreePosition { level: (self.levels.len() - 1) as u8, index: 0 }
     }
 
-    /// The root as a child of nobody: `manifest`'s address, if a manifest of this shape can have it.
-    pub fn root_of(&self, manifest: &Manifest) -> Result<Child, Malformed> {
-        let place = self.root();
-        let fits = manifest.entries == self.entries && fits(&manifest.root, place.level);
+    /// Returns a link to the root of `manifest`, if its CID and entry count fit this shape.
+    pub fn root_link(&self, manifest: &ManifestRef) -> Result<ManifestLink, MalformedManifest> {
+        let position = self.root();
+        let fits = manifest.entries == self.entries && is_valid_cid(&manifest.root, position.level);
         if fits {
-            Ok(self.child(place, manifest.root))
+            Ok(self.child(position, manifest.root))
         } else {
-            Err(Malformed("the root's address is of another kind"))
+            Err(MalformedManifest("the root has the wrong codec, hash function or entry count"))
         }
     }
 
-    /// The leaves under the node at `place`, by number. Places outside of the tree have none.
-    pub fn leaves_under(&self, place: Place) -> Range<u64> {
-        let width = NODE_LINKS.saturating_pow(u32::from(place.level));
-        let first = place.index.saturating_mul(width).min(self.leaves());
+    /// Returns the indices of the leaves under `position`. Empty for positions outside the tree.
+    pub fn leaves_under(&self, position: TreePosition) -> Range<u64> {
+        let width = NODE_LINKS.saturating_pow(u32::from(position.level));
+        let first = position.index.saturating_mul(width).min(self.leaves());
         first..first.saturating_add(width).min(self.leaves())
     }
 
-    /// What the node at `place` has for children, if `chunk` is it.
+    /// Validates `chunk` as the inner node at `position` and returns its children.
     ///
-    /// The bytes of a node follow from its place and its children's addresses, and must be exactly those: so there is one
-    /// root for one set of entries, no node is longer than it must be, and no child stands in it twice.
+    /// The position and the children's CIDs determine a node's exact bytes. A set of entries therefore has a single
+    /// root, and no node has padding or duplicate children. Work is proportional to the expected node size.
     ///
     /// # Errors
     ///
-    /// The chunk is anything else, or `place` is a leaf's or outside of the tree. Reads in proportion to the expected node.
-    pub fn children(&self, place: Place, chunk: &Chunk) -> Result<Vec<Child>, Malformed> {
-        let inner = place.level > 0 && usize::from(place.level) < self.levels.len();
-        if !inner || place.index >= self.levels[usize::from(place.level)].nodes {
-            return Err(Malformed("no inner node stands there"));
+    /// The chunk is not that node, or `position` is a leaf or outside the tree.
+    pub fn children(&self, position: TreePosition, chunk: &Chunk) -> Result<Vec<ManifestLink>, MalformedManifest> {
+        let inner = position.level > 0 && usize::from(position.level) < self.levels.len();
+        if !inner || position.index >= self.levels[usize::from(position.level)].nodes {
+            return Err(MalformedManifest("there is no inner node at this position"));
         }
-        // Before anything is read: a longer one costs nothing, and one of fewer links is shorter.
-        if chunk.len() != self.below(place).length as usize {
-            return Err(Malformed("an inner node has another length"));
+        // The length check rejects oversized nodes and nodes with too few links before any parsing.
+        if chunk.len() != self.sizes(position).length as usize {
+            return Err(MalformedManifest("an inner node has the wrong length"));
         }
-        let links = dag::links(chunk).map_err(|_| Malformed("an inner node is not one"))?;
-        let below = place.level - 1;
-        let first = place.index * NODE_LINKS;
+        let links = dag::links(chunk).map_err(|_| MalformedManifest("an inner node is not valid DAG-PB"))?;
+        let below = position.level - 1;
+        let first = position.index * NODE_LINKS;
         let count = (self.levels[usize::from(below)].nodes - first).min(NODE_LINKS);
-        if links.iter().any(|link| !fits(&link.cid, below)) {
-            return Err(Malformed("an inner node has links of another kind"));
+        if links.iter().any(|link| !is_valid_cid(&link.cid, below)) {
+            return Err(MalformedManifest("a link has the wrong codec or hash function"));
         }
-        let places = (first..first + count).map(|index| Place { level: below, index });
-        let children: Vec<Child> = places.zip(&links).map(|(place, link)| self.child(place, link.cid)).collect();
-        let expected: Vec<Link> = children.iter().map(|child| self.below(child.place).link(child.entry.cid)).collect();
-        if node_bytes(&expected, Metadata::default()) != chunk.bytes()[..] {
-            return Err(Malformed("an inner node is written otherwise"));
+        let positions = (first..first + count).map(|index| TreePosition { level: below, index });
+        let children: Vec<ManifestLink> =
+            positions.zip(&links).map(|(position, link)| self.child(position, link.cid)).collect();
+        let expected: Vec<DagLink> =
+            children.iter().map(|child| self.sizes(child.position).link(child.entry.cid)).collect();
+        if node_bytes(&expected, FileMetadata::default()) != chunk.bytes()[..] {
+            return Err(MalformedManifest("an inner node is not encoded canonically"));
         }
         let distinct: HashSet<Cid> = links.iter().map(|link| link.cid).collect();
         if distinct.len() < links.len() {
-            return Err(Malformed("a part stands in an inner node twice"));
+            return Err(MalformedManifest("an inner node has duplicate links"));
         }
         Ok(children)
     }
 
-    fn child(&self, place: Place, cid: Cid) -> Child {
-        Child { place, entry: Entry { cid, length: self.below(place).length } }
+    fn child(&self, position: TreePosition, cid: Cid) -> ManifestLink {
+        ManifestLink { position, entry: ChunkRef { cid, length: self.sizes(position).length } }
     }
 
-    /// `place` is in the tree.
-    fn below(&self, place: Place) -> &Below {
-        let level = &self.levels[usize::from(place.level)];
-        if place.index + 1 < level.nodes { &level.full } else { &level.last }
+    /// Returns the sizes of the node at `position`, which must be in the tree.
+    fn sizes(&self, position: TreePosition) -> &SubtreeSizes {
+        let level = &self.levels[usize::from(position.level)];
+        if position.index + 1 < level.nodes { &level.full } else { &level.last }
     }
 }
 
-/// Whether a manifest's node on this level can have the address: leaves are raw, and all were made with BLAKE3.
-fn fits(cid: &Cid, level: u8) -> bool {
+/// Returns whether `cid` is valid on `level`: raw for leaves, DAG-PB above, always BLAKE3.
+fn is_valid_cid(cid: &Cid, level: u8) -> bool {
     let codec = if level == 0 { Codec::Raw } else { Codec::DagPb };
     cid.codec == codec && cid.hash.code == HashCode::Blake3
 }

@@ -1,27 +1,27 @@
-//! The fingerprint of a set of ids: BLAKE3 of their sum modulo 2^256 and their number, cut to 16 bytes.
+//! The fingerprint of a set of ids: BLAKE3 of their sum modulo 2^256 and their count, truncated to 16 bytes.
 //!
-//! A sum, so that it is kept incrementally: an id is added or taken away in a few instructions, and the sums of
-//! neighbouring ranges add up to the sum of both. XOR would be as cheap and is easily made to collide.
+//! A sum can be updated in a few instructions, and the sums of adjacent ranges add up. XOR would be as cheap, but
+//! collisions would be easy to construct.
 
-use super::Id;
+use super::ItemId;
 
-/// The sum of some ids and their number.
+/// The sum and count of a set of ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Sum {
+pub struct IdSum {
     /// Least significant first.
     limbs: [u64; 4],
     count: u64,
 }
 
-impl Sum {
+impl IdSum {
     /// Adds an id, read as a little-endian number.
-    pub fn add(&mut self, id: &Id) {
+    pub fn add(&mut self, id: &ItemId) {
         self.plus(limbs(id));
         self.count = self.count.wrapping_add(1);
     }
 
-    /// Takes an id away that was added.
-    pub fn subtract(&mut self, id: &Id) {
+    /// Subtracts an id that was added before.
+    pub fn subtract(&mut self, id: &ItemId) {
         let mut borrow = false;
         for (mine, theirs) in self.limbs.iter_mut().zip(limbs(id)) {
             let (difference, first) = mine.overflowing_sub(theirs);
@@ -38,12 +38,12 @@ impl Sum {
         self.count = self.count.wrapping_add(other.count);
     }
 
-    /// How many ids it is of.
+    /// Returns the number of ids.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// The fingerprint: BLAKE3 over the sum (32 bytes) and the number (8), both little-endian, its first 16 bytes.
+    /// Returns the first 16 bytes of BLAKE3 over the sum (32 bytes) and the count (8 bytes), both little-endian.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut input = [0; 40];
         for (bytes, limb) in input.chunks_exact_mut(8).zip(self.limbs.iter().chain([&self.count])) {
@@ -65,7 +65,7 @@ impl Sum {
     }
 }
 
-fn limbs(id: &Id) -> [u64; 4] {
+fn limbs(id: &ItemId) -> [u64; 4] {
     let mut out = [0; 4];
     for (limb, bytes) in out.iter_mut().zip(id.chunks_exact(8)) {
         let mut eight = [0; 8];
@@ -75,6 +75,6 @@ fn limbs(id: &Id) -> [u64; 4] {
     out
 }
 
-/// 16 bytes that are equal for equal sets and, but for a collision, different for different ones.
+/// A 16-byte hash of a set. Different sets have different fingerprints, barring collisions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fingerprint(pub [u8; 16]);

@@ -1,15 +1,15 @@
-//! Sorted ids with a sum kept for each block of them, and with each what the caller likes to find by it.
+//! A sorted map of ids that keeps a sum for each block.
 
-use super::{Bound, Fingerprint, Id, IdRanges, Span, Sum};
+use super::{Fingerprint, IdBound, IdRange, IdRanges, IdSum, ItemId};
 
-/// The most ids of a block: under 8 KiB, as allocators keep what is larger in pages that stay half empty.
-const BLOCK: usize = 248;
-/// Neighbours that together have fewer are joined, so that removals leave no trail of tiny blocks.
-const SPARSE: usize = BLOCK / 2;
-/// By how many places a block grows: little stays empty, and few insertions move it.
+/// Maximum ids per block: under 8 KiB, because allocators put larger blocks in pages that stay half empty.
+const BLOCK_IDS: usize = 248;
+/// Adjacent blocks with fewer ids in total are merged, so that removals leave no tiny blocks.
+const MERGE_THRESHOLD: usize = BLOCK_IDS / 2;
+/// Slots by which a block grows: little space is wasted, and few insertions reallocate.
 const GROWTH: usize = 16;
 
-/// Sorted ids alone.
+/// A sorted set of ids without values.
 pub type IdSet = IdMap<()>;
 
 /// Sorted ids in blocks of at most 248, with the sum of each block and a value for each id.
@@ -18,47 +18,47 @@ pub type IdSet = IdMap<()>;
 /// (about 2 µs at n = 65,536, 30 µs at ten million), memory about 36 bytes an id and 1.1 values.
 #[derive(Clone, Debug)]
 pub struct IdMap<V> {
-    blocks: Vec<Block<V>>,
+    blocks: Vec<IdBlock<V>>,
     len: usize,
 }
 
 #[derive(Clone, Debug)]
-struct Block<V> {
+struct IdBlock<V> {
     /// Ascending; never empty.
-    ids: Vec<Id>,
-    /// Those of the ids, in their order.
+    ids: Vec<ItemId>,
+    /// The value of each id, in the same order.
     values: Vec<V>,
-    sum: Sum,
+    sum: IdSum,
 }
 
-/// Block and place in it; (number of blocks, 0) is behind the last.
-type Position = (usize, usize);
+/// Block index and offset in the block. The end is (number of blocks, 0).
+type IdPosition = (usize, usize);
 
 impl IdSet {
-    /// Adds an id; false if it was there.
-    pub fn insert(&mut self, id: Id) -> bool {
+    /// Adds an id. Returns `false` if it was already present.
+    pub fn insert(&mut self, id: ItemId) -> bool {
         self.put(id, ())
     }
 }
 
 impl<V: Copy> IdMap<V> {
-    /// Adds an id with its value; false, and nothing is changed, if it was there.
-    pub fn put(&mut self, id: Id, value: V) -> bool {
+    /// Adds an id with its value. Returns `false` and changes nothing if it was already present.
+    pub fn put(&mut self, id: ItemId, value: V) -> bool {
         if self.blocks.is_empty() {
-            self.blocks.push(Block::of(Vec::new(), Vec::new()));
+            self.blocks.push(IdBlock::new(Vec::new(), Vec::new()));
         }
-        // The last block takes what is behind all.
+        // An id above all others belongs in the last block.
         let mut at = self.block_of(&id).min(self.blocks.len() - 1);
-        let Err(mut place) = self.blocks[at].ids.binary_search(&id) else { return false };
-        if self.blocks[at].ids.len() >= BLOCK {
+        let Err(mut offset) = self.blocks[at].ids.binary_search(&id) else { return false };
+        if self.blocks[at].ids.len() >= BLOCK_IDS {
             let block = &mut self.blocks[at];
-            let upper = Block::of(block.ids.split_off(BLOCK / 2), block.values.split_off(BLOCK / 2));
+            let upper = IdBlock::new(block.ids.split_off(BLOCK_IDS / 2), block.values.split_off(BLOCK_IDS / 2));
             let lower = (std::mem::take(&mut block.ids), std::mem::take(&mut block.values));
-            // Made anew, with no room that is never used again.
-            *block = Block::of(lower.0[..].to_vec(), lower.1[..].to_vec());
+            // Copying drops the spare capacity.
+            *block = IdBlock::new(lower.0[..].to_vec(), lower.1[..].to_vec());
             self.blocks.insert(at + 1, upper);
-            if place > BLOCK / 2 {
-                (at, place) = (at + 1, place - BLOCK / 2);
+            if offset > BLOCK_IDS / 2 {
+                (at, offset) = (at + 1, offset - BLOCK_IDS / 2);
             }
         }
         let block = &mut self.blocks[at];
@@ -66,25 +66,27 @@ impl<V: Copy> IdMap<V> {
             block.ids.reserve_exact(GROWTH);
             block.values.reserve_exact(GROWTH);
         }
-        block.ids.insert(place, id);
-        block.values.insert(place, value);
+        block.ids.insert(offset, id);
+        block.values.insert(offset, value);
         block.sum.add(&id);
         self.len += 1;
         true
     }
 
-    /// Takes an id out, and gives its value if it was there.
-    pub fn take(&mut self, id: &Id) -> Option<V> {
+    /// Removes an id and returns its value, if present.
+    pub fn take(&mut self, id: &ItemId) -> Option<V> {
         let at = self.block_of(id);
         let block = self.blocks.get_mut(at)?;
-        let place = block.ids.binary_search(id).ok()?;
-        block.ids.remove(place);
-        let value = block.values.remove(place);
+        let offset = block.ids.binary_search(id).ok()?;
+        block.ids.remove(offset);
+        let value = block.values.remove(offset);
         block.sum.subtract(id);
         self.len -= 1;
         if block.ids.is_empty() {
             self.blocks.remove(at);
-        } else if at + 1 < self.blocks.len() && self.blocks[at].ids.len() + self.blocks[at + 1].ids.len() < SPARSE {
+        } else if at + 1 < self.blocks.len()
+            && self.blocks[at].ids.len() + self.blocks[at + 1].ids.len() < MERGE_THRESHOLD
+        {
             let upper = self.blocks.remove(at + 1);
             self.blocks[at].ids.extend(upper.ids);
             self.blocks[at].values.extend(upper.values);
@@ -93,63 +95,63 @@ impl<V: Copy> IdMap<V> {
         Some(value)
     }
 
-    /// Takes an id out; false if it was not there.
-    pub fn remove(&mut self, id: &Id) -> bool {
+    /// Removes an id. Returns `false` if it was absent.
+    pub fn remove(&mut self, id: &ItemId) -> bool {
         self.take(id).is_some()
     }
 
-    /// What an id was put in with.
-    pub fn get(&self, id: &Id) -> Option<V> {
+    /// Returns the value of an id.
+    pub fn get(&self, id: &ItemId) -> Option<V> {
         let block = self.blocks.get(self.block_of(id))?;
-        let place = block.ids.binary_search(id).ok()?;
-        block.values.get(place).copied()
+        let offset = block.ids.binary_search(id).ok()?;
+        block.values.get(offset).copied()
     }
 
-    /// The id of the first value of which `is` is true, by a look at all.
-    pub fn find(&self, is: impl Fn(V) -> bool) -> Option<Id> {
+    /// Returns the id of the first value that matches `predicate`, by linear search.
+    pub fn find(&self, predicate: impl Fn(V) -> bool) -> Option<ItemId> {
         self.blocks.iter().find_map(|block| {
-            let place = block.values.iter().position(|value| is(*value))?;
-            block.ids.get(place).copied()
+            let offset = block.values.iter().position(|value| predicate(*value))?;
+            block.ids.get(offset).copied()
         })
     }
 }
 
 impl<V> IdMap<V> {
-    /// Whether an id is here.
-    pub fn contains(&self, id: &Id) -> bool {
+    /// Returns whether `id` is present.
+    pub fn contains(&self, id: &ItemId) -> bool {
         self.blocks.get(self.block_of(id)).is_some_and(|block| block.ids.binary_search(id).is_ok())
     }
 
-    /// How many ids there are.
+    /// Returns the number of ids.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Returns whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// All ids, ascending.
-    pub fn iter(&self) -> impl Iterator<Item = &Id> {
+    /// Yields all ids in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = &ItemId> {
         self.blocks.iter().flat_map(|block| &block.ids)
     }
 
-    /// The first block whose last id is not below `id`.
-    fn block_of(&self, id: &Id) -> usize {
+    /// Returns the index of the first block whose last id is not below `id`.
+    fn block_of(&self, id: &ItemId) -> usize {
         self.blocks.partition_point(|block| block.ids.last().is_some_and(|last| last < id))
     }
 
-    fn position(&self, bound: &Bound) -> Position {
-        let Bound::At(id) = bound else { return (self.blocks.len(), 0) };
+    fn position(&self, bound: &IdBound) -> IdPosition {
+        let IdBound::At(id) = bound else { return (self.blocks.len(), 0) };
         let at = self.block_of(id);
         (at, self.blocks.get(at).map_or(0, |block| block.ids.partition_point(|other| other < id)))
     }
 
-    /// The parts of blocks between two positions, each with its block where all of it is meant.
-    fn slices(&self, span: &Span) -> impl Iterator<Item = (&[Id], Option<&Sum>)> {
-        let (first, from) = self.position(&span.start);
-        let (last, to) = self.position(&span.end);
+    /// Yields each block's ids within a range, with the block's sum if the whole block is included.
+    fn slices(&self, range: &IdRange) -> impl Iterator<Item = (&[ItemId], Option<&IdSum>)> {
+        let (first, from) = self.position(&range.start);
+        let (last, to) = self.position(&range.end);
         let upto = if to > 0 { last + 1 } else { last };
         self.blocks.get(first..upto.max(first)).unwrap_or_default().iter().enumerate().map(move |(index, block)| {
             let start = if index == 0 { from } else { 0 };
@@ -167,13 +169,13 @@ impl<V> Default for IdMap<V> {
 }
 
 impl<V> IdRanges for IdMap<V> {
-    fn count(&self, span: &Span) -> usize {
-        self.slices(span).map(|(ids, _)| ids.len()).sum()
+    fn count(&self, range: &IdRange) -> usize {
+        self.slices(range).map(|(ids, _)| ids.len()).sum()
     }
 
-    fn fingerprint(&self, span: &Span) -> Fingerprint {
-        let mut sum = Sum::default();
-        for (ids, whole) in self.slices(span) {
+    fn fingerprint(&self, range: &IdRange) -> Fingerprint {
+        let mut sum = IdSum::default();
+        for (ids, whole) in self.slices(range) {
             match whole {
                 Some(block) => sum.join(block),
                 None => ids.iter().for_each(|id| sum.add(id)),
@@ -182,12 +184,12 @@ impl<V> IdRanges for IdMap<V> {
         sum.fingerprint()
     }
 
-    fn ids(&self, span: &Span, limit: usize) -> Vec<Id> {
-        self.slices(span).flat_map(|(ids, _)| ids).take(limit).copied().collect()
+    fn ids(&self, range: &IdRange, limit: usize) -> Vec<ItemId> {
+        self.slices(range).flat_map(|(ids, _)| ids).take(limit).copied().collect()
     }
 
-    fn nth(&self, span: &Span, mut skip: usize) -> Option<Id> {
-        for (ids, _) in self.slices(span) {
+    fn nth(&self, range: &IdRange, mut skip: usize) -> Option<ItemId> {
+        for (ids, _) in self.slices(range) {
             match ids.get(skip) {
                 Some(id) => return Some(*id),
                 None => skip -= ids.len(),
@@ -198,7 +200,7 @@ impl<V> IdRanges for IdMap<V> {
 }
 
 impl<V> PartialEq for IdMap<V> {
-    /// Equal ids; their values, and how they lie in blocks, do not count.
+    /// Compares only the ids, ignoring values and block layout.
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }
@@ -206,20 +208,21 @@ impl<V> PartialEq for IdMap<V> {
 
 impl<V> Eq for IdMap<V> {}
 
-impl FromIterator<Id> for IdSet {
-    fn from_iter<T: IntoIterator<Item = Id>>(ids: T) -> Self {
-        let mut ids: Vec<Id> = ids.into_iter().collect();
+impl FromIterator<ItemId> for IdSet {
+    fn from_iter<T: IntoIterator<Item = ItemId>>(ids: T) -> Self {
+        let mut ids: Vec<ItemId> = ids.into_iter().collect();
         ids.sort_unstable();
         ids.dedup();
-        // Three quarters full, so that the first insertions split nothing.
-        let blocks = ids.chunks(BLOCK / 4 * 3).map(|part| Block::of(part.to_vec(), vec![(); part.len()])).collect();
+        // Blocks start three quarters full, so that the first insertions split nothing.
+        let blocks =
+            ids.chunks(BLOCK_IDS / 4 * 3).map(|part| IdBlock::new(part.to_vec(), vec![(); part.len()])).collect();
         Self { blocks, len: ids.len() }
     }
 }
 
-impl<V> Block<V> {
-    fn of(ids: Vec<Id>, values: Vec<V>) -> Self {
-        let mut sum = Sum::default();
+impl<V> IdBlock<V> {
+    fn new(ids: Vec<ItemId>, values: Vec<V>) -> Self {
+        let mut sum = IdSum::default();
         ids.iter().for_each(|id| sum.add(id));
         Self { ids, values, sum }
     }

@@ -3,181 +3,181 @@
 use std::{cmp::Ordering, collections::VecDeque};
 
 use super::{
-    Bound, Id, IdRanges, ReconcileError, Span,
-    message::{Part, Writer, decode},
+    IdBound, IdRange, IdRanges, ItemId, ReconcileError,
+    message::{RangePayload, ReconcileWriter, decode},
 };
 
-/// Into how many parts a range is cut. More parts are fewer rounds and more bytes for a single difference; 16 is what
-/// Negentropy settled on.
-const PARTS: usize = 16;
-/// A range with so many ids is listed instead of cut: the list costs about as much as two sets of fingerprints.
-const LISTED: usize = 32;
+/// Number of subranges per split. More mean fewer rounds but more bytes per difference; Negentropy also uses 16.
+const FANOUT: usize = 16;
+/// Ranges with at most this many ids are listed instead of split. The list costs about two sets of fingerprints.
+const LIST_THRESHOLD: usize = 32;
 
-/// What one session may take.
+/// Resource limits of one session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReconcileLimits {
     /// The longest message that this side writes, in bytes.
     pub message_bytes: usize,
-    /// The most round trips.
+    /// Maximum number of round trips.
     pub rounds: usize,
-    /// The most ids that are kept as needed (32 bytes each) until they are taken.
+    /// Maximum number of needed ids (32 bytes each) buffered until the caller takes them.
     pub ids: usize,
-    /// The most ranges that are open at once (80 bytes each).
+    /// Maximum number of pending ranges (80 bytes each).
     pub ranges: usize,
-    /// The most ids that one response shows to be this side's alone: a few bytes may say that the other side has none of
-    /// a million. What is behind them is asked again.
-    pub alone: usize,
+    /// Maximum number of local-only ids collected per response, since a few bytes can report that the peer lacks a
+    /// million. The rest of the range is requested again.
+    pub local_only: usize,
 }
 
 impl Default for ReconcileLimits {
-    /// 64 KiB messages; 2,048 round trips, which list four million ids; 262,144 needed ids (8 MiB) that were not taken;
-    /// 65,536 open ranges (5 MiB), some twenty full messages; 16,384 ids that the other side lacks (512 KiB) a response.
+    /// Allows 64 KiB messages, 2,048 round trips (four million listed ids), 262,144 buffered ids (8 MiB), 65,536
+    /// pending ranges (5 MiB, about twenty full messages) and 16,384 local-only ids (512 KiB) per response.
     fn default() -> Self {
-        Self { message_bytes: 64 * 1024, rounds: 2048, ids: 262_144, ranges: 65_536, alone: 16_384 }
+        Self { message_bytes: 64 * 1024, rounds: 2048, ids: 262_144, ranges: 65_536, local_only: 16_384 }
     }
 }
 
-/// What to do next.
+/// The initiator's next step.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum ReconcileStep {
     /// Send this and hand the response to [`Initiator::handle`].
     Send(Vec<u8>),
     /// The difference is known.
     Done,
 }
 
-/// The side that asks and learns. Pure: [`initiate`](Self::initiate), then [`handle`](Self::handle) each response.
+/// The side that learns the difference. Does no I/O: call [`initiate`](Self::initiate), then [`handle`](Self::handle)
+/// for each response.
 #[derive(Clone, Debug)]
 pub struct Initiator {
     limits: ReconcileLimits,
     rounds: usize,
-    /// What is still to be asked, ascending, behind all that is in flight.
-    open: VecDeque<Open>,
-    /// What was asked last, ascending.
-    asked: VecDeque<Span>,
-    need: Vec<Id>,
-    have: Vec<Id>,
+    /// Ranges still to be requested, ascending and above all ranges in flight.
+    pending: VecDeque<PendingRange>,
+    /// Ranges of the last request, ascending.
+    in_flight: VecDeque<IdRange>,
+    need: Vec<ItemId>,
+    have: Vec<ItemId>,
 }
 
 #[derive(Clone, Debug)]
-struct Open {
-    span: Span,
+struct PendingRange {
+    range: IdRange,
     /// The two sides are known to differ here.
     differs: bool,
 }
 
 impl Initiator {
-    /// A session that has not begun.
+    /// Creates a session that has not started.
     pub fn new(limits: ReconcileLimits) -> Self {
-        let whole = Open { span: Bound::START..Bound::End, differs: false };
+        let whole = PendingRange { range: IdBound::START..IdBound::End, differs: false };
         Self {
             limits,
             rounds: 0,
-            open: VecDeque::from([whole]),
-            asked: VecDeque::new(),
+            pending: VecDeque::from([whole]),
+            in_flight: VecDeque::new(),
             need: Vec::new(),
             have: Vec::new(),
         }
     }
 
-    /// The first message.
+    /// Returns the first message.
     pub fn initiate(&mut self, set: &impl IdRanges) -> Vec<u8> {
         self.compose(set)
     }
 
-    /// Takes a response; gives the next message, or the end. After an error the session is over.
-    pub fn handle(&mut self, set: &impl IdRanges, response: &[u8]) -> Result<Step, ReconcileError> {
+    /// Handles a response and returns the next step. An error ends the session.
+    pub fn handle(&mut self, set: &impl IdRanges, response: &[u8]) -> Result<ReconcileStep, ReconcileError> {
         self.rounds += 1;
         if self.rounds > self.limits.rounds {
-            return Err(ReconcileError::TooMuch("rounds"));
+            return Err(ReconcileError::LimitExceeded("rounds"));
         }
         let before = self.have.len();
         let mut differing = Vec::new();
-        let mut from = Bound::START;
+        let mut from = IdBound::START;
         for (to, part) in decode(response)? {
             match part {
-                Part::Skip => {}
-                Part::Fingerprint(theirs) => {
-                    let span = self.within_one(from..to)?;
-                    if set.fingerprint(&span) != theirs {
-                        differing.push(Open { span, differs: true });
+                RangePayload::Skip => {}
+                RangePayload::Fingerprint(theirs) => {
+                    let range = self.check_requested(from..to)?;
+                    if set.fingerprint(&range) != theirs {
+                        differing.push(PendingRange { range, differs: true });
                     }
                 }
-                Part::Ids(theirs) => {
-                    let mut span = self.within_one(from..to)?;
+                RangePayload::Ids(theirs) => {
+                    let mut range = self.check_requested(from..to)?;
                     let mut theirs = &theirs[..];
-                    let room = theirs.len() + self.limits.alone.saturating_sub(self.have.len() - before);
-                    let count = set.count(&span);
-                    if count > room
-                        && let Some(behind) = set.nth(&span, room)
+                    let budget = theirs.len() + self.limits.local_only.saturating_sub(self.have.len() - before);
+                    let count = set.count(&range);
+                    if count > budget
+                        && let Some(cutoff) = set.nth(&range, budget)
                     {
-                        let rest = Bound::At(behind)..span.end;
-                        theirs = &theirs[..theirs.partition_point(|id| *id < behind)];
-                        span.end = rest.start;
-                        // It is asked as a whole: cut each time, it would become ever more ranges.
-                        differing.push(Open { span: rest, differs: false });
+                        let rest = IdBound::At(cutoff)..range.end;
+                        theirs = &theirs[..theirs.partition_point(|id| *id < cutoff)];
+                        range.end = rest.start;
+                        // The rest is requested unsplit, or the number of ranges would keep growing.
+                        differing.push(PendingRange { range: rest, differs: false });
                     }
-                    let mine = set.ids(&span, count.min(room));
+                    let mine = set.ids(&range, count.min(budget));
                     self.compare(&mine, theirs)?;
                 }
             }
             from = to;
         }
         let covered = from;
-        let first = self.asked.front().map_or(Bound::START, |span| span.start);
+        let first = self.in_flight.front().map_or(IdBound::START, |range| range.start);
         if covered <= first {
             return Err(ReconcileError::NoProgress);
         }
-        // What the response did not get to is asked again, behind what it found.
-        for span in self.asked.drain(..).rev() {
-            if covered <= span.start {
-                self.open.push_front(Open { span, differs: false });
-            } else if covered < span.end {
-                // A list that was cut off: they do differ, or it would have been skipped as a whole.
-                self.open.push_front(Open { span: covered..span.end, differs: true });
+        // Ranges that the response did not reach are queued again, after the differing ranges.
+        for range in self.in_flight.drain(..).rev() {
+            if covered <= range.start {
+                self.pending.push_front(PendingRange { range, differs: false });
+            } else if covered < range.end {
+                // A truncated range differs, or the peer would have skipped all of it.
+                self.pending.push_front(PendingRange { range: covered..range.end, differs: true });
             }
         }
-        for open in differing.into_iter().rev() {
-            self.open.push_front(open);
+        for pending in differing.into_iter().rev() {
+            self.pending.push_front(pending);
         }
-        if self.open.len() > self.limits.ranges {
-            return Err(ReconcileError::TooMuch("ranges"));
+        if self.pending.len() > self.limits.ranges {
+            return Err(ReconcileError::LimitExceeded("ranges"));
         }
-        if self.open.is_empty() { Ok(Step::Done) } else { Ok(Step::Send(self.compose(set))) }
+        if self.pending.is_empty() { Ok(ReconcileStep::Done) } else { Ok(ReconcileStep::Send(self.compose(set))) }
     }
 
-    /// What was found since this was called last: ids that this side needs, and those that only it has. Whoever takes them
-    /// after each step holds no more than a response lists.
-    pub fn take_found(&mut self) -> (Vec<Id>, Vec<Id>) {
+    /// Returns the needed ids and the local-only ids found since the last call. Calling it after each step limits
+    /// memory to one response.
+    pub fn take_found(&mut self) -> (Vec<ItemId>, Vec<ItemId>) {
         (std::mem::take(&mut self.need), std::mem::take(&mut self.have))
     }
 
-    /// Ids that the other side has and this one has not, ascending in every list that came.
-    pub fn need(&self) -> &[Id] {
+    /// Returns the ids that only the peer has, ascending within each received list.
+    pub fn need(&self) -> &[ItemId] {
         &self.need
     }
 
-    /// Ids that this side has and the other has not.
-    pub fn have(&self) -> &[Id] {
+    /// Returns the ids that only this side has.
+    pub fn have(&self) -> &[ItemId] {
         &self.have
     }
 
-    /// Round trips so far.
+    /// Returns the number of round trips so far.
     pub fn rounds(&self) -> usize {
         self.rounds
     }
 
-    /// The range, if it lies within one that was asked.
-    fn within_one(&self, span: Span) -> Result<Span, ReconcileError> {
-        let after = self.asked.partition_point(|asked| asked.start <= span.start);
-        let asked = after.checked_sub(1).and_then(|index| self.asked.get(index));
+    /// Returns the range if it lies within one requested range, and an error otherwise.
+    fn check_requested(&self, range: IdRange) -> Result<IdRange, ReconcileError> {
+        let after = self.in_flight.partition_point(|asked| asked.start <= range.start);
+        let asked = after.checked_sub(1).and_then(|index| self.in_flight.get(index));
         match asked {
-            Some(asked) if span.end <= asked.end => Ok(span),
-            _ => Err(ReconcileError::Unasked),
+            Some(asked) if range.end <= asked.end => Ok(range),
+            _ => Err(ReconcileError::Unrequested),
         }
     }
 
-    fn compare(&mut self, mine: &[Id], theirs: &[Id]) -> Result<(), ReconcileError> {
+    fn compare(&mut self, mine: &[ItemId], theirs: &[ItemId]) -> Result<(), ReconcileError> {
         let (mut mine, mut theirs) = (mine.iter().peekable(), theirs.iter().peekable());
         loop {
             let order = match (mine.peek(), theirs.peek()) {
@@ -198,40 +198,40 @@ impl Initiator {
             self.have.extend(left);
             self.need.extend(right);
             if self.need.len() > self.limits.ids {
-                return Err(ReconcileError::TooMuch("ids"));
+                return Err(ReconcileError::LimitExceeded("ids"));
             }
         }
     }
 
-    /// Asks for as much of what is open as fits.
+    /// Builds a request for as many pending ranges as fit.
     fn compose(&mut self, set: &impl IdRanges) -> Vec<u8> {
-        let mut writer = Writer::new(self.limits.message_bytes);
-        while let Some(open) = self.open.pop_front() {
-            writer.skip(open.span.start);
-            let count = set.count(&open.span);
-            if count == 0 || (open.differs && count <= LISTED) {
+        let mut writer = ReconcileWriter::new(self.limits.message_bytes);
+        while let Some(pending) = self.pending.pop_front() {
+            writer.skip(pending.range.start);
+            let count = set.count(&pending.range);
+            if count == 0 || (pending.differs && count <= LIST_THRESHOLD) {
                 if writer.ids_that_fit().is_none_or(|fit| fit < count) {
-                    self.open.push_front(open);
+                    self.pending.push_front(pending);
                     break;
                 }
-                writer.ids(open.span.end, &set.ids(&open.span, count));
-                self.asked.push_back(open.span);
-            } else if open.differs {
-                for part in cut(set, &open.span, count) {
+                writer.ids(pending.range.end, &set.ids(&pending.range, count));
+                self.in_flight.push_back(pending.range);
+            } else if pending.differs {
+                for part in split(set, &pending.range, count) {
                     if writer.fingerprint(part.end, set.fingerprint(&part)) {
-                        self.asked.push_back(part);
+                        self.in_flight.push_back(part);
                     } else {
                         break;
                     }
                 }
-                if writer.at() < open.span.end {
-                    self.open.push_front(Open { span: writer.at()..open.span.end, differs: true });
+                if writer.at() < pending.range.end {
+                    self.pending.push_front(PendingRange { range: writer.at()..pending.range.end, differs: true });
                     break;
                 }
-            } else if writer.fingerprint(open.span.end, set.fingerprint(&open.span)) {
-                self.asked.push_back(open.span);
+            } else if writer.fingerprint(pending.range.end, set.fingerprint(&pending.range)) {
+                self.in_flight.push_back(pending.range);
             } else {
-                self.open.push_front(open);
+                self.pending.push_front(pending);
                 break;
             }
         }
@@ -239,44 +239,44 @@ impl Initiator {
     }
 }
 
-/// Answers an [`Initiator`]'s message in at most `limit` bytes; keeps nothing. Costs a few range queries for each part
-/// asked and each part answered, both of which the messages' lengths bound.
+/// Answers an [`Initiator`]'s message in at most `limit` bytes, without keeping state. Costs a few range queries per
+/// requested and answered range, so the message lengths bound the work.
 pub fn respond(set: &impl IdRanges, request: &[u8], limit: usize) -> Result<Vec<u8>, ReconcileError> {
-    let mut writer = Writer::new(limit);
-    let mut from = Bound::START;
+    let mut writer = ReconcileWriter::new(limit);
+    let mut from = IdBound::START;
     for (to, part) in decode(request)? {
-        let span = from..to;
+        let range = from..to;
         from = to;
-        let count = set.count(&span);
+        let count = set.count(&range);
         let listed = match part {
-            Part::Skip => {
+            RangePayload::Skip => {
                 writer.skip(to);
                 continue;
             }
-            Part::Fingerprint(theirs) if set.fingerprint(&span) == theirs => {
+            RangePayload::Fingerprint(theirs) if set.fingerprint(&range) == theirs => {
                 writer.skip(to);
                 continue;
             }
-            Part::Ids(theirs) if theirs.len() == count && set.ids(&span, count) == theirs => {
+            RangePayload::Ids(theirs) if theirs.len() == count && set.ids(&range, count) == theirs => {
                 writer.skip(to);
                 continue;
             }
-            Part::Fingerprint(_) => count <= LISTED,
-            Part::Ids(_) => true,
+            RangePayload::Fingerprint(_) => count <= LIST_THRESHOLD,
+            RangePayload::Ids(_) => true,
         };
         if listed {
             let Some(fit) = writer.ids_that_fit() else { break };
-            // Asked once: the set may have changed since it was counted, and an answer must get on all the same.
-            let mut ids = set.ids(&span, fit + 1);
-            // The list ends where the first id lies that did not fit.
-            let end = ids.get(fit).map_or(to, |id| Bound::At(*id));
+            // A single query guarantees progress even if the set changed after it was counted.
+            let mut ids = set.ids(&range, fit + 1);
+            // The list ends at the first id that did not fit.
+            let end = ids.get(fit).map_or(to, |id| IdBound::At(*id));
             ids.truncate(fit);
             if end <= writer.at() {
                 break;
             }
             writer.ids(end, &ids);
         } else {
-            for part in cut(set, &span, count) {
+            for part in split(set, &range, count) {
                 if !writer.fingerprint(part.end, set.fingerprint(&part)) {
                     break;
                 }
@@ -289,27 +289,27 @@ pub fn respond(set: &impl IdRanges, request: &[u8], limit: usize) -> Result<Vec<
     Ok(writer.finish())
 }
 
-/// Cuts a range of `count` ids into parts of nearly equal numbers, at the shortest bounds that tell the ids apart.
-fn cut(set: &impl IdRanges, span: &Span, count: usize) -> Vec<Span> {
-    let mut parts = Vec::with_capacity(PARTS);
-    let mut from = span.start;
-    for part in 1..PARTS {
-        let upto = count * part / PARTS;
-        let bound = match upto.checked_sub(1).map(|last| (set.nth(span, last), set.nth(span, upto))) {
-            Some((Some(below), Some(above))) => Bound::At(shortest_between(&below, &above)),
+/// Splits a range of `count` ids into nearly equal parts, at the shortest bounds that separate the ids.
+fn split(set: &impl IdRanges, range: &IdRange, count: usize) -> Vec<IdRange> {
+    let mut parts = Vec::with_capacity(FANOUT);
+    let mut from = range.start;
+    for part in 1..FANOUT {
+        let upto = count * part / FANOUT;
+        let bound = match upto.checked_sub(1).map(|last| (set.nth(range, last), set.nth(range, upto))) {
+            Some((Some(below), Some(above))) => IdBound::At(shortest_between(&below, &above)),
             _ => continue,
         };
-        if bound > from && bound < span.end {
+        if bound > from && bound < range.end {
             parts.push(from..bound);
             from = bound;
         }
     }
-    parts.push(from..span.end);
+    parts.push(from..range.end);
     parts
 }
 
-/// The shortest beginning of `above`, filled up with zeros, that is greater than `below`.
-fn shortest_between(below: &Id, above: &Id) -> Id {
+/// Returns the shortest prefix of `above`, padded with zeros, that is greater than `below`.
+fn shortest_between(below: &ItemId, above: &ItemId) -> ItemId {
     let common = below.iter().zip(above).take_while(|(left, right)| left == right).count();
     let mut out = [0; 32];
     let length = (common + 1).min(out.len());

@@ -1,8 +1,8 @@
 //! Messages of set reconciliation: parts of the id space in ascending order (`SPEC.md`, "Set reconciliation").
 
-use super::{Bound, Fingerprint, Id};
+use super::{Fingerprint, IdBound, ItemId};
 
-/// Every message may be at least this long: a list of 32 ids or 16 fingerprints fits, so that every message gets on.
+/// Smallest allowed message limit. It fits 32 ids or 16 fingerprints, so every message makes progress.
 pub const MIN_MESSAGE_BYTES: usize = 2048;
 
 const SKIP: u8 = 0;
@@ -10,35 +10,35 @@ const FINGERPRINT: u8 = 1;
 const IDS: u8 = 2;
 const END: u8 = 0xff;
 const ID_BYTES: usize = 32;
-/// The longest bound (length and 32 bytes) and a mode.
+/// Maximum header length: a bound (length byte and 32 bytes) and a mode byte.
 const HEAD_BYTES: usize = 1 + ID_BYTES + 1;
 
-/// What a message says of one part.
+/// A message's payload for one range.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Part {
-    /// Nothing is asked here, or it is equal.
+pub(super) enum RangePayload {
+    /// The range is not requested, or is equal on both sides.
     Skip,
-    /// The sender's fingerprint of the part.
+    /// The sender's fingerprint of the range.
     Fingerprint(Fingerprint),
-    /// All ids that the sender has in the part, ascending.
-    Ids(Vec<Id>),
+    /// All the sender's ids in the range, ascending.
+    Ids(Vec<ItemId>),
 }
 
-/// Reads a message: parts and their upper bounds; each starts where the one before ends. Total, and takes no more
-/// memory than a small multiple of `bytes`.
-pub(super) fn decode(bytes: &[u8]) -> Result<Vec<(Bound, Part)>, ReconcileError> {
+/// Decodes a message into consecutive ranges, each with its upper bound. Never panics, and allocates only a small
+/// multiple of the input length.
+pub(super) fn decode(bytes: &[u8]) -> Result<Vec<(IdBound, RangePayload)>, ReconcileError> {
     let rest = &mut &*bytes;
     let mut parts = Vec::new();
-    let mut from = Bound::START;
+    let mut from = IdBound::START;
     while !rest.is_empty() {
         let to = take_bound(rest)?;
         if to <= from {
             return Err(ReconcileError::Malformed("bounds that do not ascend"));
         }
         let part = match take::<1>(rest)? {
-            [SKIP] => Part::Skip,
-            [FINGERPRINT] => Part::Fingerprint(Fingerprint(take(rest)?)),
-            [IDS] => Part::Ids(take_ids(rest, from, to)?),
+            [SKIP] => RangePayload::Skip,
+            [FINGERPRINT] => RangePayload::Fingerprint(Fingerprint(take(rest)?)),
+            [IDS] => RangePayload::Ids(take_ids(rest, from, to)?),
             _ => return Err(ReconcileError::Malformed("an unknown mode")),
         };
         parts.push((to, part));
@@ -47,34 +47,34 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Vec<(Bound, Part)>, ReconcileError>
     Ok(parts)
 }
 
-fn take_bound(rest: &mut &[u8]) -> Result<Bound, ReconcileError> {
+fn take_bound(rest: &mut &[u8]) -> Result<IdBound, ReconcileError> {
     let [length] = take(rest)?;
     if length == END {
-        return Ok(Bound::End);
+        return Ok(IdBound::End);
     }
     let (given, tail) =
-        rest.split_at_checked(usize::from(length)).ok_or(ReconcileError::Malformed("a cut-off bound"))?;
+        rest.split_at_checked(usize::from(length)).ok_or(ReconcileError::Malformed("a truncated bound"))?;
     let mut id = [0; ID_BYTES];
     id.get_mut(..given.len()).ok_or(ReconcileError::Malformed("a bound over 32 bytes"))?.copy_from_slice(given);
     if given.last() == Some(&0) {
         return Err(ReconcileError::Malformed("a bound that ends in zero"));
     }
     *rest = tail;
-    Ok(Bound::At(id))
+    Ok(IdBound::At(id))
 }
 
-fn take_ids(rest: &mut &[u8], from: Bound, to: Bound) -> Result<Vec<Id>, ReconcileError> {
+fn take_ids(rest: &mut &[u8], from: IdBound, to: IdBound) -> Result<Vec<ItemId>, ReconcileError> {
     let count = usize::from(u16::from_be_bytes(take(rest)?));
-    // What is claimed must be there before room is made for it.
+    // The claimed count is checked before memory is allocated for it.
     if rest.len() < count * ID_BYTES {
-        return Err(ReconcileError::Malformed("fewer ids than it says"));
+        return Err(ReconcileError::Malformed("fewer ids than declared"));
     }
-    let mut ids: Vec<Id> = Vec::with_capacity(count);
+    let mut ids: Vec<ItemId> = Vec::with_capacity(count);
     for _ in 0..count {
         let id = take(rest)?;
-        let place = Bound::At(id);
-        if place < from || place >= to || ids.last().is_some_and(|last| *last >= id) {
-            return Err(ReconcileError::Malformed("ids that do not ascend, or of another range"));
+        let bound = IdBound::At(id);
+        if bound < from || bound >= to || ids.last().is_some_and(|last| *last >= id) {
+            return Err(ReconcileError::Malformed("ids that are unsorted or out of range"));
         }
         ids.push(id);
     }
@@ -82,43 +82,43 @@ fn take_ids(rest: &mut &[u8], from: Bound, to: Bound) -> Result<Vec<Id>, Reconci
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], ReconcileError> {
-    let (head, tail) = rest.split_first_chunk().ok_or(ReconcileError::Malformed("a cut-off part"))?;
+    let (head, tail) = rest.split_first_chunk().ok_or(ReconcileError::Malformed("a truncated range"))?;
     *rest = tail;
     Ok(*head)
 }
 
 /// Writes a message of bounded length.
-pub(super) struct Writer {
+pub(super) struct ReconcileWriter {
     out: Vec<u8>,
     limit: usize,
-    /// How far it has come, the skip that waits included.
-    at: Bound,
-    /// Skips are joined, and written when something follows.
+    /// End of the ranges written so far, including a pending skip.
+    at: IdBound,
+    /// Whether a skip is pending. Consecutive skips are merged and written lazily.
     skip: bool,
 }
 
-impl Writer {
-    /// A message of at most `limit` bytes (at least [`MIN_MESSAGE_BYTES`]).
+impl ReconcileWriter {
+    /// Starts a message of at most `limit` bytes, raised to at least [`MIN_MESSAGE_BYTES`].
     pub(super) fn new(limit: usize) -> Self {
-        Self { out: Vec::new(), limit: limit.max(MIN_MESSAGE_BYTES), at: Bound::START, skip: false }
+        Self { out: Vec::new(), limit: limit.max(MIN_MESSAGE_BYTES), at: IdBound::START, skip: false }
     }
 
-    /// Where the next part starts.
-    pub(super) fn at(&self) -> Bound {
+    /// Returns the start of the next range.
+    pub(super) fn at(&self) -> IdBound {
         self.at
     }
 
-    /// Nothing up to `to`. Always fits.
-    pub(super) fn skip(&mut self, to: Bound) {
+    /// Skips the ids up to `to`. Always fits.
+    pub(super) fn skip(&mut self, to: IdBound) {
         if to > self.at {
             self.at = to;
             self.skip = true;
         }
     }
 
-    /// A fingerprint up to `to`; false if it does not fit.
-    pub(super) fn fingerprint(&mut self, to: Bound, fingerprint: Fingerprint) -> bool {
-        if self.room() < HEAD_BYTES + fingerprint.0.len() {
+    /// Writes a fingerprint for the range up to `to`. Returns `false` if it does not fit.
+    pub(super) fn fingerprint(&mut self, to: IdBound, fingerprint: Fingerprint) -> bool {
+        if self.remaining() < HEAD_BYTES + fingerprint.0.len() {
             return false;
         }
         self.head(to, FINGERPRINT);
@@ -126,32 +126,32 @@ impl Writer {
         true
     }
 
-    /// How many ids a list could have now; `None` if not even an empty list fits.
+    /// Returns how many ids still fit in a list, or `None` if not even an empty list fits.
     pub(super) fn ids_that_fit(&self) -> Option<usize> {
-        let room = self.room().checked_sub(HEAD_BYTES + 2)?;
-        Some((room / ID_BYTES).min(usize::from(u16::MAX)))
+        let space = self.remaining().checked_sub(HEAD_BYTES + 2)?;
+        Some((space / ID_BYTES).min(usize::from(u16::MAX)))
     }
 
-    /// A list up to `to`, of no more ids than [`ids_that_fit`](Self::ids_that_fit).
-    pub(super) fn ids(&mut self, to: Bound, ids: &[Id]) {
+    /// Writes the ids of the range up to `to`, at most [`ids_that_fit`](Self::ids_that_fit).
+    pub(super) fn ids(&mut self, to: IdBound, ids: &[ItemId]) {
         self.head(to, IDS);
-        // At most 65,535, as `ids_that_fit` says.
+        // `ids_that_fit` limits the count to 65,535.
         self.out.extend_from_slice(&(ids.len() as u16).to_be_bytes());
         ids.iter().for_each(|id| self.out.extend_from_slice(id));
     }
 
-    /// The message.
+    /// Returns the encoded message.
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.flush_skip();
         self.out
     }
 
-    /// What is left for a part, with a skip before it and one behind it always provided for.
-    fn room(&self) -> usize {
+    /// Returns the bytes left for a range, reserving space for a skip before and after it.
+    fn remaining(&self) -> usize {
         self.limit.saturating_sub(self.out.len() + 2 * HEAD_BYTES)
     }
 
-    fn head(&mut self, to: Bound, mode: u8) {
+    fn head(&mut self, to: IdBound, mode: u8) {
         self.flush_skip();
         self.bound(to);
         self.out.push(mode);
@@ -165,10 +165,10 @@ impl Writer {
         }
     }
 
-    fn bound(&mut self, bound: Bound) {
+    fn bound(&mut self, bound: IdBound) {
         match bound {
-            Bound::End => self.out.push(END),
-            Bound::At(id) => {
+            IdBound::End => self.out.push(END),
+            IdBound::At(id) => {
                 let length = id.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
                 self.out.push(length as u8);
                 self.out.extend_from_slice(&id[..length]);
@@ -177,19 +177,19 @@ impl Writer {
     }
 }
 
-/// Why a session ended without a result. All but [`TooMuch`](Self::TooMuch) are the other side's fault.
+/// Why a session failed. All but [`LimitExceeded`](Self::LimitExceeded) are the peer's fault.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReconcileError {
-    /// Bytes that are no message.
+    /// A message could not be decoded.
     #[error("the reconciliation message is malformed: {0}")]
     Malformed(&'static str),
-    /// A response that says something of what was not asked.
-    #[error("the response is about something that was not asked")]
-    Unasked,
+    /// A response covers a range that was not requested.
+    #[error("the response covers a range that was not requested")]
+    Unrequested,
     /// A response that covers nothing.
-    #[error("the response does not get on")]
+    #[error("the response makes no progress")]
     NoProgress,
     /// More rounds, ids or open ranges than the limits allow.
     #[error("the reconciliation takes more {0} than allowed")]
-    TooMuch(&'static str),
+    LimitExceeded(&'static str),
 }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn id(number: u64) -> Id {
+fn id(number: u64) -> ItemId {
     *blake3::hash(&number.to_le_bytes()).as_bytes()
 }
 
@@ -17,14 +17,14 @@ fn set(numbers: impl IntoIterator<Item = u64>) -> IdSet {
     numbers.into_iter().map(id).collect()
 }
 
-struct Session {
-    need: BTreeSet<Id>,
-    have: BTreeSet<Id>,
+struct ReconcileRun {
+    need: BTreeSet<ItemId>,
+    have: BTreeSet<ItemId>,
     rounds: usize,
     bytes: usize,
 }
 
-fn reconcile(mine: &IdSet, theirs: &IdSet, message_bytes: usize) -> Session {
+fn reconcile(mine: &IdSet, theirs: &IdSet, message_bytes: usize) -> ReconcileRun {
     let mut initiator = Initiator::new(ReconcileLimits { message_bytes, ..ReconcileLimits::default() });
     let mut message = initiator.initiate(mine);
     let mut bytes = 0;
@@ -34,19 +34,19 @@ fn reconcile(mine: &IdSet, theirs: &IdSet, message_bytes: usize) -> Session {
         assert!(response.len() <= message_bytes);
         bytes += message.len() + response.len();
         match initiator.handle(mine, &response).expect("an honest response") {
-            Step::Send(next) => message = next,
-            Step::Done => break,
+            ReconcileStep::Send(next) => message = next,
+            ReconcileStep::Done => break,
         }
     }
-    let unique = |ids: &[Id]| {
+    let unique = |ids: &[ItemId]| {
         let set: BTreeSet<_> = ids.iter().copied().collect();
         assert_eq!(set.len(), ids.len(), "an id is reported once");
         set
     };
-    Session { need: unique(initiator.need()), have: unique(initiator.have()), rounds: initiator.rounds(), bytes }
+    ReconcileRun { need: unique(initiator.need()), have: unique(initiator.have()), rounds: initiator.rounds(), bytes }
 }
 
-fn check(mine: &IdSet, theirs: &IdSet, message_bytes: usize) -> Session {
+fn check(mine: &IdSet, theirs: &IdSet, message_bytes: usize) -> ReconcileRun {
     let session = reconcile(mine, theirs, message_bytes);
     let (left, right): (BTreeSet<_>, BTreeSet<_>) = (mine.iter().copied().collect(), theirs.iter().copied().collect());
     assert_eq!(session.need, &right - &left);
@@ -67,7 +67,7 @@ fn equal_sets_cost_one_round_trip_and_few_bytes() {
 }
 
 #[test]
-fn the_rounds_grow_with_the_logarithm() {
+fn round_trips_grow_logarithmically() {
     for (count, rounds) in [(10, 2), (500, 3), (8_000, 3), (100_000, 4)] {
         let theirs = set(0..count);
         let mut mine = theirs.clone();
@@ -80,12 +80,12 @@ fn the_rounds_grow_with_the_logarithm() {
 }
 
 #[test]
-fn what_does_not_fit_one_message_takes_more() {
+fn large_difference_spans_several_messages() {
     let (empty, large) = (set([]), set(0..5_000));
     assert_eq!(check(&empty, &large, FULL).rounds, 3);
     assert!(check(&large, &empty, FULL).rounds <= 2);
     check(&set(0..3_000), &set(3_000..6_000), FULL);
-    // As narrow as can be, and sets that have every second id in common.
+    // These cases use the smallest message size, first with sets that share every second id.
     let halves = (set((0..2_000).filter(|n| n % 3 != 0)), set((0..2_000).filter(|n| n % 3 != 1)));
     check(&halves.0, &halves.1, MIN_MESSAGE_BYTES);
     check(&empty, &large, MIN_MESSAGE_BYTES);
@@ -93,7 +93,7 @@ fn what_does_not_fit_one_message_takes_more() {
 }
 
 #[test]
-fn the_extreme_ids_are_ids_too() {
+fn lowest_and_highest_ids_are_reconciled() {
     let low = [0; 32];
     let high = [0xff; 32];
     let (with, without): (IdSet, IdSet) = ([low, high].into_iter().collect(), set(0..100));
@@ -104,31 +104,31 @@ fn the_extreme_ids_are_ids_too() {
     check(&[low, near].into_iter().collect(), &[near].into_iter().collect(), FULL);
 }
 
-/// Of what the other side lacks a response shows no more than a part, also where nobody takes it meanwhile.
+/// The limit applies per response, whether or not the caller takes the results in between.
 #[test]
-fn a_few_bytes_do_not_bring_up_a_million_ids() {
+fn local_only_ids_per_response_are_bounded() {
     const BYTES: usize = 4096;
     let mine = set(0..5000);
     for (others, taken) in [(0, true), (0, false), (2500, true), (2500, false)] {
-        // Half of those that it has are unknown to the first.
+        // Half of the responder's ids are unknown to the initiator.
         let other = set(5000 - others / 2..5000 + others / 2);
-        let mut initiator = Initiator::new(ReconcileLimits { alone: 100, ..ReconcileLimits::default() });
+        let mut initiator = Initiator::new(ReconcileLimits { local_only: 100, ..ReconcileLimits::default() });
         let (mut need, mut have) = (Vec::new(), Vec::new());
         let mut message = initiator.initiate(&mine);
         loop {
             let before = initiator.have().len();
             let response = respond(&other, &message, BYTES).expect("an honest message");
             let step = initiator.handle(&mine, &response).expect("an honest response");
-            // Beside as many as were listed.
+            // The limit is in addition to the number of ids in the response.
             assert!(initiator.have().len() - before <= 100 + BYTES / 32);
-            if taken || step == Step::Done {
+            if taken || step == ReconcileStep::Done {
                 let found = initiator.take_found();
                 need.extend(found.0);
                 have.extend(found.1);
             }
             match step {
-                Step::Send(next) => message = next,
-                Step::Done => break,
+                ReconcileStep::Send(next) => message = next,
+                ReconcileStep::Done => break,
             }
         }
         let missing: IdSet = other.iter().filter(|id| !mine.contains(id)).copied().collect();
@@ -151,75 +151,80 @@ fn a_hostile_responder_ends_the_session() {
     assert_eq!(start().handle(&mine, &[0xff, 9]), Err(ReconcileError::Malformed("an unknown mode")));
     assert_eq!(start().handle(&mine, &[0]), Err(ReconcileError::Malformed("bounds that do not ascend")));
     // A list that claims 65,535 ids.
-    assert_eq!(start().handle(&mine, &[0xff, 2, 0xff, 0xff]), Err(ReconcileError::Malformed("fewer ids than it says")));
-    // What never agrees runs into the limit of rounds.
+    assert_eq!(
+        start().handle(&mine, &[0xff, 2, 0xff, 0xff]),
+        Err(ReconcileError::Malformed("fewer ids than declared"))
+    );
+    // This responder always returns the same wrong fingerprint for the whole id space.
     let mut initiator = start();
     let mut never = vec![0xff, 1];
     never.extend([7; 16]);
     let end = loop {
-        // Asked in parts, it is not one range any more; then it is about something that was not asked.
+        // Once the request is split, the whole id space is no longer a requested range.
         if let Err(error) = initiator.handle(&mine, &never) {
             break error;
         }
     };
-    assert_eq!(end, ReconcileError::Unasked);
-    // A responder that answers every range with a fingerprint that differs, whatever is asked, for ever.
+    assert_eq!(end, ReconcileError::Unrequested);
+    // Differing fingerprints run into the round limit.
     let other = set(5_000..6_000);
     let mut initiator = Initiator::new(ReconcileLimits { rounds: 1, ..limits });
     let message = initiator.initiate(&mine);
     let response = respond(&other, &message, FULL).expect("honest");
-    let Ok(Step::Send(message)) = initiator.handle(&mine, &response) else { panic!("one round is not enough") };
+    let Ok(ReconcileStep::Send(message)) = initiator.handle(&mine, &response) else {
+        panic!("one round is not enough")
+    };
     let response = respond(&other, &message, FULL).expect("honest");
-    assert_eq!(initiator.handle(&mine, &response), Err(ReconcileError::TooMuch("rounds")));
-    // More ids than it wants to keep.
+    assert_eq!(initiator.handle(&mine, &response), Err(ReconcileError::LimitExceeded("rounds")));
+    // The response exceeds the limit on needed ids.
     let mut initiator = Initiator::new(ReconcileLimits { ids: 10, ..limits });
     let empty = set([]);
     let message = initiator.initiate(&empty);
     let response = respond(&mine, &message, FULL).expect("honest");
-    assert_eq!(initiator.handle(&empty, &response), Err(ReconcileError::TooMuch("ids")));
+    assert_eq!(initiator.handle(&empty, &response), Err(ReconcileError::LimitExceeded("ids")));
 }
 
 #[test]
-fn the_messages_are_the_specification() {
+fn messages_match_the_specification() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let two: IdSet = [[0x11; 32], [0x22; 32]].into_iter().collect();
     assert_eq!(hex(&Initiator::new(ReconcileLimits::default()).initiate(&set([]))), "ff020000");
     let request = Initiator::new(ReconcileLimits::default()).initiate(&two);
     assert_eq!(hex(&request), "ff01e3a4c80c8ce5728fb8740fbc0db932d7");
-    // The fingerprint, spelled out: the sum of both and their number, little-endian, hashed and cut.
+    // The fingerprint is the truncated hash of the little-endian sum and count.
     let input = [[0x33; 32].as_slice(), &2u64.to_le_bytes()].concat();
     assert_eq!(request[2..], blake3::hash(&input).as_bytes()[..16]);
     assert_eq!(hex(&respond(&two, &request, FULL).expect("honest")), "ff00");
     let one: IdSet = [[0x11; 32]].into_iter().collect();
     assert_eq!(hex(&respond(&one, &request, FULL).expect("honest")), format!("ff020001{}", "11".repeat(32)));
-    // A bound is written as short as it can be.
-    let mut writer = message::Writer::new(FULL);
+    // A bound uses its shortest encoding.
+    let mut writer = message::ReconcileWriter::new(FULL);
     let mut at = [0; 32];
     at[0] = 0xab;
-    writer.skip(Bound::At(at));
-    writer.ids(Bound::End, &[]);
+    writer.skip(IdBound::At(at));
+    writer.ids(IdBound::End, &[]);
     assert_eq!(hex(&writer.finish()), "01ab00ff020000");
 }
 
-/// A set in which something comes or goes with each question, some hundreds of times.
-struct Restless {
+/// A set that gains or loses an id on each of its first 400 queries.
+struct ChangingSet {
     set: RefCell<IdSet>,
     left: Cell<u64>,
     seed: u64,
 }
 
-impl Restless {
+impl ChangingSet {
     fn new(set: IdSet, seed: u64) -> Self {
         Self { set: RefCell::new(set), left: Cell::new(400), seed }
     }
 
-    fn now(&self) -> std::cell::Ref<'_, IdSet> {
+    fn mutate(&self) -> std::cell::Ref<'_, IdSet> {
         let left = self.left.get();
         if left > 0 {
             self.left.set(left - 1);
             let mut set = self.set.borrow_mut();
             let place = id(self.seed ^ left);
-            let some = set.nth(&(Bound::At(place)..Bound::End), 0);
+            let some = set.nth(&(IdBound::At(place)..IdBound::End), 0);
             match some {
                 Some(some) if !left.is_multiple_of(4) => drop(set.remove(&some)),
                 _ => drop(set.insert(place)),
@@ -229,44 +234,44 @@ impl Restless {
     }
 }
 
-impl IdRanges for Restless {
-    fn count(&self, span: &Span) -> usize {
-        self.now().count(span)
+impl IdRanges for ChangingSet {
+    fn count(&self, span: &IdRange) -> usize {
+        self.mutate().count(span)
     }
-    fn fingerprint(&self, span: &Span) -> Fingerprint {
-        self.now().fingerprint(span)
+    fn fingerprint(&self, span: &IdRange) -> Fingerprint {
+        self.mutate().fingerprint(span)
     }
-    fn ids(&self, span: &Span, limit: usize) -> Vec<Id> {
-        self.now().ids(span, limit)
+    fn ids(&self, span: &IdRange, limit: usize) -> Vec<ItemId> {
+        self.mutate().ids(span, limit)
     }
-    fn nth(&self, span: &Span, skip: usize) -> Option<Id> {
-        self.now().nth(span, skip)
+    fn nth(&self, span: &IdRange, skip: usize) -> Option<ItemId> {
+        self.mutate().nth(span, skip)
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// An honest peer whose chunks come and go while it answers is not taken for one that breaks the rules.
+    /// An honest peer whose set changes during a session is not mistaken for a hostile peer.
     #[test]
-    fn sets_that_change_while_they_are_asked_are_compared_by_the_rules(
+    fn concurrent_changes_cause_no_protocol_error(
         mine in 0u64..600, theirs in 0u64..600, seed: u64,
         message_bytes in prop::sample::select(vec![MIN_MESSAGE_BYTES, FULL]),
     ) {
-        let (mine, theirs) = (Restless::new(set(0..mine), seed), Restless::new(set(0..theirs), !seed));
+        let (mine, theirs) = (ChangingSet::new(set(0..mine), seed), ChangingSet::new(set(0..theirs), !seed));
         let mut initiator = Initiator::new(ReconcileLimits { message_bytes, ..ReconcileLimits::default() });
         let mut message = initiator.initiate(&mine);
         loop {
             let response = respond(&theirs, &message, message_bytes).expect("an honest message");
             match initiator.handle(&mine, &response).expect("an honest response") {
-                Step::Send(next) => message = next,
-                Step::Done => break,
+                ReconcileStep::Send(next) => message = next,
+                ReconcileStep::Done => break,
             }
         }
     }
 
     #[test]
-    fn it_finds_exactly_the_symmetric_difference(
+    fn finds_exactly_the_symmetric_difference(
         common in 0u64..3_000,
         mine in prop::collection::btree_set(10_000u64..20_000, 0..600),
         theirs in prop::collection::btree_set(10_000u64..20_000, 0..600),
@@ -278,7 +283,7 @@ proptest! {
     }
 
     #[test]
-    fn a_set_is_what_was_put_in(
+    fn id_set_matches_a_btree_set(
         numbers in prop::collection::vec((any::<bool>(), 0u64..2_000), 0..4_000),
         from in 0u64..2_000, to in 0u64..2_000, skip in 0usize..50,
     ) {
@@ -295,21 +300,21 @@ proptest! {
         prop_assert!(ids.iter().eq(&model));
         prop_assert_eq!(&ids, &model.iter().copied().collect::<IdSet>());
         let (from, to) = (id(from).min(id(to)), id(from).max(id(to)));
-        let span = Bound::At(from)..Bound::At(to);
+        let span = IdBound::At(from)..IdBound::At(to);
         let inside: Vec<_> = model.range(from..to).copied().collect();
         prop_assert_eq!(ids.count(&span), inside.len());
         prop_assert_eq!(ids.ids(&span, usize::MAX), &inside[..]);
         prop_assert_eq!(ids.nth(&span, skip), inside.get(skip).copied());
-        let mut sum = Sum::default();
+        let mut sum = IdSum::default();
         inside.iter().for_each(|id| sum.add(id));
         prop_assert_eq!(ids.fingerprint(&span), sum.fingerprint());
-        prop_assert_eq!(ids.count(&(Bound::START..Bound::End)), model.len());
+        prop_assert_eq!(ids.count(&(IdBound::START..IdBound::End)), model.len());
     }
 
     #[test]
-    fn sums_join_and_come_apart(ids in prop::collection::vec(any::<[u8; 32]>(), 0..20), cut in 0usize..20) {
-        let sum = |ids: &[Id]| {
-            let mut sum = Sum::default();
+    fn sums_join_and_subtract(ids in prop::collection::vec(any::<[u8; 32]>(), 0..20), cut in 0usize..20) {
+        let sum = |ids: &[ItemId]| {
+            let mut sum = IdSum::default();
             ids.iter().for_each(|id| sum.add(id));
             sum
         };
@@ -346,8 +351,8 @@ proptest! {
                 response[at] ^= flip;
             }
             match initiator.handle(&left, &response) {
-                Ok(Step::Send(next)) => message = next,
-                Ok(Step::Done) | Err(_) => break,
+                Ok(ReconcileStep::Send(next)) => message = next,
+                Ok(ReconcileStep::Done) | Err(_) => break,
             }
         }
         prop_assert!(initiator.rounds() <= 21);

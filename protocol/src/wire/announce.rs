@@ -2,10 +2,10 @@
 
 use crate::catalogue::{InvalidPublication, SignedPublication};
 
-/// The first byte: this format.
+/// Format version, the first byte of a payload.
 const FORMAT: u8 = 1;
 
-/// The payload that announces `publication`.
+/// Encodes the gossip payload for `publication`.
 pub fn encode(publication: &SignedPublication) -> Vec<u8> {
     let mut payload = Vec::with_capacity(1 + publication.bytes().len());
     payload.push(FORMAT);
@@ -13,7 +13,7 @@ pub fn encode(publication: &SignedPublication) -> Vec<u8> {
     payload
 }
 
-/// The signed bytes in a payload, unchecked: for a look whether they are known already.
+/// Returns a payload's signed bytes without verifying them, for duplicate detection.
 pub fn signed_bytes(payload: &[u8]) -> Result<&[u8], InvalidPublication> {
     match payload {
         [FORMAT, signed @ ..] => Ok(signed),
@@ -22,7 +22,7 @@ pub fn signed_bytes(payload: &[u8]) -> Result<&[u8], InvalidPublication> {
     }
 }
 
-/// Reads a payload of `network`, checking all of it. Total.
+/// Decodes and fully verifies a payload for `network`. Never panics.
 pub fn decode(network: &str, payload: &[u8]) -> Result<SignedPublication, InvalidPublication> {
     SignedPublication::decode(network, signed_bytes(payload)?)
 }

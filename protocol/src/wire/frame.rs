@@ -1,32 +1,32 @@
-//! The frame that every binary protocol here uses: `[kind u8][request u32][length u32][bytes]`, big-endian.
+//! Framing shared by the binary protocols: `[kind u8][request u32][length u32][bytes]`, big-endian.
 //!
-//! A header is judged before anything is allocated for what it announces: nine bytes are enough to refuse 4 GiB. A
-//! kind that is not known here is no broken rule: its frame is skipped, and answered by [`UNSUPPORTED`].
+//! The header is validated before the payload is allocated. An unknown kind is not a protocol violation: the frame is
+//! skipped and answered with [`UNSUPPORTED`].
 
-/// Bytes of a header.
+/// Size of a frame header.
 pub const HEADER_BYTES: usize = 9;
-/// The first frame of both sides in every protocol; its body begins with a [`Hello`](super::version::Hello).
+/// Kind of each side's first frame in every protocol. Its body starts with a [`Hello`](super::version::Hello).
 pub const GREETING: u8 = 0x01;
-/// The answer of every protocol to a frame that is not understood, named by its (first) request.
+/// Kind of the response to a frame that is not understood. It carries that frame's (first) request id.
 pub const UNSUPPORTED: u8 = 0x7f;
-/// The most bytes of a greeting or an UNSUPPORTED: what a later version appends is ignored.
-pub const GROWING_LIMIT: u32 = 256;
-/// The most bytes of a frame whose kind is not known here: as long as a frame of catch-up, and quickly skipped.
+/// Maximum payload bytes of a greeting or UNSUPPORTED. Fields appended by later versions are ignored.
+pub const EXTENSIBLE_LIMIT: u32 = 256;
+/// Maximum payload bytes of an unknown kind: the size of a catch-up frame, and cheap to skip.
 pub const UNKNOWN_LIMIT: u32 = 64 * 1024;
 
-/// What stands before a frame's bytes.
+/// Header that precedes a frame's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Header {
-    /// What the bytes are; each protocol has its own kinds.
+pub struct FrameHeader {
+    /// Payload type. Each protocol defines its own kinds.
     pub kind: u8,
-    /// The request that it makes or answers; ids are the requester's, and wrap.
+    /// Id of the request that the frame makes or answers. The requester assigns ids, and they wrap.
     pub request: u32,
-    /// How many bytes follow.
+    /// Payload length in bytes.
     pub length: u32,
 }
 
-impl Header {
-    /// The nine bytes.
+impl FrameHeader {
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         out[0] = self.kind;
@@ -35,8 +35,8 @@ impl Header {
         out
     }
 
-    /// Reads nine bytes; `limit` gives the most bytes that a kind may have, `None` where it is not known here: then they
-    /// are [`UNKNOWN_LIMIT`].
+    /// Decodes a header and checks its length. `limit` returns a kind's maximum length, or `None` for an unknown kind,
+    /// which is limited to [`UNKNOWN_LIMIT`].
     pub fn decode(bytes: &[u8; HEADER_BYTES], limit: impl Fn(u8) -> Option<u32>) -> Result<Self, FrameError> {
         let [kind, a, b, c, d, e, f, g, h] = *bytes;
         let request = u32::from_be_bytes([a, b, c, d]);
@@ -49,17 +49,17 @@ impl Header {
     }
 }
 
-/// Why a header was refused.
+/// Error from decoding a frame header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    /// More bytes than its kind may have.
-    #[error("a frame of kind 0x{kind:02x} claims {length} bytes, and may have {limit}")]
+    /// The length exceeds the limit for the frame's kind.
+    #[error("a frame of kind 0x{kind:02x} claims {length} bytes, over the limit of {limit}")]
     TooLong {
-        /// The kind.
+        /// The frame's kind.
         kind: u8,
-        /// What it claims.
+        /// Declared length in bytes.
         length: u32,
-        /// What it may have.
+        /// Maximum length in bytes.
         limit: u32,
     },
 }
@@ -72,29 +72,29 @@ mod tests {
 
     #[test]
     fn a_frame_that_claims_four_gibibytes_is_refused_by_its_header() {
-        let bytes = Header { kind: 7, request: 1, length: u32::MAX }.encode();
+        let bytes = FrameHeader { kind: 7, request: 1, length: u32::MAX }.encode();
         let refused = FrameError::TooLong { kind: 7, length: u32::MAX, limit: 100 };
-        assert_eq!(Header::decode(&bytes, |_| Some(100)), Err(refused));
+        assert_eq!(FrameHeader::decode(&bytes, |_| Some(100)), Err(refused));
         let refused = FrameError::TooLong { kind: 7, length: u32::MAX, limit: UNKNOWN_LIMIT };
-        assert_eq!(Header::decode(&bytes, |_| None), Err(refused));
+        assert_eq!(FrameHeader::decode(&bytes, |_| None), Err(refused));
     }
 
     #[test]
     fn the_header_is_nine_bytes_in_network_order() {
-        let header = Header { kind: 0x11, request: 0x0102_0304, length: 0x0a0b };
+        let header = FrameHeader { kind: 0x11, request: 0x0102_0304, length: 0x0a0b };
         assert_eq!(header.encode(), [0x11, 1, 2, 3, 4, 0, 0, 0x0a, 0x0b]);
     }
 
     proptest! {
         #[test]
         fn any_nine_bytes_are_a_header_or_refused(bytes: [u8; HEADER_BYTES], limit: u32) {
-            let most = |kind| if kind < 128 { limit } else { UNKNOWN_LIMIT };
-            match Header::decode(&bytes, |kind| (kind < 128).then_some(limit)) {
+            let max = |kind| if kind < 128 { limit } else { UNKNOWN_LIMIT };
+            match FrameHeader::decode(&bytes, |kind| (kind < 128).then_some(limit)) {
                 Ok(header) => {
-                    prop_assert!(header.length <= most(header.kind));
+                    prop_assert!(header.length <= max(header.kind));
                     prop_assert_eq!(header.encode(), bytes);
                 }
-                Err(FrameError::TooLong { kind, length, .. }) => prop_assert!(length > most(kind)),
+                Err(FrameError::TooLong { kind, length, .. }) => prop_assert!(length > max(kind)),
             }
         }
     }

@@ -1,24 +1,23 @@
 //! Frames of the catch-up protocol `/p2p-node/<network>/catalogue/<version>` (`SPEC.md`, "Catch-up").
 //!
-//! Both sides begin with a greeting. Then the opener of the stream asks and the acceptor answers, one frame at a time:
-//! RECONCILE is answered by DIFFERENCE, WANT by ENTRIES, PUSH by TAKEN, ASK by TOLD. So neither side ever has to hold
-//! more than one frame.
+//! Both sides start with a greeting. The opener then sends one request at a time: RECONCILE is answered by DIFFERENCE,
+//! WANT by ENTRIES, PUSH by TAKEN, ASK by TOLD. Neither side buffers more than one frame.
 
 use bytes::Bytes;
 
 use super::{
-    frame::{GREETING, GROWING_LIMIT, UNKNOWN_LIMIT, UNSUPPORTED},
-    sync_fresh::{Ask, Told},
-    turns::{Turn, TurnError, read_greeting},
+    frame::{EXTENSIBLE_LIMIT, GREETING, UNKNOWN_LIMIT, UNSUPPORTED},
+    session::{SessionFrame, SessionFrameError, read_greeting},
+    sync_fresh::{FreshRequest, FreshResponse},
     version::Hello,
 };
-use crate::{catalogue::MAX_ENTRY_BYTES, reconcile::Id};
+use crate::{catalogue::MAX_ENTRY_BYTES, reconcile::ItemId};
 
-/// The longest payload: large enough that 65,536 entries cost some hundred round trips, small enough to hold for each
-/// of the sessions that are served at once. A frame of an unknown kind has no more, so that one buffer holds any.
+/// Maximum payload size: 65,536 entries take a few hundred round trips, and a buffer per session stays cheap. Unknown
+/// kinds have the same limit, so one buffer fits any frame.
 pub const MAX_PAYLOAD_BYTES: usize = UNKNOWN_LIMIT as usize;
-/// The most ids of a WANT: what one ENTRIES holds on average, and again as many.
-pub const MAX_WANTED: usize = 512;
+/// Maximum number of ids in a WANT: twice the average capacity of an ENTRIES frame.
+pub const MAX_WANT_IDS: usize = 512;
 
 const RECONCILE: u8 = 0x10;
 const DIFFERENCE: u8 = 0x11;
@@ -29,37 +28,37 @@ const TAKEN: u8 = 0x31;
 const ASK: u8 = 0x40;
 const TOLD: u8 = 0x41;
 
-/// One frame.
+/// A frame of the catch-up protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Frame {
-    /// The first of both sides (request 0).
+pub enum CatchUpFrame {
+    /// The first frame from each side (request 0).
     Greeting(Hello),
-    /// A message of set reconciliation, asking.
+    /// A set reconciliation request.
     Reconcile(Bytes),
-    /// The response to it.
+    /// Response to `Reconcile`.
     Difference(Bytes),
-    /// Ids of publications that are asked for.
-    Want(Vec<Id>),
+    /// Requests publications by id.
+    Want(Vec<ItemId>),
     /// Signed publications, in the order of the WANT.
     Entries {
-        /// How many of the wanted ids this answers, from the first; those of them that are gone are left out.
+        /// Number of leading WANT ids that this frame covers. Publications that no longer exist are omitted.
         answered: u16,
-        /// Their signed bytes, unchecked.
+        /// The signed publications, unverified.
         entries: Vec<Bytes>,
     },
-    /// Signed publications that the other side lacks; their signed bytes, unchecked.
+    /// Signed publications that the receiver lacks, unverified.
     Push(Vec<Bytes>),
-    /// How many of a PUSH were new.
+    /// Number of publications in a PUSH that were new.
     Taken(u16),
-    /// What is here of a name, and who is known to store.
-    Ask(Ask),
-    /// The answer to it.
-    Told(Told),
+    /// Requests the receiver's versions of a name and its known storing peers.
+    Ask(FreshRequest),
+    /// Response to `Ask`.
+    Told(FreshResponse),
     /// The request is not understood.
     Unsupported,
 }
 
-impl Turn for Frame {
+impl SessionFrame for CatchUpFrame {
     const UNSUPPORTED: Self = Self::Unsupported;
 
     fn greeting(hello: Hello) -> Self {
@@ -75,16 +74,16 @@ impl Turn for Frame {
 
     fn limit(kind: u8) -> Option<u32> {
         Some(match kind {
-            GREETING | UNSUPPORTED => GROWING_LIMIT,
+            GREETING | UNSUPPORTED => EXTENSIBLE_LIMIT,
             RECONCILE | DIFFERENCE | ENTRIES | PUSH | ASK | TOLD => MAX_PAYLOAD_BYTES as u32,
-            WANT => (MAX_WANTED * size_of::<Id>()) as u32,
+            WANT => (MAX_WANT_IDS * size_of::<ItemId>()) as u32,
             TAKEN => 2,
             _ => return None,
         })
     }
 
-    /// The entries of a frame are those that [`pack`] let through.
-    fn put(&self, out: &mut Vec<u8>) -> u8 {
+    /// Appends the payload. All entries must have been accepted by [`try_pack`].
+    fn encode_payload(&self, out: &mut Vec<u8>) -> u8 {
         match self {
             Self::Greeting(hello) => {
                 hello.encode(out);
@@ -115,19 +114,19 @@ impl Turn for Frame {
                 out.extend_from_slice(&count.to_be_bytes());
                 TAKEN
             }
-            Self::Ask(ask) => {
-                ask.encode(out);
+            Self::Ask(request) => {
+                request.encode(out);
                 ASK
             }
-            Self::Told(told) => {
-                told.encode(out);
+            Self::Told(response) => {
+                response.encode(out);
                 TOLD
             }
             Self::Unsupported => UNSUPPORTED,
         }
     }
 
-    fn decode(kind: u8, payload: Bytes) -> Result<Self, TurnError> {
+    fn decode(kind: u8, payload: Bytes) -> Result<Self, SessionFrameError> {
         Ok(match kind {
             GREETING => Self::Greeting(read_greeting(&payload)?),
             RECONCILE => Self::Reconcile(payload),
@@ -135,33 +134,33 @@ impl Turn for Frame {
             WANT => {
                 let (ids, rest) = payload.as_chunks();
                 if !rest.is_empty() {
-                    return Err(TurnError::Malformed("ids that are cut off"));
+                    return Err(SessionFrameError::Malformed("truncated ids"));
                 }
                 Self::Want(ids.to_vec())
             }
             ENTRIES => {
                 let Some((&answered, _)) = payload.split_first_chunk() else {
-                    return Err(TurnError::Malformed("no number of answered ids"));
+                    return Err(SessionFrameError::Malformed("missing count of answered ids"));
                 };
                 Self::Entries { answered: u16::from_be_bytes(answered), entries: take_entries(payload.slice(2..))? }
             }
             PUSH => Self::Push(take_entries(payload)?),
             TAKEN => match payload[..].try_into() {
                 Ok(count) => Self::Taken(u16::from_be_bytes(count)),
-                Err(_) => return Err(TurnError::Malformed("no number of taken entries")),
+                Err(_) => return Err(SessionFrameError::Malformed("missing count of accepted entries")),
             },
-            ASK => Self::Ask(Ask::decode(&payload)?),
-            TOLD => Self::Told(Told::decode(&payload)?),
+            ASK => Self::Ask(FreshRequest::decode(&payload)?),
+            TOLD => Self::Told(FreshResponse::decode(&payload)?),
             UNSUPPORTED => Self::Unsupported,
-            kind => return Err(TurnError::Unsupported(kind)),
+            kind => return Err(SessionFrameError::Unsupported(kind)),
         })
     }
 }
 
-/// Whether an entry of `length` bytes still fits into a frame whose entries are packed into `packed` bytes so far;
-/// counts it if so.
-pub fn pack(packed: &mut usize, length: usize) -> bool {
-    // The number of answered ids stands before the entries.
+/// Returns whether an entry of `length` bytes fits a frame that has `packed` bytes of entries, and if so adds it to
+/// `packed`.
+pub fn try_pack(packed: &mut usize, length: usize) -> bool {
+    // Two bytes are reserved for the count of answered ids.
     let fits = length <= MAX_ENTRY_BYTES && *packed + 2 + length <= MAX_PAYLOAD_BYTES - 2;
     if fits {
         *packed += 2 + length;
@@ -171,22 +170,22 @@ pub fn pack(packed: &mut usize, length: usize) -> bool {
 
 pub(super) fn put_entries(out: &mut Vec<u8>, entries: &[Bytes]) {
     for entry in entries {
-        // `pack` lets nothing through that is longer than two bytes can say.
+        // `try_pack` guarantees that the length fits a `u16`.
         out.extend_from_slice(&(entry.len() as u16).to_be_bytes());
         out.extend_from_slice(entry);
     }
 }
 
-pub(super) fn take_entries(mut payload: Bytes) -> Result<Vec<Bytes>, TurnError> {
+pub(super) fn take_entries(mut payload: Bytes) -> Result<Vec<Bytes>, SessionFrameError> {
     let mut entries = Vec::new();
     while !payload.is_empty() {
         let Some((&length, _)) = payload.split_first_chunk() else {
-            return Err(TurnError::Malformed("an entry's length that is cut off"));
+            return Err(SessionFrameError::Malformed("truncated entry length"));
         };
         let length = usize::from(u16::from_be_bytes(length));
         // Empty entries would let a frame claim tens of thousands of them.
         if length == 0 || length > MAX_ENTRY_BYTES || payload.len() < 2 + length {
-            return Err(TurnError::Malformed("an entry of an impossible length"));
+            return Err(SessionFrameError::Malformed("invalid entry length"));
         }
         entries.push(payload.slice(2..2 + length));
         payload = payload.slice(2 + length..);
@@ -195,5 +194,4 @@ pub(super) fn take_entries(mut payload: Bytes) -> Result<Vec<Bytes>, TurnError> 
 }
 
 #[cfg(test)]
-#[path = "sync_tests.rs"]
 mod tests;

@@ -1,75 +1,75 @@
-//! The payloads of ASK and TOLD: what a node has of a name, and which storing peers it knows of (`SPEC.md`, "Fresh
-//! names"). What they are for and why it is enough stands in [`crate::fresh`].
+//! Payloads of ASK and TOLD: a node's versions of a name and its known storing peers (`SPEC.md`, "Fresh names").
+//! [`crate::fresh`] explains their use.
 
 use bytes::Bytes;
 use libp2p_identity::PeerId;
 
 use super::{
+    session::SessionFrameError,
     sync::{MAX_PAYLOAD_BYTES, put_entries, take_entries},
-    turns::TurnError,
 };
 use crate::{
     catalogue::{MAX_ENTRY_BYTES, MAX_NAME_BYTES},
-    fresh::{MAX_MEMBERS, Member},
-    peer::{PEER_BYTES, peer_of},
+    fresh::{MAX_MEMBERS, ReportedMember},
+    peer_id::{PEER_BYTES, decode_peer_id},
 };
 
-/// Peer, seconds, flags.
+/// Size of an encoded member: peer id, seconds since last seen, flags.
 const MEMBER_BYTES: usize = PEER_BYTES + 4 + 1;
 
-/// Of an ASK: the asker stores.
+/// ASK flag: the requester is a storing peer.
 const STORES: u8 = 1;
-/// Of a member: it was complete once.
+/// Member flag: the member has been complete at some time.
 const COMPLETE: u8 = 1;
 
-/// What is asked.
+/// Payload of an ASK frame.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Ask {
-    /// The asker is a storing peer: whoever answers counts it as one from then on.
+pub struct FreshRequest {
+    /// Whether the requester is a storing peer. If so, the responder adds it to its members.
     pub stores: bool,
-    /// Storing peers that the asker knows of, itself left out; at most [`MAX_MEMBERS`].
-    pub members: Vec<Member>,
-    /// Which entries it wants; `None`: none.
-    pub name: Option<AskName>,
+    /// Other storing peers known to the requester, at most [`MAX_MEMBERS`].
+    pub members: Vec<ReportedMember>,
+    /// The name whose entries are requested, if any.
+    pub name: Option<NameQuery>,
 }
 
-/// A name that is asked for.
+/// The name requested by an ASK.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AskName {
-    /// Whose; `None`: everybody's.
+pub struct NameQuery {
+    /// The publisher, or `None` for all publishers.
     pub publisher: Option<PeerId>,
-    /// 1 to 255 bytes.
+    /// The name, 1 to 255 bytes.
     pub name: String,
 }
 
-/// What a node says of itself, of others, and of a name.
+/// Payload of a TOLD frame: the responder's state, members and entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Told {
-    /// It is complete ([`crate::fresh`]), counted after the asker's members.
+pub struct FreshResponse {
+    /// Whether the responder is complete ([`crate::fresh`]) after merging the requester's members.
     pub complete: bool,
-    /// It has all that it ever published itself.
-    pub own: bool,
-    /// It is a storing peer.
+    /// Whether the responder has all of its own publications.
+    pub has_own_history: bool,
+    /// Whether the responder is a storing peer.
     pub stores: bool,
-    /// Not all entries that were asked for fit: what is told is no answer.
-    pub cut: bool,
-    /// Storing peers that it knows of, itself left out; at most [`MAX_MEMBERS`].
-    pub members: Vec<Member>,
-    /// Signed publications, unchecked: what is current, removals too, then earlier versions as far as they fit.
+    /// Whether requested entries did not fit. A truncated response does not count as an answer.
+    pub truncated: bool,
+    /// Other storing peers known to the responder, at most [`MAX_MEMBERS`].
+    pub members: Vec<ReportedMember>,
+    /// Unverified signed publications: current versions including removals, then as many earlier versions as fit.
     pub entries: Vec<Bytes>,
 }
 
-impl Ask {
+impl FreshRequest {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.push(if self.stores { STORES } else { 0 });
         put_members(out, &self.members);
         match &self.name {
             None => out.push(0),
-            Some(AskName { publisher: None, name }) => {
+            Some(NameQuery { publisher: None, name }) => {
                 out.push(1);
                 put_name(out, name);
             }
-            Some(AskName { publisher: Some(publisher), name }) => {
+            Some(NameQuery { publisher: Some(publisher), name }) => {
                 out.push(2);
                 out.extend_from_slice(&publisher.to_bytes());
                 put_name(out, name);
@@ -77,35 +77,35 @@ impl Ask {
         }
     }
 
-    pub(super) fn decode(payload: &[u8]) -> Result<Self, TurnError> {
+    pub(super) fn decode(payload: &[u8]) -> Result<Self, SessionFrameError> {
         let mut rest = payload;
         let stores = match take(&mut rest, 1)? {
             [0] => false,
             [STORES] => true,
-            _ => return Err(TurnError::Malformed("flags that are not known")),
+            _ => return Err(SessionFrameError::Malformed("unknown flags")),
         };
         let members = take_members(&mut rest)?;
         let name = match take(&mut rest, 1)? {
             [0] => None,
-            [1] => Some(AskName { publisher: None, name: take_name(&mut rest)? }),
+            [1] => Some(NameQuery { publisher: None, name: take_name(&mut rest)? }),
             [2] => {
                 let publisher = Some(take_peer(&mut rest)?);
-                Some(AskName { publisher, name: take_name(&mut rest)? })
+                Some(NameQuery { publisher, name: take_name(&mut rest)? })
             }
-            _ => return Err(TurnError::Malformed("a question that is not known")),
+            _ => return Err(SessionFrameError::Malformed("unknown query type")),
         };
         if rest.is_empty() { Ok(Self { stores, members, name }) } else { Err(TRAILING) }
     }
 }
 
-impl Told {
-    /// Bytes of a payload that has so many members and no entry.
+impl FreshResponse {
+    /// Returns the size of a payload with `members` members and no entries.
     pub const fn bytes_before_entries(members: usize) -> usize {
         1 + 2 + members * MEMBER_BYTES
     }
 
-    /// Adds an entry if it still fits into a frame that has `bytes` so far; counts it if so.
-    pub fn add(&mut self, bytes: &mut usize, entry: &[u8]) -> bool {
+    /// Adds `entry` and updates the payload size `bytes` if the entry fits. Returns whether it did.
+    pub fn try_add(&mut self, bytes: &mut usize, entry: &[u8]) -> bool {
         let fits = entry.len() <= MAX_ENTRY_BYTES && *bytes + 2 + entry.len() <= MAX_PAYLOAD_BYTES;
         if fits {
             *bytes += 2 + entry.len();
@@ -115,55 +115,56 @@ impl Told {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let bits = [self.complete, self.own, self.stores, self.cut];
+        let bits = [self.complete, self.has_own_history, self.stores, self.truncated];
         out.push(bits.iter().enumerate().map(|(bit, set)| u8::from(*set) << bit).sum());
         put_members(out, &self.members);
         put_entries(out, &self.entries);
     }
 
-    pub(super) fn decode(payload: &Bytes) -> Result<Self, TurnError> {
+    pub(super) fn decode(payload: &Bytes) -> Result<Self, SessionFrameError> {
         let mut rest = &payload[..];
         let bits = take(&mut rest, 1)?[0];
         if bits > 0xf {
-            return Err(TurnError::Malformed("flags that are not known"));
+            return Err(SessionFrameError::Malformed("unknown flags"));
         }
         let set = |bit: u8| bits & (1 << bit) != 0;
         let members = take_members(&mut rest)?;
         let entries = take_entries(payload.slice(payload.len() - rest.len()..))?;
-        Ok(Self { complete: set(0), own: set(1), stores: set(2), cut: set(3), members, entries })
+        Ok(Self { complete: set(0), has_own_history: set(1), stores: set(2), truncated: set(3), members, entries })
     }
 }
 
-const TRAILING: TurnError = TurnError::Malformed("more than was announced");
+const TRAILING: SessionFrameError = SessionFrameError::Malformed("trailing bytes");
 
-fn take<'a>(rest: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], TurnError> {
-    let (taken, after) = rest.split_at_checked(bytes).ok_or(TurnError::Malformed("a field that is cut off"))?;
+fn take<'a>(rest: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], SessionFrameError> {
+    let (taken, after) = rest.split_at_checked(bytes).ok_or(SessionFrameError::Malformed("truncated field"))?;
     *rest = after;
     Ok(taken)
 }
 
-fn take_peer(rest: &mut &[u8]) -> Result<PeerId, TurnError> {
+fn take_peer(rest: &mut &[u8]) -> Result<PeerId, SessionFrameError> {
     let bytes = take(rest, PEER_BYTES)?.try_into().ok();
-    bytes.and_then(peer_of).ok_or(TurnError::Malformed("a peer id that is none"))
+    bytes.and_then(decode_peer_id).ok_or(SessionFrameError::Malformed("invalid peer id"))
 }
 
 fn put_name(out: &mut Vec<u8>, name: &str) {
-    // `check_name` lets nothing through that is longer than a byte can say.
+    // `check_name` guarantees that the length fits a `u8`.
     out.push(name.len() as u8);
     out.extend_from_slice(name.as_bytes());
 }
 
-fn take_name(rest: &mut &[u8]) -> Result<String, TurnError> {
+fn take_name(rest: &mut &[u8]) -> Result<String, SessionFrameError> {
     let length = usize::from(take(rest, 1)?[0]);
-    let name = std::str::from_utf8(take(rest, length)?).map_err(|_| TurnError::Malformed("a name that is no text"))?;
+    let name =
+        std::str::from_utf8(take(rest, length)?).map_err(|_| SessionFrameError::Malformed("name is not UTF-8"))?;
     if (1..=MAX_NAME_BYTES).contains(&length) {
         Ok(name.to_owned())
     } else {
-        Err(TurnError::Malformed("a name of an impossible length"))
+        Err(SessionFrameError::Malformed("invalid name length"))
     }
 }
 
-fn put_members(out: &mut Vec<u8>, members: &[Member]) {
+fn put_members(out: &mut Vec<u8>, members: &[ReportedMember]) {
     let members = &members[..members.len().min(MAX_MEMBERS)];
     out.extend_from_slice(&(members.len() as u16).to_be_bytes());
     for member in members {
@@ -173,13 +174,13 @@ fn put_members(out: &mut Vec<u8>, members: &[Member]) {
     }
 }
 
-fn take_members(rest: &mut &[u8]) -> Result<Vec<Member>, TurnError> {
+fn take_members(rest: &mut &[u8]) -> Result<Vec<ReportedMember>, SessionFrameError> {
     let count = take(rest, 2)?;
     let count = usize::from(u16::from_be_bytes([count[0], count[1]]));
     if count > MAX_MEMBERS {
-        return Err(TurnError::Malformed("more peers than a node counts"));
+        return Err(SessionFrameError::Malformed("too many members"));
     }
-    // Bounded by the bytes that are there, not by what is announced.
+    // Allocation is bounded by the bytes present, not by the declared count.
     let bytes = take(rest, count * MEMBER_BYTES)?;
     let member = |mut bytes: &[u8]| {
         let peer = take_peer(&mut bytes)?;
@@ -187,9 +188,9 @@ fn take_members(rest: &mut &[u8]) -> Result<Vec<Member>, TurnError> {
         let complete = match bytes {
             [0] => false,
             [COMPLETE] => true,
-            _ => return Err(TurnError::Malformed("flags that are not known")),
+            _ => return Err(SessionFrameError::Malformed("unknown flags")),
         };
-        Ok(Member { peer, ago_seconds: u32::from_be_bytes([ago[0], ago[1], ago[2], ago[3]]), complete })
+        Ok(ReportedMember { peer, ago_seconds: u32::from_be_bytes([ago[0], ago[1], ago[2], ago[3]]), complete })
     };
     bytes.chunks_exact(MEMBER_BYTES).map(member).collect()
 }
@@ -200,70 +201,70 @@ mod tests {
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
-    use crate::wire::{frame::HEADER_BYTES, sync::Frame, turns::Turn as _};
+    use crate::wire::{frame::HEADER_BYTES, session::SessionFrame as _, sync::CatchUpFrame};
 
     fn peer(seed: u8) -> PeerId {
         Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes are a key").public().to_peer_id()
     }
 
-    fn member(seed: u8, ago_seconds: u32, complete: bool) -> Member {
-        Member { peer: peer(seed), ago_seconds, complete }
+    fn member(seed: u8, ago_seconds: u32, complete: bool) -> ReportedMember {
+        ReportedMember { peer: peer(seed), ago_seconds, complete }
     }
 
     #[test]
-    fn asking_and_telling_are_the_specification() {
+    fn payloads_match_spec() {
         let id = |seed| peer(seed).to_bytes();
-        let asks = [
-            (Ask::default(), vec![0, 0, 0, 0]),
+        let requests = [
+            (FreshRequest::default(), vec![0, 0, 0, 0]),
             (
-                Ask {
+                FreshRequest {
                     stores: true,
                     members: vec![member(1, 258, true)],
-                    name: Some(AskName { publisher: None, name: "ab".to_owned() }),
+                    name: Some(NameQuery { publisher: None, name: "ab".to_owned() }),
                 },
                 [&[1, 0, 1][..], &id(1), &[0, 0, 1, 2, 1, 1, 2, b'a', b'b']].concat(),
             ),
             (
-                Ask {
+                FreshRequest {
                     stores: false,
                     members: vec![],
-                    name: Some(AskName { publisher: Some(peer(2)), name: "ä".to_owned() }),
+                    name: Some(NameQuery { publisher: Some(peer(2)), name: "ä".to_owned() }),
                 },
                 [&[0, 0, 0, 2][..], &id(2), &[2, 0xc3, 0xa4]].concat(),
             ),
         ];
-        for (ask, golden) in asks {
-            let frame = Frame::Ask(ask);
+        for (request, golden) in requests {
+            let frame = CatchUpFrame::Ask(request);
             assert_eq!(&frame.encode(7)[HEADER_BYTES..], golden);
             assert_eq!(frame.encode(7)[0], 0x40);
-            assert_eq!(Frame::decode(0x40, golden.into()), Ok(frame));
+            assert_eq!(CatchUpFrame::decode(0x40, golden.into()), Ok(frame));
         }
-        let told = Told {
+        let response = FreshResponse {
             complete: true,
-            own: false,
+            has_own_history: false,
             stores: true,
-            cut: false,
+            truncated: false,
             members: vec![member(3, 0, false)],
             entries: vec![Bytes::from_static(b"xyz")],
         };
         let golden = [&[5, 0, 1][..], &id(3), &[0, 0, 0, 0, 0, 0, 3, b'x', b'y', b'z']].concat();
-        let frame = Frame::Told(told);
+        let frame = CatchUpFrame::Told(response);
         assert_eq!((frame.encode(7)[0], &frame.encode(7)[HEADER_BYTES..]), (0x41, &golden[..]));
-        assert_eq!(Frame::decode(0x41, golden.into()), Ok(frame));
-        assert_eq!((Frame::limit(0x40), Frame::limit(0x41)), (Some(65_536), Some(65_536)));
-        // One bit each, in this order.
-        for (bit, told) in [
-            (1, Told { complete: true, ..Told::default() }),
-            (2, Told { own: true, ..Told::default() }),
-            (4, Told { stores: true, ..Told::default() }),
-            (8, Told { cut: true, ..Told::default() }),
+        assert_eq!(CatchUpFrame::decode(0x41, golden.into()), Ok(frame));
+        assert_eq!((CatchUpFrame::limit(0x40), CatchUpFrame::limit(0x41)), (Some(65_536), Some(65_536)));
+        // Each flag has one bit, in this order.
+        for (bit, response) in [
+            (1, FreshResponse { complete: true, ..FreshResponse::default() }),
+            (2, FreshResponse { has_own_history: true, ..FreshResponse::default() }),
+            (4, FreshResponse { stores: true, ..FreshResponse::default() }),
+            (8, FreshResponse { truncated: true, ..FreshResponse::default() }),
         ] {
-            assert_eq!(&Frame::Told(told).encode(0)[HEADER_BYTES..], [bit, 0, 0]);
+            assert_eq!(&CatchUpFrame::Told(response).encode(0)[HEADER_BYTES..], [bit, 0, 0]);
         }
     }
 
     #[test]
-    fn what_is_malformed_is_refused() {
+    fn malformed_payloads_are_rejected() {
         let id = peer(1).to_bytes();
         let bad = [
             (0x40, vec![]),
@@ -276,34 +277,34 @@ mod tests {
             (0x40, [&[0, 0, 1][..], &id, &[0, 0, 0, 0, 2, 0]].concat()),
             (0x40, [&[0, 0, 2][..], &id, &[0, 0, 0, 0, 0, 0]].concat()),
             (0x40, [&[0, 0, 1][..], &[7; 38], &[0, 0, 0, 0, 0, 0]].concat()),
-            // More than a node counts, though all of it is there.
+            // This payload is well formed but exceeds `MAX_MEMBERS`.
             (0x40, [&[0, 4, 1][..], &[&id[..], &[0; 5]].concat().repeat(1025), &[0]].concat()),
             (0x41, vec![16, 0, 0]),
             (0x41, vec![0, 0]),
             (0x41, vec![0, 0, 0, 0]),
         ];
         for (kind, payload) in bad {
-            let read = Frame::decode(kind, payload.clone().into());
-            assert!(matches!(read, Err(TurnError::Malformed(_))), "{kind:x} {payload:?}: {read:?}");
+            let read = CatchUpFrame::decode(kind, payload.clone().into());
+            assert!(matches!(read, Err(SessionFrameError::Malformed(_))), "{kind:x} {payload:?}: {read:?}");
         }
     }
 
     #[test]
     fn entries_are_added_as_long_as_they_fit() {
-        let mut told = Told { members: vec![member(1, 0, true); MAX_MEMBERS], ..Told::default() };
-        let mut bytes = Told::bytes_before_entries(told.members.len());
-        while told.add(&mut bytes, &[1; 1500]) {}
-        assert!(told.entries.len() > 10 && !told.add(&mut 0, &[1; MAX_ENTRY_BYTES + 1]));
-        let encoded = Frame::Told(told.clone()).encode(0);
+        let mut response = FreshResponse { members: vec![member(1, 0, true); MAX_MEMBERS], ..FreshResponse::default() };
+        let mut bytes = FreshResponse::bytes_before_entries(response.members.len());
+        while response.try_add(&mut bytes, &[1; 1500]) {}
+        assert!(response.entries.len() > 10 && !response.try_add(&mut 0, &[1; MAX_ENTRY_BYTES + 1]));
+        let encoded = CatchUpFrame::Told(response.clone()).encode(0);
         assert!(encoded.len() - HEADER_BYTES == bytes && bytes <= MAX_PAYLOAD_BYTES);
-        let read = Frame::decode(0x41, Bytes::copy_from_slice(&encoded[HEADER_BYTES..]));
-        assert_eq!(read, Ok(Frame::Told(told)));
+        let read = CatchUpFrame::decode(0x41, Bytes::copy_from_slice(&encoded[HEADER_BYTES..]));
+        assert_eq!(read, Ok(CatchUpFrame::Told(response)));
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in vec(0..4_u8, 0..120), kind in 0x40_u8..0x42) {
-            if let Ok(frame) = Frame::decode(kind, bytes.clone().into()) {
+        fn arbitrary_bytes_round_trip_or_fail(bytes in vec(0..4_u8, 0..120), kind in 0x40_u8..0x42) {
+            if let Ok(frame) = CatchUpFrame::decode(kind, bytes.clone().into()) {
                 prop_assert_eq!(&frame.encode(7)[HEADER_BYTES..], bytes);
             }
         }

@@ -1,32 +1,32 @@
-//! Moving chunks: the messages of `/p2p-node/<network>/transfer/1`. `SPEC.md`, "Chunk transfer", has the tables.
+//! Messages of the chunk transfer protocol `/p2p-node/<network>/transfer/1` (`SPEC.md`, "Chunk transfer").
 //!
-//! The opener of a stream asks, the acceptor answers; both begin with a [`Greeting`]. A batch of n takes the request
-//! ids `request .. request + n` (they wrap), and each is answered by itself, in any order.
+//! Both sides start with a [`Greeting`]; the opener then sends requests. A batch of n uses the wrapping request ids
+//! `request .. request + n`, which are answered individually, in any order.
 
 use bytes::{BufMut as _, Bytes};
 use libp2p_identity::PeerId;
 
 use super::{
-    frame::{FrameError, GREETING, GROWING_LIMIT, HEADER_BYTES, Header, UNSUPPORTED},
+    frame::{EXTENSIBLE_LIMIT, FrameError, FrameHeader, GREETING, HEADER_BYTES, UNSUPPORTED},
     version::Hello,
 };
 use crate::{
     Cid, CidError, Codec, Label, MAX_CHUNK_BYTES, Multihash,
     cid::{CID_BYTES, MULTIHASH_BYTES},
     label::MAX_LABEL_BYTES,
-    peer::{PEER_BYTES, peer_of},
+    peer_id::{PEER_BYTES, decode_peer_id},
 };
 
-/// The most chunks that one [`Message::Want`] asks for: enough that small chunks share a frame, few enough that a
-/// server's queue stays short.
+/// Maximum number of chunks in a [`TransferMessage::Want`]: enough to batch small chunks, few enough to keep the
+/// server's queue short.
 pub const MAX_WANTS: usize = 256;
-/// The most chunks that one [`Message::Have`] asks about.
+/// Maximum number of chunks in a [`TransferMessage::Have`].
 pub const MAX_HAVES: usize = 1024;
-/// The most chunks that one [`Message::Offer`] offers.
+/// Maximum number of chunks in a [`TransferMessage::Offer`].
 pub const MAX_OFFERS: usize = 256;
-/// The most chunks that one [`Message::Renew`] is about: a page of what an add has sent.
+/// Maximum number of chunks in a [`TransferMessage::Renew`]: one page of the chunks that an add has sent.
 pub const MAX_RENEWALS: usize = 1024;
-/// The most bytes of a reason in [`Message::Refused`].
+/// Maximum length of the reason in a [`TransferMessage::Refused`].
 pub const MAX_REASON_BYTES: usize = 256;
 
 const GREET: u8 = 0x02;
@@ -45,7 +45,7 @@ const RENEW: u8 = 0x36;
 const RENEWED: u8 = 0x37;
 const TAKE: u8 = 0x38;
 
-/// Of these, three say nothing yet.
+/// Size of a HOLDINGS row, including three reserved bytes.
 const HELD_BYTES: usize = 8;
 const OFFER_BYTES: usize = CID_BYTES + 4;
 
@@ -53,86 +53,86 @@ const FLAG_STORING: u8 = 1;
 const FLAG_FULL: u8 = 2;
 const FLAG_LEAVING: u8 = 4;
 
-/// What a peer says of itself when a session begins, and again when it changes.
+/// A peer's status, sent at the start of a session and whenever it changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Greeting {
-    /// What it speaks.
+    /// Supported version and features.
     pub hello: Hello,
-    /// Whether it takes chunks.
+    /// Whether the peer accepts chunks.
     pub storing: bool,
-    /// It has no room: over 95 % of its capacity were used, and have not been under 85 % since.
+    /// Whether the peer is full: set above 95 % of its capacity, cleared below 85 %.
     pub full: bool,
-    /// It hands over what it holds, to be switched off for good: what it has is to be had, and not to be counted on.
+    /// Whether the peer is draining. Its chunks can be fetched but do not count as replicas.
     pub leaving: bool,
-    /// The most that it keeps.
+    /// Total storage capacity.
     pub capacity_bytes: u64,
-    /// What it still has room for.
+    /// Remaining storage space.
     pub free_bytes: u64,
-    /// What people call it.
+    /// The peer's display name.
     pub label: Label,
 }
 
-/// A chunk that a peer is asked to keep, before its bytes are sent.
+/// A chunk that a peer is asked to store, before its bytes are sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Offer {
-    /// The chunk.
+    /// CID of the chunk.
     pub cid: Cid,
-    /// Its bytes, at most 2 MiB.
+    /// Length in bytes, at most 2 MiB.
     pub length: u32,
 }
 
-/// A chunk that the answering peer holds.
+/// A chunk that the responder holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Held {
-    /// Its bytes, at most 2 MiB.
+pub struct HeldChunk {
+    /// Length in bytes, at most 2 MiB.
     pub length: u32,
 }
 
-/// A message of either side.
+/// A request or response of the transfer protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Message {
-    /// The first frame of both sides (request 0); later the answer to [`Greet`](Self::Greet), and what the opener says
-    /// unasked when it changes, which has no answer.
+pub enum TransferMessage {
+    /// The first frame from each side (request 0), and the response to [`Greet`](Self::Greet). The opener also sends it
+    /// when its status changes, and gets no response.
     Greeting(Greeting),
     /// Asks for a fresh greeting.
     Greet,
     /// Asks for chunks, 1 to [`MAX_WANTS`]; each is answered by `Chunk` or `Missing`.
     Want(Vec<Multihash>),
-    /// The bytes of one.
+    /// The bytes of a requested chunk.
     Chunk(Bytes),
-    /// It is not here.
+    /// The responder does not have the chunk.
     Missing,
-    /// Asks what is held of these, 1 to [`MAX_HAVES`]; one answer, `Holdings`.
+    /// Asks which of 1 to [`MAX_HAVES`] chunks the peer holds; answered by a single `Holdings`.
     Have(Vec<Multihash>),
-    /// As many as were asked about, in that order.
-    Holdings(Vec<Option<Held>>),
+    /// One result per chunk of a `Have`, in order.
+    Holdings(Vec<Option<HeldChunk>>),
     /// Offers chunks, 1 to [`MAX_OFFERS`]; each is answered by `Kept`, `Send`, `NoSpace` or `Refused`.
     Offer(Vec<Offer>),
-    /// Hands over a chunk; answered by `Kept`, `NoSpace` or `Refused`.
+    /// Sends a chunk to store; answered by `Kept`, `NoSpace` or `Refused`.
     Put(Cid, Bytes),
-    /// It is on disk.
+    /// The chunk is on disk.
     Kept,
-    /// It is not here: send it.
+    /// The responder lacks the offered chunk and wants its bytes.
     Send,
-    /// There is no room for it.
+    /// The responder has no space for the chunk.
     NoSpace,
-    /// It is not taken, for this reason.
+    /// The chunk is refused for the given reason.
     Refused(String),
-    /// Asks for these, 1 to [`MAX_RENEWALS`], to be kept as if they had been put now; one answer, `Renewed`.
+    /// Asks the peer to keep 1 to [`MAX_RENEWALS`] chunks as if they had just been put; answered by a single `Renewed`.
     Renew(Vec<Multihash>),
-    /// As many as were asked about, in that order: whether it is here, and was noted on disk.
+    /// For each chunk of a `Renew`, in order: whether it is held and the renewal is on disk.
     Renewed(Vec<bool>),
-    /// Hands over a chunk whose bytes are to be had from this peer; answered as `Put`, or by `Missing`: they could not be
-    /// had there.
+    /// Asks the receiver to fetch a chunk from the given peer and store it; answered like `Put`, or by `Missing` if the
+    /// fetch fails.
     Take(PeerId, Offer),
-    /// The frame that began with this request is not understood, and all of it not done.
+    /// The frame starting at this request id was not understood, and none of it was processed.
     Unsupported,
 }
 
-/// The most bytes that a frame of `kind` may have; `None`: it is not known here.
+/// Returns the maximum payload bytes for `kind`, or `None` if it is unknown.
 pub const fn limit(kind: u8) -> Option<u32> {
     let bytes = match kind {
-        GREETING | UNSUPPORTED => GROWING_LIMIT as usize,
+        GREETING | UNSUPPORTED => EXTENSIBLE_LIMIT as usize,
         GREET | MISSING | KEPT | SEND | NO_SPACE => 0,
         WANT => MAX_WANTS * MULTIHASH_BYTES,
         CHUNK => MAX_CHUNK_BYTES,
@@ -146,27 +146,27 @@ pub const fn limit(kind: u8) -> Option<u32> {
         TAKE => PEER_BYTES + OFFER_BYTES,
         _ => return None,
     };
-    // Every limit above is a few MiB.
+    // Every limit is at most a few MiB, so the cast is lossless.
     Some(bytes as u32)
 }
 
-/// Whether a frame of `kind` carries a chunk's bytes.
+/// Returns whether a frame of `kind` carries a chunk's bytes.
 pub const fn carries_chunk(kind: u8) -> bool {
     matches!(kind, CHUNK | PUT)
 }
 
-/// Whether the opener of a stream may send a frame of `kind` after its greeting.
+/// Returns whether the opener of a stream may send a frame of `kind` after its greeting.
 pub const fn is_request(kind: u8) -> bool {
     matches!(kind, GREETING | GREET | WANT | HAVE | OFFER | PUT | RENEW | TAKE)
 }
 
-/// Whether the acceptor of a stream may send a frame of `kind`.
-pub const fn is_answer(kind: u8) -> bool {
+/// Returns whether the acceptor of a stream may send a frame of `kind`.
+pub const fn is_response(kind: u8) -> bool {
     matches!(kind, GREETING | CHUNK | MISSING | HOLDINGS | KEPT | SEND | NO_SPACE | REFUSED | RENEWED | UNSUPPORTED)
 }
 
-impl Message {
-    /// Its kind.
+impl TransferMessage {
+    /// Returns the frame kind.
     pub const fn kind(&self) -> u8 {
         match self {
             Self::Greeting(_) => GREETING,
@@ -189,7 +189,8 @@ impl Message {
         }
     }
 
-    /// Appends the frame to `out`, all but a chunk's bytes, which it returns to be written after it uncopied.
+    /// Appends the frame to `out`, except for chunk bytes, which are returned so the caller can write them without a
+    /// copy.
     pub fn encode(&self, request: u32, out: &mut Vec<u8>) -> Bytes {
         let start = out.len();
         out.extend_from_slice(&[0; HEADER_BYTES]);
@@ -202,7 +203,7 @@ impl Message {
                 out.put_u8(flag(greeting.storing, FLAG_STORING) | full | leaving);
                 out.put_u64(greeting.capacity_bytes);
                 out.put_u64(greeting.free_bytes);
-                // A label has 64 bytes at the most.
+                // A label has at most 64 bytes.
                 out.put_u8(greeting.label.as_str().len() as u8);
                 out.extend_from_slice(greeting.label.as_str().as_bytes());
             }
@@ -224,21 +225,21 @@ impl Message {
                 payload = bytes.clone();
             }
             Self::Renewed(renewed) => out.extend(renewed.iter().map(|renewed| u8::from(*renewed))),
-            Self::Refused(reason) => out.extend_from_slice(shortened(reason, MAX_REASON_BYTES).as_bytes()),
+            Self::Refused(reason) => out.extend_from_slice(truncate_str(reason, MAX_REASON_BYTES).as_bytes()),
         }
         let length = out.len() - start - HEADER_BYTES + payload.len();
-        // Whoever builds a message keeps to the limits above, far under 4 GiB; one that does not is refused by its receiver.
-        let header = Header { kind: self.kind(), request, length: u32::try_from(length).unwrap_or(u32::MAX) };
+        // Callers stay within the limits, far below 4 GiB. The receiver rejects any longer message.
+        let header = FrameHeader { kind: self.kind(), request, length: u32::try_from(length).unwrap_or(u32::MAX) };
         out[start..start + HEADER_BYTES].copy_from_slice(&header.encode());
         payload
     }
 
-    /// Reads the bytes of a frame of `kind`. A chunk's bytes are a slice of `body`, not a copy, and not yet verified.
+    /// Decodes the payload of a frame of `kind`. Chunk bytes are an unverified, zero-copy slice of `body`.
     pub fn decode(kind: u8, body: Bytes) -> Result<Self, WireError> {
-        let most = limit(kind).ok_or(WireError::Unsupported { what: "frame kind", value: kind })?;
+        let max_bytes = limit(kind).ok_or(WireError::Unsupported { what: "frame kind", value: kind })?;
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
-        if length > most {
-            return Err(FrameError::TooLong { kind, length, limit: most }.into());
+        if length > max_bytes {
+            return Err(FrameError::TooLong { kind, length, limit: max_bytes }.into());
         }
         Ok(match kind {
             GREETING => Self::Greeting(decode_greeting(&body)?),
@@ -268,7 +269,7 @@ fn encode_offer(offer: &Offer, out: &mut Vec<u8>) {
     out.put_u32(offer.length);
 }
 
-fn encode_held(held: Option<Held>, out: &mut Vec<u8>) {
+fn encode_held(held: Option<HeldChunk>, out: &mut Vec<u8>) {
     match held {
         None => out.extend_from_slice(&[0; HELD_BYTES]),
         Some(held) => {
@@ -283,7 +284,7 @@ fn decode_greeting(mut rest: &[u8]) -> Result<Greeting, WireError> {
     let [flags] = take(&mut rest)?;
     let capacity_bytes = u64::from_be_bytes(take(&mut rest)?);
     let free_bytes = u64::from_be_bytes(take(&mut rest)?);
-    // One that ends here has no label. What people are shown is made fit to be, whatever was sent.
+    // The label is optional, and is sanitised because users see it.
     let label = match rest.split_first() {
         None => Label::default(),
         Some((length, rest)) if usize::from(*length) <= MAX_LABEL_BYTES => {
@@ -292,8 +293,8 @@ fn decode_greeting(mut rest: &[u8]) -> Result<Greeting, WireError> {
         }
         Some((length, _)) => return Err(WireError::Value { field: "label length", value: u32::from(*length) }),
     };
-    let is = |flag: u8| flags & flag != 0;
-    let (storing, full, leaving) = (is(FLAG_STORING), is(FLAG_FULL), is(FLAG_LEAVING));
+    let has_flag = |flag: u8| flags & flag != 0;
+    let (storing, full, leaving) = (has_flag(FLAG_STORING), has_flag(FLAG_FULL), has_flag(FLAG_LEAVING));
     Ok(Greeting { hello, storing, full, leaving, capacity_bytes, free_bytes, label })
 }
 
@@ -308,7 +309,7 @@ fn decode_hashes(body: &[u8]) -> Result<Vec<Multihash>, WireError> {
     hashes.iter().map(|hash| Multihash::from_bytes(hash).map_err(WireError::Address)).collect()
 }
 
-fn decode_holdings(body: &[u8]) -> Result<Vec<Option<Held>>, WireError> {
+fn decode_holdings(body: &[u8]) -> Result<Vec<Option<HeldChunk>>, WireError> {
     let (rows, rest) = body.as_chunks::<HELD_BYTES>();
     if !rest.is_empty() {
         return Err(WireError::Truncated);
@@ -316,7 +317,7 @@ fn decode_holdings(body: &[u8]) -> Result<Vec<Option<Held>>, WireError> {
     rows.iter()
         .map(|&[state, _, _, _, a, b, c, d]| match state {
             0 => Ok(None),
-            1 => Ok(Some(Held { length: check_length(u32::from_be_bytes([a, b, c, d]))? })),
+            1 => Ok(Some(HeldChunk { length: check_length(u32::from_be_bytes([a, b, c, d]))? })),
             other => Err(WireError::Value { field: "holding", value: u32::from(other) }),
         })
         .collect()
@@ -348,23 +349,23 @@ fn decode_offer(bytes: &[u8; OFFER_BYTES]) -> Result<Offer, WireError> {
     Ok(Offer { cid, length: check_length(u32::from_be_bytes(take(&mut rest)?))? })
 }
 
-fn decode_take(mut body: &[u8]) -> Result<Message, WireError> {
+fn decode_take(mut body: &[u8]) -> Result<TransferMessage, WireError> {
     let peer = take::<PEER_BYTES>(&mut body)?;
     let offer = body.try_into().map_err(|_| WireError::Truncated)?;
-    let source = peer_of(&peer);
+    let source = decode_peer_id(&peer);
     let source = source.ok_or(WireError::Value { field: "the first byte of a peer id", value: u32::from(peer[0]) })?;
-    Ok(Message::Take(source, decode_offer(offer)?))
+    Ok(TransferMessage::Take(source, decode_offer(offer)?))
 }
 
-fn decode_put(mut body: Bytes) -> Result<Message, WireError> {
+fn decode_put(mut body: Bytes) -> Result<TransferMessage, WireError> {
     let mut rest = &body[..];
     let cid = take_cid(&mut rest)?;
-    // The limit of the frame bounds it.
+    // The frame limit bounds the chunk's size.
     let payload = body.split_off(body.len() - rest.len());
-    Ok(Message::Put(cid, payload))
+    Ok(TransferMessage::Put(cid, payload))
 }
 
-/// What a peer gives as a reason is shown to people: without control characters, whatever it sent.
+/// Decodes a refusal reason, replacing control characters because users see it.
 fn decode_reason(body: &[u8]) -> String {
     String::from_utf8_lossy(body).chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
@@ -375,7 +376,7 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], WireError> {
     Ok(*head)
 }
 
-/// Exactly the 36 bytes of a CIDv1 as [`Cid::to_bytes`] writes them: one address has one form on the wire.
+/// Reads a CID in the 36-byte form of [`Cid::to_bytes`], the only form allowed on the wire.
 fn take_cid(rest: &mut &[u8]) -> Result<Cid, WireError> {
     let [version, codec, hash @ ..] = take::<CID_BYTES>(rest)?;
     if version != 1 {
@@ -394,47 +395,46 @@ fn check_length(length: u32) -> Result<u32, WireError> {
     }
 }
 
-fn shortened(text: &str, most: usize) -> &str {
-    let mut end = text.len().min(most);
+fn truncate_str(text: &str, max_bytes: usize) -> &str {
+    let mut end = text.len().min(max_bytes);
     while !text.is_char_boundary(end) {
         end -= 1;
     }
     &text[..end]
 }
 
-/// Why bytes are no message; all but [`Unsupported`](Self::Unsupported) is the sender's fault.
+/// Error from decoding a transfer message. All but [`Unsupported`](Self::Unsupported) are protocol violations.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WireError {
-    /// The header.
+    /// The header is invalid.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// It ends in the middle of a field, or has bytes left over.
-    #[error("a message is cut short")]
+    /// The message ends inside a field, or has trailing bytes.
+    #[error("a message is truncated")]
     Truncated,
-    /// A batch of none.
+    /// A batch is empty.
     #[error("a batch has no entries")]
     Empty,
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     #[error("{field} cannot be {value}")]
     Value {
-        /// Which.
+        /// Name of the field.
         field: &'static str,
-        /// What it was.
+        /// The invalid value.
         value: u32,
     },
-    /// An address that is not stored here.
-    #[error("an address is wrong: {0}")]
+    /// A CID or multihash is malformed or unsupported.
+    #[error("invalid chunk address: {0}")]
     Address(CidError),
-    /// A kind that is not known here: nobody's fault, and answered by [`Message::Unsupported`].
-    #[error("{what} 0x{value:02x} is not known here")]
+    /// The kind is unknown. Not a violation; answered by [`TransferMessage::Unsupported`].
+    #[error("unknown {what} 0x{value:02x}")]
     Unsupported {
-        /// Of what.
+        /// Name of the field.
         what: &'static str,
-        /// Which.
+        /// The unknown value.
         value: u8,
     },
 }
 
 #[cfg(test)]
-#[path = "transfer_tests.rs"]
 mod tests;

@@ -1,16 +1,15 @@
-//! A network, one step at a time: what the suites share that look at one thing each. Wherever it stands the model must
-//! find nothing wrong.
+//! Helpers that step a network through a scenario and check the model's invariants after every step.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use p2p_protocol::{Key, duty::Settings};
-use p2p_simulator::{node::NodeId, trace::Happening, world::World};
+use p2p_protocol::{Key, replication::RepairConfig};
+use p2p_simulator::{node::NodeId, trace::TraceEvent, world::World};
 
 pub const HOUR: Duration = Duration::from_secs(3600);
 pub const MINUTE: Duration = Duration::from_secs(60);
 
-/// So many nodes that met.
-pub fn network(nodes: usize, seed: u64, settings: Settings) -> World {
+/// Creates a network of connected nodes.
+pub fn network(nodes: usize, seed: u64, settings: RepairConfig) -> World {
     let mut world = World::new(seed, settings);
     for _ in 0..nodes {
         world.join();
@@ -25,14 +24,14 @@ pub fn wait(world: &mut World, time: Duration) {
     assert_eq!(world.model.violation, None);
 }
 
-pub fn happen(world: &mut World, happening: Happening) {
+pub fn apply(world: &mut World, event: TraceEvent) {
     let now = world.now();
-    world.happens(now, happening);
+    world.schedule(now, event);
     wait(world, Duration::ZERO);
 }
 
-/// The chunks on a node's disk.
+/// Returns the chunks on a node's disk.
 pub fn held(world: &World, node: NodeId) -> BTreeSet<Key> {
     let rows = world.nodes[node].disk.rows.iter();
-    rows.filter(|(_, kept)| kept.held).map(|(key, _)| *key).collect()
+    rows.filter(|(_, stored)| stored.held).map(|(key, _)| *key).collect()
 }

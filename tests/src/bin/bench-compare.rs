@@ -1,44 +1,43 @@
-//! What it costs to compare what a node holds with what it should hold, at scale, by hand.
+//! Manual benchmark of comparing a node's stored chunks with its assignment, at scale.
 //!
 //! ```text
 //! bench-compare DIR CHUNKS PEERS
 //! ```
 //!
-//! A store of CHUNKS chunks of 1 KiB that one publication lists with three copies, and the loop of a node of a network
-//! of PEERS others, over the real table: a look at everything, and the comparison after each of three peers left. Prints
-//! `name=value` lines: rows that were looked at, and seconds of CPU of the whole process. A second run in the same
-//! directory finds it filled.
+//! Stores CHUNKS chunks of 1 KiB, referenced by one publication with three copies. Then runs the repair loop with PEERS
+//! peers on the real reference table: a full scan, and a rescan after each of three peers leaves. Prints `name=value`
+//! lines with rows scanned and process CPU seconds. A second run reuses the directory's chunks.
 
 use std::{collections::BTreeSet, error::Error, path::Path, process::ExitCode, time::Instant};
 
 use futures::{StreamExt as _, stream};
 use libp2p::{PeerId, identity::Keypair};
-use p2p_node::{service::wanted::Wanted, store::Store};
+use p2p_node::{service::references::ReferenceTable, store::Store};
 use p2p_protocol::{
     Chunk, Codec, Key,
-    chance::Chance,
-    duty::{Input, Keeper, Output, Reference, Said, Settings},
-    machine::StateMachine as _,
-    manifest::Entry,
+    manifest::ChunkRef,
+    replication::{PeerFlags, Referrer, RepairConfig, RepairInput, RepairLoop, RepairOutput},
+    rng::SeededRng,
+    state_machine::StateMachine as _,
 };
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
-/// Puts under way at once: more than a batch takes.
-const UNDER_WAY: usize = 256;
+/// Puts in flight: enough to fill a batch.
+const IN_FLIGHT: usize = 256;
 const CHUNK_BYTES: usize = 1024;
 const COPIES: u8 = 3;
-/// Rows that are listed at once.
+/// Rows referenced per call.
 const PAGE: usize = 4096;
-const HERE: Said = Said { storing: true, full: false, leaving: false };
+const STORING: PeerFlags = PeerFlags { storing: true, full: false, leaving: false };
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<String> = std::env::args().skip(1).collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let outcome = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(run(&words)));
+    let outcome = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(run(&args)));
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -48,36 +47,36 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(words: &[String]) -> Outcome {
-    let [directory, chunks, peers] = words else { return Err("usage: bench-compare DIR CHUNKS PEERS".into()) };
+async fn run(args: &[String]) -> BenchResult {
+    let [directory, chunks, peers] = args else { return Err("usage: bench-compare DIR CHUNKS PEERS".into()) };
     let (chunks, peers): (u64, u8) = (chunks.parse()?, peers.parse()?);
     let store = Store::open(Path::new(directory), Some(1 << 50))?;
-    let wanted = Wanted::open(store.clone())?;
-    if !wanted.is_made() {
-        wanted.make()?;
+    let references = ReferenceTable::open(store.clone())?;
+    if !references.is_built() {
+        references.rebuild()?;
     }
     if store.usage().chunks < chunks {
-        fill(&store, &wanted, chunks).await?;
+        fill(&store, &references, chunks).await?;
     }
-    let peers: Vec<PeerId> = (0..=peers).map(peer).collect::<Outcome<_>>()?;
-    compare(&wanted, &peers)?;
+    let peers: Vec<PeerId> = (0..=peers).map(peer).collect::<BenchResult<_>>()?;
+    compare(&references, &peers)?;
     Ok(store.close().await?)
 }
 
-/// Distinct peers, the same in each run; any 32 bytes are an ed25519 secret key.
-fn peer(seed: u8) -> Outcome<PeerId> {
+/// Returns a deterministic peer id. Any 32 bytes are a valid ed25519 secret key.
+fn peer(seed: u8) -> BenchResult<PeerId> {
     Ok(Keypair::ed25519_from_bytes([seed; 32])?.public().to_peer_id())
 }
 
-async fn fill(store: &Store, wanted: &Wanted, chunks: u64) -> Outcome {
+async fn fill(store: &Store, references: &ReferenceTable, chunks: u64) -> BenchResult {
     let began = (Instant::now(), cpu()?);
     let chunk = |number: u64| {
         let mut payload = vec![0; CHUNK_BYTES];
         blake3::Hasher::new().update(&number.to_be_bytes()).finalize_xof().fill(&mut payload);
         Chunk::new(Codec::Raw, payload)
     };
-    let put = |number| async move { Ok::<_, Box<dyn Error>>(wanted.put(chunk(number)?).await?) };
-    let mut puts = stream::iter(0..chunks).map(put).buffer_unordered(UNDER_WAY);
+    let put = |number| async move { Ok::<_, Box<dyn Error>>(references.put(chunk(number)?).await?) };
+    let mut puts = stream::iter(0..chunks).map(put).buffer_unordered(IN_FLIGHT);
     while let Some(put) = puts.next().await {
         put?;
     }
@@ -90,62 +89,63 @@ async fn fill(store: &Store, wanted: &Wanted, chunks: u64) -> Outcome {
         let Some(last) = page.last() else { break };
         after = Some(Key::from(&last.cid.hash));
         let entry = |cid, length| {
-            let entry = Entry { cid, length };
+            let entry = ChunkRef { cid, length };
             (entry.key(), entry)
         };
-        let entries: Vec<_> = page.iter().map(|held| entry(held.cid, held.length)).collect();
-        wanted.list(Reference { publication: 1, copies: COPIES }, &entries)?;
+        let entries: Vec<_> = page.iter().map(|stored| entry(stored.cid, stored.length)).collect();
+        references.add_references(Referrer { publication: 1, copies: COPIES }, &entries)?;
     }
     print("list_s", began.0.elapsed().as_secs_f64());
     print("list_cpu_s", cpu()? - began.1);
     Ok(())
 }
 
-fn compare(wanted: &Wanted, peers: &[PeerId]) -> Outcome {
-    let [local, others @ ..] = peers else { return Err("there is nobody".into()) };
-    // The machine's own time, so that delays cost nothing here.
+fn compare(references: &ReferenceTable, peers: &[PeerId]) -> BenchResult {
+    let [local, others @ ..] = peers else { return Err("no peers".into()) };
+    // The state machine runs on simulated time, so delays are free.
     let mut now = Instant::now();
-    let mut keeper = Keeper::new(*local, true, Settings::default(), now, wanted.moment(), Chance::new(1));
-    keeper.handle(now, Input::MostCopies(COPIES));
-    keeper.handle(now, Input::Space { used: 1, capacity: 1 << 40 });
+    let mut repair =
+        RepairLoop::new(*local, true, RepairConfig::default(), now, references.local_time(), SeededRng::new(1));
+    repair.handle(now, RepairInput::MaxCopies(COPIES));
+    repair.handle(now, RepairInput::Space { used: 1, capacity: 1 << 40 });
     for peer in others {
-        keeper.handle(now, Input::Heard(*peer));
-        keeper.handle(now, Input::Said(*peer, HERE));
+        repair.handle(now, RepairInput::Seen(*peer));
+        repair.handle(now, RepairInput::Flags(*peer, STORING));
     }
-    look("everything", wanted, &mut keeper, now)?;
-    for (place, peer) in others.iter().take(3).enumerate() {
-        keeper.handle(now, Input::Left(*peer, now));
-        now += Settings::default().repair_delay * 9;
-        // Those that are still here were heard meanwhile.
-        others.iter().skip(place + 1).for_each(|peer| keeper.handle(now, Input::Heard(*peer)));
-        keeper.handle_timeout(now);
-        look(&format!("peer_{}_left", place + 1), wanted, &mut keeper, now)?;
+    measure_scan("everything", references, &mut repair, now)?;
+    for (index, peer) in others.iter().take(3).enumerate() {
+        repair.handle(now, RepairInput::Left(*peer, now));
+        now += RepairConfig::default().repair_delay * 9;
+        // The remaining peers have been seen in the meantime.
+        others.iter().skip(index + 1).for_each(|peer| repair.handle(now, RepairInput::Seen(*peer)));
+        repair.handle_timeout(now);
+        measure_scan(&format!("peer_{}_left", index + 1), references, &mut repair, now)?;
     }
     Ok(())
 }
 
-/// Answers what the machine scans until it wants no more; all else is left unanswered.
-fn look(what: &str, wanted: &Wanted, keeper: &mut Keeper, now: Instant) -> Outcome {
+/// Serves the repair loop's scans and holdings queries until it is idle, and prints the cost. Ignores other outputs.
+fn measure_scan(what: &str, references: &ReferenceTable, repair: &mut RepairLoop, now: Instant) -> BenchResult {
     let (began, started) = (cpu()?, Instant::now());
     let (mut rows, mut asked) = (0, BTreeSet::new());
     loop {
-        while let Some(output) = keeper.poll_output() {
+        while let Some(output) = repair.poll_output() {
             match output {
-                Output::Scan { scan, span } => {
-                    let (found, ended) = wanted.scan(&span)?;
+                RepairOutput::Scan { scan, range } => {
+                    let (found, ended) = references.scan(&range)?;
                     rows += found.len();
-                    keeper.handle(now, Input::Rows { scan, rows: found, ended });
+                    repair.handle(now, RepairInput::Rows { scan, rows: found, ended });
                 }
-                Output::Ask { request, entries, .. } => {
-                    asked.extend(entries.iter().map(Entry::key));
+                RepairOutput::Query { request, entries, .. } => {
+                    asked.extend(entries.iter().map(ChunkRef::key));
                     let has = Some(vec![true; entries.len()]);
-                    keeper.handle(now, Input::Holdings { request, has });
+                    repair.handle(now, RepairInput::Holdings { request, has });
                 }
                 _ => {}
             }
         }
-        match keeper.poll_timeout() {
-            Some((at, _)) if at <= now => keeper.handle_timeout(now),
+        match repair.poll_timeout() {
+            Some((at, _)) if at <= now => repair.handle_timeout(now),
             _ => break,
         }
     }
@@ -160,11 +160,10 @@ fn print(name: &str, figure: f64) {
     println!("{name}={figure:.3}");
 }
 
-/// Seconds of CPU that this process has taken, to a hundredth (proc_pid_stat(5): user and system time, in ticks of which
-/// Linux has a hundred a second).
-fn cpu() -> Outcome<f64> {
+/// Returns this process's user plus system CPU seconds (proc_pid_stat(5); Linux counts 100 ticks a second).
+fn cpu() -> BenchResult<f64> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let (_, fields) = stat.rsplit_once(')').ok_or("no name in the line")?;
+    let (_, fields) = stat.rsplit_once(')').ok_or("malformed /proc/self/stat")?;
     let ticks = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
     Ok(ticks as f64 / 100.0)
 }

@@ -1,13 +1,13 @@
-//! The physical references of `scripts/bench.sh`: hashing alone, and a stream between two processes, plain or with TLS
-//! and the cipher that nodes choose. Makes the benchmark's input too. Prints seconds.
+//! Baselines for `scripts/bench.sh`: hashing alone, and a stream between two processes, plain or with the nodes' TLS
+//! cipher. Also generates the benchmark's input. Prints seconds.
 //!
 //! ```text
 //! bench-reference make-file PATH BYTES      incompressible bytes
-//! bench-reference make-tree PATH FILES      small files, 100 a directory
+//! bench-reference make-tree PATH FILES      small files, 100 per directory
 //! bench-reference hash PATH                 BLAKE3, one thread, 1 MiB at a time
-//! bench-reference serve tcp|tls BYTES       prints its address, sends BYTES to whoever connects, ends
-//! bench-reference receive tcp|tls ADDRESS   reads it all
-//! bench-reference rank PEERS CHUNKS         places chunks: with a look at every peer, and as the node does
+//! bench-reference serve tcp|tls BYTES       prints its address, sends BYTES to one client, exits
+//! bench-reference receive tcp|tls ADDRESS   reads the whole stream
+//! bench-reference rank PEERS CHUNKS         places chunks by linear search, then as a node does
 //! ```
 
 use std::{
@@ -27,7 +27,7 @@ use libp2p::{
 use p2p_node::net::tls::Tls;
 use p2p_protocol::{
     Key,
-    placement::{Candidate, EXTRA_CANDIDATES, closest},
+    placement::{EXTRA_CANDIDATES, KeyedPeer, closest},
     ranking::Ranking,
 };
 use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
@@ -37,17 +37,17 @@ use tokio_util::compat::TokioAsyncReadCompatExt as _;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
 const PIECE: usize = 1 << 20;
-/// What is read of the socket at once, as nodes do.
+/// Socket read size, the same as a node's.
 const READ_BYTES: usize = 128 << 10;
-/// Small files: 200 B to 8 KiB, as sources and notes are.
+/// Sizes of small files in bytes, typical of source code and notes.
 const SMALL: std::ops::Range<u32> = 200..8_192;
 
-fn main() -> Outcome {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+fn main() -> BenchResult {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["make-file", path, bytes] => make_file(Path::new(path), bytes.parse()?),
         ["make-tree", path, files] => make_tree(Path::new(path), files.parse()?),
         ["hash", path] => hash(Path::new(path)),
@@ -58,18 +58,18 @@ fn main() -> Outcome {
     }
 }
 
-fn runtime() -> Outcome<tokio::runtime::Runtime> {
+fn runtime() -> BenchResult<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().enable_all().build()?)
 }
 
-fn make_file(path: &Path, bytes: u64) -> Outcome {
-    let mut random = StdRng::seed_from_u64(bytes);
+fn make_file(path: &Path, bytes: u64) -> BenchResult {
+    let mut rng = StdRng::seed_from_u64(bytes);
     let mut out = BufWriter::with_capacity(PIECE, File::create(path)?);
     let mut piece = vec![0; PIECE];
     let mut left = bytes;
     while left > 0 {
         let now = left.min(PIECE as u64);
-        random.fill_bytes(&mut piece);
+        rng.fill_bytes(&mut piece);
         out.write_all(&piece[..usize::try_from(now)?])?;
         left -= now;
     }
@@ -77,22 +77,22 @@ fn make_file(path: &Path, bytes: u64) -> Outcome {
     Ok(())
 }
 
-fn make_tree(path: &Path, files: u64) -> Outcome {
-    let mut random = StdRng::seed_from_u64(files);
+fn make_tree(path: &Path, files: u64) -> BenchResult {
+    let mut rng = StdRng::seed_from_u64(files);
     for number in 0..files {
         let directory = path.join(format!("{:04}", number / 100));
         if number % 100 == 0 {
             fs::create_dir_all(&directory)?;
         }
-        let length = SMALL.start + random.next_u32() % (SMALL.end - SMALL.start);
+        let length = SMALL.start + rng.next_u32() % (SMALL.end - SMALL.start);
         let mut content = vec![0; length as usize];
-        random.fill_bytes(&mut content);
+        rng.fill_bytes(&mut content);
         fs::write(directory.join(format!("file-{number:06}")), content)?;
     }
     Ok(())
 }
 
-fn hash(path: &Path) -> Outcome {
+fn hash(path: &Path) -> BenchResult {
     let mut file = File::open(path)?;
     let mut piece = vec![0; PIECE];
     let began = Instant::now();
@@ -112,11 +112,11 @@ fn hash(path: &Path) -> Outcome {
     Ok(())
 }
 
-fn rank(peers: usize, chunks: u64) -> Outcome {
-    // Three copies, and those who are asked when one of the three refuses.
-    const ASKED: usize = 3 + EXTRA_CANDIDATES;
-    let everybody: Vec<Candidate> =
-        (0..peers).map(|_| Candidate::from(Keypair::generate_ed25519().public().to_peer_id())).collect();
+fn rank(peers: usize, chunks: u64) -> BenchResult {
+    // The candidates are three replicas plus fallbacks for refusals.
+    const CANDIDATES: usize = 3 + EXTRA_CANDIDATES;
+    let candidates: Vec<KeyedPeer> =
+        (0..peers).map(|_| KeyedPeer::from(Keypair::generate_ed25519().public().to_peer_id())).collect();
     let keys: Vec<Key> = (0..chunks).map(|chunk| Key(*blake3::hash(&chunk.to_be_bytes()).as_bytes())).collect();
     let timed = |place: &dyn Fn(&Key) -> Vec<PeerId>| {
         let began = Instant::now();
@@ -124,17 +124,18 @@ fn rank(peers: usize, chunks: u64) -> Outcome {
         std::hint::black_box(last);
         began.elapsed().as_secs_f64()
     };
-    let ranking = Ranking::new(everybody.iter().copied());
-    let (all, nearest) = (timed(&|key| closest(key, &everybody, ASKED)), timed(&|key| ranking.nearest(key, ASKED)));
+    let ranking = Ranking::new(candidates.iter().copied());
+    let (all, nearest) =
+        (timed(&|key| closest(key, &candidates, CANDIDATES)), timed(&|key| ranking.nearest(key, CANDIDATES)));
     println!("{all:.4} {nearest:.4}");
     Ok(())
 }
 
-/// A connection, whatever it is made of.
+/// A plain or encrypted connection.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-async fn stream(kind: &str, socket: TcpStream, dialled: bool) -> Outcome<Box<dyn Stream>> {
+async fn stream(kind: &str, socket: TcpStream, dialled: bool) -> BenchResult<Box<dyn Stream>> {
     socket.set_nodelay(true)?;
     let socket = BufReader::with_capacity(READ_BYTES, socket.compat());
     if kind == "tcp" {
@@ -148,7 +149,7 @@ async fn stream(kind: &str, socket: TcpStream, dialled: bool) -> Outcome<Box<dyn
     Ok(Box::new(stream))
 }
 
-async fn serve(kind: &str, bytes: u64) -> Outcome {
+async fn serve(kind: &str, bytes: u64) -> BenchResult {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);
     std::io::stdout().flush()?;
@@ -163,12 +164,12 @@ async fn serve(kind: &str, bytes: u64) -> Outcome {
         left -= now;
     }
     stream.flush().await?;
-    // The reader says that it has it all, or is gone.
+    // The read returns when the receiver acknowledges or disconnects.
     let _ = stream.read(&mut [0; 1]).await;
     Ok(())
 }
 
-async fn receive(kind: &str, address: &str) -> Outcome {
+async fn receive(kind: &str, address: &str) -> BenchResult {
     let mut stream = stream(kind, TcpStream::connect(address).await?, true).await?;
     let mut announced = [0; 8];
     stream.read_exact(&mut announced).await?;

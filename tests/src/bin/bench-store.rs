@@ -1,42 +1,42 @@
-//! The store at scale, by hand: what a million chunks cost in time, memory and disk. Each word is a run of its own, so
-//! that its memory is its own; each prints `name=value` lines, seconds and MiB.
+//! Manual benchmark of the store's time, memory and disk use at a million chunks. Each command is a separate process,
+//! so that its memory is measured alone. Prints `name=value` lines in seconds and MiB.
 //!
 //! ```text
-//! bench-store fill DIR CHUNKS BYTES     puts CHUNKS chunks of BYTES, 256 under way
-//! bench-store again DIR CHUNKS BYTES    the same once more: all are known, and read
-//! bench-store open DIR                  opens it twice, with an orderly end between
-//! bench-store remove DIR CHUNKS BYTES EVERY   puts others for 5 s alone, then while every EVERYth of those that
-//!                                       `fill` put is removed, then waits for the disk to have its room back
-//! bench-store table DIR ENTRIES         makes a key table, changes it, scans it, makes it again
-//! bench-store records DIR RECORDS       keeps, reads and removes records of 600 bytes
-//! bench-store pass DIR                  reads every chunk
+//! bench-store fill DIR CHUNKS BYTES     puts CHUNKS chunks of BYTES, 256 in flight
+//! bench-store again DIR CHUNKS BYTES    puts the same chunks again, which verifies them
+//! bench-store open DIR                  opens the store twice, with a clean shutdown between
+//! bench-store remove DIR CHUNKS BYTES EVERY   puts new chunks for 5 s, then while removing every
+//!                                       EVERYth chunk of `fill`, then waits for compaction
+//! bench-store table DIR ENTRIES         builds a key table twice, changes it and scans it
+//! bench-store records DIR RECORDS       stores, reads and removes records of 600 bytes
+//! bench-store pass DIR                  scrubs every chunk
 //! ```
 
 use std::{error::Error, fs, path::Path, process::ExitCode, time::Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use p2p_node::store::{Edit, Merge, Put, Store, TableChange};
+use p2p_node::store::{MergeFn, PutOutcome, Store, TableChange, TableEdit};
 use p2p_protocol::{Chunk, Codec, Key};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
-/// Puts under way at once: more than a batch takes, as in an add of many small files.
-const UNDER_WAY: usize = 256;
-/// How long puts go on alone, to be compared with.
-const ALONE: std::time::Duration = std::time::Duration::from_secs(5);
-/// How long nothing changes once all is done: longer than two steps of a compaction are apart.
-const QUIET: std::time::Duration = std::time::Duration::from_secs(3);
-/// Nothing here is about capacity.
+/// Puts in flight: enough to fill a batch, as when adding many small files.
+const IN_FLIGHT: usize = 256;
+/// Duration of the baseline, with puts only.
+const BASELINE: std::time::Duration = std::time::Duration::from_secs(5);
+/// Idle time after which compaction counts as finished. Longer than the gap between its steps.
+const IDLE: std::time::Duration = std::time::Duration::from_secs(3);
+/// Large enough never to be reached.
 const CAPACITY: Option<u64> = Some(1 << 50);
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<String> = std::env::args().skip(1).collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let outcome = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(run(&words)));
+    let outcome = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(run(&args)));
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -46,13 +46,13 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(words: &[String]) -> Outcome {
-    match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+async fn run(args: &[String]) -> BenchResult {
+    match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["fill", directory, chunks, bytes] => {
-            fill(Path::new(directory), chunks.parse()?, bytes.parse()?, Put::New).await
+            fill(Path::new(directory), chunks.parse()?, bytes.parse()?, PutOutcome::New).await
         }
         ["again", directory, chunks, bytes] => {
-            fill(Path::new(directory), chunks.parse()?, bytes.parse()?, Put::Known).await
+            fill(Path::new(directory), chunks.parse()?, bytes.parse()?, PutOutcome::Existing).await
         }
         ["open", directory] => open(Path::new(directory)).await,
         ["remove", directory, chunks, bytes, every] => {
@@ -65,13 +65,13 @@ async fn run(words: &[String]) -> Outcome {
     }
 }
 
-fn chunk(number: u64, bytes: usize) -> Outcome<Chunk> {
+fn chunk(number: u64, bytes: usize) -> BenchResult<Chunk> {
     let mut payload = vec![0; bytes];
     blake3::Hasher::new().update(&number.to_be_bytes()).finalize_xof().fill(&mut payload);
     Ok(Chunk::new(Codec::Raw, payload)?)
 }
 
-async fn fill(directory: &Path, chunks: u64, bytes: usize, expected: Put) -> Outcome {
+async fn fill(directory: &Path, chunks: u64, bytes: usize, expected: PutOutcome) -> BenchResult {
     let started = Instant::now();
     let store = Store::open(directory, CAPACITY)?;
     print("open_s", started.elapsed().as_secs_f64());
@@ -80,10 +80,10 @@ async fn fill(directory: &Path, chunks: u64, bytes: usize, expected: Put) -> Out
         let store = store.clone();
         async move { Ok::<_, Box<dyn Error>>(store.put(chunk(number, bytes)?).await?) }
     });
-    let mut puts = puts.buffer_unordered(UNDER_WAY);
+    let mut puts = puts.buffer_unordered(IN_FLIGHT);
     while let Some(put) = puts.next().await {
         if put? != expected {
-            return Err("it was here, or was not, against what was said".into());
+            return Err("unexpected put result: `fill` needs a new store, `again` a filled one".into());
         }
     }
     print("put_s", started.elapsed().as_secs_f64());
@@ -96,7 +96,7 @@ async fn fill(directory: &Path, chunks: u64, bytes: usize, expected: Put) -> Out
     Ok(())
 }
 
-async fn open(directory: &Path) -> Outcome {
+async fn open(directory: &Path) -> BenchResult {
     for round in ["first", "second"] {
         let started = Instant::now();
         let store = Store::open(directory, CAPACITY)?;
@@ -113,13 +113,13 @@ async fn open(directory: &Path) -> Outcome {
     Ok(())
 }
 
-/// Puts chunks that nobody has until `done`; gives how many a second.
-async fn put_until(store: &Store, from: u64, bytes: usize, done: impl Fn() -> bool) -> Outcome<f64> {
+/// Puts new chunks until `done`, and returns the puts per second.
+async fn put_until(store: &Store, from: u64, bytes: usize, done: impl Fn() -> bool) -> BenchResult<f64> {
     let started = Instant::now();
     let numbers = (from..).take_while(|_| !done());
     let puts = futures::stream::iter(numbers)
         .map(|number| async move { Ok::<_, Box<dyn Error>>(store.put(chunk(number, bytes)?).await?) });
-    let mut puts = puts.buffer_unordered(UNDER_WAY);
+    let mut puts = puts.buffer_unordered(IN_FLIGHT);
     let mut count = 0;
     while let Some(put) = puts.next().await {
         put?;
@@ -128,13 +128,15 @@ async fn put_until(store: &Store, from: u64, bytes: usize, done: impl Fn() -> bo
     Ok(f64::from(count) / started.elapsed().as_secs_f64())
 }
 
-async fn remove(directory: &Path, chunks: u64, bytes: usize, every: usize) -> Outcome {
+async fn remove(directory: &Path, chunks: u64, bytes: usize, every: usize) -> BenchResult {
     let store = Store::open(directory, CAPACITY)?;
-    let hashes =
-        (0..chunks).step_by(every).map(|number| Ok(chunk(number, bytes)?.cid().hash)).collect::<Outcome<Vec<_>>>()?;
+    let hashes = (0..chunks)
+        .step_by(every)
+        .map(|number| Ok(chunk(number, bytes)?.cid().hash))
+        .collect::<BenchResult<Vec<_>>>()?;
     let before = memory("VmRSS")?;
     let started = Instant::now();
-    print("puts_alone_per_s", put_until(&store, chunks, bytes, || started.elapsed() >= ALONE).await?);
+    print("puts_alone_per_s", put_until(&store, chunks, bytes, || started.elapsed() >= BASELINE).await?);
     print("segments_before_mib", size(&directory.join("segments"))?);
     let removed = std::sync::atomic::AtomicBool::new(false);
     let started = Instant::now();
@@ -152,8 +154,8 @@ async fn remove(directory: &Path, chunks: u64, bytes: usize, every: usize) -> Ou
     print("memory_mib", memory("VmHWM")? - before);
     let (started, mut changed) = (Instant::now(), Instant::now());
     let mut last = size(&directory.join("segments"))?;
-    // Until the compaction has found nothing more to do for a while.
-    while changed.elapsed() < QUIET {
+    // The loop ends once compaction has been idle for a while.
+    while changed.elapsed() < IDLE {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         let now = size(&directory.join("segments"))?;
         if (now - last).abs() > 1.0 {
@@ -166,7 +168,7 @@ async fn remove(directory: &Path, chunks: u64, bytes: usize, every: usize) -> Ou
     Ok(store.close().await?)
 }
 
-async fn table(directory: &Path, entries: u64) -> Outcome {
+async fn table(directory: &Path, entries: u64) -> BenchResult {
     let store = Store::open(directory, CAPACITY)?;
     let table = store.key_table();
     let mut keys: Vec<Key> = (0..entries).map(|number| Key(*blake3::hash(&number.to_be_bytes()).as_bytes())).collect();
@@ -181,11 +183,11 @@ async fn table(directory: &Path, entries: u64) -> Outcome {
         rebuild.finish(&[])?;
         print(&format!("{round}_rebuild_s"), started.elapsed().as_secs_f64());
     }
-    let generation = table.generation()?.ok_or("it was just made")?;
+    let generation = table.generation()?.ok_or("it was just built")?;
     let started = Instant::now();
     for part in keys.chunks(1024).step_by(16).flat_map(|leaf| leaf.chunks(32)) {
-        let add: Merge = |current, operand| current.map(|current| [&current[..23], operand].concat());
-        let entries = part.iter().map(|key| (*key, Edit::Merge(add, Bytes::from_static(&[1])))).collect();
+        let add: MergeFn = |current, operand| current.map(|current| [&current[..23], operand].concat());
+        let entries = part.iter().map(|key| (*key, TableEdit::Merge(add, Bytes::from_static(&[1])))).collect();
         let notes = vec![(Bytes::from_static(b"progress"), Some(Bytes::from_static(b"here")))];
         table.apply(&TableChange { generation, entries, notes })?;
     }
@@ -207,16 +209,16 @@ async fn table(directory: &Path, entries: u64) -> Outcome {
     Ok(())
 }
 
-async fn records(directory: &Path, count: u64) -> Outcome {
+async fn records(directory: &Path, count: u64) -> BenchResult {
     let store = Store::open(directory, CAPACITY)?;
     let key = |number: u64| Bytes::copy_from_slice(blake3::hash(&number.to_be_bytes()).as_bytes());
-    for (word, value) in [("put", Some(Bytes::from(vec![7; 600]))), ("remove", None)] {
+    for (phase, value) in [("put", Some(Bytes::from(vec![7; 600]))), ("remove", None)] {
         let started = Instant::now();
         for first in (0..count).step_by(4096) {
             let part = (first..count.min(first + 4096)).map(|number| (key(number), value.clone())).collect();
             store.change_records(part).await?;
         }
-        print(&format!("{word}_s"), started.elapsed().as_secs_f64());
+        print(&format!("{phase}_s"), started.elapsed().as_secs_f64());
         let started = Instant::now();
         let (mut after, mut found): (Option<Bytes>, _) = (None, 0);
         loop {
@@ -225,8 +227,8 @@ async fn records(directory: &Path, count: u64) -> Outcome {
             after = Some(last.clone());
             found += page.len();
         }
-        print(&format!("scan_after_{word}_s"), started.elapsed().as_secs_f64());
-        println!("records_after_{word}={found}");
+        print(&format!("scan_after_{phase}_s"), started.elapsed().as_secs_f64());
+        println!("records_after_{phase}={found}");
         print("peak_mib", memory("VmHWM")?);
     }
     store.close().await?;
@@ -234,13 +236,13 @@ async fn records(directory: &Path, count: u64) -> Outcome {
     Ok(())
 }
 
-async fn pass(directory: &Path) -> Outcome {
+async fn pass(directory: &Path) -> BenchResult {
     let store = Store::open(directory, CAPACITY)?;
     let before = memory("VmRSS")?;
     let started = Instant::now();
     let (mut position, mut chunks, mut bytes) = (None, 0, 0);
     loop {
-        let step = store.read_pass(position, 4 << 20).await?;
+        let step = store.scrub_step(position, 4 << 20).await?;
         chunks += step.chunks;
         bytes += step.bytes;
         position = step.next;
@@ -259,16 +261,16 @@ fn print(name: &str, figure: f64) {
     println!("{name}={figure:.3}");
 }
 
-/// A figure of this process's memory, in MiB: `VmRSS` is now, `VmHWM` the most so far.
-fn memory(name: &str) -> Outcome<f64> {
+/// Returns this process's memory in MiB: current for `VmRSS`, peak for `VmHWM`.
+fn memory(name: &str) -> BenchResult<f64> {
     let status = fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let kib: f64 = line.and_then(|line| line.split_whitespace().next()).ok_or("no such line")?.parse()?;
     Ok(kib / 1024.0)
 }
 
-/// MiB of the files in a directory and those below it.
-fn size(directory: &Path) -> Outcome<f64> {
+/// Returns the recursive size of a directory in MiB.
+fn size(directory: &Path) -> BenchResult<f64> {
     let mut total = 0.0;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

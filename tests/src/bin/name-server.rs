@@ -1,5 +1,5 @@
-//! A DNS server on 127.0.0.1 that answers every question for an IPv4 address with the one that a file has at that moment
-//! (RFC 1035), as a dynamic DNS service does for a home.
+//! A DNS server (RFC 1035) on 127.0.0.1 that mimics dynamic DNS. It answers every A query with the address currently in
+//! a file.
 
 use std::{env, fs, io, net::Ipv4Addr, net::UdpSocket};
 
@@ -16,7 +16,7 @@ fn main() -> io::Result<()> {
     }
 }
 
-/// `None` for what is no question.
+/// Builds the response, or returns `None` for a malformed query.
 fn answer(message: &[u8], address: Ipv4Addr) -> Option<Vec<u8>> {
     let (id, question) = (message.get(..2)?, message.get(12..)?);
     // The name ends with an empty label; type and class follow.
@@ -27,11 +27,11 @@ fn answer(message: &[u8], address: Ipv4Addr) -> Option<Vec<u8>> {
     let question = question.get(..end + 5)?;
     let asks_ipv4 = question[end + 1..end + 3] == [0, 1];
     let mut answer = id.to_vec();
-    // A response, with recursion; one question, and one answer or none.
+    // The header marks a response with recursion, one question and at most one answer.
     answer.extend([0x81, 0x80, 0, 1, 0, u8::from(asks_ipv4), 0, 0, 0, 0]);
     answer.extend(question);
     if asks_ipv4 {
-        // The name of the question, type A, class IN, good for a second, four bytes.
+        // The answer has the question's name, type A, class IN, a TTL of 1 s and four bytes of data.
         answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4]);
         answer.extend(address.octets());
     }

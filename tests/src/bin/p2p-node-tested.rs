@@ -1,14 +1,14 @@
-//! The daemon that the process suites run: the same main and allocator as the binary `p2p-node`.
+//! The daemon that the process suites run, with the same `main` and allocator as `p2p-node`.
 //!
-//! It belongs to this package so that `cargo test` builds it by itself, with nothing built before. Where
-//! `P2P_TEST_ALLOCATED` names a file, it says there at its end how many bytes it has allocated.
+//! It is in this package so that `cargo test` builds it. On exit it writes the total bytes allocated to the file named
+//! by `P2P_TEST_ALLOCATED`, if set.
 
 use std::process::ExitCode;
 
-use p2p_tests::allocations::Counting;
+use p2p_tests::allocations::CountingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Counting<mimalloc::MiMalloc> = Counting::new(mimalloc::MiMalloc);
+static ALLOCATOR: CountingAllocator<mimalloc::MiMalloc> = CountingAllocator::new(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
     let code = p2p_node::front::cli::main();

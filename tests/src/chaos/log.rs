@@ -1,4 +1,4 @@
-//! What a run did and found: events with the second, counts, and what must not be.
+//! Timestamped events, counters and violations of a chaos run.
 
 use std::{
     collections::BTreeMap,
@@ -9,97 +9,97 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Events that are kept: an hour of a busy network has a tenth of them (a guess). What comes then is counted only.
-const MOST_EVENTS: usize = 400_000;
+/// Maximum events kept, an estimated ten hours of a busy run. Beyond that only counters are updated.
+const MAX_EVENTS: usize = 400_000;
 
-/// The story of a run.
+/// The record of a chaos run.
 #[derive(Debug)]
-pub struct Log {
+pub struct ChaosLog {
     began: Instant,
-    /// Events are told as they come, too.
-    aloud: bool,
+    /// Whether events are also printed as they happen.
+    verbose: bool,
     events: Mutex<Vec<String>>,
     counts: Mutex<BTreeMap<&'static str, u64>>,
-    found: Mutex<Vec<String>>,
+    violations: Mutex<Vec<String>>,
     over: AtomicBool,
 }
 
-impl Log {
-    /// An empty one, whose time begins now.
-    pub fn new(aloud: bool) -> Self {
-        let (events, counts, found) = Default::default();
-        Self { began: Instant::now(), aloud, events, counts, found, over: AtomicBool::new(false) }
+impl ChaosLog {
+    /// Creates an empty log and starts its clock.
+    pub fn new(verbose: bool) -> Self {
+        let (events, counts, violations) = Default::default();
+        Self { began: Instant::now(), verbose, events, counts, violations, over: AtomicBool::new(false) }
     }
 
-    /// How long the run has taken.
+    /// Returns the time since the run started.
     pub fn elapsed(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// Something happened: one line.
+    /// Records an event as one line.
     pub fn event(&self, text: impl AsRef<str>) {
         let line = format!("{:8.1} s  {}", self.elapsed().as_secs_f64(), text.as_ref().replace('\n', " | "));
-        if self.aloud {
+        if self.verbose {
             eprintln!("{line}");
         }
-        let mut events = held(&self.events);
-        if events.len() < MOST_EVENTS {
+        let mut events = lock(&self.events);
+        if events.len() < MAX_EVENTS {
             events.push(line);
         }
     }
 
-    /// One more of `name`.
+    /// Increments the counter `name`.
     pub fn count(&self, name: &'static str) {
         self.add(name, 1);
     }
 
-    /// `more` of `name`; none makes it known, so that it is printed.
-    pub fn add(&self, name: &'static str, more: u64) {
-        *held(&self.counts).entry(name).or_default() += more;
+    /// Adds `amount` to the counter `name`. Adding 0 registers the counter, so that it is printed.
+    pub fn add(&self, name: &'static str, amount: u64) {
+        *lock(&self.counts).entry(name).or_default() += amount;
     }
 
-    /// The greatest of `name` so far is at least `value`.
-    pub fn at_least(&self, name: &'static str, value: u64) {
-        let mut counts = held(&self.counts);
+    /// Raises the counter `name` to at least `value`.
+    pub fn record_max(&self, name: &'static str, value: u64) {
+        let mut counts = lock(&self.counts);
         let entry = counts.entry(name).or_default();
         *entry = value.max(*entry);
     }
 
-    /// Something that must not be, counted as `name`. Ends the run.
-    pub fn found(&self, name: &'static str, text: impl AsRef<str>) {
+    /// Records a violation under the counter `name` and ends the run.
+    pub fn violation(&self, name: &'static str, text: impl AsRef<str>) {
         self.count(name);
         self.event(format!("FOUND {name}: {}", text.as_ref()));
-        held(&self.found).push(text.as_ref().to_owned());
+        lock(&self.violations).push(text.as_ref().to_owned());
         self.end();
     }
 
-    /// Whether there is time no more, or no point.
+    /// Returns whether the run has ended, by time or by a violation.
     pub fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// The workers end what they are at and begin nothing.
+    /// Signals the workers to stop after their current operation.
     pub fn end(&self) {
         self.over.store(true, Ordering::Relaxed);
     }
 
-    /// All that must not be and is.
-    pub fn all_found(&self) -> Vec<String> {
-        held(&self.found).clone()
+    /// Returns all recorded violations.
+    pub fn violations(&self) -> Vec<String> {
+        lock(&self.violations).clone()
     }
 
-    /// All counts, by name.
+    /// Returns all counters by name.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
-        held(&self.counts).clone()
+        lock(&self.counts).clone()
     }
 
-    /// All events.
+    /// Returns all recorded events.
     pub fn events(&self) -> Vec<String> {
-        held(&self.events).clone()
+        lock(&self.events).clone()
     }
 }
 
-/// What a thread that panicked held is as good as before: nothing here is changed in steps.
-fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// Locks `mutex` and ignores poisoning, since every update is a single step.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,220 +1,221 @@
-//! What the driver knows: what was acknowledged, what was removed, and how many copies' worth of harm is not repaired yet.
+//! Expected state of the network: acknowledged content, removed content and unrepaired damage.
 //!
-//! Pure: what happened comes in, what may happen and what must hold comes out. Nothing here asks a node.
+//! The model is pure. It takes events, never queries a node, and decides which faults are allowed and what must hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where an entry of the catalogue stands: its publisher, and its name or none.
-pub type Spot = (String, Option<String>);
+/// A catalogue entry: its publisher and optional name.
+pub type EntryId = (String, Option<String>);
 
-/// What one content is to the network.
+/// Expected state of one file or tree.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Content {
-    /// Its root, once an add said it.
+pub struct TrackedContent {
+    /// Root CID, once an add has reported it.
     pub cid: Option<String>,
-    /// What it must be when it is read.
+    /// Digest that a download must match.
     pub digest: [u8; 32],
-    /// Its chunks and those of its manifest; none until they were asked for.
+    /// CIDs of its chunks and manifest chunks, or `None` until queried.
     pub chunks: Option<BTreeSet<String>>,
-    /// The entries that list it, as far as adds and removals returned.
-    spots: BTreeSet<Spot>,
-    /// An add or a removal ended in between: whether another entry lists it, nobody knows.
+    /// Entries that reference it, according to completed adds and removals.
+    entries: BTreeSet<EntryId>,
+    /// Whether an interrupted add or removal may have left another entry that references it.
     unsure: bool,
-    /// It never had all its copies: its add said so.
-    short: bool,
+    /// Whether its add reported too few copies, and no repair has been seen since.
+    under_replicated: bool,
     busy: bool,
 }
 
-/// What may be said of a content.
+/// What the network must do with a content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
-    /// It was acknowledged and not removed: it must be there.
+pub enum ContentStatus {
+    /// Acknowledged and not removed, so it must be readable.
     Kept,
-    /// It is listed, and was acknowledged by fewer than it should: it may be lost.
-    Short,
-    /// It was removed: it must be gone.
+    /// Published with too few copies, so it may be lost.
+    UnderReplicated,
+    /// Removed, so it must disappear.
     Removed,
-    /// Either.
+    /// May or may not exist.
     Unsure,
 }
 
-/// A content that is being added or removed; nobody else touches it meanwhile.
+/// Exclusive claim on a content during an add or removal.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Ticket {
-    /// Which.
+pub struct ContentClaim {
+    /// Number of the content.
     pub content: u64,
-    spot: Spot,
-    /// What stands at the spot so far, and gives way.
-    instead_of: Option<u64>,
-    /// Its number in the order of beginnings.
+    entry_id: EntryId,
+    /// The content that this add replaces in the entry.
+    replaces: Option<u64>,
+    /// Sequence number, in order of start.
     number: u64,
 }
 
 /// How an add or a removal ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ending {
-    /// It was acknowledged.
+pub enum OpOutcome {
+    /// The operation was acknowledged.
     Done,
-    /// It was done, with fewer copies than it should.
-    Short,
-    /// It was not done.
+    /// The operation took effect with too few copies.
+    UnderReplicated,
+    /// The operation had no effect.
     Refused,
-    /// Nobody knows.
+    /// The operation may or may not have taken effect.
     Unknown,
 }
 
-/// All of it.
+/// Expected state of all contents, and the unrepaired damage.
 #[derive(Debug)]
-pub struct Model {
+pub struct ChaosModel {
     copies: usize,
-    contents: BTreeMap<u64, Content>,
+    contents: BTreeMap<u64, TrackedContent>,
     running: BTreeSet<u64>,
     next: u64,
-    /// Nodes whose disk was harmed, each with the number that adds had reached then.
-    harmed: BTreeMap<usize, u64>,
+    /// Nodes that lost copies, each with the next add's sequence number at that time.
+    damaged: BTreeMap<usize, u64>,
 }
 
-impl Model {
-    /// Nothing yet, in a network that keeps `copies`.
+impl ChaosModel {
+    /// Creates an empty model of a network that keeps `copies` copies.
     pub fn new(copies: usize) -> Self {
-        Self { copies, contents: BTreeMap::new(), running: BTreeSet::new(), next: 0, harmed: BTreeMap::new() }
+        Self { copies, contents: BTreeMap::new(), running: BTreeSet::new(), next: 0, damaged: BTreeMap::new() }
     }
 
-    /// A content, if it is known.
-    pub fn content(&self, number: u64) -> Option<&Content> {
+    /// Returns a content by number.
+    pub fn content(&self, number: u64) -> Option<&TrackedContent> {
         self.contents.get(&number)
     }
 
-    /// What may be said of it.
-    pub fn standing(&self, number: u64) -> Standing {
-        let Some(content) = self.contents.get(&number) else { return Standing::Unsure };
-        match (content.busy, content.spots.is_empty(), content.unsure) {
-            (true, true, _) | (_, true, true) => Standing::Unsure,
-            (_, false, _) if content.short => Standing::Short,
-            (_, false, _) => Standing::Kept,
-            (false, true, false) => Standing::Removed,
+    /// Returns the status of a content.
+    pub fn status(&self, number: u64) -> ContentStatus {
+        let Some(content) = self.contents.get(&number) else { return ContentStatus::Unsure };
+        match (content.busy, content.entries.is_empty(), content.unsure) {
+            (true, true, _) | (_, true, true) => ContentStatus::Unsure,
+            (_, false, _) if content.under_replicated => ContentStatus::UnderReplicated,
+            (_, false, _) => ContentStatus::Kept,
+            (false, true, false) => ContentStatus::Removed,
         }
     }
 
-    /// Whether it must be there, and nobody is at it.
+    /// Returns whether a content is kept and has no operation in progress.
     pub fn is_settled(&self, number: u64) -> bool {
-        self.standing(number) == Standing::Kept && !self.is_busy(number)
+        self.status(number) == ContentStatus::Kept && !self.is_busy(number)
     }
 
-    /// Those of one standing, in order.
-    pub fn all(&self, standing: Standing) -> Vec<u64> {
-        self.contents.keys().copied().filter(|number| self.standing(*number) == standing).collect()
+    /// Returns the contents that have `status`, in order.
+    pub fn all(&self, status: ContentStatus) -> Vec<u64> {
+        self.contents.keys().copied().filter(|number| self.status(*number) == status).collect()
     }
 
-    /// Those that an entry of this publisher lists and nobody is at.
+    /// Returns the idle contents that an entry of `peer` references.
     pub fn published_by(&self, peer: &str) -> Vec<u64> {
-        let has = |content: &Content| !content.busy && content.spots.iter().any(|(by, _)| by == peer);
+        let has = |content: &TrackedContent| !content.busy && content.entries.iter().any(|(by, _)| by == peer);
         self.contents.iter().filter(|(_, content)| has(content)).map(|(number, _)| *number).collect()
     }
 
-    /// An add begins; `None` where somebody is at this content, or at what it would take the place of, or nobody knows the
-    /// chunks of that: they could not be looked for afterwards.
-    pub fn begin_add(&mut self, content: u64, digest: [u8; 32], spot: Spot) -> Option<Ticket> {
-        let named = spot.1.is_some();
-        let instead_of = self
+    /// Starts an add. Returns `None` if this content or the one it replaces is busy, or if the replaced content's
+    /// chunks are unknown, because their removal could not be checked.
+    pub fn begin_add(&mut self, content: u64, digest: [u8; 32], entry_id: EntryId) -> Option<ContentClaim> {
+        let named = entry_id.1.is_some();
+        let replaces = self
             .contents
             .iter()
-            .find(|(number, other)| named && **number != content && other.spots.contains(&spot))
+            .find(|(number, other)| named && **number != content && other.entries.contains(&entry_id))
             .map(|(number, _)| *number);
         let unknown = |number: &u64| self.contents.get(number).is_some_and(|content| content.chunks.is_none());
-        if instead_of.as_ref().is_some_and(unknown) {
+        if replaces.as_ref().is_some_and(unknown) {
             return None;
         }
-        if [Some(content), instead_of].iter().flatten().any(|number| self.is_busy(*number)) {
+        if [Some(content), replaces].iter().flatten().any(|number| self.is_busy(*number)) {
             return None;
         }
         let entry = self.contents.entry(content).or_default();
         entry.digest = digest;
         entry.busy = true;
-        if let Some(other) = instead_of.and_then(|other| self.contents.get_mut(&other)) {
+        if let Some(other) = replaces.and_then(|other| self.contents.get_mut(&other)) {
             other.busy = true;
         }
         let number = self.next;
         self.next += 1;
         self.running.insert(number);
-        Some(Ticket { content, spot, instead_of, number })
+        Some(ContentClaim { content, entry_id, replaces, number })
     }
 
-    /// It ended; an add that was at least published says its root.
-    pub fn end_add(&mut self, ticket: &Ticket, ending: Ending, cid: Option<String>) {
-        self.running.remove(&ticket.number);
-        let published = matches!(ending, Ending::Done | Ending::Short);
-        if let Some(other) = ticket.instead_of.and_then(|other| self.contents.get_mut(&other)) {
+    /// Finishes an add. `cid` is the root, if the add was published.
+    pub fn end_add(&mut self, claim: &ContentClaim, outcome: OpOutcome, cid: Option<String>) {
+        self.running.remove(&claim.number);
+        let published = matches!(outcome, OpOutcome::Done | OpOutcome::UnderReplicated);
+        if let Some(other) = claim.replaces.and_then(|other| self.contents.get_mut(&other)) {
             other.busy = false;
-            if ending != Ending::Refused {
-                other.spots.remove(&ticket.spot);
-                other.unsure |= ending == Ending::Unknown;
+            if outcome != OpOutcome::Refused {
+                other.entries.remove(&claim.entry_id);
+                other.unsure |= outcome == OpOutcome::Unknown;
             }
         }
-        let content = self.contents.entry(ticket.content).or_default();
+        let content = self.contents.entry(claim.content).or_default();
         content.busy = false;
         content.cid = content.cid.take().or(cid);
         if published {
-            // Whoever lists it already has it with all its copies: fewer take nothing away.
-            content.short = ending == Ending::Short && (content.short || content.spots.is_empty());
-            content.spots.insert(ticket.spot.clone());
+            // Content that already has all its copies is unaffected by an under-replicated add.
+            content.under_replicated =
+                outcome == OpOutcome::UnderReplicated && (content.under_replicated || content.entries.is_empty());
+            content.entries.insert(claim.entry_id.clone());
         }
-        content.unsure |= ending == Ending::Unknown;
+        content.unsure |= outcome == OpOutcome::Unknown;
     }
 
-    /// All that this publisher has of a content is removed; `None` where somebody is at it.
-    pub fn begin_removal(&mut self, content: u64, peer: &str) -> Option<Ticket> {
+    /// Starts removing all of `peer`'s entries for a content. Returns `None` if the content is busy.
+    pub fn begin_removal(&mut self, content: u64, peer: &str) -> Option<ContentClaim> {
         let entry = self.contents.get_mut(&content).filter(|entry| !entry.busy)?;
         entry.busy = true;
-        Some(Ticket { content, spot: (peer.to_owned(), None), instead_of: None, number: u64::MAX })
+        Some(ContentClaim { content, entry_id: (peer.to_owned(), None), replaces: None, number: u64::MAX })
     }
 
-    /// It ended.
-    pub fn end_removal(&mut self, ticket: &Ticket, ending: Ending) {
-        let content = self.contents.entry(ticket.content).or_default();
+    /// Finishes a removal.
+    pub fn end_removal(&mut self, claim: &ContentClaim, outcome: OpOutcome) {
+        let content = self.contents.entry(claim.content).or_default();
         content.busy = false;
-        if ending != Ending::Refused {
-            content.spots.retain(|(peer, _)| *peer != ticket.spot.0);
-            // Who confirmed a removal too seldom may be alone with it, and lose it with its disk.
-            content.unsure |= ending != Ending::Done;
+        if outcome != OpOutcome::Refused {
+            content.entries.retain(|(peer, _)| *peer != claim.entry_id.0);
+            // An under-replicated removal may exist on one node only, and be lost with its disk.
+            content.unsure |= outcome != OpOutcome::Done;
         }
     }
 
-    /// The chunks of a content are known.
-    pub fn consists_of(&mut self, content: u64, chunks: BTreeSet<String>) {
+    /// Records the chunks of a content.
+    pub fn set_chunks(&mut self, content: u64, chunks: BTreeSet<String>) {
         if let Some(content) = self.contents.get_mut(&content) {
             content.chunks = Some(chunks);
         }
     }
 
-    /// Whether a copy may be destroyed on this node: never more than k − 1 copies' worth within one repair.
-    pub fn may_harm(&self, node: usize) -> bool {
-        self.harmed.contains_key(&node) || self.harmed.len() + 1 < self.copies
+    /// Returns whether `node` may lose copies. At most k − 1 nodes may between two repairs.
+    pub fn may_damage(&self, node: usize) -> bool {
+        self.damaged.contains_key(&node) || self.damaged.len() + 1 < self.copies
     }
 
-    /// Copies are destroyed on this node.
-    pub fn harm(&mut self, node: usize) {
-        self.harmed.insert(node, self.next);
+    /// Records that `node` lost copies.
+    pub fn mark_damaged(&mut self, node: usize) {
+        self.damaged.insert(node, self.next);
     }
 
-    /// The nodes whose harm is not known to be repaired.
-    pub fn harmed(&self) -> Vec<usize> {
-        self.harmed.keys().copied().collect()
+    /// Returns the nodes whose damage is not known to be repaired.
+    pub fn damaged(&self) -> Vec<usize> {
+        self.damaged.keys().copied().collect()
     }
 
-    /// Whether no add is under way that began before the last harm: its first chunks may have been on that disk, and are
-    /// looked after by nobody until it is published.
-    pub fn may_look(&self) -> bool {
-        let latest = self.harmed.values().max().copied().unwrap_or_default();
+    /// Returns whether all adds started before the last damage have finished. Such an add may have lost chunks, which
+    /// are not repaired until it is published.
+    pub fn may_check_repair(&self) -> bool {
+        let latest = self.damaged.values().max().copied().unwrap_or_default();
         self.running.first().is_none_or(|number| *number >= latest)
     }
 
-    /// Everything that is kept was seen on all nodes where it belongs, and `placed` of what was short.
-    pub fn repaired(&mut self, placed: &[u64]) {
-        self.harmed.clear();
+    /// Records a completed repair. `placed` lists the under-replicated contents that now have all their copies.
+    pub fn mark_repaired(&mut self, placed: &[u64]) {
+        self.damaged.clear();
         for number in placed {
             if let Some(content) = self.contents.get_mut(number) {
-                content.short = false;
+                content.under_replicated = false;
             }
         }
     }
@@ -228,98 +229,98 @@ impl Model {
 mod tests {
     use super::*;
 
-    fn spot(peer: &str, name: Option<&str>) -> Spot {
+    fn entry_of(peer: &str, name: Option<&str>) -> EntryId {
         (peer.into(), name.map(str::to_owned))
     }
 
-    fn add(model: &mut Model, content: u64, at: Spot, ending: Ending) {
-        let ticket = model.begin_add(content, [0; 32], at).expect("nobody is at it");
-        model.end_add(&ticket, ending, None);
-        model.consists_of(content, [content.to_string()].into());
+    fn add(model: &mut ChaosModel, content: u64, at: EntryId, outcome: OpOutcome) {
+        let claim = model.begin_add(content, [0; 32], at).expect("content is idle");
+        model.end_add(&claim, outcome, None);
+        model.set_chunks(content, [content.to_string()].into());
     }
 
-    fn remove(model: &mut Model, content: u64, peer: &str, ending: Ending) {
-        let ticket = model.begin_removal(content, peer).expect("nobody is at it");
-        model.end_removal(&ticket, ending);
-    }
-
-    #[test]
-    fn what_two_published_is_removed_by_both() {
-        let mut model = Model::new(3);
-        add(&mut model, 1, spot("a", None), Ending::Done);
-        add(&mut model, 1, spot("b", None), Ending::Done);
-        remove(&mut model, 1, "a", Ending::Done);
-        assert_eq!(model.standing(1), Standing::Kept);
-        remove(&mut model, 1, "b", Ending::Done);
-        assert_eq!(model.standing(1), Standing::Removed);
-        add(&mut model, 1, spot("a", None), Ending::Short);
-        assert_eq!(model.standing(1), Standing::Short);
-        model.repaired(&[1]);
-        assert_eq!(model.standing(1), Standing::Kept);
+    fn remove(model: &mut ChaosModel, content: u64, peer: &str, outcome: OpOutcome) {
+        let claim = model.begin_removal(content, peer).expect("content is idle");
+        model.end_removal(&claim, outcome);
     }
 
     #[test]
-    fn a_name_has_one_content_and_the_one_before_is_removed() {
-        let mut model = Model::new(3);
-        add(&mut model, 1, spot("a", Some("n")), Ending::Done);
-        add(&mut model, 1, spot("b", None), Ending::Done);
-        add(&mut model, 2, spot("a", Some("n")), Ending::Done);
-        assert_eq!((model.standing(1), model.standing(2)), (Standing::Kept, Standing::Kept));
-        remove(&mut model, 1, "b", Ending::Done);
-        assert_eq!(model.standing(1), Standing::Removed);
-        add(&mut model, 3, spot("a", Some("n")), Ending::Unknown);
-        assert_eq!((model.standing(2), model.standing(3)), (Standing::Unsure, Standing::Unsure));
-        // What nobody knows the chunks of is not replaced.
-        let unknown = model.begin_add(6, [0; 32], spot("b", Some("n"))).expect("nobody is at it");
-        model.end_add(&unknown, Ending::Done, None);
-        assert_eq!(model.begin_add(7, [0; 32], spot("b", Some("n"))), None);
-        // Two without a name stand side by side.
-        add(&mut model, 4, spot("a", None), Ending::Done);
-        add(&mut model, 5, spot("a", None), Ending::Done);
-        assert_eq!((model.standing(4), model.standing(5)), (Standing::Kept, Standing::Kept));
+    fn content_is_kept_until_both_publishers_remove_it() {
+        let mut model = ChaosModel::new(3);
+        add(&mut model, 1, entry_of("a", None), OpOutcome::Done);
+        add(&mut model, 1, entry_of("b", None), OpOutcome::Done);
+        remove(&mut model, 1, "a", OpOutcome::Done);
+        assert_eq!(model.status(1), ContentStatus::Kept);
+        remove(&mut model, 1, "b", OpOutcome::Done);
+        assert_eq!(model.status(1), ContentStatus::Removed);
+        add(&mut model, 1, entry_of("a", None), OpOutcome::UnderReplicated);
+        assert_eq!(model.status(1), ContentStatus::UnderReplicated);
+        model.mark_repaired(&[1]);
+        assert_eq!(model.status(1), ContentStatus::Kept);
     }
 
     #[test]
-    fn what_ended_in_between_is_unsure_and_what_is_under_way_is_left_alone() {
-        let mut model = Model::new(3);
-        add(&mut model, 1, spot("a", None), Ending::Done);
-        add(&mut model, 1, spot("b", None), Ending::Unknown);
-        assert_eq!(model.standing(1), Standing::Kept);
-        remove(&mut model, 1, "a", Ending::Done);
-        assert_eq!(model.standing(1), Standing::Unsure);
-        add(&mut model, 2, spot("a", None), Ending::Done);
-        remove(&mut model, 2, "a", Ending::Refused);
-        assert_eq!(model.standing(2), Standing::Kept);
-        let removal = model.begin_removal(2, "a").expect("nobody is at it");
-        assert_eq!(model.begin_add(2, [0; 32], spot("a", None)), None);
+    fn add_under_a_name_replaces_the_previous_content() {
+        let mut model = ChaosModel::new(3);
+        add(&mut model, 1, entry_of("a", Some("n")), OpOutcome::Done);
+        add(&mut model, 1, entry_of("b", None), OpOutcome::Done);
+        add(&mut model, 2, entry_of("a", Some("n")), OpOutcome::Done);
+        assert_eq!((model.status(1), model.status(2)), (ContentStatus::Kept, ContentStatus::Kept));
+        remove(&mut model, 1, "b", OpOutcome::Done);
+        assert_eq!(model.status(1), ContentStatus::Removed);
+        add(&mut model, 3, entry_of("a", Some("n")), OpOutcome::Unknown);
+        assert_eq!((model.status(2), model.status(3)), (ContentStatus::Unsure, ContentStatus::Unsure));
+        // Content with unknown chunks is not replaced.
+        let unknown = model.begin_add(6, [0; 32], entry_of("b", Some("n"))).expect("content is idle");
+        model.end_add(&unknown, OpOutcome::Done, None);
+        assert_eq!(model.begin_add(7, [0; 32], entry_of("b", Some("n"))), None);
+        // Unnamed entries do not replace each other.
+        add(&mut model, 4, entry_of("a", None), OpOutcome::Done);
+        add(&mut model, 5, entry_of("a", None), OpOutcome::Done);
+        assert_eq!((model.status(4), model.status(5)), (ContentStatus::Kept, ContentStatus::Kept));
+    }
+
+    #[test]
+    fn interrupted_operations_are_unsure_and_busy_content_is_exclusive() {
+        let mut model = ChaosModel::new(3);
+        add(&mut model, 1, entry_of("a", None), OpOutcome::Done);
+        add(&mut model, 1, entry_of("b", None), OpOutcome::Unknown);
+        assert_eq!(model.status(1), ContentStatus::Kept);
+        remove(&mut model, 1, "a", OpOutcome::Done);
+        assert_eq!(model.status(1), ContentStatus::Unsure);
+        add(&mut model, 2, entry_of("a", None), OpOutcome::Done);
+        remove(&mut model, 2, "a", OpOutcome::Refused);
+        assert_eq!(model.status(2), ContentStatus::Kept);
+        let removal = model.begin_removal(2, "a").expect("content is idle");
+        assert_eq!(model.begin_add(2, [0; 32], entry_of("a", None)), None);
         assert_eq!(model.begin_removal(2, "a"), None);
         assert!(model.published_by("a").is_empty());
-        model.end_removal(&removal, Ending::Unknown);
-        assert_eq!(model.standing(2), Standing::Unsure);
+        model.end_removal(&removal, OpOutcome::Unknown);
+        assert_eq!(model.status(2), ContentStatus::Unsure);
     }
 
     #[test]
-    fn no_more_than_one_copy_less_than_there_are_is_destroyed_within_a_repair() {
-        let mut model = Model::new(3);
-        model.harm(0);
-        assert!(model.may_harm(4));
-        model.harm(4);
-        assert!(!model.may_harm(1) && model.may_harm(4));
-        assert_eq!(model.harmed(), [0, 4]);
-        model.repaired(&[]);
-        assert!(model.may_harm(1));
+    fn at_most_k_minus_one_nodes_are_damaged_between_repairs() {
+        let mut model = ChaosModel::new(3);
+        model.mark_damaged(0);
+        assert!(model.may_damage(4));
+        model.mark_damaged(4);
+        assert!(!model.may_damage(1) && model.may_damage(4));
+        assert_eq!(model.damaged(), [0, 4]);
+        model.mark_repaired(&[]);
+        assert!(model.may_damage(1));
     }
 
     #[test]
-    fn an_add_that_began_before_a_harm_ends_before_the_repair_does() {
-        let mut model = Model::new(3);
-        let before = model.begin_add(1, [0; 32], spot("a", None)).expect("nobody is at it");
-        model.harm(0);
-        let after = model.begin_add(2, [0; 32], spot("a", None)).expect("nobody is at it");
-        assert!(!model.may_look());
-        model.end_add(&before, Ending::Done, None);
-        assert!(model.may_look());
-        model.end_add(&after, Ending::Done, None);
-        assert!(model.may_look());
+    fn repair_check_waits_for_adds_started_before_the_damage() {
+        let mut model = ChaosModel::new(3);
+        let before = model.begin_add(1, [0; 32], entry_of("a", None)).expect("content is idle");
+        model.mark_damaged(0);
+        let after = model.begin_add(2, [0; 32], entry_of("a", None)).expect("content is idle");
+        assert!(!model.may_check_repair());
+        model.end_add(&before, OpOutcome::Done, None);
+        assert!(model.may_check_repair());
+        model.end_add(&after, OpOutcome::Done, None);
+        assert!(model.may_check_repair());
     }
 }

@@ -1,4 +1,4 @@
-//! One daemon: started on a fresh directory, waited for, asked, stopped, killed, started again.
+//! Starts, stops, kills and restarts a daemon process.
 
 use std::{
     ffi::OsString,
@@ -15,20 +15,20 @@ use rustix::process::{Pid, Signal};
 use serde_json::Value;
 
 use super::{
-    LONG, Program, isolate,
-    reaper::{self, Scratch},
-    until,
+    Program, TIMEOUT, isolate,
+    reaper::{self, ScratchDir},
+    wait_until,
 };
 
-/// What is kept of a daemon's log: enough for every test here, and bounded should one write without end.
-const LOG_BYTES: usize = 4 << 20;
+/// Bytes of a daemon's log that are captured: enough for every test, but bounded in case it logs without end.
+const MAX_LOG_BYTES: usize = 4 << 20;
 
-/// How much of its end is shown where a test fails.
-const LOG_SHOWN: usize = 20_000;
+/// Characters from the end of the log that are printed when a test fails.
+const LOG_TAIL_CHARS: usize = 20_000;
 
-/// How a daemon is started.
+/// Options for starting a daemon.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct DaemonOptions {
     program: Program,
     data_dir: Option<PathBuf>,
     listen: Vec<String>,
@@ -40,8 +40,8 @@ pub struct Options {
     prefix: Vec<OsString>,
 }
 
-impl Options {
-    /// On a fresh directory and a free TCP port of the loopback, with 2 GiB at the most and no mDNS.
+impl DaemonOptions {
+    /// Returns the defaults: a fresh directory, a free loopback TCP port, 2 GiB of capacity and no mDNS.
     pub fn new(program: Program) -> Self {
         Self {
             program,
@@ -56,99 +56,99 @@ impl Options {
         }
     }
 
-    /// On this directory, which the daemon makes and nobody here removes.
+    /// Sets the data directory. The daemon creates it, and the harness does not remove it.
     #[must_use]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(path.into());
         self
     }
 
-    /// Only at `addresses`; none: wherever the daemon listens by default.
+    /// Replaces the listen addresses. An empty list selects the daemon's defaults.
     #[must_use]
     pub fn listen<S: Into<String>>(mut self, addresses: impl IntoIterator<Item = S>) -> Self {
         self.listen = addresses.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Joining through `daemon` too.
+    /// Adds `daemon` as a bootstrap peer.
     #[must_use]
     pub fn bootstrap(mut self, daemon: &Daemon) -> Self {
         self.bootstrap.extend(daemon.listen().iter().cloned());
         self
     }
 
-    /// Joining through `address` too.
+    /// Adds a bootstrap address.
     #[must_use]
     pub fn bootstrap_address(mut self, address: impl Into<String>) -> Self {
         self.bootstrap.push(address.into());
         self
     }
 
-    /// With discovery on the local network.
+    /// Enables mDNS discovery.
     #[must_use]
     pub fn mdns(mut self) -> Self {
         self.mdns = true;
         self
     }
 
-    /// With this capacity.
+    /// Sets the storage capacity.
     #[must_use]
     pub fn capacity(mut self, size: &str) -> Self {
         self.capacity = Some(size.into());
         self
     }
 
-    /// With the capacity that the daemon chooses.
+    /// Lets the daemon choose its capacity.
     #[must_use]
-    pub fn without_capacity(mut self) -> Self {
+    pub fn default_capacity(mut self) -> Self {
         self.capacity = None;
         self
     }
 
-    /// In this open network.
+    /// Selects the open network `name`.
     #[must_use]
     pub fn network(self, name: &str) -> Self {
         self.arguments(["--network", name])
     }
 
-    /// With more arguments.
+    /// Appends command-line arguments.
     #[must_use]
     pub fn arguments<S: Into<String>>(mut self, arguments: impl IntoIterator<Item = S>) -> Self {
         self.arguments.extend(arguments.into_iter().map(Into::into));
         self
     }
 
-    /// With an environment variable.
+    /// Sets an environment variable.
     #[must_use]
     pub fn environment(mut self, name: &str, value: &str) -> Self {
         self.environment.push((name.into(), value.into()));
         self
     }
 
-    /// Run, and asked, through a program that executes its arguments in its own place (`ip netns exec NAME`).
+    /// Runs the daemon and its commands through a wrapper that execs its arguments, such as `ip netns exec NAME`.
     #[must_use]
-    pub fn prefix<S: Into<OsString>>(mut self, words: impl IntoIterator<Item = S>) -> Self {
-        self.prefix = words.into_iter().map(Into::into).collect();
+    pub fn prefix<S: Into<OsString>>(mut self, args: impl IntoIterator<Item = S>) -> Self {
+        self.prefix = args.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Starts it and waits until it is ready.
+    /// Starts the daemon and waits until it is ready.
     ///
     /// # Panics
-    /// If it ends, or is not ready in time; its log is in the message.
+    /// If it exits or is not ready in time. The message includes its log.
     #[track_caller]
     pub fn start(self) -> Daemon {
         self.try_start().unwrap_or_else(|(status, log)| panic!("the daemon did not become ready ({status}): {log}"))
     }
 
-    /// Starts it where that may fail: how it ended, and all that it said.
+    /// Starts the daemon, or returns its exit status and log if it fails.
     pub fn try_start(self) -> Result<Daemon, (String, String)> {
-        let scratch = self.data_dir.is_none().then(|| Scratch::new("node"));
+        let scratch = self.data_dir.is_none().then(|| ScratchDir::new("node"));
         let data_dir = match (&self.data_dir, &scratch) {
             (Some(path), _) => path.clone(),
-            // The daemon makes it by itself, as it would for a user.
+            // The daemon creates the directory itself, as it would for a user.
             (None, Some(scratch)) => scratch.join("d"),
-            (None, None) => unreachable!("a scratch directory is made where none was named"),
+            (None, None) => unreachable!("a scratch directory exists if no data directory is set"),
         };
         let mut daemon = Daemon {
             options: self,
@@ -165,43 +165,43 @@ impl Options {
     }
 }
 
-/// A daemon, running or not; killed when dropped, its fresh directory removed.
+/// A running or stopped daemon. Dropping it kills the process and removes its scratch directory.
 #[derive(Debug)]
 pub struct Daemon {
-    options: Options,
+    options: DaemonOptions,
     data_dir: PathBuf,
     child: Option<Child>,
     peer_id: String,
     listen: Vec<String>,
     ready_line: String,
     log: Arc<Mutex<Vec<u8>>>,
-    // Dropped after the process is killed: fields go after `Drop::drop`.
-    _scratch: Option<Scratch>,
+    // Fields drop after `Drop::drop`, so the process is killed before its directory is removed.
+    _scratch: Option<ScratchDir>,
 }
 
 impl Daemon {
-    /// Its peer id, base58.
+    /// Returns the peer id in base58.
     pub fn peer_id(&self) -> &str {
         &self.peer_id
     }
 
-    /// Where it listens: real ports, `/p2p/…` at the end.
+    /// Returns the listen addresses, with the bound ports and a `/p2p/…` suffix.
     pub fn listen(&self) -> &[String] {
         &self.listen
     }
 
-    /// The TCP port of its first address.
+    /// Returns the port of the first TCP address.
     ///
     /// # Panics
-    /// If it listens on none.
+    /// If the daemon does not listen on TCP.
     pub fn tcp_port(&self) -> u16 {
         self.port("/tcp/")
     }
 
-    /// The UDP port of its first address of QUIC.
+    /// Returns the UDP port of the first QUIC address.
     ///
     /// # Panics
-    /// If it listens on none.
+    /// If the daemon does not listen on QUIC.
     pub fn udp_port(&self) -> u16 {
         self.port("/udp/")
     }
@@ -213,30 +213,30 @@ impl Daemon {
             .unwrap_or_else(|| panic!("no port of {protocol} in {:?}", self.listen))
     }
 
-    /// The line that it printed when it was ready.
+    /// Returns the line that the daemon printed when it became ready.
     pub fn ready_line(&self) -> &str {
         &self.ready_line
     }
 
-    /// Its state on disk.
+    /// Returns the data directory.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// The number of its process.
+    /// Returns the process id.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the daemon is not running.
     pub fn pid(&self) -> u32 {
         self.child.as_ref().expect("the daemon runs").id()
     }
 
-    /// Whether its process is still there.
+    /// Returns whether the process is still running.
     pub fn is_alive(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// What the system says that its process does, for whoever reads of a failure.
+    /// Returns the process state from `/proc`, for failure messages.
     fn state(&self) -> String {
         let Some(child) = &self.child else { return "not started".to_owned() };
         let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
@@ -244,95 +244,95 @@ impl Daemon {
         state.map_or("state unknown", str::trim).to_owned()
     }
 
-    /// What it logged, since the first start.
+    /// Returns the log since the first start.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&self.log.lock().unwrap_or_else(std::sync::PoisonError::into_inner)).into_owned()
     }
 
-    /// The options of the next start.
-    pub fn options(&mut self) -> &mut Options {
+    /// Returns the options for the next start.
+    pub fn options(&mut self) -> &mut DaemonOptions {
         &mut self.options
     }
 
-    /// Kills it without a word, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // Already gone is as good.
+            // The process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
-            reaper::ended(child.id());
+            reaper::unregister_process(child.id());
         }
     }
 
-    /// Asks it to stop, as the system does, and waits: how it ended, and after how long.
+    /// Stops the daemon with SIGTERM. Returns its exit status and the time it took to stop.
     ///
     /// # Panics
-    /// If it is still there long after the 10 s that it may take.
+    /// If it is still running long after the 10 s that a stop may take.
     #[track_caller]
     pub fn terminate(&mut self) -> (ExitStatus, Duration) {
         self.stop(Signal::TERM)
     }
 
-    /// The same with another signal.
+    /// Stops the daemon with `signal`. Returns its exit status and the time it took to stop.
     #[track_caller]
     pub fn stop(&mut self, signal: Signal) -> (ExitStatus, Duration) {
-        let began = Instant::now();
+        let started = Instant::now();
         self.signal(signal);
         let mut child = self.child.take().expect("the daemon runs");
-        let status = until("the daemon stopped", LONG, || match child.try_wait() {
+        let status = wait_until("the daemon stopped", TIMEOUT, || match child.try_wait() {
             Ok(Some(status)) => Ok(status),
             Ok(None) => Err("still running"),
             Err(error) => panic!("{error}"),
         });
-        reaper::ended(child.id());
-        (status, began.elapsed())
+        reaper::unregister_process(child.id());
+        (status, started.elapsed())
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the daemon.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If it is not running.
     pub fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).expect("a process has a positive number");
-        rustix::process::kill_process(pid, signal).expect("it is this process's own child");
+        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).expect("a positive pid");
+        rustix::process::kill_process(pid, signal).expect("send signal");
     }
 
-    /// Stops it, and starts it again as another program, of another version.
+    /// Stops the daemon and restarts it with another version of the binary.
     ///
     /// # Panics
     /// As [`restart`](Self::restart).
     #[track_caller]
-    pub fn become_program(&mut self, program: Program) {
+    pub fn restart_with_program(&mut self, program: Program) {
         self.terminate();
         self.options.program = program;
         self.restart();
     }
 
-    /// Starts it again on the same directory.
+    /// Kills the daemon if it is running, and starts it on the same directory.
     #[track_caller]
     pub fn restart(&mut self) {
-        self.try_restart().unwrap_or_else(|(status, log)| panic!("the daemon did not come back ({status}): {log}"));
+        self.try_restart().unwrap_or_else(|(status, log)| panic!("the daemon did not restart ({status}): {log}"));
     }
 
-    /// Has it listen at the addresses that it has now when it is started again, as a daemon does that is found there.
-    pub fn stay_put(&mut self) {
+    /// Makes restarts reuse the current listen addresses, so that peers find the daemon again.
+    pub fn keep_addresses(&mut self) {
         let addresses = self.listen.iter().map(|address| address.split("/p2p/").next().unwrap_or(address).to_owned());
         self.options.listen = addresses.collect();
     }
 
-    /// Starts it again on the same directory, where that may fail.
+    /// Restarts the daemon, or returns its exit status and log if it fails.
     pub fn try_restart(&mut self) -> Result<(), (String, String)> {
         self.kill();
         self.launch()
     }
 
-    /// The most memory that it ever had resident, in bytes.
+    /// Returns the peak resident memory in bytes.
     pub fn peak_memory(&self) -> u64 {
         self.memory("VmHWM:")
     }
 
-    /// The memory that it has resident now, in bytes.
-    pub fn memory_now(&self) -> u64 {
+    /// Returns the current resident memory in bytes.
+    pub fn resident_memory(&self) -> u64 {
         self.memory("VmRSS:")
     }
 
@@ -343,18 +343,18 @@ impl Daemon {
         kib.map_or(0, |kib| kib * 1024)
     }
 
-    pub(super) fn prefixed(&self) -> Command {
+    pub(super) fn base_command(&self) -> Command {
         let program = OsString::from(self.options.program.0);
-        let mut words = self.options.prefix.iter().cloned().chain([program]);
-        let mut command = Command::new(words.next().unwrap_or_default());
-        command.args(words);
+        let mut args = self.options.prefix.iter().cloned().chain([program]);
+        let mut command = Command::new(args.next().unwrap_or_default());
+        command.args(args);
         isolate(&mut command);
         command
     }
 
     fn launch(&mut self) -> Result<(), (String, String)> {
         let options = &self.options;
-        let mut command = self.prefixed();
+        let mut command = self.base_command();
         command.arg("--data-dir").arg(&self.data_dir).arg("daemon");
         for address in &options.listen {
             command.args(["--listen", address]);
@@ -369,41 +369,41 @@ impl Daemon {
             command.args(["--capacity", capacity]);
         }
         command.args(&options.arguments).envs(options.environment.iter().map(|(name, value)| (name, value)));
-        // For whoever hunts a failure: what the daemons log, as RUST_LOG has it.
+        // `P2P_TEST_LOG` sets the daemons' `RUST_LOG`, for debugging.
         if let Some(log) = std::env::var_os("P2P_TEST_LOG") {
             command.env("RUST_LOG", log);
         }
-        // Its own group: where tests run in the background, and the shell that began them ends, those of their group that
-        // stand still are hung up (POSIX, "orphaned process group").
+        // The daemon gets its own process group. Otherwise a SIGSTOPped daemon causes a SIGHUP when the shell that
+        // started the tests in the background exits (POSIX, "orphaned process group").
         command.process_group(0);
-        // Around programs that enter namespaces or become other users it would stand in their way.
+        // The seccomp filter would break wrappers that enter namespaces or switch users.
         #[cfg(target_os = "linux")]
         if options.prefix.is_empty() {
-            super::unit::confine(&mut command);
+            super::seccomp::confine(&mut command);
         }
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().map_err(|error| ("not started".to_owned(), error.to_string()))?;
-        reaper::born(child.id());
+        reaper::register_process(child.id());
 
         let pipe = child.stderr.take();
         let log = Arc::clone(&self.log);
-        let logging = thread::spawn(move || pipe.map(|pipe| keep(pipe, &log)));
+        let logging = thread::spawn(move || pipe.map(|pipe| capture_log(pipe, &log)));
         let pipe = child.stdout.take();
         let (first_line, ready) = mpsc::channel();
         thread::spawn(move || {
             let Some(pipe) = pipe else { return };
             let mut lines = BufReader::new(pipe);
             let mut line = String::new();
-            // No line at all is told by the sender's end.
+            // Dropping the sender signals that the daemon printed nothing.
             if lines.read_line(&mut line).is_ok_and(|read| read > 0) {
                 let _ = first_line.send(line);
             }
             let _ = std::io::copy(&mut lines, &mut std::io::sink());
         });
-        match ready.recv_timeout(LONG) {
+        match ready.recv_timeout(TIMEOUT) {
             Ok(line) => {
                 self.child = Some(child);
-                self.understand(line.trim_end());
+                self.parse_ready_line(line.trim_end());
                 Ok(())
             }
             Err(reason) => {
@@ -411,14 +411,14 @@ impl Daemon {
                     let _ = child.kill();
                 }
                 let status = child.wait().map_or_else(|error| error.to_string(), |status| status.to_string());
-                reaper::ended(child.id());
+                reaper::unregister_process(child.id());
                 let _ = logging.join();
                 Err((status, self.log()))
             }
         }
     }
 
-    fn understand(&mut self, line: &str) {
+    fn parse_ready_line(&mut self, line: &str) {
         self.ready_line = line.to_owned();
         if let Ok(event) = serde_json::from_str::<Value>(line) {
             self.peer_id = event["peer_id"].as_str().unwrap_or_default().to_owned();
@@ -434,7 +434,7 @@ impl Daemon {
                 self.listen = listen.split(',').map(str::to_owned).collect();
             }
         }
-        assert!(line.starts_with("ready "), "the daemon said {line:?}");
+        assert!(line.starts_with("ready "), "unexpected ready line: {line:?}");
         let peer = self.peer_id.clone();
         for address in &mut self.listen {
             if !address.contains("/p2p/") {
@@ -451,18 +451,18 @@ impl Drop for Daemon {
         self.kill();
         if let Some(state) = state {
             let log = self.log();
-            let tail = log.char_indices().rev().nth(LOG_SHOWN).map_or(log.as_str(), |(start, _)| &log[start..]);
-            eprintln!("--- {} on {} ({state}) said:\n{tail}", self.peer_id, self.data_dir.display());
+            let tail = log.char_indices().rev().nth(LOG_TAIL_CHARS).map_or(log.as_str(), |(start, _)| &log[start..]);
+            eprintln!("--- log of {} on {} ({state}):\n{tail}", self.peer_id, self.data_dir.display());
         }
     }
 }
 
-/// Collects a daemon's log until its end, the beginning of what is too long.
-fn keep(mut pipe: impl Read, log: &Mutex<Vec<u8>>) {
+/// Reads a daemon's log to the end, keeping the first `MAX_LOG_BYTES`.
+fn capture_log(mut pipe: impl Read, log: &Mutex<Vec<u8>>) {
     let mut buffer = [0; 8192];
     while let Ok(read @ 1..) = pipe.read(&mut buffer) {
         let mut log = log.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let room = LOG_BYTES.saturating_sub(log.len());
-        log.extend_from_slice(&buffer[..read.min(room)]);
+        let space = MAX_LOG_BYTES.saturating_sub(log.len());
+        log.extend_from_slice(&buffer[..read.min(space)]);
     }
 }

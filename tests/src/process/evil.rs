@@ -1,7 +1,7 @@
-//! A peer that speaks the network's protocols and lies in them.
+//! A malicious peer for tests.
 //!
-//! A real libp2p node (identify, ping, Kademlia, gossipsub) whose transfer and catalogue streams are served by hand, from
-//! the byte layouts of `SPEC.md`, so that it can say what the product's own encoders would refuse to.
+//! It is a real libp2p node (identify, ping, Kademlia, gossipsub). Its transfer and catalogue frames are built directly
+//! from the byte layouts in `SPEC.md`, so it can send frames that the product's encoders refuse to produce.
 
 mod frames;
 
@@ -21,76 +21,75 @@ use libp2p::{
     kad, ping,
     swarm::{self, NetworkBehaviour, SwarmEvent, dial_opts::DialOpts},
 };
-use p2p_node::net::{self, Ears, Hosts, TransportKind, Tuning};
+use p2p_node::net::{self, DialLimiter, LivenessTracker, NetTuning, TransportKind};
 use p2p_protocol::admission::Membership;
 use tokio::{runtime::Runtime, sync::mpsc};
 
 use super::{
-    Daemon, LONG,
+    Daemon, TIMEOUT,
     forge::Chunks,
     membership,
-    sybil::{self, Asked},
-    tree::noise,
-    until,
+    sybil::{self, RequestStats},
+    tree::seeded_bytes,
+    wait_until,
 };
 
 pub(super) use frames::read_frame;
-use frames::{GREETING, TAKEN, answer, disturb};
-pub use frames::{claim, frame, greeting, hello};
+use frames::{GREETING, STREAM_ACCEPTED, serve_catch_up, serve_transfer};
+pub use frames::{frame, greeting, hello, oversized_header};
 
-/// What it does where an honest peer would answer.
+/// How the malicious peer responds to requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tactic {
-    /// Serves its own chunks truly, and takes none.
+    /// Serves its own chunks correctly, but accepts none.
     Serve,
-    /// Says that it keeps whatever it is offered or given and has whatever it is asked about, in audits and catalogues too,
-    /// and keeps nothing.
+    /// Acknowledges every offer and put and claims to hold everything, also in audits and catch-up, but stores nothing.
     Acknowledge,
-    /// Serves nothing at all, and is no storing peer: it only asks.
-    Put,
-    /// Claims to hold everything, and sends other bytes.
+    /// Only sends requests. It serves nothing and is not a storing peer.
+    RequestOnly,
+    /// Claims to hold everything and sends wrong bytes.
     WrongBytes,
-    /// Begins an answer with a header that claims 4 GiB, and sends as much of it as is taken.
+    /// Sends a header that claims 4 GiB, followed by as much data as the receiver accepts.
     HugeFrame,
-    /// Answers with noise instead of frames.
-    Noise,
-    /// Breaks off in the middle of an answer.
+    /// Responds with random bytes instead of frames.
+    Garbage,
+    /// Closes the stream in the middle of a response.
     Truncate,
-    /// Takes every question and answers none.
+    /// Reads requests but never responds.
     Silence,
-    /// Answers what was not asked, a thousand times.
+    /// Sends a thousand unsolicited responses.
     Flood,
-    /// Serves chunks truly, and answers the catalogue's catch-up with noise.
-    CatalogueNoise,
-    /// The same, beginning with a header that claims 4 GiB.
+    /// Serves chunks correctly, but answers catch-up with random bytes.
+    CatalogueGarbage,
+    /// Answers catch-up with a header that claims 4 GiB.
     CatalogueHuge,
-    /// The same, breaking off in the middle of a frame.
+    /// Closes the catch-up stream in the middle of a frame.
     CatalogueTruncate,
-    /// The same, never answering.
+    /// Never answers catch-up requests.
     CatalogueSilence,
 }
 
 impl Tactic {
-    /// Whether chunks are served truly.
-    fn is_true(self) -> bool {
-        matches!(self, Self::Serve) || self.is_of_catalogue()
+    /// Returns whether chunks are served correctly.
+    fn serves_correctly(self) -> bool {
+        matches!(self, Self::Serve) || self.targets_catch_up()
     }
 
-    /// Whether it speaks the catalogue's protocol. Otherwise it does not, so that whoever drops it drops it for its
-    /// chunks.
-    fn is_of_catalogue(self) -> bool {
-        use Tactic::{CatalogueHuge, CatalogueNoise, CatalogueSilence, CatalogueTruncate};
-        matches!(self, CatalogueNoise | CatalogueHuge | CatalogueTruncate | CatalogueSilence)
+    /// Returns whether the tactic targets catch-up. Tactics that target chunks do not offer that protocol, so a ban can
+    /// only be due to the chunks.
+    fn targets_catch_up(self) -> bool {
+        use Tactic::{CatalogueGarbage, CatalogueHuge, CatalogueSilence, CatalogueTruncate};
+        matches!(self, CatalogueGarbage | CatalogueHuge | CatalogueTruncate | CatalogueSilence)
     }
 }
 
-/// The most that one answer pours out: enough to be seen in a daemon's memory if it were kept.
-const POUR_BYTES: usize = 512 << 20;
-/// How often it does what it does all the time.
-const BEAT: Duration = Duration::from_millis(100);
-const BEATS_PER_SECOND: u32 = 10;
-/// How often it dials those whom it has not met yet.
-const AGAIN: Duration = Duration::from_millis(500);
+/// Bytes sent in an oversized response: enough to show in a daemon's memory if it buffered them.
+const OVERSIZED_BYTES: usize = 512 << 20;
+/// Interval of the peer's periodic tasks.
+const TICK: Duration = Duration::from_millis(100);
+const TICKS_PER_SECOND: u32 = 10;
+/// Interval between dials to daemons that are not connected yet.
+const REDIAL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(NetworkBehaviour)]
 struct Behaviour {
@@ -102,29 +101,29 @@ struct Behaviour {
     nobodies: allow_block_list::Behaviour<BlockedPeers>,
 }
 
-type Order = Box<dyn FnOnce(&mut Swarm<Behaviour>) + Send>;
+type SwarmCommand = Box<dyn FnOnce(&mut Swarm<Behaviour>) + Send>;
 
-/// The peer; gone when dropped.
-pub struct Evil {
+/// A malicious peer, which stops when dropped.
+pub struct EvilPeer {
     runtime: Option<Runtime>,
-    orders: mpsc::UnboundedSender<Order>,
+    commands: mpsc::UnboundedSender<SwarmCommand>,
     control: libp2p_stream::Control,
     network: String,
     peer: PeerId,
     topics: Arc<Mutex<BTreeSet<String>>>,
-    asked: Arc<Asked>,
+    request_stats: Arc<RequestStats>,
 }
 
-impl Evil {
-    /// Joins `network` through `daemons`, serving `chunks` by `tactic`.
+impl EvilPeer {
+    /// Joins `network` through `daemons` and serves `chunks` according to `tactic`.
     ///
     /// # Panics
-    /// If it cannot: libp2p or the loopback is missing.
+    /// If the swarm cannot start or listen on the loopback interface.
     pub fn start(network: &str, daemons: &[&Daemon], tactic: Tactic, chunks: Chunks) -> Self {
         Self::start_as(Keypair::generate_ed25519(), network, daemons, tactic, chunks)
     }
 
-    /// The same with a key that was made before.
+    /// Starts the peer with the given identity.
     ///
     /// # Panics
     /// As [`start`](Self::start).
@@ -134,152 +133,152 @@ impl Evil {
             .enable_all()
             .build()
             .expect("a runtime starts");
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         let membership = membership(network);
-        let mut swarm = swarm(keypair, &membership);
+        let mut swarm = build_swarm(keypair, &membership);
         let network = membership.id();
         let peer = *swarm.local_peer_id();
         let mut control = swarm.behaviour().streams.new_control();
         let protocols = match tactic {
             Tactic::Acknowledge => &["transfer", "catalogue", "audit"][..],
-            Tactic::Put => &[],
-            _ if tactic.is_of_catalogue() => &["transfer", "catalogue"],
+            Tactic::RequestOnly => &[],
+            _ if tactic.targets_catch_up() => &["transfer", "catalogue"],
             _ => &["transfer"],
         };
-        let asked = Arc::new(Asked::default());
+        let request_stats = Arc::new(RequestStats::default());
         for &protocol in protocols {
-            let mut inbound = control.accept(name(network, protocol)).expect("nobody else takes it");
+            let mut inbound = control.accept(protocol_name(network, protocol)).expect("unused protocol");
             let chunks = Arc::new(chunks.clone());
-            let asked = Arc::clone(&asked);
+            let request_stats = Arc::clone(&request_stats);
             tokio::spawn(async move {
-                while let Some((asker, mut stream)) = inbound.next().await {
-                    let (chunks, asked) = (Arc::clone(&chunks), Arc::clone(&asked));
+                while let Some((requester, mut stream)) = inbound.next().await {
+                    let (chunks, request_stats) = (Arc::clone(&chunks), Arc::clone(&request_stats));
                     let catalogue = protocol == "catalogue";
                     tokio::spawn(async move {
-                        // The acceptor of any stream says first that it has it.
-                        if stream.write_all(&[TAKEN]).await.is_err() {
+                        // In every protocol the acceptor first confirms the stream.
+                        if stream.write_all(&[STREAM_ACCEPTED]).await.is_err() {
                             return;
                         }
-                        // Being dropped is what it is here for.
+                        // Errors are expected, because the daemon should disconnect this peer.
                         let _ = if tactic == Tactic::Acknowledge {
-                            sybil::agree(stream, protocol, asker, &asked).await
+                            sybil::acknowledge_all(stream, protocol, requester, &request_stats).await
                         } else if catalogue {
-                            disturb(stream, tactic).await
+                            serve_catch_up(stream, tactic).await
                         } else {
-                            answer(stream, tactic, &chunks).await
+                            serve_transfer(stream, tactic, &chunks).await
                         };
                     });
                 }
             });
         }
         swarm.listen_on("/ip4/127.0.0.1/tcp/0".parse().expect("an address")).expect("the loopback has free ports");
-        let to_meet = daemons
+        let to_dial = daemons
             .iter()
             .map(|daemon| {
                 let addresses = daemon.listen().iter().map(|address| address.parse().expect("an address")).collect();
                 (daemon.peer_id().parse().expect("a peer id"), addresses)
             })
             .collect();
-        let (orders, taken) = mpsc::unbounded_channel();
+        let (commands, receiver) = mpsc::unbounded_channel();
         let topics = Arc::default();
-        tokio::spawn(run(swarm, taken, to_meet, Arc::clone(&topics)));
-        drop(_inside);
-        Self { runtime: Some(runtime), orders, control, network: network.into(), peer, topics, asked }
+        tokio::spawn(run(swarm, receiver, to_dial, Arc::clone(&topics)));
+        drop(_guard);
+        Self { runtime: Some(runtime), commands, control, network: network.into(), peer, topics, request_stats }
     }
 
-    /// What it was asked, if it is one that [acknowledges](Tactic::Acknowledge).
-    pub fn asked(&self) -> &Asked {
-        &self.asked
+    /// Returns the counts of received requests. Only the [acknowledging](Tactic::Acknowledge) tactic records them.
+    pub fn request_stats(&self) -> &RequestStats {
+        &self.request_stats
     }
 
-    /// Its peer id.
+    /// Returns the peer id in base58.
     pub fn peer_id(&self) -> String {
         self.peer.to_string()
     }
 
-    /// Waits until `daemon` takes it for a storing peer, as it does for whoever greets like one.
+    /// Waits until `daemon` counts this peer as a storing peer, in addition to `others` existing ones.
     #[track_caller]
-    pub fn wait_until_trusted_by(&self, daemon: &Daemon, others: usize) {
+    pub fn wait_until_known_by(&self, daemon: &Daemon, others: usize) {
         daemon.wait_for_peers(others + 1);
     }
 
-    /// Waits until `daemon` is connected to it.
+    /// Waits until `daemon` is connected to this peer.
     #[track_caller]
-    pub fn wait_until_met_by(&self, daemon: &Daemon) {
+    pub fn wait_until_connected_to(&self, daemon: &Daemon) {
         let peer = self.peer_id();
-        until("the evil peer is met", LONG, || {
+        wait_until("the evil peer is connected", TIMEOUT, || {
             let peers = daemon.json_lines(["peers"]);
             super::wait::check(peers.iter().any(|line| line["peer_id"] == peer.as_str()), format!("{peers:?}"))
         });
     }
 
-    /// Waits until `daemon` is not connected to it.
+    /// Waits until `daemon` is no longer connected to this peer.
     #[track_caller]
     pub fn wait_until_dropped_by(&self, daemon: &Daemon) {
         let peer = self.peer_id();
-        until("the evil peer is dropped", LONG, || {
+        wait_until("the evil peer is dropped", TIMEOUT, || {
             let peers = daemon.json_lines(["peers"]);
             super::wait::check(peers.iter().all(|line| line["peer_id"] != peer.as_str()), format!("{peers:?}"))
         });
     }
 
-    /// Says each of `messages` on every topic that it has heard of; at least one, or it waits for one.
+    /// Waits until a topic is known, then publishes `messages` on every known topic.
     #[track_caller]
     pub fn gossip(&self, messages: Vec<Vec<u8>>) {
-        let topics = until("a topic is heard of", LONG, || {
+        let topics = wait_until("a gossip topic is known", TIMEOUT, || {
             let topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner).clone();
             if topics.is_empty() { Err("none yet") } else { Ok(topics) }
         });
-        self.order(move |swarm| publish(swarm, &topics, &messages));
+        self.with_swarm(move |swarm| publish(swarm, &topics, &messages));
     }
 
-    /// Opens a stream of `protocol` to `daemon`, writes `bytes` as far as they are taken, and reads until the other
-    /// side closes or `patience` is over. Gives what was read, at most a MiB.
+    /// Opens a `protocol` stream to `daemon`, writes `bytes`, and reads until the stream closes or `timeout` expires.
+    /// Returns at most 1 MiB.
     ///
-    /// Refused streams give nothing: a daemon may well have dropped this peer.
-    pub fn throw(&self, daemon: &Daemon, protocol: &str, bytes: Vec<u8>, patience: Duration) -> Vec<u8> {
-        self.exchange(daemon, protocol, bytes, 1 << 20, patience)
+    /// The result is empty if the stream is refused, since the daemon may have banned this peer.
+    pub fn send_raw(&self, daemon: &Daemon, protocol: &str, bytes: Vec<u8>, timeout: Duration) -> Vec<u8> {
+        self.exchange(daemon, protocol, bytes, 1 << 20, timeout)
     }
 
-    /// The same, until `most` bytes were read.
+    /// Works like `send_raw`, but reads up to `max_bytes`.
     pub fn exchange(
         &self,
         daemon: &Daemon,
         protocol: &str,
         bytes: Vec<u8>,
-        most: usize,
-        patience: Duration,
+        max_bytes: usize,
+        timeout: Duration,
     ) -> Vec<u8> {
         let mut control = self.control.clone();
-        let name = name(&self.network, protocol);
+        let name = protocol_name(&self.network, protocol);
         let target: PeerId = daemon.peer_id().parse().expect("a peer id");
         let mut read = Vec::new();
-        let thrown = async {
+        let exchange = async {
             let Ok(mut stream) = control.open_stream(target, name).await else { return };
             let _ = stream.write_all(&bytes).await;
             let _ = stream.flush().await;
             let mut buffer = vec![0; 1 << 16];
             while let Ok(more @ 1..) = stream.read(&mut buffer).await {
-                read.extend_from_slice(&buffer[..more.min(most - read.len())]);
-                if read.len() == most {
+                read.extend_from_slice(&buffer[..more.min(max_bytes - read.len())]);
+                if read.len() == max_bytes {
                     break;
                 }
             }
         };
-        // What was read by then is what there is.
-        let _ = self.handle().block_on(async { tokio::time::timeout(patience, thrown).await });
+        // A timeout returns the bytes read so far.
+        let _ = self.handle().block_on(async { tokio::time::timeout(timeout, exchange).await });
         read
     }
 
-    /// Asks `daemon` on a stream of the transfer protocol, and waits for as many answers as these requests have: kind by
-    /// request.
+    /// Sends transfer `requests` to `daemon` and waits for `answers` responses. Returns their frame kinds by request
+    /// id.
     ///
     /// # Panics
-    /// If they do not come.
+    /// If the responses do not arrive.
     #[track_caller]
-    pub fn ask(&self, daemon: &Daemon, requests: &[Vec<u8>], answers: usize) -> BTreeMap<u32, u8> {
+    pub fn send_requests(&self, daemon: &Daemon, requests: &[Vec<u8>], answers: usize) -> BTreeMap<u32, u8> {
         let mut control = self.control.clone();
-        let name = name(&self.network, "transfer");
+        let name = protocol_name(&self.network, "transfer");
         let target: PeerId = daemon.peer_id().parse().expect("a peer id");
         let bytes = [&greeting(), &requests.concat()[..]].concat();
         let asked = async {
@@ -302,26 +301,25 @@ impl Evil {
             };
             futures::try_join!(writing, reading).map(|((), found)| found)
         };
-        let asked = self.handle().block_on(async { tokio::time::timeout(LONG, asked).await });
-        asked.expect("it answers in time").unwrap_or_else(|error| panic!("it was cut off: {error}"))
+        let asked = self.handle().block_on(async { tokio::time::timeout(TIMEOUT, asked).await });
+        asked.expect("responses in time").unwrap_or_else(|error| panic!("the stream failed: {error}"))
     }
 
-    /// Opens `count` streams of `protocol` to `daemon` that write `bytes` and then neither read nor close. They live as
-    /// long as this peer.
-    pub fn hang(&self, daemon: &Daemon, protocol: &str, bytes: &[u8], count: usize) {
-        self.hold(daemon, protocol, bytes, count, None);
+    /// Opens `count` streams to `daemon` that write `bytes` and then neither read nor close until this peer is dropped.
+    pub fn open_stalled_streams(&self, daemon: &Daemon, protocol: &str, bytes: &[u8], count: usize) {
+        self.hold_streams(daemon, protocol, bytes, count, None);
     }
 
-    /// The same, but a zero follows now and then, so that they never count as silent.
-    pub fn trickle(&self, daemon: &Daemon, protocol: &str, bytes: &[u8], count: usize) {
-        self.hold(daemon, protocol, bytes, count, Some(Duration::from_secs(2)));
+    /// Works like `open_stalled_streams`, but writes a zero every 2 s so that the streams never count as idle.
+    pub fn open_trickling_streams(&self, daemon: &Daemon, protocol: &str, bytes: &[u8], count: usize) {
+        self.hold_streams(daemon, protocol, bytes, count, Some(Duration::from_secs(2)));
     }
 
-    fn hold(&self, daemon: &Daemon, protocol: &str, bytes: &[u8], count: usize, pause: Option<Duration>) {
+    fn hold_streams(&self, daemon: &Daemon, protocol: &str, bytes: &[u8], count: usize, pause: Option<Duration>) {
         let target: PeerId = daemon.peer_id().parse().expect("a peer id");
         for _ in 0..count {
             let mut control = self.control.clone();
-            let (name, bytes) = (name(&self.network, protocol), bytes.to_vec());
+            let (name, bytes) = (protocol_name(&self.network, protocol), bytes.to_vec());
             self.handle().spawn(async move {
                 if let Ok(mut stream) = control.open_stream(target, name).await {
                     let _ = stream.write_all(&bytes).await;
@@ -335,68 +333,68 @@ impl Evil {
         }
     }
 
-    /// Gossips what `say` gives, so many times a second, for as long as it lives.
-    pub fn chatter(&self, per_second: u32, mut say: impl FnMut() -> Vec<u8> + Send + 'static) {
-        let (orders, topics) = (self.orders.clone(), Arc::clone(&self.topics));
+    /// Publishes `per_second` generated gossip messages each second until this peer is dropped.
+    pub fn flood_gossip(&self, per_second: u32, mut make_message: impl FnMut() -> Vec<u8> + Send + 'static) {
+        let (commands, topics) = (self.commands.clone(), Arc::clone(&self.topics));
         self.handle().spawn(async move {
-            let mut beat = tokio::time::interval(BEAT);
+            let mut ticker = tokio::time::interval(TICK);
             loop {
-                beat.tick().await;
+                ticker.tick().await;
                 let topics = topics.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                let messages: Vec<_> = (0..per_second / BEATS_PER_SECOND).map(|_| say()).collect();
-                let said = orders.send(Box::new(move |swarm| publish(swarm, &topics, &messages)));
-                if said.is_err() {
+                let messages: Vec<_> = (0..per_second / TICKS_PER_SECOND).map(|_| make_message()).collect();
+                let sent = commands.send(Box::new(move |swarm| publish(swarm, &topics, &messages)));
+                if sent.is_err() {
                     return;
                 }
             }
         });
     }
 
-    /// Tells whoever looks for peers of so many that nobody ever saw, each at one of `addresses`, and soon of others.
-    pub fn name_nobodies(&self, addresses: &[Multiaddr], count: usize) {
-        let (orders, addresses) = (self.orders.clone(), addresses.to_vec());
+    /// Answers lookups with `count` non-existent peers at `addresses`, and replaces them on every tick.
+    pub fn advertise_fake_peers(&self, addresses: &[Multiaddr], count: usize) {
+        let (commands, addresses) = (self.commands.clone(), addresses.to_vec());
         self.handle().spawn(async move {
-            let (mut beat, mut before) = (tokio::time::interval(BEAT), Vec::new());
+            let (mut ticker, mut before) = (tokio::time::interval(TICK), Vec::new());
             loop {
-                beat.tick().await;
-                let nobodies: Vec<_> =
+                ticker.tick().await;
+                let fakes: Vec<_> =
                     addresses.iter().cycle().take(count).map(|address| (PeerId::random(), address.clone())).collect();
-                let gone = std::mem::replace(&mut before, nobodies.clone());
-                let named = orders.send(Box::new(move |swarm| {
+                let stale = std::mem::replace(&mut before, fakes.clone());
+                let sent = commands.send(Box::new(move |swarm| {
                     let Behaviour { kad, nobodies: blocked, .. } = swarm.behaviour_mut();
-                    // It does not look for them itself.
-                    gone.iter().for_each(|(nobody, _)| {
-                        blocked.unblock_peer(*nobody);
+                    // Blocking the fake peers keeps this swarm from dialling them itself.
+                    stale.iter().for_each(|(fake, _)| {
+                        blocked.unblock_peer(*fake);
                     });
-                    nobodies.iter().for_each(|(nobody, _)| {
-                        blocked.block_peer(*nobody);
+                    fakes.iter().for_each(|(fake, _)| {
+                        blocked.block_peer(*fake);
                     });
-                    gone.iter().for_each(|(nobody, _)| drop(kad.remove_peer(nobody)));
-                    nobodies.into_iter().for_each(|(nobody, address)| {
-                        let _ = kad.add_address(&nobody, address);
+                    stale.iter().for_each(|(fake, _)| drop(kad.remove_peer(fake)));
+                    fakes.into_iter().for_each(|(fake, address)| {
+                        let _ = kad.add_address(&fake, address);
                     });
                 }));
-                if named.is_err() {
+                if sent.is_err() {
                     return;
                 }
             }
         });
     }
 
-    fn order(&self, order: impl FnOnce(&mut Swarm<Behaviour>) + Send + 'static) {
-        // Its task ends only with it.
-        let _ = self.orders.send(Box::new(order));
+    fn with_swarm(&self, command: impl FnOnce(&mut Swarm<Behaviour>) + Send + 'static) {
+        // The swarm task runs until this peer is dropped.
+        let _ = self.commands.send(Box::new(command));
     }
 
     fn handle(&self) -> &tokio::runtime::Handle {
-        self.runtime.as_ref().expect("it is taken only by drop").handle()
+        self.runtime.as_ref().expect("set until drop").handle()
     }
 }
 
-impl Drop for Evil {
+impl Drop for EvilPeer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            // Without waiting for tasks that hang on purpose.
+            // Some tasks hang on purpose, so the shutdown must not wait for them.
             runtime.shutdown_background();
         }
     }
@@ -405,17 +403,17 @@ impl Drop for Evil {
 fn publish(swarm: &mut Swarm<Behaviour>, topics: &BTreeSet<String>, messages: &[Vec<u8>]) {
     for topic in topics {
         for message in messages {
-            // A full queue or a message said before: there are more where it came from.
+            // Losing a message to a full queue or to deduplication does not matter.
             let _ = swarm.behaviour_mut().gossipsub.publish(gossipsub::IdentTopic::new(topic), message.clone());
         }
     }
 }
 
-fn name(network: &str, protocol: &str) -> StreamProtocol {
-    StreamProtocol::try_from_owned(format!("/p2p-node/{network}/{protocol}/1")).expect("it begins with a slash")
+fn protocol_name(network: &str, protocol: &str) -> StreamProtocol {
+    StreamProtocol::try_from_owned(format!("/p2p-node/{network}/{protocol}/1")).expect("valid protocol id")
 }
 
-fn swarm(keypair: Keypair, membership: &Membership) -> Swarm<Behaviour> {
+fn build_swarm(keypair: Keypair, membership: &Membership) -> Swarm<Behaviour> {
     let network = membership.id();
     let local = keypair.public().to_peer_id();
     let gossip = gossipsub::ConfigBuilder::default()
@@ -424,28 +422,31 @@ fn swarm(keypair: Keypair, membership: &Membership) -> Swarm<Behaviour> {
         .max_transmit_size(1 << 20)
         .flood_publish(true)
         .build()
-        .expect("these settings fit each other");
+        .expect("valid gossip config");
     let identity = identify::Config::new(format!("/p2p-node/{network}/id/1"), keypair.public())
         .with_agent_version("p2p-node/evil".into());
-    let mut kad =
-        kad::Behaviour::with_config(local, kad::store::MemoryStore::new(local), kad::Config::new(name(network, "kad")));
+    let mut kad = kad::Behaviour::with_config(
+        local,
+        kad::store::MemoryStore::new(local),
+        kad::Config::new(protocol_name(network, "kad")),
+    );
     kad.set_mode(Some(kad::Mode::Server));
     let behaviour = Behaviour {
         identify: identify::Behaviour::new(identity),
         ping: ping::Behaviour::default(),
         kad,
         gossipsub: gossipsub::Behaviour::new(gossipsub::MessageAuthenticity::Anonymous, gossip)
-            .expect("these settings fit each other"),
+            .expect("valid gossip config"),
         streams: libp2p_stream::Behaviour::new(),
         nobodies: allow_block_list::Behaviour::default(),
     };
-    let connections = net::connections(
+    let connections = net::build_transport(
         &keypair,
         &membership.clone().into(),
         TransportKind::Real,
-        &Tuning::default(),
-        &Ears::default(),
-        &Hosts::default(),
+        &NetTuning::default(),
+        &LivenessTracker::default(),
+        &DialLimiter::default(),
     );
     let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(Duration::from_secs(3600));
     Swarm::new(connections.expect("certificates can be made"), behaviour, local, settings)
@@ -453,35 +454,35 @@ fn swarm(keypair: Keypair, membership: &Membership) -> Swarm<Behaviour> {
 
 async fn run(
     mut swarm: Swarm<Behaviour>,
-    mut orders: mpsc::UnboundedReceiver<Order>,
-    mut to_meet: BTreeMap<PeerId, Vec<Multiaddr>>,
+    mut commands: mpsc::UnboundedReceiver<SwarmCommand>,
+    mut to_dial: BTreeMap<PeerId, Vec<Multiaddr>>,
     topics: Arc<Mutex<BTreeSet<String>>>,
 ) {
-    let mut again = tokio::time::interval(AGAIN);
+    let mut redial = tokio::time::interval(REDIAL_INTERVAL);
     loop {
         tokio::select! {
-            // On a busy machine a handshake may take too long, and a node does not dial who stores nothing.
-            _ = again.tick(), if !to_meet.is_empty() => {
-                for (peer, addresses) in &to_meet {
-                    // One that is being dialled already is none to dial.
+            // A handshake can time out on a busy machine, and daemons do not dial non-storing peers.
+            _ = redial.tick(), if !to_dial.is_empty() => {
+                for (peer, addresses) in &to_dial {
+                    // The dial fails harmlessly if one is already in progress.
                     let _ = swarm.dial(DialOpts::peer_id(*peer).addresses(addresses.clone()).build());
                 }
             }
-            order = orders.recv() => match order {
-                Some(order) => order(&mut swarm),
+            command = commands.recv() => match command {
+                Some(command) => command(&mut swarm),
                 None => return,
             },
             event = swarm.select_next_some() => match event {
                 SwarmEvent::Behaviour(BehaviourEvent::Identify(identify::Event::Received { peer_id, info, .. })) => {
-                    // Before, the other side may still give up the handshake.
-                    to_meet.remove(&peer_id);
+                    // Until identify completes, the daemon may still abort the handshake.
+                    to_dial.remove(&peer_id);
                     for address in info.listen_addrs {
                         swarm.behaviour_mut().kad.add_address(&peer_id, address);
                     }
                 }
                 SwarmEvent::Behaviour(BehaviourEvent::Gossipsub(gossipsub::Event::Subscribed { topic, .. })) => {
                     let topic = topic.into_string();
-                    // Its own subscription makes it one of the mesh.
+                    // Subscribing makes this peer part of the mesh.
                     let _ = swarm.behaviour_mut().gossipsub.subscribe(&gossipsub::IdentTopic::new(&topic));
                     topics.lock().unwrap_or_else(PoisonError::into_inner).insert(topic);
                 }

@@ -1,4 +1,4 @@
-//! Data directories that earlier versions wrote (`tests/fixtures`), and the answers that these versions gave.
+//! Data directories written by earlier versions (`tests/fixtures`), with those versions' recorded output.
 
 use std::{
     fs::{self, File},
@@ -7,45 +7,46 @@ use std::{
 
 use serde_json::Value;
 
-use super::{Daemon, Scratch, text, utf8};
+use super::{Daemon, ScratchDir, text, utf8};
 
-/// The fixture of the format with this number.
+/// The fixture for one on-disk format version.
 #[derive(Clone, Copy, Debug)]
-pub struct Fixture(pub u32);
+pub struct FormatFixture(pub u32);
 
-impl Fixture {
+impl FormatFixture {
     fn path(self, extension: &str) -> PathBuf {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/format-{}.{extension}", self.0));
         assert!(path.exists(), "format {} has no fixture: tests/fixtures/README.md says how to add one", self.0);
         path
     }
 
-    /// Unpacks it below `parent`, and returns the data directory.
+    /// Unpacks the fixture under `parent` and returns its data directory.
     ///
     /// # Panics
     /// If the format has no fixture.
     pub fn unpack(self, parent: &Path) -> PathBuf {
         let archive = File::open(self.path("tar")).expect("a readable fixture");
-        tar::Archive::new(archive).unpack(parent).expect("there is room");
+        tar::Archive::new(archive).unpack(parent).expect("unpack archive");
         let directory = parent.join(format!("format-{}", self.0));
-        assert_eq!(fs::read_to_string(directory.join("format")).expect("it was unpacked").trim(), self.0.to_string());
+        assert_eq!(fs::read_to_string(directory.join("format")).expect("read").trim(), self.0.to_string());
         directory
     }
 
-    /// The recorded lines: CIDs first, then JSON.
+    /// Returns the recorded output lines: CIDs first, then JSON.
     ///
     /// # Panics
     /// If the format has no fixture.
-    pub fn answers(self) -> Vec<String> {
+    pub fn recorded_output(self) -> Vec<String> {
         fs::read_to_string(self.path("answers")).expect("a readable fixture").lines().map(str::to_owned).collect()
     }
 
-    /// Checks that `node`, which runs on the fixture, gives the recorded answers and content.
+    /// Checks that `node`, running on the fixture, returns the recorded output and content.
     ///
     /// # Panics
     /// If it does not.
     pub fn check(self, node: &Daemon) {
-        let (objects, cids): (Vec<_>, Vec<_>) = self.answers().into_iter().partition(|line| line.starts_with('{'));
+        let (objects, cids): (Vec<_>, Vec<_>) =
+            self.recorded_output().into_iter().partition(|line| line.starts_with('{'));
         let objects: Vec<Value> = objects.iter().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         let with = |field: &str| objects.iter().filter(|object| object.get(field).is_some()).collect::<Vec<_>>();
         let listed: Vec<_> = with("updated").into_iter().filter(|object| object.get("pinned").is_none()).collect();
@@ -59,19 +60,19 @@ impl Fixture {
             let page = node.json(["network", "show"]);
             assert!(["name", "private", "key_version"].iter().all(|field| page[field] == recorded[field]), "{page}");
         }
-        let work = Scratch::new("fixture");
+        let work = ScratchDir::new("fixture");
         for (number, cid) in cids.iter().enumerate() {
-            // Every chunk is checked against its address on the way.
+            // `get` verifies every chunk against its CID.
             node.run(["get", cid, "-o", utf8(&work.join(number.to_string()))]).ok();
         }
         for entry in listed.iter().filter(|entry| entry["kind"] != "encrypted") {
-            // Compares the DAG with its manifest.
+            // `verify` compares the DAG with its manifest.
             node.run(["verify", &text(&entry["cid"])]).ok();
         }
     }
 }
 
-/// Later versions may add fields.
+/// Compares only the recorded fields, because later versions may add more.
 fn assert_lines(lines: &[Value], recorded: &[&Value]) {
     assert_eq!(lines.len(), recorded.len(), "{lines:?}");
     for (line, recorded) in lines.iter().zip(recorded) {

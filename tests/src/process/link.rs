@@ -1,5 +1,4 @@
-//! A link like those between homes, in user space: bytes come late, and no faster than its bandwidth, which all connections
-//! over it share.
+//! A user-space proxy that emulates a WAN link, with latency and a bandwidth limit shared by all connections.
 
 use std::{
     collections::HashMap,
@@ -14,22 +13,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What is read at once: a few packets.
-const PIECE: usize = 16 * 1024;
-/// Pieces of a connection that wait for the link: a router's queue.
-const QUEUE: usize = 32;
-/// Datagrams that would wait longer than this for the link are dropped by its router.
-const LONGEST_QUEUE: Duration = Duration::from_millis(100);
+/// Bytes per read: a few packets.
+const READ_BYTES: usize = 16 * 1024;
+/// Reads that may be queued per connection, like a router's buffer.
+const QUEUE_LENGTH: usize = 32;
+/// Queueing delay above which datagrams are dropped.
+const MAX_QUEUE_DELAY: Duration = Duration::from_millis(100);
 
-/// Datagrams on their way, and when each is there.
-type Later = mpsc::Sender<(Instant, Vec<u8>)>;
+/// Queue of datagrams in flight, each with its delivery time.
+type DelayQueue = mpsc::Sender<(Instant, Vec<u8>)>;
 
-fn later(socket: Arc<UdpSocket>, to: SocketAddr) -> Later {
+fn spawn_delay_queue(socket: Arc<UdpSocket>, to: SocketAddr) -> DelayQueue {
     let (sender, queue) = mpsc::channel::<(Instant, Vec<u8>)>();
     thread::spawn(move || {
         for (at, datagram) in queue {
             thread::sleep(at.saturating_duration_since(Instant::now()));
-            // Nobody there: so it is lost.
+            // An undeliverable datagram is simply lost.
             let _ = socket.send_to(&datagram, to);
         }
     });
@@ -43,52 +42,53 @@ fn receive(socket: &UdpSocket, mut each: impl FnMut(SocketAddr, &[u8])) {
     }
 }
 
-/// One side of the link: everybody who is reached by [`to`](Self::to) is on the other. It is there until the process ends.
+/// An emulated link to the ports registered with [`proxy_tcp`](Self::proxy_tcp). Its threads run until the process
+/// exits.
 #[derive(Clone, Debug)]
-pub struct Link {
+pub struct WanLink {
     delay: Duration,
-    up: Way,
-    down: Way,
+    up: LinkDirection,
+    down: LinkDirection,
 }
 
-/// One direction.
+/// One direction of a link.
 #[derive(Clone, Debug)]
-struct Way {
+struct LinkDirection {
     bytes_per_second: u64,
     free_at: Arc<Mutex<Instant>>,
-    carried: Arc<AtomicU64>,
+    total_bytes: Arc<AtomicU64>,
 }
 
-impl Way {
+impl LinkDirection {
     fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, free_at: Arc::new(Mutex::new(Instant::now())), carried: Arc::default() }
+        Self { bytes_per_second, free_at: Arc::new(Mutex::new(Instant::now())), total_bytes: Arc::default() }
     }
 
-    /// When the last of so many bytes leaves.
-    fn leaves(&self, bytes: usize) -> Instant {
-        self.carried.fetch_add(bytes as u64, Ordering::Relaxed);
+    /// Reserves bandwidth for `bytes` and returns the time at which the last byte is sent.
+    fn schedule(&self, bytes: usize) -> Instant {
+        self.total_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let time = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
         *free_at = (*free_at).max(Instant::now()) + time;
         *free_at
     }
 
-    /// When a datagram has left, unless the router has no room for it or one of `lost` in a hundred is this one.
-    fn takes(&self, bytes: usize, lost: u32) -> Option<Instant> {
-        let waits =
+    /// Schedules a datagram. Returns `None` if it is dropped by a full queue or by random loss.
+    fn schedule_datagram(&self, bytes: usize, loss_percent: u32) -> Option<Instant> {
+        let queue_delay =
             self.free_at.lock().unwrap_or_else(PoisonError::into_inner).saturating_duration_since(Instant::now());
-        (waits <= LONGEST_QUEUE && !rand::random_ratio(lost, 100)).then(|| self.leaves(bytes))
+        (queue_delay <= MAX_QUEUE_DELAY && !rand::random_ratio(loss_percent, 100)).then(|| self.schedule(bytes))
     }
 
-    /// Carries bytes until one end closes, and tells the other.
-    fn carry(&self, mut from: &TcpStream, mut to: &TcpStream, delay: Duration) {
-        // Beside those that are on their way.
-        let under_way = self.bytes_per_second as f64 * delay.as_secs_f64() / PIECE as f64;
-        let (sender, queue) = mpsc::sync_channel::<(Instant, Vec<u8>)>(QUEUE + under_way as usize);
-        thread::scope(|both| {
-            both.spawn(move || {
+    /// Forwards bytes until one end closes, then shuts down the other.
+    fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, delay: Duration) {
+        // The channel holds the bytes in flight as well as the queue.
+        let in_flight = self.bytes_per_second as f64 * delay.as_secs_f64() / READ_BYTES as f64;
+        let (sender, queue) = mpsc::sync_channel::<(Instant, Vec<u8>)>(QUEUE_LENGTH + in_flight as usize);
+        thread::scope(|scope| {
+            scope.spawn(move || {
                 for (at, bytes) in queue {
-                    // The link's delay, which is what it is for.
+                    // This sleep emulates the link's latency.
                     thread::sleep(at.saturating_duration_since(Instant::now()));
                     if to.write_all(&bytes).is_err() {
                         break;
@@ -96,9 +96,9 @@ impl Way {
                 }
                 let _ = to.shutdown(Shutdown::Write);
             });
-            let mut piece = vec![0; PIECE];
+            let mut piece = vec![0; READ_BYTES];
             while let Ok(read @ 1..) = from.read(&mut piece) {
-                if sender.send((self.leaves(read) + delay, piece[..read].to_vec())).is_err() {
+                if sender.send((self.schedule(read) + delay, piece[..read].to_vec())).is_err() {
                     break;
                 }
             }
@@ -107,24 +107,24 @@ impl Way {
     }
 }
 
-impl Link {
-    /// One that takes `delay` each way, and carries so many bytes a second up (from whoever dials) and as many down.
+impl WanLink {
+    /// Creates a link with a one-way `delay` and the same bandwidth in both directions.
     pub fn new(delay: Duration, bytes_per_second: u64) -> Self {
-        Self::uneven(delay, bytes_per_second, bytes_per_second)
+        Self::asymmetric(delay, bytes_per_second, bytes_per_second)
     }
 
-    /// The same with `up` and `down` bytes a second.
-    pub fn uneven(delay: Duration, up: u64, down: u64) -> Self {
-        Self { delay, up: Way::new(up), down: Way::new(down) }
+    /// Creates a link with separate bandwidths, in bytes per second. `up` is the direction from the dialler.
+    pub fn asymmetric(delay: Duration, up: u64, down: u64) -> Self {
+        Self { delay, up: LinkDirection::new(up), down: LinkDirection::new(down) }
     }
 
-    /// A port that leads over the link to `port` of this machine.
+    /// Returns a TCP port that forwards over the link to the local `port`.
     ///
     /// # Panics
-    /// If the loopback has none.
-    pub fn to(&self, port: u16) -> u16 {
+    /// If no loopback port is free.
+    pub fn proxy_tcp(&self, port: u16) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").expect("the loopback has free ports");
-        let own = listener.local_addr().expect("it is bound").port();
+        let proxy_port = listener.local_addr().expect("local address").port();
         let link = self.clone();
         thread::spawn(move || {
             for near in listener.incoming().map_while(Result::ok) {
@@ -132,65 +132,65 @@ impl Link {
                 thread::spawn(move || link.connect(&near, port));
             }
         });
-        own
+        proxy_port
     }
 
-    /// The same for datagrams; of a hundred each way so many are lost.
+    /// Returns a UDP port that forwards over the link to the local `port`, with the given loss in each direction.
     ///
     /// # Panics
-    /// If the loopback has none.
-    pub fn to_datagrams(&self, port: u16, lost: u32) -> u16 {
+    /// If no loopback port is free.
+    pub fn proxy_udp(&self, port: u16, loss_percent: u32) -> u16 {
         let near = UdpSocket::bind("127.0.0.1:0").expect("the loopback has free ports");
-        let own = near.local_addr().expect("it is bound").port();
+        let proxy_port = near.local_addr().expect("local address").port();
         let link = self.clone();
         thread::spawn(move || {
             let near = Arc::new(near);
-            let mut ways = HashMap::new();
+            let mut routes = HashMap::new();
             receive(&near, |from, datagram| {
-                let way = ways.entry(from).or_insert_with(|| link.answer(&near, from, port, lost));
-                if let Some(at) = link.up.takes(datagram.len(), lost) {
-                    // It fails where the test is over.
-                    let _ = way.send((at + link.delay, datagram.to_vec()));
+                let route = routes.entry(from).or_insert_with(|| link.open_udp_route(&near, from, port, loss_percent));
+                if let Some(at) = link.up.schedule_datagram(datagram.len(), loss_percent) {
+                    // The send fails only once the test has ended.
+                    let _ = route.send((at + link.delay, datagram.to_vec()));
                 }
             });
         });
-        own
+        proxy_port
     }
 
-    /// Has whoever sends from `from` a socket of its own to `port`, with a way back; gives the way there.
-    fn answer(&self, near: &Arc<UdpSocket>, from: SocketAddr, port: u16, lost: u32) -> Later {
+    /// Opens a socket that relays between the client at `from` and `port`. Returns the queue towards `port`.
+    fn open_udp_route(&self, near: &Arc<UdpSocket>, from: SocketAddr, port: u16, loss_percent: u32) -> DelayQueue {
         let far = Arc::new(UdpSocket::bind("127.0.0.1:0").expect("the loopback has free ports"));
-        let there = later(far.clone(), SocketAddr::from(([127, 0, 0, 1], port)));
-        let back = later(near.clone(), from);
+        let outbound = spawn_delay_queue(far.clone(), SocketAddr::from(([127, 0, 0, 1], port)));
+        let inbound = spawn_delay_queue(near.clone(), from);
         let link = self.clone();
         thread::spawn(move || {
             receive(&far, |_, datagram| {
-                if let Some(at) = link.down.takes(datagram.len(), lost) {
-                    let _ = back.send((at + link.delay, datagram.to_vec()));
+                if let Some(at) = link.down.schedule_datagram(datagram.len(), loss_percent) {
+                    let _ = inbound.send((at + link.delay, datagram.to_vec()));
                 }
             });
         });
-        there
+        outbound
     }
 
     fn connect(&self, near: &TcpStream, port: u16) -> io::Result<()> {
         let far = TcpStream::connect(("127.0.0.1", port))?;
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;
-        thread::scope(|both| {
-            both.spawn(|| self.down.carry(&far, near, self.delay));
-            self.up.carry(near, &far, self.delay);
+        thread::scope(|scope| {
+            scope.spawn(|| self.down.forward(&far, near, self.delay));
+            self.up.forward(near, &far, self.delay);
         });
         Ok(())
     }
 
-    /// Bytes that went up so far.
-    pub fn carried_up(&self) -> u64 {
-        self.up.carried.load(Ordering::Relaxed)
+    /// Returns the total bytes sent by diallers.
+    pub fn bytes_up(&self) -> u64 {
+        self.up.total_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that came down so far.
-    pub fn carried_down(&self) -> u64 {
-        self.down.carried.load(Ordering::Relaxed)
+    /// Returns the total bytes sent to diallers.
+    pub fn bytes_down(&self) -> u64 {
+        self.down.total_bytes.load(Ordering::Relaxed)
     }
 }

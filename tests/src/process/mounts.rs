@@ -1,7 +1,7 @@
-//! A small disk that can be filled, or whose power can be cut: a tmpfs, or an ext4, exFAT or NTFS in a file, in a mount namespace of its own, which a sleeping process holds open.
+//! Small disks for full-disk and power-cut tests: a tmpfs, or an ext4, exFAT or NTFS image.
 //!
-//! Needs root and util-linux (`unshare`, `nsenter`). Nothing is mounted where anybody else sees it; the mount goes when its
-//! holder does.
+//! Each is mounted in a private mount namespace, which a sleeping process keeps alive, and is unmounted when that
+//! process exits. Needs root and util-linux (`unshare`, `nsenter`).
 
 use std::{
     ffi::{OsStr, OsString},
@@ -10,50 +10,50 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use super::{Options, Scratch, reaper};
+use super::{DaemonOptions, ScratchDir, reaper};
 
 /// A disk of a few MiB.
 #[derive(Debug)]
 pub struct SmallDisk {
     holder: Child,
     path: PathBuf,
-    _scratch: Scratch,
+    _scratch: ScratchDir,
 }
 
 impl SmallDisk {
-    /// Mounts one of `mebibytes`, or says why that cannot be done here.
+    /// Mounts a tmpfs of `mebibytes`, or returns the reason why it cannot.
     pub fn new(mebibytes: u32) -> Result<Self, String> {
         Self::mount(r#"mount -t tmpfs -o size="$1"m none "$0""#, mebibytes.to_string().as_ref())
     }
 
-    /// Mounts the ext4 in a file, or says why that cannot be done here. What its cache holds is written late, so that a
-    /// copy of the file is what a power cut leaves.
+    /// Mounts the ext4 image `file`, or returns the reason why it cannot. Journal commits are delayed, so a copy of the
+    /// image shows the state after a power cut.
     pub fn image(file: &Path) -> Result<Self, String> {
         Self::mount(r#"mount -t ext4 -o loop,commit=300 "$1" "$0""#, file.as_os_str())
     }
 
-    /// Formats 32 MiB in `file` as exFAT and mounts them with FUSE, or says why that cannot be done here.
+    /// Formats `file` as 32 MiB of exFAT and mounts it with FUSE, or returns the reason why it cannot.
     pub fn exfat(file: &Path) -> Result<Self, String> {
-        // A loop device that is detached while it is open goes with its last user.
+        // A loop device that is detached while open is released when its last user closes it.
         let mount = r#"mkfs.exfat "$1" && l=$(losetup -f --show "$1") &&
             { mount.exfat-fuse "$l" "$0"; losetup -d "$l"; mountpoint "$0"; }"#;
-        Self::fuse(mount, file).map_err(|why| format!("{why}; exFAT also needs exfatprogs and exfat-fuse"))
+        Self::fuse(mount, file).map_err(|reason| format!("{reason}; exFAT also needs exfatprogs and exfat-fuse"))
     }
 
-    /// The same for NTFS, with the rules that Windows has for names.
+    /// Formats `file` as 32 MiB of NTFS and mounts it with the Windows rules for file names.
     pub fn ntfs(file: &Path) -> Result<Self, String> {
         let mount = r#"mkntfs -F -Q "$1" && lowntfs-3g -o ignore_case,windows_names "$1" "$0""#;
-        Self::fuse(mount, file).map_err(|why| format!("{why}; NTFS also needs ntfs-3g"))
+        Self::fuse(mount, file).map_err(|reason| format!("{reason}; NTFS also needs ntfs-3g"))
     }
 
-    /// The driver ends when the mount point is removed, which unmounts it in every namespace. It must not be killed: as the last
-    /// process of its namespace it would wait for its own answer to the unmount.
+    /// Mounts a FUSE image. The driver exits when the mount point is removed, which unmounts it in every namespace. It
+    /// must not be killed: as the last process of its namespace it would deadlock on its own unmount request.
     fn fuse(mount: &str, file: &Path) -> Result<Self, String> {
         Self::mount(&format!(r#"truncate -s 32M "$1" && ({mount}) >/dev/null"#), file.as_os_str())
     }
 
     fn mount(command: &str, argument: &OsStr) -> Result<Self, String> {
-        let scratch = Scratch::new("disk");
+        let scratch = ScratchDir::new("disk");
         let path = scratch.path().to_owned();
         let script = format!("{command} && echo mounted && exec sleep 86400");
         let mut holder = Command::new("unshare")
@@ -65,13 +65,13 @@ impl SmallDisk {
             .stderr(Stdio::null())
             .spawn()
             .map_err(|error| format!("a small disk needs unshare: {error}"))?;
-        reaper::born(holder.id());
+        reaper::register_process(holder.id());
         let mut line = String::new();
         let pipe = holder.stdout.take().map(BufReader::new);
         let read = pipe.map(|mut pipe| pipe.read_line(&mut line));
         let disk = Self { holder, path, _scratch: scratch };
         if !matches!(read, Some(Ok(1..))) || line.trim() != "mounted" {
-            return Err("a small disk needs root, to mount it in a namespace, and one in a file a loop device".into());
+            return Err("mounting a small disk needs root, and a disk image also needs a loop device".into());
         }
         let entered = disk.enter(Command::new("nsenter")).arg("true").status();
         if !entered.is_ok_and(|status| status.success()) {
@@ -80,33 +80,33 @@ impl SmallDisk {
         Ok(disk)
     }
 
-    /// Where it is, for those inside.
+    /// Returns the mount point, as seen inside the namespace.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The same directory for those outside, who need root: through the holder's view of the file system.
-    pub fn seen_from_outside(&self) -> PathBuf {
+    /// Returns a path to the disk from outside the namespace, through `/proc`. Using it needs root.
+    pub fn external_path(&self) -> PathBuf {
         let mut path = OsString::from(format!("/proc/{}/root", self.holder.id()));
         path.push(&self.path);
         path.into()
     }
 
-    /// A daemon's options, run where the disk is seen, its data directory on it.
+    /// Makes a daemon run in the disk's namespace, with its data directory on the disk.
     #[must_use]
-    pub fn on(&self, options: Options) -> Options {
+    pub fn on(&self, options: DaemonOptions) -> DaemonOptions {
         let namespace = self.namespace();
         options.data_dir(self.path.join("d")).prefix(["nsenter".into(), namespace])
     }
 
-    /// Options run where the disk is seen, their data directory elsewhere.
+    /// Makes a daemon run in the disk's namespace, with its data directory elsewhere.
     #[must_use]
-    pub fn seen_by(&self, options: Options) -> Options {
+    pub fn visible_to(&self, options: DaemonOptions) -> DaemonOptions {
         let namespace = self.namespace();
         options.prefix(["nsenter".into(), namespace])
     }
 
-    /// Runs a shell line where the disk is seen, in its directory; whether it succeeded, and what it printed.
+    /// Runs a shell command in the disk's top directory. Returns whether it succeeded, and its stdout.
     pub fn shell(&self, line: &str) -> (bool, String) {
         let mut command = self.enter(Command::new("nsenter"));
         let output = command.args(["sh", "-c", r#"cd "$0" && eval "$1""#]).arg(&self.path).arg(line).output();
@@ -116,7 +116,7 @@ impl SmallDisk {
         )
     }
 
-    /// What `nsenter` takes for its namespace.
+    /// Returns the `nsenter` argument for the disk's namespace.
     pub fn namespace(&self) -> OsString {
         format!("--mount=/proc/{}/ns/mnt", self.holder.id()).into()
     }
@@ -131,6 +131,6 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         let _ = self.holder.kill();
         let _ = self.holder.wait();
-        reaper::ended(self.holder.id());
+        reaper::unregister_process(self.holder.id());
     }
 }

@@ -1,7 +1,7 @@
-//! Machines on one cable: network namespaces joined by veth pairs to a bridge in a namespace of its own.
+//! An emulated LAN: network namespaces joined by veth pairs to a bridge in its own namespace.
 //!
-//! libp2p's mDNS leaves the loopback alone, so discovery without configuration can only be seen between real
-//! interfaces. Everything here needs root and `ip` (iproute2); [`missing`] says what is not there.
+//! libp2p's mDNS ignores the loopback interface, so testing discovery needs real interfaces. Needs root and `ip`
+//! (iproute2), which [`skip_reason`] checks.
 
 use std::{
     ffi::OsString,
@@ -11,21 +11,21 @@ use std::{
 
 use libtest_mimic::{Completion, Failed, Trial};
 
-use super::{Options, reaper};
+use super::{DaemonOptions, reaper};
 
-/// Which addresses the machines of a [`Lan`] have, beside the link-local ones that IPv6 always makes.
+/// The IP version of the machines on a [`Lan`]. IPv6 also assigns link-local addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Addresses {
+pub enum IpVersion {
     /// 10.94.0.x/24; IPv6 is switched off.
     V4,
     /// fd94::x/64; no IPv4 at all.
     V6,
 }
 
-/// A test that is ignored, and says why, where namespaces cannot be had.
+/// Creates a test that is ignored, with the reason, if network namespaces are unavailable.
 pub fn trial(name: &str, body: impl FnOnce() + Send + 'static) -> Trial {
     Trial::ignorable_test(name, move || -> Result<Completion, Failed> {
-        if let Some(reason) = missing() {
+        if let Some(reason) = skip_reason() {
             return Ok(Completion::ignored_with(reason));
         }
         body();
@@ -33,18 +33,18 @@ pub fn trial(name: &str, body: impl FnOnce() + Send + 'static) -> Trial {
     })
 }
 
-/// Why namespaces cannot be had here; `None` where they can.
-pub fn missing() -> Option<String> {
-    let name = fresh("probe");
-    if let Err(reason) = ip(&["netns", "add", &name]) {
+/// Returns the reason why network namespaces are unavailable, if they are.
+pub fn skip_reason() -> Option<String> {
+    let name = unique_name("probe");
+    if let Err(reason) = try_ip(&["netns", "add", &name]) {
         return Some(format!("network namespaces need root and iproute2: {reason}"));
     }
-    let veth = ip(&["-n", &name, "link", "add", "probe0", "type", "bridge"]);
-    let deleted = ip(&["netns", "del", &name]);
+    let veth = try_ip(&["-n", &name, "link", "add", "probe0", "type", "bridge"]);
+    let deleted = try_ip(&["netns", "del", &name]);
     veth.and(deleted).err().map(|reason| format!("this kernel has no bridge in a namespace: {reason}"))
 }
 
-/// Namespaces on one bridge; all deleted when dropped.
+/// Network namespaces on one bridge, deleted on drop.
 #[derive(Debug)]
 pub struct Lan {
     bridge: String,
@@ -52,143 +52,149 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// `count` machines with multicast on.
+    /// Creates a LAN of `count` machines with multicast enabled.
     ///
     /// # Panics
-    /// If `ip` fails, with what it said.
+    /// If `ip` fails.
     #[track_caller]
-    pub fn new(count: usize, addresses: Addresses) -> Self {
-        let mut lan = Self { bridge: fresh("bridge"), machines: Vec::new() };
+    pub fn new(count: usize, ip_version: IpVersion) -> Self {
+        let mut lan = Self { bridge: unique_name("bridge"), machines: Vec::new() };
         let bridge = lan.bridge.clone();
         add_namespace(&bridge);
-        // Snooping would hold multicast back until it has heard who listens; nothing here asks.
-        must(&["-n", &bridge, "link", "add", "br0", "type", "bridge", "mcast_snooping", "0"]);
-        must(&["-n", &bridge, "link", "set", "br0", "up"]);
-        for place in 0..count {
-            let machine = fresh("machine");
+        // Snooping would block multicast until listeners report, and this LAN has no querier.
+        run_ip(&["-n", &bridge, "link", "add", "br0", "type", "bridge", "mcast_snooping", "0"]);
+        run_ip(&["-n", &bridge, "link", "set", "br0", "up"]);
+        for index in 0..count {
+            let machine = unique_name("machine");
             add_namespace(&machine);
             lan.machines.push(machine.clone());
-            let port = port(place);
-            must(&["-n", &bridge, "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &machine]);
-            must(&["-n", &bridge, "link", "set", &port, "master", "br0"]);
-            must(&["-n", &bridge, "link", "set", &port, "up"]);
-            must(&["-n", &machine, "link", "set", "lo", "up"]);
-            let host = place + 1;
-            match addresses {
-                Addresses::V4 => {
-                    must(&["netns", "exec", &machine, "sh", "-c", "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6"]);
-                    must(&["-n", &machine, "address", "add", &format!("10.94.0.{host}/24"), "dev", "eth0"]);
-                    must(&["-n", &machine, "link", "set", "eth0", "up"]);
-                    must(&["-n", &machine, "route", "add", "224.0.0.0/4", "dev", "eth0"]);
+            let port = port(index);
+            run_ip(&["-n", &bridge, "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &machine]);
+            run_ip(&["-n", &bridge, "link", "set", &port, "master", "br0"]);
+            run_ip(&["-n", &bridge, "link", "set", &port, "up"]);
+            run_ip(&["-n", &machine, "link", "set", "lo", "up"]);
+            let host = index + 1;
+            match ip_version {
+                IpVersion::V4 => {
+                    run_ip(&[
+                        "netns",
+                        "exec",
+                        &machine,
+                        "sh",
+                        "-c",
+                        "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6",
+                    ]);
+                    run_ip(&["-n", &machine, "address", "add", &format!("10.94.0.{host}/24"), "dev", "eth0"]);
+                    run_ip(&["-n", &machine, "link", "set", "eth0", "up"]);
+                    run_ip(&["-n", &machine, "route", "add", "224.0.0.0/4", "dev", "eth0"]);
                 }
-                Addresses::V6 => {
-                    must(&["-n", &machine, "link", "set", "eth0", "up"]);
-                    must(&["-n", &machine, "address", "add", &format!("fd94::{host}/64"), "dev", "eth0", "nodad"]);
+                IpVersion::V6 => {
+                    run_ip(&["-n", &machine, "link", "set", "eth0", "up"]);
+                    run_ip(&["-n", &machine, "address", "add", &format!("fd94::{host}/64"), "dev", "eth0", "nodad"]);
                 }
             }
         }
         lan
     }
 
-    /// Gives a device of a machine another address (`add`), or takes it away (`delete`).
+    /// Adds or removes an address on a machine's device. `change` is `add` or `delete`.
     #[track_caller]
-    pub fn address(&self, place: usize, change: &str, address: &str, device: &str) {
-        must(&["-n", &self.machines[place], "address", change, address, "dev", device]);
+    pub fn change_address(&self, index: usize, change: &str, address: &str, device: &str) {
+        run_ip(&["-n", &self.machines[index], "address", change, address, "dev", device]);
     }
 
-    /// Gives a machine 200 more interfaces with an IPv4 address each, as a host of many containers has them: both ends of
-    /// 100 cables.
+    /// Adds 200 interfaces (100 veth pairs) with an IPv4 address each to a machine, as on a host with many containers.
     #[track_caller]
-    pub fn crowd(&self, place: usize) {
-        let machine = &self.machines[place];
-        for cable in 1..=100 {
-            let (end, other) = (format!("cable{cable}"), format!("inner{cable}"));
-            must(&["-n", machine, "link", "add", &end, "type", "veth", "peer", "name", &other]);
+    pub fn add_many_interfaces(&self, index: usize) {
+        let machine = &self.machines[index];
+        for pair in 1..=100 {
+            let (end, other) = (format!("cable{pair}"), format!("inner{pair}"));
+            run_ip(&["-n", machine, "link", "add", &end, "type", "veth", "peer", "name", &other]);
             for (end, network) in [(end, 95), (other, 98)] {
-                self.address(place, "add", &format!("10.{network}.{cable}.1/24"), &end);
-                must(&["-n", machine, "link", "set", &end, "up"]);
+                self.change_address(index, "add", &format!("10.{network}.{pair}.1/24"), &end);
+                run_ip(&["-n", machine, "link", "set", &end, "up"]);
             }
         }
     }
 
-    /// More machines, on a bridge of the machine at `host` alone, as its containers are. Returns the place of the first.
+    /// Adds `count` machines on a private bridge of machine `host`, like containers. Returns the index of the first.
     #[track_caller]
-    pub fn contain(&mut self, host: usize, count: usize) -> usize {
+    pub fn add_containers(&mut self, host: usize, count: usize) -> usize {
         let (first, host) = (self.machines.len(), self.machines[host].clone());
-        must(&["-n", &host, "link", "add", "inside", "type", "bridge", "mcast_snooping", "0"]);
-        must(&["-n", &host, "address", "add", "10.96.0.1/24", "dev", "inside"]);
-        must(&["-n", &host, "link", "set", "inside", "up"]);
-        for place in first..first + count {
-            let (machine, port) = (fresh("container"), port(place));
+        run_ip(&["-n", &host, "link", "add", "inside", "type", "bridge", "mcast_snooping", "0"]);
+        run_ip(&["-n", &host, "address", "add", "10.96.0.1/24", "dev", "inside"]);
+        run_ip(&["-n", &host, "link", "set", "inside", "up"]);
+        for index in first..first + count {
+            let (machine, port) = (unique_name("container"), port(index));
             add_namespace(&machine);
             self.machines.push(machine.clone());
-            must(&["-n", &host, "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &machine]);
-            must(&["-n", &host, "link", "set", &port, "master", "inside"]);
-            must(&["-n", &host, "link", "set", &port, "up"]);
-            must(&["-n", &machine, "address", "add", &format!("10.96.0.{}/24", place + 2), "dev", "eth0"]);
-            ["lo", "eth0"].iter().for_each(|device| must(&["-n", &machine, "link", "set", device, "up"]));
-            must(&["-n", &machine, "route", "add", "default", "via", "10.96.0.1"]);
+            run_ip(&["-n", &host, "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &machine]);
+            run_ip(&["-n", &host, "link", "set", &port, "master", "inside"]);
+            run_ip(&["-n", &host, "link", "set", &port, "up"]);
+            run_ip(&["-n", &machine, "address", "add", &format!("10.96.0.{}/24", index + 2), "dev", "eth0"]);
+            ["lo", "eth0"].iter().for_each(|device| run_ip(&["-n", &machine, "link", "set", device, "up"]));
+            run_ip(&["-n", &machine, "route", "add", "default", "via", "10.96.0.1"]);
         }
         first
     }
 
-    /// A daemon's options, run in the namespace of the machine at `place`.
+    /// Makes a daemon run in the namespace of machine `index`.
     #[must_use]
-    pub fn on(&self, place: usize, options: Options) -> Options {
-        options.prefix(["ip", "netns", "exec", &self.machines[place]].map(OsString::from))
+    pub fn on(&self, index: usize, options: DaemonOptions) -> DaemonOptions {
+        options.prefix(["ip", "netns", "exec", &self.machines[index]].map(OsString::from))
     }
 
-    /// What `nsenter` takes for the namespace of the machine at `place`.
-    pub fn namespace(&self, place: usize) -> OsString {
-        format!("--net=/run/netns/{}", self.machines[place]).into()
+    /// Returns the `nsenter` argument for the namespace of machine `index`.
+    pub fn namespace(&self, index: usize) -> OsString {
+        format!("--net=/run/netns/{}", self.machines[index]).into()
     }
 
-    /// What a machine has sent over one of its devices (`lo`, `eth0`) since it was made, in bytes, headers included.
+    /// Returns the total bytes, including headers, that a machine has sent on `device` (`lo`, `eth0`).
     ///
     /// # Panics
-    /// If the kernel does not say.
+    /// If the kernel does not list the device.
     #[track_caller]
-    pub fn sent_bytes(&self, place: usize, device: &str) -> u64 {
-        let machine = &self.machines[place];
-        // Not /sys/class/net, which shows the devices of whoever mounted it.
+    pub fn sent_bytes(&self, index: usize, device: &str) -> u64 {
+        let machine = &self.machines[index];
+        // /sys/class/net would show the devices of the namespace that mounted it.
         let output = Command::new("ip").args(["netns", "exec", machine, "cat", "/proc/net/dev"]).output();
         let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
         let line = text.lines().find_map(|line| line.trim().strip_prefix(device)?.strip_prefix(':'));
-        // Eight columns of what was received come first.
+        // The first eight columns are receive counters.
         let sent = line.and_then(|line| line.split_whitespace().nth(8)).and_then(|bytes| bytes.parse().ok());
         sent.unwrap_or_else(|| panic!("no {device} in {text:?}"))
     }
 
-    /// Pulls the cable of a machine: the switch's end goes down, the machine keeps its addresses.
+    /// Disconnects a machine by taking its bridge port down. The machine keeps its addresses.
     #[track_caller]
-    pub fn cut(&self, place: usize) {
-        must(&["-n", &self.bridge, "link", "set", &port(place), "down"]);
+    pub fn unplug(&self, index: usize) {
+        run_ip(&["-n", &self.bridge, "link", "set", &port(index), "down"]);
     }
 
-    /// Plugs it in again.
+    /// Reconnects an unplugged machine.
     #[track_caller]
-    pub fn heal(&self, place: usize) {
-        must(&["-n", &self.bridge, "link", "set", &port(place), "up"]);
+    pub fn plug_in(&self, index: usize) {
+        run_ip(&["-n", &self.bridge, "link", "set", &port(index), "up"]);
     }
 
-    /// Puts these machines on a cable of their own: they reach each other, and nobody else.
+    /// Moves these machines to a second bridge, where they reach only each other.
     #[track_caller]
-    pub fn split(&self, places: &[usize]) {
+    pub fn partition(&self, indices: &[usize]) {
         let bridge = &self.bridge;
-        if ip(&["-n", bridge, "link", "show", "br1"]).is_err() {
-            must(&["-n", bridge, "link", "add", "br1", "type", "bridge", "mcast_snooping", "0"]);
-            must(&["-n", bridge, "link", "set", "br1", "up"]);
+        if try_ip(&["-n", bridge, "link", "show", "br1"]).is_err() {
+            run_ip(&["-n", bridge, "link", "add", "br1", "type", "bridge", "mcast_snooping", "0"]);
+            run_ip(&["-n", bridge, "link", "set", "br1", "up"]);
         }
-        for place in places {
-            must(&["-n", bridge, "link", "set", &port(*place), "master", "br1"]);
+        for index in indices {
+            run_ip(&["-n", bridge, "link", "set", &port(*index), "master", "br1"]);
         }
     }
 
-    /// Puts these machines on the cable of all again.
+    /// Moves these machines back to the main bridge.
     #[track_caller]
-    pub fn join(&self, places: &[usize]) {
-        for place in places {
-            must(&["-n", &self.bridge, "link", "set", &port(*place), "master", "br0"]);
+    pub fn rejoin(&self, indices: &[usize]) {
+        for index in indices {
+            run_ip(&["-n", &self.bridge, "link", "set", &port(*index), "master", "br0"]);
         }
     }
 }
@@ -196,37 +202,37 @@ impl Lan {
 impl Drop for Lan {
     fn drop(&mut self) {
         for name in self.machines.iter().chain([&self.bridge]) {
-            if ip(&["netns", "del", name]).is_ok() {
-                reaper::closed(name);
+            if try_ip(&["netns", "del", name]).is_ok() {
+                reaper::unregister_namespace(name);
             }
         }
     }
 }
 
-fn port(place: usize) -> String {
-    format!("port{place}")
+fn port(index: usize) -> String {
+    format!("port{index}")
 }
 
-/// A name that no other run has, and that says whose it was.
-pub(super) fn fresh(label: &str) -> String {
+/// Returns a unique namespace name that contains the id of this process.
+pub(super) fn unique_name(label: &str) -> String {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     format!("p2p-{}-{label}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 #[track_caller]
 pub(super) fn add_namespace(name: &str) {
-    must(&["netns", "add", name]);
-    reaper::opened(name);
+    run_ip(&["netns", "add", name]);
+    reaper::register_namespace(name);
 }
 
 #[track_caller]
-pub(super) fn must(arguments: &[&str]) {
-    if let Err(reason) = ip(arguments) {
+pub(super) fn run_ip(arguments: &[&str]) {
+    if let Err(reason) = try_ip(arguments) {
         panic!("ip {}: {reason}", arguments.join(" "));
     }
 }
 
-pub(super) fn ip(arguments: &[&str]) -> Result<(), String> {
+pub(super) fn try_ip(arguments: &[&str]) -> Result<(), String> {
     let output = Command::new("ip").args(arguments).output().map_err(|error| error.to_string())?;
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()) }
 }

@@ -1,4 +1,4 @@
-//! What a command gave: exit code, standard output, standard error; and what the contract says of every one.
+//! Runs a command, captures its exit code and output, and checks the conventions that all commands follow.
 
 use std::{
     io::Read,
@@ -10,19 +10,19 @@ use std::{
 
 use serde_json::Value;
 
-use super::{reaper, wait::until_watching};
+use super::{reaper, wait::poll_until};
 
-/// A command that does not end by itself in this time is killed and fails the test.
-const PATIENCE: Duration = Duration::from_secs(180);
-/// How often it is looked whether it has: how long commands take is measured too.
-const LOOK: Duration = Duration::from_millis(1);
+/// Time after which a command is killed and the test fails.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+/// Interval of the check for a command's exit. It is short because benchmarks time commands.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A command that ended.
+/// The result of a finished command.
 #[derive(Clone, Debug)]
-pub struct Output {
+pub struct CommandOutput {
     /// The command line, for messages.
     pub command: String,
-    /// Its exit code; -1 where a signal ended it.
+    /// Exit code, or -1 if a signal ended the command.
     pub code: i32,
     /// Standard output.
     pub stdout: Vec<u8>,
@@ -30,33 +30,33 @@ pub struct Output {
     pub stderr: String,
 }
 
-impl Output {
-    /// Runs `command` to its end.
-    pub fn of(command: Command) -> Self {
-        Self::fed(command, None)
+impl CommandOutput {
+    /// Runs `command` to completion.
+    pub fn run(command: Command) -> Self {
+        Self::run_with_input(command, None)
     }
 
-    /// Runs `command` to its end with `input` on its standard input.
-    pub fn fed(mut command: Command, input: Option<Vec<u8>>) -> Self {
-        let shown = show(&command);
+    /// Runs `command` to completion with `input` on its standard input.
+    pub fn run_with_input(mut command: Command, input: Option<Vec<u8>>) -> Self {
+        let command_line = format_command(&command);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         if input.is_some() {
             command.stdin(Stdio::piped());
         }
-        let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot run {shown}: {error}"));
-        reaper::born(child.id());
+        let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot run {command_line}: {error}"));
+        reaper::register_process(child.id());
         let writer = child.stdin.take().zip(input).map(|(mut pipe, bytes)| {
             thread::spawn(move || {
-                // A command that fails early closes its end: its exit code is what the test looks at.
+                // A command that fails early closes the pipe. The test checks its exit code instead.
                 let _ = std::io::Write::write_all(&mut pipe, &bytes);
             })
         });
         let stdout = child.stdout.take().map(drain);
         let stderr = child.stderr.take().map(drain);
         let waited = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            until_watching("the command ended", PATIENCE, LOOK, || match child.try_wait() {
+            poll_until("the command ended", COMMAND_TIMEOUT, POLL_INTERVAL, || match child.try_wait() {
                 Ok(Some(status)) => Ok(status),
-                Ok(None) => Err(shown.clone()),
+                Ok(None) => Err(command_line.clone()),
                 Err(error) => panic!("{error}"),
             })
         }));
@@ -64,7 +64,7 @@ impl Output {
             let _ = child.kill();
             let _ = child.wait();
         }
-        reaper::ended(child.id());
+        reaper::unregister_process(child.id());
         let collect = |reader: Option<thread::JoinHandle<Vec<u8>>>| {
             reader.and_then(|reader| reader.join().ok()).unwrap_or_default()
         };
@@ -73,42 +73,42 @@ impl Output {
             let _ = writer.join();
         }
         let stderr = String::from_utf8_lossy(&stderr).into_owned();
-        let status = waited.unwrap_or_else(|_| panic!("{shown} did not end; it said:\n{stderr}"));
-        let output = Self { command: shown, code: status.code().unwrap_or(-1), stdout, stderr };
-        output.is_fit_for_a_user();
+        let status = waited.unwrap_or_else(|_| panic!("{command_line} timed out; stderr:\n{stderr}"));
+        let output = Self { command: command_line, code: status.code().unwrap_or(-1), stdout, stderr };
+        output.assert_no_panic();
         output
     }
 
-    /// Whatever happened, no panic and no backtrace reaches a user.
+    /// Asserts that standard error contains no panic message or backtrace.
     #[track_caller]
-    fn is_fit_for_a_user(&self) {
+    fn assert_no_panic(&self) {
         for trace in ["panicked at", "RUST_BACKTRACE", "stack backtrace"] {
-            assert!(!self.stderr.contains(trace), "a user is shown {trace:?}: {self}");
+            assert!(!self.stderr.contains(trace), "stderr contains {trace:?}: {self}");
         }
     }
 
-    /// This output, if the exit code is `code`.
+    /// Asserts that the exit code is `code`.
     ///
     /// # Panics
-    /// If it is another.
+    /// If it differs.
     #[track_caller]
-    pub fn expect(self, code: i32) -> Self {
+    pub fn expect_code(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{self}");
         self
     }
 
-    /// This output, if the command succeeded.
+    /// Asserts that the command succeeded.
     #[track_caller]
     pub fn ok(self) -> Self {
-        self.expect(0)
+        self.expect_code(0)
     }
 
-    /// The failure of `kind`, told as the contract has it: the exit code, a sentence on standard error and, with `--json`,
-    /// `{"error":…}` on standard output with the same message. Gives the message.
+    /// Asserts that the command failed with `code` and a message on standard error, and returns the message. With
+    /// `--json`, standard output must hold an `{"error":…}` of `kind` with the same message.
     #[track_caller]
     pub fn failure(self, code: i32, kind: &str) -> String {
         assert_eq!(self.code, code, "{self}");
-        assert!(!self.stderr.trim().is_empty(), "a failure without a sentence: {self}");
+        assert!(!self.stderr.trim().is_empty(), "the command failed without a message: {self}");
         if !self.command.contains("--json") {
             return self.stderr;
         }
@@ -117,17 +117,17 @@ impl Output {
         assert_eq!(error["error"]["kind"], kind, "{self}");
         let message = error["error"]["message"].as_str().unwrap_or_default().to_owned();
         assert!(!message.is_empty(), "{self}");
-        assert!(self.stderr.contains(&message), "standard error tells another story: {self}");
+        assert!(self.stderr.contains(&message), "stderr differs from the JSON error: {self}");
         message
     }
 
-    /// Standard output as text.
+    /// Returns standard output as text.
     #[track_caller]
     pub fn text(&self) -> String {
         String::from_utf8(self.stdout.clone()).unwrap_or_else(|_| panic!("not text: {self}"))
     }
 
-    /// Standard output as the one JSON object that it is.
+    /// Parses standard output as a single JSON object.
     #[track_caller]
     pub fn json(&self) -> Value {
         let mut lines = self.json_lines();
@@ -135,7 +135,7 @@ impl Output {
         lines.remove(0)
     }
 
-    /// Standard output as a JSON object a line.
+    /// Parses standard output as one JSON object per line.
     #[track_caller]
     pub fn json_lines(&self) -> Vec<Value> {
         self.text()
@@ -145,16 +145,16 @@ impl Output {
     }
 }
 
-/// A JSON string.
+/// Returns the content of a JSON string.
 ///
 /// # Panics
-/// If it is none.
+/// If `value` is not a string.
 #[track_caller]
 pub fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_else(|| panic!("{value} is no text")).to_owned()
+    value.as_str().unwrap_or_else(|| panic!("{value} is not a string")).to_owned()
 }
 
-/// A path as an argument.
+/// Converts a path to a string, for use as an argument.
 ///
 /// # Panics
 /// If it is not UTF-8.
@@ -163,7 +163,7 @@ pub fn utf8(path: &Path) -> &str {
     path.to_str().unwrap_or_else(|| panic!("{} is not UTF-8", path.display()))
 }
 
-impl std::fmt::Display for Output {
+impl std::fmt::Display for CommandOutput {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let stdout = String::from_utf8_lossy(&self.stdout);
         let stdout: String = stdout.chars().take(4000).collect();
@@ -171,17 +171,17 @@ impl std::fmt::Display for Output {
     }
 }
 
-/// Reads a pipe to its end on a thread, so that neither side waits for the other.
+/// Reads a pipe to the end on a thread, so that the child never blocks on a full pipe.
 fn drain(mut pipe: impl Read + Send + 'static) -> thread::JoinHandle<Vec<u8>> {
     thread::spawn(move || {
         let mut bytes = Vec::new();
-        // What was read before an error is what there is.
+        // An error keeps the bytes read so far.
         let _ = pipe.read_to_end(&mut bytes);
         bytes
     })
 }
 
-fn show(command: &Command) -> String {
-    let words: Vec<_> = command.get_args().map(|word| word.to_string_lossy()).collect();
-    format!("p2p-node {}", words.join(" "))
+fn format_command(command: &Command) -> String {
+    let args: Vec<_> = command.get_args().map(|arg| arg.to_string_lossy()).collect();
+    format!("p2p-node {}", args.join(" "))
 }

@@ -1,7 +1,7 @@
-//! Placement computed a second time, from the specification alone, and what nodes really hold.
+//! An independent implementation of placement, compared with what the daemons actually hold.
 //!
-//! Nothing here uses the code under test: base32 (RFC 4648, multibase `b`), base58btc, CIDv1, SHA-256 and XOR are
-//! written out, so that a mistake in the product cannot hide itself.
+//! It follows the specification and uses none of the code under test for base32 (RFC 4648, multibase `b`), base58btc,
+//! CIDv1, SHA-256 or XOR, so a bug in the product cannot mask itself.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use sha2::{Digest as _, Sha256};
 
 use super::Daemon;
 
-/// The bytes of a multibase base32 text.
+/// Decodes multibase base32.
 ///
 /// # Panics
-/// If it is none.
-pub fn base32(text: &str) -> Vec<u8> {
+/// If `text` is invalid.
+pub fn decode_base32(text: &str) -> Vec<u8> {
     let digits = text.strip_prefix('b').expect("CIDs are written in base32");
     let mut bytes = Vec::new();
-    let (mut bits, mut held) = (0_u32, 0);
+    let (mut bits, mut bit_count) = (0_u32, 0);
     for digit in digits.bytes() {
         let value = match digit {
             b'a'..=b'z' => digit - b'a',
@@ -25,21 +25,21 @@ pub fn base32(text: &str) -> Vec<u8> {
             _ => panic!("{text} is not base32"),
         };
         bits = (bits << 5) | u32::from(value);
-        held += 5;
-        if held >= 8 {
-            held -= 8;
-            bytes.push((bits >> held) as u8);
-            bits &= (1 << held) - 1;
+        bit_count += 5;
+        if bit_count >= 8 {
+            bit_count -= 8;
+            bytes.push((bits >> bit_count) as u8);
+            bits &= (1 << bit_count) - 1;
         }
     }
     bytes
 }
 
-/// The bytes of a base58btc text.
+/// Decodes base58btc.
 ///
 /// # Panics
-/// If it is none.
-pub fn base58(text: &str) -> Vec<u8> {
+/// If `text` is invalid.
+pub fn decode_base58(text: &str) -> Vec<u8> {
     const DIGITS: &str = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
     let mut bytes: Vec<u8> = Vec::new();
     for digit in text.chars() {
@@ -59,19 +59,19 @@ pub fn base58(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// The `count` of `peers` nearest to the chunk `cid`, sorted by name.
+/// Returns the `count` peers nearest to the chunk `cid`, sorted by peer id.
 ///
 /// # Panics
-/// If `cid` is not a CIDv1 of a codec of one byte.
+/// If `cid` is not a CIDv1 with a one-byte codec.
 pub fn closest<'a>(cid: &str, peers: impl IntoIterator<Item = &'a str>, count: usize) -> Vec<&'a str> {
-    let bytes = base32(cid);
+    let bytes = decode_base32(cid);
     assert_eq!(bytes[0], 1, "{cid} is not a CIDv1");
     let key = Sha256::digest(&bytes[2..]);
     let mut ranked: Vec<_> = peers
         .into_iter()
         .map(|peer| {
-            let place = Sha256::digest(base58(peer));
-            let distance: Vec<u8> = key.iter().zip(place.iter()).map(|(a, b)| a ^ b).collect();
+            let peer_key = Sha256::digest(decode_base58(peer));
+            let distance: Vec<u8> = key.iter().zip(peer_key.iter()).map(|(a, b)| a ^ b).collect();
             (distance, peer)
         })
         .collect();
@@ -81,14 +81,14 @@ pub fn closest<'a>(cid: &str, peers: impl IntoIterator<Item = &'a str>, count: u
     nearest
 }
 
-/// What a node's own store holds: role (`replica` or `cache`) by chunk.
+/// Returns the chunks in a node's store, each with its role (such as `replica` or `cache`).
 #[track_caller]
-pub fn held(node: &Daemon) -> BTreeMap<String, String> {
+pub fn local_chunks(node: &Daemon) -> BTreeMap<String, String> {
     let lines = node.json_lines(["stat", "--local"]);
     lines.iter().map(|line| (field(line, "cid"), field(line, "role"))).collect()
 }
 
-/// The chunks of a DAG, as `stat` lists them.
+/// Returns the chunks of a DAG, as `stat` lists them.
 #[track_caller]
 pub fn chunks(node: &Daemon, reference: &str) -> Vec<String> {
     let stat = node.json(["stat", reference]);
@@ -96,21 +96,21 @@ pub fn chunks(node: &Daemon, reference: &str) -> Vec<String> {
     placement.iter().map(|row| field(row, "cid")).collect()
 }
 
-/// Where the replicas of `chunks` differ from the `copies` nodes closest to them; empty when all is right.
+/// Describes each chunk whose replicas are not on exactly its `copies` nearest nodes.
 #[track_caller]
 pub fn misplaced(nodes: &[Daemon], chunks: &[String], copies: usize) -> Vec<String> {
-    let stores: Vec<_> = nodes.iter().map(|node| (node.peer_id(), held(node))).collect();
+    let stores: Vec<_> = nodes.iter().map(|node| (node.peer_id(), local_chunks(node))).collect();
     let mut wrong = Vec::new();
     for cid in chunks {
-        let wanted = closest(cid, nodes.iter().map(Daemon::peer_id), copies);
+        let expected = closest(cid, nodes.iter().map(Daemon::peer_id), copies);
         let mut found: Vec<_> = stores
             .iter()
             .filter(|(_, store)| store.get(cid).is_some_and(|role| role == "replica"))
             .map(|(peer, _)| *peer)
             .collect();
         found.sort_unstable();
-        if found != wanted {
-            wrong.push(format!("{cid} belongs to {wanted:?} and is a replica on {found:?}"));
+        if found != expected {
+            wrong.push(format!("{cid} belongs to {expected:?} and is a replica on {found:?}"));
         }
     }
     wrong
@@ -125,11 +125,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_two_alphabets_give_known_bytes() {
+    fn base32_and_base58_match_test_vectors() {
         // RFC 4648, section 10: "foobar".
-        assert_eq!(base32("bmzxw6ytboi"), b"foobar");
+        assert_eq!(decode_base32("bmzxw6ytboi"), b"foobar");
         // draft-msporny-base58, test vectors.
-        assert_eq!(base58("2NEpo7TZRRrLZSi2U"), b"Hello World!");
-        assert_eq!(base58("111233QC4"), [0, 0, 0, 0x28, 0x7f, 0xb4, 0xcd]);
+        assert_eq!(decode_base58("2NEpo7TZRRrLZSi2U"), b"Hello World!");
+        assert_eq!(decode_base58("111233QC4"), [0, 0, 0, 0x28, 0x7f, 0xb4, 0xcd]);
     }
 }

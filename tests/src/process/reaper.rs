@@ -1,9 +1,8 @@
-//! What outlives a test run: nothing.
+//! Cleans up after a test run, even if it is killed.
 //!
-//! A test process may be killed at any moment and then drops nothing. So a small shell waits on a pipe whose other
-//! end only this process holds. When the pipe closes, by a normal end or by `kill -9`, the shell kills
-//! the daemons that are still registered, deletes the network namespaces, and removes the run's directory. Rust opens
-//! files close-on-exec, so no daemon inherits the pipe.
+//! A killed process runs no destructors, so a shell waits on a pipe whose other end only this process holds. When the
+//! pipe closes, the shell kills the daemons that are still registered, deletes the network namespaces and removes the
+//! run's directory. Rust opens files close-on-exec, so no daemon inherits the pipe.
 
 use std::{
     fs::Permissions,
@@ -46,10 +45,10 @@ fn reaper() -> &'static Reaper {
     REAPER.get_or_init(|| {
         let root = tempfile::Builder::new()
             .prefix("p2p-tests-")
-            // It is the daemons' runtime directory too, which they take only if it is its owner's alone.
+            // This is also the daemons' runtime directory, which they use only if it is private.
             .permissions(Permissions::from_mode(0o700))
             .tempdir()
-            .expect("a test run can make a directory under the system's temporary one")
+            .expect("create temporary dir")
             .keep();
         let shell = Command::new("sh")
             .args(["-c", SCRIPT, "reaper"])
@@ -57,74 +56,74 @@ fn reaper() -> &'static Reaper {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Its own group: an interrupt of the test run is not an interrupt of its cleaning up.
+            // A separate process group keeps Ctrl-C from interrupting the clean-up.
             .process_group(0)
             .spawn()
-            .expect("every Unix has sh");
+            .expect("spawn");
         Reaper { shell: Mutex::new(shell), root }
     })
 }
 
-fn tell(word: &str, name: impl std::fmt::Display) {
+fn notify(word: &str, name: impl std::fmt::Display) {
     let mut shell = reaper().shell.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    // A reaper that somebody killed only means that nothing is cleaned up should this process be killed as well.
+    // A dead reaper only means that the final clean-up does not happen.
     if let Some(pipe) = shell.stdin.as_mut() {
         let _ = writeln!(pipe, "{word} {name}");
     }
 }
 
-/// The run's directory: removed when this process ends, however it ends.
+/// Returns the run's directory, which is removed however this process exits.
 pub fn root() -> &'static Path {
     &reaper().root
 }
 
-/// A daemon lives; it is killed should this process die before [`ended`].
-pub fn born(pid: u32) {
-    tell("daemon", pid);
+/// Registers a child, to be killed if this process exits before [`unregister_process`].
+pub fn register_process(pid: u32) {
+    notify("daemon", pid);
 }
 
-/// A daemon was waited for: its number may belong to another process from now on.
-pub fn ended(pid: u32) {
-    tell("ended", pid);
+/// Unregisters a child that has been waited for, since its pid may now be reused.
+pub fn unregister_process(pid: u32) {
+    notify("ended", pid);
 }
 
-/// A network namespace exists until [`closed`].
-pub fn opened(namespace: &str) {
-    tell("namespace", namespace);
+/// Registers a network namespace, to be deleted if this process exits before [`unregister_namespace`].
+pub fn register_namespace(namespace: &str) {
+    notify("namespace", namespace);
 }
 
-/// A network namespace was deleted.
-pub fn closed(namespace: &str) {
-    tell("closed", namespace);
+/// Unregisters a deleted network namespace.
+pub fn unregister_namespace(namespace: &str) {
+    notify("closed", namespace);
 }
 
 /// A fresh directory, removed when dropped.
 #[derive(Debug)]
-pub struct Scratch(PathBuf);
+pub struct ScratchDir(PathBuf);
 
-impl Scratch {
-    /// A directory with `label` in its name.
+impl ScratchDir {
+    /// Creates a directory with `label` in its name.
     pub fn new(label: &str) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let path = root().join(format!("{label}-{}", NEXT.fetch_add(1, Ordering::Relaxed)));
-        std::fs::create_dir(&path).expect("the run's directory takes a new one");
+        std::fs::create_dir(&path).expect("create dir");
         Self(path)
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// A path inside.
+    /// Returns the path of `name` inside the directory.
     pub fn join(&self, name: impl AsRef<Path>) -> PathBuf {
         self.0.join(name)
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
-        // What cannot be removed now goes with the run's directory.
+        // Leftovers are removed later with the run's directory.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -1,4 +1,4 @@
-//! Files and trees made from a seed, and trees compared byte for byte.
+//! Generates files and directory trees from a seed, and compares trees byte for byte.
 
 use std::{
     collections::BTreeMap,
@@ -14,18 +14,18 @@ use std::{
 use blake3::{Hasher, OutputReader};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-/// Bytes that nothing compresses, the same for the same seed.
-pub fn noise(seed: u64, length: usize) -> Vec<u8> {
+/// Returns incompressible pseudo-random bytes, determined by `seed`.
+pub fn seeded_bytes(seed: u64, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     stream(seed).fill(&mut bytes);
     bytes
 }
 
-/// Writes such a file, in steps: memory does not grow with it.
+/// Writes a file of pseudo-random bytes, using constant memory.
 ///
 /// # Panics
 /// If the file cannot be written.
-pub fn noise_file(path: &Path, seed: u64, length: u64) {
+pub fn write_random(path: &Path, seed: u64, length: u64) {
     let mut stream = stream(seed);
     let mut file = File::create(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let mut left = length;
@@ -37,50 +37,51 @@ pub fn noise_file(path: &Path, seed: u64, length: u64) {
     }
 }
 
-/// Of a library that is optimised where the tests are not: a cipher that is compiled into them took most of their time.
+/// Returns a BLAKE3 output stream. That crate is optimised in test builds, whereas a generator compiled into the tests
+/// would dominate their run time.
 fn stream(seed: u64) -> OutputReader {
     Hasher::new().update(&seed.to_le_bytes()).finalize_xof()
 }
 
-/// A tree of `files` files, about 40 KiB each, with all that a real one has: deep and empty directories, dotfiles, empty files,
-/// files at and around the size of a chunk, links that lead somewhere, outside and nowhere, names in other scripts.
-/// The larger files are [`noise`] of `seed + 1` (`exact`), `seed + 2` (`over`) and `seed + 3`: chunks of their own want
-/// other seeds.
+/// Generates a tree of `files` files of about 40 KiB, plus edge cases: deep and empty directories, dotfiles, empty
+/// files, files around the chunk size, valid, escaping and dangling links, and non-ASCII names. The larger files are
+/// [`seeded_bytes`] of `seed + 1` (`exact`), `seed + 2` (`over`) and `seed + 3`, so use other seeds for distinct
+/// chunks.
 ///
 /// # Panics
-/// If it cannot be written.
-pub fn grow(root: &Path, seed: u64, files: usize) {
-    let mut random = StdRng::seed_from_u64(seed);
+/// If the tree cannot be written.
+pub fn generate(root: &Path, seed: u64, files: usize) {
+    let mut rng = StdRng::seed_from_u64(seed);
     let write = |path: PathBuf, seed: u64, length: usize| {
-        let parent = path.parent().expect("it is inside root");
+        let parent = path.parent().expect("parent dir");
         fs::create_dir_all(parent).unwrap_or_else(|error| panic!("{}: {error}", parent.display()));
-        fs::write(&path, noise(seed, length)).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        fs::write(&path, seeded_bytes(seed, length)).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     };
-    fs::create_dir_all(root.join("empty/inside")).expect("a fresh directory takes another");
+    fs::create_dir_all(root.join("empty/inside")).expect("create dir");
     write(root.join("nothing"), 0, 0);
     write(root.join(".hidden/.dotfile"), seed, 10);
     write(root.join("one byte"), seed, 1);
     write(root.join("exact"), seed + 1, 1 << 20);
     write(root.join("over"), seed + 2, (1 << 20) + 1);
     write(root.join("больше/日本語 ünïcode"), seed + 3, 3_500_000);
-    for place in 0..files {
-        let depth = random.random_range(0..4);
+    for index in 0..files {
+        let depth = rng.random_range(0..4);
         let mut path = root.join("src");
         for _ in 0..depth {
-            path.push(format!("d{}", random.random_range(0..6)));
+            path.push(format!("d{}", rng.random_range(0..6)));
         }
-        path.push(format!("file-{place:04}.bin"));
-        let length = random.random_range(0..80_000);
-        write(path, seed ^ (place as u64 + 100), length);
+        path.push(format!("file-{index:04}.bin"));
+        let length = rng.random_range(0..80_000);
+        write(path, seed ^ (index as u64 + 100), length);
     }
-    symlink("exact", root.join("link")).expect("a fresh directory takes a link");
-    symlink("../../outside", root.join("empty/away")).expect("a fresh directory takes a link");
-    symlink("nowhere/at/all", root.join("dangling")).expect("a fresh directory takes a link");
+    symlink("exact", root.join("link")).expect("symlink");
+    symlink("../../outside", root.join("empty/away")).expect("symlink");
+    symlink("nowhere/at/all", root.join("dangling")).expect("symlink");
 }
 
-/// What is at a path of a tree.
+/// An entry of a directory tree.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Leaf {
+pub enum TreeEntry {
     /// A directory.
     Directory,
     /// A file: its length and the BLAKE3 of its bytes.
@@ -89,33 +90,33 @@ pub enum Leaf {
     Link(PathBuf),
 }
 
-/// All that is in a tree, `root` itself under the empty path.
+/// Returns all entries of a tree by relative path. `root` itself has the empty path.
 ///
 /// # Panics
-/// If something cannot be read, or is none of the three.
-pub fn survey(root: &Path) -> BTreeMap<PathBuf, Leaf> {
+/// If an entry is unreadable, or is not a file, directory or link.
+pub fn snapshot(root: &Path) -> BTreeMap<PathBuf, TreeEntry> {
     let mut found = BTreeMap::new();
-    let mut waiting = vec![PathBuf::new()];
-    while let Some(inside) = waiting.pop() {
-        let path = if inside.as_os_str().is_empty() { root.to_owned() } else { root.join(&inside) };
-        let kind = fs::symlink_metadata(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let leaf = if kind.is_symlink() {
-            Leaf::Link(fs::read_link(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())))
-        } else if kind.is_dir() {
+    let mut pending = vec![PathBuf::new()];
+    while let Some(relative) = pending.pop() {
+        let path = if relative.as_os_str().is_empty() { root.to_owned() } else { root.join(&relative) };
+        let metadata = fs::symlink_metadata(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        let leaf = if metadata.is_symlink() {
+            TreeEntry::Link(fs::read_link(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())))
+        } else if metadata.is_dir() {
             for entry in fs::read_dir(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display())) {
-                waiting.push(inside.join(entry.expect("a directory that opened lists").file_name()));
+                pending.push(relative.join(entry.expect("dir entry").file_name()));
             }
-            Leaf::Directory
+            TreeEntry::Directory
         } else {
-            assert!(kind.is_file(), "{} is neither file, directory nor link", path.display());
-            Leaf::File(kind.len(), digest(&path))
+            assert!(metadata.is_file(), "{} is neither file, directory nor link", path.display());
+            TreeEntry::File(metadata.len(), digest(&path))
         };
-        found.insert(inside, leaf);
+        found.insert(relative, leaf);
     }
     found
 }
 
-/// The BLAKE3 of a file.
+/// Returns the BLAKE3 hash of a file.
 fn digest(path: &Path) -> [u8; 32] {
     let mut file = File::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let mut hasher = blake3::Hasher::new();
@@ -129,36 +130,38 @@ fn digest(path: &Path) -> [u8; 32] {
     }
 }
 
+/// Asserts that two trees or files are equal, ignoring modes and times.
+///
 /// # Panics
-/// If the trees (or files) differ in anything but modes and times, with what differs.
+/// If they differ.
 #[track_caller]
 pub fn assert_same(left: &Path, right: &Path) {
-    let (a, b) = (survey(left), survey(right));
+    let (a, b) = (snapshot(left), snapshot(right));
     let differing: Vec<_> =
         a.keys().chain(b.keys()).filter(|path| a.get(*path) != b.get(*path)).take(10).collect::<Vec<_>>();
     assert!(differing.is_empty(), "{} and {} differ at {differing:?}", left.display(), right.display());
 }
 
-/// Modes and modification times of all that is in a tree, links left out.
+/// Returns the mode and modification time of every entry of a tree, except links.
 pub fn modes(root: &Path) -> BTreeMap<PathBuf, (u32, i64, i64)> {
-    let paths = survey(root).into_iter().filter(|(_, leaf)| !matches!(leaf, Leaf::Link(_)));
+    let paths = snapshot(root).into_iter().filter(|(_, leaf)| !matches!(leaf, TreeEntry::Link(_)));
     paths
         .map(|(path, _)| {
-            let kind = fs::symlink_metadata(root.join(&path)).expect("it was there");
-            (path, (kind.mode() & 0o7777, kind.mtime(), kind.mtime_nsec()))
+            let metadata = fs::symlink_metadata(root.join(&path)).expect("metadata");
+            (path, (metadata.mode() & 0o7777, metadata.mtime(), metadata.mtime_nsec()))
         })
         .collect()
 }
 
-/// Names in a directory that look like what an unfinished `get` leaves, or any other name than `expected`.
+/// Returns the names in `directory` that are not in `expected`, such as leftovers of an unfinished `get`.
 ///
 /// # Panics
 /// If the directory cannot be read.
-pub fn strangers(directory: &Path, expected: &[&str]) -> Vec<String> {
+pub fn unexpected_names(directory: &Path, expected: &[&str]) -> Vec<String> {
     fs::read_dir(directory)
         .unwrap_or_else(|error| panic!("{}: {error}", directory.display()))
-        .map(|entry| entry.expect("a directory that opened lists").file_name())
-        .filter(|name| !expected.iter().any(|wanted| wanted.as_bytes() == name.as_bytes()))
+        .map(|entry| entry.expect("dir entry").file_name())
+        .filter(|name| !expected.iter().any(|allowed| allowed.as_bytes() == name.as_bytes()))
         .map(|name| name.to_string_lossy().into_owned())
         .collect()
 }

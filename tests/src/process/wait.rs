@@ -1,57 +1,57 @@
-//! Waiting for a condition with a deadline: the only place where the process suites sleep.
+//! Polling with a deadline, which the process suites use instead of fixed sleeps.
 
 use std::{
     fmt::Display,
     time::{Duration, Instant},
 };
 
-/// How long anything that must happen may take. Generous: a test fails by what it sees, never by being slow. A peer that was
-/// away is dialled again after up to 72 s.
-pub const LONG: Duration = Duration::from_secs(180);
+/// Default timeout of every wait. It is generous so that a slow machine does not fail a test. Redialling an offline
+/// peer alone can take 72 s.
+pub const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Looks again and again until `look` gives a value.
+/// Calls `poll` until it returns `Ok`.
 ///
 /// # Panics
-/// After `patience`, with what was waited for and why it was not so the last time.
+/// After `timeout`, with `what` and the last error.
 #[track_caller]
-pub fn until<T, E: Display>(what: &str, patience: Duration, look: impl FnMut() -> Result<T, E>) -> T {
-    until_watching(what, patience, Duration::from_millis(50), look)
+pub fn wait_until<T, E: Display>(what: &str, timeout: Duration, poll: impl FnMut() -> Result<T, E>) -> T {
+    poll_until(what, timeout, Duration::from_millis(50), poll)
 }
 
-/// The same, looking every `interval`: for what does not last.
+/// Calls `poll` every `interval` until it returns `Ok`, for example to catch a short-lived state.
 ///
 /// # Panics
-/// As [`until`].
+/// As [`wait_until`].
 #[track_caller]
-pub fn until_watching<T, E: Display>(
+pub fn poll_until<T, E: Display>(
     what: &str,
-    patience: Duration,
+    timeout: Duration,
     interval: Duration,
-    mut look: impl FnMut() -> Result<T, E>,
+    mut poll: impl FnMut() -> Result<T, E>,
 ) -> T {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
-        match look() {
+        match poll() {
             Ok(found) => return found,
             Err(reason) if Instant::now() >= deadline => {
-                panic!("waited {} s in vain until {what}: {reason}", patience.as_secs())
+                panic!("timed out after {} s waiting until {what}: {reason}", timeout.as_secs())
             }
             Err(_) => std::thread::sleep(interval),
         }
     }
 }
 
-/// `Ok` where `condition` holds, else `reason`: for use with [`until`].
+/// Returns `Ok` if `condition` holds, otherwise `reason` as the error. For use with [`wait_until`].
 pub fn check(condition: bool, reason: impl Display) -> Result<(), String> {
     if condition { Ok(()) } else { Err(reason.to_string()) }
 }
 
-/// Lets a tenth of a second pass: for what goes round and round until its time is over.
-pub fn a_tick() {
+/// Sleeps for 100 ms, to pace a loop that runs until a deadline.
+pub fn sleep_tick() {
     std::thread::sleep(Duration::from_millis(100));
 }
 
-/// Lets a moment pass, up to `longest`: for tests whose subject is that something happens at any moment.
-pub fn any_moment(random: &mut impl rand::Rng, longest: Duration) {
-    std::thread::sleep(longest.mul_f64(random.random_range(0.0..1.0)));
+/// Sleeps for a random time up to `max`, so that a fault hits at an arbitrary moment.
+pub fn sleep_random(rng: &mut impl rand::Rng, max: Duration) {
+    std::thread::sleep(max.mul_f64(rng.random_range(0.0..1.0)));
 }

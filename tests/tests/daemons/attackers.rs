@@ -1,5 +1,5 @@
-//! Strangers in an open network, with as many keys as they please, who do what costs them little and others much. Honest
-//! peers go on, and stay as small as they are.
+//! Denial-of-service attempts by peers with unlimited identities in an open network. Honest nodes must keep working
+//! with bounded memory.
 
 use std::{
     fs, io, iter,
@@ -11,108 +11,109 @@ use std::{
 use libp2p::{Multiaddr, identity::Keypair};
 use p2p_protocol::Cid;
 use p2p_tests::process::{
-    Cluster, LONG, Program, Scratch,
-    evil::{Evil, Tactic, frame, greeting, hello},
+    Cluster, Program, ScratchDir, TIMEOUT,
+    evil::{EvilPeer, Tactic, frame, greeting, hello},
     forge::{self, Chunks},
-    placement,
-    speeds::speeds,
-    sybil, text, tree, until, utf8,
-    wait::{check, until_watching},
+    placement, sybil, text,
+    timing::time_add_and_get,
+    tree, utf8,
+    wait::{check, poll_until},
+    wait_until,
 };
 
 use super::NODE;
 
 const OPEN: &str = "open";
 const MIB: u64 = 1 << 20;
-/// The most that a daemon may have resident, whatever is done to it.
-const MEMORY: u64 = 256 * MIB;
-/// Attackers at once, each with a key of its own.
-const KEYS: usize = 8;
+/// Maximum resident bytes of a daemon under any attack.
+const MAX_MEMORY: u64 = 256 * MIB;
+/// Number of concurrent attackers, each with its own key.
+const ATTACKERS: usize = 8;
 
-/// Honest peers, and what they keep.
-struct Field {
+/// A cluster of honest nodes and the file that they store.
+struct AttackFixture {
     nodes: Cluster,
     root: String,
     chunks: Vec<String>,
 }
 
-impl Field {
-    fn new(program: Program, work: &Scratch) -> Self {
+impl AttackFixture {
+    fn new(program: Program, work: &ScratchDir) -> Self {
         let nodes = Cluster::start_with(program, 3, |_, options| {
-            // They have known each other for long.
+            // A short probation makes the nodes count as long-standing peers.
             options.network(OPEN).capacity("20GiB").environment("P2P_NODE_PROBATION", "1s")
         });
         let file = work.join("held");
-        tree::noise_file(&file, 1, 64 * MIB);
+        tree::write_random(&file, 1, 64 * MIB);
         let root = text(&nodes[0].json(["add", utf8(&file)])["cid"]);
         let chunks = placement::chunks(&nodes[0], &root);
         Self { nodes, root, chunks }
     }
 
-    fn strangers(&self, tactic: Tactic, keys: impl IntoIterator<Item = Keypair>) -> Vec<Evil> {
+    fn start_attackers(&self, tactic: Tactic, keys: impl IntoIterator<Item = Keypair>) -> Vec<EvilPeer> {
         let honest: Vec<_> = self.nodes.nodes.iter().collect();
-        let start = |key| Evil::start_as(key, OPEN, &honest, tactic, Chunks::new());
-        let strangers: Vec<Evil> = keys.into_iter().map(start).collect();
-        strangers.iter().for_each(|stranger| honest.iter().for_each(|node| stranger.wait_until_met_by(node)));
-        strangers
+        let start = |key| EvilPeer::start_as(key, OPEN, &honest, tactic, Chunks::new());
+        let attackers: Vec<EvilPeer> = keys.into_iter().map(start).collect();
+        attackers.iter().for_each(|attacker| honest.iter().for_each(|node| attacker.wait_until_connected_to(node)));
+        attackers
     }
 }
 
 fn keys() -> impl Iterator<Item = Keypair> {
-    (0..KEYS).map(|_| Keypair::generate_ed25519())
+    (0..ATTACKERS).map(|_| Keypair::generate_ed25519())
 }
 
-/// What is done to the honest, until what it gives is dropped.
-type Attack = fn(&Field) -> Vec<Evil>;
+/// Starts an attack, which lasts until the returned peers are dropped.
+type Attack = fn(&AttackFixture) -> Vec<EvilPeer>;
 
 const ATTACKS: [(&str, Attack); 6] = [
-    ("publications", publications),
-    ("sessions", sessions),
-    ("provider_records", provider_records),
-    ("nobodies", nobodies),
+    ("publications", flood_publications),
+    ("sessions", hold_sessions),
+    ("provider_records", flood_provider_records),
+    ("nobodies", fake_peers),
     ("slow_readers", slow_readers),
     ("sybils", sybils),
 ];
 
-/// Two thousand publications a second, each of a key that nobody has heard of.
-fn publications(field: &Field) -> Vec<Evil> {
-    let strangers = field.strangers(Tactic::Put, keys());
-    for stranger in &strangers {
+/// Gossips 2000 publications per second, each signed with a new key.
+fn flood_publications(field: &AttackFixture) -> Vec<EvilPeer> {
+    let attackers = field.start_attackers(Tactic::RequestOnly, keys());
+    for attacker in &attackers {
         let mut number = 0;
-        stranger.chatter(250, move || {
+        attacker.flood_gossip(250, move || {
             number += 1;
             let signed = forge::publication(OPEN, &Keypair::generate_ed25519(), number, b"12345678");
             [&[1], &signed[..]].concat()
         });
     }
-    strangers
+    attackers
 }
 
-/// Sessions of each protocol that say hello, and then a byte now and then.
-fn sessions(field: &Field) -> Vec<Evil> {
-    let strangers = field.strangers(Tactic::Put, keys());
-    for (stranger, node) in pairs(&strangers, field) {
+/// Opens sessions of each protocol that send a greeting and then only an occasional byte.
+fn hold_sessions(field: &AttackFixture) -> Vec<EvilPeer> {
+    let attackers = field.start_attackers(Tactic::RequestOnly, keys());
+    for (attacker, node) in pairs(&attackers, field) {
         for (protocol, greeting) in [("transfer", greeting()), ("catalogue", hello()), ("audit", hello())] {
-            stranger.trickle(node, protocol, &greeting, 16);
+            attacker.open_trickling_streams(node, protocol, &greeting, 16);
         }
     }
-    strangers
+    attackers
 }
 
-/// Provider records of keys that nobody has, as fast as they are taken.
-fn provider_records(field: &Field) -> Vec<Evil> {
-    let strangers = field.strangers(Tactic::Put, keys());
-    for stranger in &strangers {
-        let provider: libp2p::PeerId = stranger.peer_id().parse().expect("a peer id");
+/// Sends provider records for non-existent content as fast as the nodes accept them.
+fn flood_provider_records(field: &AttackFixture) -> Vec<EvilPeer> {
+    let attackers = field.start_attackers(Tactic::RequestOnly, keys());
+    for attacker in &attackers {
+        let provider: libp2p::PeerId = attacker.peer_id().parse().expect("a peer id");
         let records = (0..10_000_u32).flat_map(|number| provider_record(&number.to_be_bytes(), &provider));
         let records = records.collect::<Vec<u8>>().repeat(10);
-        field.nodes.nodes.iter().for_each(|node| stranger.hang(node, "kad", &records, 4));
+        field.nodes.nodes.iter().for_each(|node| attacker.open_stalled_streams(node, "kad", &records, 4));
     }
-    strangers
+    attackers
 }
 
-/// ADD_PROVIDER of Kademlia, its length first: `Message { type = 1, key = 2, providerPeers = 9 { id = 1 } }` (libp2p's kad-dht
-/// specification, "RPC messages").
+/// Encodes a length-prefixed Kademlia ADD_PROVIDER: `Message { type = 1, key = 2, providerPeers = 9 { id = 1 } }`
+/// (libp2p's kad-dht specification, "RPC messages").
 fn provider_record(seed: &[u8], provider: &libp2p::PeerId) -> Vec<u8> {
     let field = |tag: u8, bytes: &[u8]| [&[tag << 3 | 2, bytes.len() as u8], bytes].concat();
     let key = Cid::of(p2p_protocol::Codec::Raw, seed).hash.to_bytes();
@@ -120,93 +121,95 @@ fn provider_record(seed: &[u8], provider: &libp2p::PeerId) -> Vec<u8> {
     [&[message.len() as u8], &message[..]].concat()
 }
 
-/// Whoever looks for peers is told of hundreds that are not there.
-fn nobodies(field: &Field) -> Vec<Evil> {
-    let strangers = field.strangers(Tactic::Put, keys());
-    let nowhere = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
-    let nowhere: Multiaddr = format!("/ip4/127.0.0.1/tcp/{}", nowhere.port()).parse().expect("a multiaddr");
-    strangers.iter().for_each(|stranger| stranger.name_nobodies(std::slice::from_ref(&nowhere), 200));
-    strangers
+/// Answers lookups with hundreds of non-existent peers.
+fn fake_peers(field: &AttackFixture) -> Vec<EvilPeer> {
+    let attackers = field.start_attackers(Tactic::RequestOnly, keys());
+    let closed_port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
+    let closed_port: Multiaddr = format!("/ip4/127.0.0.1/tcp/{}", closed_port.port()).parse().expect("a multiaddr");
+    attackers.iter().for_each(|attacker| attacker.advertise_fake_peers(std::slice::from_ref(&closed_port), 200));
+    attackers
 }
 
-/// Ask for all of a large file in four sessions each, again and again, and read nothing of it.
-fn slow_readers(field: &Field) -> Vec<Evil> {
+/// Requests a large file repeatedly, in four sessions per attacker and node, and never reads the responses.
+fn slow_readers(field: &AttackFixture) -> Vec<EvilPeer> {
     const WANT: u8 = 0x10;
-    let strangers = field.strangers(Tactic::Put, keys());
+    let attackers = field.start_attackers(Tactic::RequestOnly, keys());
     let hashes: Vec<_> =
         field.chunks.iter().map(|chunk| chunk.parse::<Cid>().expect("a CID").hash.to_bytes()).collect();
     let wants: Vec<u8> = (0..8_u32).flat_map(|round| frame(WANT, 1 + round * 1000, &hashes.concat())).collect();
-    for (stranger, node) in pairs(&strangers, field) {
-        stranger.hang(node, "transfer", &[greeting(), wants.clone()].concat(), 4);
+    for (attacker, node) in pairs(&attackers, field) {
+        attacker.open_stalled_streams(node, "transfer", &[greeting(), wants.clone()].concat(), 4);
     }
-    strangers
+    attackers
 }
 
-/// Nearer to the file's root than anybody honest; they take what they are given, and keep nothing.
-fn sybils(field: &Field) -> Vec<Evil> {
+/// Starts peers that are nearer to the file's root than any honest node and acknowledge chunks without storing them.
+fn sybils(field: &AttackFixture) -> Vec<EvilPeer> {
     let honest: Vec<&str> = field.nodes.nodes.iter().map(|node| node.peer_id()).collect();
-    field.strangers(Tactic::Acknowledge, sybil::nearest(&[&field.root], &honest, KEYS))
+    field.start_attackers(Tactic::Acknowledge, sybil::nearest_keys(&[&field.root], &honest, ATTACKERS))
 }
 
 fn pairs<'a>(
-    strangers: &'a [Evil],
-    field: &'a Field,
-) -> impl Iterator<Item = (&'a Evil, &'a p2p_tests::process::Daemon)> {
-    strangers.iter().flat_map(|stranger| field.nodes.nodes.iter().map(move |node| (stranger, node)))
+    attackers: &'a [EvilPeer],
+    field: &'a AttackFixture,
+) -> impl Iterator<Item = (&'a EvilPeer, &'a p2p_tests::process::Daemon)> {
+    attackers.iter().flat_map(|attacker| field.nodes.nodes.iter().map(move |node| (attacker, node)))
 }
 
 #[test]
-fn whatever_strangers_do_the_honest_add_and_get_and_stay_small() {
-    let work = Scratch::new("attackers");
-    let (mut field, mut seed) = (Field::new(NODE, &work), 10);
+fn add_and_get_work_with_bounded_memory_under_every_attack() {
+    let work = ScratchDir::new("attackers");
+    let (mut field, mut seed) = (AttackFixture::new(NODE, &work), 10);
     for (name, attack) in ATTACKS {
-        let strangers = attack(&field);
-        speeds(&field.nodes[1], &work, 4 * MIB, &mut seed, || true);
-        field.nodes[2].gives(&field.root, &work.join("held"));
-        drop(strangers);
+        let attackers = attack(&field);
+        time_add_and_get(&field.nodes[1], &work, 4 * MIB, &mut seed, || true);
+        field.nodes[2].assert_serves(&field.root, &work.join("held"));
+        drop(attackers);
         for node in &mut field.nodes.nodes {
             let peak = node.peak_memory();
-            assert!(node.is_alive() && peak < MEMORY, "{name}: {} MiB resident", peak >> 20);
+            assert!(node.is_alive() && peak < MAX_MEMORY, "{name}: {} MiB resident", peak >> 20);
         }
     }
 }
 
-/// By hand: `P2P_NODE=$PWD/target/release/p2p-node cargo test -p p2p-tests --test daemons cost -- --ignored --nocapture`;
-/// `ATTACK` names one of them.
+/// Run manually: `P2P_NODE=$PWD/target/release/p2p-node cargo test -p p2p-tests --test daemons cost -- --ignored
+/// --nocapture`. `ATTACK` selects a single attack.
 #[test]
-#[ignore = "some minutes; prints figures"]
-fn what_attackers_cost_the_honest() {
+#[ignore = "benchmark; takes several minutes"]
+fn bench_attack_cost() {
     const BYTES: u64 = 32 * MIB;
     const TIME: Duration = Duration::from_secs(15);
-    let wanted = std::env::var("ATTACK").ok();
-    for (name, attack) in ATTACKS.into_iter().filter(|(name, _)| wanted.as_ref().is_none_or(|wanted| wanted == name)) {
-        let work = Scratch::new("cost");
-        let (field, mut seed) = (Field::new(NODE.to_measure(), &work), 10);
+    let selected = std::env::var("ATTACK").ok();
+    for (name, attack) in
+        ATTACKS.into_iter().filter(|(name, _)| selected.as_ref().is_none_or(|selected| selected == name))
+    {
+        let work = ScratchDir::new("cost");
+        let (field, mut seed) = (AttackFixture::new(NODE.for_benchmark(), &work), 10);
         let measure = |seed: &mut u64| {
-            let began = Instant::now();
-            speeds(&field.nodes[1], &work, BYTES, seed, || began.elapsed() > TIME)
+            let started = Instant::now();
+            time_add_and_get(&field.nodes[1], &work, BYTES, seed, || started.elapsed() > TIME)
         };
         let before = measure(&mut seed);
-        // Elsewhere they have machines of their own: here they take what is left, and so do the threads that they begin.
+        // Real attackers use their own CPUs, so this thread and its children run at the lowest priority.
         let attack = || {
             let _ = rustix::process::nice(19);
             attack(&field)
         };
-        let strangers = thread::scope(|scope| scope.spawn(attack).join().expect("they are there"));
+        let attackers = thread::scope(|scope| scope.spawn(attack).join().expect("join thread"));
         let during = measure(&mut seed);
-        drop(strangers);
+        drop(attackers);
         let after = measure(&mut seed);
-        let of_quiet = |at: usize| f64::midpoint(before[at], after[at]) / during[at];
+        let relative_speed = |index: usize| f64::midpoint(before[index], after[index]) / during[index];
         let peak = field.nodes.nodes.iter().map(|node| node.peak_memory()).max().unwrap_or_default() >> 20;
         println!(
             "attack={name} add_speed_of_quiet={:.2} get_speed_of_quiet={:.2} memory_peak_mib={peak}",
-            of_quiet(0),
-            of_quiet(1)
+            relative_speed(0),
+            relative_speed(1)
         );
     }
 }
 
-/// The ports from which this process has TCP connections, as far as the system tells (Linux).
+/// Returns the local ports of this process's TCP sockets (Linux only).
 fn own_ports() -> Vec<u16> {
     let files = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let sockets: Vec<String> = files
@@ -221,43 +224,47 @@ fn own_ports() -> Vec<u16> {
     fs::read_to_string("/proc/self/net/tcp").unwrap_or_default().lines().filter_map(port).collect()
 }
 
-/// A host that has nothing to do with any of it is named as the place of hundreds of peers.
+/// Attackers advertise hundreds of fake peers at the address of an unrelated host.
 #[test]
-fn a_host_is_not_dialled_again_and_again_because_strangers_say_that_peers_are_there() {
+fn dials_to_a_host_with_fake_peers_are_rate_limited() {
     const VICTIM: &str = "127.0.0.77";
     let listeners: Vec<_> = (0..8).map(|_| TcpListener::bind((VICTIM, 0)).expect("a free port")).collect();
     let address = |listener: &TcpListener| -> io::Result<Multiaddr> {
         listener.set_nonblocking(true)?;
         Ok(format!("/ip4/{VICTIM}/tcp/{}", listener.local_addr()?.port()).parse().expect("a multiaddr"))
     };
-    let addresses: Vec<_> = listeners.iter().map(|listener| address(listener).expect("it listens")).collect();
+    let addresses: Vec<_> = listeners.iter().map(|listener| address(listener).expect("local address")).collect();
     let node = NODE.daemon().network(OPEN).start();
-    let strangers: Vec<Evil> =
-        keys().map(|key| Evil::start_as(key, OPEN, &[&node], Tactic::Serve, Chunks::new())).collect();
-    let began = Instant::now();
-    strangers.iter().for_each(|stranger| stranger.name_nobodies(&addresses, 200));
-    // Strangers forget whom they named, and may then look for them as well: what this process dials does not count.
-    let _own = TcpStream::connect(listeners[0].local_addr().expect("it listens")).expect("it accepts");
+    let attackers: Vec<EvilPeer> =
+        keys().map(|key| EvilPeer::start_as(key, OPEN, &[&node], Tactic::Serve, Chunks::new())).collect();
+    let started = Instant::now();
+    attackers.iter().for_each(|attacker| attacker.advertise_fake_peers(&addresses, 200));
+    // The attackers may dial their own earlier fake peers, so dials from this process are not counted.
+    let _own = TcpStream::connect(listeners[0].local_addr().expect("local address")).expect("connect");
     let (mut dialled, mut own) = (0, 0);
-    let mut look = || {
-        let came = listeners.iter().flat_map(|listener| iter::from_fn(|| listener.accept().ok()));
-        let came: Vec<u16> = came.map(|(_, from)| from.port()).collect();
-        let ports = if came.is_empty() { Vec::new() } else { own_ports() };
-        let ours = came.iter().filter(|port| ports.contains(port)).count();
-        (dialled, own) = (dialled + came.len() - ours, own + ours);
+    let mut poll = || {
+        let accepted = listeners.iter().flat_map(|listener| iter::from_fn(|| listener.accept().ok()));
+        let accepted: Vec<u16> = accepted.map(|(_, from)| from.port()).collect();
+        let ports = if accepted.is_empty() { Vec::new() } else { own_ports() };
+        let ours = accepted.iter().filter(|port| ports.contains(port)).count();
+        (dialled, own) = (dialled + accepted.len() - ours, own + ours);
         (dialled, own)
     };
-    until("it is dialled as often as any host may be", LONG, || {
-        let (dialled, _) = look();
+    wait_until("the host's dial budget is used up", TIMEOUT, || {
+        let (dialled, _) = poll();
         check(dialled >= 60, format!("{dialled} times"))
     });
-    // Without a bound this is the beginning of thousands.
+    // Without a rate limit, thousands of dials would follow.
     let until = Instant::now() + Duration::from_secs(15);
-    until_watching("it had its time", LONG, Duration::from_millis(50), || {
-        look();
+    poll_until("the observation period is over", TIMEOUT, Duration::from_millis(50), || {
+        poll();
         check(Instant::now() > until, "not yet")
     });
-    let ((dialled, own), most) = (look(), 64 + began.elapsed().as_secs() / 4 + 1);
-    assert!(dialled as u64 <= most, "dialled {dialled} times in {:?}, and {own} times by strangers", began.elapsed());
-    assert!(own > 0 || !cfg!(target_os = "linux"), "that of the test was taken for the node's");
+    let ((dialled, own), limit) = (poll(), 64 + started.elapsed().as_secs() / 4 + 1);
+    assert!(
+        dialled as u64 <= limit,
+        "dialled {dialled} times in {:?}, and {own} times by the attackers",
+        started.elapsed()
+    );
+    assert!(own > 0 || !cfg!(target_os = "linux"), "the test's own connection was attributed to the node");
 }

@@ -1,4 +1,4 @@
-//! The command line as users and scripts meet it: help, usage errors, where output goes, exit codes, completions.
+//! The command-line interface: help, usage errors, output streams, exit codes and completions.
 
 use std::{
     fs,
@@ -6,39 +6,41 @@ use std::{
     process::{Command, Stdio},
 };
 
-use p2p_tests::process::{Cluster, LONG, Output, Scratch, reaper, text, tree, until, utf8, wait::check};
+use p2p_tests::process::{
+    Cluster, CommandOutput, ScratchDir, TIMEOUT, reaper, text, tree, utf8, wait::check, wait_until,
+};
 use rustix::process::{Pid, Signal};
 
 use super::NODE;
 
-const VERBS: [&str; 20] = [
+const COMMANDS: [&str; 20] = [
     "daemon", "gc", "drain", "verify", "add", "get", "cat", "ls", "stat", "rm", "restore", "history", "watch", "peers",
     "connect", "status", "pin", "unpin", "network", "web",
 ];
 
 #[test]
-fn help_is_there_for_every_verb_and_says_what_exit_codes_mean() {
+fn every_command_has_help_with_exit_codes() {
     let help = NODE.run(["--help"]).ok();
     assert!(help.text().contains("completions"));
-    for verb in VERBS {
-        assert!(help.text().contains(verb), "{verb} is not in --help");
-        let own = NODE.run([verb, "--help"]).ok().text();
-        assert!(own.to_lowercase().contains("exit code"), "{verb} --help says nothing of exit codes");
-        assert!(own.contains("--data-dir") && own.contains("--json"), "{verb} --help lacks the global options");
+    for subcommand in COMMANDS {
+        assert!(help.text().contains(subcommand), "{subcommand} is not in --help");
+        let own = NODE.run([subcommand, "--help"]).ok().text();
+        assert!(own.to_lowercase().contains("exit code"), "{subcommand} --help does not mention exit codes");
+        assert!(own.contains("--data-dir") && own.contains("--json"), "{subcommand} --help lacks the global options");
     }
-    assert!(help.text().contains("private network"), "it does not say who can join");
+    assert!(help.text().contains("private network"), "the help does not mention the private network");
     assert!(NODE.run(["--version"]).ok().text().contains(env!("CARGO_PKG_VERSION")));
-    // What is not there yet is not half there.
-    for verb in ["export", "import"] {
-        NODE.run([verb]).expect(2);
+    // These commands require an argument.
+    for subcommand in ["export", "import"] {
+        NODE.run([subcommand]).expect_code(2);
     }
 }
 
 #[test]
-fn the_help_of_the_daemon_names_the_variable_of_each_option() {
+fn daemon_help_names_the_environment_variable_of_each_option() {
     let help = NODE.run(["daemon", "--help"]).ok().text();
     let options = help.lines().filter_map(|line| line.strip_prefix("      --")?.split_whitespace().next());
-    // Those that every verb takes are said elsewhere.
+    // Global options are documented elsewhere.
     let own: Vec<&str> = options.filter(|option| !["data-dir", "json"].contains(option)).collect();
     assert!(own.len() > 10, "{help}");
     for option in own {
@@ -49,7 +51,7 @@ fn the_help_of_the_daemon_names_the_variable_of_each_option() {
 }
 
 #[test]
-fn usage_errors_are_exit_code_2_on_every_verb() {
+fn usage_errors_exit_2_for_every_command() {
     let wrong: [&[&str]; 14] = [
         &[],
         &["no-such-verb"],
@@ -67,7 +69,7 @@ fn usage_errors_are_exit_code_2_on_every_verb() {
         &["daemon", "--network", "a/b"],
     ];
     for arguments in wrong {
-        let output = NODE.run(arguments).expect(2);
+        let output = NODE.run(arguments).expect_code(2);
         assert!(output.stdout.is_empty(), "{output}");
         assert!(!output.stderr.trim().is_empty(), "{output}");
         assert!(!output.stderr.contains("Error {") && !output.stderr.contains("Err("), "Debug output: {output}");
@@ -79,7 +81,7 @@ fn usage_errors_are_exit_code_2_on_every_verb() {
 }
 
 #[test]
-fn global_options_stand_before_or_after_the_verb_and_the_environment_names_the_directory() {
+fn global_options_work_in_any_position_and_from_the_environment() {
     let node = NODE.daemon().start();
     let directory = utf8(node.data_dir());
     for arguments in [
@@ -91,37 +93,37 @@ fn global_options_stand_before_or_after_the_verb_and_the_environment_names_the_d
     }
     let mut command = NODE.command(["status", "--json"]);
     command.env("P2P_NODE_DATA_DIR", directory);
-    assert_eq!(Output::of(command).ok().json()["peer_id"], node.peer_id());
-    // A relative directory is the caller's.
+    assert_eq!(CommandOutput::run(command).ok().json()["peer_id"], node.peer_id());
+    // A relative path is resolved against the caller's working directory.
     let mut command = NODE.command(["status", "--json", "--data-dir", "d"]);
-    command.current_dir(node.data_dir().parent().expect("it is in a scratch directory"));
-    assert_eq!(Output::of(command).ok().json()["peer_id"], node.peer_id());
-    // None named: the platform's, where nobody runs.
+    command.current_dir(node.data_dir().parent().expect("parent dir"));
+    assert_eq!(CommandOutput::run(command).ok().json()["peer_id"], node.peer_id());
+    // The default is the platform's data directory, where no daemon runs.
     let message = NODE.run(["status"]).failure(3, "no_daemon");
-    assert!(message.contains("p2p-node daemon"), "it does not say what to do: {message}");
+    assert!(message.contains("p2p-node daemon"), "the error has no hint: {message}");
 }
 
 #[test]
 fn results_go_to_stdout_and_nothing_else_does() {
     let cluster = Cluster::start(NODE, 2);
-    let work = Scratch::new("stdout");
+    let work = ScratchDir::new("stdout");
     let file = work.join("file");
-    tree::noise_file(&file, 401, 3 << 20);
+    tree::write_random(&file, 401, 3 << 20);
     let added = cluster[0].run(["add", utf8(&file)]).ok();
     let root = added.text().trim_end().to_owned();
     assert_eq!(added.text(), format!("{root}\n"));
     let target = work.join("target");
     let got = cluster[1].run(["get", &root, "-o", utf8(&target)]).ok();
     assert_eq!(got.text(), format!("{}\n", utf8(&target)));
-    assert!(cluster[1].run(["cat", &root]).ok().stdout == fs::read(&file).expect("it is ours"));
+    assert!(cluster[1].run(["cat", &root]).ok().stdout == fs::read(&file).expect("read"));
     for output in [&added, &got] {
-        // Not a terminal: no bars, no colours.
+        // Output that is not a terminal has no progress bars or colours.
         assert!(!output.stderr.contains('\x1b') && !output.stderr.contains('\r'), "{output}");
     }
-    // Two copies where three are wanted: said, unless quiet is asked for, and never on stdout.
+    // Making only two of three copies prints a warning on stderr.
     assert!(!added.stderr.trim().is_empty(), "no warning: {added}");
-    for (verb, columns) in [("peers", 3), ("ls", 3)] {
-        let text = cluster[0].run([verb]).ok().text();
+    for (subcommand, columns) in [("peers", 3), ("ls", 3)] {
+        let text = cluster[0].run([subcommand]).ok().text();
         assert_eq!(text.lines().count(), 1, "{text}");
         assert!(text.split_whitespace().count() >= columns, "{text}");
     }
@@ -136,45 +138,45 @@ fn results_go_to_stdout_and_nothing_else_does() {
 }
 
 #[test]
-fn a_reader_that_goes_away_is_not_a_failure_to_shout_about() {
+fn cat_into_a_closed_pipe_does_not_panic() {
     let node = NODE.daemon().start();
-    let work = Scratch::new("pipe");
-    let root = node.keep(&work.join("file"), 411, 8 << 20);
+    let work = ScratchDir::new("pipe");
+    let root = node.add_random(&work.join("file"), 411, 8 << 20);
     let mut command = node.command(["cat", &root]);
-    let mut reading = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
-    reaper::born(reading.id());
-    let mut pipe = reading.stdout.take().expect("it is piped");
-    std::io::Read::read_exact(&mut pipe, &mut [0; 10]).expect("there are ten bytes");
+    let mut reading = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("spawn");
+    reaper::register_process(reading.id());
+    let mut pipe = reading.stdout.take().expect("piped stdio");
+    std::io::Read::read_exact(&mut pipe, &mut [0; 10]).expect("read");
     drop(pipe);
-    let ended = reading.wait_with_output().expect("it is a child");
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(!said.contains("panicked"), "{said}");
-    node.gives(&root, &work.join("file"));
+    let ended = reading.wait_with_output().expect("wait for child");
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    assert!(!stderr.contains("panicked"), "{stderr}");
+    node.assert_serves(&root, &work.join("file"));
 }
 
 #[test]
-fn an_interrupted_get_leaves_nothing_under_the_name_and_the_daemon_stops_working_on_it() {
+fn interrupted_get_leaves_no_output_and_can_be_retried() {
     let source = NODE.daemon().start();
-    let work = Scratch::new("interrupt");
+    let work = ScratchDir::new("interrupt");
     let file = work.join("file");
-    tree::noise_file(&file, 421, 64 << 20);
+    tree::write_random(&file, 421, 64 << 20);
     let root = text(&source.json(["add", utf8(&file), "--replicas", "1"])["cid"]);
     let reader = NODE.daemon().bootstrap(&source).start();
     reader.wait_for_peers(1);
-    // Its source stands still, so that it cannot be done first.
+    // The source is paused so that the get cannot finish before the interrupt.
     source.signal(Signal::STOP);
-    let out = Scratch::new("interrupted");
+    let out = ScratchDir::new("interrupted");
     let mut command = reader.command(["get", &root, "-o", utf8(&out.join("target"))]);
-    let mut getting = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary runs");
-    reaper::born(getting.id());
+    let mut getting = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("spawn");
+    reaper::register_process(getting.id());
     assert!(matches!(getting.try_wait(), Ok(None)));
-    let pid = i32::try_from(getting.id()).ok().and_then(Pid::from_raw).expect("a process has a positive number");
-    rustix::process::kill_process(pid, Signal::INT).expect("it is a child");
-    let status = until("the command ended", LONG, || match getting.try_wait() {
+    let pid = i32::try_from(getting.id()).ok().and_then(Pid::from_raw).expect("a positive pid");
+    rustix::process::kill_process(pid, Signal::INT).expect("send signal");
+    let status = wait_until("the command ended", TIMEOUT, || match getting.try_wait() {
         Ok(Some(status)) => Ok(status),
-        _ => Err("it still runs"),
+        _ => Err("still running"),
     });
-    reaper::ended(getting.id());
+    reaper::unregister_process(getting.id());
     assert!(!status.success());
     source.signal(Signal::CONT);
     assert!(!out.join("target").exists());
@@ -187,41 +189,42 @@ fn an_interrupted_get_leaves_nothing_under_the_name_and_the_daemon_stops_working
 fn watch_ends_when_its_daemon_does() {
     let mut node = NODE.daemon().start();
     let mut command = node.command(["watch", "--json"]);
-    let mut watching = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary runs");
-    reaper::born(watching.id());
+    let mut watcher = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("spawn");
+    reaper::register_process(watcher.id());
     assert_eq!(node.status()["peer_id"], node.peer_id());
     let (status, took) = node.terminate();
-    assert!(status.success() && took.as_secs() < 10, "a watcher holds the daemon up: {status}, {took:?}");
-    until("the watch ended", LONG, || check(matches!(watching.try_wait(), Ok(Some(_))), "it still runs"));
-    reaper::ended(watching.id());
+    assert!(status.success() && took.as_secs() < 10, "a watcher delayed the shutdown: {status}, {took:?}");
+    wait_until("the watch ended", TIMEOUT, || check(matches!(watcher.try_wait(), Ok(Some(_))), "still running"));
+    reaper::unregister_process(watcher.id());
 }
 
 #[test]
-fn completions_are_scripts_of_their_shells() {
+fn completions_cover_every_command_and_parse_in_bash() {
     for shell in ["bash", "zsh", "fish"] {
         let script = NODE.run(["completions", shell]).ok().text();
-        for verb in VERBS {
-            assert!(script.contains(verb), "{shell} does not know {verb}");
+        for subcommand in COMMANDS {
+            assert!(script.contains(subcommand), "{shell} does not know {subcommand}");
         }
     }
-    NODE.run(["completions", "no-such-shell"]).expect(2);
-    // The one shell that is everywhere here reads its script.
+    NODE.run(["completions", "no-such-shell"]).expect_code(2);
+    // Only bash is always installed, so only its script gets a syntax check.
     let script = NODE.run(["completions", "bash"]).ok().stdout;
     let mut bash = Command::new("bash").arg("-n").stdin(Stdio::piped()).spawn().expect("the scripts here need bash");
-    bash.stdin.take().expect("it is piped").write_all(&script).expect("it reads");
-    assert!(bash.wait().expect("it is a child").success());
+    bash.stdin.take().expect("piped stdio").write_all(&script).expect("write");
+    assert!(bash.wait().expect("wait for child").success());
 }
 
 #[test]
 fn only_hash_gives_known_roots_without_a_daemon() {
-    let work = Scratch::new("hash");
-    fs::write(work.join("hello"), "hello world\n").expect("fresh");
+    let work = ScratchDir::new("hash");
+    fs::write(work.join("hello"), "hello world\n").expect("write file");
     let known = "bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku";
     let output = NODE.run(["add", utf8(&work.join("hello")), "--only-hash"]).ok();
     assert_eq!(output.text(), format!("{known}\n"));
-    let piped = Output::fed(NODE.command(["add", "-", "--only-hash"]), Some(b"hello world\n".to_vec())).ok();
+    let piped =
+        CommandOutput::run_with_input(NODE.command(["add", "-", "--only-hash"]), Some(b"hello world\n".to_vec())).ok();
     assert_eq!(piped.text(), format!("{known}\n"));
     let json = NODE.run(["add", utf8(&work.join("hello")), "--only-hash", "--json"]).ok().json();
     assert_eq!(json["cid"], known);
-    NODE.run(["add", utf8(&work.join("missing")), "--only-hash"]).expect(1);
+    NODE.run(["add", utf8(&work.join("missing")), "--only-hash"]).expect_code(1);
 }

@@ -1,22 +1,22 @@
-//! Several daemons as one store: placement, loss, copies that could not be made, the catalogue.
+//! Several daemons as one store: placement, node loss, missing copies and the catalogue.
 //!
-//! What is checked is checked from outside: exit codes, JSON, files on disk, and placement computed a second time.
+//! These are black-box tests. They check exit codes, JSON, files on disk and independently computed placement.
 
 use std::{collections::BTreeMap, fs};
 
 use p2p_tests::process::{
-    Cluster, Daemon, LONG, Output, Scratch, Watching, placement, text, tree, until, utf8, wait::check,
+    Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT, Watcher, placement, text, tree, utf8, wait::check, wait_until,
 };
 use serde_json::Value;
 
 use super::NODE;
 
-/// The line of an `add` that reported something, among what else it printed.
-fn added(output: &Output) -> Value {
+/// Returns the JSON line of an `add` that contains the CID.
+fn add_result(output: &CommandOutput) -> Value {
     output.json_lines().into_iter().find(|line| line.get("cid").is_some()).unwrap_or_else(|| panic!("no CID: {output}"))
 }
 
-/// The catalogue as one node tells it, without the order.
+/// Returns a node's catalogue as sorted lines.
 fn catalogue(node: &Daemon) -> Vec<String> {
     let mut lines: Vec<_> = node.json_lines(["ls"]).iter().map(Value::to_string).collect();
     lines.sort();
@@ -24,98 +24,99 @@ fn catalogue(node: &Daemon) -> Vec<String> {
 }
 
 #[track_caller]
-fn catalogues_become_equal(nodes: &[Daemon], entries: usize) {
-    until("all catalogues are equal", LONG, || {
+fn wait_for_equal_catalogues(nodes: &[Daemon], entries: usize) {
+    wait_until("all catalogues are equal", TIMEOUT, || {
         let all: Vec<_> = nodes.iter().map(catalogue).collect();
         check(all.iter().all(|one| *one == all[0] && one.len() == entries), format!("{all:#?}"))
     });
 }
 
 #[test]
-fn what_one_node_is_given_every_other_gives_back() {
+fn content_added_on_one_node_is_readable_on_all() {
     let cluster = Cluster::start(NODE, 5);
-    let work = Scratch::new("given");
+    let work = ScratchDir::new("given");
     let directory = work.join("tree");
-    tree::grow(&directory, 11, 30);
+    tree::generate(&directory, 11, 30);
     let file = work.join("file.bin");
-    tree::noise_file(&file, 5012, (5 << 20) + 77);
-    let piped = tree::noise(5013, 2_500_000);
+    tree::write_random(&file, 5012, (5 << 20) + 77);
+    let piped = tree::seeded_bytes(5013, 2_500_000);
 
-    let of_directory = cluster[0].add(&directory);
-    let of_file = cluster[1].add(&file);
-    let of_pipe = Output::fed(cluster[2].command(["add", "-", "--json"]), Some(piped.clone())).ok().json();
-    for (line, from) in [(&of_directory, utf8(&directory)), (&of_file, utf8(&file)), (&of_pipe, "-")] {
+    let added_directory = cluster[0].add(&directory);
+    let added_file = cluster[1].add(&file);
+    let added_pipe =
+        CommandOutput::run_with_input(cluster[2].command(["add", "-", "--json"]), Some(piped.clone())).ok().json();
+    for (line, from) in [(&added_directory, utf8(&directory)), (&added_file, utf8(&file)), (&added_pipe, "-")] {
         assert_eq!(line["path"], from);
         assert_eq!(line["replicas"]["wanted"], 3);
         assert_eq!(line["replicas"]["min"], 3, "{line}");
         assert!(line["seconds"].as_f64().expect("seconds") >= 0.0);
     }
-    assert_eq!(of_file["size"], (5 << 20) + 77);
-    // Six leaves and the node that links them.
-    assert_eq!((&of_file["chunks"], &of_file["chunks_new"]), (&7.into(), &7.into()));
-    assert_eq!(of_pipe["size"], piped.len());
+    assert_eq!(added_file["size"], (5 << 20) + 77);
+    // The DAG has six leaves and one root.
+    assert_eq!((&added_file["chunks"], &added_file["chunks_new"]), (&7.into(), &7.into()));
+    assert_eq!(added_pipe["size"], piped.len());
 
-    // A second time costs nothing new, and says so.
+    // Adding the file again reports no new chunks.
     let again = cluster[1].add(&file);
-    assert_eq!((&again["cid"], &again["chunks"], &again["chunks_new"]), (&of_file["cid"], &7.into(), &0.into()));
-    // Several paths are a line each; without --json only the roots.
+    assert_eq!((&again["cid"], &again["chunks"], &again["chunks_new"]), (&added_file["cid"], &7.into(), &0.into()));
+    // Each path prints one line, which without --json is only the root.
     let both = cluster[3].run(["add", utf8(&file), utf8(&directory)]).ok();
-    assert_eq!(both.text(), format!("{}\n{}\n", text(&of_file["cid"]), text(&of_directory["cid"])));
+    assert_eq!(both.text(), format!("{}\n{}\n", text(&added_file["cid"]), text(&added_directory["cid"])));
 
-    for (place, node) in cluster.nodes.iter().enumerate() {
-        let before = placement::held(node);
-        let copy = work.join(format!("tree-{place}"));
-        let got = node.get(&text(&of_directory["cid"]), &copy);
+    for (index, node) in cluster.nodes.iter().enumerate() {
+        let before = placement::local_chunks(node);
+        let copy = work.join(format!("tree-{index}"));
+        let got = node.get(&text(&added_directory["cid"]), &copy);
         tree::assert_same(&directory, &copy);
         assert_eq!(got["path"], utf8(&copy));
-        assert_eq!(got["cid"], of_directory["cid"]);
-        assert_eq!(got["size"], of_directory["size"]);
-        assert_eq!(got["chunks"], of_directory["chunks"]);
-        let sent: u64 = got["from"].as_object().expect("by peer").values().filter_map(Value::as_u64).sum();
+        assert_eq!(got["cid"], added_directory["cid"]);
+        assert_eq!(got["size"], added_directory["size"]);
+        assert_eq!(got["chunks"], added_directory["chunks"]);
+        let sent: u64 = got["from"].as_object().expect("a map by peer id").values().filter_map(Value::as_u64).sum();
         assert!(sent >= got["size"].as_u64().expect("bytes"), "{got}");
 
-        let copy = work.join(format!("file-{place}"));
-        node.get(&text(&of_file["cid"]), &copy);
+        let copy = work.join(format!("file-{index}"));
+        node.get(&text(&added_file["cid"]), &copy);
         tree::assert_same(&file, &copy);
-        assert_eq!(node.run(["cat", &text(&of_pipe["cid"])]).ok().stdout, piped);
-        assert_eq!(placement::held(node), before, "reading left something in the store");
+        assert_eq!(node.run(["cat", &text(&added_pipe["cid"])]).ok().stdout, piped);
+        assert_eq!(placement::local_chunks(node), before, "reading left something in the store");
     }
     let names = ["tree", "file.bin"];
-    let copies: Vec<_> = (0..5).flat_map(|place| [format!("tree-{place}"), format!("file-{place}")]).collect();
+    let copies: Vec<_> = (0..5).flat_map(|index| [format!("tree-{index}"), format!("file-{index}")]).collect();
     let expected: Vec<_> = names.into_iter().chain(copies.iter().map(String::as_str)).collect();
-    assert!(tree::strangers(work.path(), &expected).is_empty(), "partial files were left");
+    assert!(tree::unexpected_names(work.path(), &expected).is_empty(), "partial files were left");
 }
 
 #[test]
 fn replicas_are_on_exactly_the_k_closest() {
     let cluster = Cluster::start(NODE, 6);
-    let work = Scratch::new("placement");
+    let work = ScratchDir::new("placement");
     let directory = work.join("tree");
-    tree::grow(&directory, 21, 60);
-    for (place, copies) in [(0, 3), (4, 2)] {
+    tree::generate(&directory, 21, 60);
+    for (index, copies) in [(0, 3), (4, 2)] {
         let file = work.join(format!("k-{copies}"));
-        tree::noise_file(&file, 5022 + copies as u64, 6 << 20);
+        tree::write_random(&file, 5022 + copies as u64, 6 << 20);
         for source in [&file, &directory] {
-            let output = cluster[place].run_json(["add", utf8(source), "--replicas", &copies.to_string()]).ok();
+            let output = cluster[index].run_json(["add", utf8(source), "--replicas", &copies.to_string()]).ok();
             let root = text(&output.json()["cid"]);
-            // The directory is asked for thrice first: what was wanted more of stays wanted.
+            // The directory was first added with three copies, and the higher count applies.
             let copies = if source == &directory { 3 } else { copies };
-            let chunks = placement::chunks(&cluster[place], &root);
+            let chunks = placement::chunks(&cluster[index], &root);
             assert_eq!(chunks.len() as u64, output.json()["chunks"].as_u64().expect("a number"));
-            // A chunk counts as a replica once its holder has read the leaf of the manifest that lists it.
-            until("replicas are on exactly the k closest", LONG, || {
+            // A chunk counts as a replica once its holder has indexed the manifest leaf that references it.
+            wait_until("replicas are on exactly the k closest", TIMEOUT, || {
                 let wrong = placement::misplaced(&cluster.nodes, &chunks, copies);
                 check(wrong.is_empty(), format!("{} of {}: {wrong:#?}", wrong.len(), chunks.len()))
             });
-            the_network_agrees(&cluster, &root, copies);
+            assert_stat_agrees(&cluster, &root, copies);
         }
     }
 }
 
-/// `stat` from every node tells the same, and tells what the stores hold.
+/// Asserts that `stat` reports the expected holders on every node.
 #[track_caller]
-fn the_network_agrees(cluster: &Cluster, root: &str, copies: usize) {
-    let mut truth: BTreeMap<String, u64> = BTreeMap::new();
+fn assert_stat_agrees(cluster: &Cluster, root: &str, copies: usize) {
+    let mut expected: BTreeMap<String, u64> = BTreeMap::new();
     let first = cluster[0].json(["stat", root]);
     for row in first["placement"].as_array().expect("rows") {
         let mut holders: Vec<_> = row["holders"].as_array().expect("peers").iter().map(text).collect();
@@ -123,13 +124,13 @@ fn the_network_agrees(cluster: &Cluster, root: &str, copies: usize) {
         let ids = cluster.peer_ids();
         assert_eq!(holders, placement::closest(&text(&row["cid"]), ids.iter().map(String::as_str), copies));
         for holder in holders {
-            *truth.entry(holder).or_default() += 1;
+            *expected.entry(holder).or_default() += 1;
         }
     }
     for node in &cluster.nodes {
         let stat = node.json(["stat", root]);
-        let holders: BTreeMap<String, u64> = serde_json::from_value(stat["holders"].clone()).expect("by peer");
-        assert_eq!(holders, truth, "{}", node.peer_id());
+        let holders: BTreeMap<String, u64> = serde_json::from_value(stat["holders"].clone()).expect("a map by peer id");
+        assert_eq!(holders, expected, "{}", node.peer_id());
         assert_eq!((&stat["replicas"]["min"], &stat["replicas"]["max"]), (&copies.into(), &copies.into()), "{stat}");
         for field in ["cid", "kind", "size", "chunks"] {
             assert_eq!(stat[field], first[field]);
@@ -140,87 +141,87 @@ fn the_network_agrees(cluster: &Cluster, root: &str, copies: usize) {
 }
 
 #[test]
-fn the_node_that_added_may_die_for_good() {
+fn content_survives_loss_of_the_adding_node() {
     let mut cluster = Cluster::start(NODE, 5);
-    let work = Scratch::new("death");
+    let work = ScratchDir::new("death");
     let directory = work.join("tree");
-    tree::grow(&directory, 31, 40);
+    tree::generate(&directory, 31, 40);
     let line = cluster[2].add(&directory);
     assert_eq!(line["replicas"]["min"], 3);
     let root = text(&line["cid"]);
     let disk = cluster[2].data_dir().to_owned();
-    cluster.lose(2);
+    cluster.destroy(2);
     assert!(!disk.exists());
-    for (place, node) in cluster.nodes.iter().enumerate() {
-        let copy = work.join(format!("copy-{place}"));
+    for (index, node) in cluster.nodes.iter().enumerate() {
+        let copy = work.join(format!("copy-{index}"));
         node.get(&root, &copy);
         tree::assert_same(&directory, &copy);
         let entry = node.json_lines(["ls"]);
         assert!(entry.iter().any(|line| line["cid"] == root.as_str()), "{entry:?}");
     }
-    // And one more of those that were left: three copies bear the loss of two.
-    cluster.lose(0);
+    // Three copies also survive the loss of a second node.
+    cluster.destroy(0);
     let copy = work.join("after-two");
     cluster[1].get(&root, &copy);
     tree::assert_same(&directory, &copy);
 }
 
 #[test]
-fn copies_that_could_not_be_made_are_made_as_peers_join() {
-    // What is short is seen by audits; who is gone has its share made again soon.
+fn missing_copies_are_made_as_peers_join() {
+    // Short intervals make audits detect missing copies, and repair replace a lost node, quickly.
     let audited = ["--audit-interval", "2s", "--repair-delay", "2s"];
     let mut cluster = Cluster::start_with(NODE, 2, |_, options| options.arguments(audited));
-    let work = Scratch::new("few");
+    let work = ScratchDir::new("few");
     let file = work.join("file");
-    tree::noise_file(&file, 41, 4 << 20);
+    tree::write_random(&file, 41, 4 << 20);
     let output = cluster[0].run_json(["add".as_ref(), file.as_os_str()]).ok();
     let root = text(&output.json()["cid"]);
     assert_eq!(output.json()["replicas"], serde_json::json!({"wanted": 3, "min": 2}));
     assert!(output.stderr.contains('2') && output.stderr.contains('3'), "no warning: {}", output.stderr);
     let replication = |node: &Daemon| node.status()["replication"].take();
     let counted = |node: &Daemon| replication(node)["copies"].as_object().expect("a map").keys().cloned().collect();
-    until("each chunk is seen to have two copies", LONG, || {
+    wait_until("each chunk is seen to have two copies", TIMEOUT, || {
         let copies: Vec<String> = counted(&cluster[0]);
         check(copies == ["2"], format!("{copies:?}"))
     });
     assert!(replication(&cluster[0])["under_replicated"].as_u64().expect("a number") > 0);
 
-    // The one that was asked dies before anybody comes; whoever lives makes the copies.
-    cluster.lose(0);
+    // The adding node is lost before any peer joins, so the copies must come from the survivor.
+    cluster.destroy(0);
     let second = NODE.daemon().arguments(audited).bootstrap(&cluster[0]).start();
     let third = NODE.daemon().arguments(audited).bootstrap(&cluster[0]).start();
     cluster.nodes.extend([second, third]);
-    cluster.meet();
-    until("three copies of each chunk are there", LONG, || {
+    cluster.wait_for_mesh();
+    wait_until("three copies of each chunk are there", TIMEOUT, || {
         let stat = cluster[1].json(["stat", &root]);
         check(stat["replicas"]["min"] == 3, stat)
     });
     let chunks = placement::chunks(&cluster[0], &root);
-    until("they are the duty of the three that are left", LONG, || {
+    wait_until("the replicas are assigned to the three remaining nodes", TIMEOUT, || {
         let wrong = placement::misplaced(&cluster.nodes, &chunks, 3);
         check(wrong.is_empty(), format!("{wrong:#?}"))
     });
-    until("nothing is short of copies any more", LONG, || {
-        let whole = |node: &Daemon| replication(node)["under_replicated"] == 0 && counted(node) == ["3"];
+    wait_until("no chunk is under-replicated", TIMEOUT, || {
+        let replicated = |node: &Daemon| replication(node)["under_replicated"] == 0 && counted(node) == ["3"];
         check(
-            cluster.nodes.iter().all(whole),
+            cluster.nodes.iter().all(replicated),
             format!("{:?}", cluster.nodes.iter().map(replication).collect::<Vec<_>>()),
         )
     });
 
-    // With the copies made, the last of the first two may go as well.
-    cluster.lose(0);
+    // Once the copies exist, the other original node can be lost too.
+    cluster.destroy(0);
     let copy = work.join("copy");
     cluster[1].get(&root, &copy);
     tree::assert_same(&file, &copy);
 }
 
 #[test]
-fn what_a_lone_node_has_goes_to_the_k_closest_of_those_who_come() {
+fn content_of_a_lone_node_is_replicated_to_joining_peers() {
     let mut cluster = Cluster::start(NODE, 1);
-    let work = Scratch::new("lone");
+    let work = ScratchDir::new("lone");
     let file = work.join("file");
-    tree::noise_file(&file, 45, 6 << 20);
+    tree::write_random(&file, 45, 6 << 20);
     let output = cluster[0].run_json(["add".as_ref(), file.as_os_str()]).ok();
     let root = text(&output.json()["cid"]);
     assert_eq!(output.json()["replicas"]["min"], 1);
@@ -228,9 +229,9 @@ fn what_a_lone_node_has_goes_to_the_k_closest_of_those_who_come() {
         let next = NODE.daemon().bootstrap(&cluster[0]).start();
         cluster.nodes.push(next);
     }
-    cluster.meet();
-    // With four nodes the first is of about three quarters of the replica sets; of the rest it keeps a cache.
-    until("three copies of each chunk are there", LONG, || {
+    cluster.wait_for_mesh();
+    // With four nodes, the first is in about three quarters of the replica sets and caches the other chunks.
+    wait_until("three copies of each chunk are there", TIMEOUT, || {
         let stat = cluster[3].json(["stat", &root]);
         check(stat["replicas"]["min"] == 3, stat)
     });
@@ -240,77 +241,81 @@ fn what_a_lone_node_has_goes_to_the_k_closest_of_those_who_come() {
 }
 
 #[test]
-fn a_copy_that_a_peer_did_not_take_is_exit_code_5() {
+fn under_replicated_add_exits_5() {
     let mut cluster = Cluster::start(NODE, 3);
-    let work = Scratch::new("short");
+    let work = ScratchDir::new("short");
     let file = work.join("more-than-there-are");
-    tree::noise_file(&file, 51, 1 << 20);
+    tree::write_random(&file, 51, 1 << 20);
     let arguments = ["add", utf8(&file), "--replicas", "5", "--wait", "5"];
     let output = cluster[0].run_json(arguments);
-    let line = added(&output);
+    let line = add_result(&output);
     assert_eq!(line["replicas"], serde_json::json!({"wanted": 5, "min": 3}));
     output.failure(5, "under_replicated");
-    assert_eq!(cluster[0].run(arguments).expect(5).text().trim(), text(&line["cid"]), "what is stored stays");
+    assert_eq!(
+        cluster[0].run(arguments).expect_code(5).text().trim(),
+        text(&line["cid"]),
+        "the CID must still be printed"
+    );
 
-    // Five are wanted, all three that there are took it: that is enough unless told to wait.
+    // Without --wait, a copy on each of the three nodes is enough although five are wanted.
     let output = cluster[0].run_json(["add", utf8(&file), "--replicas", "5"]).ok();
-    assert_eq!(added(&output)["replicas"]["min"], 3);
-    // More than are made, of so many as there are.
+    assert_eq!(add_result(&output)["replicas"]["min"], 3);
+    // Waiting for more copies than --replicas makes fails, even with enough nodes.
     let output = cluster[0].run_json(["add", utf8(&file), "--replicas", "2", "--wait", "3"]);
-    assert_eq!(added(&output)["replicas"], serde_json::json!({"wanted": 2, "min": 2}));
+    assert_eq!(add_result(&output)["replicas"], serde_json::json!({"wanted": 2, "min": 2}));
     let message = output.failure(5, "under_replicated");
-    assert!(message.contains("--replicas 3"), "it does not say why: {message}");
-    // Two are waited for although three are wanted; the third comes all the same.
+    assert!(message.contains("--replicas 3"), "the error does not give the cause: {message}");
+    // The add waits for two copies only. The third is still made.
     cluster[0].run_json(["add", utf8(&file), "--wait", "2"]).ok();
 
-    // A storing peer that was seen a moment ago and is dead.
+    // A recently seen storing peer is dead.
     let dead = cluster[1].peer_id().to_owned();
     cluster[1].kill();
     let file = work.join("while-one-is-dead");
-    tree::noise_file(&file, 52, 1 << 20);
+    tree::write_random(&file, 52, 1 << 20);
     let output = cluster[0].run_json(["add", utf8(&file)]);
-    let line = added(&output);
+    let line = add_result(&output);
     assert_eq!(line["replicas"]["min"], 2);
     let message = output.failure(5, "under_replicated");
-    assert!(message.contains(&dead), "it does not say who: {message}");
-    // Nor does the adder forget it when it is started anew.
-    cluster[0].stay_put();
+    assert!(message.contains(&dead), "the error does not name the peer: {message}");
+    // The adding node remembers the dead peer across a restart.
+    cluster[0].keep_addresses();
     cluster[0].terminate();
     cluster[0].restart();
     let file = work.join("while-one-is-still-dead");
-    tree::noise_file(&file, 53, 1 << 20);
+    tree::write_random(&file, 53, 1 << 20);
     let output = cluster[0].run_json(["add", utf8(&file)]);
-    let later = added(&output);
+    let later = add_result(&output);
     let message = output.failure(5, "under_replicated");
-    assert!(message.contains(&dead), "it does not say who: {message}");
+    assert!(message.contains(&dead), "the error does not name the peer: {message}");
     cluster[1].restart();
-    until("the missing copies are made when it is back", LONG, || {
+    wait_until("the missing copies are made after the peer's restart", TIMEOUT, || {
         let stats = [&line, &later].map(|line| cluster[2].json(["stat", &text(&line["cid"])]));
         check(stats.iter().all(|stat| stat["replicas"]["min"] == 3), format!("{stats:?}"))
     });
 }
 
 #[test]
-fn every_node_tells_the_same_catalogue() {
+fn catalogues_converge_on_every_node() {
     let mut cluster = Cluster::start(NODE, 4);
-    let work = Scratch::new("catalogue");
-    let watching = Watching::start(&cluster[3], None);
-    // It watches from when it is heard: what is added until the first update tells that it is.
+    let work = ScratchDir::new("catalogue");
+    let watcher = Watcher::start(&cluster[3], None);
+    // The watch starts asynchronously, so probes are added until it reports one.
     let probe = work.join("probe");
     let mut sent = 0;
-    until("the watch tells something", LONG, || {
+    wait_until("the watch reports an update", TIMEOUT, || {
         sent += 1;
-        fs::write(&probe, format!("{sent}")).expect("fresh");
+        fs::write(&probe, format!("{sent}")).expect("write file");
         cluster[3].json(["add", utf8(&probe), "--name", "probe"]);
-        watching.soon().ok_or("nothing")
+        watcher.try_next().ok_or("nothing")
     });
-    for place in 0..3 {
-        let file = work.join(format!("file-{place}"));
-        tree::noise_file(&file, 60 + place as u64, 10_000);
-        cluster[place].add(&file);
+    for index in 0..3 {
+        let file = work.join(format!("file-{index}"));
+        tree::write_random(&file, 60 + index as u64, 10_000);
+        cluster[index].add(&file);
     }
-    // The three and the probe.
-    catalogues_become_equal(&cluster.nodes, 4);
+    // The entries are the three files and the probe.
+    wait_for_equal_catalogues(&cluster.nodes, 4);
     let lines = cluster[1].json_lines(["ls"]);
     let entry = lines.iter().find(|line| line["name"] == "file-0").unwrap_or_else(|| panic!("{lines:?}"));
     for field in ["name", "cid", "kind", "size", "publisher", "version", "updated"] {
@@ -318,52 +323,52 @@ fn every_node_tells_the_same_catalogue() {
     }
     assert_eq!((&entry["kind"], &entry["size"], &entry["version"]), (&"file".into(), &10_000.into(), &1.into()));
     assert!(text(&entry["updated"]).ends_with('Z'), "times are UTC: {entry}");
-    let events = watching.others(3, "probe");
+    let events = watcher.next_except(3, "probe");
     for event in &events {
         assert_eq!(event["event"], "added");
         for field in ["cid", "name", "size", "publisher", "version", "time", "position"] {
             assert!(!event[field].is_null(), "no {field} in {event}");
         }
     }
-    drop(watching);
+    drop(watcher);
 
-    // One is away while more is added, by nodes of which one then dies.
+    // One node is offline while two others add files. One of those two then crashes.
     assert!(cluster[2].terminate().0.success());
-    for place in [0, 1] {
-        let file = work.join(format!("away-{place}"));
-        tree::noise_file(&file, 70 + place as u64, 10_000);
-        // A peer that was here a moment ago is away: kept, and short of a copy where it was to have one.
-        let output = cluster[place].run_json(["add".as_ref(), file.as_os_str()]);
+    for index in [0, 1] {
+        let file = work.join(format!("away-{index}"));
+        tree::write_random(&file, 70 + index as u64, 10_000);
+        // The add exits with 5 if the offline peer was assigned a copy.
+        let output = cluster[index].run_json(["add".as_ref(), file.as_os_str()]);
         assert!(matches!(output.code, 0 | 5), "{output}");
     }
     cluster[2].restart();
-    catalogues_become_equal(&cluster.nodes, 6);
+    wait_for_equal_catalogues(&cluster.nodes, 6);
     cluster[0].kill();
     cluster[0].restart();
-    catalogues_become_equal(&cluster.nodes, 6);
+    wait_for_equal_catalogues(&cluster.nodes, 6);
     let newcomer = NODE.daemon().bootstrap(&cluster[1]).start();
     cluster.nodes.push(newcomer);
-    catalogues_become_equal(&cluster.nodes, 6);
+    wait_for_equal_catalogues(&cluster.nodes, 6);
 }
 
 #[test]
 fn a_local_add_is_replicated_in_the_background() {
     let cluster = Cluster::start(NODE, 4);
-    let work = Scratch::new("local");
+    let work = ScratchDir::new("local");
     let file = work.join("file");
-    tree::noise_file(&file, 141, 4 << 20);
+    tree::write_random(&file, 141, 4 << 20);
     let line = cluster[0].json(["add", utf8(&file), "--local"]);
     let root = text(&line["cid"]);
-    assert_eq!(placement::held(&cluster[0]).len() as u64, line["chunks"].as_u64().expect("a number"));
+    assert_eq!(placement::local_chunks(&cluster[0]).len() as u64, line["chunks"].as_u64().expect("a number"));
     let copy = work.join("copy");
     cluster[1].get(&root, &copy);
     tree::assert_same(&file, &copy);
     let mut stat = Value::Null;
-    until("the copies are made", LONG, || {
+    wait_until("the copies are made", TIMEOUT, || {
         stat = cluster[2].json(["stat", &root]);
         check(stat["replicas"]["min"] == 3, &stat)
     });
-    until("replicas are on exactly the k closest", LONG, || {
+    wait_until("replicas are on exactly the k closest", TIMEOUT, || {
         let wrong = placement::misplaced(&cluster.nodes, &placement::chunks(&cluster[0], &root), 3);
         check(wrong.is_empty(), format!("{wrong:#?}"))
     });

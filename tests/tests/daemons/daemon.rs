@@ -1,4 +1,4 @@
-//! The daemon by itself: its start and its end, its identity, its files, and who may be its peer.
+//! The daemon's start-up, shutdown, identity, files and choice of peers.
 
 use std::{
     io,
@@ -12,13 +12,13 @@ use std::{
     time::Duration,
 };
 
-use p2p_tests::process::{Cluster, LONG, Scratch, tree, until, utf8, wait::check};
+use p2p_tests::process::{Cluster, ScratchDir, TIMEOUT, tree, utf8, wait::check, wait_until};
 use rustix::process::Signal;
 
 use super::NODE;
 
 #[test]
-fn the_ready_line_says_who_and_where() {
+fn ready_line_has_peer_id_and_addresses() {
     let plain = NODE.daemon().start();
     let words: Vec<_> = plain.ready_line().split(' ').collect();
     assert_eq!(words.len(), 3, "{}", plain.ready_line());
@@ -35,7 +35,7 @@ fn the_ready_line_says_who_and_where() {
     for address in json.listen() {
         assert!(address.ends_with(&format!("/p2p/{}", json.peer_id())), "{address}");
     }
-    // What is printed is where it answers.
+    // The printed address accepts connections.
     let id = plain.json(["connect", &json.listen()[0]]);
     assert_eq!(id["peer_id"], json.peer_id());
 }
@@ -43,7 +43,7 @@ fn the_ready_line_says_who_and_where() {
 #[test]
 fn a_second_daemon_on_the_same_directory_is_refused() {
     let first = NODE.daemon().start();
-    let (status, log) = NODE.daemon().data_dir(first.data_dir()).try_start().expect_err("it is taken");
+    let (status, log) = NODE.daemon().data_dir(first.data_dir()).try_start().expect_err("already in use");
     assert!(status.contains("exit status: 1"), "{status}: {log}");
     assert!(log.contains("already run"), "{log}");
     assert!(log.contains(&first.data_dir().display().to_string()), "{log}");
@@ -51,16 +51,16 @@ fn a_second_daemon_on_the_same_directory_is_refused() {
 }
 
 #[test]
-fn a_signal_ends_it_cleanly_and_in_time() {
+fn signal_stops_the_daemon_cleanly_and_in_time() {
     for signal in [Signal::TERM, Signal::INT] {
         let mut node = NODE.daemon().start();
-        let work = Scratch::new("stop");
+        let work = ScratchDir::new("stop");
         let file = work.join("file");
-        tree::noise_file(&file, 3, 5 << 20);
+        tree::write_random(&file, 3, 5 << 20);
         let cid = node.add(&file)["cid"].as_str().expect("a root").to_owned();
         let (status, took) = node.stop(signal);
         assert_eq!(status.code(), Some(0), "{}", node.log());
-        assert!(took < Duration::from_secs(10), "the contract gives it 10 s; it took {took:?}");
+        assert!(took < Duration::from_secs(10), "the stop took {took:?}, over the limit of 10 s");
         node.run(["status"]).failure(3, "no_daemon");
         node.restart();
         let copy = work.join("copy");
@@ -70,56 +70,56 @@ fn a_signal_ends_it_cleanly_and_in_time() {
 }
 
 #[test]
-fn a_service_manager_learns_when_it_serves_and_when_it_stops() {
-    let work = Scratch::new("notify");
+fn service_manager_is_notified_of_start_and_stop() {
+    let work = ScratchDir::new("notify");
     let path = work.join("manager");
     let manager = UnixDatagram::bind(&path).expect("a fresh directory");
-    manager.set_read_timeout(Some(LONG)).expect("it is a time");
-    let heard = || {
+    manager.set_read_timeout(Some(TIMEOUT)).expect("set timeout");
+    let receive = || {
         let mut words = [0; 256];
-        let length = manager.recv(&mut words).expect("it says something");
+        let length = manager.recv(&mut words).expect("notification");
         String::from_utf8_lossy(&words[..length]).trim().to_owned()
     };
     let mut node = NODE.daemon().environment("NOTIFY_SOCKET", utf8(&path)).start();
-    // Each extends the time that the start may take.
+    // The daemon extends the start timeout until it is ready.
     let mut extended = 0;
     let ready = loop {
-        match heard() {
+        match receive() {
             word if word.starts_with("EXTEND_TIMEOUT_USEC=") => extended += 1,
             word => break word,
         }
     };
     assert!(ready == "READY=1" && extended > 0, "{ready} after {extended} extensions");
     node.terminate();
-    assert_eq!(heard(), "STOPPING=1");
-    // Why it does not start stands in the service's status.
-    let mistaken = NODE.daemon().environment("NOTIFY_SOCKET", utf8(&path)).arguments(["--label", " nas"]);
-    mistaken.try_start().expect_err("a label does not begin with a space");
-    let said = heard();
-    assert!(said.starts_with("STATUS=") && said.contains("nas"), "{said}");
+    assert_eq!(receive(), "STOPPING=1");
+    // A start-up error appears in the service's status.
+    let invalid = NODE.daemon().environment("NOTIFY_SOCKET", utf8(&path)).arguments(["--label", " nas"]);
+    invalid.try_start().expect_err("a label does not begin with a space");
+    let message = receive();
+    assert!(message.starts_with("STATUS=") && message.contains("nas"), "{message}");
 }
 
 #[test]
-fn a_data_directory_whose_disk_is_missing_is_not_taken_for_a_first_start() {
-    let work = Scratch::new("unmounted");
+fn unmounted_data_directory_is_not_treated_as_a_first_start() {
+    let work = ScratchDir::new("unmounted");
     let (data, elsewhere, marker) = (work.join("data"), work.join("elsewhere"), work.join("started"));
     let options = NODE.daemon().data_dir(&data).arguments(["--mount-check", utf8(&marker)]);
     let mut node = options.start();
     let peer = node.peer_id().to_owned();
     node.terminate();
-    std::fs::rename(&data, &elsewhere).expect("both are ours");
-    std::fs::create_dir(&data).expect("it was moved away");
-    let (status, log) = node.try_restart().expect_err("its disk is missing");
+    std::fs::rename(&data, &elsewhere).expect("rename");
+    std::fs::create_dir(&data).expect("create dir");
+    let (status, log) = node.try_restart().expect_err("the disk is not mounted");
     assert!(status.contains("exit status: 2") && log.contains("not mounted"), "{status}: {log}");
-    assert!(tree::strangers(&data, &[]).is_empty(), "something was made below the mount point");
-    std::fs::remove_dir(&data).expect("it is empty");
-    std::fs::rename(&elsewhere, &data).expect("both are ours");
+    assert!(tree::unexpected_names(&data, &[]).is_empty(), "something was made below the mount point");
+    std::fs::remove_dir(&data).expect("remove dir");
+    std::fs::rename(&elsewhere, &data).expect("rename");
     node.restart();
     assert_eq!(node.peer_id(), peer);
 }
 
 #[test]
-fn the_log_can_be_read_by_programs_and_says_on_whose_request_it_is() {
+fn json_log_includes_the_request_span() {
     let mut node = NODE.daemon().arguments(["--log-format", "json", "-v"]).start();
     node.status();
     node.terminate();
@@ -128,19 +128,20 @@ fn the_log_can_be_read_by_programs_and_says_on_whose_request_it_is() {
     let answered =
         lines.iter().find(|line| line["fields"]["message"] == "answered" && line["span"]["route"] == "/v1/status");
     assert!(answered.is_some_and(|line| line["span"]["id"].is_u64() && line["level"] == "DEBUG"), "{log}");
-    let (status, log) = NODE.daemon().arguments(["--log-format", "xml"]).try_start().expect_err("it is no format");
+    let (status, log) =
+        NODE.daemon().arguments(["--log-format", "xml"]).try_start().expect_err("the log format is invalid");
     assert!(status.contains("exit status: 2") && log.contains("neither text nor json"), "{status}: {log}");
 }
 
 #[test]
-fn a_named_port_that_is_taken_is_an_error() {
+fn explicit_port_in_use_is_an_error() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("the loopback has free ports");
-    let address = format!("/ip4/127.0.0.1/tcp/{}", taken.local_addr().expect("it is bound").port());
+    let address = format!("/ip4/127.0.0.1/tcp/{}", taken.local_addr().expect("local address").port());
     let (status, log) = NODE.daemon().listen([&address]).try_start().expect_err("the port is taken");
     assert!(status.contains("exit status: 1"), "{status}: {log}");
     assert!(log.contains(&address), "{log}");
 
-    // Another daemon's port is as taken as anybody's, although libp2p would share it.
+    // Another daemon's port also counts as in use, although libp2p would share it.
     let first = NODE.daemon().start();
     let address = format!("/ip4/127.0.0.1/tcp/{}", first.tcp_port());
     let (status, log) = NODE.daemon().listen([&address]).try_start().expect_err("the port is taken");
@@ -148,13 +149,13 @@ fn a_named_port_that_is_taken_is_an_error() {
 }
 
 #[test]
-fn without_a_daemon_each_verb_says_so() {
-    let nowhere = Scratch::new("nowhere");
+fn commands_report_a_missing_daemon() {
+    let nowhere = ScratchDir::new("nowhere");
     let file = nowhere.join("file");
-    std::fs::write(&file, "content").expect("a fresh directory takes a file");
+    std::fs::write(&file, "content").expect("write file");
     let cid = "bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku";
     let path = file.to_str().expect("a temporary path is text");
-    let verbs: [&[&str]; 9] = [
+    let commands: [&[&str]; 9] = [
         &["status"],
         &["peers"],
         &["ls"],
@@ -165,23 +166,23 @@ fn without_a_daemon_each_verb_says_so() {
         &["watch"],
         &["connect", "/ip4/127.0.0.1/tcp/1"],
     ];
-    for verb in verbs {
-        let mut json = verb.to_vec();
+    for command in commands {
+        let mut json = command.to_vec();
         json.push("--json");
         let message = NODE.run_on(&nowhere.join("d"), &json).failure(3, "no_daemon");
         assert!(message.contains(&nowhere.join("d").display().to_string()), "{message}");
-        NODE.run_on(&nowhere.join("d"), verb).failure(3, "no_daemon");
+        NODE.run_on(&nowhere.join("d"), command).failure(3, "no_daemon");
     }
-    assert!(!nowhere.join("d").exists(), "asking made a data directory");
+    assert!(!nowhere.join("d").exists(), "a command created the data directory");
 
-    // What a daemon leaves that was killed is no daemon either.
+    // The stale socket of a killed daemon gives the same error.
     let mut node = NODE.daemon().start();
     node.kill();
     node.run(["status"]).failure(3, "no_daemon");
 }
 
 #[test]
-fn the_identity_stays_and_its_files_are_the_owners() {
+fn identity_persists_and_its_files_are_private() {
     let mut node = NODE.daemon().start();
     let peer = node.peer_id().to_owned();
     let mode = |name: &str| {
@@ -203,14 +204,14 @@ fn the_identity_stays_and_its_files_are_the_owners() {
 
 #[test]
 fn a_data_directory_whose_path_is_too_long_for_a_socket_works() {
-    let scratch = Scratch::new("long");
+    let scratch = ScratchDir::new("long");
     let mut path = scratch.path().to_owned();
     while path.as_os_str().len() < 200 {
         path.push("a-rather-long-name-of-a-directory");
     }
     let mut node = NODE.daemon().data_dir(&path).start();
     assert_eq!(node.status()["peer_id"], node.peer_id());
-    // Two such directories do not get in each other's way.
+    // The sockets of two long directories do not collide.
     let other = NODE.daemon().data_dir(path.join("other")).start();
     assert_eq!(other.status()["peer_id"], other.peer_id());
     assert_eq!(node.status()["peer_id"], node.peer_id());
@@ -219,7 +220,7 @@ fn a_data_directory_whose_path_is_too_long_for_a_socket_works() {
 }
 
 #[test]
-fn status_peers_and_connect_have_the_contracts_fields() {
+fn status_peers_and_connect_have_the_documented_fields() {
     let one = NODE.daemon().capacity("64MiB").start();
     let two = NODE.daemon().arguments(["--replicas", "2"]).start();
     let connected = one.json(["connect", &two.listen()[0]]);
@@ -253,20 +254,20 @@ fn status_peers_and_connect_have_the_contracts_fields() {
     assert!(peers[0]["agent"].as_str().expect("an agent").contains("p2p-node"));
     assert!(!peers[0]["addresses"].as_array().expect("a list").is_empty());
     assert_eq!(two.json_lines(["peers"])[0]["source"], "incoming");
-    until("the round trip is measured", LONG, || {
+    wait_until("the round trip is measured", TIMEOUT, || {
         let peers = one.json_lines(["peers"]);
         check(peers[0]["latency"].as_f64().is_some_and(|seconds| seconds > 0.0), format!("{peers:?}"))
     });
 
-    // Nobody there, nobody of ours there, and no address at all.
+    // `connect` fails for a closed port, a malformed address and the node's own peer id.
     let silent = TcpListener::bind("127.0.0.1:0").expect("the loopback has free ports");
-    let port = silent.local_addr().expect("it is bound").port();
+    let port = silent.local_addr().expect("local address").port();
     drop(silent);
     let message = one.run_json(["connect", &format!("/ip4/127.0.0.1/tcp/{port}")]).failure(1, "failed");
     assert!(message.contains(&port.to_string()), "{message}");
     one.run_json(["connect", "127.0.0.1:4242"]).failure(2, "usage");
     let wrong = format!("/ip4/127.0.0.1/tcp/{}/p2p/{}", two.tcp_port(), one.peer_id());
-    assert_ne!(one.run_json(["connect", &wrong]).code, 0, "nobody connects to itself");
+    assert_ne!(one.run_json(["connect", &wrong]).code, 0, "a node must not connect to itself");
 }
 
 #[test]
@@ -278,11 +279,11 @@ fn nodes_of_different_networks_never_mix() {
     let third = NODE.daemon().network("one").bootstrap(&one).bootstrap(&two).start();
     third.wait_for_peers(1);
     one.wait_for_peers(1);
-    let work = Scratch::new("networks");
+    let work = ScratchDir::new("networks");
     let file = work.join("file");
-    tree::noise_file(&file, 1, 100_000);
+    tree::write_random(&file, 1, 100_000);
     let cid = one.add(&file)["cid"].as_str().expect("a root").to_owned();
-    until("the file is known in its own network", LONG, || {
+    wait_until("the file is known in its own network", TIMEOUT, || {
         check(third.json_lines(["ls"]).iter().any(|line| line["cid"] == cid.as_str()), "not yet")
     });
     for _ in 0..3 {
@@ -292,31 +293,31 @@ fn nodes_of_different_networks_never_mix() {
         two.run_json(["get", &cid, "-o", work.join("stolen").to_str().expect("text")]).failure(4, "not_found");
     }
     assert!(!work.join("stolen").exists());
-    // Each says that anyone may come.
+    // Each node warns that its network is open.
     for node in [&one, &two, &third] {
-        until("the warning is there", LONG, || check(node.log().contains("open to all"), node.log()));
+        wait_until("the warning is logged", TIMEOUT, || check(node.log().contains("open to all"), node.log()));
     }
 }
 
 #[test]
 fn known_peers_are_found_again_after_a_restart_without_bootstrap() {
     let mut cluster = Cluster::start(NODE, 3);
-    // Two of three stop; the third, which was only told of the first, finds the second by what it remembers.
+    // The third node restarts without a bootstrap address and finds both peers from its saved addresses.
     let second = cluster[1].data_dir().to_owned();
     assert!(cluster[2].terminate().0.success());
-    let forgetful = cluster[2].data_dir().to_owned();
+    let third_dir = cluster[2].data_dir().to_owned();
     cluster[0].wait_for_peers(1);
-    let again = NODE.daemon().data_dir(&forgetful).start();
+    let again = NODE.daemon().data_dir(&third_dir).start();
     again.wait_for_peers(2);
     assert!(second.exists());
 }
 
 #[test]
 fn options_come_from_flags_then_the_environment_then_the_file() {
-    let scratch = Scratch::new("config");
-    std::fs::create_dir(scratch.join("d")).expect("fresh");
+    let scratch = ScratchDir::new("config");
+    std::fs::create_dir(scratch.join("d")).expect("create dir");
     std::fs::write(scratch.join("d/config.toml"), "replicas = 5\nnetwork = \"file\"\ncapacity = \"5MiB\"\n")
-        .expect("fresh");
+        .expect("write file");
     let on = || NODE.daemon().data_dir(scratch.join("d")).environment("P2P_NODE_JOIN", "");
     let mut node = on().capacity("7MiB").start();
     let status = node.status();
@@ -329,60 +330,61 @@ fn options_come_from_flags_then_the_environment_then_the_file() {
     assert_eq!(node.status()["replication"]["factor"], 4, "the environment beats the file");
 
     let elsewhere = scratch.join("elsewhere.toml");
-    std::fs::write(&elsewhere, "replicas = 99\n").expect("fresh");
+    std::fs::write(&elsewhere, "replicas = 99\n").expect("write file");
     let path = elsewhere.to_str().expect("text");
     let (status, log) = NODE.daemon().arguments(["--config", path]).try_start().expect_err("99 is too many");
     assert!(status.contains("exit status: 2"), "{status}: {log}");
     assert!(log.contains("replicas"), "{log}");
 }
 
-/// A way to `port` on which the first byte takes a second; its own port. It ends with the test's process.
-fn slow_way_to(port: u16) -> u16 {
+/// Starts a proxy to `port` that delays each connection by a second, and returns its port. It runs until the process
+/// exits.
+fn spawn_slow_proxy(port: u16) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("the loopback has free ports");
-    let own = listener.local_addr().expect("it is bound").port();
+    let proxy_port = listener.local_addr().expect("local address").port();
     thread::spawn(move || {
         for near in listener.incoming().map_while(Result::ok) {
             thread::spawn(move || {
-                // The link's delay, which is what is tested.
+                // This sleep emulates a slow link.
                 thread::sleep(Duration::from_secs(1));
                 let Ok(far) = TcpStream::connect(("127.0.0.1", port)) else { return };
                 let pump = |mut from: &TcpStream, mut to: &TcpStream| drop(io::copy(&mut from, &mut to));
-                thread::scope(|both| {
-                    both.spawn(|| pump(&near, &far));
+                thread::scope(|scope| {
+                    scope.spawn(|| pump(&near, &far));
                     pump(&far, &near);
                 });
             });
         }
     });
-    own
+    proxy_port
 }
 
 #[test]
-fn what_is_asked_right_after_the_ready_line_waits_for_the_first_round_of_discovery() {
+fn early_requests_wait_for_the_first_discovery_round() {
     let holder = NODE.daemon().start();
-    let work = Scratch::new("early");
+    let work = ScratchDir::new("early");
     let file = work.join("file");
-    tree::noise_file(&file, 7, 3 << 20);
+    tree::write_random(&file, 7, 3 << 20);
     let added = holder.json(["add", "--name", "early", &file.display().to_string()]);
     let cid = added["cid"].as_str().expect("a root");
-    let way = format!("/ip4/127.0.0.1/tcp/{}", slow_way_to(holder.tcp_port()));
-    let fresh = || NODE.daemon().bootstrap_address(&way).start();
+    let address = format!("/ip4/127.0.0.1/tcp/{}", spawn_slow_proxy(holder.tcp_port()));
+    let fresh = || NODE.daemon().bootstrap_address(&address).start();
 
     fresh().get(cid, &work.join("by cid"));
     tree::assert_same(&file, &work.join("by cid"));
     fresh().get("early", &work.join("by name"));
     tree::assert_same(&file, &work.join("by name"));
     assert_eq!(fresh().run(["cat", cid]).ok().stdout.len(), 3 << 20);
-    // The holder is asked; on a busy machine the new one may have its own copy before the answer is there.
+    // On a busy machine, the new node may have its own copy before `stat` finishes.
     assert!(matches!(fresh().json(["stat", cid])["replicas"]["max"].as_u64(), Some(1 | 2)));
     assert_eq!(fresh().json_lines(["ls", "early"])[0]["cid"], cid);
 }
 
 #[test]
-fn what_nobody_has_is_not_found_once_discovery_is_over() {
-    let nobody = TcpListener::bind("127.0.0.1:0").expect("the loopback has free ports");
-    let port = nobody.local_addr().expect("it is bound").port();
-    drop(nobody);
+fn unknown_content_is_not_found_after_discovery() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("the loopback has free ports");
+    let port = listener.local_addr().expect("local address").port();
+    drop(listener);
     let alone = NODE.daemon().bootstrap_address(format!("/ip4/127.0.0.1/tcp/{port}")).start();
     alone.run(["get", "no such name"]).failure(4, "not_found");
     alone.run(["cat", "bafkr4ihc4xdzmpsbdnvhngt7nqpexfbhbbx7l7ikhfhcuwwsqoc7gqhzge"]).failure(4, "not_found");

@@ -1,77 +1,91 @@
-//! Fewer machines than copies are wanted: nothing is owed to anybody, so that one more file costs the same however much
-//! there is.
+//! Networks with fewer machines than wanted copies. The missing copies create no backlog, so the cost of an add does
+//! not grow with the stored content.
 
 use std::{fs, path::Path};
 
 use p2p_tests::process::{
-    Cluster, Daemon, Scratch,
-    evil::{Evil, Tactic},
+    Cluster, Daemon, ScratchDir,
+    evil::{EvilPeer, Tactic},
     forge::Chunks,
     tree, utf8,
 };
 
 use super::NODE;
 
-/// Chunks of the file after which it has to cost the same.
-const MANY: usize = 4000;
-/// Bytes of a small file: a chunk that is sent without being offered first.
-const FILE: usize = 10_000;
+/// Chunks in the large file that is added between the two measurements.
+const LARGE_FILE_CHUNKS: usize = 4000;
+/// Size of a small file, whose single chunk is sent without an offer.
+const SMALL_FILE_BYTES: usize = 10_000;
 
-/// What a few small files of the same size cost: what the other machine is asked, in chunks (each may be seen to renew,
-/// look for or offer again what was there before), and the bytes that went there and came back.
+/// Adds four small files. Returns the number of chunks offered, renewed or queried at the peer, and the bytes
+/// transferred in both directions.
 #[track_caller]
-fn cost(node: &Daemon, other: &Evil, directory: &Path, seed: u64) -> (u64, u64) {
+fn measure_small_adds(node: &Daemon, other: &EvilPeer, directory: &Path, seed: u64) -> (u64, u64) {
     let bytes = || {
         let transfers = node.status()["transfers"].take();
-        ["sent_bytes", "received_bytes"].map(|way| transfers[way].as_u64().expect("a number")).iter().sum::<u64>()
+        ["sent_bytes", "received_bytes"]
+            .map(|direction| transfers[direction].as_u64().expect("a number"))
+            .iter()
+            .sum::<u64>()
     };
-    let (before, bytes_before) = (other.asked().by(node.peer_id()), bytes());
+    let (before, bytes_before) = (other.request_stats().for_peer(node.peer_id()), bytes());
     for number in 0..4 {
         let file = directory.join(format!("{seed}-{number}"));
-        fs::write(&file, tree::noise(seed + number, FILE)).expect("it is written");
+        fs::write(&file, tree::seeded_bytes(seed + number, SMALL_FILE_BYTES)).expect("write file");
         let added = node.add(&file);
         assert_eq!(added["replicas"], serde_json::json!({"wanted": 3, "min": 2}), "{added}");
     }
-    let after = other.asked().by(node.peer_id());
-    let asked = after.kept + after.renewed + after.looked_for - before.kept - before.renewed - before.looked_for;
-    (asked, bytes() - bytes_before)
+    let after = other.request_stats().for_peer(node.peer_id());
+    let requested = after.offered + after.renewed + after.queried - before.offered - before.renewed - before.queried;
+    (requested, bytes() - bytes_before)
 }
 
 #[test]
-fn a_laptop_that_keeps_nothing_adds_what_the_others_keep() {
+fn node_with_zero_capacity_adds_to_its_peers() {
     let cluster = Cluster::start(NODE, 2);
     let laptop = NODE.daemon().capacity("0").bootstrap(&cluster[0]).start();
     laptop.wait_for_peers(2);
-    let work = Scratch::new("laptop");
+    let work = ScratchDir::new("laptop");
     let tree = work.join("tree");
-    tree::grow(&tree, 530, 20);
+    tree::generate(&tree, 530, 20);
     let added = laptop.json(["add", "--name", "documents", utf8(&tree)]);
     assert_eq!(added["replicas"], serde_json::json!({"wanted": 3, "min": 2}), "{added}");
     assert_eq!(laptop.status()["chunks"], 0);
-    laptop.gives("documents", &tree);
+    laptop.assert_serves("documents", &tree);
     drop(laptop);
-    cluster[1].gives("documents", &tree);
+    cluster[1].assert_serves("documents", &tree);
 
     let alone = NODE.daemon().capacity("0").start();
     alone.run_json(["add", utf8(&tree)]).failure(6, "refused");
 }
 
 #[test]
-fn one_more_file_costs_the_same_with_four_chunks_and_with_four_thousand() {
+fn add_traffic_does_not_grow_with_stored_chunks() {
     let node = NODE.daemon().start();
-    // It takes all that it is given, and counts.
-    let other = Evil::start("main", &[&node], Tactic::Acknowledge, Chunks::new());
-    other.wait_until_trusted_by(&node, 0);
-    let work = Scratch::new("few-peers");
-    let (first, first_bytes) = cost(&node, &other, work.path(), 510);
+    // This peer acknowledges and counts every request.
+    let other = EvilPeer::start("main", &[&node], Tactic::Acknowledge, Chunks::new());
+    other.wait_until_known_by(&node, 0);
+    let work = ScratchDir::new("few-peers");
+    let (first, first_bytes) = measure_small_adds(&node, &other, work.path(), 510);
     let many = work.join("many");
-    tree::noise_file(&many, 502, MANY as u64 * 1024);
+    tree::write_random(&many, 502, LARGE_FILE_CHUNKS as u64 * 1024);
     let added = node.json(["add", utf8(&many), "--chunker", "size-1024"]);
-    assert!(added["chunks"].as_u64().expect("a number") > MANY as u64, "{added}");
-    assert!(other.asked().by(node.peer_id()).kept > MANY as u64, "each was sent");
-    let (then, then_bytes) = cost(&node, &other, work.path(), 520);
-    println!("{first} chunks asked about and {first_bytes} bytes with nothing, {then} and {then_bytes} with {MANY}");
-    assert!((4..=8).contains(&first) && then <= first, "{then} chunks, and {first} before there was anything");
-    // All that passes counts: four files, and frames around them; a greeting more may fall into it.
-    assert!(first_bytes > 4 * FILE as u64 && then_bytes <= first_bytes + 1000, "{then_bytes} bytes, and {first_bytes}");
+    assert!(added["chunks"].as_u64().expect("a number") > LARGE_FILE_CHUNKS as u64, "{added}");
+    assert!(
+        other.request_stats().for_peer(node.peer_id()).offered > LARGE_FILE_CHUNKS as u64,
+        "every chunk must be offered"
+    );
+    let (later, later_bytes) = measure_small_adds(&node, &other, work.path(), 520);
+    println!(
+        "{first} chunks asked about and {first_bytes} bytes with nothing, {later} and {later_bytes} with {LARGE_FILE_CHUNKS}"
+    );
+    assert!(
+        (4..=8).contains(&first) && later <= first,
+        "{later} chunks in requests, against {first} with an empty store"
+    );
+    // The total covers four files and their framing, and may include an extra greeting.
+    assert!(
+        first_bytes > 4 * SMALL_FILE_BYTES as u64 && later_bytes <= first_bytes + 1000,
+        "{later_bytes} bytes transferred, against {first_bytes} with an empty store"
+    );
 }

@@ -1,80 +1,80 @@
-//! The IPFS gateway: what anybody may read, as other people's clients ask for it.
+//! The public, read-only IPFS gateway, as third-party clients use it.
 
 use std::{fs, net::SocketAddr};
 
 use p2p_protocol::{
     Chunk, Cid,
-    car::{Part, Reader},
+    car::{CarItem, CarReader},
     dag,
 };
 use p2p_tests::{
     http::{Response, request},
-    process::{Cluster, Daemon, Scratch, text, tree, utf8},
+    process::{Cluster, Daemon, ScratchDir, text, tree, utf8},
 };
 use tar::Archive;
 
-use super::{NODE, scrub::flip};
+use super::{NODE, scrub::corrupt};
 
-struct Gateway(SocketAddr);
+struct GatewayClient(SocketAddr);
 
-impl Gateway {
-    fn of(node: &Daemon) -> Self {
+impl GatewayClient {
+    fn new(node: &Daemon) -> Self {
         let ready: serde_json::Value = serde_json::from_str(node.ready_line()).expect("JSON");
         let address = text(&ready["gateway"]);
         Self(address.strip_prefix("http://").expect(&address).parse().expect("an address"))
     }
 
-    fn asked(&self, path: &str, headers: &[(&str, &str)]) -> Response {
+    fn request(&self, path: &str, headers: &[(&str, &str)]) -> Response {
         request(self.0, "GET", path, headers, b"")
     }
 
     #[track_caller]
     fn get(&self, path: &str) -> Response {
-        let response = self.asked(path, &[]);
-        assert!(response.status == 200 && response.whole, "{path}: {} {}", response.status, response.text());
+        let response = self.request(path, &[]);
+        assert!(response.status == 200 && response.complete, "{path}: {} {}", response.status, response.text());
         response
     }
 
-    /// The blocks of a CAR, in their order, verified.
+    /// Fetches a CAR archive and returns its verified blocks in order.
     #[track_caller]
     fn blocks(&self, path: &str) -> Vec<Chunk> {
-        let (mut reader, mut chunks) = (Reader::default(), Vec::new());
+        let (mut reader, mut chunks) = (CarReader::default(), Vec::new());
         reader.push(&self.get(path).body);
-        while let Some(part) = reader.next_part().expect("it is one") {
-            if let Part::Block(cid, bytes) = part {
-                chunks.push(Chunk::verify(cid, bytes).expect("it is not damaged"));
+        while let Some(part) = reader.next_item().expect("valid CAR") {
+            if let CarItem::Block(cid, bytes) = part {
+                chunks.push(Chunk::verify(cid, bytes).expect("valid chunk"));
             }
         }
-        reader.finish().expect("it is whole");
+        reader.finish().expect("complete CAR");
         chunks
     }
 }
 
-fn addresses(chunks: &[Chunk]) -> Vec<Cid> {
+fn cids(chunks: &[Chunk]) -> Vec<Cid> {
     chunks.iter().map(|chunk| *chunk.cid()).collect()
 }
 
 #[test]
-fn anybody_reads_by_address_and_does_nothing_else() {
-    let cluster = Cluster::start_with(NODE, 2, |place, options| {
-        if place == 1 {
+fn gateway_serves_only_reads_by_cid() {
+    let cluster = Cluster::start_with(NODE, 2, |index, options| {
+        if index == 1 {
             options.arguments(["--json", "--gateway", "127.0.0.1:0", "--gateway-timeout", "2s"])
         } else {
             options
         }
     });
-    let gateway = Gateway::of(&cluster[1]);
-    let work = Scratch::new("site");
+    let gateway = GatewayClient::new(&cluster[1]);
+    let work = ScratchDir::new("site");
     let site = work.join("site");
-    fs::create_dir_all(site.join("docs <b>")).expect("fresh");
-    fs::create_dir(site.join("page")).expect("fresh");
-    fs::write(site.join("page/index.html"), "<h1>a page</h1>").expect("fresh");
-    fs::write(site.join("docs <b>/ü 100%.txt"), "text").expect("fresh");
-    fs::write(site.join("film.mp4"), tree::noise(3, 2_500_000)).expect("fresh");
-    std::os::unix::fs::symlink("film.mp4", site.join("link")).expect("fresh");
+    fs::create_dir_all(site.join("docs <b>")).expect("create dir");
+    fs::create_dir(site.join("page")).expect("create dir");
+    fs::write(site.join("page/index.html"), "<h1>a page</h1>").expect("write file");
+    fs::write(site.join("docs <b>/ü 100%.txt"), "text").expect("write file");
+    fs::write(site.join("film.mp4"), tree::seeded_bytes(3, 2_500_000)).expect("write file");
+    std::os::unix::fs::symlink("film.mp4", site.join("link")).expect("symlink");
     let cid = text(&cluster[0].json(["add", "--name", "site", utf8(&site)])["cid"]);
 
-    // Files, as a browser on any page reads them.
+    // Files are served with caching, range and CORS headers.
     let film = gateway.get(&format!("/ipfs/{cid}/film.mp4"));
     assert_eq!((film.header("content-type"), film.body.len()), ("video/mp4", 2_500_000));
     assert_eq!(film.header("cache-control"), "public, max-age=29030400, immutable");
@@ -82,27 +82,27 @@ fn anybody_reads_by_address_and_does_nothing_else() {
     assert_eq!(film.header("x-ipfs-path"), format!("/ipfs/{cid}/film.mp4"));
     let roots: Vec<&str> = film.header("x-ipfs-roots").split(',').collect();
     assert_eq!((roots.len(), roots[0], film.header("etag")), (2, cid.as_str(), format!("\"{}\"", roots[1]).as_str()));
-    let part = gateway.asked(&format!("/ipfs/{cid}/film.mp4"), &[("Range", "bytes=-3")]);
+    let part = gateway.request(&format!("/ipfs/{cid}/film.mp4"), &[("Range", "bytes=-3")]);
     assert_eq!((part.status, &part.body[..]), (206, &film.body[2_499_997..]));
-    let same = gateway.asked(&format!("/ipfs/{cid}/film.mp4"), &[("If-None-Match", film.header("etag"))]);
+    let same = gateway.request(&format!("/ipfs/{cid}/film.mp4"), &[("If-None-Match", film.header("etag"))]);
     assert_eq!(same.status, 304);
     assert_eq!(gateway.get(&format!("/ipfs/{cid}/link")).body, b"film.mp4");
 
-    // Directories: their own page, or one that names what they have and nothing that runs.
+    // A directory serves its index.html, or else a listing with escaped names.
     let page = gateway.get(&format!("/ipfs/{cid}/page/"));
     assert_eq!((page.header("content-type"), page.text().as_str()), ("text/html; charset=utf-8", "<h1>a page</h1>"));
-    let moved = gateway.asked(&format!("/ipfs/{cid}?x=1"), &[]);
+    let moved = gateway.request(&format!("/ipfs/{cid}?x=1"), &[]);
     assert_eq!((moved.status, moved.header("location")), (301, format!("/ipfs/{cid}/?x=1").as_str()));
     let listing = gateway.get(&format!("/ipfs/{cid}/"));
     let html = listing.text();
     assert!(html.contains("docs &lt;b&gt;</a>") && !html.contains("docs <b>"), "{html}");
-    assert_eq!(gateway.asked(&format!("/ipfs/{cid}/"), &[("If-None-Match", listing.header("etag"))]).status, 304);
+    assert_eq!(gateway.request(&format!("/ipfs/{cid}/"), &[("If-None-Match", listing.header("etag"))]).status, 304);
     let inside = format!("/ipfs/{cid}/docs%20%3Cb%3E/");
     let html = gateway.get(&inside).text();
     let link = html.split('"').find(|part| part.contains("100%25")).expect(&html);
     assert_eq!(gateway.get(link).text(), "text");
 
-    // What is not there, and what is not his.
+    // Missing content, names and dashboard routes return errors.
     for (path, status) in [
         (format!("/ipfs/{cid}/nothing"), 404),
         (format!("/ipfs/{cid}/film.mp4/inside"), 404),
@@ -114,80 +114,87 @@ fn anybody_reads_by_address_and_does_nothing_else() {
         ("/api/v1/ls".to_owned(), 404),
         ("/".to_owned(), 404),
     ] {
-        let response = gateway.asked(&path, &[]);
+        let response = gateway.request(&path, &[]);
         assert_eq!(response.status, status, "{path}");
         assert!(status != 504 || response.header("retry-after") == "60");
     }
     assert_eq!(request(gateway.0, "POST", &format!("/ipfs/{cid}"), &[], b"x").status, 405);
     let here = [("Cache-Control", "only-if-cached")];
-    assert_eq!(gateway.asked(&format!("/ipfs/{}", Cid::of(p2p_protocol::Codec::Raw, b"not here")), &here).status, 412);
+    assert_eq!(
+        gateway.request(&format!("/ipfs/{}", Cid::of(p2p_protocol::Codec::Raw, b"not here")), &here).status,
+        412
+    );
 }
 
 #[test]
-fn a_client_that_trusts_nobody_gets_the_blocks_that_prove_it() {
+fn trustless_client_gets_verifiable_blocks() {
     let node = NODE.daemon().arguments(["--json", "--gateway", "127.0.0.1:0"]).start();
-    let gateway = Gateway::of(&node);
-    let work = Scratch::new("blocks");
+    let gateway = GatewayClient::new(&node);
+    let work = ScratchDir::new("blocks");
     let top = work.join("top");
-    fs::create_dir_all(top.join("inner")).expect("fresh");
-    fs::write(top.join("inner/file"), tree::noise(1, 10_000)).expect("fresh");
-    fs::write(top.join("inner/copy"), tree::noise(1, 10_000)).expect("fresh");
-    fs::write(top.join("other"), "other").expect("fresh");
+    fs::create_dir_all(top.join("inner")).expect("create dir");
+    fs::write(top.join("inner/file"), tree::seeded_bytes(1, 10_000)).expect("write file");
+    fs::write(top.join("inner/copy"), tree::seeded_bytes(1, 10_000)).expect("write file");
+    fs::write(top.join("other"), "other").expect("write file");
     let cid = text(&node.json(["add", "--chunker", "size-1KiB", utf8(&top)])["cid"]);
 
     let raw = gateway.get(&format!("/ipfs/{cid}?format=raw"));
     assert_eq!(raw.header("content-type"), "application/vnd.ipld.raw");
-    let root = Chunk::verify(cid.parse().expect("a CID"), raw.body).expect("it is the root");
+    let root = Chunk::verify(cid.parse().expect("a CID"), raw.body).expect("valid chunk");
     let all = gateway.blocks(&format!("/ipfs/{cid}?format=car"));
     assert_eq!(all[0], root);
-    assert_eq!(all.len(), 1 + 1 + 11 + 1, "two directories, a file of ten parts, and another: the copy is the same");
+    assert_eq!(
+        all.len(),
+        1 + 1 + 11 + 1,
+        "expected two directories, a ten-leaf file (its copy deduplicated) and a small file"
+    );
     assert_eq!(gateway.blocks(&format!("/ipfs/{cid}?format=car&car-dups=y")).len(), all.len() + 11);
 
-    // A path: what leads there, and what is there.
+    // The archive of a path holds the blocks along the path and those of its target.
     let file = gateway.blocks(&format!("/ipfs/{cid}/inner/file?format=car"));
     assert_eq!((file.len(), &file[0]), (2 + 11, &root));
-    let within = |query: &str| addresses(&gateway.blocks(&format!("/ipfs/{cid}/inner/file?format=car&{query}")));
-    let parts: Vec<Cid> = dag::links(&file[2]).expect("it is a node").iter().map(|link| link.cid).collect();
-    assert_eq!(within("dag-scope=block"), addresses(&file[..3]));
+    let within = |query: &str| cids(&gateway.blocks(&format!("/ipfs/{cid}/inner/file?format=car&{query}")));
+    let parts: Vec<Cid> = dag::links(&file[2]).expect("dag-pb node").iter().map(|link| link.cid).collect();
+    assert_eq!(within("dag-scope=block"), cids(&file[..3]));
     assert_eq!(within("dag-scope=entity&entity-bytes=1024:2047")[3..], parts[1..2]);
     assert_eq!(within("dag-scope=entity&entity-bytes=-1:*")[3..], parts[9..]);
     let entity = gateway.blocks(&format!("/ipfs/{cid}?format=car&dag-scope=entity"));
-    assert_eq!(addresses(&entity), [*root.cid()]);
-    let accepted = gateway.asked(&format!("/ipfs/{cid}"), &[("Accept", "application/vnd.ipld.car; dups=y")]);
+    assert_eq!(cids(&entity), [*root.cid()]);
+    let accepted = gateway.request(&format!("/ipfs/{cid}"), &[("Accept", "application/vnd.ipld.car; dups=y")]);
     assert_eq!(accepted.header("content-type"), "application/vnd.ipld.car; version=1; order=dfs; dups=y");
     assert!(accepted.header("etag").starts_with("W/") && accepted.header("accept-ranges") == "none");
-    assert_eq!(gateway.asked(&format!("/ipfs/{cid}/nothing?format=car"), &[]).status, 404);
+    assert_eq!(gateway.request(&format!("/ipfs/{cid}/nothing?format=car"), &[]).status, 404);
 
     let archive = gateway.get(&format!("/ipfs/{cid}?format=tar"));
-    Archive::new(&archive.body[..]).unpack(work.join("unpacked")).expect("it is one");
+    Archive::new(&archive.body[..]).unpack(work.join("unpacked")).expect("unpack archive");
     tree::assert_same(&top, &work.join("unpacked").join(&cid));
 }
 
 #[test]
-fn a_block_that_is_nowhere_is_no_path_that_does_not_exist() {
+fn unavailable_block_returns_504_instead_of_404() {
     let options = ["--json", "--gateway", "127.0.0.1:0", "--gateway-timeout", "5s", "--scrub-period", "0"];
     let node = NODE.daemon().arguments(options).start();
-    let gateway = Gateway::of(&node);
-    let work = Scratch::new("damaged");
+    let gateway = GatewayClient::new(&node);
+    let work = ScratchDir::new("damaged");
     let file = work.join("film.mp4");
-    fs::write(&file, tree::noise(7, 3_000_000)).expect("fresh");
+    fs::write(&file, tree::seeded_bytes(7, 3_000_000)).expect("write file");
     let cid = text(&node.json(["add", utf8(&file)])["cid"]);
-    flip(&node, &file, &[0]);
-    let response = gateway.asked(&format!("/ipfs/{cid}"), &[]);
+    corrupt(&node, &file, &[0]);
+    let response = gateway.request(&format!("/ipfs/{cid}"), &[]);
     assert_eq!((response.status, response.header("retry-after")), (504, "60"), "{}", response.text());
-    // Where the answer has begun, all that can be said is that it is not whole.
-    let archive = gateway.asked(&format!("/ipfs/{cid}?format=tar"), &[]);
-    assert_eq!((archive.status, archive.whole), (200, false));
-    // What does not need it is given.
-    let end = gateway.asked(&format!("/ipfs/{cid}"), &[("Range", "bytes=-3")]);
+    // Once the response has started, the only way to signal an error is to truncate it.
+    let archive = gateway.request(&format!("/ipfs/{cid}?format=tar"), &[]);
+    assert_eq!((archive.status, archive.complete), (200, false));
+    // Ranges outside the damaged block are still served.
+    let end = gateway.request(&format!("/ipfs/{cid}"), &[("Range", "bytes=-3")]);
     assert_eq!((end.status, end.body.len()), (206, 3));
 }
 
 #[test]
-fn the_query_names_the_file_and_the_name_stays_text() {
+fn filename_parameter_is_escaped_in_content_disposition() {
     let node = NODE.daemon().arguments(["--json", "--gateway", "127.0.0.1:0"]).start();
-    let (gateway, work) = (Gateway::of(&node), Scratch::new("named"));
-    let cid = node.keep(&work.join("file"), 8, 100);
+    let (gateway, work) = (GatewayClient::new(&node), ScratchDir::new("named"));
+    let cid = node.add_random(&work.join("file"), 8, 100);
     let by_label = "attachment; filename=\"file\"; filename*=UTF-8''file";
     for (query, expected) in [
         ("filename=a.pdf", "inline; filename=\"a.pdf\"; filename*=UTF-8''a.pdf"),
@@ -205,8 +212,8 @@ fn the_query_names_the_file_and_the_name_stays_text() {
 #[test]
 fn probes_service_workers_and_other_formats_get_the_status_of_the_specification() {
     let node = NODE.daemon().arguments(["--json", "--gateway", "127.0.0.1:0"]).start();
-    let (gateway, work) = (Gateway::of(&node), Scratch::new("statuses"));
-    fs::write(work.join("worker.js"), "").expect("fresh");
+    let (gateway, work) = (GatewayClient::new(&node), ScratchDir::new("statuses"));
+    fs::write(work.join("worker.js"), "").expect("write file");
     let cid = text(&node.add(work.path())["cid"]);
     let worker = ("Service-Worker", "script");
     for (rest, header, status) in [
@@ -219,7 +226,7 @@ fn probes_service_workers_and_other_formats_get_the_status_of_the_specification(
         ("/", ("Accept", "application/vnd.ipld.dag-json, application/vnd.ipld.raw;q=0.5"), 200),
         ("/worker.js", ("Accept", "application/json"), 200),
     ] {
-        assert_eq!(gateway.asked(&format!("/ipfs/{cid}{rest}"), &[header]).status, status, "{rest} {header:?}");
+        assert_eq!(gateway.request(&format!("/ipfs/{cid}{rest}"), &[header]).status, status, "{rest} {header:?}");
     }
     assert!(gateway.get("/ipfs/bafkqaaa").body.is_empty());
     assert_eq!(request(gateway.0, "HEAD", "/ipfs/bafkqaaa", &[], b"").status, 200);

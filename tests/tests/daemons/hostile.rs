@@ -1,7 +1,7 @@
-//! Peers that mean harm, and input from outside that was made to do harm.
+//! Malicious peers and malicious input.
 //!
-//! Whatever comes: honest daemons go on serving right bytes, their memory stays bounded, and a `get` that cannot
-//! succeed says so and leaves nothing under the name that was asked for.
+//! Honest daemons must keep serving correct bytes with bounded memory. A `get` that cannot succeed must report an error
+//! and leave nothing at its output path.
 
 use std::{
     fs,
@@ -12,41 +12,42 @@ use std::{
 };
 
 use p2p_tests::process::{
-    Cluster, Daemon, LONG, Scratch,
-    evil::{self, Evil, Tactic},
-    forge::{self, Chunks, Link, Made},
-    text, tree, until, utf8,
+    Cluster, Daemon, ScratchDir, TIMEOUT,
+    evil::{self, EvilPeer, Tactic},
+    forge::{self, Chunks, ForgedChunk, ForgedLink},
+    text, tree, utf8,
     wait::check,
+    wait_until,
 };
 use tokio::{io::AsyncReadExt as _, net::TcpSocket};
 
 use super::NODE;
 
-/// What a daemon may have resident at its worst, by the project's own bound.
-const MEMORY: u64 = 256 << 20;
+/// The project's limit on a daemon's peak resident bytes.
+const MAX_MEMORY: u64 = 256 << 20;
 
-/// The cluster is as well as before: alive, within its memory, and giving back what it was given.
+/// Asserts that every node is alive, is within the memory limit and serves `root` correctly.
 #[track_caller]
-fn is_well(nodes: &mut [Daemon], root: &str, source: &Path) {
+fn assert_healthy(nodes: &mut [Daemon], root: &str, source: &Path) {
     for node in nodes {
         assert!(node.is_alive(), "{} died: {}", node.peer_id(), node.log());
         let peak = node.peak_memory();
-        assert!(peak < MEMORY, "{} had {} MiB resident", node.peer_id(), peak >> 20);
+        assert!(peak < MAX_MEMORY, "{} had {} MiB resident", node.peer_id(), peak >> 20);
         assert!(!node.log().contains("panicked"), "{}", node.log());
-        node.gives(root, source);
+        node.assert_serves(root, source);
     }
 }
 
 #[test]
-fn garbage_and_half_handshakes_on_the_port_harm_nobody() {
+fn garbage_and_partial_handshakes_are_harmless() {
     let mut cluster = Cluster::start(NODE, 2);
-    let work = Scratch::new("garbage");
+    let work = ScratchDir::new("garbage");
     let file = work.join("file");
-    let root = cluster[0].keep(&file, 301, 2 << 20);
+    let root = cluster[0].add_random(&file, 301, 2 << 20);
     let address = ("127.0.0.1", cluster[0].tcp_port());
     let multistream = b"\x13/multistream/1.0.0\n";
     let openings: [Vec<u8>; 7] = [
-        tree::noise(302, 100_000),
+        tree::seeded_bytes(302, 100_000),
         b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec(),
         multistream.to_vec(),
         [&multistream[..], b"\x07/noise\n", &[0, 32], &[9; 10]].concat(),
@@ -56,44 +57,44 @@ fn garbage_and_half_handshakes_on_the_port_harm_nobody() {
     ];
     for opening in &openings {
         for _ in 0..5 {
-            let mut stream = TcpStream::connect(address).expect("it listens");
+            let mut stream = TcpStream::connect(address).expect("connect");
             stream.set_read_timeout(Some(Duration::from_millis(100))).expect("a duration");
-            // It may close in the middle.
+            // The daemon may close the connection mid-write.
             let _ = stream.write_all(opening);
             let _ = stream.read(&mut [0; 1000]);
         }
     }
-    // Open and silent, as many as a machine's limits for one process allow and a little sense.
+    // The test holds up to 3000 idle connections, as far as its file limit allows.
     let mut silent: Vec<TcpStream> = Vec::new();
-    for place in 0..3000 {
+    for index in 0..3000 {
         let Ok(mut stream) = TcpStream::connect(address) else { break };
-        let _ = stream.write_all(&openings[place % openings.len()][..openings[place % openings.len()].len().min(30)]);
+        let _ = stream.write_all(&openings[index % openings.len()][..openings[index % openings.len()].len().min(30)]);
         silent.push(stream);
     }
-    assert!(silent.len() > 500, "only {} connections could be opened: this shows nothing", silent.len());
-    let files = fs::read_dir(format!("/proc/{}/fd", cluster[0].pid())).expect("it is ours").count();
-    assert!(files < 2500, "{files} files are open for connections that never said anything");
-    is_well(&mut cluster.nodes, &root, &file);
-    // The crowd is still there and a real peer comes all the same.
+    assert!(silent.len() > 500, "only {} connections could be opened, too few for this test", silent.len());
+    let files = fs::read_dir(format!("/proc/{}/fd", cluster[0].pid())).expect("read dir").count();
+    assert!(files < 2500, "{files} files are open for idle connections");
+    assert_healthy(&mut cluster.nodes, &root, &file);
+    // A real peer can join while the idle connections are still open.
     let late = NODE.daemon().bootstrap(&cluster[0]).bootstrap(&cluster[1]).start();
-    until("a real peer gets in", LONG, || check(late.known_peers() > 0, "not yet"));
+    wait_until("a real peer connects", TIMEOUT, || check(late.known_peers() > 0, "not yet"));
     drop(silent);
     late.wait_for_peers(2);
-    late.gives(&root, &file);
+    late.assert_serves(&root, &file);
 }
 
 #[test]
-fn a_crowd_of_silent_connections_that_is_renewed_keeps_nobody_out() {
+fn reconnecting_idle_connections_do_not_block_peers() {
     let node = NODE.daemon().start();
-    let files = || fs::read_dir(format!("/proc/{}/fd", node.pid())).expect("it is ours").count();
+    let files = || fs::read_dir(format!("/proc/{}/fd", node.pid())).expect("read dir").count();
     let before = files();
     let target = SocketAddr::from(([127, 0, 0, 1], node.tcp_port()));
-    let crowd = tokio::runtime::Runtime::new().expect("a runtime starts");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     for _ in 0..200 {
-        crowd.spawn(async move {
+        runtime.spawn(async move {
             loop {
-                let socket = TcpSocket::new_v4().expect("there are sockets");
-                // Of another machine, as far as the node can tell.
+                let socket = TcpSocket::new_v4().expect("create socket");
+                // A different source address looks like another machine to the node.
                 socket.bind(([127, 0, 0, 2], 0).into()).expect("all of 127.0.0.0/8 is this machine");
                 if let Ok(mut stream) = socket.connect(target).await {
                     while let Ok(1..) = stream.read(&mut [0; 64]).await {}
@@ -102,49 +103,49 @@ fn a_crowd_of_silent_connections_that_is_renewed_keeps_nobody_out() {
             }
         });
     }
-    until("the crowd is there", LONG, || {
+    wait_until("the idle connections are open", TIMEOUT, || {
         let more = files().saturating_sub(before);
         check(more > 50, format!("{more} connections"))
     });
     let late = NODE.daemon().bootstrap(&node).start();
     late.wait_for_peers(1);
-    crowd.shutdown_background();
+    runtime.shutdown_background();
 }
 
 #[test]
-fn a_peer_that_lies_about_chunks_is_dropped_and_costs_nobody_anything() {
+fn peer_that_sends_bad_chunks_is_dropped_without_harm() {
     let mut cluster = Cluster::start(NODE, 3);
-    let work = Scratch::new("liar");
+    let work = ScratchDir::new("liar");
     let kept = work.join("kept");
-    let root = cluster[0].keep(&kept, 311, 3 << 20);
-    let nobodys = "bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku";
+    let root = cluster[0].add_random(&kept, 311, 3 << 20);
+    let unknown_cid = "bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku";
     let tactics =
-        [Tactic::WrongBytes, Tactic::HugeFrame, Tactic::Noise, Tactic::Truncate, Tactic::Flood, Tactic::Silence];
-    for (place, tactic) in tactics.into_iter().enumerate() {
+        [Tactic::WrongBytes, Tactic::HugeFrame, Tactic::Garbage, Tactic::Truncate, Tactic::Flood, Tactic::Silence];
+    for (index, tactic) in tactics.into_iter().enumerate() {
         let honest: Vec<_> = cluster.nodes.iter().collect();
-        let evil = Evil::start("main", &honest, tactic, Chunks::new());
-        evil.wait_until_trusted_by(&cluster[0], 2);
+        let evil = EvilPeer::start("main", &honest, tactic, Chunks::new());
+        evil.wait_until_known_by(&cluster[0], 2);
 
-        // It is asked for what only it claims to have.
-        let target = work.join(format!("nobodys-{place}"));
-        cluster[0].run_json(["get", nobodys, "-o", utf8(&target)]).failure(4, "not_found");
+        // Only the malicious peer claims to hold this chunk.
+        let target = work.join(format!("nobodys-{index}"));
+        cluster[0].run_json(["get", unknown_cid, "-o", utf8(&target)]).failure(4, "not_found");
         assert!(!target.exists(), "{tactic:?}");
-        if matches!(tactic, Tactic::WrongBytes | Tactic::HugeFrame | Tactic::Noise | Tactic::Flood) {
+        if matches!(tactic, Tactic::WrongBytes | Tactic::HugeFrame | Tactic::Garbage | Tactic::Flood) {
             evil.wait_until_dropped_by(&cluster[0]);
         }
-        // It is of some chunks' replica sets, as far as the others know: they put them elsewhere, or say what is short.
-        let file = work.join(format!("file-{place}"));
-        tree::noise_file(&file, 320 + place as u64, 6 << 20);
+        // The malicious peer is in some replica sets, so the add places those copies elsewhere or reports them missing.
+        let file = work.join(format!("file-{index}"));
+        tree::write_random(&file, 320 + index as u64, 6 << 20);
         let output = cluster[1].run_json(["add", utf8(&file)]);
         assert!(matches!(output.code, 0 | 5), "{tactic:?}: {output}");
         let line = output.json_lines().into_iter().find(|line| line.get("cid").is_some());
         let line = line.unwrap_or_else(|| panic!("{tactic:?}: {output}"));
         assert!(line["replicas"]["min"].as_u64().expect("a number") >= 2, "{tactic:?}: {line}");
-        is_well(&mut cluster.nodes, &text(&line["cid"]), &file);
-        is_well(&mut cluster.nodes, &root, &kept);
+        assert_healthy(&mut cluster.nodes, &text(&line["cid"]), &file);
+        assert_healthy(&mut cluster.nodes, &root, &kept);
         drop(evil);
         for node in &cluster.nodes {
-            until("the evil peer is gone", LONG, || {
+            wait_until("the evil peer is gone", TIMEOUT, || {
                 let known = node.known_peers();
                 check(known == 2, format!("{tactic:?}: {known} storing peers are known"))
             });
@@ -155,72 +156,72 @@ fn a_peer_that_lies_about_chunks_is_dropped_and_costs_nobody_anything() {
 #[test]
 fn streams_full_of_garbage_are_closed_and_memory_stays_bounded() {
     let mut cluster = Cluster::start(NODE, 2);
-    let work = Scratch::new("streams");
+    let work = ScratchDir::new("streams");
     let file = work.join("file");
-    let root = cluster[0].keep(&file, 331, 3 << 20);
-    let throws = |protocol: &str| -> Vec<Vec<u8>> {
-        let greeted = |frame: Vec<u8>| [evil::greeting(), frame].concat();
-        let asked = |frame: Vec<u8>| [evil::hello(), frame].concat();
+    let root = cluster[0].add_random(&file, 331, 3 << 20);
+    let payloads = |protocol: &str| -> Vec<Vec<u8>> {
+        let after_greeting = |frame: Vec<u8>| [evil::greeting(), frame].concat();
+        let after_hello = |frame: Vec<u8>| [evil::hello(), frame].concat();
         let mut cid = vec![1, 0x55, 0x1e, 32];
         cid.extend_from_slice(&[7; 32]);
         if protocol == "catalogue" {
             return vec![
-                tree::noise(332, 100_000),
-                evil::claim(1, 0),
-                asked(evil::claim(0x10, 1)),
-                asked(evil::claim(0x77, 1)),
-                asked(evil::frame(0x10, 1, &tree::noise(333, 65_536))),
-                asked(evil::frame(0x20, 1, &tree::noise(334, 0x4000))),
-                asked(evil::frame(0x30, 1, &tree::noise(335, 1024))),
+                tree::seeded_bytes(332, 100_000),
+                evil::oversized_header(1, 0),
+                after_hello(evil::oversized_header(0x10, 1)),
+                after_hello(evil::oversized_header(0x77, 1)),
+                after_hello(evil::frame(0x10, 1, &tree::seeded_bytes(333, 65_536))),
+                after_hello(evil::frame(0x20, 1, &tree::seeded_bytes(334, 0x4000))),
+                after_hello(evil::frame(0x30, 1, &tree::seeded_bytes(335, 1024))),
                 vec![9; 9],
             ];
         }
         vec![
-            tree::noise(336, 100_000),
-            evil::claim(1, 0),
-            greeted(evil::claim(0x31, 1)),
-            greeted(evil::claim(0x77, 1)),
-            greeted(evil::frame(0x10, 1, &[])),
-            greeted(evil::frame(0x10, 1, &[0x1e, 33])),
-            greeted(evil::frame(0x10, 1, &tree::noise(337, 340))),
-            // Bytes that are not what their address says; terms that cannot be.
-            greeted(evil::frame(0x31, 1, &[&cid[..], &[3, 0], &tree::noise(338, 1 << 20)].concat())),
-            greeted(evil::frame(0x31, 1, &[&cid[..], &[200, 0xff], b"x"].concat())),
-            greeted(evil::frame(0x30, 1, &[&cid[..], &u32::MAX.to_be_bytes(), &[3, 0]].concat())),
-            // An answer where a request belongs.
-            greeted(evil::frame(0x11, 1, &[0; 1000])),
+            tree::seeded_bytes(336, 100_000),
+            evil::oversized_header(1, 0),
+            after_greeting(evil::oversized_header(0x31, 1)),
+            after_greeting(evil::oversized_header(0x77, 1)),
+            after_greeting(evil::frame(0x10, 1, &[])),
+            after_greeting(evil::frame(0x10, 1, &[0x1e, 33])),
+            after_greeting(evil::frame(0x10, 1, &tree::seeded_bytes(337, 340))),
+            // These frames have bytes that do not match their CID, or impossible parameters.
+            after_greeting(evil::frame(0x31, 1, &[&cid[..], &[3, 0], &tree::seeded_bytes(338, 1 << 20)].concat())),
+            after_greeting(evil::frame(0x31, 1, &[&cid[..], &[200, 0xff], b"x"].concat())),
+            after_greeting(evil::frame(0x30, 1, &[&cid[..], &u32::MAX.to_be_bytes(), &[3, 0]].concat())),
+            // This frame is a response where a request is expected.
+            after_greeting(evil::frame(0x11, 1, &[0; 1000])),
             Vec::new(),
         ]
     };
     for protocol in ["transfer", "catalogue"] {
-        for bytes in throws(protocol) {
-            // A new peer for each: one that broke the rules is not let in again.
-            let evil = Evil::start("main", &[&cluster[0]], Tactic::Silence, Chunks::new());
-            evil.wait_until_trusted_by(&cluster[0], 1);
-            evil.throw(&cluster[0], protocol, bytes, Duration::from_secs(2));
+        for bytes in payloads(protocol) {
+            // Each payload needs a new peer, because a protocol violation gets its sender banned.
+            let evil = EvilPeer::start("main", &[&cluster[0]], Tactic::Silence, Chunks::new());
+            evil.wait_until_known_by(&cluster[0], 1);
+            evil.send_raw(&cluster[0], protocol, bytes, Duration::from_secs(2));
             drop(evil);
             cluster[0].wait_for_peers(1);
         }
     }
-    is_well(&mut cluster.nodes, &root, &file);
+    assert_healthy(&mut cluster.nodes, &root, &file);
     assert!(cluster[0].status()["chunks"].as_u64().expect("a number") >= 4);
 
-    // Questions without end, from a peer that reads no answer: what waits for it is bounded.
+    // The response queue stays bounded for a peer that sends requests but never reads.
     let stat = cluster[0].json(["stat", &root]);
     let mut wants = Vec::new();
     for row in stat["placement"].as_array().expect("rows") {
-        wants.extend_from_slice(&p2p_tests::process::placement::base32(&text(&row["cid"]))[2..]);
+        wants.extend_from_slice(&p2p_tests::process::placement::decode_base32(&text(&row["cid"]))[2..]);
     }
-    let mut questions = evil::greeting();
+    let mut requests = evil::greeting();
     for request in 0..2000_u32 {
-        questions.extend(evil::frame(0x10, request * 16, &wants));
+        requests.extend(evil::frame(0x10, request * 16, &wants));
     }
     for protocol in ["transfer", "catalogue", "kad", "gossip"] {
-        let evil = Evil::start("main", &[&cluster[0]], Tactic::Silence, Chunks::new());
-        evil.wait_until_trusted_by(&cluster[0], 1);
-        evil.hang(&cluster[0], protocol, if protocol == "transfer" { &questions } else { &[1] }, 300);
+        let evil = EvilPeer::start("main", &[&cluster[0]], Tactic::Silence, Chunks::new());
+        evil.wait_until_known_by(&cluster[0], 1);
+        evil.open_stalled_streams(&cluster[0], protocol, if protocol == "transfer" { &requests } else { &[1] }, 300);
         for _ in 0..20 {
-            is_well(&mut cluster.nodes, &root, &file);
+            assert_healthy(&mut cluster.nodes, &root, &file);
         }
         drop(evil);
         cluster[0].wait_for_peers(1);
@@ -228,95 +229,96 @@ fn streams_full_of_garbage_are_closed_and_memory_stays_bounded() {
 }
 
 #[test]
-fn floods_of_what_is_not_known_are_answered_and_cost_neither_memory_nor_a_ban() {
+fn unknown_frames_are_answered_with_bounded_memory_and_no_ban() {
     let mut cluster = Cluster::start(NODE, 2);
-    let work = Scratch::new("unknown");
+    let work = ScratchDir::new("unknown");
     let file = work.join("file");
-    let root = cluster[0].keep(&file, 381, 1 << 20);
-    let evil = Evil::start("main", &[&cluster[0]], Tactic::Serve, Chunks::new());
-    evil.wait_until_trusted_by(&cluster[0], 1);
+    let root = cluster[0].add_random(&file, 381, 1 << 20);
+    let evil = EvilPeer::start("main", &[&cluster[0]], Tactic::Serve, Chunks::new());
+    evil.wait_until_known_by(&cluster[0], 1);
     for (protocol, greeting) in [("transfer", evil::greeting()), ("catalogue", evil::hello())] {
-        // Ten of the longest, whose answers are read …
+        // The peer sends ten frames of maximum size and reads the responses.
         let mut few = greeting.clone();
         for request in 1..=10 {
             few.extend(evil::frame(0x42, request, &[9; 65_536]));
         }
-        let said = evil.throw(&cluster[0], protocol, few, Duration::from_secs(3));
-        let answers: Vec<u8> = (1..=10).flat_map(|request| evil::frame(0x7f, request, &[])).collect();
-        assert!(said.ends_with(&answers), "{protocol}: {said:?}");
-        // … and a hundred thousand, whose answers are not.
+        let received = evil.send_raw(&cluster[0], protocol, few, Duration::from_secs(3));
+        let responses: Vec<u8> = (1..=10).flat_map(|request| evil::frame(0x7f, request, &[])).collect();
+        assert!(received.ends_with(&responses), "{protocol}: {received:?}");
+        // The peer sends 100,000 frames and reads no response.
         let mut many = greeting;
         for request in 0..100_000 {
             many.extend(evil::frame(0x42, request, &[]));
         }
-        evil.hang(&cluster[0], protocol, &many, 2);
+        evil.open_stalled_streams(&cluster[0], protocol, &many, 2);
     }
-    // Messages and publications of formats to come.
+    // These messages and publications use future format versions.
     evil.gossip((0..200_u8).map(|seed| [&[1 + seed % 2, 2 + seed / 2][..], &[seed; 2000]].concat()).collect());
-    is_well(&mut cluster.nodes, &root, &file);
-    assert_eq!(cluster[1].known_peers(), 2, "what nobody knows was passed on, or its sender dropped");
+    assert_healthy(&mut cluster.nodes, &root, &file);
+    assert_eq!(cluster[1].known_peers(), 2, "unknown messages were forwarded, or their sender was dropped");
     assert_eq!(cluster[0].known_peers(), 2, "{}", cluster[0].log());
     assert_eq!(cluster[0].json_lines(["ls"]).len(), 1);
     let log = cluster[0].log();
-    assert!(!log.contains("broke the rules"), "{log}");
+    assert!(!log.contains("violated the"), "{log}");
 }
 
 #[test]
-fn strangers_whose_chunks_trickle_keep_no_machine_waiting_that_is_known() {
+fn slow_puts_from_unknown_peers_do_not_block_known_peers() {
     const MIB: usize = 1 << 20;
-    // Whoever stores is known at once; who only puts never is.
+    // Storing peers pass probation immediately. Peers that only put never pass it.
     let cluster = Cluster::start_with(NODE, 3, |_, options| options.environment("P2P_NODE_PROBATION", "1ms"));
-    let work = Scratch::new("trickle");
-    // A put of 2 MiB that is broken off after a few: sixteen of them are all that may be on its way to a node.
+    let work = ScratchDir::new("trickle");
+    // Each 2 MiB put stalls after 64 KiB. Sixteen such puts would fill a node's inbound budget.
     let chunk = forge::raw(&mut Chunks::new(), &[0; 2 * MIB]);
-    let mut begun = evil::frame(0x31, 1, &[&chunk.cid[..], &[0; 2 * MIB]].concat());
-    begun.truncate(64 << 10);
-    let begun = [evil::greeting(), begun].concat();
+    let mut partial = evil::frame(0x31, 1, &[&chunk.cid[..], &[0; 2 * MIB]].concat());
+    partial.truncate(64 << 10);
+    let partial = [evil::greeting(), partial].concat();
     let received = || cluster[0].status()["transfers"]["received_bytes"].as_u64().expect("a number");
     let before = received();
-    let strangers: Vec<_> = (0..10).map(|_| Evil::start("main", &[&cluster[0]], Tactic::Put, Chunks::new())).collect();
-    for stranger in &strangers {
-        stranger.wait_until_met_by(&cluster[0]);
-        stranger.trickle(&cluster[0], "transfer", &begun, 2);
+    let attackers: Vec<_> =
+        (0..10).map(|_| EvilPeer::start("main", &[&cluster[0]], Tactic::RequestOnly, Chunks::new())).collect();
+    for attacker in &attackers {
+        attacker.wait_until_connected_to(&cluster[0]);
+        attacker.open_trickling_streams(&cluster[0], "transfer", &partial, 2);
     }
-    until("their chunks have begun to come", LONG, || {
+    wait_until("the slow puts have started", TIMEOUT, || {
         let more = received() - before;
-        check(more > 8 * 60_000, format!("{more} bytes came"))
+        check(more > 8 * 60_000, format!("{more} bytes received"))
     });
     for seed in 0..4 {
         let file = work.join(format!("file-{seed}"));
-        tree::noise_file(&file, 390 + seed, 12 * MIB as u64);
+        tree::write_random(&file, 390 + seed, 12 * MIB as u64);
         let added = cluster[1].add(&file);
         assert_eq!(added["replicas"], serde_json::json!({"wanted": 3, "min": 3}), "{added}");
     }
 }
 
 #[test]
-fn gossip_that_nobody_signed_is_neither_kept_nor_passed_on() {
+fn unsigned_gossip_is_neither_stored_nor_forwarded() {
     let mut cluster = Cluster::start(NODE, 3);
-    let work = Scratch::new("gossip");
+    let work = ScratchDir::new("gossip");
     let file = work.join("file");
-    let root = cluster[0].keep(&file, 341, 1 << 20);
+    let root = cluster[0].add_random(&file, 341, 1 << 20);
     let honest: Vec<_> = cluster.nodes.iter().collect();
-    let evil = Evil::start("main", &honest, Tactic::Serve, Chunks::new());
-    evil.wait_until_trusted_by(&cluster[2], 2);
-    // First what is of a known format and invalid; then noise, most of which a later version might have said.
-    let invalid = |seed: u8| [&[1, 2, 0, 0, 3][..], &tree::noise(u64::from(seed) + 700, 400)].concat();
+    let evil = EvilPeer::start("main", &honest, Tactic::Serve, Chunks::new());
+    evil.wait_until_known_by(&cluster[2], 2);
+    // Invalid messages of a known format are sent first, then random bytes, most of which could be a future format.
+    let invalid = |seed: u8| [&[1, 2, 0, 0, 3][..], &tree::seeded_bytes(u64::from(seed) + 700, 400)].concat();
     let mut messages: Vec<Vec<u8>> = (0..100).map(invalid).collect();
-    messages.extend((0..200).map(|seed| tree::noise(350 + seed, 300)));
-    messages.extend((0..100_u8).map(|seed| [&[1][..], &tree::noise(u64::from(seed) + 600, 400)].concat()));
+    messages.extend((0..200).map(|seed| tree::seeded_bytes(350 + seed, 300)));
+    messages.extend((0..100_u8).map(|seed| [&[1][..], &tree::seeded_bytes(u64::from(seed) + 600, 400)].concat()));
     messages.extend([Vec::new(), vec![1], vec![0xff; 60_000], vec![1; 679]]);
     evil.gossip(messages);
-    // Whoever said it is dropped by those that heard it; nothing of it stands anywhere.
+    // The receivers drop the sender and store none of its messages.
     evil.wait_until_dropped_by(&cluster[0]);
     for node in &cluster.nodes {
         assert_eq!(node.json_lines(["ls"]).len(), 1, "{:?}", node.json_lines(["ls"]));
     }
     // Gossip works as before.
     let second = work.join("second");
-    let second_root = cluster[1].keep(&second, 342, 1 << 20);
+    let second_root = cluster[1].add_random(&second, 342, 1 << 20);
     for node in &cluster.nodes {
-        until("the next publication is everywhere", LONG, || {
+        wait_until("the next publication is everywhere", TIMEOUT, || {
             let lines = node.json_lines(["ls"]);
             check(
                 lines.len() == 2 && lines.iter().any(|line| line["cid"] == second_root.as_str()),
@@ -324,69 +326,69 @@ fn gossip_that_nobody_signed_is_neither_kept_nor_passed_on() {
             )
         });
     }
-    is_well(&mut cluster.nodes, &root, &file);
+    assert_healthy(&mut cluster.nodes, &root, &file);
     drop(evil);
 
-    // The same in the catch-up of catalogues, which each connection begins with.
-    for (place, tactic) in
-        [Tactic::CatalogueNoise, Tactic::CatalogueHuge, Tactic::CatalogueTruncate, Tactic::CatalogueSilence]
+    // Bad data is also harmless in the catch-up that starts each connection.
+    for (index, tactic) in
+        [Tactic::CatalogueGarbage, Tactic::CatalogueHuge, Tactic::CatalogueTruncate, Tactic::CatalogueSilence]
             .into_iter()
             .enumerate()
     {
         let honest: Vec<_> = cluster.nodes.iter().collect();
-        let evil = Evil::start("main", &honest, tactic, Chunks::new());
-        if matches!(tactic, Tactic::CatalogueNoise | Tactic::CatalogueHuge) {
-            until("those that broke the rules are refused", LONG, || {
+        let evil = EvilPeer::start("main", &honest, tactic, Chunks::new());
+        if matches!(tactic, Tactic::CatalogueGarbage | Tactic::CatalogueHuge) {
+            wait_until("the protocol violation is logged", TIMEOUT, || {
                 let log = cluster[0].log();
                 check(log.contains(&evil.peer_id()), format!("{tactic:?}: {log}"))
             });
             evil.wait_until_dropped_by(&cluster[0]);
         }
-        let name = format!("catalogue-{place}");
+        let name = format!("catalogue-{index}");
         let next = work.join(&name);
-        let next_root = cluster[place % 3].keep_wherever(&next, 343 + place as u64, 100_000);
+        let next_root = cluster[index % 3].add_random_best_effort(&next, 343 + index as u64, 100_000);
         for node in &cluster.nodes {
-            until("the next publication is everywhere", LONG, || {
+            wait_until("the next publication is everywhere", TIMEOUT, || {
                 let lines = node.json_lines(["ls"]);
-                check(lines.len() == 3 + place, format!("{tactic:?}: {lines:?}"))
+                check(lines.len() == 3 + index, format!("{tactic:?}: {lines:?}"))
             });
         }
-        is_well(&mut cluster.nodes, &next_root, &next);
+        assert_healthy(&mut cluster.nodes, &next_root, &next);
     }
 }
 
-/// Serves hand-made chunks to a lone daemon, and gives both.
-fn forger(chunks: Chunks) -> (Daemon, Evil) {
+/// Starts a lone daemon and a peer that serves it the forged `chunks`.
+fn start_with_forged_chunks(chunks: Chunks) -> (Daemon, EvilPeer) {
     let node = NODE.daemon().start();
-    let evil = Evil::start("main", &[&node], Tactic::Serve, chunks);
-    evil.wait_until_trusted_by(&node, 0);
+    let evil = EvilPeer::start("main", &[&node], Tactic::Serve, chunks);
+    evil.wait_until_known_by(&node, 0);
     (node, evil)
 }
 
-/// `get` of it fails, and nothing is where it was to be, or anywhere around.
+/// Asserts that `get` of the forged root fails and writes nothing at or above the output path.
 #[track_caller]
-fn is_refused(node: &mut Daemon, what: &str, made: &Made) {
-    let work = Scratch::new("refused");
+fn assert_get_refused(node: &mut Daemon, what: &str, forged: &ForgedChunk) {
+    let work = ScratchDir::new("refused");
     let target = work.join("inner/target");
-    fs::create_dir(work.join("inner")).expect("fresh");
-    // What is refused here is refused for what it is, not because nobody serves it.
+    fs::create_dir(work.join("inner")).expect("create dir");
+    // The peer must still be connected, or the get would fail for the wrong reason.
     assert_eq!(node.known_peers(), 1, "{what}: {}", node.log());
-    let output = node.run_json(["get", &made.text(), "-o", utf8(&target)]);
+    let output = node.run_json(["get", &forged.text(), "-o", utf8(&target)]);
     assert!(matches!(output.code, 1 | 4 | 6), "{what}: {output}");
     assert!(!output.stderr.trim().is_empty(), "{what}: {output}");
-    assert!(fs::symlink_metadata(&target).is_err(), "{what}: something is under the name");
-    assert!(tree::strangers(work.path(), &["inner"]).is_empty(), "{what}: something was written outside");
+    assert!(fs::symlink_metadata(&target).is_err(), "{what}: the output path exists");
+    assert!(tree::unexpected_names(work.path(), &["inner"]).is_empty(), "{what}: something was written outside");
     assert!(node.is_alive(), "{what}: {}", node.log());
-    assert!(node.peak_memory() < MEMORY, "{what}: {} MiB resident", node.peak_memory() >> 20);
+    assert!(node.peak_memory() < MAX_MEMORY, "{what}: {} MiB resident", node.peak_memory() >> 20);
     assert_eq!(node.status()["peer_id"], node.peer_id());
 }
 
 #[test]
 fn names_that_would_escape_are_refused() {
-    let outside = Scratch::new("outside");
+    let outside = ScratchDir::new("outside");
     let mut chunks = Chunks::new();
     let content = forge::raw(&mut chunks, b"escaped");
-    let mut made = Vec::new();
+    let mut forged = Vec::new();
     let absolute = outside.join("absolute");
     let names: [&[u8]; 10] = [
         b"../x",
@@ -402,53 +404,53 @@ fn names_that_would_escape_are_refused() {
     ];
     for name in names {
         let directory = forge::directory(&mut chunks, &[content.named("fine"), content.named(name)]);
-        made.push((String::from_utf8_lossy(name).into_owned(), directory));
+        forged.push((String::from_utf8_lossy(name).into_owned(), directory));
     }
     let nested = forge::directory(&mut chunks, &[content.named("../../x")]);
-    made.push(("nested".into(), forge::directory(&mut chunks, &[nested.named("fine")])));
-    // A link that leads away, and then the same name as a directory through which something is written.
-    let away = forge::symlink(&mut chunks, utf8(outside.path()));
+    forged.push(("nested".into(), forge::directory(&mut chunks, &[nested.named("fine")])));
+    // An escaping link and a directory share a name, so that a file could be written through the link.
+    let escaping_link = forge::symlink(&mut chunks, utf8(outside.path()));
     let through = forge::directory(&mut chunks, &[content.named("escaped")]);
-    for entries in [[away.named("s"), through.named("s")], [through.named("s"), away.named("s")]] {
-        made.push(("a link and a directory of one name".into(), forge::directory(&mut chunks, &entries)));
+    for entries in [[escaping_link.named("s"), through.named("s")], [through.named("s"), escaping_link.named("s")]] {
+        forged.push(("a link and a directory of one name".into(), forge::directory(&mut chunks, &entries)));
     }
-    made.push(("one name twice".into(), forge::directory(&mut chunks, &[content.named("a"), content.named("a")])));
+    forged.push(("one name twice".into(), forge::directory(&mut chunks, &[content.named("a"), content.named("a")])));
     let long = vec![b'n'; 100_000];
-    made.push(("a very long name".into(), forge::directory(&mut chunks, &[content.named(long)])));
-    // Nonsense where a node should be.
-    made.push(("noise as dag-pb".into(), forge::keep(&mut chunks, 0x70, tree::noise(361, 5000), 1)));
+    forged.push(("a very long name".into(), forge::directory(&mut chunks, &[content.named(long)])));
+    // The remaining cases are malformed nodes.
+    forged.push(("noise as dag-pb".into(), forge::insert(&mut chunks, 0x70, tree::seeded_bytes(361, 5000), 1)));
     let data = forge::unixfs(99, None, None, &[]);
-    made.push(("an unknown type".into(), forge::node(&mut chunks, &[], &data, 1)));
-    let link = Link { name: b"x".to_vec(), cid: vec![1, 0x71, 0x1e, 2, 0, 0], size: 1 };
-    made.push(("a link to nothing known".into(), forge::directory(&mut chunks, &[link])));
+    forged.push(("an unknown type".into(), forge::node(&mut chunks, &[], &data, 1)));
+    let link = ForgedLink { name: b"x".to_vec(), cid: vec![1, 0x71, 0x1e, 2, 0, 0], size: 1 };
+    forged.push(("a link with an unsupported CID".into(), forge::directory(&mut chunks, &[link])));
     let empty = forge::symlink(&mut chunks, "");
-    made.push(("a link without a target".into(), forge::directory(&mut chunks, &[empty.named("s")])));
+    forged.push(("a link without a target".into(), forge::directory(&mut chunks, &[empty.named("s")])));
 
-    let good = forge::directory(&mut chunks, &[content.named("fine"), away.named("link")]);
-    let (mut node, _evil) = forger(chunks);
-    for (what, made) in &made {
-        is_refused(&mut node, what, made);
+    let good = forge::directory(&mut chunks, &[content.named("fine"), escaping_link.named("link")]);
+    let (mut node, _evil) = start_with_forged_chunks(chunks);
+    for (what, forged) in &forged {
+        assert_get_refused(&mut node, what, forged);
     }
-    assert_eq!(fs::read_dir(outside.path()).expect("it is ours").count(), 0, "something came through the link");
-    // What only looks like it is written as it is: a link that leads away is a link, and nothing is written through it.
-    let work = Scratch::new("good");
+    assert_eq!(fs::read_dir(outside.path()).expect("read dir").count(), 0, "a file was written through the link");
+    // An escaping link alone is valid: it is created as a link and never followed.
+    let work = ScratchDir::new("good");
     node.get(&good.text(), &work.join("good"));
-    assert_eq!(fs::read(work.join("good/fine")).expect("it is there"), b"escaped");
+    assert_eq!(fs::read(work.join("good/fine")).expect("read"), b"escaped");
     assert_eq!(fs::read_link(work.join("good/link")).expect("a link"), outside.path());
 }
 
 #[test]
 fn dags_that_are_bombs_or_lie_about_their_sizes_are_refused() {
     let mut chunks = Chunks::new();
-    let leaf = forge::raw(&mut chunks, &tree::noise(371, 1000));
+    let leaf = forge::raw(&mut chunks, &tree::seeded_bytes(371, 1000));
 
-    // 2^50 bytes out of twenty chunks.
+    // Twenty chunks expand to 2^50 bytes.
     let mut bomb = leaf.clone();
     for _ in 0..20 {
         let part = (bomb.clone(), bomb.size);
         bomb = forge::file(&mut chunks, &[part.clone(), part.clone(), part.clone(), part]);
     }
-    // 2^30 files out of thirty directories.
+    // Thirty directories expand to 2^30 files.
     let mut forest = forge::directory(&mut chunks, &[leaf.named("leaf")]);
     for _ in 0..30 {
         forest = forge::directory(&mut chunks, &[forest.named("a"), forest.named("b")]);
@@ -466,34 +468,34 @@ fn dags_that_are_bombs_or_lie_about_their_sizes_are_refused() {
     let overflow = forge::file(&mut chunks, &[(leaf.clone(), u64::MAX), (leaf.clone(), u64::MAX)]);
     let inner = forge::directory(&mut chunks, &[leaf.named("x")]);
     let directory_in_file = forge::file(&mut chunks, &[(inner, 1000)]);
-    let missing = Made { cid: vec![1, 0x55, 0x1e, 32].into_iter().chain([5; 32]).collect(), size: 10 };
+    let missing = ForgedChunk { cid: vec![1, 0x55, 0x1e, 32].into_iter().chain([5; 32]).collect(), size: 10 };
     let incomplete = forge::directory(&mut chunks, &[leaf.named("here"), missing.named("missing")]);
 
-    let (mut node, _evil) = forger(chunks);
-    for (what, made) in [
+    let (mut node, _evil) = start_with_forged_chunks(chunks);
+    for (what, forged) in [
         ("a file of 2^50 bytes", &bomb),
-        ("a file without end", &deep_file),
+        ("a deeply nested file", &deep_file),
         ("parts longer than claimed", &short),
         ("parts shorter than claimed", &long),
-        ("sizes beyond counting", &overflow),
+        ("overflowing sizes", &overflow),
         ("a directory inside a file", &directory_in_file),
-        ("a chunk that nobody has", &incomplete),
+        ("a missing chunk", &incomplete),
     ] {
-        is_refused(&mut node, what, made);
+        assert_get_refused(&mut node, what, forged);
     }
-    // Deeper than a path may be long: written all the same, or refused, and no stack overflows.
-    let work = Scratch::new("deep");
+    // A tree deeper than the path length limit is written or refused, without a stack overflow.
+    let work = ScratchDir::new("deep");
     let output = node.run_json(["get", &deep.text(), "-o", utf8(&work.join("deep"))]);
     assert!(matches!(output.code, 0 | 1), "{output}");
     assert_eq!(output.code == 0, work.join("deep").exists(), "{output}");
-    assert!(node.is_alive() && node.peak_memory() < MEMORY);
+    assert!(node.is_alive() && node.peak_memory() < MAX_MEMORY);
 
-    // Looking costs what there is, not what it claims: as many chunks as were made.
+    // The cost of inspection depends on the distinct chunks, not on the claimed size.
     let stat = node.json(["stat", &bomb.text(), "--no-placement"]);
     assert_eq!(stat["chunks"], 21);
     let stat = node.json(["stat", &forest.text(), "--no-placement"]);
     assert_eq!(stat["chunks"], 32);
     assert_eq!(node.json_lines(["ls", &forest.text()]).len(), 2);
     let part = node.run(["cat", &bomb.text(), "--offset", "1000000000000", "--length", "2500"]).ok().stdout;
-    assert!(part == tree::noise(371, 1000).repeat(3)[..2500]);
+    assert!(part == tree::seeded_bytes(371, 1000).repeat(3)[..2500]);
 }

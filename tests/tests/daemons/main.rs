@@ -1,46 +1,46 @@
-//! Suites of real daemons, a module a subject: mostly they wait, so they run side by side.
+//! Tests with real daemons, one module per subject. They mostly wait, so they run in parallel.
 //!
-//! One of them alone: `cargo test --test daemons healing::`.
+//! To run one module: `cargo test --test daemons repair::`.
 
 use p2p_tests::process::Program;
 
-mod alone;
+mod admission;
 mod attackers;
-mod cars;
+mod car_archives;
 mod catalogue;
 mod cli;
 mod cluster;
-mod copies;
-mod counts;
 mod daemon;
+mod duplicate_identity;
 mod encrypted;
-mod far;
 mod few_peers;
-mod forged;
+mod forged_offers;
 mod formats;
-mod fresh;
+mod fresh_reads;
 mod gateway;
-mod healing;
-mod homes;
 mod hostile;
+mod io_counters;
 mod isolation;
 mod journal;
 mod large_catalogue;
 mod metrics;
-mod moving;
-mod outsiders;
+mod migration;
+mod no_daemon;
 mod pins;
-mod private;
-mod put_space;
+mod private_network;
+mod put_quota;
 mod reads;
 mod renewals;
+mod repair;
 mod retrieval;
 mod scrub;
 mod space;
 mod sybil;
-mod typed;
 mod upgrade;
+mod user_files;
+mod user_input;
+mod wan;
 mod web;
 
-/// What all of them run.
+/// The binary under test.
 const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));

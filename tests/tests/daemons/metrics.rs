@@ -1,16 +1,16 @@
-//! What Prometheus reads off a node, and that whoever runs one is told all of it.
+//! Prometheus metrics and their documentation.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use p2p_tests::{
     http::request,
-    process::{Cluster, Scratch, text},
+    process::{Cluster, ScratchDir, text},
 };
 
 use super::NODE;
 
-/// The names behind `# TYPE`, and the samples by their names and labels.
-fn read(metrics: &str) -> (BTreeSet<String>, Vec<(String, f64)>) {
+/// Parses the metric names of the `# TYPE` lines, and the samples with their names and labels.
+fn parse_metrics(metrics: &str) -> (BTreeSet<String>, Vec<(String, f64)>) {
     let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next().map(str::to_owned));
     let samples = metrics.lines().filter(|line| !line.starts_with('#')).map(|line| {
         let (name, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("no sample: {line}"));
@@ -20,20 +20,20 @@ fn read(metrics: &str) -> (BTreeSet<String>, Vec<(String, f64)>) {
 }
 
 #[test]
-fn a_node_tells_prometheus_what_status_says_and_the_documents_have_all_of_it() {
-    let cluster = Cluster::start_with(NODE, 2, |place, options| {
-        if place == 1 { options.arguments(["--json", "--metrics", "127.0.0.1:0"]) } else { options }
+fn metrics_match_status_and_are_all_documented() {
+    let cluster = Cluster::start_with(NODE, 2, |index, options| {
+        if index == 1 { options.arguments(["--json", "--metrics", "127.0.0.1:0"]) } else { options }
     });
-    let work = Scratch::new("metrics");
-    cluster[0].keep(&work.join("file"), 3, 2_500_000);
+    let work = ScratchDir::new("metrics");
+    cluster[0].add_random(&work.join("file"), 3, 2_500_000);
     let ready: serde_json::Value = serde_json::from_str(cluster[1].ready_line()).expect("JSON");
-    let at = text(&ready["metrics"]).trim_start_matches("http://").parse().expect("an address");
-    let answer = request(at, "GET", "/metrics", &[], b"");
-    assert_eq!(answer.status, 200);
-    assert!(answer.header("content-type").starts_with("application/openmetrics-text"));
-    let body = answer.text();
+    let address = text(&ready["metrics"]).trim_start_matches("http://").parse().expect("an address");
+    let response = request(address, "GET", "/metrics", &[], b"");
+    assert_eq!(response.status, 200);
+    assert!(response.header("content-type").starts_with("application/openmetrics-text"));
+    let body = response.text();
     assert!(body.ends_with("# EOF\n"), "{body}");
-    let (types, samples) = read(&body);
+    let (types, samples) = parse_metrics(&body);
     let value = |name: &str| {
         let found: Vec<f64> = samples.iter().filter(|(other, _)| other == name).map(|(_, value)| *value).collect();
         assert_eq!(found.len(), 1, "{name} in {body}");
@@ -46,16 +46,13 @@ fn a_node_tells_prometheus_what_status_says_and_the_documents_have_all_of_it() {
     assert!(value("p2p_node_transfer_bytes_total{direction=\"received\",path=\"direct\"}") > 2_500_000.0);
     assert!(value("process_resident_memory_bytes") > 1e6 && value("process_cpu_seconds_total") > 0.0);
 
-    let text_of =
-        |path: &str| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect("it is there");
-    let documents = text_of("../docs/metrics.md");
-    let told: BTreeSet<String> = documents
-        .lines()
-        .filter_map(|line| line.strip_prefix("| `")?.split(['`', '{']).next().map(str::to_owned))
-        .collect();
-    assert_eq!(types, told);
+    let text_of = |path: &str| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect("read");
+    let docs = text_of("../docs/metrics.md");
+    let documented: BTreeSet<String> =
+        docs.lines().filter_map(|line| line.strip_prefix("| `")?.split(['`', '{']).next().map(str::to_owned)).collect();
+    assert_eq!(types, documented);
 
-    // What is drawn and what wakes people is told too, under the names that Prometheus gives to the parts of each.
+    // Every series that the dashboard and alert rules use must be exported.
     let mut used = BTreeSet::new();
     for path in ["../packaging/prometheus/alerts.yml", "../packaging/prometheus/dashboard.json"] {
         let text = text_of(path);
@@ -63,10 +60,10 @@ fn a_node_tells_prometheus_what_status_says_and_the_documents_have_all_of_it() {
         let named = words.filter(|word| word.starts_with("p2p_node_") || word.starts_with("process_"));
         used.extend(named.map(str::to_owned));
     }
-    let parts = ["", "_total", "_bucket", "_sum", "_count"];
+    let suffixes = ["", "_total", "_bucket", "_sum", "_count"];
     let series: BTreeSet<String> =
         samples.iter().map(|(sample, _)| sample.split('{').next().unwrap_or_default().to_owned()).collect();
-    let known = types.iter().flat_map(|name| parts.map(|part| format!("{name}{part}")));
+    let known = types.iter().flat_map(|name| suffixes.map(|suffix| format!("{name}{suffix}")));
     let known: BTreeSet<String> = known.filter(|name| series.contains(name)).collect();
     assert!(used.len() > 20, "{used:?}");
     assert_eq!(used.difference(&known).collect::<Vec<_>>(), Vec::<&String>::new());

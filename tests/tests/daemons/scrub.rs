@@ -1,4 +1,4 @@
-//! Every chunk is read again: what a disk damaged is found, never given to anybody, and comes back from who has it.
+//! Scrub and `verify`: damaged chunks are detected, never served, and repaired from peers.
 
 use std::{
     collections::BTreeSet,
@@ -10,38 +10,38 @@ use std::{
     time::Duration,
 };
 
-use p2p_tests::process::{Cluster, Daemon, LONG, Scratch, placement, text, tree, until, utf8, wait::check};
+use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, placement, text, tree, utf8, wait::check, wait_until};
 use serde_json::Value;
 
 use super::NODE;
 
 const MIB: u64 = 1 << 20;
-/// A pass by itself comes when its time has come.
-const PATIENCE: Duration = Duration::from_secs(240);
+/// Long enough for a scheduled scrub pass.
+const LONG_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Turns one bit over in each of these chunks of a file, which begin at these places in it, in the segments of a node.
+/// Flips one bit in a node's stored copy of `file` near each of the given file offsets.
 #[track_caller]
-pub(super) fn flip(node: &Daemon, file: &Path, places: &[u64]) {
-    let bytes = fs::read(file).expect("it is ours");
-    for place in places {
-        let needle = &bytes[*place as usize..][..64];
+pub(super) fn corrupt(node: &Daemon, file: &Path, positions: &[u64]) {
+    let bytes = fs::read(file).expect("read");
+    for position in positions {
+        let needle = &bytes[*position as usize..][..64];
         let (segment, offset) = find(node, needle);
-        let mut segment = fs::OpenOptions::new().read(true).write(true).open(segment).expect("it is ours");
+        let mut segment = fs::OpenOptions::new().read(true).write(true).open(segment).expect("open");
         let mut byte = [0];
-        segment.seek(SeekFrom::Start(offset + 20)).expect("it is a file");
-        segment.read_exact(&mut byte).expect("it is as long as that");
-        segment.seek(SeekFrom::Start(offset + 20)).expect("it is a file");
-        segment.write_all(&[byte[0] ^ 0x10]).expect("it is ours");
+        segment.seek(SeekFrom::Start(offset + 20)).expect("seek");
+        segment.read_exact(&mut byte).expect("read");
+        segment.seek(SeekFrom::Start(offset + 20)).expect("seek");
+        segment.write_all(&[byte[0] ^ 0x10]).expect("write");
     }
 }
 
-/// The segment in which these bytes stand, and where; `None`: no segment has them.
+/// Returns the segment and offset that contain `needle`, if any.
 #[track_caller]
-fn look_for(node: &Daemon, needle: &[u8]) -> Option<(PathBuf, u64)> {
+fn try_find(node: &Daemon, needle: &[u8]) -> Option<(PathBuf, u64)> {
     let segments = node.data_dir().join("segments");
     for entry in fs::read_dir(&segments).unwrap_or_else(|error| panic!("{}: {error}", segments.display())) {
-        let path = entry.expect("a directory that opened lists").path();
-        let bytes = fs::read(&path).expect("it reads");
+        let path = entry.expect("dir entry").path();
+        let bytes = fs::read(&path).expect("read");
         if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
             return Some((path, at as u64));
         }
@@ -51,7 +51,7 @@ fn look_for(node: &Daemon, needle: &[u8]) -> Option<(PathBuf, u64)> {
 
 #[track_caller]
 fn find(node: &Daemon, needle: &[u8]) -> (PathBuf, u64) {
-    look_for(node, needle).expect("a segment has these bytes")
+    try_find(node, needle).expect("a segment has these bytes")
 }
 
 #[track_caller]
@@ -59,163 +59,166 @@ fn number(value: &Value, name: &str) -> u64 {
     value[name].as_u64().unwrap_or_else(|| panic!("no {name} in {value}"))
 }
 
-/// Damaged, repaired, missing.
+/// Returns the damaged, repaired and missing counts of a `verify` result.
 #[track_caller]
-fn found(verified: &Value) -> (u64, u64, u64) {
+fn damage_counts(verified: &Value) -> (u64, u64, u64) {
     assert!(verified["seconds"].as_f64().is_some_and(|seconds| seconds >= 0.0), "{verified}");
     (number(verified, "damaged"), number(verified, "repaired"), number(verified, "missing"))
 }
 
-/// The number behind `name=` in the last line of a log that says `what`, if there is one.
-fn logged(log: &str, what: &str, name: &str) -> Option<u64> {
+/// Returns the numeric field `name` of the last log line that contains `what`.
+fn log_field(log: &str, what: &str, name: &str) -> Option<u64> {
     let line = log.lines().rfind(|line| line.contains(what))?;
     let value = line.split_whitespace().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?;
     value.parse().ok()
 }
 
 #[test]
-fn verify_finds_what_is_damaged_and_it_comes_back_from_who_has_it() {
+fn verify_finds_damage_and_repairs_it_from_peers() {
     let mut cluster = Cluster::start_with(NODE, 3, |_, options| options.arguments(["--scrub-period", "0"]));
-    let work = Scratch::new("verify");
+    let work = ScratchDir::new("verify");
     let file = work.join("file");
-    let root = cluster[0].keep(&file, 801, 5 * MIB);
-    let held = placement::held(&cluster[1]).len() as u64;
+    let root = cluster[0].add_random(&file, 801, 5 * MIB);
+    let held = placement::local_chunks(&cluster[1]).len() as u64;
     let clean = cluster[1].json(["verify"]);
-    assert_eq!((number(&clean, "chunks"), found(&clean)), (held, (0, 0, 0)));
+    assert_eq!((number(&clean, "chunks"), damage_counts(&clean)), (held, (0, 0, 0)));
     let status = cluster[1].status();
-    assert_eq!(number(&clean, "bytes"), number(&status, "bytes"), "it read everything");
+    assert_eq!(number(&clean, "bytes"), number(&status, "bytes"), "verify must read every byte");
 
-    flip(&cluster[1], &file, &[2 * MIB]);
-    // Whoever reads meanwhile, of whomever: right bytes.
-    cluster.nodes.iter().for_each(|node| node.gives(&root, &file));
-    flip(&cluster[1], &file, &[0, 4 * MIB]);
+    corrupt(&cluster[1], &file, &[2 * MIB]);
+    // Reads on every node still return the correct bytes.
+    cluster.nodes.iter().for_each(|node| node.assert_serves(&root, &file));
+    corrupt(&cluster[1], &file, &[0, 4 * MIB]);
     let verified = cluster[1].json(["verify"]);
-    let (damaged, repaired, missing) = found(&verified);
-    // The first was met by those who read, and may be whole again by now.
+    let (damaged, repaired, missing) = damage_counts(&verified);
+    // The reads already detected the first damaged chunk, so it may be repaired by now.
     assert!((2..=3).contains(&damaged) && repaired == damaged && missing == 0, "{verified}");
-    assert_eq!(placement::held(&cluster[1]).len() as u64, held);
+    assert_eq!(placement::local_chunks(&cluster[1]).len() as u64, held);
     assert_eq!(cluster[1].status()["damaged"], 0);
     let log = cluster[1].log();
-    // An audit may have met one of the two before it came there.
-    assert!(logged(&log, "every chunk was read again", "damaged") >= Some(1), "{log}");
+    // An audit may have detected one of the two chunks before the scrub did.
+    assert!(log_field(&log, "finished checking all stored data", "damaged") >= Some(1), "{log}");
 
-    flip(&cluster[2], &file, &[MIB]);
+    corrupt(&cluster[2], &file, &[MIB]);
     let page = cluster[2].run(["verify"]).ok().text();
-    assert!(page.contains("1, of which 1 made good"), "{page}");
-    // Alone, it has all of it.
+    assert!(page.contains("1, of which 1 repaired"), "{page}");
+    // The repaired node serves the whole file without its peers.
     cluster[0].kill();
     cluster[1].kill();
-    cluster[2].gives(&root, &file);
+    cluster[2].assert_serves(&root, &file);
 }
 
 #[test]
-fn what_was_removed_is_overwritten_where_it_shares_a_segment_with_what_stays() {
+fn scrub_overwrites_freed_chunks_in_live_segments() {
     let settings = ["--scrub-period", "0", "--gc-grace", "1s"];
     let mut cluster = Cluster::start_with(NODE, 2, |_, options| options.arguments(settings));
-    let work = Scratch::new("erased");
-    let (gone, stays) = (work.join("gone"), work.join("stays"));
-    let root = cluster[0].keep(&gone, 803, MIB + 1000);
-    let kept = cluster[0].keep(&stays, 804, 6 * MIB);
-    let bytes = fs::read(&gone).expect("it is ours");
-    // Of its first chunk and of its second.
+    let work = ScratchDir::new("erased");
+    let (removed_file, kept_file) = (work.join("gone"), work.join("stays"));
+    let root = cluster[0].add_random(&removed_file, 803, MIB + 1000);
+    let kept = cluster[0].add_random(&kept_file, 804, 6 * MIB);
+    let bytes = fs::read(&removed_file).expect("read");
+    // The needles are from the file's first and second chunk.
     let needles = [&bytes[500_000..500_064], &bytes[MIB as usize + 500..][..64]];
-    let left = |node: &Daemon| needles.iter().filter(|needle| look_for(node, needle).is_some()).count();
-    assert_eq!(left(&cluster[1]), 2, "it is on both");
+    let left = |node: &Daemon| needles.iter().filter(|needle| try_find(node, needle).is_some()).count();
+    assert_eq!(left(&cluster[1]), 2, "the peer must hold both chunks");
     cluster[0].run(["rm", &root]).ok();
     let all: BTreeSet<String> = placement::chunks(&cluster[0], &kept).into_iter().collect();
-    until("it is freed", PATIENCE, || {
+    wait_until("the removed file is freed", LONG_TIMEOUT, || {
         cluster[1].run(["gc"]).ok();
-        let held: BTreeSet<String> = placement::held(&cluster[1]).into_keys().collect();
+        let held: BTreeSet<String> = placement::local_chunks(&cluster[1]).into_keys().collect();
         check(held == all, format!("{} of {}", held.len(), all.len()))
     });
-    assert_eq!(left(&cluster[1]), 2, "what is freed is not gone yet: else this shows nothing");
-    assert_eq!(found(&cluster[1].json(["verify"])), (0, 0, 0));
-    assert_eq!(left(&cluster[1]), 0, "nobody reads it from the disk");
-    // Also where the index is made again from the log, and alone.
+    assert_eq!(left(&cluster[1]), 2, "this test needs the freed bytes to be still on disk");
+    assert_eq!(damage_counts(&cluster[1].json(["verify"])), (0, 0, 0));
+    assert_eq!(left(&cluster[1]), 0, "the freed bytes are still on disk");
+    // The remaining file survives an index rebuild from the log, and is served without the peer.
     cluster[1].kill();
-    fs::remove_dir_all(cluster[1].data_dir().join("index")).expect("it is there");
+    fs::remove_dir_all(cluster[1].data_dir().join("index")).expect("remove dir");
     cluster[1].restart();
-    cluster[1].gives(&kept, &stays);
+    cluster[1].assert_serves(&kept, &kept_file);
     let log = cluster[1].log();
-    assert!(log.contains("the index is missing") && !log.contains("do not match"), "it is no damage: {log}");
-    assert_eq!(found(&cluster[1].json(["verify"])), (0, 0, 0));
+    assert!(
+        log.contains("the index is missing") && !log.contains("damaged record"),
+        "expected an index rebuild without damage: {log}"
+    );
+    assert_eq!(damage_counts(&cluster[1].json(["verify"])), (0, 0, 0));
     cluster[0].kill();
-    cluster[1].gives(&kept, &stays);
+    cluster[1].assert_serves(&kept, &kept_file);
 }
 
 #[test]
-fn what_nobody_has_any_more_is_said_with_what_to_do_and_comes_when_they_are_back() {
+fn damage_without_a_holder_is_reported_and_repaired_when_one_returns() {
     let mut cluster = Cluster::start_with(NODE, 2, |_, options| options.arguments(["--scrub-period", "0"]));
-    let work = Scratch::new("alone");
+    let work = ScratchDir::new("alone");
     let file = work.join("file");
-    let root = cluster[0].keep(&file, 802, 3 * MIB);
-    cluster.nodes.iter_mut().for_each(Daemon::stay_put);
+    let root = cluster[0].add_random(&file, 802, 3 * MIB);
+    cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
     cluster[0].kill();
-    flip(&cluster[1], &file, &[MIB + 500]);
-    let output = cluster[1].run_json(["verify"]).expect(1);
-    assert_eq!(found(&output.json()), (1, 0, 1), "{output}");
-    for says in ["1 chunk is damaged here", "1 chunk is missing that should be here", "p2p-node peers"] {
-        assert!(output.stderr.contains(says), "it does not say {says:?}: {output}");
+    corrupt(&cluster[1], &file, &[MIB + 500]);
+    let output = cluster[1].run_json(["verify"]).expect_code(1);
+    assert_eq!(damage_counts(&output.json()), (1, 0, 1), "{output}");
+    for expected in ["1 chunk is damaged here", "1 chunk is missing on this machine", "p2p-node peers"] {
+        assert!(output.stderr.contains(expected), "stderr lacks {expected:?}: {output}");
     }
-    // No wrong byte is given.
+    // The get fails instead of returning wrong bytes.
     let copy = work.join("copy");
     assert_eq!(cluster[1].run(["get", &root, "-o", utf8(&copy)]).code, 4);
     assert!(!copy.exists());
     assert_eq!(cluster[1].status()["damaged"], 1);
     cluster[0].restart();
-    cluster.meet();
+    cluster.wait_for_mesh();
     let verified = cluster[1].json(["verify"]);
-    let (damaged, repaired, missing) = found(&verified);
-    // It may have come before anybody asked.
+    let (damaged, repaired, missing) = damage_counts(&verified);
+    // The repair loop may have fetched the chunk before `verify` ran.
     assert!(damaged <= 1 && repaired == damaged && missing == 0, "{verified}");
     cluster[0].kill();
-    cluster[1].gives(&root, &file);
+    cluster[1].assert_serves(&root, &file);
 }
 
 #[test]
-fn damage_is_found_and_made_good_without_anybody_asking() {
-    let mut cluster = Cluster::start_with(NODE, 3, |place, options| {
-        // The one that is damaged reads by itself, and logs however often it says the same.
+fn background_scrub_finds_and_repairs_damage() {
+    let mut cluster = Cluster::start_with(NODE, 3, |position, options| {
+        // Only the damaged node scrubs. Setting `RUST_LOG` keeps repeated log lines from being suppressed.
         let options = options.environment("RUST_LOG", "info");
-        options.arguments(["--scrub-period", if place == 1 { "6s" } else { "0" }])
+        options.arguments(["--scrub-period", if position == 1 { "6s" } else { "0" }])
     });
-    let work = Scratch::new("unasked");
+    let work = ScratchDir::new("unasked");
     let file = work.join("file");
-    let root = cluster[0].keep(&file, 803, 4 * MIB);
-    until("a pass read everything", PATIENCE, || {
+    let root = cluster[0].add_random(&file, 803, 4 * MIB);
+    wait_until("a scrub pass has finished", LONG_TIMEOUT, || {
         let log = cluster[1].log();
-        check(logged(&log, "every chunk was read again", "chunks") >= Some(5), log)
+        check(log_field(&log, "finished checking all stored data", "chunks") >= Some(5), log)
     });
-    // An audit may meet one before the pass comes there, and rarely both: what is asked is that a pass finds any.
+    // An audit may detect one chunk first, and rarely both, so the test repeats until a scrub pass finds any.
     let by_pass = (1..=8).find(|round| {
-        flip(&cluster[1], &file, &[0, 3 * MIB]);
-        until("both are found and whole again", PATIENCE, || {
+        corrupt(&cluster[1], &file, &[0, 3 * MIB]);
+        wait_until("both chunks are detected and repaired", LONG_TIMEOUT, || {
             let (log, status) = (cluster[1].log(), cluster[1].status());
-            let met = log.matches("a chunk is damaged and was set aside").count();
+            let detected = log.matches("a chunk is damaged and was quarantined").count();
             let whole = status["damaged"] == 0 && status["replication"]["missing"] == 0;
-            check(met >= 2 * round && whole, format!("{status}\n{log}"))
+            check(detected >= 2 * round && whole, format!("{status}\n{log}"))
         });
         let log = cluster[1].log();
-        let passes = log.lines().filter(|line| line.contains("every chunk was read again"));
-        passes.filter_map(|line| logged(line, "every", "damaged")).sum::<u64>() > 0
+        let passes = log.lines().filter(|line| line.contains("finished checking all stored data"));
+        passes.filter_map(|line| log_field(line, "every", "damaged")).sum::<u64>() > 0
     });
-    assert!(by_pass.is_some(), "no pass found any: {}", cluster[1].log());
+    assert!(by_pass.is_some(), "no scrub pass found damage: {}", cluster[1].log());
     cluster[0].kill();
     cluster[2].kill();
-    cluster[1].gives(&root, &file);
+    cluster[1].assert_serves(&root, &file);
 }
 
 #[test]
-fn a_pass_goes_on_after_a_kill_where_it_was() {
-    // That a pass goes on is logged for those who ask for more.
+fn scrub_resumes_after_a_kill() {
+    // The resumption of a pass is logged at debug level.
     let options = NODE.daemon().environment("RUST_LOG", "info,p2p_node=debug");
     let mut node = options.environment("P2P_NODE_SCRUB_PERIOD", "0").start();
-    let work = Scratch::new("resumed");
+    let work = ScratchDir::new("resumed");
     let file = work.join("file");
-    node.keep(&file, 804, 14 * MIB);
-    let all = placement::held(&node).len() as u64;
-    assert_eq!(logged(&node.log(), "read again", "chunks"), None, "never is never");
-    // A pass with half a month for it reads a MiB a second.
+    node.add_random(&file, 804, 14 * MIB);
+    let all = placement::local_chunks(&node).len() as u64;
+    assert_eq!(log_field(&node.log(), "finished checking", "chunks"), None, "a period of 0 must disable the scrub");
+    // A pass that has half a month to finish reads 1 MiB/s.
     node.terminate();
     *node.options() = node.options().clone().environment("P2P_NODE_SCRUB_PERIOD", "30d");
     node.restart();
@@ -224,31 +227,36 @@ fn a_pass_goes_on_after_a_kill_where_it_was() {
         let work = status["work"].as_array().cloned().unwrap_or_default();
         work.iter().find(|work| work["name"] == "scrub" && work["state"] == "working").map(|work| number(work, "done"))
     };
-    until("more than half of it is read", PATIENCE, || {
+    wait_until("the scrub is more than half done", LONG_TIMEOUT, || {
         let done = done(&node);
         check(done >= Some(9 * MIB), format!("{done:?}"))
     });
     node.kill();
     let before = node.log().len();
     node.restart();
-    until("the pass is over", PATIENCE, || {
+    wait_until("the scrub pass has finished", LONG_TIMEOUT, || {
         let log = node.log()[before..].to_owned();
-        check(log.contains("every chunk was read again"), log)
+        check(log.contains("finished checking all stored data"), log)
     });
     let log = node.log()[before..].to_owned();
-    let resumed = logged(&log, "goes on where it was", "chunks").unwrap_or_else(|| panic!("it began anew: {log}"));
+    let resumed =
+        log_field(&log, "resuming the scrub", "chunks").unwrap_or_else(|| panic!("the pass did not resume: {log}"));
     assert!((1..all).contains(&resumed), "{resumed} of {all}");
-    assert_eq!(logged(&log, "every chunk was read again", "chunks"), Some(all), "each once: {log}");
+    assert_eq!(
+        log_field(&log, "finished checking all stored data", "chunks"),
+        Some(all),
+        "each chunk must be counted once: {log}"
+    );
     assert_eq!(number(&node.json(["verify"]), "chunks"), all);
 }
 
 #[test]
-fn verify_of_a_reference_says_who_has_it_and_that_its_manifest_lists_it() {
+fn verify_of_a_reference_reports_holders_and_checks_the_manifest() {
     let cluster = Cluster::start_with(NODE, 4, |_, options| options.arguments(["--scrub-period", "0"]));
-    let work = Scratch::new("reference");
+    let work = ScratchDir::new("reference");
     let (directory, file) = (work.join("tree"), work.join("tree").join("large"));
-    tree::grow(&directory, 805, 40);
-    tree::noise_file(&file, 806, 4 * MIB);
+    tree::generate(&directory, 805, 40);
+    tree::write_random(&file, 806, 4 * MIB);
     let added = cluster[0].json(["add", utf8(&directory), "--name", "kept"]);
     let root = text(&added["cid"]);
     let stat = cluster[3].json(["stat", "kept"]);
@@ -259,124 +267,129 @@ fn verify_of_a_reference_says_who_has_it_and_that_its_manifest_lists_it() {
             (root.clone(), &Value::from("equal")),
             "{verified}"
         );
-        assert_eq!((number(&verified, "chunks"), found(&verified)), (number(&stat, "chunks"), (0, 0, 0)));
+        assert_eq!((number(&verified, "chunks"), damage_counts(&verified)), (number(&stat, "chunks"), (0, 0, 0)));
         assert_eq!((number(&verified, "under_replicated"), number(&verified, "wanted")), (0, 3), "{verified}");
         let holders: u64 = cluster.nodes.iter().filter_map(|node| verified["holders"][node.peer_id()].as_u64()).sum();
         assert!(holders >= 3 * number(&stat, "chunks"), "{verified}");
     }
-    // Part of it, which nobody published as such.
+    // A path inside the tree has no manifest of its own.
     let part = cluster[1].json(["verify", &format!("{root}/large")]);
     assert_eq!((number(&part, "chunks"), &part["manifest"]), (5, &Value::from("none")), "{part}");
 
-    let holder = (0..4).find(|at| is_held(&cluster[*at], &file, 2 * MIB)).expect("somebody has it");
-    flip(&cluster[holder], &file, &[2 * MIB]);
+    let holder = (0..4).find(|at| is_held(&cluster[*at], &file, 2 * MIB)).expect("a holder");
+    corrupt(&cluster[holder], &file, &[2 * MIB]);
     let verified = cluster[holder].json(["verify", &root]);
-    assert_eq!(found(&verified), (1, 1, 0), "{verified}");
+    assert_eq!(damage_counts(&verified), (1, 1, 0), "{verified}");
     let page = cluster[holder].run(["verify", &root]).ok().text();
-    assert!(page.contains("all of it, and nothing else") && page.contains(cluster[holder].peer_id()), "{page}");
-    cluster[holder].run(["verify", "nothing-has-this-name"]).expect(4);
-    cluster[holder].run(["verify", "bafk"]).expect(2);
+    assert!(page.contains("matches the content") && page.contains(cluster[holder].peer_id()), "{page}");
+    cluster[holder].run(["verify", "nothing-has-this-name"]).expect_code(4);
+    cluster[holder].run(["verify", "bafk"]).expect_code(2);
 }
 
 #[test]
-fn verify_of_a_reference_says_what_nobody_has() {
+fn verify_of_a_reference_reports_lost_chunks() {
     let cluster = Cluster::start_with(NODE, 2, |_, options| options.arguments(["--scrub-period", "0"]));
-    let work = Scratch::new("nobody");
+    let work = ScratchDir::new("nobody");
     let (file, small) = (work.join("file"), work.join("small"));
-    let root = cluster[0].keep(&file, 807, 4 * MIB);
-    let leaf = cluster[1].keep(&small, 808, MIB / 2);
+    let root = cluster[0].add_random(&file, 807, 4 * MIB);
+    let leaf = cluster[1].add_random(&small, 808, MIB / 2);
     for node in &cluster.nodes {
-        flip(node, &file, &[3 * MIB]);
-        flip(node, &small, &[0]);
+        corrupt(node, &file, &[3 * MIB]);
+        corrupt(node, &small, &[0]);
     }
-    // Each finds its own, and that the other has none either.
+    // Each node detects its own damage and finds no intact copy on the peer.
     thread::scope(|scope| {
         for node in &cluster.nodes {
-            scope.spawn(|| node.run(["verify"]).expect(1));
+            scope.spawn(|| node.run(["verify"]).expect_code(1));
         }
     });
-    let output = cluster[1].run_json(["verify", &root]).expect(1);
-    assert_eq!(found(&output.json()), (1, 0, 1), "{output}");
+    let output = cluster[1].run_json(["verify", &root]).expect_code(1);
+    assert_eq!(damage_counts(&output.json()), (1, 0, 1), "{output}");
     assert_eq!((&output.json()["manifest"], number(&output.json(), "chunks")), (&Value::from("equal"), 5), "{output}");
-    assert!(output.stderr.contains("nobody who answers has them"), "{output}");
+    assert!(output.stderr.contains("missing on all reachable machines"), "{output}");
     cluster[1].run_json(["verify", &leaf]).failure(4, "not_found");
 }
 
-/// Whether a node has the chunk that begins there in a file.
-fn is_held(node: &Daemon, file: &Path, place: u64) -> bool {
-    let bytes = fs::read(file).expect("it is ours");
-    let needle = &bytes[place as usize..][..64];
-    let segments = fs::read_dir(node.data_dir().join("segments")).expect("it is there");
-    let mut files = segments.map(|entry| fs::read(entry.expect("it lists").path()).expect("it reads"));
+/// Returns whether `node` holds the chunk at the given offset of `file`.
+fn is_held(node: &Daemon, file: &Path, position: u64) -> bool {
+    let bytes = fs::read(file).expect("read");
+    let needle = &bytes[position as usize..][..64];
+    let segments = fs::read_dir(node.data_dir().join("segments")).expect("read dir");
+    let mut files = segments.map(|entry| fs::read(entry.expect("dir entry").path()).expect("read"));
     files.any(|bytes| bytes.windows(needle.len()).any(|window| window == needle))
 }
 
 #[test]
-fn a_damaged_copy_that_is_not_needed_here_is_forgotten_and_not_fetched() {
+fn damaged_unassigned_copy_is_dropped_and_not_fetched() {
     let cluster = Cluster::start_with(NODE, 5, |_, options| options.arguments(["--scrub-period", "0"]));
-    let work = Scratch::new("forgotten");
-    // So many that some are near to it and some are not, though it may be among the nearest to three of four.
+    let work = ScratchDir::new("forgotten");
+    // With this many files, some are assigned to the node and some not, even if it is in three quarters of the replica
+    // sets.
     let files: Vec<PathBuf> = (0..48).map(|number| work.join(format!("file-{number}"))).collect();
-    // Each is one chunk.
+    // Each file is a single chunk.
     let roots: Vec<String> =
-        (0..).zip(&files).map(|(number, file)| cluster[0].keep(file, 900 + number, MIB / 4)).collect();
-    let role = |root: &str| placement::held(&cluster[0]).remove(root);
+        (0..).zip(&files).map(|(number, file)| cluster[0].add_random(file, 900 + number, MIB / 4)).collect();
+    let role = |root: &str| placement::local_chunks(&cluster[0]).remove(root);
     let cached = roots.iter().position(|root| role(root).as_deref() == Some("cache"));
     let own = roots.iter().position(|root| role(root).as_deref() == Some("replica"));
-    let (cached, own) = (cached.expect("others are nearer to some"), own.expect("it is near to some"));
+    let (cached, own) = (cached.expect("a cached chunk"), own.expect("an assigned chunk"));
     cluster[0].run(["rm", &roots[own]]).ok();
-    until("nothing lists it", LONG, || check(role(&roots[own]).as_deref() == Some("pending"), "something does"));
+    wait_until("the chunk is unreferenced", TIMEOUT, || {
+        check(role(&roots[own]).as_deref() == Some("pending"), "still referenced")
+    });
     for at in [cached, own] {
-        flip(&cluster[0], &files[at], &[1000]);
+        corrupt(&cluster[0], &files[at], &[1000]);
     }
     let before = cluster[0].status();
     let verified = cluster[0].json(["verify"]);
-    assert_eq!(found(&verified), (2, 2, 0), "{verified}");
+    assert_eq!(damage_counts(&verified), (2, 2, 0), "{verified}");
     assert_eq!((role(&roots[cached]), role(&roots[own])), (None, None));
     let (received, status) = (|status: &Value| number(&status["transfers"], "received_bytes"), cluster[0].status());
     assert_eq!(number(&status, "damaged"), 0);
     assert!(received(&status) - received(&before) < MIB / 4, "it was fetched again: {before}\n{status}");
-    cluster[0].gives(&roots[cached], &files[cached]);
+    cluster[0].assert_serves(&roots[cached], &files[cached]);
 }
 
-/// Says that it is over, however that came.
-struct Over<'a>(&'a AtomicBool);
+/// Sets a stop flag on drop, also during a panic.
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// The regression: it waited for whatever was missing at each look, and in a busy network something always is.
+/// Regression test: `verify` must not wait for newly missing chunks, because a busy network always has some.
 #[test]
-fn a_look_at_everything_ends_though_others_go_on_adding() {
-    let cluster = Cluster::start_with(NODE, 2, |place, options| {
-        // One file takes it three seconds.
-        if place == 1 { options.arguments(["--repair-rate", "64KiB"]) } else { options }
+fn verify_finishes_while_peers_keep_adding() {
+    let cluster = Cluster::start_with(NODE, 2, |position, options| {
+        // At this rate, fetching one file takes 3 s.
+        if position == 1 { options.arguments(["--repair-rate", "64KiB"]) } else { options }
     });
-    let work = Scratch::new("busy");
-    let over = AtomicBool::new(false);
+    let work = ScratchDir::new("busy");
+    let stop = AtomicBool::new(false);
     let missing = || number(&cluster[1].status()["replication"], "missing");
     thread::scope(|scope| {
         let adding = scope.spawn(|| {
-            // Half an hour of it, if nobody stopped it.
+            // The loop runs for half an hour unless it is stopped.
             for number in 0..600 {
                 let file = work.join(format!("{number}"));
-                tree::noise_file(&file, number, 200_000);
+                tree::write_random(&file, number, 200_000);
                 cluster[0].json(["add", "--local", utf8(&file)]);
-                until("there is room for one more", LONG, || check(missing() < 4 || over.load(Ordering::Relaxed), ""));
-                if over.load(Ordering::Relaxed) {
+                wait_until("the repair backlog is short", TIMEOUT, || {
+                    check(missing() < 4 || stop.load(Ordering::Relaxed), "")
+                });
+                if stop.load(Ordering::Relaxed) {
                     return number;
                 }
             }
             0
         });
-        let ends = Over(&over);
-        until("something is missing", LONG, || check(missing() > 2, missing()));
+        let guard = StopOnDrop(&stop);
+        wait_until("a repair backlog has formed", TIMEOUT, || check(missing() > 2, missing()));
         let verified = cluster[1].run_json(["verify"]);
-        drop(ends);
+        drop(guard);
         assert_eq!(number(&verified.json(), "damaged"), 0, "{verified}");
-        assert!(adding.join().expect("it adds") > 3);
+        assert!(adding.join().expect("join thread") > 3);
     });
 }

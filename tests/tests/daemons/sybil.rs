@@ -1,25 +1,26 @@
-//! Peers that join nearest to a chunk, say that they keep it and keep nothing: no honest copy goes by their word, in
-//! whatever way they give it.
+//! Sybil peers join nearest to a chunk and acknowledge it without storing it. Their claims must never cause an honest
+//! copy to be deleted.
 
 use std::{collections::BTreeSet, ffi::OsStr, path::Path, time::Duration};
 
 use p2p_tests::process::{
-    Cluster, Daemon, Scratch,
-    evil::{Evil, Tactic},
+    Cluster, Daemon, ScratchDir,
+    evil::{EvilPeer, Tactic},
     forge::Chunks,
-    placement, sybil, text, tree, until, utf8,
-    wait::{check, until_watching},
+    placement, sybil, text, tree, utf8,
+    wait::{check, poll_until},
+    wait_until,
 };
 
 use super::NODE;
 
 const K: usize = 3;
 const MIB: u64 = 1 << 20;
-/// Graces, delays and looks at everything come one after the other.
-const PATIENCE: Duration = Duration::from_secs(400);
+/// Long enough for a grace period, a repair delay and a range scan in sequence.
+const LONG_TIMEOUT: Duration = Duration::from_secs(400);
 
-/// So many honest machines that wait for nothing long.
-fn hasty(count: usize, arguments: &[&str], capacity: &str) -> Cluster {
+/// Starts `count` honest nodes with a short repair delay, grace period and probation.
+fn fast_cluster(count: usize, arguments: &[&str], capacity: &str) -> Cluster {
     Cluster::start_with(NODE, count, |_, options| {
         options
             .arguments(["--repair-delay", "3s", "--gc-grace", "4s"])
@@ -29,42 +30,42 @@ fn hasty(count: usize, arguments: &[&str], capacity: &str) -> Cluster {
     })
 }
 
-/// What each has.
-fn held(nodes: &[Daemon]) -> Vec<BTreeSet<String>> {
-    nodes.iter().map(|node| placement::held(node).into_keys().collect()).collect()
+/// Returns the chunks that each node holds.
+fn chunks_by_node(nodes: &[Daemon]) -> Vec<BTreeSet<String>> {
+    nodes.iter().map(|node| placement::local_chunks(node).into_keys().collect()).collect()
 }
 
-/// Adds a file in small chunks, wherever its copies are; gives its root and its chunks.
+/// Adds a file in small chunks, tolerating missing copies. Returns its root and chunks.
 #[track_caller]
-fn add(node: &Daemon, asked: &Daemon, file: &Path, seed: u64, length: u64) -> (String, Vec<String>) {
-    tree::noise_file(file, seed, length);
-    let words = ["add", utf8(file), "--chunker", "size-65536"];
-    let output = node.run_json(words.map(OsStr::new));
+fn add(node: &Daemon, observer: &Daemon, file: &Path, seed: u64, length: u64) -> (String, Vec<String>) {
+    tree::write_random(file, seed, length);
+    let args = ["add", utf8(file), "--chunker", "size-65536"];
+    let output = node.run_json(args.map(OsStr::new));
     assert!(matches!(output.code, 0 | 5), "{output}");
     let lines = output.json_lines();
-    let root = text(&lines.iter().find(|line| line.get("cid").is_some()).expect("it is kept")["cid"]);
-    let chunks = placement::chunks(asked, &root);
+    let root = text(&lines.iter().find(|line| line.get("cid").is_some()).expect("a line with the CID")["cid"]);
+    let chunks = placement::chunks(observer, &root);
     (root, chunks)
 }
 
-/// Something is removed and freed on every disk: by then each node has looked at everything that it has.
+/// Adds and removes a file and waits until every node has freed it. By then each node has completed a range scan.
 #[track_caller]
-fn everybody_looked_at_everything(cluster: &Cluster, work: &Scratch, seed: u64) {
+fn wait_for_full_scan(cluster: &Cluster, work: &ScratchDir, seed: u64) {
     let (root, chunks) = add(&cluster[0], &cluster[0], &work.join(format!("decoy-{seed}")), seed, 2 << 16);
     cluster[0].run(["rm", &root]).ok();
-    until("what was removed is freed", PATIENCE, || {
-        let held = held(&cluster.nodes);
-        check(chunks.iter().all(|chunk| held.iter().all(|held| !held.contains(chunk))), "it is still there")
+    wait_until("the removed file is freed", LONG_TIMEOUT, || {
+        let held = chunks_by_node(&cluster.nodes);
+        check(chunks.iter().all(|chunk| held.iter().all(|held| !held.contains(chunk))), "still stored")
     });
 }
 
-/// So many peers that agree to everything, nearer to `chunk` than every honest machine, and known to all.
+/// Starts `count` Sybil peers nearer to `chunk` than any honest node, and waits until all nodes know them.
 #[track_caller]
-fn join(cluster: &Cluster, chunk: &str, count: usize) -> Vec<Evil> {
+fn start_sybils(cluster: &Cluster, chunk: &str, count: usize) -> Vec<EvilPeer> {
     let honest: Vec<&Daemon> = cluster.nodes.iter().collect();
     let ids: Vec<&str> = honest.iter().map(|node| node.peer_id()).collect();
-    let keys = sybil::nearest(&[chunk], &ids, count);
-    let start = |key| Evil::start_as(key, "main", &honest, Tactic::Acknowledge, Chunks::new());
+    let keys = sybil::nearest_keys(&[chunk], &ids, count);
+    let start = |key| EvilPeer::start_as(key, "main", &honest, Tactic::Acknowledge, Chunks::new());
     let sybils = keys.into_iter().map(start).collect();
     for node in honest {
         node.wait_for_peers(cluster.nodes.len() - 1 + count);
@@ -72,9 +73,9 @@ fn join(cluster: &Cluster, chunk: &str, count: usize) -> Vec<Evil> {
     sybils
 }
 
-/// Of these chunks, those to which nobody honest is among the k nearest.
-fn surrounded<'a>(cluster: &Cluster, sybils: &[Evil], chunks: &'a [String]) -> Vec<&'a String> {
-    let sybils: Vec<String> = sybils.iter().map(Evil::peer_id).collect();
+/// Returns the chunks whose k nearest peers are all Sybils.
+fn eclipsed_chunks<'a>(cluster: &Cluster, sybils: &[EvilPeer], chunks: &'a [String]) -> Vec<&'a String> {
+    let sybils: Vec<String> = sybils.iter().map(EvilPeer::peer_id).collect();
     let all = || cluster.nodes.iter().map(Daemon::peer_id).chain(sybils.iter().map(String::as_str));
     let lost =
         |chunk: &&String| placement::closest(chunk, all(), K).iter().all(|peer| sybils.iter().any(|one| one == peer));
@@ -82,20 +83,26 @@ fn surrounded<'a>(cluster: &Cluster, sybils: &[Evil], chunks: &'a [String]) -> V
 }
 
 #[test]
-fn whoever_is_nearest_and_acknowledges_what_it_does_not_keep_makes_no_honest_copy_go() {
-    // So full that cached copies are given up, and not full; audits would find the liars out before they are asked to prove.
-    let cluster = hasty(3, &["--audit-interval", "6h"], "8MiB");
-    let work = Scratch::new("sybils");
+fn false_acknowledgements_do_not_evict_honest_copies() {
+    // The stores are just full enough to evict cached copies. Audits are rare, or they would expose the Sybils before
+    // eviction requests proofs.
+    let cluster = fast_cluster(3, &["--audit-interval", "6h"], "8MiB");
+    let work = ScratchDir::new("sybils");
     let file = work.join("file");
     let (root, chunks) = add(&cluster[0], &cluster[1], &file, 71, 7 * MIB + MIB / 4);
     let holds_all = |what: &str| {
-        for (place, held) in held(&cluster.nodes).iter().enumerate() {
-            let gone: Vec<_> = chunks.iter().filter(|chunk| !held.contains(*chunk)).collect();
-            assert!(gone.is_empty(), "{what}, machine {place} has {} chunks less, as {}", gone.len(), gone[0]);
+        for (index, held) in chunks_by_node(&cluster.nodes).iter().enumerate() {
+            let deleted: Vec<_> = chunks.iter().filter(|chunk| !held.contains(*chunk)).collect();
+            assert!(
+                deleted.is_empty(),
+                "{what}, machine {index} has lost {} chunks, such as {}",
+                deleted.len(),
+                deleted[0]
+            );
         }
     };
-    until("each has all of it", PATIENCE, || {
-        let held = held(&cluster.nodes);
+    wait_until("every node holds all chunks", LONG_TIMEOUT, || {
+        let held = chunks_by_node(&cluster.nodes);
         check(chunks.iter().all(|chunk| held.iter().all(|held| held.contains(chunk))), "not yet")
     });
     for node in &cluster.nodes {
@@ -103,61 +110,63 @@ fn whoever_is_nearest_and_acknowledges_what_it_does_not_keep_makes_no_honest_cop
         let share = status["bytes"].as_f64().expect("a number") / status["capacity"].as_f64().expect("a number");
         assert!((0.90..0.95).contains(&share), "{share}");
     }
-    let sybils = join(&cluster, &root, K);
-    let surrounded = surrounded(&cluster, &sybils, &chunks);
-    assert!(surrounded.contains(&&root));
-    // What one of them could not prove is asked of no other: where it is met before they are, it is alone.
-    until("everybody has some of them prove what they claim", PATIENCE, || {
-        let proved = |node: &Daemon| sybils.iter().map(|sybil| sybil.asked().by(node.peer_id()).proved).sum::<u64>();
-        let without = cluster.nodes.iter().find(|node| proved(node) < surrounded.len() as u64);
-        check(without.is_none(), format!("{:?} did not ask", without.map(Daemon::peer_id)))
+    let sybils = start_sybils(&cluster, &root, K);
+    let eclipsed = eclipsed_chunks(&cluster, &sybils, &chunks);
+    assert!(eclipsed.contains(&&root));
+    // After one Sybil fails a chunk's proof, the others may never be challenged for it, so the counts are summed.
+    wait_until("every node has requested proofs from the sybils", LONG_TIMEOUT, || {
+        let challenged = |node: &Daemon| {
+            sybils.iter().map(|sybil| sybil.request_stats().for_peer(node.peer_id()).challenged).sum::<u64>()
+        };
+        let without = cluster.nodes.iter().find(|node| challenged(node) < eclipsed.len() as u64);
+        check(without.is_none(), format!("{:?} requested too few proofs", without.map(Daemon::peer_id)))
     });
-    everybody_looked_at_everything(&cluster, &work, 72);
-    holds_all("after all was asked for");
+    wait_for_full_scan(&cluster, &work, 72);
+    holds_all("after the proof requests");
 
-    // What is added now is acknowledged by them too; a copy that counts is somewhere.
+    // The Sybils acknowledge new content too, but a real copy must still exist.
     let late = work.join("late");
     let (late_root, late_chunks) = add(&cluster[2], &cluster[1], &late, 73, 2 << 16);
     for node in &cluster.nodes {
-        node.gives(&root, &file);
-        node.gives(&late_root, &late);
+        node.assert_serves(&root, &file);
+        node.assert_serves(&late_root, &late);
     }
     drop(sybils);
-    until("all copies are with those that keep them", PATIENCE, || {
+    wait_until("all replicas are on honest nodes", LONG_TIMEOUT, || {
         let wrong = placement::misplaced(&cluster.nodes, &[&chunks[..], &late_chunks].concat(), K);
         check(wrong.is_empty(), format!("{wrong:?}"))
     });
     holds_all("when the sybils are gone");
 }
 
-/// Says in audits that it has what it should, and nothing else that is true.
+/// The peer falsely claims in audits to hold all its assigned chunks.
 #[test]
-fn a_liar_in_audits_is_found_told_of_and_not_counted_as_a_copy() {
-    let cluster = hasty(4, &["--audit-interval", "1s"], "2GiB");
-    let work = Scratch::new("liar");
+fn peer_that_lies_in_audits_is_logged_and_not_counted_as_a_holder() {
+    let cluster = fast_cluster(4, &["--audit-interval", "1s"], "2GiB");
+    let work = ScratchDir::new("liar");
     let first = work.join("first");
     let (_, anchor) = add(&cluster[0], &cluster[1], &first, 74, MIB);
-    let liars = join(&cluster, &anchor[0], 1);
+    let liars = start_sybils(&cluster, &anchor[0], 1);
     let liar = liars[0].peer_id();
     let file = work.join("file");
     let (root, chunks) = add(&cluster[0], &cluster[1], &file, 75, 4 * MIB);
-    let kept = liars[0].asked().by(cluster[0].peer_id()).kept;
-    assert!(kept > chunks.len() as u64 / 4, "it was given {kept} of {} chunks", chunks.len());
-    until("somebody found it out, and says so", PATIENCE, || {
-        let told = |node: &Daemon| {
+    let kept = liars[0].request_stats().for_peer(cluster[0].peer_id()).offered;
+    assert!(kept > chunks.len() as u64 / 4, "the lying peer was offered only {kept} of {} chunks", chunks.len());
+    wait_until("a node logs the false claims", LONG_TIMEOUT, || {
+        let reported = |node: &Daemon| {
             let log = node.log();
-            log.lines().any(|line| line.contains("claims chunks that it has not") && line.contains(&liar))
+            log.lines().any(|line| line.contains("claims chunks that it does not have") && line.contains(&liar))
         };
-        check(cluster.nodes.iter().any(told), "nobody did")
+        check(cluster.nodes.iter().any(reported), "not logged")
     });
-    until_watching("it can be seen that copies are missing", PATIENCE, Duration::from_millis(10), || {
+    poll_until("status reports under-replicated chunks", LONG_TIMEOUT, Duration::from_millis(10), || {
         let missing = |node: &Daemon| node.status()["replication"]["under_replicated"].as_u64().expect("a number");
         let missing: Vec<u64> = cluster.nodes.iter().map(missing).collect();
         check(missing.iter().any(|missing| *missing > 0), format!("{missing:?}"))
     });
-    until("the k honest machines nearest to each chunk have it", PATIENCE, || {
-        let held = held(&cluster.nodes);
-        let lacking = chunks.iter().find(|chunk| {
+    wait_until("the k honest machines nearest to each chunk have it", LONG_TIMEOUT, || {
+        let held = chunks_by_node(&cluster.nodes);
+        let unplaced = chunks.iter().find(|chunk| {
             let nearest = placement::closest(chunk, cluster.nodes.iter().map(Daemon::peer_id), K);
             cluster
                 .nodes
@@ -165,10 +174,10 @@ fn a_liar_in_audits_is_found_told_of_and_not_counted_as_a_copy() {
                 .zip(&held)
                 .any(|(node, held)| nearest.contains(&node.peer_id()) && !held.contains(*chunk))
         });
-        check(lacking.is_none(), format!("{lacking:?}"))
+        check(unplaced.is_none(), format!("{unplaced:?}"))
     });
-    // It says that it has all of it, and is not believed.
+    // Reads succeed although the lying peer claims to hold every chunk.
     for node in &cluster.nodes {
-        node.gives(&root, &file);
+        node.assert_serves(&root, &file);
     }
 }

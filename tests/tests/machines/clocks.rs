@@ -1,14 +1,14 @@
-//! Machines whose wall clock is wrong by years. The clock is that of libfaketime.
+//! Machines whose wall clock is wrong by years, simulated with libfaketime.
 
 use std::process::Command;
 
 use libtest_mimic::{Completion, Failed, Trial};
-use p2p_tests::process::{LONG, until, wait::check};
+use p2p_tests::process::{TIMEOUT, wait::check, wait_until};
 
 use crate::NODE;
 
 pub fn trials() -> Vec<Trial> {
-    vec![Trial::ignorable_test("clocks::a_clock_that_is_wrong_by_years_is_said", wrong_by_years)]
+    vec![Trial::ignorable_test("clocks::clock_wrong_by_years_is_reported", wrong_by_years)]
 }
 
 fn wrong_by_years() -> Result<Completion, Failed> {
@@ -27,10 +27,10 @@ fn wrong_by_years() -> Result<Completion, Failed> {
             .bootstrap(&nas)
             .start();
         let date = format!("this machine's clock says {day}");
-        until("the log and the commands say it", LONG, || {
-            let said = [node.run(["status"]).ok().text(), node.run(["ls"]).ok().stderr];
-            let whole = format!("{date}, {verdict}");
-            check(node.log().contains(&date) && said.iter().all(|said| said.contains(&whole)), said.concat())
+        wait_until("the log and the commands report the wrong clock", TIMEOUT, || {
+            let output = [node.run(["status"]).ok().text(), node.run(["ls"]).ok().stderr];
+            let expected = format!("{date}, {verdict}");
+            check(node.log().contains(&date) && output.iter().all(|output| output.contains(&expected)), output.concat())
         });
     }
     Ok(Completion::Completed)

@@ -1,6 +1,6 @@
-//! What goes wrong by itself: processes killed at any moment, damaged files, full disks.
+//! Accidental faults: processes killed at any moment, damaged files and full disks.
 //!
-//! What needs root or a tool that is not there is reported as ignored, with the reason.
+//! Tests that lack root or a required tool are reported as ignored, with the reason.
 
 use std::{
     fs,
@@ -11,37 +11,35 @@ use std::{
 
 use libtest_mimic::{Completion, Failed, Trial};
 use p2p_tests::process::{
-    Cluster, Daemon, LONG, Output, Scratch,
+    Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT,
     mounts::SmallDisk,
-    placement, text, tree, until, utf8,
-    wait::{any_moment, check},
+    placement, text, tree, utf8,
+    wait::{check, sleep_random},
+    wait_until,
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::NODE;
 
-/// Rounds of killing: each is an add, a kill, a restart and a look at everything that was acknowledged.
+/// Rounds of the kill test. Each adds a file, kills and restarts a node, and checks all acknowledged adds.
 const ROUNDS: usize = 15;
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        always("faults::killed_at_any_moment_a_node_has_all_that_was_acknowledged", killed_at_any_moment),
-        always("faults::a_lost_index_is_built_again", a_lost_index),
-        always("faults::damaged_bytes_are_noticed_never_served_and_come_back", damaged_bytes),
-        always("faults::a_damaged_file_is_not_whole_where_nobody_else_has_it", damaged_and_alone),
-        always("faults::a_damaged_copy_is_written_anew_when_its_file_is_added_again", added_again),
-        Trial::ignorable_test(
-            "faults::a_power_cut_of_a_real_file_system_loses_nothing_that_was_acknowledged",
-            a_power_cut,
-        ),
-        always("faults::a_torn_end_of_the_log_costs_nothing_that_was_acknowledged", a_torn_tail),
-        Trial::ignorable_test("faults::a_full_disk_is_exit_code_6_and_the_daemon_goes_on", a_full_disk),
-        Trial::ignorable_test("faults::an_output_on_a_full_disk_leaves_nothing_under_its_name", a_full_output),
-        always("faults::a_full_store_is_exit_code_6_and_the_next_nearest_takes_the_copy", a_full_store),
+        trial("faults::acknowledged_adds_survive_random_kills", killed_at_any_moment),
+        trial("faults::lost_index_is_rebuilt", lost_index),
+        trial("faults::damaged_bytes_are_detected_never_served_and_repaired", damaged_bytes),
+        trial("faults::get_of_a_damaged_file_fails_without_another_holder", damaged_and_alone),
+        trial("faults::adding_a_file_again_rewrites_damaged_copies", added_again),
+        Trial::ignorable_test("faults::acknowledged_adds_survive_a_power_cut_on_ext4", power_cut),
+        trial("faults::acknowledged_adds_survive_a_torn_log_tail", torn_tail),
+        Trial::ignorable_test("faults::full_disk_exits_6_and_the_daemon_keeps_running", full_disk),
+        Trial::ignorable_test("faults::get_onto_a_full_disk_leaves_no_output", full_output_disk),
+        trial("faults::full_store_exits_6_and_next_nearest_takes_the_copy", full_store),
     ]
 }
 
-fn always(name: &str, body: fn()) -> Trial {
+fn trial(name: &str, body: fn()) -> Trial {
     Trial::test(name, move || -> Result<(), Failed> {
         body();
         Ok(())
@@ -54,63 +52,63 @@ fn killed_at_any_moment() {
     let seed = rand::random::<u64>();
     let seed = std::env::var("P2P_TEST_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(seed);
     println!("killed_at_any_moment: P2P_TEST_SEED={seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::start(NODE, 3);
-    // Where others look for it: nodes that are killed again and again before they could say that they moved cannot be found.
-    cluster.nodes.iter_mut().for_each(Daemon::stay_put);
-    let work = Scratch::new("killing");
+    // Addresses are fixed, because a node may be killed again before it can announce a new one.
+    cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
+    let work = ScratchDir::new("killing");
     let mut acknowledged: Vec<(PathBuf, String, u64)> = Vec::new();
     for round in 0..ROUNDS {
         let file = work.join(format!("file-{round}"));
-        tree::noise_file(&file, seed ^ round as u64, random.random_range(1..5 << 20));
-        let (adder, victim) = (random.random_range(0..3), random.random_range(0..3));
+        tree::write_random(&file, seed ^ round as u64, rng.random_range(1..5 << 20));
+        let (adder, victim) = (rng.random_range(0..3), rng.random_range(0..3));
         let command = {
             let mut command = cluster[adder].command(["add", utf8(&file), "--json"]);
             command.env("P2P_TEST_ROUND", round.to_string());
             command
         };
-        let adding = std::thread::spawn(move || Output::of(command));
-        any_moment(&mut random, Duration::from_millis(500));
+        let adding = std::thread::spawn(move || CommandOutput::run(command));
+        sleep_random(&mut rng, Duration::from_millis(500));
         cluster[victim].kill();
-        let output = adding.join().expect("running a command does not panic");
-        // Done, cut off by the death of its daemon, or short of a copy by the death of a peer: nothing else.
+        let output = adding.join().expect("join thread");
+        // The add succeeds, loses its daemon, or lacks a copy because a peer died.
         assert!(matches!(output.code, 0 | 1 | 3 | 5), "round {round}: {output}");
         if let Some(line) = output.json_lines().into_iter().find(|line| line.get("cid").is_some()) {
             let copies = line["replicas"]["min"].as_u64().expect("a number");
             acknowledged.push((file, text(&line["cid"]), copies));
         }
         cluster[victim].restart();
-        cluster.meet();
+        cluster.wait_for_mesh();
         for (file, root, copies) in &acknowledged {
-            let asked = random.random_range(0..3);
-            let stat = cluster[asked].json(["stat", root]);
+            let reader = rng.random_range(0..3);
+            let stat = cluster[reader].json(["stat", root]);
             let min = stat["replicas"]["min"].as_u64().expect("a number");
-            assert!(min >= *copies, "round {round}: {copies} copies were acknowledged and {min} are there: {stat}");
-            if random.random_range(0..3) == 0 {
-                cluster[asked].gives(root, file);
+            assert!(min >= *copies, "round {round}: {copies} copies were acknowledged but {min} exist: {stat}");
+            if rng.random_range(0..3) == 0 {
+                cluster[reader].assert_serves(root, file);
             }
         }
     }
-    assert!(!acknowledged.is_empty(), "no add was ever acknowledged: this shows nothing");
+    assert!(!acknowledged.is_empty(), "no add was acknowledged, so nothing was tested");
     for (file, root, _) in &acknowledged {
-        cluster.nodes.iter().for_each(|node| node.gives(root, file));
+        cluster.nodes.iter().for_each(|node| node.assert_serves(root, file));
     }
 }
 
 // --- Damage.
 
-/// Files below a data directory, the largest first.
+/// Returns the size and path of every file under `directory`, largest first.
 fn files(directory: &Path) -> Vec<(u64, PathBuf)> {
     let mut found = Vec::new();
-    let mut waiting = vec![directory.to_owned()];
-    while let Some(directory) = waiting.pop() {
+    let mut pending = vec![directory.to_owned()];
+    while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(&directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display())) {
-            let entry = entry.expect("a directory that opened lists");
-            let kind = entry.metadata().expect("it was listed");
-            if kind.is_dir() {
-                waiting.push(entry.path());
-            } else if kind.is_file() {
-                found.push((kind.len(), entry.path()));
+            let entry = entry.expect("dir entry");
+            let metadata = entry.metadata().expect("metadata");
+            if metadata.is_dir() {
+                pending.push(entry.path());
+            } else if metadata.is_file() {
+                found.push((metadata.len(), entry.path()));
             }
         }
     }
@@ -119,16 +117,16 @@ fn files(directory: &Path) -> Vec<(u64, PathBuf)> {
     found
 }
 
-/// The directory of the index: sled's, which has a file named `db`.
-fn index(node: &Daemon) -> PathBuf {
+/// Returns sled's index directory, identified by its file `db`.
+fn index_dir(node: &Daemon) -> PathBuf {
     let found = files(node.data_dir()).into_iter().find(|(_, path)| path.file_name().is_some_and(|name| name == "db"));
     let (_, db) = found.expect("a store has an index");
     db.parent().expect("a file is in a directory").to_owned()
 }
 
-/// The file in which `needle` stands outside the index, and where.
+/// Returns the file outside the index that contains `needle`, and the offset.
 fn find(node: &Daemon, needle: &[u8]) -> (PathBuf, u64) {
-    let index = index(node);
+    let index = index_dir(node);
     for (_, path) in files(node.data_dir()) {
         if path.starts_with(&index) {
             continue;
@@ -141,80 +139,80 @@ fn find(node: &Daemon, needle: &[u8]) -> (PathBuf, u64) {
     panic!("no file of the store has these bytes");
 }
 
-fn a_lost_index() {
+fn lost_index() {
     let mut node = NODE.daemon().start();
-    let work = Scratch::new("index");
+    let work = ScratchDir::new("index");
     let (file, named) = (work.join("file"), work.join("named"));
-    let root = node.keep(&file, 201, 5 << 20);
-    tree::grow(&named, 202, 20);
+    let root = node.add_random(&file, 201, 5 << 20);
+    tree::generate(&named, 202, 20);
     let tree_root = text(&node.json(["add", utf8(&named), "--name", "kept"])["cid"]);
-    let before = placement::held(&node);
+    let before = placement::local_chunks(&node);
     for damage in ["removed", "garbage", "truncated"] {
         node.kill();
-        let index = index(&node);
+        let index = index_dir(&node);
         match damage {
-            "removed" => fs::remove_dir_all(&index).expect("it is ours"),
-            "garbage" => fs::write(index.join("db"), tree::noise(203, 1 << 20)).expect("it is ours"),
+            "removed" => fs::remove_dir_all(&index).expect("remove dir"),
+            "garbage" => fs::write(index.join("db"), tree::seeded_bytes(203, 1 << 20)).expect("write file"),
             _ => {
-                let db = fs::OpenOptions::new().write(true).open(index.join("db")).expect("it is ours");
-                let length = db.metadata().expect("it is open").len();
-                db.set_len(length / 2).expect("it is ours");
+                let db = fs::OpenOptions::new().write(true).open(index.join("db")).expect("open");
+                let length = db.metadata().expect("metadata").len();
+                db.set_len(length / 2).expect("truncate");
             }
         }
-        let said = node.log().len();
+        let log_start = node.log().len();
         node.restart();
-        let log = node.log()[said..].to_owned();
-        // Of a file that was cut the index may have lost nothing but room, or what the log's end gives back.
-        assert!(log.contains("index") || damage == "truncated", "{damage}: it does not say what it did: {log}");
+        let log = node.log()[log_start..].to_owned();
+        // Truncation may lose only unused space or rows that log replay restores, so no rebuild need be logged.
+        assert!(log.contains("index") || damage == "truncated", "{damage}: the index rebuild is not logged: {log}");
         assert!(!log.contains("panicked"), "{damage}: {log}");
-        // What each is to the node is known again once the catalogue was read.
-        until("it holds what it held", LONG, || {
-            let held = placement::held(&node);
+        // The chunks' roles are restored once the catalogue has been read.
+        wait_until("the node holds the same chunks as before", TIMEOUT, || {
+            let held = placement::local_chunks(&node);
             check(held == before, format!("{damage}: {held:?}"))
         });
-        node.gives(&root, &file);
-        node.gives(&tree_root, &named);
-        // Its own publications cannot come back from anybody else.
-        node.gives("kept", &named);
+        node.assert_serves(&root, &file);
+        node.assert_serves(&tree_root, &named);
+        // The node has no peers, so its publications must be recovered from its own log.
+        node.assert_serves("kept", &named);
     }
 }
 
-/// Three nodes with a file, two of whose chunks are damaged at the second; the file, and its root.
-fn with_damage(work: &Scratch) -> (Cluster, PathBuf, String) {
+/// Starts three nodes with a file and corrupts two of its chunks on the second. Returns the cluster, file and root.
+fn cluster_with_damage(work: &ScratchDir) -> (Cluster, PathBuf, String) {
     let mut cluster = Cluster::start(NODE, 3);
     let file = work.join("file");
-    let root = cluster[0].keep(&file, 211, 4 << 20);
-    let bytes = fs::read(&file).expect("it is ours");
+    let root = cluster[0].add_random(&file, 211, 4 << 20);
+    let bytes = fs::read(&file).expect("read");
     cluster[1].kill();
     for at in [100_000, (2 << 20) + 5000] {
         let (segment, offset) = find(&cluster[1], &bytes[at..at + 64]);
-        let mut segment = fs::OpenOptions::new().write(true).open(segment).expect("it is ours");
-        segment.seek(SeekFrom::Start(offset)).expect("it is a file");
-        segment.write_all(b"damaged by a failing disk").expect("it is ours");
+        let mut segment = fs::OpenOptions::new().write(true).open(segment).expect("open");
+        segment.seek(SeekFrom::Start(offset)).expect("seek");
+        segment.write_all(b"damaged by a failing disk").expect("write");
     }
     cluster[1].restart();
-    cluster.meet();
+    cluster.wait_for_mesh();
     (cluster, file, root)
 }
 
 fn added_again() {
-    let work = Scratch::new("again");
-    let (mut cluster, file, root) = with_damage(&work);
+    let work = ScratchDir::new("again");
+    let (mut cluster, file, root) = cluster_with_damage(&work);
     let line = cluster[0].add(&file);
     assert_eq!((text(&line["cid"]), line["replicas"]["min"].as_u64()), (root.clone(), Some(3)), "{line}");
-    // Alone, it has all of it.
+    // The repaired node serves the whole file without its peers.
     cluster[0].kill();
     cluster[2].kill();
-    cluster[1].gives(&root, &file);
+    cluster[1].assert_serves(&root, &file);
 }
 
-fn a_power_cut() -> Result<Completion, Failed> {
-    let work = Scratch::new("power");
-    let (image, cut) = (work.join("image"), work.join("cut"));
-    fs::File::create(&image).and_then(|file| file.set_len(256 << 20)).expect("it is ours");
-    let made = std::process::Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&image).output();
-    if !made.is_ok_and(|made| made.status.success()) {
-        return Ok(Completion::ignored_with("a file system in a file needs mkfs.ext4"));
+fn power_cut() -> Result<Completion, Failed> {
+    let work = ScratchDir::new("power");
+    let (image, snapshot) = (work.join("image"), work.join("cut"));
+    fs::File::create(&image).and_then(|file| file.set_len(256 << 20)).expect("create image");
+    let mkfs = std::process::Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&image).output();
+    if !mkfs.is_ok_and(|mkfs| mkfs.status.success()) {
+        return Ok(Completion::ignored_with("creating a disk image needs mkfs.ext4"));
     }
     let disk = match SmallDisk::image(&image) {
         Ok(disk) => disk,
@@ -224,144 +222,148 @@ fn a_power_cut() -> Result<Completion, Failed> {
     let files: Vec<(PathBuf, String)> = (0..3)
         .map(|number| {
             let file = work.join(format!("file-{number}"));
-            let root = node.keep(&file, 260 + number, (3 << 20) + 1000 * number);
+            let root = node.add_random(&file, 260 + number, (3 << 20) + 1000 * number);
             (file, root)
         })
         .collect();
-    // What the file system has given to its disk by now; the rest is only in memory.
-    fs::copy(&image, &cut).expect("there is room");
+    // The copy holds only what the file system has flushed so far.
+    fs::copy(&image, &snapshot).expect("copy file");
     node.kill();
     drop((node, disk));
-    let disk = SmallDisk::image(&cut).expect("another could be mounted before");
+    let disk = SmallDisk::image(&snapshot).expect("mount image");
     let node = disk.on(NODE.daemon()).start();
     for (file, root) in &files {
-        node.gives(root, file);
+        node.assert_serves(root, file);
     }
     assert_eq!(node.json_lines(["ls"]).len(), files.len());
-    assert!(!node.log().contains("index"), "the index was there, and fits: {}", node.log());
+    assert!(!node.log().contains("index"), "the index should not need a rebuild: {}", node.log());
     Ok(Completion::Completed)
 }
 
 fn damaged_bytes() {
-    let work = Scratch::new("damage");
-    let (mut cluster, file, root) = with_damage(&work);
-    // Whoever is asked, and whoever is first asked for the chunks, gives the right bytes.
-    cluster.nodes.iter().for_each(|node| node.gives(&root, &file));
+    let work = ScratchDir::new("damage");
+    let (mut cluster, file, root) = cluster_with_damage(&work);
+    // Every node returns the correct bytes, whichever holder it tries first.
+    cluster.nodes.iter().for_each(|node| node.assert_serves(&root, &file));
     let log = cluster[1].log();
-    assert!(log.contains("damaged") || log.contains("set aside"), "it does not say so: {log}");
-    // What is damaged comes back from a holder, and then it gives everything alone.
-    until("nothing is damaged any more", LONG * 3, || {
+    assert!(log.contains("damaged") || log.contains("quarantined"), "the damage is not logged: {log}");
+    // After the repair, the node serves the whole file without its peers.
+    wait_until("nothing is damaged any more", TIMEOUT * 3, || {
         let status = cluster[1].status();
         check(status["damaged"] == 0 && status["replication"]["missing"] == 0, status)
     });
     cluster[0].kill();
     cluster[2].kill();
-    cluster[1].gives(&root, &file);
+    cluster[1].assert_serves(&root, &file);
 }
 
 fn damaged_and_alone() {
-    let work = Scratch::new("damage-alone");
-    let (mut cluster, _, root) = with_damage(&work);
+    let work = ScratchDir::new("damage-alone");
+    let (mut cluster, _, root) = cluster_with_damage(&work);
     let other = work.join("other");
-    let other_root = cluster[1].keep(&other, 212, 1 << 20);
+    let other_root = cluster[1].add_random(&other, 212, 1 << 20);
     cluster[0].kill();
     cluster[2].kill();
-    // Alone it has less, says so, and serves what is whole.
-    cluster[1].gives(&other_root, &other);
+    // Without peers, the node serves intact files and reports the damaged file as not found.
+    cluster[1].assert_serves(&other_root, &other);
     let target = work.join("not-whole");
     cluster[1].run_json(["get", &root, "-o", utf8(&target)]).failure(4, "not_found");
     assert!(!target.exists());
     assert!(cluster[1].status()["damaged"].as_u64().expect("a number") > 0);
 }
 
-fn a_torn_tail() {
+fn torn_tail() {
     let mut node = NODE.daemon().start();
-    let work = Scratch::new("torn");
+    let work = ScratchDir::new("torn");
     let (first, last) = (work.join("first"), work.join("last"));
-    let root = node.keep(&first, 221, 3 << 20);
+    let root = node.add_random(&first, 221, 3 << 20);
     node.kill();
-    let before = fs::read(&first).expect("it is ours");
+    let before = fs::read(&first).expect("read");
     let (segment, _) = find(&node, &before[..64]);
-    // What a crash leaves of a batch that was never acknowledged: half a record, or blocks that were never written.
-    for rubbish in [tree::noise(222, 5000), vec![0; 70_000], fs::read(&segment).expect("it is ours")[..1000].to_vec()] {
-        let mut log = fs::OpenOptions::new().append(true).open(&segment).expect("it is ours");
-        log.write_all(&rubbish).expect("it is ours");
+    // A crash during an unacknowledged batch leaves a partial record or unwritten blocks.
+    for rubbish in [tree::seeded_bytes(222, 5000), vec![0; 70_000], fs::read(&segment).expect("read")[..1000].to_vec()]
+    {
+        let mut log = fs::OpenOptions::new().append(true).open(&segment).expect("open");
+        log.write_all(&rubbish).expect("write");
         drop(log);
         node.restart();
-        node.gives(&root, &first);
-        let last_root = node.keep(&last, 223, 1 << 20);
+        node.assert_serves(&root, &first);
+        let last_root = node.add_random(&last, 223, 1 << 20);
         node.kill();
         node.restart();
-        node.gives(&root, &first);
-        node.gives(&last_root, &last);
+        node.assert_serves(&root, &first);
+        node.assert_serves(&last_root, &last);
         node.kill();
     }
 }
 
-// --- No room.
+// --- Out of space.
 
-fn a_full_disk() -> Result<Completion, Failed> {
-    // The store leaves 64 MiB to others; half of the rest is taken by a large file before it is too much.
+fn full_disk() -> Result<Completion, Failed> {
+    // The store leaves 64 MiB free, so only about half of the large file fits.
     let disk = match SmallDisk::new(96) {
         Ok(disk) => disk,
         Err(reason) => return Ok(Completion::ignored_with(reason)),
     };
-    let work = Scratch::new("full");
+    let work = ScratchDir::new("full");
     let mut node = disk.on(NODE.daemon()).start();
     let small = work.join("small");
-    let kept = node.keep(&small, 231, 2 << 20);
+    let kept = node.add_random(&small, 231, 2 << 20);
     let large = work.join("large");
-    tree::noise_file(&large, 232, 64 << 20);
+    tree::write_random(&large, 232, 64 << 20);
     let message = node.run_json(["add", utf8(&large)]).failure(6, "refused");
     assert!(message.to_lowercase().contains("space"), "{message}");
     assert!(node.is_alive(), "{}", node.log());
-    node.gives(&kept, &small);
-    assert_eq!(node.json_lines(["ls"]).len(), 1, "what did not fit was published");
-    // Opening needs no more room than there is.
+    node.assert_serves(&kept, &small);
+    assert_eq!(node.json_lines(["ls"]).len(), 1, "the refused file was published");
+    // The store still opens on the full disk.
     node.kill();
     node.restart();
-    node.gives(&kept, &small);
+    node.assert_serves(&kept, &small);
     assert!(node.terminate().0.success(), "{}", node.log());
     Ok(Completion::Completed)
 }
 
-fn a_full_output() -> Result<Completion, Failed> {
+fn full_output_disk() -> Result<Completion, Failed> {
     let disk = match SmallDisk::new(8) {
         Ok(disk) => disk,
         Err(reason) => return Ok(Completion::ignored_with(reason)),
     };
-    let work = Scratch::new("output");
-    let node = disk.seen_by(NODE.daemon()).start();
+    let work = ScratchDir::new("output");
+    let node = disk.visible_to(NODE.daemon()).start();
     let file = work.join("file");
-    let root = node.keep(&file, 241, 20 << 20);
+    let root = node.add_random(&file, 241, 20 << 20);
     let target = disk.path().join("target");
     let message = node.run_json(["get", &root, "-o", utf8(&target)]).failure(6, "refused");
     assert!(message.to_lowercase().contains("space"), "{message}");
     let (listed, names) = disk.shell("ls");
     assert!(listed && !names.lines().any(|name| name == "target"), "{names}");
-    node.gives(&root, &file);
+    node.assert_serves(&root, &file);
     Ok(Completion::Completed)
 }
 
-fn a_full_store() {
-    let work = Scratch::new("capacity");
+fn full_store() {
+    let work = ScratchDir::new("capacity");
     let node = NODE.daemon().capacity("4MiB").start();
     let small = work.join("small");
-    let kept = node.keep(&small, 251, 1 << 20);
+    let kept = node.add_random(&small, 251, 1 << 20);
     let large = work.join("large");
-    tree::noise_file(&large, 252, 12 << 20);
+    tree::write_random(&large, 252, 12 << 20);
     let message = node.run_json(["add", utf8(&large)]).failure(6, "refused");
     assert!(message.to_lowercase().contains("space") || message.contains("capacity"), "{message}");
-    node.gives(&kept, &small);
-    assert_eq!(node.json_lines(["ls"]).len(), 1, "what did not fit was published");
+    node.assert_serves(&kept, &small);
+    assert_eq!(node.json_lines(["ls"]).len(), 1, "the refused file was published");
     assert!(node.status()["bytes"].as_u64().expect("bytes") <= 4 << 20);
     drop(node);
 
-    // One of four is small: the fourth takes what it refuses.
-    let cluster =
-        Cluster::start_with(NODE, 4, |place, options| if place == 3 { options.capacity("2MiB") } else { options });
+    // One of four nodes is small, and the next nearest node takes the copies that it refuses.
+    let cluster = Cluster::start_with(
+        NODE,
+        4,
+        |position, options| if position == 3 { options.capacity("2MiB") } else { options },
+    );
     let line = cluster[0].add(&large);
     assert_eq!(line["replicas"]["min"], 3, "{line}");
     assert!(cluster[3].status()["bytes"].as_u64().expect("bytes") <= 2 << 20);
-    cluster[3].gives(&text(&line["cid"]), &large);
+    cluster[3].assert_serves(&text(&line["cid"]), &large);
 }

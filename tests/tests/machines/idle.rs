@@ -1,7 +1,7 @@
-//! What a network costs that nobody uses, what a restart costs the others, and that a machine which vanished is noticed all
-//! the same. `scripts/idle.sh` measures the first two at the size and for the time that count.
+//! Traffic of an idle network and of a restart, and detection of a vanished machine. `scripts/idle.sh` measures the
+//! first two at realistic size and duration.
 //!
-//! Needs root and iproute2; where they are missing every test is reported as ignored, with the reason.
+//! Needs root and iproute2. Without them every test is reported as ignored, with the reason.
 
 use std::{
     thread::sleep,
@@ -10,28 +10,30 @@ use std::{
 
 use libtest_mimic::Trial;
 use p2p_tests::process::{
-    Daemon, Scratch,
-    namespace::{Addresses, Lan, trial},
-    tree, until,
+    Daemon, ScratchDir,
+    namespace::{IpVersion, Lan, trial},
+    tree,
     wait::check,
+    wait_until,
 };
 
 use crate::NODE;
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial("idle::a_network_at_rest_says_next_to_nothing_and_a_restart_is_cheap", at_rest),
-        trial("idle::a_machine_that_vanished_is_noticed_when_it_is_used", vanished),
+        trial("idle::idle_network_and_restarts_cause_little_traffic", idle_traffic),
+        trial("idle::vanished_machine_is_detected_on_use", vanished),
     ]
 }
 
-/// Six daemons on the loopback of one namespace, whose only traffic is theirs.
-fn at_rest() {
+/// Measures six daemons on the loopback interface of a namespace without other traffic.
+fn idle_traffic() {
     const NODES: usize = 6;
-    let lan = Lan::new(1, Addresses::V4);
+    let lan = Lan::new(1, IpVersion::V4);
     let mut nodes: Vec<Daemon> = Vec::new();
     for _ in 0..NODES {
-        // One that its first node founded: those who were all invited look for who invited them, for ten minutes.
+        // The first node founds this network. With a join code, all nodes would search for their inviter for ten
+        // minutes.
         let mut options = lan.on(0, NODE.daemon().network("idle"));
         if let Some(first) = nodes.first() {
             options = options.bootstrap(first);
@@ -39,24 +41,24 @@ fn at_rest() {
         nodes.push(options.start());
     }
     nodes.iter().for_each(|node| node.wait_for_peers(NODES - 1));
-    // Catch-up, and all looks around of the first minutes but one, are over then.
+    // Catch-up and all but one of the initial discovery rounds finish within this time.
     sleep(Duration::from_secs(15));
 
     let window = Duration::from_secs(30);
     let sent = || lan.sent_bytes(0, "lo");
     let before = sent();
     sleep(window);
-    let rest = sent() - before;
-    // A comparison of catalogues a minute and node, 1.5 KB each, and one look around at the most: 15 KB. Pings every five
-    // seconds alone were 150.
-    assert!(rest < 30_000, "{rest} bytes in {window:?}");
+    let idle_bytes = sent() - before;
+    // The expected traffic is one catalogue comparison per node and minute (1.5 KB each) and at most one discovery
+    // round (15 KB). Pings every 5 s alone would take 150 KB.
+    assert!(idle_bytes < 30_000, "{idle_bytes} bytes in {window:?}");
 
-    // Two nodes may dial each other at the same moment, which costs a handshake more; so the best of three. All headers are
-    // counted, the fourteen bytes of each packet's link too.
+    // Simultaneous dials cost an extra handshake, so the best of three rounds counts. The totals include all headers,
+    // even the 14 link-layer bytes per packet.
     let mut costs = Vec::new();
     for round in 0..3 {
         let node = &mut nodes[1 + round];
-        node.stay_put();
+        node.keep_addresses();
         let before = sent();
         node.restart();
         node.wait_for_peers(NODES - 1);
@@ -64,35 +66,35 @@ fn at_rest() {
         costs.push((sent() - before) / (NODES as u64 - 1));
     }
     let least = costs.iter().min().copied().unwrap_or_default();
-    assert!(least < 10_000, "bytes a neighbour of each restart: {costs:?}");
+    assert!(least < 10_000, "bytes per neighbour for each restart: {costs:?}");
 }
 
-/// A cable is pulled, which no packet tells anybody.
+/// Unplugs a machine, so that no packet tells its peers that it is gone.
 fn vanished() {
-    let lan = Lan::new(4, Addresses::V4);
+    let lan = Lan::new(4, IpVersion::V4);
     let nodes: Vec<_> = (0..4)
-        .map(|place| lan.on(place, NODE.daemon().listen::<String>([]).mdns().arguments(["--replicas", "2"])).start())
+        .map(|index| lan.on(index, NODE.daemon().listen::<String>([]).mdns().arguments(["--replicas", "2"])).start())
         .collect();
     nodes.iter().for_each(|node| node.wait_for_peers(3));
-    let work = Scratch::new("vanished");
+    let work = ScratchDir::new("vanished");
     let file = work.join("file");
-    let cid = nodes[0].keep(&file, 3, 12 << 20);
+    let cid = nodes[0].add_random(&file, 3, 12 << 20);
     let stat = nodes[0].json(["stat", &cid]);
     let holds = |node: &Daemon| stat["holders"][node.peer_id()].as_u64().unwrap_or_default();
-    // Whoever adds has a copy of all; of the others, the one that holds most vanishes, and another reads.
-    let gone = (1..4).max_by_key(|place| holds(&nodes[*place])).expect("there are three");
-    assert!(holds(&nodes[gone]) > 0, "{stat}");
-    let reader = (1..4).find(|place| *place != gone).expect("there are two");
+    // The adding node holds everything. Of the other nodes, the largest holder vanishes and another reads.
+    let victim = (1..4).max_by_key(|index| holds(&nodes[*index])).expect("not empty");
+    assert!(holds(&nodes[victim]) > 0, "{stat}");
+    let reader = (1..4).find(|index| *index != victim).expect("another node");
 
-    lan.cut(gone);
-    let began = Instant::now();
+    lan.unplug(victim);
+    let started = Instant::now();
     let copy = work.join("copy");
     nodes[reader].get(&cid, &copy);
     tree::assert_same(&file, &copy);
-    let took = began.elapsed();
-    assert!(took < Duration::from_secs(30), "{took:?}, though others have it all");
-    until("the reader no longer counts it as connected", Duration::from_secs(60), || {
+    let took = started.elapsed();
+    assert!(took < Duration::from_secs(30), "the get took {took:?} although other holders are reachable");
+    wait_until("the reader has disconnected the vanished machine", Duration::from_secs(60), || {
         let peers = nodes[reader].json_lines(["peers"]);
-        check(peers.iter().all(|peer| peer["peer_id"] != nodes[gone].peer_id()), format!("{peers:?}"))
+        check(peers.iter().all(|peer| peer["peer_id"] != nodes[victim].peer_id()), format!("{peers:?}"))
     });
 }

@@ -1,17 +1,18 @@
-//! Machines as they fail, fill up, rest, move and are cut off, and the alarms of it: suites that mostly wait, and so run side by side.
+//! Machine-level tests: faults, full disks, idle traffic, address changes, partitions and alerts. They mostly wait, so
+//! they run in parallel.
 
 mod addresses;
-mod alarms;
+mod alerts;
 mod clocks;
 mod disks;
 mod faults;
-mod full;
+mod file_systems;
+mod full_disks;
 mod idle;
 mod namespaces;
-mod reach;
+mod nat;
 #[cfg(target_os = "linux")]
 mod service;
-mod sticks;
 
 use std::process::ExitCode;
 
@@ -22,20 +23,20 @@ const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
-    // Up to six daemons each, which are enough for a small machine.
+    // Each test runs up to six daemons, so four at once are enough for a small machine.
     arguments.test_threads = Some(arguments.test_threads.unwrap_or(4).min(4));
-    // The longest first.
+    // The slowest tests start first.
     let trials = [
         idle::trials(),
-        alarms::trials(),
-        full::trials(),
+        alerts::trials(),
+        full_disks::trials(),
         disks::trials(),
         namespaces::trials(),
         faults::trials(),
         clocks::trials(),
         addresses::trials(),
-        reach::trials(),
-        sticks::trials(),
+        nat::trials(),
+        file_systems::trials(),
     ];
     let trials = trials.into_iter().flatten();
     #[cfg(target_os = "linux")]

@@ -1,4 +1,4 @@
-//! Asks the daemon: one connection a verb, so that dropping it cancels that verb and no other.
+//! Client of the local API. Each command has its own connection, so that dropping it cancels only that command.
 
 use std::{
     marker::PhantomData,
@@ -20,32 +20,32 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    answer::Piece,
-    frames::{self, Next},
+    encoding::ContentPiece,
+    frames::{self, DecodedFrame},
     socket,
-    wire::{self, Event},
+    wire::{self, ApiEvent},
 };
 use crate::{
     error::{Error, Kind, Result},
-    front::verbs::Verb,
+    front::commands::ApiCommand,
 };
 
-/// The longest line of an answer that is read: a result is a few KiB, and one that names every peer of a big network
-/// a few hundred.
+/// Maximum length of a response line. A result has a few KiB, or a few hundred if it names every peer of a large
+/// network.
 const MAX_LINE_BYTES: usize = 4 * 1024 * 1024;
-/// How long the daemon may take to begin an answer; it begins at once, whatever the verb.
+/// Timeout for the response headers, which the daemon sends immediately for every command.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 type RequestBody = UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// Where the daemon is.
+/// A client of the daemon of one data directory.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct ApiClient {
     data_dir: PathBuf,
 }
 
-impl Client {
-    /// The daemon of a data directory, which is absolute. Nothing is sent yet.
+impl ApiClient {
+    /// Creates a client for the absolute path `data_dir`. Does not connect yet.
     pub fn new(data_dir: &Path) -> Self {
         Self { data_dir: data_dir.to_owned() }
     }
@@ -55,67 +55,67 @@ impl Client {
         &self.data_dir
     }
 
-    /// Whether a daemon answers; fails with [`Kind::NoDaemon`] if none does.
+    /// Fails with [`Kind::NoDaemon`] unless a daemon accepts connections.
     pub async fn check(&self) -> Result<()> {
         socket::connect(&self.data_dir).await.map(drop)
     }
 
-    /// Whether the daemon is another user's, who can read and write other files than this one.
+    /// Whether the daemon runs as another user, and so has different file permissions.
     pub async fn is_remote(&self) -> Result<bool> {
         socket::connect(&self.data_dir).await.map(|(_, own)| !own)
     }
 
-    /// Asks; the answer's events follow.
-    pub async fn call<V: Verb<Answer: DeserializeOwned>>(&self, verb: &V) -> Result<Events<V::Answer>> {
-        self.ask(verb).await.map(Events::new)
+    /// Sends a command and returns its response events.
+    pub async fn call<V: ApiCommand<Answer: DeserializeOwned>>(&self, command: &V) -> Result<EventStream<V::Answer>> {
+        self.request_json(command).await.map(EventStream::new)
     }
 
-    /// Asks, and sends `content` as it comes. A failure of `content` cancels the verb.
-    pub async fn call_with<V: Verb<Answer: DeserializeOwned>>(
+    /// Sends a command with `content` as a streamed body. An error in `content` cancels the command.
+    pub async fn call_with<V: ApiCommand<Answer: DeserializeOwned>>(
         &self,
-        verb: &V,
+        command: &V,
         content: impl Stream<Item = std::io::Result<Bytes>> + Send + 'static,
-    ) -> Result<Events<V::Answer>> {
-        self.ask_with(verb, content).await.map(Events::new)
+    ) -> Result<EventStream<V::Answer>> {
+        self.request_with_body(command, content).await.map(EventStream::new)
     }
 
-    /// Asks for content, and sends some.
-    pub async fn content_with<V: Verb<Answer = Piece>>(
+    /// Sends a command with a streamed body and returns its binary response.
+    pub async fn content_with<V: ApiCommand<Answer = ContentPiece>>(
         &self,
-        verb: &V,
+        command: &V,
         content: impl Stream<Item = std::io::Result<Bytes>> + Send + 'static,
-    ) -> Result<Content> {
-        let answer = self.ask_with(verb, content).await?;
-        Ok(Content { answer, reader: frames::Reader::default() })
+    ) -> Result<ContentStream> {
+        let answer = self.request_with_body(command, content).await?;
+        Ok(ContentStream { answer, reader: frames::FrameDecoder::default() })
     }
 
-    async fn ask_with<V: Verb>(
+    async fn request_with_body<V: ApiCommand>(
         &self,
-        verb: &V,
+        command: &V,
         content: impl Stream<Item = std::io::Result<Bytes>> + Send + 'static,
-    ) -> Result<Answer> {
-        let options = ascii_json(verb)?;
+    ) -> Result<ApiResponse> {
+        let options = ascii_json(command)?;
         let body = BodyExt::boxed_unsync(StreamBody::new(content.map_ok(Frame::data)));
-        let request = post::<V>().header(wire::OPTIONS_HEADER, options).body(body).map_err(malformed)?;
+        let request = post::<V>().header(wire::OPTIONS_HEADER, options).body(body).map_err(request_error)?;
         self.send(request).await
     }
 
-    /// Asks for content.
-    pub async fn content<V: Verb<Answer = Piece>>(&self, verb: &V) -> Result<Content> {
-        let answer = self.ask(verb).await?;
-        Ok(Content { answer, reader: frames::Reader::default() })
+    /// Sends a command and returns its binary response.
+    pub async fn content<V: ApiCommand<Answer = ContentPiece>>(&self, command: &V) -> Result<ContentStream> {
+        let answer = self.request_json(command).await?;
+        Ok(ContentStream { answer, reader: frames::FrameDecoder::default() })
     }
 
-    async fn ask<V: Verb>(&self, verb: &V) -> Result<Answer> {
-        let body = serde_json::to_vec(verb).map_err(malformed)?;
+    async fn request_json<V: ApiCommand>(&self, command: &V) -> Result<ApiResponse> {
+        let body = serde_json::to_vec(command).map_err(request_error)?;
         let body = Full::new(Bytes::from(body)).map_err(|never| match never {}).boxed_unsync();
-        let request = post::<V>().header(header::CONTENT_TYPE, "application/json").body(body).map_err(malformed)?;
+        let request = post::<V>().header(header::CONTENT_TYPE, "application/json").body(body).map_err(request_error)?;
         self.send(request).await
     }
 
-    async fn send(&self, request: Request<RequestBody>) -> Result<Answer> {
+    async fn send(&self, request: Request<RequestBody>) -> Result<ApiResponse> {
         let (stream, _) = socket::connect(&self.data_dir).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(connection_error)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "the connection to the daemon ended early");
@@ -123,29 +123,29 @@ impl Client {
         }));
         let response = tokio::time::timeout(HEAD_TIMEOUT, sender.send_request(request)).await.map_err(|_| {
             Error::new(Kind::NoDaemon, format!("The daemon on {} does not answer", self.data_dir.display()))
-                .hint("look at its log; it may have to be started again")
+                .hint("check its log; it may need a restart")
         })?;
-        let response = response.map_err(broken)?;
+        let response = response.map_err(connection_error)?;
         let version = response
             .headers()
             .get(wire::VERSION_HEADER)
             .and_then(|value| value.to_str().ok())
             .unwrap_or("an unknown version")
             .to_owned();
-        let answer = Answer { body: response, version, _connection: connection };
-        if answer.body.status() == StatusCode::OK { Ok(answer) } else { Err(answer.refusal().await) }
+        let answer = ApiResponse { body: response, version, _connection: connection };
+        if answer.body.status() == StatusCode::OK { Ok(answer) } else { Err(answer.into_error().await) }
     }
 }
 
-fn post<V: Verb>() -> hyper::http::request::Builder {
+fn post<V: ApiCommand>() -> hyper::http::request::Builder {
     Request::post([wire::PREFIX, V::PATH].concat())
         .header(header::HOST, "localhost")
         .header(wire::VERSION_HEADER, wire::VERSION)
 }
 
-/// JSON that a header may hold: ASCII only, what is not being escaped.
+/// Serialises `value` as JSON for an HTTP header, escaping everything but printable ASCII.
 fn ascii_json(value: &impl Serialize) -> Result<String> {
-    let text = serde_json::to_string(value).map_err(malformed)?;
+    let text = serde_json::to_string(value).map_err(request_error)?;
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         if (' '..='~').contains(&c) {
@@ -158,30 +158,30 @@ fn ascii_json(value: &impl Serialize) -> Result<String> {
     Ok(out)
 }
 
-fn malformed(error: impl std::fmt::Display) -> Error {
-    Error::failed(format!("The request to the daemon cannot be made: {error}"))
+fn request_error(error: impl std::fmt::Display) -> Error {
+    Error::failed(format!("Cannot build the request to the daemon: {error}"))
 }
 
-fn broken(error: hyper::Error) -> Error {
-    tracing::debug!(%error, "the daemon's answer broke off");
-    Error::failed("The daemon closed the connection before it had answered").hint("its log says why")
+fn connection_error(error: hyper::Error) -> Error {
+    tracing::debug!(%error, "the daemon's response was interrupted");
+    Error::failed("The daemon closed the connection before it had answered").hint("see the daemon's log")
 }
 
-/// An answer that is being read; dropping it hangs up.
+/// A response in progress. Dropping it closes the connection.
 #[derive(Debug)]
-struct Answer {
+struct ApiResponse {
     body: Response<Incoming>,
     version: String,
     _connection: AbortOnDropHandle<()>,
 }
 
-impl Answer {
-    /// The next piece of the body; `None`: it is over.
-    async fn piece(&mut self) -> Result<Option<Bytes>> {
+impl ApiResponse {
+    /// Returns the next bytes of the body, or `None` at its end.
+    async fn next_bytes(&mut self) -> Result<Option<Bytes>> {
         loop {
             match self.body.body_mut().frame().await {
                 None => return Ok(None),
-                Some(Err(error)) => return Err(broken(error)),
+                Some(Err(error)) => return Err(connection_error(error)),
                 Some(Ok(frame)) => {
                     if let Ok(bytes) = frame.into_data() {
                         return Ok(Some(bytes));
@@ -191,25 +191,25 @@ impl Answer {
         }
     }
 
-    /// What an answer that is not OK says.
-    async fn refusal(mut self) -> Error {
+    /// Reads the error from a response whose status is not OK.
+    async fn into_error(mut self) -> Error {
         let mut text = BytesMut::new();
-        while let Ok(Some(piece)) = self.piece().await {
+        while let Ok(Some(piece)) = self.next_bytes().await {
             text.extend_from_slice(&piece);
             if text.len() > MAX_LINE_BYTES {
                 break;
             }
         }
         let said = match wire::decode::<()>(&text) {
-            Ok(Event::Error(error)) => error,
+            Ok(ApiEvent::Error(error)) => error,
             _ => Error::failed(format!("The daemon does not know this request ({})", self.body.status().as_u16()))
-                .hint("it may run an older program than this one: start it again"),
+                .hint("it may be an older version: restart it"),
         };
-        self.explain(said)
+        self.with_version_hint(said)
     }
 
-    /// A failure of understanding between different versions is explained by that.
-    fn explain(&self, error: Error) -> Error {
+    /// Attributes `error` to a version mismatch with the daemon, if there is one.
+    fn with_version_hint(&self, error: Error) -> Error {
         match version_difference(&self.version) {
             Some(difference) => Error::failed(error.message).hint(difference),
             None => error,
@@ -220,59 +220,60 @@ impl Answer {
 fn version_difference(daemon: &str) -> Option<String> {
     (daemon != wire::VERSION).then(|| {
         format!(
-            "the daemon is version {}, this command is version {}: start the daemon again with the program you run now",
+            "the daemon is version {}, this command is version {}: restart the daemon with this version",
             daemon.escape_debug(),
             wire::VERSION
         )
     })
 }
 
-/// The events of an answer, in order.
+/// The events of a response, in order.
 #[derive(Debug)]
-pub struct Events<T> {
-    answer: Answer,
+pub struct EventStream<T> {
+    answer: ApiResponse,
     input: BytesMut,
-    /// Bytes of `input` that hold no newline.
+    /// Length of the prefix of `input` that is known to contain no newline.
     searched: usize,
     ended: bool,
     kind: PhantomData<fn() -> T>,
 }
 
-impl<T: DeserializeOwned> Events<T> {
-    fn new(answer: Answer) -> Self {
+impl<T: DeserializeOwned> EventStream<T> {
+    fn new(answer: ApiResponse) -> Self {
         Self { answer, input: BytesMut::new(), searched: 0, ended: false, kind: PhantomData }
     }
 
-    /// Where the daemon is of another version than this program: a sentence that says so.
+    /// Returns a warning if the daemon's version differs from this program's.
     pub fn version_difference(&self) -> Option<String> {
         version_difference(&self.answer.version)
     }
 
-    /// The next result; progress goes to `progress`. `None`: that was all. Not cancel-safe in the middle of a line.
-    pub async fn next(&mut self, mut progress: impl FnMut(&crate::report::Progress)) -> Result<Option<T>> {
+    /// Returns the next result, or `None` at the end, and reports progress to `progress`. Not cancel-safe within a
+    /// line.
+    pub async fn next(&mut self, mut progress: impl FnMut(&crate::report::ProgressReport)) -> Result<Option<T>> {
         while !self.ended {
-            let line = self.line().await?;
+            let line = self.read_line().await?;
             if line.iter().all(u8::is_ascii_whitespace) {
                 continue;
             }
             match wire::decode(&line) {
-                Ok(Event::Progress(now)) => progress(&now),
-                Ok(Event::Result(result)) => return Ok(Some(result)),
-                Ok(Event::Error(error)) => {
+                Ok(ApiEvent::Progress(now)) => progress(&now),
+                Ok(ApiEvent::Result(result)) => return Ok(Some(result)),
+                Ok(ApiEvent::Error(error)) => {
                     self.ended = true;
                     return Err(error);
                 }
-                Ok(Event::End {}) => self.ended = true,
+                Ok(ApiEvent::End {}) => self.ended = true,
                 Err(error) => {
                     tracing::debug!(%error, "a line of the daemon's answer cannot be read");
-                    return Err(self.answer.explain(Error::failed("The daemon's answer cannot be read")));
+                    return Err(self.answer.with_version_hint(Error::failed("The daemon's answer cannot be read")));
                 }
             }
         }
         Ok(None)
     }
 
-    async fn line(&mut self) -> Result<BytesMut> {
+    async fn read_line(&mut self) -> Result<BytesMut> {
         loop {
             let fresh = self.input.get(self.searched..).unwrap_or_default();
             if let Some(at) = fresh.iter().position(|byte| *byte == b'\n') {
@@ -282,13 +283,13 @@ impl<T: DeserializeOwned> Events<T> {
             }
             self.searched = self.input.len();
             if self.searched > MAX_LINE_BYTES {
-                return Err(Error::failed("The daemon's answer cannot be read: a line of it has no end"));
+                return Err(Error::failed("The daemon's answer cannot be read: a line is too long"));
             }
-            match self.answer.piece().await? {
+            match self.answer.next_bytes().await? {
                 Some(piece) => self.input.extend_from_slice(&piece),
                 None => {
                     return Err(
-                        Error::failed("The daemon's answer ended before it was complete").hint("its log says why")
+                        Error::failed("The daemon's answer ended before it was complete").hint("see the daemon's log")
                     );
                 }
             }
@@ -296,31 +297,31 @@ impl<T: DeserializeOwned> Events<T> {
     }
 }
 
-/// The content that `cat` streams, in order.
+/// A binary response, such as the output of `cat`.
 #[derive(Debug)]
-pub struct Content {
-    answer: Answer,
-    reader: frames::Reader,
+pub struct ContentStream {
+    answer: ApiResponse,
+    reader: frames::FrameDecoder,
 }
 
-impl Content {
-    /// Where the daemon is of another version than this program: a sentence that says so.
+impl ContentStream {
+    /// Returns a warning if the daemon's version differs from this program's.
     pub fn version_difference(&self) -> Option<String> {
         version_difference(&self.answer.version)
     }
 
-    /// The next bytes; `None`: that was all.
+    /// Returns the next bytes, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
             match self.reader.next()? {
-                Next::Bytes(bytes) if bytes.is_empty() => {}
-                Next::Bytes(bytes) => return Ok(Some(bytes)),
-                Next::End => return Ok(None),
-                Next::Starved => match self.answer.piece().await? {
+                DecodedFrame::Bytes(bytes) if bytes.is_empty() => {}
+                DecodedFrame::Bytes(bytes) => return Ok(Some(bytes)),
+                DecodedFrame::End => return Ok(None),
+                DecodedFrame::NeedMore => match self.answer.next_bytes().await? {
                     Some(piece) => self.reader.push(piece),
                     None => {
                         return Err(Error::failed("The content ended before it was complete")
-                            .hint("the daemon's log says why; repeat the command"));
+                            .hint("check the daemon's log, then repeat the command"));
                     }
                 },
             }

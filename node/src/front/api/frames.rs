@@ -1,23 +1,23 @@
-//! Bytes with an outcome: `cat`'s answer, in frames of `[kind u8][length u32 BE][bytes]`.
+//! Framing of binary responses: `[kind u8][length u32 BE][bytes]`.
 //!
-//! A plain body could only be cut off when something fails after the first byte; here the failure is said.
+//! Frames can report an error after the first byte, where a plain body could only be truncated.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use crate::error::{Error, Result};
 
-/// Content.
+/// Frame kind: content.
 const BYTES: u8 = 0;
-/// That was all of it; no bytes.
+/// Frame kind: successful end, without payload.
 const END: u8 = 1;
-/// An [`Error`] as JSON.
+/// Frame kind: an [`Error`] as JSON.
 const ERROR: u8 = 2;
 
 /// Bytes before each frame's payload.
 const HEADER_BYTES: usize = 5;
-/// The longest payload that is read: a chunk is at most 2 MiB.
+/// Maximum payload length: a chunk is at most 2 MiB.
 const MAX_PAYLOAD_BYTES: u32 = 2 * 1024 * 1024;
-/// The longest error that is read.
+/// Maximum length of an encoded error.
 const MAX_ERROR_BYTES: u32 = 64 * 1024;
 
 fn header(kind: u8, length: usize) -> Bytes {
@@ -28,7 +28,7 @@ fn header(kind: u8, length: usize) -> Bytes {
     out.freeze()
 }
 
-/// The frames of `content`: a header and a payload in turn, without copying.
+/// Frames `content` as alternating headers and payloads, without copying.
 pub fn content(mut content: Bytes) -> Vec<Bytes> {
     let mut out = Vec::with_capacity(2);
     while !content.is_empty() {
@@ -39,17 +39,17 @@ pub fn content(mut content: Bytes) -> Vec<Bytes> {
     out
 }
 
-/// A frame without content.
-pub fn nothing() -> Bytes {
+/// Returns an empty content frame.
+pub fn keep_alive() -> Bytes {
     header(BYTES, 0)
 }
 
-/// The frame that ends what is whole.
+/// Returns the frame that ends a successful response.
 pub fn end() -> Bytes {
     header(END, 0)
 }
 
-/// The frames that end what failed.
+/// Returns the header and payload that end a failed response.
 pub fn error(error: &Error) -> Vec<Bytes> {
     let mut text = serde_json::to_vec(error).unwrap_or_default();
     if text.len() > MAX_ERROR_BYTES as usize {
@@ -58,34 +58,34 @@ pub fn error(error: &Error) -> Vec<Bytes> {
     vec![header(ERROR, text.len()), Bytes::from(text)]
 }
 
-/// What a reader finds next.
+/// The outcome of one decoding step.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
-    /// Content, in order.
+pub enum DecodedFrame {
+    /// The next content bytes.
     Bytes(Bytes),
-    /// That was all of it.
+    /// The response ended successfully.
     End,
     /// More input is needed.
-    Starved,
+    NeedMore,
 }
 
-/// Reads frames from pieces of any size, without copying content.
+/// Decodes frames from input pieces of any size, without copying content.
 #[derive(Debug, Default)]
-pub struct Reader {
+pub struct FrameDecoder {
     input: Bytes,
-    /// Content bytes of the current frame that are still to come.
-    left: usize,
+    /// Content bytes remaining in the current frame.
+    remaining: usize,
     ended: bool,
 }
 
-impl Reader {
-    /// Takes in a piece. Call it only when [`Reader::next`] says that it is starved, so that at most one piece and one
-    /// header (or error) are held.
+impl FrameDecoder {
+    /// Appends input. Call it only when [`FrameDecoder::next`] needs more, so that at most one piece and one header (or
+    /// error) are buffered.
     pub fn push(&mut self, piece: Bytes) {
         if self.input.is_empty() {
             self.input = piece;
         } else {
-            // What is left is the start of a header or of an error: this is rare.
+            // The copy is rare: the leftover is a partial header or error.
             let mut both = BytesMut::with_capacity(self.input.len() + piece.len());
             both.extend_from_slice(&self.input);
             both.extend_from_slice(&piece);
@@ -93,44 +93,46 @@ impl Reader {
         }
     }
 
-    /// The next content, or how it ended; fails with what the other side said, or when this is not a stream of frames.
+    /// Decodes the next content bytes or the end. Fails on an error frame or on malformed input.
     #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> Result<Next> {
+    pub fn next(&mut self) -> Result<DecodedFrame> {
         if self.ended {
-            return Ok(Next::End);
+            return Ok(DecodedFrame::End);
         }
-        if self.left == 0 {
-            let Some((header, _)) = self.input.split_first_chunk::<HEADER_BYTES>() else { return Ok(Next::Starved) };
+        if self.remaining == 0 {
+            let Some((header, _)) = self.input.split_first_chunk::<HEADER_BYTES>() else {
+                return Ok(DecodedFrame::NeedMore);
+            };
             let [kind, a, b, c, d] = *header;
             let length = u32::from_be_bytes([a, b, c, d]);
             match kind {
                 BYTES if length <= MAX_PAYLOAD_BYTES => {
                     self.input.advance(HEADER_BYTES);
-                    self.left = length as usize;
+                    self.remaining = length as usize;
                     if length == 0 {
-                        return Ok(Next::Bytes(Bytes::new()));
+                        return Ok(DecodedFrame::Bytes(Bytes::new()));
                     }
                 }
                 END => {
                     self.ended = true;
-                    return Ok(Next::End);
+                    return Ok(DecodedFrame::End);
                 }
                 ERROR if length <= MAX_ERROR_BYTES => {
                     let Some(text) = self.input.get(HEADER_BYTES..HEADER_BYTES + length as usize) else {
-                        return Ok(Next::Starved);
+                        return Ok(DecodedFrame::NeedMore);
                     };
-                    let failed = || Error::failed("The daemon failed and could not say why; its log may");
+                    let failed = || Error::failed("The daemon failed without giving a reason; see its log");
                     return Err(serde_json::from_slice(text).unwrap_or_else(|_| failed()));
                 }
-                _ => return Err(Error::failed("The daemon's answer cannot be read: it is not made of frames")),
+                _ => return Err(Error::failed("The daemon's answer cannot be read: it contains an invalid frame")),
             }
         }
         if self.input.is_empty() {
-            return Ok(Next::Starved);
+            return Ok(DecodedFrame::NeedMore);
         }
-        let bytes = self.input.split_to(self.left.min(self.input.len()));
-        self.left -= bytes.len();
-        Ok(Next::Bytes(bytes))
+        let bytes = self.input.split_to(self.remaining.min(self.input.len()));
+        self.remaining -= bytes.len();
+        Ok(DecodedFrame::Bytes(bytes))
     }
 }
 
@@ -140,16 +142,16 @@ mod tests {
 
     use super::*;
 
-    /// Feeds `wire` in pieces of `piece` bytes and gives the content and how it ended.
+    /// Decodes `wire` in pieces of `piece` bytes. Returns the content and whether an end frame was seen.
     fn read(wire: &[u8], piece: usize) -> (Vec<u8>, Result<bool>) {
-        let mut reader = Reader::default();
+        let mut reader = FrameDecoder::default();
         let mut pieces = wire.chunks(piece);
         let mut out = Vec::new();
         loop {
             match reader.next() {
-                Ok(Next::Bytes(bytes)) => out.extend_from_slice(&bytes),
-                Ok(Next::End) => return (out, Ok(true)),
-                Ok(Next::Starved) => match pieces.next() {
+                Ok(DecodedFrame::Bytes(bytes)) => out.extend_from_slice(&bytes),
+                Ok(DecodedFrame::End) => return (out, Ok(true)),
+                Ok(DecodedFrame::NeedMore) => match pieces.next() {
                     Some(piece) => reader.push(Bytes::copy_from_slice(piece)),
                     None => return (out, Ok(false)),
                 },
@@ -160,23 +162,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn content_comes_back_whatever_the_pieces(bytes: Vec<u8>, more: Vec<u8>, piece in 1_usize..64) {
+        fn content_round_trips_for_any_split(bytes: Vec<u8>, more: Vec<u8>, piece in 1_usize..64) {
             let mut wire: Vec<u8> = content(bytes.clone().into()).concat();
             wire.extend(content(more.clone().into()).concat());
             let whole = [bytes, more].concat();
-            prop_assert_eq!(read(&wire, piece), (whole.clone(), Ok(false)), "an end that is not said is no end");
+            prop_assert_eq!(read(&wire, piece), (whole.clone(), Ok(false)), "the stream is incomplete without an end frame");
             wire.extend(end());
             prop_assert_eq!(read(&wire, piece), (whole, Ok(true)));
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(wire: Vec<u8>, piece in 1_usize..64) {
+        fn arbitrary_input_does_not_panic(wire: Vec<u8>, piece in 1_usize..64) {
             let _outcome = read(&wire, piece);
         }
     }
 
     #[test]
-    fn a_failure_after_the_first_byte_is_said() {
+    fn error_after_first_byte_is_reported() {
         let failure = Error::not_found("nobody has it").hint("wait");
         let mut wire = content(Bytes::from_static(b"some")).concat();
         wire.extend(error(&failure).concat());
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_limit_is_refused_before_it_is_waited_for() {
+    fn invalid_header_is_rejected_immediately() {
         for wire in [[0, 0xff, 0xff, 0xff, 0xff], [2, 0, 2, 0, 0], [9, 0, 0, 0, 0]] {
             assert!(read(&wire, 5).1.is_err());
         }

@@ -1,13 +1,13 @@
-//! The JSON of every answer, field by field as the contract has it: scripts and other versions read it.
+//! Pins the JSON of every response field by field, because scripts and other versions read it.
 
 use std::collections::BTreeMap;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::wire::{Event, WirePath};
+use super::wire::{ApiEvent, WirePath};
 use crate::{
     error::{Error, Kind},
-    front::verbs::{
+    front::commands::{
         add::AddRequest,
         get::GetRequest,
         pin::{PinRequest, UnpinRequest},
@@ -16,23 +16,23 @@ use crate::{
         watch::WatchRequest,
     },
     report::{
-        AddOptions, Added, CatalogueLine, Changed, ChunkerChoice, Copies, DirectoryLine, Drained, EntryKind, Freed,
-        Got, LocalChunk, Manifest, Member, NetworkPage, PeerLine, PinnedBy, PinnedWhole, Placement, Progress,
-        Replication, Skipped, Stat, StatCopies, Status, Transfers, Unpinned, Update, Verified, VerifiedDag,
-        VersionLine, Work,
+        AddOptions, Added, CatalogueLine, Changed, ChunkerChoice, ConfirmedCopies, DirectoryLine, DrainReport,
+        EntryKind, GcReport, Got, LocalChunk, ManifestCheck, NetworkMember, NetworkReport, PeerLine, PinReport,
+        PinnedBy, PlacementLine, ProgressReport, ReplicationStatus, SkippedFile, StatCopies, StatReport, StatusReport,
+        TaskReport, TransferTotals, UnpinReport, Update, VerifyDagReport, VerifyReport, VersionLine,
     },
     store::{DiskState, DiskStatus},
 };
 
-/// `value` is written as `json`, and read back from it.
+/// Asserts that `value` serialises to `json` and round-trips.
 #[track_caller]
 fn golden<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: &T, json: &str) {
     assert_eq!(serde_json::to_string(value).expect("it encodes"), json);
     assert_eq!(&serde_json::from_str::<T>(json).expect("it is read back"), value);
 }
 
-fn copies() -> Copies {
-    Copies { wanted: 3, min: 2 }
+fn copies() -> ConfirmedCopies {
+    ConfirmedCopies { wanted: 3, min: 2 }
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn add_and_get() {
     added.short = Some("s".into());
     golden(&added, &plain.replace("0.25}", r#"0.25,"warnings":["w"],"short":"s"}"#));
     (added.warnings, added.short) = (Vec::new(), None);
-    added.skipped = vec![Skipped { path: "a/b".into(), reason: "r".into() }];
+    added.skipped = vec![SkippedFile { path: "a/b".into(), reason: "r".into() }];
     added.notes = vec!["n".into()];
     golden(&added, &plain.replace("0.25}", r#"0.25,"skipped":[{"path":"a/b","reason":"r"}],"notes":["n"]}"#));
     golden(
@@ -79,28 +79,28 @@ fn add_and_get() {
 #[test]
 fn verify() {
     golden(
-        &Verified { chunks: 1, bytes: 2, damaged: 3, repaired: 4, missing: 5, seconds: 0.5, dag: None },
+        &VerifyReport { chunks: 1, bytes: 2, damaged: 3, repaired: 4, missing: 5, seconds: 0.5, dag: None },
         r#"{"chunks":1,"bytes":2,"damaged":3,"repaired":4,"missing":5,"seconds":0.5}"#,
     );
-    let dag = VerifiedDag {
+    let dag = VerifyDagReport {
         cid: "c".into(),
         under_replicated: 6,
         wanted: 3,
         holders: BTreeMap::from([("12D3".to_owned(), 7)]),
         labels: BTreeMap::from([("12D3".to_owned(), "nas".to_owned())]),
-        manifest: Manifest::Differs,
+        manifest: ManifestCheck::Differs,
         unlisted: 8,
         surplus: 9,
     };
     golden(
-        &Verified { chunks: 1, bytes: 2, damaged: 3, repaired: 4, missing: 5, seconds: 0.5, dag: Some(dag) },
+        &VerifyReport { chunks: 1, bytes: 2, damaged: 3, repaired: 4, missing: 5, seconds: 0.5, dag: Some(dag) },
         r#"{"chunks":1,"bytes":2,"damaged":3,"repaired":4,"missing":5,"seconds":0.5,"cid":"c","under_replicated":6,"wanted":3,"holders":{"12D3":7},"labels":{"12D3":"nas"},"manifest":"differs","unlisted":8,"surplus":9}"#,
     );
 }
 
 #[test]
 fn stat() {
-    let mut stat = Stat {
+    let mut stat = StatReport {
         cid: "c".into(),
         kind: EntryKind::Directory,
         size: 1,
@@ -112,7 +112,7 @@ fn stat() {
     };
     let head = r#"{"cid":"c","kind":"directory","size":1,"chunks":2,"replicas":{"wanted":3,"min":1,"max":4},"holders":{"12D3":2}"#;
     golden(&stat, &format!("{head}}}"));
-    let row = Placement { cid: "d".into(), size: 5, holders: vec!["a".into()], cached: vec!["b".into()] };
+    let row = PlacementLine { cid: "d".into(), size: 5, holders: vec!["a".into()], cached: vec!["b".into()] };
     let row_json = r#"{"cid":"d","size":5,"holders":["a"],"cached":["b"]}"#;
     golden(&StatPart::Placement(row.clone()), row_json);
     stat.placement = Some(vec![row]);
@@ -127,11 +127,17 @@ fn stat() {
 #[test]
 fn gc_and_drain() {
     golden(
-        &Freed { chunks_freed: 1, bytes_freed: 2, kept_in_grace: 3, seconds: 0.5 },
+        &GcReport { chunks_freed: 1, bytes_freed: 2, kept_in_grace: 3, seconds: 0.5 },
         r#"{"chunks_freed":1,"bytes_freed":2,"kept_in_grace":3,"seconds":0.5}"#,
     );
     golden(
-        &Drained { draining: true, chunks: 1, bytes: 2, replicas: Some(Copies { wanted: 3, min: 2 }), seconds: 0.5 },
+        &DrainReport {
+            draining: true,
+            chunks: 1,
+            bytes: 2,
+            replicas: Some(ConfirmedCopies { wanted: 3, min: 2 }),
+            seconds: 0.5,
+        },
         r#"{"draining":true,"chunks":1,"bytes":2,"replicas":{"wanted":3,"min":2},"seconds":0.5}"#,
     );
 }
@@ -139,7 +145,7 @@ fn gc_and_drain() {
 #[test]
 fn status_and_peers() {
     golden(
-        &Status {
+        &StatusReport {
             peer_id: "12D3".into(),
             label: Some("nas".into()),
             listen: vec!["/ip4/127.0.0.1/tcp/1/p2p/12D3".into()],
@@ -152,7 +158,7 @@ fn status_and_peers() {
             chunks: 3,
             bytes: 4,
             capacity: 5,
-            replication: Replication {
+            replication: ReplicationStatus {
                 factor: 3,
                 duty: 8,
                 missing: 9,
@@ -162,8 +168,8 @@ fn status_and_peers() {
                 copies: [(2, 1), (3, 7)].into(),
             },
             damaged: 10,
-            transfers: Transfers { sent_bytes: 8, received_bytes: 9 },
-            work: vec![Work { name: "w".into(), state: "working".into(), done: 1, total: None, rate: Some(0.5) }],
+            transfers: TransferTotals { sent_bytes: 8, received_bytes: 9 },
+            work: vec![TaskReport { name: "w".into(), state: "working".into(), done: 1, total: None, rate: Some(0.5) }],
             draining: true,
             cautious: true,
             catalogue_full: true,
@@ -184,11 +190,11 @@ fn status_and_peers() {
         r#"{"peer_id":"12D3","label":"nas","listen":["/ip4/127.0.0.1/tcp/1/p2p/12D3"],"network":"main","private":true,"version":"0.1.0","uptime":1.5,"peers":1,"known_peers":2,"chunks":3,"bytes":4,"capacity":5,"replication":{"factor":3,"duty":8,"missing":9,"under_replicated":6,"in_flight":7,"eta_seconds":1.5,"copies":{"2":1,"3":7}},"damaged":10,"transfers":{"sent_bytes":8,"received_bytes":9},"work":[{"name":"w","state":"working","done":1,"total":null,"rate":0.5}],"draining":true,"cautious":true,"catalogue_full":true,"complete":true,"strangers":11,"disk":{"state":"read-only","writable":false,"free_bytes":12,"total_bytes":13,"errors":14}}"#,
     );
     golden(
-        &NetworkPage {
+        &NetworkReport {
             recovery_file: None,
             name: "home".into(),
             private: true,
-            members: vec![Member {
+            members: vec![NetworkMember {
                 peer_id: "12D3".into(),
                 label: Some("nas".into()),
                 last_seen: "2026-01-02T03:04:05Z".into(),
@@ -281,13 +287,16 @@ fn rm_restore_and_history() {
     golden(&line, &plain.replace(r#""}"#, r#"","removed":true}"#));
     golden(&RmRequest { references: vec!["a".into(), "b".into()] }, r#"{"references":["a","b"]}"#);
     golden(&WatchRequest { since: Some(7) }, r#"{"since":7}"#);
-    assert_eq!(serde_json::from_str::<WatchRequest>("{}").expect("an older client's"), WatchRequest::default());
+    assert_eq!(
+        serde_json::from_str::<WatchRequest>("{}").expect("an older client's request parses"),
+        WatchRequest::default()
+    );
 }
 
 #[test]
 fn pin_and_unpin() {
     golden(
-        &PinnedWhole {
+        &PinReport {
             cid: "c".into(),
             name: "n".into(),
             pinned: PinnedBy::Cid,
@@ -298,22 +307,28 @@ fn pin_and_unpin() {
         },
         r#"{"cid":"c","name":"n","pinned":"cid","size":1,"chunks":2,"bytes":3,"seconds":0.5}"#,
     );
-    golden(&Unpinned { cid: "c".into(), name: Some("n".into()) }, r#"{"cid":"c","name":"n"}"#);
-    golden(&Unpinned { cid: "c".into(), name: None }, r#"{"cid":"c","name":null}"#);
+    golden(&UnpinReport { cid: "c".into(), name: Some("n".into()) }, r#"{"cid":"c","name":"n"}"#);
+    golden(&UnpinReport { cid: "c".into(), name: None }, r#"{"cid":"c","name":null}"#);
     golden(&PinRequest { reference: "r".into() }, r#"{"reference":"r"}"#);
     golden(&UnpinRequest { reference: "r".into() }, r#"{"reference":"r"}"#);
 }
 
 #[test]
 fn events_requests_and_failures() {
-    golden(&Event::Result("id".to_owned()), r#"{"result":"id"}"#);
-    golden(&Event::<String>::End {}, r#"{"end":{}}"#);
+    golden(&ApiEvent::Result("id".to_owned()), r#"{"result":"id"}"#);
+    golden(&ApiEvent::<String>::End {}, r#"{"end":{}}"#);
     golden(
-        &Event::<String>::Progress(Progress { bytes: 1, total_bytes: Some(2), chunks: 3, copies: 4, current: None }),
+        &ApiEvent::<String>::Progress(ProgressReport {
+            bytes: 1,
+            total_bytes: Some(2),
+            chunks: 3,
+            copies: 4,
+            current: None,
+        }),
         r#"{"progress":{"bytes":1,"total_bytes":2,"chunks":3,"copies":4,"current":null}}"#,
     );
     golden(
-        &Event::<String>::Error(Error::new(Kind::UnderReplicated, "m").hint("h")),
+        &ApiEvent::<String>::Error(Error::new(Kind::UnderReplicated, "m").hint("h")),
         r#"{"error":{"kind":"under_replicated","message":"m","hint":"h"}}"#,
     );
     for (kind, name, code) in [

@@ -1,4 +1,4 @@
-//! From a request to a verb, and from its outcome to events: one way for all of them.
+//! Dispatches requests to commands and streams their results as events.
 
 use std::{
     panic::{AssertUnwindSafe, resume_unwind},
@@ -24,56 +24,58 @@ use tokio::{
 use tokio_util::{io::StreamReader, task::AbortOnDropHandle};
 
 use super::{
-    answer::Answer,
-    server::{Caller, Stop},
-    wire::{self, Event},
+    encoding::ResponseItem,
+    server::{Caller, ServerShutdown},
+    wire::{self, ApiEvent},
 };
 use crate::{
     error::{Error, Kind, Result},
-    front::verbs::{self, Answers, Call, Content, Items, Table, Verb},
+    front::commands::{
+        self, ApiCommand, CommandContext, CommandHandler, CommandRegistry, RequestContent, ResponseStream,
+    },
     report,
-    service::{progress::Progress, worker::Layer},
+    service::{progress::JobProgress, worker::TaskGroup},
 };
 
-/// The longest JSON body of a request: paths and references, a few KiB each at the most.
+/// Maximum size of a JSON request body. Paths and references have at most a few KiB each.
 pub(in crate::front) const MAX_REQUEST_BYTES: usize = 64 * 1024;
-/// Pieces that wait for a slow caller; `cat` and lists wait with them.
-const PIECES: usize = 8;
-/// How often progress is told.
-const PROGRESS_EVERY: Duration = Duration::from_millis(200);
-/// How many such ticks pass before something is sent where there is nothing to tell: it finds callers that are gone.
-const TICKS_OF_SILENCE: u32 = 25;
-/// How long the connection of a failed `add -` stays, for its caller to read why, where it still sends.
+/// Response pieces buffered for a slow client before the command is blocked.
+const QUEUE_CAPACITY: usize = 8;
+/// Interval between progress events.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// Idle progress ticks before a keep-alive is sent to detect a disconnected client.
+const KEEP_ALIVE_TICKS: u32 = 25;
+/// How long the connection of a failed `add -` stays open, so that a client still sending can read the error.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// Who answers, and until when.
+/// State shared by the routes: the command handler and the shutdown signals.
 #[derive(Clone)]
-pub(in crate::front) struct Api<N> {
+pub(in crate::front) struct ApiState<N> {
     pub(in crate::front) node: N,
-    pub(in crate::front) stop: Stop,
+    pub(in crate::front) stop: ServerShutdown,
 }
 
-impl<N: Answers> Api<N> {
-    /// Where the tasks run that answer.
-    pub(in crate::front) fn tasks(&self) -> &Layer {
+impl<N: CommandHandler> ApiState<N> {
+    /// Returns the task group in which commands run.
+    pub(in crate::front) fn tasks(&self) -> &TaskGroup {
         self.node.tasks()
     }
 }
 
-/// Puts each verb under its path.
-struct Routes<N>(Router<Api<N>>);
+/// Registers each command under its path.
+struct SocketRoutes<N>(Router<ApiState<N>>);
 
-impl<N: Answers> Table for Routes<N> {
-    fn verb<V: Verb>(&mut self) {
+impl<N: CommandHandler> CommandRegistry for SocketRoutes<N> {
+    fn register<V: ApiCommand>(&mut self) {
         let path = [wire::PREFIX, V::PATH].concat();
         self.0 = std::mem::take(&mut self.0).route(&path, post(serve::<V, N>));
     }
 }
 
-/// The router of every verb, answered by `node`.
-pub(super) fn router<N: Answers>(node: N, stop: Stop) -> Router {
-    let mut routes = Routes(Router::new());
-    verbs::table(&mut routes);
+/// Builds the router for all commands, handled by `node`.
+pub(super) fn router<N: CommandHandler>(node: N, stop: ServerShutdown) -> Router {
+    let mut routes = SocketRoutes(Router::new());
+    commands::register_all(&mut routes);
     routes
         .0
         .layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES))
@@ -82,62 +84,66 @@ pub(super) fn router<N: Answers>(node: N, stop: Stop) -> Router {
             response.headers_mut().insert(HeaderName::from_static(wire::VERSION_HEADER), version);
             response
         }))
-        .with_state(Api { node, stop })
+        .with_state(ApiState { node, stop })
 }
 
-/// Reads a request and what comes with it; one that cannot be read is answered by itself.
-async fn read<V: Verb>(request: Request) -> std::result::Result<(V, Option<Content>), Response> {
+/// Parses a request and its streamed content, if any. The error is the rejection to send.
+async fn parse_request<V: ApiCommand>(request: Request) -> std::result::Result<(V, Option<RequestContent>), Response> {
     if !V::SENDS_CONTENT {
         return match Json::from_request(request, &()).await {
-            Ok(Json(verb)) => Ok((verb, None)),
-            Err(rejection) => Err(refused(rejection.status(), &rejection.body_text())),
+            Ok(Json(command)) => Ok((command, None)),
+            Err(rejection) => Err(reject_request(rejection.status(), &rejection.body_text())),
         };
     }
     let options = request.headers().get(wire::OPTIONS_HEADER);
-    let Some(Ok(verb)) = options.map(|value| serde_json::from_slice(value.as_bytes())) else {
-        return Err(refused(StatusCode::BAD_REQUEST, "its options are missing or malformed"));
+    let Some(Ok(command)) = options.map(|value| serde_json::from_slice(value.as_bytes())) else {
+        return Err(reject_request(StatusCode::BAD_REQUEST, "its options are missing or malformed"));
     };
-    // The body's end is only reached by a caller that sent all of it: one that dies in the middle gives an error here.
+    // A client that dies mid-upload causes a read error here, never a clean end of the body.
     let content = StreamReader::new(request.into_body().into_data_stream().map_err(std::io::Error::other));
-    Ok((verb, Some(Box::new(content))))
+    Ok((command, Some(Box::new(content))))
 }
 
-async fn serve<V: Verb, N: Answers>(State(api): State<Api<N>>, request: Request) -> Response {
+async fn serve<V: ApiCommand, N: CommandHandler>(State(api): State<ApiState<N>>, request: Request) -> Response {
     if V::USES_PATHS && request.extensions().get() == Some(&Caller::Guest) {
-        return refused(StatusCode::FORBIDDEN, "it reads or writes files by their paths, and is another user's");
+        return reject_request(StatusCode::FORBIDDEN, "only the daemon's own user may access files by path");
     }
-    let (verb, content) = match read::<V>(request).await {
+    let (command, content) = match parse_request::<V>(request).await {
         Ok(read) => read,
         Err(refusal) => return refusal,
     };
-    let (sender, progress) = watch::channel(Progress::default());
-    let items = begin(&api, verb, Call { progress: sender, content });
+    let (sender, progress) = watch::channel(JobProgress::default());
+    let items = start_command(&api, command, CommandContext { progress: sender, content });
     let linger = if V::SENDS_CONTENT { LINGER } else { Duration::ZERO };
-    let (pieces, receiver) = mpsc::channel(PIECES);
+    let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let mut pumping = pump(items, progress, pieces, api.stop.clone(), linger).boxed();
-    // A short answer of what is here is whole by now: nobody has to be woken for it.
+    // A short, local response completes on the first poll, which saves spawning a task.
     if poll!(&mut pumping).is_pending() {
         drop(api.tasks().task(pumping));
     }
-    answer(V::Answer::CONTENT_TYPE, receiver)
+    streaming_response(V::Answer::CONTENT_TYPE, receiver)
 }
 
-/// Has a verb answered; its items end with the daemon, and a panic (a bug) is a failure of it alone.
-pub(in crate::front) fn begin<V: Verb, N: Answers>(api: &Api<N>, verb: V, call: Call) -> Items<V::Answer> {
-    let mut answering = AssertUnwindSafe(api.node.answer(verb, call)).catch_unwind().boxed();
-    // What needs nothing that is not here is answered at once: nobody has to be woken for it.
+/// Starts a command. Its stream ends when the daemon stops, and a panic fails only this command.
+pub(in crate::front) fn start_command<V: ApiCommand, N: CommandHandler>(
+    api: &ApiState<N>,
+    command: V,
+    call: CommandContext,
+) -> ResponseStream<V::Answer> {
+    let mut answering = AssertUnwindSafe(api.node.handle_command(command, call)).catch_unwind().boxed();
+    // A command that needs only local data completes on the first poll, which saves spawning a task.
     let work = match answering.poll_unpin(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(done) => ready(Ok(Some(done))).left_future(),
-        // In a task of its own: a caller that stops reading (Ctrl-Z) holds up the events, and a verb that is no longer
-        // polled would keep its places in the queues that it shares with all others.
+        // The command needs its own task: if its client stopped reading (Ctrl-Z), it would no longer be polled and
+        // would block the queues that it shares with other commands.
         Poll::Pending => AbortOnDropHandle::new(api.tasks().task(answering)).right_future(),
     };
     let work = work.map(|done| match done {
         Ok(Some(Ok(done))) => done,
         Ok(Some(Err(panic))) => resume_unwind(panic),
-        Ok(None) | Err(_) => Err(stopped()),
+        Ok(None) | Err(_) => Err(stopped_error()),
     });
-    let items: Items<V::Answer> = caught(work.try_flatten_stream()).boxed();
+    let items: ResponseStream<V::Answer> = catch_panics(work.try_flatten_stream()).boxed();
     if !V::UNTIL_STOPPED {
         return items;
     }
@@ -145,29 +151,28 @@ pub(in crate::front) fn begin<V: Verb, N: Answers>(api: &Api<N>, verb: V, call: 
     items.take_until(api.stop.stopping.clone().cancelled_owned()).chain(end).boxed()
 }
 
-fn refused(status: StatusCode, why: &str) -> Response {
+fn reject_request(status: StatusCode, why: &str) -> Response {
     let error = Error::usage(format!("The daemon (version {}) cannot read this request: {why}", wire::VERSION));
     let mut body = Vec::new();
-    // An error is text: it always encodes.
-    let _encoded = wire::encode(&Event::<()>::Error(error), &mut body);
+    // Encoding cannot fail, because an error is only text.
+    let _encoded = wire::encode(&ApiEvent::<()>::Error(error), &mut body);
     (status, body).into_response()
 }
 
-fn stopped() -> Error {
+fn stopped_error() -> Error {
     Error::failed("The daemon was stopped before this was finished").hint("start it again and repeat the command")
 }
 
-/// The same stream, in which a panic (a bug) becomes a failure of this verb only.
-fn caught<T>(stream: impl Stream<Item = Result<T>>) -> impl Stream<Item = Result<T>> {
+/// Turns a panic in `stream` into an error item.
+fn catch_panics<T>(stream: impl Stream<Item = Result<T>>) -> impl Stream<Item = Result<T>> {
     AssertUnwindSafe(stream).catch_unwind().map(|item| {
         item.unwrap_or_else(|_| {
-            Err(Error::failed("The daemon failed in an unexpected way")
-                .hint("this is a bug; the daemon's log says where"))
+            Err(Error::failed("The daemon failed in an unexpected way").hint("this is a bug; see the daemon's log"))
         })
     })
 }
 
-fn answer(content_type: &'static str, pieces: mpsc::Receiver<Bytes>) -> Response {
+fn streaming_response(content_type: &'static str, pieces: mpsc::Receiver<Bytes>) -> Response {
     let body = stream::unfold(pieces, |mut pieces| async move {
         let piece = pieces.recv().await?;
         Some((Ok::<_, std::convert::Infallible>(piece), pieces))
@@ -175,31 +180,31 @@ fn answer(content_type: &'static str, pieces: mpsc::Receiver<Bytes>) -> Response
     ([(axum::http::header::CONTENT_TYPE, content_type)], Body::from_stream(body)).into_response()
 }
 
-/// Sends items and progress until the last item, a failure, the stop of the daemon, or the caller's going away, which
-/// drops `items` and so ends the verb. `linger`: how long the connection is kept after a failure.
-async fn pump<T: Answer>(
-    items: Items<T>,
-    mut progress: watch::Receiver<Progress>,
+/// Sends items and progress until the last item, an error, shutdown, or the client's disconnection. Returning drops
+/// `items`, which cancels the command. After an error the connection stays open for up to `linger`.
+async fn pump<T: ResponseItem>(
+    items: ResponseStream<T>,
+    mut progress: watch::Receiver<JobProgress>,
     pieces: mpsc::Sender<Bytes>,
-    stop: Stop,
+    stop: ServerShutdown,
     linger: Duration,
 ) {
-    let mut items = items.ready_chunks(T::AT_ONCE);
-    let mut ticks = tokio::time::interval(PROGRESS_EVERY);
+    let mut items = items.ready_chunks(T::MAX_BATCH);
+    let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut silent = 0;
+    let mut idle_ticks = 0;
     loop {
         let mut events = Vec::new();
         tokio::select! {
             biased;
             () = pieces.closed() => return,
-            () = stop.cancelled.cancelled() => events.push(Event::Error(stopped())),
+            () = stop.cancelled.cancelled() => events.push(ApiEvent::Error(stopped_error())),
             next = items.next() => match next {
-                None => events.push(Event::End {}),
+                None => events.push(ApiEvent::End {}),
                 Some(items) => {
                     for item in items {
-                        let event = item.map_or_else(Event::Error, Event::Result);
-                        let failed = matches!(event, Event::Error(_));
+                        let event = item.map_or_else(ApiEvent::Error, ApiEvent::Result);
+                        let failed = matches!(event, ApiEvent::Error(_));
                         events.push(event);
                         if failed {
                             break;
@@ -208,17 +213,17 @@ async fn pump<T: Answer>(
                 }
             },
             _ = ticks.tick() => {
-                silent += 1;
+                idle_ticks += 1;
                 if progress.has_changed().unwrap_or(false) {
-                    events.push(Event::Progress(report::Progress::of(&progress.borrow_and_update())));
-                } else if silent < TICKS_OF_SILENCE {
+                    events.push(ApiEvent::Progress(report::ProgressReport::of(&progress.borrow_and_update())));
+                } else if idle_ticks < KEEP_ALIVE_TICKS {
                     continue;
                 }
             }
         }
-        silent = 0;
-        let failed = matches!(events.last(), Some(Event::Error(_)));
-        let last = failed || matches!(events.last(), Some(Event::End {}));
+        idle_ticks = 0;
+        let failed = matches!(events.last(), Some(ApiEvent::Error(_)));
+        let last = failed || matches!(events.last(), Some(ApiEvent::End {}));
         let out = match T::encode(events) {
             Ok(out) => out,
             Err(error) => {
@@ -232,7 +237,8 @@ async fn pump<T: Answer>(
             }
         }
         if failed {
-            // While the caller still sends, closing now could lose it the reason. It hangs up once it has read it.
+            // A client that is still sending could miss the error if the connection closed now. It disconnects after
+            // reading it.
             let _gone = tokio::time::timeout(linger, pieces.closed().map(|()| ())).await;
         }
         if last {

@@ -1,4 +1,4 @@
-//! Serves HTTP, the local API's above all, until it is told to stop.
+//! HTTP server with graceful shutdown, used by the local API and the TCP listeners.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -21,56 +21,56 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{request, routes, socket::Socket};
-use crate::front::verbs::Answers;
+use super::{request_tracing, routes, socket::ApiSocket};
+use crate::front::commands::CommandHandler;
 
-/// Connections at once: a script that starts a command for each of its files, many at a time, still fits (a guess).
+/// Maximum concurrent connections. An estimate that suits scripts which run many commands in parallel.
 const MAX_CONNECTIONS: usize = 256;
-/// Headers of a request: the command line sends six, a browser behind proxies several dozen.
+/// Maximum headers per request. The command line sends six, a browser behind proxies several dozen.
 const MAX_HEADERS: usize = 100;
-/// Bytes that are read ahead of a connection: a head of [`super::wire::OPTIONS_HEADER`] with the longest name fits well.
+/// Read buffer per connection. It fits a [`super::wire::OPTIONS_HEADER`] with the longest name.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// How long a client may take to send a request's head.
+/// Timeout for receiving a request's headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long is waited after the system refused a connection (out of file descriptors, most likely).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`, which usually means that file descriptors ran out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// When the API stops.
+/// The two stages of a server's shutdown.
 #[derive(Clone, Debug, Default)]
-pub struct Stop {
-    /// No new verbs, and those that run until they are stopped (`watch`) end; others go on.
+pub struct ServerShutdown {
+    /// Rejects new commands and ends endless ones (`watch`). Other commands continue.
     pub stopping: CancellationToken,
-    /// Every verb is cancelled.
+    /// Cancels all commands.
     pub cancelled: CancellationToken,
 }
 
-impl Stop {
-    /// Stops together with `self`, but for the verbs that are under way: each listener gives its own their time.
+impl ServerShutdown {
+    /// Returns signals that stop with `self` but cancel separately, so that each listener has its own grace period.
     #[must_use]
     pub fn for_one_listener(&self) -> Self {
         Self { stopping: self.stopping.child_token(), cancelled: CancellationToken::new() }
     }
 }
 
-/// Who asks.
+/// The privilege level of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Caller {
-    /// Whoever runs the node, or has the token that he keeps.
+    /// The user that runs the node, or a client with the dashboard token.
     Owner,
-    /// Another user of the machine, who was let in: no path means to him what it means to the node.
+    /// Another local user, admitted by group. Guests may not make the node access files by path.
     Guest,
 }
 
-/// Where connections come from.
-pub trait Listener: Send {
-    /// One of them.
+/// A source of connections.
+pub trait HttpListener: Send {
+    /// An accepted connection.
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
 
-    /// The next one. Cancel-safe.
+    /// Accepts the next connection. Cancel-safe.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
 }
 
-impl Listener for Socket {
+impl HttpListener for ApiSocket {
     type Stream = tokio::net::UnixStream;
 
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send {
@@ -78,16 +78,16 @@ impl Listener for Socket {
     }
 }
 
-/// Serves what `node` answers on `socket`, as [`accept`] does.
-pub async fn serve<N: Answers>(socket: Socket, node: N, stop: Stop, grace: Duration) {
+/// Serves the commands of `node` on `socket`; see [`accept_loop`].
+pub async fn serve<N: CommandHandler>(socket: ApiSocket, node: N, stop: ServerShutdown, grace: Duration) {
     let router = routes::router(node, stop.clone());
-    accept(socket, router, stop, grace).await;
+    accept_loop(socket, router, stop, grace).await;
 }
 
-/// Serves connections of `listener` until `stop.stopping`; requests that are under way then get `grace` to end, and those
-/// that do not are cancelled, and say so to their callers. The listener is gone when this returns.
-pub async fn accept<L: Listener>(listener: L, router: Router, stop: Stop, grace: Duration) {
-    let router = router.layer(middleware::from_fn(request::followed));
+/// Serves connections until `stop.stopping`. Requests in flight then have `grace` to finish; the rest are cancelled and
+/// report that to their clients. The listener is closed on return.
+pub async fn accept_loop<L: HttpListener>(listener: L, router: Router, stop: ServerShutdown, grace: Duration) {
+    let router = router.layer(middleware::from_fn(request_tracing::trace_request));
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut connections = JoinSet::new();
     loop {
@@ -95,7 +95,7 @@ pub async fn accept<L: Listener>(listener: L, router: Router, stop: Stop, grace:
             biased;
             () = stop.stopping.cancelled() => break,
             Some(_ended) = connections.join_next() => continue,
-            // The semaphore is never closed, so a permit always comes.
+            // The semaphore is never closed, so acquiring cannot fail.
             accepted = async { (permits.clone().acquire_owned().await.ok(), listener.accept().await) } => accepted,
         };
         match accepted {
@@ -103,19 +103,19 @@ pub async fn accept<L: Listener>(listener: L, router: Router, stop: Stop, grace:
                 let (router, stopping) = (router.clone(), stop.stopping.clone());
                 connections.spawn(async move {
                     let _held_until_the_end = permit;
-                    connection(stream, caller, router, stopping).await;
+                    serve_connection(stream, caller, router, stopping).await;
                 });
             }
             (_, Err(error)) => {
-                tracing::warn!(%error, "a connection was refused");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
     drop(listener);
     drain(&mut connections, grace).await;
     stop.cancelled.cancel();
-    // Long enough for the cancelled to tell their callers.
+    // Cancelled commands need a moment to notify their clients.
     drain(&mut connections, Duration::from_secs(1)).await;
 }
 
@@ -124,7 +124,7 @@ async fn drain(connections: &mut JoinSet<()>, within: Duration) {
     while let Ok(Some(_ended)) = timeout_at(deadline, connections.join_next()).await {}
 }
 
-async fn connection(
+async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     caller: Caller,
     router: Router,
@@ -150,7 +150,7 @@ async fn connection(
         }
     };
     if let Err(error) = outcome {
-        // A caller that went away: nothing to do, it cancelled its verb by that.
+        // The client disconnected, which has already cancelled its command.
         tracing::debug!(%error, "a local connection ended early");
     }
 }

@@ -1,4 +1,4 @@
-//! Round trips over a real socket, against a node that answers as each test wants.
+//! API round trips over a real socket, against a fake node.
 
 use std::{
     any::Any,
@@ -22,16 +22,16 @@ use tokio::{
 };
 
 use super::{
-    answer::Piece,
-    client::Client,
-    server::{Stop, serve},
-    socket::Socket,
+    client::ApiClient,
+    encoding::ContentPiece,
+    server::{ServerShutdown, serve},
+    socket::ApiSocket,
     wire::{self, WirePath},
 };
 use crate::{
     error::{Error, Kind, Result},
-    front::verbs::{
-        Answering, Answers, Call, Items, Verb,
+    front::commands::{
+        ApiCommand, CommandContext, CommandHandler, ResponseFuture, ResponseStream,
         add::{AddRequest, AddStreamRequest},
         cat::CatRequest,
         connect::ConnectRequest,
@@ -40,35 +40,35 @@ use crate::{
         stat::{StatLocalRequest, StatPart, StatRequest},
         watch::WatchRequest,
     },
-    report::{AddOptions, Added, CatalogueLine, Copies, EntryKind, Got, LocalChunk, Update},
+    report::{AddOptions, Added, CatalogueLine, ConfirmedCopies, EntryKind, Got, LocalChunk, Update},
     service::{
-        inspect::{self, Survey},
-        worker::Layer,
+        inspect::{self, DagStat},
+        worker::TaskGroup,
     },
 };
 
-/// What the fake remembers of what was asked.
+/// The requests that the fake node recorded.
 #[derive(Default)]
-struct Seen {
+struct RecordedRequests {
     options: Option<AddOptions>,
     get: Option<GetRequest>,
 }
 
 /// A node without a store or a network.
 #[derive(Clone)]
-struct Fake {
-    tasks: Layer,
-    seen: Arc<std::sync::Mutex<Seen>>,
-    /// Verbs that never end by themselves and are running now.
+struct FakeNode {
+    tasks: TaskGroup,
+    seen: Arc<std::sync::Mutex<RecordedRequests>>,
+    /// Number of long-running commands in progress.
     running: Arc<AtomicUsize>,
     started: Arc<Notify>,
     failing: Arc<AtomicBool>,
 }
 
-impl Default for Fake {
+impl Default for FakeNode {
     fn default() -> Self {
         Self {
-            tasks: Layer::alone(),
+            tasks: TaskGroup::detached(),
             seen: Arc::default(),
             running: Arc::default(),
             started: Arc::default(),
@@ -77,23 +77,23 @@ impl Default for Fake {
     }
 }
 
-/// Counts a verb for as long as it is not dropped.
-struct Running(Arc<AtomicUsize>);
+/// Counts a command as running until dropped.
+struct RunningGuard(Arc<AtomicUsize>);
 
-impl Drop for Running {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-impl Fake {
-    fn run(&self) -> Running {
+impl FakeNode {
+    fn track_running(&self) -> RunningGuard {
         self.running.fetch_add(1, Ordering::SeqCst);
         self.started.notify_one();
-        Running(self.running.clone())
+        RunningGuard(self.running.clone())
     }
 
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
+    fn seen(&self) -> std::sync::MutexGuard<'_, RecordedRequests> {
         self.seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
@@ -106,7 +106,7 @@ fn added(path: String, size: u64) -> Added {
         size,
         chunks: 1,
         chunks_new: 1,
-        replicas: Copies { wanted: 3, min: 2 },
+        replicas: ConfirmedCopies { wanted: 3, min: 2 },
         seconds: 0.5,
         warnings: vec!["two of three".to_owned()],
         short: None,
@@ -115,52 +115,52 @@ fn added(path: String, size: u64) -> Added {
     }
 }
 
-impl Answers for Fake {
-    fn tasks(&self) -> &Layer {
+impl CommandHandler for FakeNode {
+    fn tasks(&self) -> &TaskGroup {
         &self.tasks
     }
 
-    /// By the request's type; the answer's follows from that.
-    fn answer<V: Verb>(&self, verb: V, call: Call) -> Answering<V::Answer> {
-        let answering = self.any(&verb, call);
+    /// Dispatches on the request's type and downcasts the items to its response type.
+    fn handle_command<V: ApiCommand>(&self, command: V, call: CommandContext) -> ResponseFuture<V::Answer> {
+        let answering = self.dispatch(&command, call);
         async move {
             let items = answering.await?;
-            let typed = |item: Box<dyn Any + Send>| *item.downcast().expect("an answer of this verb");
+            let typed = |item: Box<dyn Any + Send>| *item.downcast().expect("the item has the command's response type");
             Ok(items.map(move |item| item.map(typed)).boxed())
         }
         .boxed()
     }
 }
 
-type Anything = Box<dyn Any + Send>;
+type AnyItem = Box<dyn Any + Send>;
 
-fn any<T: Send + 'static>(item: T) -> Anything {
+fn any<T: Send + 'static>(item: T) -> AnyItem {
     Box::new(item)
 }
 
-fn items<T: Send + 'static>(items: Vec<T>) -> Items<Anything> {
+fn items<T: Send + 'static>(items: Vec<T>) -> ResponseStream<AnyItem> {
     stream::iter(items.into_iter().map(|item| Ok(any(item)))).boxed()
 }
 
-fn at_once<T: Send + 'static>(answer: Vec<T>) -> Answering<Anything> {
+fn ready_items<T: Send + 'static>(answer: Vec<T>) -> ResponseFuture<AnyItem> {
     ready(Ok(items(answer))).boxed()
 }
 
-impl Fake {
-    fn any(&self, verb: &dyn Any, call: Call) -> Answering<Anything> {
+impl FakeNode {
+    fn dispatch(&self, command: &dyn Any, call: CommandContext) -> ResponseFuture<AnyItem> {
         let fake = self.clone();
-        if let Some(add) = verb.downcast_ref::<AddRequest>() {
+        if let Some(add) = command.downcast_ref::<AddRequest>() {
             let add = add.clone();
             return async move { fake.add(add, call).await.map(|added| items(vec![added])) }.boxed();
         }
-        if let Some(add) = verb.downcast_ref::<AddStreamRequest>() {
+        if let Some(add) = command.downcast_ref::<AddStreamRequest>() {
             let options = add.options.clone();
             return async move { fake.add_stream(options, call).await.map(|added| items(vec![added])) }.boxed();
         }
-        if let Some(get) = verb.downcast_ref::<GetRequest>() {
+        if let Some(get) = command.downcast_ref::<GetRequest>() {
             self.seen().get = Some(get.clone());
             let from = BTreeMap::new();
-            return at_once(vec![Got {
+            return ready_items(vec![Got {
                 cid: "c".into(),
                 path: "/p".into(),
                 size: 1,
@@ -172,17 +172,19 @@ impl Fake {
                 aside: None,
             }]);
         }
-        if let Some(CatRequest { reference, offset, length, .. }) = verb.downcast_ref() {
-            let piece = || any(Piece(vec![b'x'; 3 << 20].into()));
-            let content: Result<Items<Anything>> = match reference.as_str() {
-                "absent" => Err(Error::not_found("nobody has it")),
-                "breaks" => Ok(stream::iter([Ok(piece()), Err(Error::not_found("nobody has the rest"))]).boxed()),
-                "panics" => Ok(stream::iter([0]).map(|_| panic!("a bug")).boxed()),
-                _ => Ok(stream::iter([Ok(any(Piece(format!("{offset} {length:?}").into()))), Ok(piece())]).boxed()),
-            };
+        if let Some(CatRequest { reference, offset, length, .. }) = command.downcast_ref() {
+            let piece = || any(ContentPiece(vec![b'x'; 3 << 20].into()));
+            let content: Result<ResponseStream<AnyItem>> =
+                match reference.as_str() {
+                    "absent" => Err(Error::not_found("nobody has it")),
+                    "breaks" => Ok(stream::iter([Ok(piece()), Err(Error::not_found("nobody has the rest"))]).boxed()),
+                    "panics" => Ok(stream::iter([0]).map(|_| panic!("a bug")).boxed()),
+                    _ => Ok(stream::iter([Ok(any(ContentPiece(format!("{offset} {length:?}").into()))), Ok(piece())])
+                        .boxed()),
+                };
             return ready(content).boxed();
         }
-        if verb.is::<LsRequest>() {
+        if command.is::<LsRequest>() {
             let line = |n| CatalogueLine {
                 name: format!("n{n}"),
                 cid: "c".into(),
@@ -194,14 +196,14 @@ impl Fake {
                 updated: "t".into(),
                 pinned: None,
             };
-            return at_once((0..1000).map(line).collect());
+            return ready_items((0..1000).map(line).collect());
         }
-        if let Some(StatRequest { reference, placement, .. }) = verb.downcast_ref() {
+        if let Some(StatRequest { reference, placement, .. }) = command.downcast_ref() {
             let root = Cid::of(Codec::Raw, reference.as_bytes());
-            let row = |bytes| inspect::Copies { cid: root, bytes, holders: Vec::new(), cached: Vec::new() };
-            let survey = Survey {
+            let row = |bytes| inspect::ChunkCopies { cid: root, bytes, holders: Vec::new(), cached: Vec::new() };
+            let survey = DagStat {
                 root,
-                kind: p2p_protocol::catalogue::Kind::Directory,
+                kind: p2p_protocol::catalogue::ContentKind::Directory,
                 size: 9,
                 chunks: 5000,
                 wanted: 3,
@@ -210,15 +212,15 @@ impl Fake {
                 holders: BTreeMap::new(),
                 placement: placement.then(|| (0..5000).map(row).collect()),
             };
-            return at_once(StatPart::of(survey, |_| None).collect());
+            return ready_items(StatPart::of(survey, |_| None).collect());
         }
-        if verb.is::<StatLocalRequest>() {
+        if command.is::<StatLocalRequest>() {
             let row = |n: u64| LocalChunk { cid: "c".into(), size: n, role: "replica".into(), wanted: 3 };
             let failure = stream::once(ready(Err(Error::failed("the disk failed"))));
             return ready(Ok(items((0..1000).map(row).collect()).chain(failure).boxed())).boxed();
         }
-        if verb.is::<WatchRequest>() {
-            let running = self.run();
+        if command.is::<WatchRequest>() {
+            let running = self.track_running();
             let update = Update {
                 event: "added".into(),
                 cid: "c".into(),
@@ -236,17 +238,17 @@ impl Fake {
         ready(Err(Error::failed("no test asks this"))).boxed()
     }
 
-    async fn add(&self, add: AddRequest, call: Call) -> Result<Added> {
+    async fn add(&self, add: AddRequest, call: CommandContext) -> Result<Added> {
         self.seen().options = Some(add.options);
         match add.shown.as_str() {
             "panic" => panic!("a bug"),
             "slow" => {
-                let _running = self.run();
+                let _running = self.track_running();
                 call.progress.send_modify(|p| p.bytes = 7);
                 std::future::pending().await
             }
             "chatty" => {
-                let _running = self.run();
+                let _running = self.track_running();
                 for round in 0..20 {
                     call.progress.send_modify(|p| p.current = Some(format!("{round}{}", "x".repeat(1 << 20))));
                     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -258,12 +260,12 @@ impl Fake {
         }
     }
 
-    async fn add_stream(&self, options: AddOptions, call: Call) -> Result<Added> {
+    async fn add_stream(&self, options: AddOptions, call: CommandContext) -> Result<Added> {
         if self.failing.load(Ordering::SeqCst) {
             return Err(Error::refused("there is no room"));
         }
         self.seen().options = Some(options);
-        let _running = self.run();
+        let _running = self.track_running();
         let mut content = call.content.expect("it was sent");
         let mut size = 0;
         let mut buffer = vec![0; 64 * 1024];
@@ -278,22 +280,22 @@ impl Fake {
     }
 }
 
-/// A served fake.
-struct Served {
-    fake: Fake,
-    client: Client,
-    stop: Stop,
+/// A fake node behind a real socket, with a client.
+struct ApiFixture {
+    fake: FakeNode,
+    client: ApiClient,
+    stop: ServerShutdown,
     task: JoinHandle<()>,
     dir: tempfile::TempDir,
 }
 
-impl Served {
+impl ApiFixture {
     async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
-        let socket = Socket::bind(dir.path()).await.expect("a fresh directory has room for a socket");
-        let (fake, stop) = (Fake::default(), Stop::default());
+        let socket = ApiSocket::bind(dir.path()).await.expect("the socket binds in a fresh directory");
+        let (fake, stop) = (FakeNode::default(), ServerShutdown::default());
         let task = tokio::spawn(serve(socket, fake.clone(), stop.clone(), Duration::from_millis(100)));
-        Self { fake, client: Client::new(dir.path()), stop, task, dir }
+        Self { fake, client: ApiClient::new(dir.path()), stop, task, dir }
     }
 
     async fn add(&self, shown: &str) -> Result<Added> {
@@ -306,38 +308,38 @@ impl Served {
         events.next(|_| {}).await?.ok_or_else(|| Error::failed("no result"))
     }
 
-    /// Waits until no endless verb runs any more.
-    async fn idle(&self) {
+    /// Waits until no long-running command is in progress.
+    async fn wait_until_idle(&self) {
         tokio::time::timeout(Duration::from_secs(20), async {
             while self.fake.running.load(Ordering::SeqCst) > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         })
         .await
-        .expect("the verb is cancelled");
+        .expect("the command is cancelled");
     }
 }
 
 #[tokio::test]
 async fn add_carries_its_options_and_its_outcome() {
-    let served = Served::start().await;
-    let added = served.add("a.txt").await.expect("the fake adds it");
+    let fixture = ApiFixture::start().await;
+    let added = fixture.add("a.txt").await.expect("the fake adds it");
     assert_eq!((added.path.as_str(), added.warnings.len()), ("a.txt", 1));
-    let options = served.fake.seen().options.clone();
+    let options = fixture.fake.seen().options.clone();
     assert_eq!(options.and_then(|o| o.name).as_deref(), Some("grün\u{7f}"));
-    let failed = served.add("missing").await;
+    let failed = fixture.add("missing").await;
     assert_eq!(failed, Err(Error::failed("there is no such file").hint("look again")));
-    let bug = served.add("panic").await;
+    let bug = fixture.add("panic").await;
     assert!(
         bug.is_err_and(|e| e.kind == Kind::Failed && e.message.contains("unexpected") && !e.message.contains("a bug"))
     );
-    assert!(served.add("still").await.is_ok(), "the daemon goes on serving");
+    assert!(fixture.add("still").await.is_ok(), "the daemon goes on serving");
 }
 
 #[tokio::test]
 async fn paths_that_are_not_utf8_arrive() {
     use std::os::unix::ffi::OsStringExt as _;
-    let served = Served::start().await;
+    let fixture = ApiFixture::start().await;
     let odd = PathBuf::from(std::ffi::OsString::from_vec(b"/d/\xff\xfe".to_vec()));
     let request = GetRequest {
         reference: "r".into(),
@@ -348,50 +350,50 @@ async fn paths_that_are_not_utf8_arrive() {
         umask: None,
         fresh: true,
     };
-    let mut events = served.client.call(&request).await.expect("it answers");
+    let mut events = fixture.client.call(&request).await.expect("it answers");
     assert!(events.next(|_| {}).await.is_ok_and(|got| got.is_some()));
-    let seen = served.fake.seen().get.clone().expect("it was asked");
+    let seen = fixture.fake.seen().get.clone().expect("it was asked");
     assert_eq!((seen.output, seen.directory, seen.force), (Some(WirePath(odd)), WirePath("/plain".into()), true));
 }
 
 #[tokio::test]
-async fn progress_is_told_and_hanging_up_cancels() {
-    let served = Served::start().await;
+async fn progress_is_reported_and_disconnect_cancels() {
+    let fixture = ApiFixture::start().await;
     let request = AddRequest { path: WirePath("/a".into()), shown: "slow".into(), options: AddOptions::default() };
-    let mut events = served.client.call(&request).await.expect("it answers");
-    let (told, mut heard) = tokio::sync::mpsc::channel(1);
+    let mut events = fixture.client.call(&request).await.expect("it answers");
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     {
         let mut next = Box::pin(events.next(|now| {
-            let _first = told.try_send(now.bytes);
+            let _first = sender.try_send(now.bytes);
         }));
         tokio::select! {
             _ = next.as_mut() => panic!("it never ends"),
-            bytes = heard.recv() => assert_eq!(bytes, Some(7)),
+            bytes = receiver.recv() => assert_eq!(bytes, Some(7)),
         }
     }
-    assert_eq!(served.fake.running.load(Ordering::SeqCst), 1);
+    assert_eq!(fixture.fake.running.load(Ordering::SeqCst), 1);
     drop(events);
-    served.idle().await;
+    fixture.wait_until_idle().await;
 }
 
 #[tokio::test]
-async fn a_caller_that_stops_reading_does_not_hold_up_its_verb() {
-    let served = Served::start().await;
+async fn stalled_client_does_not_block_its_command() {
+    let fixture = ApiFixture::start().await;
     let request = AddRequest { path: WirePath("/a".into()), shown: "chatty".into(), options: AddOptions::default() };
-    let mut events = served.client.call(&request).await.expect("it answers");
-    served.fake.started.notified().await;
-    // Many megabytes of progress later, of which nobody read any.
-    served.idle().await;
+    let mut events = fixture.client.call(&request).await.expect("it answers");
+    fixture.fake.started.notified().await;
+    // The command finishes although megabytes of its progress are unread.
+    fixture.wait_until_idle().await;
     let added = events.next(|_| {}).await.expect("it was added").expect("there is a result");
     assert_eq!(added.path, "chatty");
 }
 
 #[tokio::test]
 async fn a_streamed_body_arrives_whole_or_fails() {
-    let served = Served::start().await;
+    let fixture = ApiFixture::start().await;
     let options = AddOptions { name: Some("日本\u{1b}".into()), replicas: Some(2), ..AddOptions::default() };
     let pieces = (0..64).map(|_| Ok(Bytes::from(vec![1; 100_000])));
-    let mut events = served
+    let mut events = fixture
         .client
         .call_with(&AddStreamRequest { options: options.clone() }, stream::iter(pieces))
         .await
@@ -399,27 +401,27 @@ async fn a_streamed_body_arrives_whole_or_fails() {
     let added = events.next(|_| {}).await.expect("it is added").expect("there is a result");
     assert_eq!(added.size, 6_400_000);
     assert_eq!(events.next(|_| {}).await, Ok(None));
-    assert_eq!(served.fake.seen().options.clone(), Some(options));
+    assert_eq!(fixture.fake.seen().options.clone(), Some(options));
 }
 
 #[tokio::test]
 async fn a_sender_that_fails_in_the_middle_cancels_its_add() {
-    let served = Served::start().await;
+    let fixture = ApiFixture::start().await;
     let pieces = stream::iter([Ok(Bytes::from_static(b"half")), Err(std::io::Error::other("the pipe broke"))]);
-    let outcome = match served.client.call_with(&AddStreamRequest { options: AddOptions::default() }, pieces).await {
+    let outcome = match fixture.client.call_with(&AddStreamRequest { options: AddOptions::default() }, pieces).await {
         Ok(mut events) => events.next(|_| {}).await.map(|_| ()),
         Err(error) => Err(error),
     };
     assert!(outcome.is_err());
-    served.idle().await;
+    fixture.wait_until_idle().await;
 }
 
 #[tokio::test]
 async fn a_refusal_reaches_a_sender_that_has_not_finished() {
-    let served = Served::start().await;
-    served.fake.failing.store(true, Ordering::SeqCst);
+    let fixture = ApiFixture::start().await;
+    fixture.fake.failing.store(true, Ordering::SeqCst);
     let endless = stream::repeat_with(|| Ok(Bytes::from(vec![1; 100_000])));
-    let mut events = served
+    let mut events = fixture
         .client
         .call_with(&AddStreamRequest { options: AddOptions::default() }, endless)
         .await
@@ -428,11 +430,11 @@ async fn a_refusal_reaches_a_sender_that_has_not_finished() {
 }
 
 #[tokio::test]
-async fn cat_gives_the_bytes_and_says_how_it_ended() {
-    let served = Served::start().await;
+async fn cat_streams_bytes_and_reports_errors() {
+    let fixture = ApiFixture::start().await;
     let read = async |reference: &str| {
         let request = CatRequest { reference: reference.to_owned(), offset: 5, length: Some(6), fresh: false };
-        let mut content = served.client.content(&request).await?;
+        let mut content = fixture.client.content(&request).await?;
         let mut out = Vec::new();
         loop {
             match content.next().await {
@@ -453,16 +455,16 @@ async fn cat_gives_the_bytes_and_says_how_it_ended() {
 }
 
 #[tokio::test]
-async fn lists_come_whole_and_failures_after_them() {
-    let served = Served::start().await;
-    let mut lines = served.client.call(&LsRequest {}).await.expect("it answers");
+async fn lists_arrive_in_full_before_an_error() {
+    let fixture = ApiFixture::start().await;
+    let mut lines = fixture.client.call(&LsRequest {}).await.expect("it answers");
     let mut sizes = 0;
     while let Some(line) = lines.next(|_| {}).await.expect("it does not fail") {
         assert_eq!(line.size, sizes);
         sizes += 1;
     }
     assert_eq!(sizes, 1000);
-    let mut chunks = served.client.call(&StatLocalRequest {}).await.expect("it answers");
+    let mut chunks = fixture.client.call(&StatLocalRequest {}).await.expect("it answers");
     let mut seen = 0;
     let failed = loop {
         match chunks.next(|_| {}).await {
@@ -474,11 +476,11 @@ async fn lists_come_whole_and_failures_after_them() {
 }
 
 #[tokio::test]
-async fn stat_comes_in_parts() {
-    let served = Served::start().await;
+async fn stat_streams_summary_then_placement() {
+    let fixture = ApiFixture::start().await;
     for placement in [true, false] {
         let request = StatRequest { reference: "r".into(), placement, fresh: true };
-        let mut parts = served.client.call(&request).await.expect("it answers");
+        let mut parts = fixture.client.call(&request).await.expect("it answers");
         let Ok(Some(StatPart::Stat(stat))) = parts.next(|_| {}).await else { panic!("the summary is first") };
         assert_eq!(stat.placement, placement.then(Vec::new));
         let mut rows = 0;
@@ -491,31 +493,31 @@ async fn stat_comes_in_parts() {
 }
 
 #[tokio::test]
-async fn stopping_ends_watches_and_cancels_what_takes_too_long() {
-    let served = Served::start().await;
-    let mut watching = served.client.call(&WatchRequest::default()).await.expect("it answers");
+async fn shutdown_ends_watches_and_cancels_slow_commands() {
+    let fixture = ApiFixture::start().await;
+    let mut watching = fixture.client.call(&WatchRequest::default()).await.expect("it answers");
     assert!(watching.next(|_| {}).await.is_ok_and(|update| update.is_some()));
     let request = AddRequest { path: WirePath("/a".into()), shown: "slow".into(), options: AddOptions::default() };
-    let mut adding = served.client.call(&request).await.expect("it answers");
-    while served.fake.running.load(Ordering::SeqCst) < 2 {
-        served.fake.started.notified().await;
+    let mut adding = fixture.client.call(&request).await.expect("it answers");
+    while fixture.fake.running.load(Ordering::SeqCst) < 2 {
+        fixture.fake.started.notified().await;
     }
-    served.stop.stopping.cancel();
+    fixture.stop.stopping.cancel();
     let ended = watching.next(|_| {}).await;
     assert_eq!(ended.map_err(|e| e.kind), Err(Kind::NoDaemon));
     let cancelled = adding.next(|_| {}).await;
     assert!(cancelled.is_err_and(|e| e.message.contains("stopped before")));
-    served.idle().await;
-    served.task.await.expect("the server ends");
-    let gone = served.client.check().await;
+    fixture.wait_until_idle().await;
+    fixture.task.await.expect("the server ends");
+    let gone = fixture.client.check().await;
     assert_eq!(gone.map_err(|e| e.kind), Err(Kind::NoDaemon));
-    assert!(!served.dir.path().join("socket").exists());
+    assert!(!fixture.dir.path().join("socket").exists());
 }
 
-/// Sends bytes as they are and gives the answer, as text.
-async fn raw(dir: &Path, bytes: &[u8]) -> String {
+/// Sends raw bytes and returns the response as text.
+async fn send_raw(dir: &Path, bytes: &[u8]) -> String {
     let (mut stream, _) = super::socket::connect(dir).await.expect("it is served");
-    // What is refused may be refused before all of it is sent.
+    // The server may reject the request before all of it is sent.
     let _refused = stream.write_all(bytes).await;
     let mut answer = Vec::new();
     let _cut = stream.read_to_end(&mut answer).await;
@@ -523,29 +525,31 @@ async fn raw(dir: &Path, bytes: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn what_is_no_request_is_refused_and_others_are_still_served() {
-    let served = Served::start().await;
-    let dir = served.dir.path();
+async fn malformed_requests_are_rejected_and_server_continues() {
+    let fixture = ApiFixture::start().await;
+    let dir = fixture.dir.path();
     let close = "Connection: close\r\nHost: x\r\nContent-Type: application/json\r\n";
-    let unknown = raw(dir, format!("POST /v1/fly HTTP/1.1\r\n{close}Content-Length: 2\r\n\r\n{{}}").as_bytes()).await;
+    let unknown =
+        send_raw(dir, format!("POST /v1/fly HTTP/1.1\r\n{close}Content-Length: 2\r\n\r\n{{}}").as_bytes()).await;
     assert!(unknown.starts_with("HTTP/1.1 404") && unknown.contains(wire::VERSION_HEADER), "{unknown}");
-    let malformed = raw(dir, format!("POST /v1/add HTTP/1.1\r\n{close}Content-Length: 2\r\n\r\n{{}}").as_bytes()).await;
+    let malformed =
+        send_raw(dir, format!("POST /v1/add HTTP/1.1\r\n{close}Content-Length: 2\r\n\r\n{{}}").as_bytes()).await;
     assert!(malformed.starts_with("HTTP/1.1 4") && malformed.contains("cannot read this request"), "{malformed}");
     let long = format!("POST /v1/cat HTTP/1.1\r\n{close}Content-Length: 10000000\r\n\r\n{}", "x".repeat(10_000_000));
-    assert!(raw(dir, long.as_bytes()).await.starts_with("HTTP/1.1 413"));
+    assert!(send_raw(dir, long.as_bytes()).await.starts_with("HTTP/1.1 413"));
     let headers: String = (0..101).map(|n| format!("h{n}: x\r\n")).collect();
-    let many = raw(dir, format!("POST /v1/ls HTTP/1.1\r\n{headers}\r\n").as_bytes()).await;
+    let many = send_raw(dir, format!("POST /v1/ls HTTP/1.1\r\n{headers}\r\n").as_bytes()).await;
     assert!(many.starts_with("HTTP/1.1 431"), "{many}");
-    assert!(raw(dir, b"\x16\x03\x01 garbage\r\n\r\n").await.starts_with("HTTP/1.1 400"));
-    let missing = raw(dir, b"POST /v1/add-stream HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
+    assert!(send_raw(dir, b"\x16\x03\x01 garbage\r\n\r\n").await.starts_with("HTTP/1.1 400"));
+    let missing = send_raw(dir, b"POST /v1/add-stream HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(missing.contains("options"), "{missing}");
-    assert!(served.add("still").await.is_ok());
+    assert!(fixture.add("still").await.is_ok());
 }
 
 #[tokio::test]
-async fn a_daemon_of_another_version_is_named() {
+async fn version_mismatch_is_reported() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let socket = Socket::bind(dir.path()).await.expect("a fresh directory has room for a socket");
+    let socket = ApiSocket::bind(dir.path()).await.expect("the socket binds in a fresh directory");
     let server = tokio::spawn(async move {
         for answer in [
             "HTTP/1.1 404 Not Found\r\np2p-node-version: 0.0.9\r\ncontent-length: 0\r\n\r\n",
@@ -558,10 +562,10 @@ async fn a_daemon_of_another_version_is_named() {
             stream.write_all(answer.as_bytes()).await.expect("it is read");
         }
     });
-    let client = Client::new(dir.path());
-    let says = |error: Error| error.to_string().contains("the daemon is version 0.0.9");
+    let client = ApiClient::new(dir.path());
+    let names_version = |error: Error| error.to_string().contains("the daemon is version 0.0.9");
     let unknown = client.call(&ConnectRequest { address: String::new() }).await.map(|_| ());
-    assert!(unknown.is_err_and(says));
+    assert!(unknown.is_err_and(names_version));
     let mut unread = client.call(&ConnectRequest { address: String::new() }).await.expect("it answers");
     assert!(unread.version_difference().is_some());
     assert!(unread.next(|_| {}).await.is_err());

@@ -1,4 +1,4 @@
-//! What goes over the socket, whatever the verb: headers, events, paths.
+//! The wire format shared by all commands: headers, events and paths.
 
 use std::{
     ffi::OsString,
@@ -8,45 +8,45 @@ use std::{
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
-use crate::{error::Error, report::Progress};
+use crate::{error::Error, report::ProgressReport};
 
-/// The version of this program, which both sides say in [`VERSION_HEADER`].
+/// This program's version, which both sides send in [`VERSION_HEADER`].
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Says the version of who sends it.
+/// Header that carries the sender's version.
 pub const VERSION_HEADER: &str = "p2p-node-version";
-/// Carries the request as ASCII JSON, where the body is [content](crate::front::verbs::Verb::SENDS_CONTENT).
+/// Header that carries the request as ASCII JSON when the body is
+/// [content](crate::front::verbs::ApiCommand::SENDS_CONTENT).
 pub const OPTIONS_HEADER: &str = "p2p-node-options";
-/// Stands before the path of each verb. It changes when an older command line could no longer talk to a newer daemon, or
-/// the other way round.
+/// Prefix of every command's path. It changes when clients and daemons of different versions become incompatible.
 pub const PREFIX: &str = "/v1/";
 
-/// A line of an answer. [`Event::End`] and [`Event::Error`] are last.
+/// One line of a response. The last line is [`ApiEvent::End`] or [`ApiEvent::Error`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Event<T> {
-    /// How far it is.
-    Progress(Progress),
-    /// The result, or one of many.
+pub enum ApiEvent<T> {
+    /// A progress update.
+    Progress(ProgressReport),
+    /// A result; a command may produce many.
     Result(T),
-    /// It failed.
+    /// The command failed.
     Error(Error),
-    /// That was all of it.
+    /// The command succeeded.
     End {},
 }
 
-/// Reads one line of an answer.
-pub(super) fn decode<T: DeserializeOwned>(line: &[u8]) -> serde_json::Result<Event<T>> {
+/// Parses one response line.
+pub(super) fn decode<T: DeserializeOwned>(line: &[u8]) -> serde_json::Result<ApiEvent<T>> {
     serde_json::from_slice(line)
 }
 
-/// One line of an answer, its newline included.
-pub(super) fn encode<T: Serialize>(event: &Event<T>, into: &mut Vec<u8>) -> serde_json::Result<()> {
+/// Appends one response line, including its newline.
+pub(super) fn encode<T: Serialize>(event: &ApiEvent<T>, into: &mut Vec<u8>) -> serde_json::Result<()> {
     serde_json::to_writer(&mut *into, event)?;
     into.push(b'\n');
     Ok(())
 }
 
-/// A path in JSON: text where it is UTF-8, else a list of its bytes.
+/// A path in JSON: a string if it is UTF-8, otherwise an array of bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WirePath(pub PathBuf);
 
@@ -63,13 +63,13 @@ impl<'de> Deserialize<'de> for WirePath {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged, expecting = "a path")]
-        enum Form {
+        enum PathRepr {
             Text(String),
             Bytes(Vec<u8>),
         }
-        Ok(Self(match Form::deserialize(deserializer)? {
-            Form::Text(text) => PathBuf::from(text),
-            Form::Bytes(bytes) => PathBuf::from(OsString::from_vec(bytes)),
+        Ok(Self(match PathRepr::deserialize(deserializer)? {
+            PathRepr::Text(text) => PathBuf::from(text),
+            PathRepr::Bytes(bytes) => PathBuf::from(OsString::from_vec(bytes)),
         }))
     }
 }

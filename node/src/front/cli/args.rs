@@ -1,72 +1,72 @@
-//! The grammar of the command line. Help texts are for people who have never seen the program.
+//! The command-line grammar. Help texts are written for first-time users.
 
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
 use super::{
-    add::Add,
-    cat::Cat,
-    completions::{Completions, Man},
-    connect::Connect,
-    daemon::Daemon,
-    drain::Drain,
-    export::{Export, Import},
-    get::Get,
-    history::History,
-    ls::Ls,
-    network::Network,
-    pin::{Pin, Unpin},
-    rm::{Restore, Rm},
-    stat::Stat,
-    verify::Verify,
-    watch::Watch,
-    web::Web,
+    add::AddArgs,
+    cat::CatArgs,
+    completions::{CompletionsArgs, ManArgs},
+    connect::ConnectArgs,
+    daemon::DaemonArgs,
+    drain::DrainArgs,
+    export::{ExportArgs, ImportArgs},
+    get::GetArgs,
+    history::HistoryArgs,
+    ls::LsArgs,
+    network::NetworkArgs,
+    pin::{PinArgs, UnpinArgs},
+    rm::{RestoreArgs, RmArgs},
+    stat::StatArgs,
+    verify::VerifyArgs,
+    watch::WatchArgs,
+    web::WebArgs,
 };
 
-/// What stands at the end of every `--help`.
-const AFTER: &str = "\
+/// Footer of each command's help.
+const EXIT_CODES: &str = "\
 Exit codes:
-  0  done, all of it
-  1  failed, for any cause that has no code of its own
-  2  usage: a bad option, CID, multiaddr or name
+  0  success
+  1  failure that has no other code
+  2  usage: invalid option, CID, multiaddr or name
   3  no daemon answers on this data directory
-  4  not found: no reachable peer has it, or there is no such path in it
-  5  kept, but short of what was asked: peers that should hold a copy did not take it
-  6  refused by policy: no space, quota, not permitted
-  7  done, but not for some files: they could not be read, or a disk did not take them as they are";
+  4  not found: no reachable machine has the content, or the path does not exist
+  5  stored, but with fewer confirmed copies than requested
+  6  refused: out of space, over quota, or not permitted
+  7  done, but some files could not be read, or could not be written unchanged";
 
-/// What stands at the end of the program's own `--help`.
+/// Footer of the top-level help.
 const EXAMPLES: &str = "\
-A REF is a CID, CID/path/inside, a published name, or PEER/NAME where two publishers use one name; \
-NAME@VERSION is an earlier version, if it is kept.
-A SIZE is a whole number of bytes, or of KiB, MiB, GiB or TiB (10GiB).
-Results go to standard output and nothing else does; progress, hints and logs go to standard error.
+A REF is a CID, CID/path/inside, a published NAME, or PEER/NAME if two machines use the same name; \
+NAME@VERSION selects an earlier version.
+A SIZE is a number of bytes, optionally with a unit such as KiB, MiB, GiB or TiB (10GiB).
+Results go to standard output; progress, hints and logs go to standard error.
 
 Examples:
   p2p-node daemon                     run a node; nodes on one local network find each other
-  p2p-node add photos/                keep a directory on three peers, print its CID
-  p2p-node ls                         what the network holds
-  p2p-node get CID -o photos          fetch it, on any node
-  p2p-node stat CID                   see who holds the copies
-  p2p-node network code               what the next machine joins with: p2p-node daemon --join CODE
+  p2p-node add photos/                store a directory on three machines and print its CID
+  p2p-node ls                         list the stored content
+  p2p-node get CID -o photos          download the directory on any machine
+  p2p-node stat CID                   show which machines hold the copies
+  p2p-node network code               print the code for: p2p-node daemon --join CODE
 
-A first start makes a private network: who is not let in by a join code gets nothing of it.
+The first start creates a private network. Other machines need its join code to access it.
 
 Exit codes:
-  0  done, all of it
-  1  failed, for any cause that has no code of its own
-  2  usage: a bad option, CID, multiaddr or name
+  0  success
+  1  failure that has no other code
+  2  usage: invalid option, CID, multiaddr or name
   3  no daemon answers on this data directory
-  4  not found: no reachable peer has it, or there is no such path in it
-  5  kept, but short of what was asked: peers that should hold a copy did not take it
-  6  refused by policy: no space, quota, not permitted
-  7  done, but not for some files: they could not be read, or a disk did not take them as they are";
+  4  not found: no reachable machine has the content, or the path does not exist
+  5  stored, but with fewer confirmed copies than requested
+  6  refused: out of space, over quota, or not permitted
+  7  done, but some files could not be read, or could not be written unchanged";
 
-/// A peer-to-peer store: equal peers keep what any of them is given
+/// A peer-to-peer store that keeps your files on several machines
 ///
-/// Add a file or a directory on one machine, and its chunks are kept on the k peers closest to each: any machine of the
-/// network gives it back, also when the one that added it is gone.
+/// Add a file or directory on one machine, and copies are spread across the network. Any machine can then retrieve it,
+/// even if the machine that added it is gone.
 #[derive(Parser, Debug)]
 #[command(
     name = "p2p-node",
@@ -76,141 +76,142 @@ Exit codes:
     subcommand_required = true,
     arg_required_else_help = true,
     max_term_width = 110,
-    subcommand_value_name = "VERB",
-    subcommand_help_heading = "Verbs",
+    subcommand_value_name = "COMMAND",
+    subcommand_help_heading = "Commands",
     disable_help_subcommand = true
 )]
 pub struct Cli {
-    /// Options that every verb takes.
+    /// Options that every command accepts.
     #[command(flatten)]
-    pub global: Global,
-    /// What to do.
+    pub global: GlobalOptions,
+    /// The command to run.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CliCommand,
 }
 
-/// Options before or after the verb.
+/// Options accepted before or after the command.
 #[derive(Args, Clone, Debug, Default)]
-pub struct Global {
-    /// The node's state [env: P2P_NODE_DATA_DIR] [default: the platform's data directory + p2p-node; where there is none, the system service's, /var/lib/p2p-node]
+pub struct GlobalOptions {
+    /// Directory for the node's data [env: P2P_NODE_DATA_DIR] [default: p2p-node in the user's data directory; if no
+    /// node is there, the system service's /var/lib/p2p-node]
     #[arg(long, global = true, value_name = "DIR", help_heading = "Global options", value_hint = clap::ValueHint::DirPath)]
     pub data_dir: Option<PathBuf>,
-    /// Results as JSON on standard output: one object, or one object a line; failures too, as {"error":{"kind","message"}}
+    /// Print results as JSON, one object per line; errors are printed as {"error":{"kind","message"}}
     #[arg(long, global = true, help_heading = "Global options")]
     pub json: bool,
-    /// More log on standard error; twice for still more (RUST_LOG overrides it)
+    /// Log more to standard error; repeat for more detail (RUST_LOG overrides this)
     #[arg(short, long, global = true, action = clap::ArgAction::Count, conflicts_with = "quiet", help_heading = "Global options")]
     pub verbose: u8,
-    /// No progress, and only errors in the log
+    /// Hide progress and log only errors
     #[arg(short, long, global = true, action = clap::ArgAction::Count, help_heading = "Global options")]
     pub quiet: u8,
 }
 
-/// The verbs.
+/// The subcommands.
 #[derive(Subcommand, Debug)]
-pub enum Command {
+pub enum CliCommand {
     /// Run a node in the foreground until SIGINT or SIGTERM
-    #[command(after_help = AFTER, after_long_help = DAEMON)]
-    Daemon(Box<Daemon>),
-    /// Add files and directories: chunk, store, copy to the closest peers, announce
-    #[command(after_help = AFTER, after_long_help = ADD, aliases = ["put", "upload"])]
-    Add(Add),
-    /// Fetch a file or a whole directory, verify it and write it
-    #[command(after_help = AFTER, after_long_help = GET, aliases = ["download", "fetch"])]
-    Get(Get),
+    #[command(after_help = EXIT_CODES, after_long_help = DAEMON)]
+    Daemon(Box<DaemonArgs>),
+    /// Add files and directories, and copy them to other machines
+    #[command(after_help = EXIT_CODES, after_long_help = ADD, aliases = ["put", "upload"])]
+    Add(AddArgs),
+    /// Download and verify a file or directory
+    #[command(after_help = EXIT_CODES, after_long_help = GET, aliases = ["download", "fetch"])]
+    Get(GetArgs),
     /// Write a file's bytes to standard output
-    #[command(after_help = AFTER, after_long_help = CAT)]
-    Cat(Cat),
-    /// Write a DAG as a CAR, which other programs read that speak of content by its CID
-    #[command(after_help = AFTER, after_long_help = EXPORT)]
-    Export(Export),
-    /// Take what a CAR has, all of it verified, and publish its roots
-    #[command(after_help = AFTER, after_long_help = IMPORT)]
-    Import(Import),
-    /// List what the network holds, what is pinned here or, with a REF, a directory's entries
-    #[command(after_help = AFTER, after_long_help = LS, aliases = ["list", "dir"])]
-    Ls(Ls),
-    /// Show the size of something, its chunks, and where their copies are now
-    #[command(after_help = AFTER, after_long_help = STAT)]
-    Stat(Stat),
-    /// Withdraw what this node published
-    #[command(after_help = AFTER, after_long_help = RM, aliases = ["remove", "delete"])]
-    Rm(Rm),
-    /// Undo a removal, or bring an earlier version of a name back
-    #[command(after_help = AFTER, after_long_help = RESTORE)]
-    Restore(Restore),
-    /// List the versions of a name that are kept
-    #[command(after_help = AFTER, after_long_help = HISTORY)]
-    History(History),
-    /// Keep a whole copy on this node too, for when it is offline
-    #[command(after_help = AFTER, after_long_help = PIN)]
-    Pin(Pin),
-    /// Keep no whole copy on this node any more
-    #[command(after_help = AFTER, after_long_help = UNPIN)]
-    Unpin(Unpin),
-    /// Free now what nothing live lists and whose grace is over
-    #[command(after_help = AFTER, after_long_help = GC)]
+    #[command(after_help = EXIT_CODES, after_long_help = CAT)]
+    Cat(CatArgs),
+    /// Export a file or directory as a CAR archive for IPFS tools
+    #[command(after_help = EXIT_CODES, after_long_help = EXPORT)]
+    Export(ExportArgs),
+    /// Verify a CAR archive and add its content
+    #[command(after_help = EXIT_CODES, after_long_help = IMPORT)]
+    Import(ImportArgs),
+    /// List stored content, pins, or the entries of a directory
+    #[command(after_help = EXIT_CODES, after_long_help = LS, aliases = ["list", "dir"])]
+    Ls(LsArgs),
+    /// Show the size of a file or directory and where its copies are
+    #[command(after_help = EXIT_CODES, after_long_help = STAT)]
+    Stat(StatArgs),
+    /// Remove content that this machine added, on all machines
+    #[command(after_help = EXIT_CODES, after_long_help = RM, aliases = ["remove", "delete"])]
+    Rm(RmArgs),
+    /// Undo a removal, or restore an earlier version
+    #[command(after_help = EXIT_CODES, after_long_help = RESTORE)]
+    Restore(RestoreArgs),
+    /// List the stored versions of a name
+    #[command(after_help = EXIT_CODES, after_long_help = HISTORY)]
+    History(HistoryArgs),
+    /// Keep a full copy on this machine for offline use
+    #[command(after_help = EXIT_CODES, after_long_help = PIN)]
+    Pin(PinArgs),
+    /// Stop keeping a full copy on this machine
+    #[command(after_help = EXIT_CODES, after_long_help = UNPIN)]
+    Unpin(UnpinArgs),
+    /// Free the space of removed content whose grace period has expired
+    #[command(after_help = EXIT_CODES, after_long_help = GC)]
     Gc(NoArguments),
-    /// Hand this node's share to the others before it is switched off for good
-    #[command(after_help = AFTER, after_long_help = DRAIN)]
-    Drain(Drain),
-    /// Print updates of the catalogue as they happen, until stopped
-    #[command(after_help = AFTER, after_long_help = WATCH)]
-    Watch(Watch),
-    /// List the connected peers: id, address, latency, agent, how found
-    #[command(after_help = AFTER)]
+    /// Hand this machine's copies to the others before retiring it
+    #[command(after_help = EXIT_CODES, after_long_help = DRAIN)]
+    Drain(DrainArgs),
+    /// Print additions, updates and removals as they happen
+    #[command(after_help = EXIT_CODES, after_long_help = WATCH)]
+    Watch(WatchArgs),
+    /// List the connected machines
+    #[command(after_help = EXIT_CODES)]
     Peers(NoArguments),
-    /// Dial a peer and print its peer id
-    #[command(after_help = AFTER, after_long_help = CONNECT)]
-    Connect(Connect),
-    /// The private network of this machine: make one, join one, show it, let others in
-    #[command(after_help = AFTER, after_long_help = NETWORK)]
-    Network(Network),
-    /// Show the node at a glance: peers, chunks, space, replication health
-    #[command(after_help = AFTER)]
+    /// Connect to a machine by address and print its peer id
+    #[command(after_help = EXIT_CODES, after_long_help = CONNECT)]
+    Connect(ConnectArgs),
+    /// Create, join, show or manage a private network
+    #[command(after_help = EXIT_CODES, after_long_help = NETWORK)]
+    Network(NetworkArgs),
+    /// Show this machine's connections, disk space and replication health
+    #[command(after_help = EXIT_CODES)]
     Status(NoArguments),
-    /// Read every chunk of this node again and fetch what is damaged, or check all of a REF
-    #[command(after_help = AFTER, after_long_help = VERIFY)]
-    Verify(Verify),
-    /// Print the link that opens the dashboard in a browser of this machine
-    #[command(after_help = AFTER, after_long_help = WEB)]
-    Web(Web),
+    /// Check and repair the data on this machine, or check a REF across the network
+    #[command(after_help = EXIT_CODES, after_long_help = VERIFY)]
+    Verify(VerifyArgs),
+    /// Print the login link for the dashboard
+    #[command(after_help = EXIT_CODES, after_long_help = WEB)]
+    Web(WebArgs),
     /// Print a completion script for a shell
-    #[command(after_help = AFTER, after_long_help = COMPLETIONS)]
-    Completions(Completions),
-    /// Write a manual page for the program and for each verb
-    #[command(hide = true, after_help = AFTER)]
-    Man(Man),
+    #[command(after_help = EXIT_CODES, after_long_help = COMPLETIONS)]
+    Completions(CompletionsArgs),
+    /// Write manual pages for the program and each command
+    #[command(hide = true, after_help = EXIT_CODES)]
+    Man(ManArgs),
 }
 
-/// A verb without arguments of its own.
+/// A command without arguments of its own.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct NoArguments {}
 
 const VERIFY: &str = "\
-Reads and hashes every chunk of this node, as fast as the disk goes. What is damaged is set aside and \
-fetched again from whoever has it, and so is what should be here and is missing: this waits for it as \
-long as something comes. Ctrl-C ends it; what was set aside is fetched again all the same.
-The daemon does the same by itself, slowly, within --scrub-period.
+Reads and hashes every chunk on this machine at full disk speed. Damaged chunks are quarantined. \
+Damaged and missing chunks are fetched from other machines, and the command waits for as long as that \
+makes progress. After Ctrl-C, the repair continues in the background.
+The daemon also runs this check slowly in the background, once per --scrub-period.
 
-With a REF it follows all links of that, compares what it finds with what its publications list, asks \
-the peers that should have each chunk, and reads the copies that are here. Missing is then what nobody \
-who answers has; copies of this node that are damaged are waited for. Nothing else is changed.
+With a REF, walks that content, compares it with its published list of chunks, queries the machines \
+that should hold each chunk, and reads the local copies. A chunk then counts as missing if no reachable \
+machine has it. The command waits for damaged local copies to be repaired, and changes nothing else.
 
 Examples:
   p2p-node verify
   p2p-node verify photos
   p2p-node verify CID --json
 
-Exit codes: 0 every chunk is here and intact, or somewhere; 1 something is still damaged or missing, or \
-a publication lists other chunks, and standard error says what to do; 2 usage; 3 no daemon; 4 there is \
-no such REF, or nobody has its root.";
+Exit codes: 0 everything is intact; 1 chunks are still damaged or missing, or the published list of \
+chunks is wrong (standard error says what to do); 2 usage; 3 no daemon; 4 the REF does not exist, or \
+no reachable machine has its root.";
 
 const WEB: &str = "\
-Whoever has the link can do what this command line can: it is for nobody else. The browser remembers it.
-The link is for this machine. Where the daemon listens beyond the loopback (--http 0.0.0.0:4280) or has an address behind a \
-proxy (--http-origin), standard error has the links for other machines, and JSON has all in \"urls\".
-Else, on another machine: ssh -L 4280:localhost:4280 THIS_MACHINE, and open the link there.
+Keep the link secret: it gives the same access as this command line. The browser stays logged in.
+The link works on this machine. If the daemon listens on the network (--http 0.0.0.0:4280) or is behind a \
+proxy (--http-origin), links for other machines are printed on standard error; JSON has all links in \"urls\".
+Otherwise, run ssh -L 4280:localhost:4280 THIS_MACHINE on the other machine and open the link there.
 
 Examples:
   p2p-node web --open
@@ -219,14 +220,14 @@ Examples:
 Exit codes: 0 printed; 1 the daemon serves no dashboard; 3 no daemon.";
 
 const DAEMON: &str = "\
-When it serves, it prints one line on standard output:
+When it is ready, the daemon prints one line on standard output:
   ready peer=PEER listen=MULTIADDR[,MULTIADDR...]
 
-Each option has an environment variable, which is P2P_NODE_ and its name: P2P_NODE_LISTEN and \
-P2P_NODE_BOOTSTRAP (several addresses with commas between them), P2P_NODE_NO_MDNS, P2P_NODE_RELAY, P2P_NODE_REPLICAS, P2P_NODE_KEEP_GOING, \
+Each option can be set by an environment variable: P2P_NODE_LISTEN and \
+P2P_NODE_BOOTSTRAP (comma-separated addresses), P2P_NODE_NO_MDNS, P2P_NODE_RELAY, P2P_NODE_REPLICAS, P2P_NODE_KEEP_GOING, \
 P2P_NODE_CAPACITY, P2P_NODE_REPAIR_DELAY, P2P_NODE_REPAIR_RATE, P2P_NODE_AUDIT_INTERVAL, \
 P2P_NODE_GC_GRACE, P2P_NODE_SCRUB_PERIOD, P2P_NODE_LABEL, P2P_NODE_HTTP, P2P_NODE_HTTP_ORIGIN, P2P_NODE_GATEWAY, P2P_NODE_GATEWAY_TIMEOUT, P2P_NODE_METRICS, P2P_NODE_LOG_FORMAT, P2P_NODE_GROUP, P2P_NODE_MOUNT_CHECK, P2P_NODE_CATALOGUE_ENTRIES, P2P_NODE_JOIN, \
-P2P_NODE_JOIN_FILE, P2P_NODE_NETWORK and P2P_NODE_CONFIG; and, but for --config, a key in the settings file, which is the option without its dashes:
+P2P_NODE_JOIN_FILE, P2P_NODE_NETWORK and P2P_NODE_CONFIG. Each option except --config is also a key in the settings file:
 
   listen = [\"/ip4/0.0.0.0/tcp/4242\"]
   bootstrap = [\"/dns/nas.example.org/tcp/4242\"]
@@ -237,9 +238,9 @@ P2P_NODE_JOIN_FILE, P2P_NODE_NETWORK and P2P_NODE_CONFIG; and, but for --config,
   join = \"p2p1...\"
   label = \"nas\"
 
-An address of --http, --gateway or --metrics that cannot be had is an error where it stands on the command line. In the \
-environment, the file or a service it is a warning: the node starts, and listens there as soon as it can.
-A flag beats an environment variable, which beats the file. A join code or a network has to be given once: \
+An unavailable --http, --gateway or --metrics address is an error on the command line. In the environment, the \
+settings file or a system service it is a warning: the node starts and listens there as soon as it can.
+Options override environment variables, which override the file. A join code or network is needed only once: \
 the data directory remembers it.
 
 Examples:
@@ -247,95 +248,95 @@ Examples:
   p2p-node daemon --capacity 200GiB --join p2p1...
   p2p-node daemon --listen /ip4/127.0.0.1/tcp/0 --bootstrap /ip4/127.0.0.1/tcp/4242
 
-Exit codes: 0 it was stopped by a signal; 1 it could not start (another daemon runs here, a port is \
-taken); 2 a setting is wrong; 6 the data directory has content of another network, or belongs to another user.";
+Exit codes: 0 stopped by a signal; 1 could not start (another daemon is running, or a port is in \
+use); 2 invalid setting; 6 the data directory has content of another network, or belongs to another user.";
 
 const NETWORK: &str = "\
-A machine is of one network. The first start of `p2p-node daemon` makes a private one, and whoever is not \
-let into it gets nothing of it; `code` prints what lets the next machine in:
+A machine belongs to one network. The first start of `p2p-node daemon` creates a private network, which \
+other machines can access only with its join code:
 
-  p2p-node network code                      on a machine that is of the network
-  p2p-node daemon --join CODE                on the next one, once
+  p2p-node network code                      on a machine in the network
+  p2p-node daemon --join CODE                on the new machine, once
 
-Where the machine's node is a packaged service, this takes it into the network, before its first start or while it runs:
+If the node is installed as a system service, join like this, before its first start or while it runs:
 
   sudo p2p-node network join CODE
 
-Whoever has the code can join: pass it on as you would a password. A machine that has content of one \
-network joins another only if it takes the content along, which the machines there can then read:
+Treat the code like a password: anyone who has it can join. A machine that holds content can change \
+networks only by taking that content along, which lets the machines of the new network read it:
 
   p2p-node network join CODE --keep-content
 
-When a machine is lost, `rotate` gives all others a new key. It wants the recovery code, which `create` \
-printed, or which a first start left in recovery.txt of the data directory:
+If a machine is lost, `rotate` gives all others a new key. It needs the recovery code, which `create` \
+prints and a first start saves as recovery.txt in the data directory:
 
-  p2p-node network rotate --without nas      by the label or id that `p2p-node network show` has
+  p2p-node network rotate --without nas      a label or id from `p2p-node network show`
   sudo cat recovery.txt | p2p-node network rotate --without nas
 
-Machines that are off get the key when they come back. The join codes from before let nobody in any more.
+Offline machines receive the key when they return. Earlier join codes stop working.
 
-Exit codes: 0 done; 1 failed (also: a daemon of your own runs here, and would have to be stopped); 2 usage (also: the \
-code is damaged); 3 no daemon; 6 the machine has content of another network, its service is not yours to change, or the \
+Exit codes: 0 done; 1 failed (also: your own daemon is running and must be stopped first); 2 usage (also: the \
+code is damaged); 3 no daemon; 6 the machine has content of another network, you may not change its service, or the \
 network is open and has no code.";
 
 const ADD: &str = "\
-Prints the root CID, a line for each PATH in their order, and returns only when what it reports is \
-true and on disk. Where the network has fewer peers than copies were asked for, it keeps the file and \
-says so on standard error; the missing copies are made by themselves as peers join.
-Directories are added whole: dotfiles, symbolic links as links, empty directories.
+Prints one CID per PATH, in order, and returns once the copies are on disk. If the network has fewer \
+machines than the requested number of copies, the content is stored with a warning, and the missing \
+copies are made automatically when more machines join.
+Directories are added recursively, including dotfiles, symbolic links (as links) and empty directories.
 A PATH that fails does not stop the others; the exit code is that of the first failure.
 
 Examples:
   p2p-node add report.pdf
   p2p-node add --name laptop --keep 30 --replicas 4 ~/documents
   tar c src | p2p-node add - --name src.tar
-  p2p-node add --encrypt taxes               (prints CID#KEY, which reads it)
+  p2p-node add --encrypt taxes               (prints the CID#KEY needed to read it)
   p2p-node add --only-hash report.pdf        (needs no daemon)
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 5 kept, and its CID printed, but peers that \
-should hold a copy did not take it; 6 no space, or no more room in the catalogue for what this node publishes; \
-7 kept, but some files could not be read (--keep-going).";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 5 stored and CID printed, but some copies were \
+not confirmed; 6 out of space, or this machine's share of the catalogue is full; \
+7 stored, but some files could not be read (--keep-going).";
 
 const GET: &str = "\
-Prints the path that was written. Every chunk is verified. A get that was interrupted is resumed by \
-repeating it. Nothing is kept in this node's store, and nothing is replaced without --force or --merge.
+Prints the path that was written. All data is verified. To resume an interrupted download, repeat the \
+command. Nothing is kept in this node's store, and nothing is replaced without --force or --merge.
 
 Examples:
   p2p-node get bafy...                       into the current directory, under its label or its CID
   p2p-node get bafy.../docs/a.txt -o a.txt
   p2p-node get laptop -o restored
   p2p-node get laptop@3 -o earlier           an earlier version, if it is kept
-  p2p-node get laptop --fresh -o now         the newest version there is
+  p2p-node get laptop --fresh -o now         check the network for the newest version
 
-Exit codes: 0 done; 1 failed (also: the target exists); 2 usage; 3 no daemon; 4 not found; 6 there is no \
-room for it, or it is a tree that is refused: too deep, or with too many entries; 7 written, but some files have \
-stand-in names.";
+Exit codes: 0 done; 1 failed (also: the target exists); 2 usage; 3 no daemon; 4 not found; 6 out of \
+space, or the directory is too deep or has too many entries; 7 written, but some files were renamed \
+or skipped.";
 
 const PIN: &str = "\
-Prints the CID, and returns when all of it is on this node's disk: from then on it can be read here with \
-every other machine switched off. The other copies stay where they are, and this one counts as none of \
-them. Nothing here makes it give way.
+Prints the CID and returns once all of the content is on this machine. It can then be read here even if \
+all other machines are off. The pinned copy is in addition to the regular copies, and is never evicted \
+to free space.
 
-A NAME is pinned with its later versions: each is fetched as it is published, and the one before is kept \
-no longer. The pin ends when the name is removed. Everything else (a CID, a path inside, NAME@VERSION) is \
-kept as it is until p2p-node unpin, also when it is removed everywhere else.
+Pinning a NAME follows its versions: each new version is fetched and replaces the previous one. \
+The pin ends when the name is removed. Any other REF (a CID, a path inside, NAME@VERSION) stays \
+pinned until p2p-node unpin, even if it is removed everywhere else.
 
-Ctrl-C, or a daemon that is stopped, leaves it pinned: the node goes on with it by itself, at \
---repair-rate. Pinning again what is pinned waits for the rest of it.
+The pin survives Ctrl-C and daemon restarts: the download continues in the background, at \
+--repair-rate. Repeat the command to wait for it.
 
 Examples:
   p2p-node pin photos
-  p2p-node pin laptop@3                      this version, whatever becomes of the name
+  p2p-node pin laptop@3                      this version, even if the name changes
   p2p-node ls --pinned
 
-Exit codes: 0 all of it is here; 1 failed (also: it was unpinned or removed meanwhile); 2 usage; \
-3 no daemon; 4 nothing of that name, or nobody has all of it; 6 there is no room for it here. Where part \
-of it came before 4 or 6, standard error says that it is pinned: what is missing follows when it can.";
+Exit codes: 0 done; 1 failed (also: unpinned or removed meanwhile); 2 usage; 3 no daemon; 4 unknown \
+name, or parts are unavailable; 6 out of space. If 4 or 6 interrupts a download, standard error says \
+that the pin remains, and the rest is fetched when possible.";
 
 const UNPIN: &str = "\
-Prints the CID. What was pinned by its name is unpinned by that, everything else by its CID. The copy is \
-not removed at once: as long as it is published somewhere it is a cached one, which gives way when room is \
-needed; else it is freed once --gc-grace is over.
+Prints the CID. Give the name if the content was pinned by name, and otherwise its CID. The local copy is \
+not deleted at once. While the content is published, the copy stays cached until its space is \
+needed; otherwise it is freed after --gc-grace.
 
 Examples:
   p2p-node unpin photos
@@ -345,8 +346,8 @@ Exit codes: 0 done; 1 failed; 2 usage (also: several publishers use the name); 3
 pinned here.";
 
 const GC: &str = "\
-A node frees by itself what was removed, once --gc-grace is over and every peer that stores and was seen \
-lately has heard of the removal; this does it now, and says what still waits. Nothing stops meanwhile.
+Removed content is freed automatically once --gc-grace has passed and all recently seen storing machines know \
+of the removal. This command frees it now and reports how much must still wait. The node stays available.
 
 Examples:
   p2p-node gc
@@ -355,17 +356,17 @@ Examples:
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon.";
 
 const DRAIN: &str = "\
-The others are told that this node leaves, fetch what it holds at their own pace (--repair-rate), and count \
-on it no more; it returns when each chunk has its copies among them, as each of them says itself. The \
-machine can then be switched off for good, and nothing moves any more. What nothing lists is not handed \
-over. It can be stopped and begun again: the node remembers that it leaves, also after a restart, until \
---cancel. Until then it can be read from and added from, and takes no chunks.
+Announces that this machine is leaving. The other machines fetch its copies at their own --repair-rate and \
+stop relying on it. The command returns once they have confirmed all copies. The machine can then be \
+switched off for good without causing further transfers. Removed content is not handed over. The command \
+can be interrupted and repeated: the machine keeps draining, even after a restart, until --cancel. \
+While draining, it can still read and add content, but accepts no new copies.
 
 Examples:
   p2p-node drain
-  p2p-node drain --cancel                    stay after all
+  p2p-node drain --cancel                    stop draining
 
-Exit codes: 0 done; 1 failed (also: there is nobody else); 2 usage; 3 no daemon.";
+Exit codes: 0 done; 1 failed (also: there is no other machine); 2 usage; 3 no daemon.";
 
 const CAT: &str = "\
 Examples:
@@ -374,10 +375,10 @@ Examples:
 
 Exit codes: 0 done; 1 failed (also: it is a directory); 2 usage; 3 no daemon; 4 not found; 6 the disk of the \
 data directory is full.
-A failure after the first byte is said too.";
+A failure is reported even if output has already begun.";
 
 const EXPORT: &str = "\
-A CAR has all chunks of a file or directory, each behind its CID. Ipfs, Helia and many tools read and write them.
+A CAR archive holds all chunks of a file or directory with their CIDs. IPFS, Helia and many other tools support it.
 
 Examples:
   p2p-node export photos -o photos.car
@@ -387,30 +388,30 @@ Exit codes: 0 done; 1 failed (also: the file exists); 2 usage; 3 no daemon; 4 no
 the disk of the data directory is full.";
 
 const IMPORT: &str = "\
-Prints the CID of each root, which is as it was where the CAR was made, and returns only when what it reports is \
-true and on disk, as add does. Nothing is kept of a CAR that is damaged, or that lacks a part of what it is of.
+Prints the CID of each root, unchanged from the archive, and returns once the copies are on disk, \
+as add does. Nothing is stored if the archive is damaged or incomplete.
 
 Examples:
   p2p-node import photos.car --name photos
   ipfs dag export bafy... | p2p-node import -
 
-Exit codes: 0 done; 1 failed (also: it is damaged or not whole); 2 usage; 3 no daemon; 5 kept, and its CID printed, \
-but peers that should hold a copy did not take it; 6 no space, or no more room in the catalogue.";
+Exit codes: 0 done; 1 failed (also: damaged or incomplete archive); 2 usage; 3 no daemon; 5 stored and CID printed, \
+but some copies were not confirmed; 6 out of space, or the catalogue is full.";
 
 const LS: &str = "\
 Examples:
-  p2p-node ls                   what the network holds:
+  p2p-node ls                   all stored content:
                                 size, kind, CID, version, time, publisher, name
   p2p-node ls bafy.../photos    a directory's entries: size, kind, CID, name
-  p2p-node ls --pinned          what is pinned on this node, in the same columns
+  p2p-node ls --pinned          content pinned on this machine, in the same columns
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 it has too many entries to be listed, or \
 the disk of the data directory is full.";
 
 const STAT: &str = "\
-The network is asked now; nothing is remembered and nothing is stored. A holder keeps a chunk because \
-it is one of the peers closest to it; a cached copy, shown in parentheses, is one that a peer happens \
-to keep and that gives way when the room is needed.
+Queries the other machines for their current state, and stores nothing. A holder is a machine that is \
+responsible for a chunk. A cached copy, shown in parentheses, is an extra copy that is evicted when \
+its space is needed.
 
 Examples:
   p2p-node stat bafy...
@@ -421,56 +422,56 @@ Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 it is too dee
 list each (--no-placement leaves them out).";
 
 const RM: &str = "\
-Prints the CID of each entry that was withdrawn, and returns when the peers that answer for the entry \
-have that on disk. No node lists it any more; one that is away learns of it when it is back. A name \
-goes with all its versions; of a CID it is every entry of this node that has it now. Where one REF \
-cannot be removed, none is. Chunks that nothing else lists or pins are freed on every machine once \
---gc-grace is over; until then `restore` brings the entry back. What another node published, only that \
-node can withdraw.
+Prints the CID of each removed entry and returns once the machines responsible for the entry have \
+recorded the removal. The entry disappears on all machines; offline machines catch up when they return. \
+A NAME is removed with all its versions. A CID removes every entry of this machine that currently has it. \
+If one REF cannot be removed, none is. Data that no other entry or pin uses is freed on all machines after \
+--gc-grace; until then, `restore` undoes the removal. Content added on another machine must be \
+removed there.
 
 Examples:
   p2p-node rm laptop
   p2p-node rm bafy... bafy...
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 nothing of that name or CID; 5 withdrawn, but \
-peers that answer for the entry did not confirm it; 6 another node published it.";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name or CID; 5 removed, but \
+too few machines confirmed it; 6 another machine published it.";
 
 const RESTORE: &str = "\
-Prints the CID. What was removed, or an earlier version, becomes the newest version of its name.
+Prints the CID. The removed content, or the earlier version, becomes the newest version of its name.
 
 Examples:
   p2p-node restore laptop            undoes p2p-node rm laptop
-  p2p-node restore laptop@3          version 3 again, as the newest
+  p2p-node restore laptop@3          makes version 3 the newest
 
-Exit codes: 0 done; 1 failed; 2 usage (also: it was not removed); 3 no daemon; 4 nothing of that name, \
-version or CID, or no reachable peer has it; 5 restored, but peers that answer for the entry did not \
-confirm it; 6 another node published it.";
+Exit codes: 0 done; 1 failed; 2 usage (also: it was not removed); 3 no daemon; 4 unknown name, \
+version or CID, or no reachable machine has it; 5 restored, but too few machines \
+confirmed it; 6 another machine published it.";
 
 const HISTORY: &str = "\
-The newest first: version, size, kind, CID, time, publisher, name. How many are kept is said when a \
-version is added (p2p-node add --keep).
+Lists the newest first: version, size, kind, CID, time, publisher, name. Set the number of versions \
+to keep with p2p-node add --keep.
 
 Example:
   p2p-node history laptop
 
-Exit codes: 0 done; 1 failed; 2 usage (also: one version, or several publishers use the name); 3 no daemon; \
-4 nothing of that name.";
+Exit codes: 0 done; 1 failed; 2 usage (also: NAME@VERSION given, or several publishers use the name); 3 no daemon; \
+4 unknown name.";
 
 const WATCH: &str = "\
-With --json each update has a position: with --since, a watcher that was away learns what came after \
-the last that it saw. What was superseded meanwhile is left out.
+With --json, each update has a position. Pass the last position you saw to --since to catch up on \
+later updates. Updates that were superseded meanwhile are omitted.
 
 Examples:
   p2p-node watch
   p2p-node watch --json --since 1234
 
-Exit codes: 1 failed; 2 usage (also: no such position); 3 no daemon; it ends only when it is stopped.";
+Exit codes: 1 failed; 2 usage (also: no such position); 3 no daemon. It runs until interrupted.";
 
 const CONNECT: &str = "\
 Example:
   p2p-node connect /ip4/192.0.2.1/tcp/4242
 
-Exit codes: 0 connected; 1 it cannot be reached, or is of another network; 2 not a multiaddr; 3 no daemon.";
+Exit codes: 0 connected; 1 unreachable, or in another network; 2 not a multiaddr; 3 no daemon.";
 
 const COMPLETIONS: &str = "\
 Examples:
@@ -479,5 +480,4 @@ Examples:
   p2p-node completions fish > ~/.config/fish/completions/p2p-node.fish";
 
 #[cfg(test)]
-#[path = "args_tests.rs"]
 mod tests;

@@ -1,4 +1,4 @@
-//! `completions SHELL`, and the manual pages that packages have.
+//! `completions SHELL`, and `man`, which generates the manual pages for packages.
 
 use std::path::PathBuf;
 
@@ -7,37 +7,37 @@ use clap_complete::Shell;
 
 use super::{
     args::Cli,
-    output::{Failure, Output},
+    output::{CliFailure, Printer},
 };
 use crate::error::Error;
 
 /// Arguments of `completions`.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct Completions {
-    /// The shell
+pub struct CompletionsArgs {
+    /// Shell to generate completions for
     #[arg(value_enum, value_name = "SHELL")]
     pub shell: Shell,
 }
 
 /// Arguments of `man`.
 #[derive(Args, Clone, Debug)]
-pub struct Man {
-    /// A directory that is there
+pub struct ManArgs {
+    /// Existing directory to write the pages to
     #[arg(value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
     pub directory: PathBuf,
 }
 
 /// Writes the pages.
-pub(super) fn man(verb: &Man) -> Result<(), Failure> {
-    let cannot = |why| Error::failed(format!("The pages cannot be written to {}: {why}", verb.directory.display()));
-    Ok(clap_mangen::generate_to(Cli::command(), &verb.directory).map_err(cannot)?)
+pub(super) fn man(args: &ManArgs) -> Result<(), CliFailure> {
+    let cannot = |why| Error::failed(format!("The pages cannot be written to {}: {why}", args.directory.display()));
+    Ok(clap_mangen::generate_to(Cli::command(), &args.directory).map_err(cannot)?)
 }
 
 /// Prints the script.
-pub(super) fn run(verb: Completions, output: &mut Output) -> Result<(), Failure> {
-    // Into memory first: the generator panics on a closed pipe.
+pub(super) fn run(args: CompletionsArgs, output: &mut Printer) -> Result<(), CliFailure> {
+    // The script is buffered because the generator panics on a closed pipe.
     let mut script = Vec::new();
-    clap_complete::generate(verb.shell, &mut Cli::command(), "p2p-node", &mut script);
+    clap_complete::generate(args.shell, &mut Cli::command(), "p2p-node", &mut script);
     output.bytes(&script)?;
     output.flush()
 }

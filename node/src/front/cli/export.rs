@@ -13,72 +13,72 @@ use tokio_util::io::ReaderStream;
 
 use super::{
     absolute,
-    add::{Kept, PIECE_BYTES, is_stream, show},
-    args::Global,
-    output::{Failure, Output, warn_of_version},
-    progress::Meter,
-    special,
+    add::{PIECE_BYTES, PublishArgs, is_stdin, print_added},
+    args::GlobalOptions,
+    output::{CliFailure, Printer, warn_version_mismatch},
+    progress::ProgressMeter,
+    special_file,
 };
 use crate::{
     error::{Error, Kind},
     front::{
-        api::client::{Client, Content},
-        verbs::{export::ExportRequest, import::ImportRequest},
+        api::client::{ApiClient, ContentStream},
+        commands::{export::ExportRequest, import::ImportRequest},
     },
     service::export::sync_file,
 };
 
 /// Arguments of `export`.
 #[derive(Args, Clone, Debug)]
-pub struct Export {
-    /// What to export: CID, CID/path/inside, NAME or PEER/NAME
+pub struct ExportArgs {
+    /// Content to export: CID, CID/path/inside, NAME or PEER/NAME
     #[arg(value_name = "REF")]
     pub reference: String,
-    /// Write it there; - is standard output [default: standard output]
+    /// Write the archive to FILE; - is standard output [default: standard output]
     #[arg(short, long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub output: Option<PathBuf>,
-    /// Replace what is there
+    /// Overwrite FILE if it exists
     #[arg(long, requires = "output")]
     pub force: bool,
-    /// The newest version of the NAME, asked of a majority of the storing peers, or of its publisher (PEER/NAME); where too
-    /// few answer, it fails with exit code 4 rather than give an older one
+    /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
+    /// 4 if too few answer
     #[arg(long)]
     pub fresh: bool,
 }
 
 /// Arguments of `import`.
 #[derive(Args, Clone, Debug)]
-pub struct Import {
-    /// A CAR (version 1 or 2); - is standard input
+pub struct ImportArgs {
+    /// CAR archive to import (version 1 or 2); - reads standard input
     #[arg(value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub file: PathBuf,
     #[command(flatten)]
-    pub kept: Kept,
+    pub kept: PublishArgs,
 }
 
-/// Writes the archive; a file has its name only once all of it is there.
-pub(super) async fn run(verb: Export, client: &Client) -> Result<(), Failure> {
-    let request = ExportRequest { reference: verb.reference, fresh: verb.fresh };
-    let path = verb.output.as_deref().unwrap_or(Path::new("-"));
-    if let Some(into) = special::open(path)? {
+/// Writes the archive. A file is renamed into place only when it is complete.
+pub(super) async fn run(args: ExportArgs, client: &ApiClient) -> Result<(), CliFailure> {
+    let request = ExportRequest { reference: args.reference, fresh: args.fresh };
+    let path = args.output.as_deref().unwrap_or(Path::new("-"));
+    if let Some(into) = special_file::open(path)? {
         if into.is_terminal() {
-            return Err(Error::usage("A CAR is no text, and is not written to a terminal")
-                .hint("give -o FILE, or send it on")
+            return Err(Error::usage("A CAR archive is binary and is not written to a terminal")
+                .hint("give -o FILE, or redirect the output")
                 .into());
         }
-        into.write(ask(client, &request).await?).await?;
+        into.write(send_request(client, &request).await?).await?;
         return Ok(());
     }
     let path = absolute(path)?;
-    let taken = || Error::failed(format!("cannot write {}: it is there already", path.display()));
-    if !verb.force && path.symlink_metadata().is_ok() {
-        return Err(taken().hint("name another place with -o, or replace it with --force").into());
+    let taken = || Error::failed(format!("cannot write {}: it already exists", path.display()));
+    if !args.force && path.symlink_metadata().is_ok() {
+        return Err(taken().hint("choose another path with -o, or replace it with --force").into());
     }
     let cannot = |why: io::Error| Error::failed(format!("cannot write {}: {why}", path.display()));
     let directory = path.parent().unwrap_or(Path::new("/"));
-    // Before there is a file: nobody would remove it if this is interrupted while peers are looked for.
-    let mut content = ask(client, &request).await?;
-    // Whoever may read other new files of this user may read it.
+    // The request precedes the temporary file, which an interrupt during the peer lookup would leave behind.
+    let mut content = send_request(client, &request).await?;
+    // The umask decides the permissions, as for any new file.
     let mut builder = tempfile::Builder::new();
     let builder = builder.prefix(".export").permissions(Permissions::from_mode(0o666));
     let mut file = builder.tempfile_in(directory).map_err(cannot)?;
@@ -90,46 +90,51 @@ pub(super) async fn run(verb: Export, client: &Client) -> Result<(), Failure> {
     };
     tokio::select! {
         written = writing => written?,
-        // So that nothing is left of it.
-        _ = tokio::signal::ctrl_c() => return Err(Error::failed("It was interrupted").into()),
+        // Returning drops the temporary file, which deletes it.
+        _ = tokio::signal::ctrl_c() => return Err(Error::failed("The export was interrupted").into()),
     }
     let persisted = match file.persist_noclobber(&path) {
         // exFAT and some shares have neither an exclusive rename nor hard links.
-        Err(refused) if verb.force || path.symlink_metadata().is_err() => refused.file.persist(&path),
+        Err(refused) if args.force || path.symlink_metadata().is_err() => refused.file.persist(&path),
         persisted => persisted,
     };
     persisted.map_err(|why| cannot(why.error))?;
     Ok(())
 }
 
-async fn ask(client: &Client, request: &ExportRequest) -> Result<Content, Failure> {
+async fn send_request(client: &ApiClient, request: &ExportRequest) -> Result<ContentStream, CliFailure> {
     let content = client.content(request).await?;
-    warn_of_version(content.version_difference());
+    warn_version_mismatch(content.version_difference());
     Ok(content)
 }
 
-/// Sends the archive, and prints its roots, a line each.
-pub(super) async fn import(verb: Import, client: &Client, global: &Global, output: &mut Output) -> Result<(), Failure> {
-    let shown = verb.file.to_string_lossy().into_owned();
-    let content: Box<dyn AsyncRead + Send + Unpin> = if is_stream(&verb.file) {
+/// Sends the archive and prints one line per root.
+pub(super) async fn import(
+    args: ImportArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let shown = args.file.to_string_lossy().into_owned();
+    let content: Box<dyn AsyncRead + Send + Unpin> = if is_stdin(&args.file) {
         Box::new(tokio::io::stdin())
     } else {
-        let opened = tokio::fs::File::open(&verb.file).await;
+        let opened = tokio::fs::File::open(&args.file).await;
         Box::new(opened.map_err(|why| Error::failed(format!("cannot read {shown}: {why}")))?)
     };
-    let request = ImportRequest { shown: shown.clone(), options: verb.kept.options() };
+    let request = ImportRequest { shown: shown.clone(), options: args.kept.options() };
     let content = ReaderStream::with_capacity(content, PIECE_BYTES);
     let mut answer = client.call_with(&request, content).await?;
-    warn_of_version(answer.version_difference());
-    let (meter, mut short) = (Meter::new("import", &shown, global), false);
+    warn_version_mismatch(answer.version_difference());
+    let (meter, mut short) = (ProgressMeter::new("import", &shown, global), false);
     loop {
         let next = answer.next(|now| meter.show(now)).await;
         let Some(added) = next.inspect_err(|_| meter.finish())? else { break };
-        if let Some(error) = show(&added, global, output)? {
+        if let Some(error) = print_added(&added, global, output)? {
             short = true;
-            output.failure(&error)?;
+            output.print_error(&error)?;
         }
     }
     meter.finish();
-    if short { Err(Failure::Reported(Kind::UnderReplicated)) } else { Ok(()) }
+    if short { Err(CliFailure::Reported(Kind::UnderReplicated)) } else { Ok(()) }
 }

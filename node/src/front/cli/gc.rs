@@ -1,35 +1,35 @@
 //! `gc`.
 
 use super::{
-    args::Global,
-    output::{Failure, Output, one, warn_of_version},
-    progress::Meter,
+    args::GlobalOptions,
+    output::{CliFailure, Printer, single_result, warn_version_mismatch},
+    progress::ProgressMeter,
     text,
 };
 use crate::{
-    front::{api::client::Client, verbs::gc::GcRequest},
-    report::Freed,
-    settings::units::show_size,
+    front::{api::client::ApiClient, commands::gc::GcRequest},
+    report::GcReport,
+    settings::units::human_size,
 };
 
-/// Frees what is over, and says how much that was.
-pub(super) async fn run(client: &Client, global: &Global, output: &mut Output) -> Result<(), Failure> {
+/// Runs garbage collection and prints how much was freed.
+pub(super) async fn run(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
     let answer = client.call(&GcRequest {}).await?;
-    warn_of_version(answer.version_difference());
-    let meter = Meter::new("gc", "this node", global);
-    let freed: Result<Freed, _> = one(answer, |now| meter.show(now)).await;
+    warn_version_mismatch(answer.version_difference());
+    let meter = ProgressMeter::new("gc", "this node", global);
+    let freed: Result<GcReport, _> = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
     let freed = freed?;
-    if output.is_json() { output.json(&freed) } else { output.line(&line(&freed)) }
+    if output.is_json() { output.json(&freed) } else { output.line(&summary(&freed)) }
 }
 
-fn line(freed: &Freed) -> String {
+fn summary(freed: &GcReport) -> String {
     let kept = match freed.kept_in_grace {
         0 => String::new(),
-        1 => "; 1 more that nothing lists stays until its grace is over".to_owned(),
-        some => format!("; {some} more that nothing lists stay until their grace is over"),
+        1 => "; 1 unused chunk is kept until its grace period ends".to_owned(),
+        some => format!("; {some} unused chunks are kept until their grace period ends"),
     };
-    format!("freed {}, {}{kept}", text::chunks(freed.chunks_freed), show_size(freed.bytes_freed))
+    format!("freed {}, {}{kept}", text::chunks(freed.chunks_freed), human_size(freed.bytes_freed))
 }
 
 #[cfg(test)]
@@ -37,11 +37,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_says_what_was_freed_and_what_waits() {
+    fn summary_reports_freed_and_retained_chunks() {
         let freed =
-            |chunks_freed, kept_in_grace| Freed { chunks_freed, bytes_freed: 1 << 20, kept_in_grace, seconds: 0.1 };
-        assert_eq!(line(&freed(1, 0)), "freed 1 chunk, 1.0 MiB");
-        let waiting = "freed 2 chunks, 1.0 MiB; 1 more that nothing lists stays until its grace is over";
-        assert_eq!(line(&freed(2, 1)), waiting);
+            |chunks_freed, kept_in_grace| GcReport { chunks_freed, bytes_freed: 1 << 20, kept_in_grace, seconds: 0.1 };
+        assert_eq!(summary(&freed(1, 0)), "freed 1 chunk, 1.0 MiB");
+        let waiting = "freed 2 chunks, 1.0 MiB; 1 unused chunk is kept until its grace period ends";
+        assert_eq!(summary(&freed(2, 1)), waiting);
     }
 }

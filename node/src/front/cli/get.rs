@@ -8,20 +8,20 @@ use serde::Serialize;
 
 use super::{
     absolute,
-    add::listed,
-    args::Global,
-    output::{self, Failure, Output, one, warn_of_version},
-    progress::Meter,
+    add::format_skipped,
+    args::GlobalOptions,
+    output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
+    progress::ProgressMeter,
     remote,
-    special::{self, SpecialOutput},
+    special_file::{self, SpecialOutput},
 };
 use crate::{
     error::{Error, Kind},
     front::{
-        api::{client::Client, wire::WirePath},
-        verbs::{
+        api::{client::ApiClient, wire::WirePath},
+        commands::{
             cat::CatRequest,
-            get::{GetRequest, existing},
+            get::{GetRequest, overwrite_policy},
             ls::LsInsideRequest,
         },
     },
@@ -31,50 +31,57 @@ use crate::{
 
 /// Arguments of `get`.
 #[derive(Args, Clone, Debug)]
-pub struct Get {
-    /// What to fetch: CID, CID/path/inside, NAME or PEER/NAME
+pub struct GetArgs {
+    /// Content to download: CID, CID/path/inside, NAME or PEER/NAME
     #[arg(value_name = "REF")]
     pub reference: String,
-    /// Where to write it; into an existing directory it is put inside, and - is standard output [default: the current directory, under its label or CID]
+    /// Destination path, or an existing directory to write into; - is standard output [default: the current directory,
+    /// under its label or CID]
     #[arg(value_name = "DEST", value_hint = clap::ValueHint::AnyPath, conflicts_with = "output")]
     pub destination: Option<PathBuf>,
-    /// The same as DEST
+    /// Same as DEST
     #[arg(short, long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath)]
     pub output: Option<PathBuf>,
-    /// Put it in the place of what is there; what was there and is not in it is moved aside
+    /// Replace the destination; existing files that are not in this version are moved aside
     #[arg(short, long)]
     pub force: bool,
-    /// Write into a directory that is there, and leave alone what is not in this version; files that it replaces are moved aside
+    /// Merge into an existing directory, keeping its other files; replaced files are moved aside
     #[arg(long, conflicts_with = "force")]
     pub merge: bool,
-    /// The newest version of the NAME, asked of a majority of the storing peers, or of its publisher (PEER/NAME); where too
-    /// few answer, it fails with exit code 4 rather than give an older one
+    /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
+    /// 4 if too few answer
     #[arg(long)]
     pub fresh: bool,
-    /// A directory always comes with all that is in it
+    /// Ignored: directories are always downloaded recursively
     #[arg(short, long, hide = true)]
     pub recursive: bool,
 }
 
 /// Fetches, and prints the path that was written.
-pub(super) async fn run(verb: Get, client: &Client, global: &Global, output: &mut Output) -> Result<(), Failure> {
+pub(super) async fn run(
+    args: GetArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
     let directory = std::env::current_dir()
         .map_err(|error| Error::failed(format!("The current directory cannot be used: {error}")))?;
-    let Get { reference, destination, output: named, force, merge, fresh, .. } = verb;
+    let GetArgs { reference, destination, output: named, force, merge, fresh, .. } = args;
     let named = named.or(destination);
     if let Some(path) = &named
-        && let Some(special) = special::open(path)?
+        && let Some(special) = special_file::open(path)?
     {
-        return pour(client, reference, fresh, special, output).await;
+        return stream_to_special(client, reference, fresh, special, output).await;
     }
-    let meter = Meter::new("get", &reference, global);
+    let meter = ProgressMeter::new("get", &reference, global);
     let output_path = named.as_deref().map(absolute).transpose()?;
     let umask = Some(umask());
     if client.is_remote().await? {
-        let options = GetOptions { reference, output: output_path, directory, existing: existing(force, merge), umask };
+        let options =
+            GetOptions { reference, output: output_path, directory, existing: overwrite_policy(force, merge), umask };
         let got = remote::get(client, options, fresh, &meter).await;
         meter.finish();
-        return show(&got?, output);
+        return print_result(&got?, output);
     }
     let request = GetRequest {
         output: output_path.map(WirePath),
@@ -86,38 +93,38 @@ pub(super) async fn run(verb: Get, client: &Client, global: &Global, output: &mu
         fresh,
     };
     let answer = client.call(&request).await?;
-    warn_of_version(answer.version_difference());
-    let got: Result<Got, _> = one(answer, |now| meter.show(now)).await;
+    warn_version_mismatch(answer.version_difference());
+    let got: Result<Got, _> = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
-    show(&got?, output)
+    print_result(&got?, output)
 }
 
-/// The caller's umask: the daemon has another one.
+/// Returns this process's umask, which may differ from the daemon's.
 #[allow(clippy::useless_conversion)] // A mode has 16 bits on macOS.
 fn umask() -> u32 {
-    // The system tells it only where it is changed.
+    // The umask can only be read by setting it.
     let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     rustix::process::umask(umask);
     u32::from(umask.bits())
 }
 
-/// Writes a file's bytes into something that is not made for them.
-async fn pour(
-    client: &Client,
+/// Streams a file to standard output, a pipe or a device.
+async fn stream_to_special(
+    client: &ApiClient,
     reference: String,
     fresh: bool,
     special: SpecialOutput<'_>,
-    output: &mut Output,
-) -> Result<(), Failure> {
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
     let began = Instant::now();
     let request = CatRequest { reference: reference.clone(), offset: 0, length: None, fresh };
     let content = client.content(&request).await?;
-    warn_of_version(content.version_difference());
+    warn_version_mismatch(content.version_difference());
     let size = special.write(content).await.map_err(|failure| match failure {
         // The daemon's hint is meant for `cat`.
-        Failure::Error(error) if error.message.starts_with("cannot print") => {
-            error.hint("only a file goes into a pipe or a device: name a new path, or use `p2p-node export`").into()
-        }
+        CliFailure::Error(error) if error.message.starts_with("cannot print") => error
+            .hint("only a file can be written to a pipe or a device: give a new path, or use `p2p-node export`")
+            .into(),
         failure => failure,
     })?;
     let Some(path) = special.path else { return Ok(()) };
@@ -127,19 +134,19 @@ async fn pour(
     let mut lines = client.call(&LsInsideRequest { reference, fresh: false }).await?;
     let found = lines.next(|_| {}).await?;
     let cid = found.map(|line| line.cid).unwrap_or_default();
-    output.json(&Poured { cid, path: &path.to_string_lossy(), size, seconds: began.elapsed().as_secs_f64() })
+    output.json(&StreamedGetReport { cid, path: &path.to_string_lossy(), size, seconds: began.elapsed().as_secs_f64() })
 }
 
-/// What `--json` prints of it.
+/// Output of `get --json` when the destination is a pipe or a device.
 #[derive(Serialize)]
-struct Poured<'a> {
+struct StreamedGetReport<'a> {
     cid: String,
     path: &'a str,
     size: u64,
     seconds: f64,
 }
 
-fn show(got: &Got, output: &mut Output) -> Result<(), Failure> {
+fn print_result(got: &Got, output: &mut Printer) -> Result<(), CliFailure> {
     if output.is_json() {
         output.json(got)?;
     } else {
@@ -147,12 +154,13 @@ fn show(got: &Got, output: &mut Output) -> Result<(), Failure> {
     }
     output.flush()?;
     if let Some(aside) = &got.aside {
-        output::note(&format!("what this version replaced in {} is now in {aside}", got.path));
+        output::note(&format!("the files that this version replaced in {} were moved to {aside}", got.path));
     }
     if got.skipped.is_empty() {
         return Ok(());
     }
-    let message = format!("The disk did not take all of it as it is; the rest was written:{}", listed(&got.skipped));
-    output.told(&Error::new(Kind::Incomplete, message));
-    Err(Failure::Reported(Kind::Incomplete))
+    let message =
+        format!("Some files could not be written unchanged; the rest was written:{}", format_skipped(&got.skipped));
+    output.print_error_to_stderr(&Error::new(Kind::Incomplete, message));
+    Err(CliFailure::Reported(Kind::Incomplete))
 }

@@ -4,26 +4,26 @@ use clap::Args;
 
 use super::{
     ls,
-    output::{Failure, Output, warn_of_version},
+    output::{CliFailure, Printer, warn_version_mismatch},
     text::{self, Columns},
 };
 use crate::{
-    front::{api::client::Client, verbs::history::HistoryRequest},
-    settings::units::show_size,
+    front::{api::client::ApiClient, commands::history::HistoryRequest},
+    settings::units::human_size,
 };
 
 /// Arguments of `history`.
 #[derive(Args, Clone, Debug)]
-pub struct History {
-    /// Whose versions: NAME, PEER/NAME, or the CID of what has no name
+pub struct HistoryArgs {
+    /// Entry to show: NAME, PEER/NAME, or the CID of unnamed content
     #[arg(value_name = "NAME")]
     pub reference: String,
 }
 
-/// A line a version, newest first.
-pub(super) async fn run(verb: History, client: &Client, output: &mut Output) -> Result<(), Failure> {
-    let mut versions = client.call(&HistoryRequest { reference: verb.reference }).await?;
-    warn_of_version(versions.version_difference());
+/// Prints one line per version, newest first.
+pub(super) async fn run(args: HistoryArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let mut versions = client.call(&HistoryRequest { reference: args.reference }).await?;
+    warn_version_mismatch(versions.version_difference());
     let mut columns = Columns::new(&['>', '>', '<', '<', '<', '<', '<']);
     while let Some(version) = versions.next(|_| {}).await? {
         if output.is_json() {
@@ -31,12 +31,12 @@ pub(super) async fn run(verb: History, client: &Client, output: &mut Output) -> 
         } else {
             let row = vec![
                 format!("v{}", version.version),
-                show_size(version.size),
-                if version.removed { "removed" } else { ls::kind(version.kind) }.to_owned(),
-                text::shown(&version.cid),
-                text::shown(&version.time),
+                human_size(version.size),
+                if version.removed { "removed" } else { ls::kind_name(version.kind) }.to_owned(),
+                text::escape(&version.cid),
+                text::escape(&version.time),
                 text::peer(&version.publisher, version.publisher_label.as_deref()),
-                text::shown(&version.name),
+                text::escape(&version.name),
             ];
             columns.row(row, output)?;
         }

@@ -1,7 +1,7 @@
-//! How a machine gets into a network: by its data directory, or by way of the daemon where that is a service.
+//! Joins a machine to a network, by editing its data directory or through the running daemon.
 //!
-//! A service keeps its data directory locked, and all in it belongs to its own user. So it is asked where it runs, and where
-//! it does not, root does the same as that user.
+//! A system service locks its data directory and owns all files in it. A running service is therefore asked to join;
+//! for a stopped service, root edits the directory as the service's user.
 
 use std::path::{Path, PathBuf};
 
@@ -9,27 +9,28 @@ use clap::{Args, ValueEnum, builder::PossibleValue};
 use p2p_protocol::admission::{Admission, JoinCode};
 
 use super::{
-    args::Global,
-    daemon_dir, data_dir, is_dir_named, mounted,
-    output::{self, one},
+    args::GlobalOptions,
+    daemon_dir, data_dir, is_data_dir_explicit, mount_check,
+    output::{self, single_result},
     restart, text,
 };
 use crate::{
     error::{Error, Kind, Result},
     front::{
-        api::client::Client,
-        packaged,
-        verbs::network::{CodeRequest, JoinRequest},
+        api::client::ApiClient,
+        commands::network::{CodeRequest, JoinRequest},
+        system_service,
     },
-    identity::network::Kept,
+    identity::network::SavedNetwork,
     node::{self, MoveOptions},
-    report::{CarriedContent, CodeLine, KeepContent},
+    report::{JoinCodeReport, KeepContent, MigratedContent},
 };
 
-/// What becomes of the content of a machine that changes its network.
+/// Options for migrating content when a machine changes networks.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct ContentArgs {
-    /// Take the content along, with its names, versions and pins: every machine of the new network can then read it; the daemon may run [without a value: all]
+    /// Take the content along, with its names, versions and pins; all machines of the new network can then read it;
+    /// works while the daemon runs [without a value: all]
     #[arg(long, value_name = "WHOSE", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
     pub keep_content: Option<KeepContent>,
     /// Move even if parts of the content are only on other machines of the old network
@@ -44,15 +45,15 @@ impl ValueEnum for KeepContent {
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
         Some(match self {
-            Self::All => PossibleValue::new("all").help("Everything that the old network lists"),
-            Self::Own => PossibleValue::new("own").help("What this machine added or pinned"),
+            Self::All => PossibleValue::new("all").help("All content of the old network"),
+            Self::Own => PossibleValue::new("own").help("Content that this machine added or pinned"),
         })
     }
 }
 
 impl ContentArgs {
-    /// Returns the options as they are typed, each after a blank.
-    fn typed(self) -> String {
+    /// Formats the options as on the command line, each preceded by a space.
+    fn to_flags(self) -> String {
         let keep = match self.keep_content {
             None => "",
             Some(KeepContent::All) => " --keep-content",
@@ -62,81 +63,85 @@ impl ContentArgs {
     }
 }
 
-/// What a command acts on.
-pub(super) enum Target {
-    /// The daemon of a service, which runs.
-    Service(Client),
-    /// A data directory of this user's.
+/// The node that `network join` or `network create` acts on.
+pub(super) enum JoinTarget {
+    /// A running daemon, usually the system service.
+    Service(ApiClient),
+    /// A data directory owned by this user.
     Directory(PathBuf),
 }
 
-impl Target {
-    /// Finds it. Where root is to act on another user's data directory, this process becomes that user's. `verb` is what was
-    /// typed, for the text where nothing of that can be.
+impl JoinTarget {
+    /// Finds the node to act on. For another user's data directory, root re-executes as that user. `command` is the
+    /// typed command, used in error hints.
     ///
     /// # Errors
-    /// The directory belongs to somebody else, who does not let this user in.
-    pub(super) async fn find(global: &Global, verb: &str, content: ContentArgs) -> Result<Self> {
-        let verb = &format!("{verb}{}", content.typed());
-        // The first command after the installation may be this one.
-        if !is_dir_named(global) && !packaged::has_node(&data_dir(global)?) {
-            packaged::prepare_data_dir()?;
+    /// The directory belongs to another user and is not accessible.
+    pub(super) async fn find(global: &GlobalOptions, command: &str, content: ContentArgs) -> Result<Self> {
+        let command = &format!("{command}{}", content.to_flags());
+        // The service may never have run, so its data directory may not exist yet.
+        if !is_data_dir_explicit(global) && !system_service::has_node(&data_dir(global)?) {
+            system_service::prepare_data_dir()?;
         }
         let directory = daemon_dir(global)?;
-        let client = Client::new(&directory);
+        let client = ApiClient::new(&directory);
         match client.is_remote().await {
-            Ok(remote) if remote || directory == Path::new(packaged::DATA_DIR) => return Ok(Self::Service(client)),
+            Ok(remote) if remote || directory == Path::new(system_service::DATA_DIR) => {
+                return Ok(Self::Service(client));
+            }
             Ok(_) if content.keep_content.is_some() => return Ok(Self::Service(client)),
-            // Otherwise a daemon of this user's own is to be stopped first, and the lock of its directory says so.
+            // Otherwise the user's own daemon must be stopped first, which the directory's lock error explains.
             Ok(_) => {}
             Err(error) if error.kind == Kind::NoDaemon => {}
-            // A member of the group can do it while the service runs, an administrator always.
+            // Group members can join while the service runs; root always can.
             Err(error) => {
-                let root = packaged::as_root(&directory, verb);
+                let root = system_service::sudo_command(&directory, command);
                 let hint = error.hint.iter().map(|hint| format!("; or, to do it yourself: {hint}"));
                 return Err(Error { hint: Some(format!("run `{root}`{}", hint.collect::<String>())), ..error });
             }
         }
-        if directory == Path::new(packaged::DATA_DIR) {
-            // A network on the empty mount point would take the service's next start for that of its disk.
-            mounted::check(Path::new(packaged::MOUNT_CHECK), &directory)?;
+        if directory == Path::new(system_service::DATA_DIR) {
+            // A network file on the empty mount point would make the service's next start mistake it for the mounted
+            // disk.
+            mount_check::check(Path::new(system_service::MOUNT_CHECK), &directory)?;
         }
-        packaged::act_as_owner(&directory, verb)?;
+        system_service::act_as_owner(&directory, command)?;
         Ok(Self::Directory(directory))
     }
 
-    /// Takes the machine into `network`, and returns when it is in it.
+    /// Joins `network` and returns once the change has taken effect.
     ///
     /// # Errors
     /// The node has content of another network, or cannot be used.
-    pub(super) async fn enter(self, network: Kept, content: ContentArgs) -> Result<Option<CarriedContent>> {
-        let carried = match self {
-            Self::Service(client) => ask(&client, network, content).await?,
+    pub(super) async fn join(self, network: SavedNetwork, content: ContentArgs) -> Result<Option<MigratedContent>> {
+        let migrated = match self {
+            Self::Service(client) => join_through_daemon(&client, network, content).await?,
             Self::Directory(directory) => {
                 let name = network.admission.name().to_owned();
                 let ContentArgs { keep_content, allow_incomplete } = content;
-                let carried = match keep_content {
+                let migrated = match keep_content {
                     Some(keep) => node::move_into(&directory, network, MoveOptions { keep, allow_incomplete }).await?,
-                    None => node::enter(&directory, network).await.map(|()| None)?,
+                    None => node::enter_network(&directory, network).await.map(|()| None)?,
                 };
-                if node::is_shut_out(&directory)? {
+                if node::is_excluded(&directory)? {
                     output::warn(&format!(
-                        "this machine was shut out of \"{}\", and no member lets it in: run `p2p-node network new-identity` on it",
-                        text::shown(&name)
+                        "this machine was excluded from \"{}\" and cannot connect: run `p2p-node network \
+                         new-identity` on it",
+                        text::escape(&name)
                     ));
                 }
-                if directory == Path::new(packaged::DATA_DIR) {
-                    let start = packaged::start_command(&directory);
-                    output::note(&format!("this machine's service is in the network once it runs: {start}"));
+                if directory == Path::new(system_service::DATA_DIR) {
+                    let start = system_service::start_command(&directory);
+                    output::note(&format!("start this machine's service to complete the join: {start}"));
                 }
-                carried
+                migrated
             }
         };
-        Ok(carried.inspect(say_carried))
+        Ok(migrated.inspect(print_migrated))
     }
 }
 
-fn say_carried(content: &CarriedContent) {
+fn print_migrated(content: &MigratedContent) {
     let entries = |count: u64| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
     let versions = |count: u64| format!("{count} {}", if count == 1 { "version" } else { "versions" });
     output::note(&format!("took along {} with {}", entries(content.entries), versions(content.versions)));
@@ -156,24 +161,27 @@ fn say_carried(content: &CarriedContent) {
         output::warn(&format!(
             "{} cannot be read in full until machines with the missing parts join too: {}",
             versions(content.incomplete),
-            text::shown(&content.incomplete_examples.join(", "))
+            text::escape(&content.incomplete_examples.join(", "))
         ));
     }
 }
 
-/// Has a running service join, and waits until it is back.
-async fn ask(client: &Client, network: Kept, content: ContentArgs) -> Result<Option<CarriedContent>> {
+/// Asks the running daemon to join, and waits for its restart.
+async fn join_through_daemon(
+    client: &ApiClient,
+    network: SavedNetwork,
+    content: ContentArgs,
+) -> Result<Option<MigratedContent>> {
     let (id, founded) = (network.admission.membership().id().to_owned(), network.founded);
     let Admission::Invited(code) = network.admission else {
-        return Err(
-            Error::usage("A service joins an open network by its settings").hint("set `network` in its config.toml")
-        );
+        return Err(Error::usage("A service can join an open network only through its settings")
+            .hint("set `network` in its config.toml"));
     };
     let ContentArgs { keep_content, allow_incomplete } = content;
     let request = JoinRequest { code: code.to_text().to_string(), founded, keep_content, allow_incomplete };
-    let joined = one(client.call(&request).await?, |_| {}).await?;
+    let joined = single_result(client.call(&request).await?, |_| {}).await?;
     if joined.restarts {
-        let is_in = |now: CodeLine| JoinCode::parse(&now.code).is_ok_and(|code| code.membership().id() == id);
+        let is_in = |now: JoinCodeReport| JoinCode::parse(&now.code).is_ok_and(|code| code.membership().id() == id);
         restart::wait(client, &CodeRequest {}, "in the other network", is_in).await?;
     }
     Ok(joined.content)

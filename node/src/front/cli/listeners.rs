@@ -1,4 +1,4 @@
-//! Where a daemon is reached: the command line's socket, the dashboard, the gateway and the metrics.
+//! The daemon's listeners: the local socket, the dashboard, the gateway and the metrics.
 
 use std::{net::SocketAddr, path::Path};
 
@@ -7,69 +7,76 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     error::Result,
     front::{
-        api::socket::Socket,
-        http::{self, Entrance, Listening},
+        api::socket::ApiSocket,
+        http::{self, BoundHttpListener, HttpBinding},
     },
-    identity::web::{self, Web},
-    settings::{HttpOrigin, Served, Settings},
+    identity::web::{self, DashboardAccess},
+    settings::{HttpOrigin, ListenSetting, Settings},
 };
 
-/// What service managers that are told of a daemon's state give it (sd_notify(3)).
-const MANAGED: &str = "NOTIFY_SOCKET";
+/// Environment variable set by service managers that accept notifications (sd_notify(3)).
+const NOTIFY_SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// Which addresses somebody typed, who is there to type another one: `--http`, `--gateway`, `--metrics`.
-pub(super) fn typed(given: [Option<Served>; 3]) -> [bool; 3] {
-    let managed = std::env::var_os(MANAGED).is_some();
+/// Returns which of `--http`, `--gateway` and `--metrics` were typed by a user, who can correct an unavailable address.
+pub(super) fn given_interactively(given: [Option<ListenSetting>; 3]) -> [bool; 3] {
+    let managed = std::env::var_os(NOTIFY_SOCKET_VARIABLE).is_some();
     given.map(|address| address.is_some() && !managed)
 }
 
-/// Where a node is found.
-pub(super) struct Listeners {
-    /// By the command line.
-    pub(super) socket: Socket,
-    /// By its owner's browser.
-    pub(super) page: Option<Entrance>,
-    /// By anybody who reads.
-    pub(super) gateway: Option<Entrance>,
-    /// By Prometheus.
-    pub(super) metrics: Option<Entrance>,
+/// The listeners of a running daemon.
+pub(super) struct DaemonListeners {
+    /// The local API socket.
+    pub(super) socket: ApiSocket,
+    /// The dashboard's listener, if enabled.
+    pub(super) dashboard: Option<HttpBinding>,
+    /// The IPFS gateway's listener, if enabled.
+    pub(super) gateway: Option<HttpBinding>,
+    /// The Prometheus listener, if enabled.
+    pub(super) metrics: Option<HttpBinding>,
 }
 
-impl Listeners {
-    /// Listens where `settings` say.
+impl DaemonListeners {
+    /// Binds the listeners that `settings` configure.
     ///
     /// # Errors
-    /// The socket cannot be made, or an address that was [`typed`] cannot be had.
-    pub(super) async fn open(settings: &Settings, typed: [bool; 3]) -> Result<Self> {
-        let (data_dir, [page_typed, gateway_typed, metrics_typed]) = (&settings.data_dir, typed);
-        let mut socket = Socket::bind(data_dir).await?;
+    /// The socket cannot be created, or an address that was [`given_interactively`] is unavailable.
+    pub(super) async fn open(settings: &Settings, interactive: [bool; 3]) -> Result<Self> {
+        let (data_dir, [page_typed, gateway_typed, metrics_typed]) = (&settings.data_dir, interactive);
+        let mut socket = ApiSocket::bind(data_dir).await?;
         let before = web::load(data_dir)?.and_then(|web| web.address);
-        let page = http::listen(settings.http, before, page_typed).await?;
-        keep_page(data_dir, page.as_ref().and_then(Entrance::address), &settings.http_origin)?;
-        let open = async |served, option, typed| match served {
-            Served::Off => Ok(None),
-            Served::At(address) => http::listen_at(address, option, typed).await.map(Some),
+        let dashboard = http::listen(settings.http, before, page_typed).await?;
+        save_dashboard_address(data_dir, dashboard.as_ref().and_then(HttpBinding::address), &settings.http_origin)?;
+        let open = async |served, option, interactive| match served {
+            ListenSetting::Off => Ok(None),
+            ListenSetting::At(address) => http::listen_at(address, option, interactive).await.map(Some),
         };
         let gateway = open(settings.gateway, "gateway", gateway_typed).await?;
         let metrics = open(settings.metrics, "metrics", metrics_typed).await?;
         if let Some(group) = &settings.group {
             socket.share(data_dir, group)?;
         }
-        Ok(Self { socket, page, gateway, metrics })
+        Ok(Self { socket, dashboard, gateway, metrics })
     }
 
-    /// The addresses of the dashboard, the gateway and the metrics, as far as something listens there now.
+    /// Returns the addresses of the dashboard, the gateway and the metrics, where currently bound.
     pub(super) fn addresses(&self) -> [Option<SocketAddr>; 3] {
-        [&self.page, &self.gateway, &self.metrics].map(|entrance| entrance.as_ref().and_then(Entrance::address))
+        [&self.dashboard, &self.gateway, &self.metrics].map(|binding| binding.as_ref().and_then(HttpBinding::address))
     }
 }
 
-/// Notes where the dashboard is, for `p2p-node web`.
-pub(super) fn keep_page(data_dir: &Path, address: Option<SocketAddr>, origins: &[HttpOrigin]) -> Result<Web> {
-    Ok(web::keep(data_dir, address, origins.iter().map(ToString::to_string).collect())?)
+/// Saves the dashboard's address for `p2p-node web`.
+pub(super) fn save_dashboard_address(
+    data_dir: &Path,
+    address: Option<SocketAddr>,
+    origins: &[HttpOrigin],
+) -> Result<DashboardAccess> {
+    Ok(web::save(data_dir, address, origins.iter().map(ToString::to_string).collect())?)
 }
 
-/// Waits for an address that is not there yet; `None`: nothing is to listen, or the daemon stops first.
-pub(super) async fn opened(entrance: Option<Entrance>, stopping: &CancellationToken) -> Option<Listening> {
-    entrance?.opened(stopping).await
+/// Waits until the address is bound. Returns `None` if the listener is disabled or the daemon stops first.
+pub(super) async fn wait_until_bound(
+    binding: Option<HttpBinding>,
+    stopping: &CancellationToken,
+) -> Option<BoundHttpListener> {
+    binding?.wait_until_bound(stopping).await
 }

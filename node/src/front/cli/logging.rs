@@ -1,25 +1,24 @@
-//! The log: to stderr, little of it unless asked for.
+//! Sets up logging to stderr, which is sparse by default.
 
 use std::io::{self, IsTerminal as _};
 
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::{
-    args::Global,
-    priority::{self, JournalWriter},
-    repeats::FewRepeats,
+    args::GlobalOptions,
+    journald::{self, JournalWriter},
+    log_limit::LogRateLimit,
 };
-use crate::{front::recent::Recent, settings::LogFormat};
+use crate::{front::log_buffer::LogBuffer, settings::LogFormat};
 
-/// What is logged: `RUST_LOG` if it is set, else by `-v` and `-q`.
-fn filter(global: &Global, daemon: bool) -> String {
+/// Returns the log filter for `-v` and `-q`. It applies unless `RUST_LOG` is set.
+fn filter(global: &GlobalOptions, daemon: bool) -> String {
     let level = i16::from(global.verbose) - i16::from(global.quiet);
     let chosen = match (level, daemon) {
         (..=-2, _) => "off",
         (-1, _) => "error",
-        // A node that starts alone has nobody to look itself up with: libp2p warns of what is no news. Its mDNS takes it for
-        // an error that an address which came this second cannot be sent from; that an interface cannot be used at all is
-        // said elsewhere in it, and stays.
+        // Two harmless libp2p messages are silenced: Kademlia's warning that a lone node cannot bootstrap, and the mDNS
+        // error on sending from a brand-new address. Another mDNS module still reports unusable interfaces.
         (0, true) => "warn,libp2p_kad=error,libp2p_mdns::behaviour::iface=off,p2p_node=info,p2p_protocol=info",
         (0, false) => "error",
         (1, true) => "info,p2p_node=debug,p2p_protocol=debug",
@@ -30,12 +29,12 @@ fn filter(global: &Global, daemon: bool) -> String {
     chosen.to_owned()
 }
 
-/// Starts the log of this process. A daemon's is written as it wants it, and its last lines are kept. systemd's journal gets
-/// lines with a priority, and without what it adds itself.
-pub(super) fn start(global: &Global, daemon: Option<(LogFormat, &Recent)>) {
+/// Initialises logging. A daemon chooses the format and keeps its recent lines. Lines for systemd's journal carry a
+/// priority instead of a time and level.
+pub(super) fn start(global: &GlobalOptions, daemon: Option<(LogFormat, &LogBuffer)>) {
     let environment = std::env::var("RUST_LOG").ok().filter(|text| !text.trim().is_empty());
-    // Whoever asks for more gets all of it.
-    let few = (environment.is_none() && global.verbose == 0 && daemon.is_some()).then(FewRepeats::default);
+    // Rate limiting is off when the user asks for more logging.
+    let rate_limit = (environment.is_none() && global.verbose == 0 && daemon.is_some()).then(LogRateLimit::default);
     let mut ignored = None;
     let chosen = match environment.map(|text| (EnvFilter::try_new(&text), text)) {
         Some((Ok(filter), _)) => filter,
@@ -48,7 +47,7 @@ pub(super) fn start(global: &Global, daemon: Option<(LogFormat, &Recent)>) {
     let (format, recent) = daemon.map_or((LogFormat::Text, None), |(format, recent)| (format, Some(recent.clone())));
     // An internal error would be printed, and printing to a closed stderr panics.
     let plain = || fmt::layer().log_internal_errors(false).with_target(global.verbose > 0);
-    let journal = priority::is_read();
+    let journal = journald::is_connected();
     let mut layers = vec![match format {
         LogFormat::Text if journal => {
             plain().without_time().with_level(false).with_writer(JournalWriter).with_ansi(false).boxed()
@@ -58,10 +57,10 @@ pub(super) fn start(global: &Global, daemon: Option<(LogFormat, &Recent)>) {
         LogFormat::Json => plain().with_writer(io::stderr).json().boxed(),
     }];
     layers.extend(recent.map(|recent| plain().with_writer(move || recent.clone()).with_ansi(false).boxed()));
-    // Refused only if this process has a log already: then that one serves.
-    let _kept = tracing_subscriber::registry().with(chosen).with(layers.with_filter(few)).try_init();
+    // Initialisation fails only if a subscriber is already installed, which then stays in use.
+    let _kept = tracing_subscriber::registry().with(chosen).with(layers.with_filter(rate_limit)).try_init();
     if let Some((text, error)) = ignored {
-        super::output::warn(&format!("RUST_LOG=\"{text}\" is not understood ({error}) and is left out"));
+        super::output::warn(&format!("RUST_LOG=\"{text}\" is invalid ({error}) and is ignored"));
     }
 }
 
@@ -70,10 +69,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_filter_is_one() {
+    fn every_filter_parses() {
         for (verbose, quiet) in [(0, 0), (1, 0), (2, 0), (9, 0), (0, 1), (0, 2), (0, 9)] {
             for daemon in [true, false] {
-                let global = Global { verbose, quiet, ..Global::default() };
+                let global = GlobalOptions { verbose, quiet, ..GlobalOptions::default() };
                 assert!(EnvFilter::try_new(filter(&global, daemon)).is_ok());
             }
         }

@@ -3,58 +3,59 @@
 use clap::Args;
 
 use super::{
-    output::{Failure, Output, warn_of_version},
+    output::{CliFailure, Printer, warn_version_mismatch},
     text::{self, Columns},
 };
 use crate::{
     front::{
-        api::client::Client,
-        verbs::{
-            Verb,
+        api::client::ApiClient,
+        commands::{
+            ApiCommand,
             ls::{LsInsideRequest, LsRequest},
             pin::LsPinnedRequest,
         },
     },
     report::{CatalogueLine, EntryKind},
-    settings::units::show_size,
+    settings::units::human_size,
 };
 
 /// Arguments of `ls`.
 #[derive(Args, Clone, Debug)]
-pub struct Ls {
-    /// A directory: CID, CID/path/inside, NAME or PEER/NAME; without it, the whole catalogue: by name, or, of more than 4,096 entries, in the order in which they are read
+pub struct LsArgs {
+    /// Directory to list: CID, CID/path/inside, NAME or PEER/NAME; without it, list all stored content (sorted by name
+    /// up to 4,096 entries)
     #[arg(value_name = "REF")]
     pub reference: Option<String>,
-    /// The newest version of the NAME, asked of a majority of the storing peers, or of its publisher (PEER/NAME); where too
-    /// few answer, it fails with exit code 4 rather than give an older one
+    /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
+    /// 4 if too few answer
     #[arg(long, requires = "reference")]
     pub fresh: bool,
-    /// What is pinned on this node (p2p-node pin)
+    /// List the content pinned on this machine
     #[arg(long, conflicts_with_all = ["reference", "fresh"])]
     pub pinned: bool,
-    /// All columns are shown
+    /// Ignored: all columns are always shown
     #[arg(short, hide = true)]
     pub long: bool,
-    /// Dotfiles are always shown
+    /// Ignored: dotfiles are always shown
     #[arg(short, hide = true)]
     pub all: bool,
 }
 
-/// A line an entry.
-pub(super) async fn run(verb: Ls, client: &Client, output: &mut Output) -> Result<(), Failure> {
-    match verb.reference {
-        None if verb.pinned => catalogue(&LsPinnedRequest {}, client, output).await,
-        None => catalogue(&LsRequest {}, client, output).await,
-        Some(reference) => directory(LsInsideRequest { reference, fresh: verb.fresh }, client, output).await,
+/// Prints one line per entry.
+pub(super) async fn run(args: LsArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    match args.reference {
+        None if args.pinned => list_catalogue(&LsPinnedRequest {}, client, output).await,
+        None => list_catalogue(&LsRequest {}, client, output).await,
+        Some(reference) => list_directory(LsInsideRequest { reference, fresh: args.fresh }, client, output).await,
     }
 }
 
-async fn catalogue<V>(request: &V, client: &Client, output: &mut Output) -> Result<(), Failure>
+async fn list_catalogue<V>(request: &V, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure>
 where
-    V: Verb<Answer = CatalogueLine>,
+    V: ApiCommand<Answer = CatalogueLine>,
 {
     let mut lines = client.call(request).await?;
-    warn_of_version(lines.version_difference());
+    warn_version_mismatch(lines.version_difference());
     let mut columns = Columns::new(&['>', '<', '<', '>', '<', '<', '<']);
     while let Some(line) = lines.next(|_| {}).await? {
         if output.is_json() {
@@ -62,13 +63,13 @@ where
         } else {
             columns.row(
                 vec![
-                    show_size(line.size),
-                    kind(line.kind).to_owned(),
-                    text::shown(&line.cid),
+                    human_size(line.size),
+                    kind_name(line.kind).to_owned(),
+                    text::escape(&line.cid),
                     format!("v{}", line.version),
-                    text::shown(&line.updated),
+                    text::escape(&line.updated),
                     text::peer(&line.publisher, line.publisher_label.as_deref()),
-                    text::shown(&line.name),
+                    text::escape(&line.name),
                 ],
                 output,
             )?;
@@ -77,24 +78,28 @@ where
     columns.finish(output)
 }
 
-async fn directory(request: LsInsideRequest, client: &Client, output: &mut Output) -> Result<(), Failure> {
+async fn list_directory(request: LsInsideRequest, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut lines = client.call(&request).await?;
-    warn_of_version(lines.version_difference());
+    warn_version_mismatch(lines.version_difference());
     let mut columns = Columns::new(&['>', '<', '<', '<']);
     while let Some(line) = lines.next(|_| {}).await? {
         if output.is_json() {
             output.json(&line)?;
         } else {
-            let row =
-                vec![show_size(line.size), kind(line.kind).to_owned(), text::shown(&line.cid), text::shown(&line.name)];
+            let row = vec![
+                human_size(line.size),
+                kind_name(line.kind).to_owned(),
+                text::escape(&line.cid),
+                text::escape(&line.name),
+            ];
             columns.row(row, output)?;
         }
     }
     columns.finish(output)
 }
 
-/// The kind in a word.
-pub(super) fn kind(kind: EntryKind) -> &'static str {
+/// Returns the display name of `kind`.
+pub(super) fn kind_name(kind: EntryKind) -> &'static str {
     match kind {
         EntryKind::File => "file",
         EntryKind::Directory => "directory",

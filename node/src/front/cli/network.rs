@@ -1,4 +1,4 @@
-//! `network`: which one this machine is of, and how others join it.
+//! `network`: shows, creates and joins networks, prints join codes, and rotates keys.
 
 use std::{
     fs::File,
@@ -18,134 +18,137 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::{
-    args::{Global, NoArguments},
+    args::{GlobalOptions, NoArguments},
     daemon_dir,
-    joining::{ContentArgs, Target},
-    output::{self, Failure, Output, one},
+    joining::{ContentArgs, JoinTarget},
+    output::{self, CliFailure, Printer, single_result},
     restart, text,
 };
 use crate::{
     error::{Error, Kind, Result},
     front::{
-        api::client::Client,
-        packaged,
-        verbs::{
+        api::client::ApiClient,
+        commands::{
             network::{CodeRequest, NewIdentityRequest, RotateRequest, ShowRequest},
             status::StatusRequest,
         },
+        system_service,
     },
-    identity::network::{FIRST_NAME, Kept},
+    identity::network::{FIRST_NAME, SavedNetwork},
     node, plain_text,
-    report::{CarriedContent, CodeLine, Member, Named, NetworkPage, NewIdentity, RotatedKey, Status},
+    report::{
+        JoinCodeReport, LabelledPeer, MigratedContent, NetworkMember, NetworkReport, NewIdentity, RotatedKey,
+        StatusReport,
+    },
     settings,
 };
 
-/// The longest join code that is read from standard input, with what people leave around it.
+/// Maximum bytes read for a join or recovery code, including surrounding text.
 const MAX_INPUT: u64 = 4096;
 
 /// Arguments of `network`.
 #[derive(Args, Debug)]
-pub struct Network {
-    /// What to do.
+pub struct NetworkArgs {
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: NetworkCommand,
 }
 
-/// What can be done.
+/// The subcommands of `network`.
 #[derive(Subcommand, Debug)]
 pub enum NetworkCommand {
-    /// Make a private network for this machine: its service, which may run, or your own node, whose daemon may not
+    /// Create a private network (stop your own daemon first; a system service can keep running)
     Create {
-        /// What people call it: up to 16 letters, digits, dots, dashes and underscores
+        /// Name of the network: up to 16 letters, digits, dots, dashes and underscores
         #[arg(value_name = "NAME", default_value = FIRST_NAME)]
         name: String,
-        /// What goes along.
+        /// Options for migrating existing content.
         #[command(flatten)]
         content: ContentArgs,
     },
-    /// Take this machine into a private network: its service, which may run, or your own node, whose daemon may not
+    /// Join a private network (stop your own daemon first; a system service can keep running)
     Join {
-        /// What `p2p-node network code` prints on a machine of it; - reads it from standard input
+        /// Join code, as printed by `p2p-node network code` on a member; - reads standard input
         #[arg(value_name = "CODE")]
         code: String,
-        /// What goes along.
+        /// Options for migrating existing content.
         #[command(flatten)]
         content: ContentArgs,
     },
     /// Show the network and its machines
     Show(NoArguments),
-    /// Print what another machine joins with: whoever has it can join
+    /// Print the join code; anyone who has it can join
     Code(NoArguments),
-    /// Give the network a new key, without the machines that were lost
-    Rotate(Rotate),
-    /// Give a machine with a copied data directory an identity of its own, content included; so does one that was shut out
-    /// join again
+    /// Replace the network key, optionally excluding lost machines
+    Rotate(RotateArgs),
+    /// Give this machine a new identity and keep its content; use it after copying a data directory, or to rejoin after
+    /// being excluded
     NewIdentity(NoArguments),
 }
 
 /// Arguments of `network rotate`.
 #[derive(Args, Debug)]
-pub struct Rotate {
-    /// A machine that is shut out, by its id or label; may be repeated
+pub struct RotateArgs {
+    /// Machine to exclude, by id or label; may be repeated
     #[arg(long, value_name = "PEER")]
     pub without: Vec<String>,
-    /// The file that holds the recovery code; - is standard input [default: what is piped into this command, else it asks on the terminal]
+    /// Read the recovery code from FILE; - reads standard input [default: piped input, or else a prompt]
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub recovery_file: Option<PathBuf>,
 }
 
 #[derive(Serialize)]
-struct Created<'a> {
+struct CreateReport<'a> {
     name: &'a str,
     code: &'a str,
     recovery: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    content: Option<CarriedContent>,
+    content: Option<MigratedContent>,
 }
 
 #[derive(Serialize)]
-struct Joined<'a> {
+struct JoinReport<'a> {
     name: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    content: Option<CarriedContent>,
+    content: Option<MigratedContent>,
 }
 
-/// Does it.
+/// Runs a `network` subcommand.
 pub(super) async fn run(
-    verb: Network,
-    client: impl FnOnce() -> Result<Client>,
-    global: &Global,
-    output: &mut Output,
-) -> Result<(), Failure> {
-    match verb.command {
+    args: NetworkArgs,
+    client: impl FnOnce() -> Result<ApiClient>,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    match args.command {
         NetworkCommand::Create { name, content } => create(&name, content, global, output).await,
         NetworkCommand::Join { code, content } => join(code, content, global, output).await,
         NetworkCommand::Show(_) => {
             let client = client()?;
-            let page: NetworkPage = one(client.call(&ShowRequest {}).await?, |_| {}).await?;
+            let page: NetworkReport = single_result(client.call(&ShowRequest {}).await?, |_| {}).await?;
             let recovery = page.recovery_file.as_deref().map(recovery_note);
             if output.is_json() {
                 return output.json(&page);
             }
-            output.text(&shown(&page))?;
-            // Somebody who looks may want to let a machine in; a file or another program is no place for a code.
-            if page.private && is_looked_at() {
+            output.text(&format_network(&page))?;
+            // The join code is shown only on a terminal, so that it does not leak into files or pipes.
+            if page.private && is_interactive() {
                 output.flush()?;
-                let line: CodeLine = one(client.call(&CodeRequest {}).await?, |_| {}).await?;
+                let line: JoinCodeReport = single_result(client.call(&CodeRequest {}).await?, |_| {}).await?;
                 output::note(&format!("another machine joins with: p2p-node daemon --join {}", line.code));
-                show_picture(&line.code);
+                print_qr_code(&line.code);
             }
-            hint(global, recovery);
+            print_hint(global, recovery);
             Ok(())
         }
         NetworkCommand::Code(_) => {
-            let line: CodeLine = one(client()?.call(&CodeRequest {}).await?, |_| {}).await?;
+            let line: JoinCodeReport = single_result(client()?.call(&CodeRequest {}).await?, |_| {}).await?;
             if output.is_json() {
                 return output.json(&line);
             }
             output.line(&line.code)?;
-            show_picture(&line.code);
-            hint(global, line.recovery_file.as_deref().map(recovery_note));
+            print_qr_code(&line.code);
+            print_hint(global, line.recovery_file.as_deref().map(recovery_note));
             Ok(())
         }
         NetworkCommand::NewIdentity(_) => {
@@ -154,56 +157,67 @@ pub(super) async fn run(
                 return output.json(&renewed);
             }
             output.line(&renewed.peer_id)?;
-            output::note(&format!("what this machine published as {} stays in the network", renewed.before));
+            output::note(&format!("content that this machine published as {} stays in the network", renewed.before));
             Ok(())
         }
-        NetworkCommand::Rotate(Rotate { without, recovery_file }) => {
+        NetworkCommand::Rotate(RotateArgs { without, recovery_file }) => {
             let client = client()?;
-            let recovery = recovery(recovery_file.as_deref())?;
+            let recovery = read_recovery_code(recovery_file.as_deref())?;
             let request = RotateRequest { recovery: recovery.trim().to_owned(), without };
-            let rotated: RotatedKey = one(client.call(&request).await?, |_| {}).await?;
+            let rotated: RotatedKey = single_result(client.call(&request).await?, |_| {}).await?;
             if output.is_json() {
                 return output.json(&rotated);
             }
-            output.line(&format!("key {} of \"{}\"", rotated.key_version, text::shown(&rotated.name)))?;
+            output.line(&format!("key {} of \"{}\"", rotated.key_version, text::escape(&rotated.name)))?;
             output::note(&format!(
-                "{} machines have the new key, or get it when they come back; the join code is another one now",
+                "{} machines have the new key, or get it when they come back; the join code has changed",
                 rotated.members
             ));
             for machine in &rotated.shut_out {
-                output::note(&format!("shut out: {}", machine_name(machine)));
+                output::note(&format!("excluded: {}", machine_name(machine)));
             }
             Ok(())
         }
     }
 }
 
-async fn create(name: &str, content: ContentArgs, global: &Global, output: &mut Output) -> Result<(), Failure> {
-    let target = Target::find(global, &format!("network create {}", text::shown(name)), content).await?;
-    let (kept, recovery) = Kept::found(name).ok_or_else(|| {
+async fn create(
+    name: &str,
+    content: ContentArgs,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let target = JoinTarget::find(global, &format!("network create {}", text::escape(name)), content).await?;
+    let (kept, recovery) = SavedNetwork::create(name).ok_or_else(|| {
         Error::usage(format!("\"{}\" cannot be the name of a private network", name.escape_debug()))
             .hint("use 1 to 16 letters (a-z, A-Z), digits, dots, dashes and underscores")
     })?;
     let Admission::Invited(code) = kept.admission.clone() else {
-        return Err(Error::failed("The network that was made is an open one").into());
+        return Err(Error::failed("The new network is unexpectedly an open network").into());
     };
-    let content = target.enter(kept, content).await?;
+    let content = target.join(kept, content).await?;
     let (code, recovery) = (code.to_text(), recovery.to_text());
     if output.is_json() {
-        return output.json(&Created { name, code: &code, recovery: &recovery, content });
+        return output.json(&CreateReport { name, code: &code, recovery: &recovery, content });
     }
     output.line(&code)?;
     output.line(&recovery)?;
-    output::note("the first line lets other machines in: p2p-node daemon --join CODE");
+    output::note("the first line is the join code for other machines: p2p-node daemon --join CODE");
     output::note(
-        "the second is the recovery code, which is not shown again: keep it away from these machines, to shut out one that is lost",
+        "the second is the recovery code, which is not shown again: keep it away from these machines; you need it \
+         to exclude a lost machine",
     );
     Ok(())
 }
 
-async fn join(code: String, content: ContentArgs, global: &Global, output: &mut Output) -> Result<(), Failure> {
-    // Before standard input is read: this process may have to start again as another user's.
-    let target = Target::find(global, "network join CODE", content).await?;
+async fn join(
+    code: String,
+    content: ContentArgs,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    // This call must precede reading standard input, because it may re-execute the process as another user.
+    let target = JoinTarget::find(global, "network join CODE", content).await?;
     let mut code = Zeroizing::new(code);
     if *code == "-" {
         code = read_code(std::io::stdin())
@@ -212,66 +226,66 @@ async fn join(code: String, content: ContentArgs, global: &Global, output: &mut 
     let admission = settings::admission(None, Some(&code)).map_err(Error::usage)?;
     let admission = admission.ok_or_else(|| Error::usage("There is no join code"))?;
     let name = admission.name().to_owned();
-    let content = target.enter(Kept { admission, founded: false }, content).await?;
-    if output.is_json() { output.json(&Joined { name: &name, content }) } else { output.line(&name) }
+    let content = target.join(SavedNetwork { admission, founded: false }, content).await?;
+    if output.is_json() { output.json(&JoinReport { name: &name, content }) } else { output.line(&name) }
 }
 
-/// Asks the daemon, which then starts anew; without one, changes the data directory.
-async fn new_identity(client: Client, global: &Global) -> Result<NewIdentity> {
+/// Renews the identity through the daemon, which restarts its node, or directly in the data directory if none runs.
+async fn new_identity(client: ApiClient, global: &GlobalOptions) -> Result<NewIdentity> {
     let renewed: NewIdentity = match client.call(&NewIdentityRequest {}).await {
-        Ok(answer) => one(answer, |_| {}).await?,
+        Ok(answer) => single_result(answer, |_| {}).await?,
         Err(error) if error.kind == Kind::NoDaemon => {
             let directory = daemon_dir(global)?;
-            packaged::act_as_owner(&directory, "network new-identity")?;
-            return Ok(node::renew(&directory).await?.into());
+            system_service::act_as_owner(&directory, "network new-identity")?;
+            return Ok(node::renew_identity(&directory).await?.into());
         }
         Err(error) => return Err(error),
     };
-    let is_renewed = |status: Status| status.peer_id == renewed.peer_id;
+    let is_renewed = |status: StatusReport| status.peer_id == renewed.peer_id;
     restart::wait(&client, &StatusRequest {}, "with its new identity", is_renewed).await?;
     Ok(renewed)
 }
 
-fn machine_name(machine: &Named) -> String {
+fn machine_name(machine: &LabelledPeer) -> String {
     text::peer(&machine.peer_id, machine.label.as_deref())
 }
 
-/// Says where the recovery code lies, which is of use only elsewhere.
+/// Returns the reminder to move the recovery code off this machine.
 pub(super) fn recovery_note(path: &str) -> String {
     format!(
-        "the network's recovery code is in {} on this machine: it shuts out a machine that is lost, so keep it elsewhere, \
-         and remove the file",
-        text::shown(path)
+        "the network's recovery code is in {} on this machine: you need it to exclude a lost machine, so keep it \
+         elsewhere, and remove the file",
+        text::escape(path)
     )
 }
 
-fn hint(global: &Global, text: Option<String>) {
+fn print_hint(global: &GlobalOptions, text: Option<String>) {
     if let Some(text) = text.filter(|_| global.quiet == 0) {
         output::note(&text);
     }
 }
 
-/// Reads a code in any encoding that an editor saves it in.
+/// Reads a code in UTF-8 or UTF-16.
 fn read_code(source: impl std::io::Read) -> std::io::Result<Zeroizing<String>> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_INPUT as usize));
     source.take(MAX_INPUT).read_to_end(&mut bytes)?;
     plain_text::decode(&bytes)
         .map(Zeroizing::new)
-        .ok_or_else(|| std::io::Error::other("it is no text in UTF-8 or UTF-16"))
+        .ok_or_else(|| std::io::Error::other("it is not UTF-8 or UTF-16 text"))
 }
 
-/// Whether standard input is a pipe or a file, and not a terminal or nothing.
+/// Whether standard input is a pipe, a file or a socket.
 fn is_piped() -> bool {
     let kind = rustix::fs::fstat(std::io::stdin()).map(|stat| FileType::from_raw_mode(stat.st_mode));
     matches!(kind, Ok(FileType::Fifo | FileType::RegularFile | FileType::Socket))
 }
 
-/// The recovery code: from a file, from standard input where something is piped into it, or typed at the terminal.
-fn recovery(file: Option<&Path>) -> Result<Zeroizing<String>> {
+/// Reads the recovery code from a file, from piped standard input, or from a terminal prompt.
+fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
     let mut code = Zeroizing::new(String::with_capacity(MAX_INPUT as usize));
     let named = file == Some(Path::new("-"));
     if named || file.is_none() && is_piped() {
-        // To the end of the code and not of the input: what stands before a pipe may live on.
+        // Reading stops at the end of the code, because the writer may keep the pipe open.
         for line in BufReader::new(std::io::stdin().take(MAX_INPUT)).lines() {
             let line = line.map(Zeroizing::new);
             let cannot = |why| Error::usage(format!("No recovery code can be read from standard input: {why}"));
@@ -280,7 +294,7 @@ fn recovery(file: Option<&Path>) -> Result<Zeroizing<String>> {
                 break;
             }
         }
-        // A program that is started with a pipe may get nothing through it.
+        // An inherited pipe may be empty, in which case the prompt is used.
         if named || !code.trim().is_empty() {
             return Ok(code);
         }
@@ -291,11 +305,11 @@ fn recovery(file: Option<&Path>) -> Result<Zeroizing<String>> {
     }
     let none = |error: std::io::Error| {
         Error::usage(format!("There is no terminal to ask for the recovery code: {error}"))
-            .hint("give --recovery-file the file that it is in, or - for standard input")
+            .hint("pass the code with --recovery-file FILE, or - for standard input")
     };
     let terminal = File::options().read(true).write(true).open("/dev/tty").map_err(none)?;
-    let usual = tcgetattr(&terminal).map_err(|error| none(error.into()))?;
-    let mut hidden = usual.clone();
+    let original = tcgetattr(&terminal).map_err(|error| none(error.into()))?;
+    let mut hidden = original.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
     let mut ask = || -> std::io::Result<()> {
         (&terminal).write_all(b"Recovery code: ")?;
@@ -304,45 +318,45 @@ fn recovery(file: Option<&Path>) -> Result<Zeroizing<String>> {
         Ok(())
     };
     let asked = ask();
-    // A terminal that is gone shows nothing any more.
-    let _ = tcsetattr(&terminal, OptionalActions::Flush, &usual);
+    // Errors are ignored, because a closed terminal needs no restoring.
+    let _ = tcsetattr(&terminal, OptionalActions::Flush, &original);
     let _ = (&terminal).write_all(b"\n");
     asked.map_err(none)?;
     Ok(code)
 }
 
-fn is_looked_at() -> bool {
+fn is_interactive() -> bool {
     std::io::stdout().is_terminal() && std::io::stderr().is_terminal()
 }
 
-/// A picture of the code for another machine's camera, where somebody looks.
-fn show_picture(code: &str) {
-    // Upper case has a denser form of its own (ISO/IEC 18004, alphanumeric mode).
+/// Prints the join code as a QR code if the output is a terminal.
+fn print_qr_code(code: &str) {
+    // Upper case encodes more densely (ISO/IEC 18004, alphanumeric mode).
     let picture = QrCode::with_error_correction_level(code.to_ascii_uppercase(), EcLevel::L);
     if let Ok(picture) = picture
-        && is_looked_at()
+        && is_interactive()
     {
-        // On a dark terminal what is light is drawn.
+        // The colours are inverted for a dark terminal.
         let drawn = picture.render::<Dense1x2>().dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build();
         eprintln!("{drawn}");
     }
 }
 
-fn shown(page: &NetworkPage) -> String {
+fn format_network(page: &NetworkReport) -> String {
     let kind = if page.private { "private" } else { "open to all who can reach it" };
-    let mut rows = vec![("Network", format!("{}, {kind}", text::shown(&page.name)))];
+    let mut rows = vec![("Network", format!("{}, {kind}", text::escape(&page.name)))];
     for (index, member) in page.members.iter().enumerate() {
-        rows.push((if index == 0 { "Machines" } else { "" }, line(member)));
+        rows.push((if index == 0 { "Machines" } else { "" }, format_member(member)));
     }
     for (index, machine) in page.shut_out.iter().enumerate() {
-        rows.push((if index == 0 { "Shut out" } else { "" }, machine_name(machine)));
+        rows.push((if index == 0 { "Excluded" } else { "" }, machine_name(machine)));
     }
     text::table(&rows)
 }
 
-fn line(member: &Member) -> String {
+fn format_member(member: &NetworkMember) -> String {
     let peer = text::peer(&member.peer_id, member.label.as_deref());
-    if member.this { format!("{peer}, this one") } else { format!("{peer}, seen {}", text::shown(&member.last_seen)) }
+    if member.this { format!("{peer}, this one") } else { format!("{peer}, seen {}", text::escape(&member.last_seen)) }
 }
 
 #[cfg(test)]
@@ -350,15 +364,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_says_who_is_of_the_network() {
-        let member = |peer_id: &str, label: Option<&str>, this| Member {
+    fn network_table_lists_members() {
+        let member = |peer_id: &str, label: Option<&str>, this| NetworkMember {
             peer_id: peer_id.to_owned(),
             label: label.map(str::to_owned),
             last_seen: "2026-01-02T03:04:05Z".to_owned(),
             this,
         };
         let members = vec![member("12D3", Some("nas"), true), member("12D4", None, false)];
-        let page = NetworkPage {
+        let page = NetworkReport {
             name: "home".to_owned(),
             private: true,
             members,
@@ -367,7 +381,7 @@ mod tests {
             recovery_file: None,
         };
         assert_eq!(
-            shown(&page),
+            format_network(&page),
             "Network   home, private\nMachines  nas (12D3), this one\n          12D4, seen 2026-01-02T03:04:05Z\n"
         );
     }

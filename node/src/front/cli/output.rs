@@ -1,4 +1,4 @@
-//! Where results and failures go: results to stdout and nothing else, the rest to stderr, and a closed stdout ends quietly.
+//! Writes results to stdout and everything else to stderr. A closed stdout ends the command quietly.
 
 use std::{
     fs::File,
@@ -9,32 +9,32 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 use tracing::Level;
 
-use super::{priority, text};
+use super::{journald, text};
 use crate::{
     error::{Error, Kind, Result},
-    front::api::client::Events,
-    report::Progress,
+    front::api::client::EventStream,
+    report::ProgressReport,
 };
 
-/// Why a verb ended without success.
+/// The reason why a command ended early.
 #[derive(Debug)]
-pub(super) enum Failure {
-    /// To be told to the user.
+pub(super) enum CliFailure {
+    /// An error that has yet to be printed.
     Error(Error),
-    /// The user was told already.
+    /// An error that was already printed.
     Reported(Kind),
-    /// Whoever read the results has enough of them (`… | head`): no failure.
+    /// The reader closed stdout (`… | head`). This counts as success.
     StdoutClosed,
 }
 
-impl From<Error> for Failure {
+impl From<Error> for CliFailure {
     fn from(error: Error) -> Self {
         Self::Error(error)
     }
 }
 
-impl Failure {
-    /// What a failed write to stdout means.
+impl CliFailure {
+    /// Classifies an error from writing to stdout.
     pub(super) fn stdout(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self::StdoutClosed;
@@ -43,21 +43,21 @@ impl Failure {
     }
 }
 
-/// Standard output without Rust's line buffer, so that big writes stay big.
-pub(super) fn raw_stdout() -> Result<File, Failure> {
-    io::stdout().as_fd().try_clone_to_owned().map(File::from).map_err(Failure::stdout)
+/// Returns standard output without Rust's line buffering, so that large writes are not split.
+pub(super) fn raw_stdout() -> Result<File, CliFailure> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from).map_err(CliFailure::stdout)
 }
 
-/// Writes results.
-pub(super) struct Output {
+/// Writes command results to standard output.
+pub(super) struct Printer {
     json: bool,
     terminal: bool,
-    /// `None`: there is no standard output; said at the first write.
+    /// `None` if standard output is closed, which the first write reports.
     stdout: Option<BufWriter<File>>,
 }
 
-impl Output {
-    /// Standard output, results as JSON or for people.
+impl Printer {
+    /// Creates a printer for JSON or human-readable results.
     pub(super) fn new(json: bool) -> Self {
         let stdout = raw_stdout().ok().map(BufWriter::new);
         Self { json, terminal: io::stdout().is_terminal(), stdout }
@@ -68,67 +68,70 @@ impl Output {
         self.json
     }
 
-    /// Bytes as they are.
-    pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    /// Writes raw bytes.
+    pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliFailure> {
         match &mut self.stdout {
-            Some(stdout) => stdout.write_all(bytes).map_err(Failure::stdout),
-            None => Err(Failure::StdoutClosed),
+            Some(stdout) => stdout.write_all(bytes).map_err(CliFailure::stdout),
+            None => Err(CliFailure::StdoutClosed),
         }
     }
 
-    /// Text without a newline added.
-    pub(super) fn text(&mut self, text: &str) -> Result<(), Failure> {
+    /// Writes text without adding a newline.
+    pub(super) fn text(&mut self, text: &str) -> Result<(), CliFailure> {
         self.bytes(text.as_bytes())
     }
 
-    /// A line.
-    pub(super) fn line(&mut self, line: &str) -> Result<(), Failure> {
+    /// Writes a line.
+    pub(super) fn line(&mut self, line: &str) -> Result<(), CliFailure> {
         self.text(line)?;
         self.bytes(b"\n")?;
-        // A person sees each line as it comes; a pipe is filled in big writes.
+        // A terminal gets each line at once; a pipe gets large writes.
         if self.terminal { self.flush() } else { Ok(()) }
     }
 
-    /// A path: a script gets it as it is, a terminal only what cannot drive it.
-    pub(super) fn path(&mut self, path: &str) -> Result<(), Failure> {
-        if self.terminal { self.line(&text::shown(path)) } else { self.line(path) }
+    /// Writes a path on a line: escaped for a terminal, verbatim for a script.
+    pub(super) fn path(&mut self, path: &str) -> Result<(), CliFailure> {
+        if self.terminal { self.line(&text::escape(path)) } else { self.line(path) }
     }
 
-    /// `value` as JSON, without a newline.
-    pub(super) fn encode(&self, value: &impl Serialize) -> Result<String, Failure> {
+    /// Serialises `value` as terminal-safe JSON, without a newline.
+    pub(super) fn encode(&self, value: &impl Serialize) -> Result<String, CliFailure> {
         let json = serde_json::to_string(value)
             .map_err(|error| Error::failed(format!("The result cannot be written as JSON: {error}")))?;
-        Ok(text::shown_json(&json))
+        Ok(text::escape_json(&json))
     }
 
-    /// One object on a line.
-    pub(super) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
+    /// Writes `value` as one line of JSON.
+    pub(super) fn json(&mut self, value: &impl Serialize) -> Result<(), CliFailure> {
         let line = self.encode(value)?;
         self.line(&line)
     }
 
-    /// Tells of a failure in the middle of a verb, after what was written before it.
-    pub(super) fn failure(&mut self, error: &Error) -> Result<(), Failure> {
-        say("error", &error.to_string());
+    /// Reports an error in the middle of a command: on stderr, and in JSON mode also after the results so far.
+    pub(super) fn print_error(&mut self, error: &Error) -> Result<(), CliFailure> {
+        print_to_stderr("error", &error.to_string());
         if self.json {
-            self.json(&Told::of(error))?;
+            self.json(&JsonError::of(error))?;
         }
         self.flush()
     }
 
-    /// Tells of a failure beside a result that says it too: on stderr alone.
-    pub(super) fn told(&self, error: &Error) {
-        say("error", &error.to_string());
+    /// Reports an error on stderr only, because the printed result already includes it.
+    pub(super) fn print_error_to_stderr(&self, error: &Error) {
+        print_to_stderr("error", &error.to_string());
     }
 
-    /// Hands on what was written.
-    pub(super) fn flush(&mut self) -> Result<(), Failure> {
-        self.stdout.as_mut().map_or(Ok(()), BufWriter::flush).map_err(Failure::stdout)
+    /// Flushes standard output.
+    pub(super) fn flush(&mut self) -> Result<(), CliFailure> {
+        self.stdout.as_mut().map_or(Ok(()), BufWriter::flush).map_err(CliFailure::stdout)
     }
 }
 
-/// The one result of `answer`.
-pub(super) async fn one<T: DeserializeOwned>(mut answer: Events<T>, mut progress: impl FnMut(&Progress)) -> Result<T> {
+/// Reads a response that must contain exactly one result.
+pub(super) async fn single_result<T: DeserializeOwned>(
+    mut answer: EventStream<T>,
+    mut progress: impl FnMut(&ProgressReport),
+) -> Result<T> {
     let unread = || Error::failed("The daemon's answer cannot be read: it holds no result");
     let result = answer.next(&mut progress).await?.ok_or_else(unread)?;
     match answer.next(&mut progress).await? {
@@ -137,45 +140,45 @@ pub(super) async fn one<T: DeserializeOwned>(mut answer: Events<T>, mut progress
     }
 }
 
-/// A failure as JSON.
+/// The JSON form of an error.
 #[derive(Serialize)]
-struct Told {
-    error: ToldError,
+struct JsonError {
+    error: JsonErrorBody,
 }
 
 #[derive(Serialize)]
-struct ToldError {
+struct JsonErrorBody {
     kind: Kind,
     message: String,
 }
 
-impl Told {
+impl JsonError {
     fn of(error: &Error) -> Self {
         Self {
-            error: ToldError {
-                kind: error.kind, // As it is shown on stderr, so that both say the same.
-                message: text::shown_lines(&error.to_string()),
+            error: JsonErrorBody {
+                kind: error.kind, // The message is escaped as on stderr, so that both match.
+                message: text::escape_lines(&error.to_string()),
             },
         }
     }
 }
 
-/// Tells of the failure that ends the program, and gives its exit code.
+/// Prints the error that ends the program and returns its exit code.
 pub(super) fn report(json: bool, error: &Error) -> u8 {
-    say("error", &error.to_string());
+    print_to_stderr("error", &error.to_string());
     if json {
-        let mut output = Output::new(true);
-        // There is nowhere left to say that this failed.
-        let _unread = output.json(&Told::of(error)).and_then(|()| output.flush());
+        let mut output = Printer::new(true);
+        // A write error cannot be reported anywhere.
+        let _unread = output.json(&JsonError::of(error)).and_then(|()| output.flush());
     }
     error.kind.exit_code()
 }
 
-/// Tells of arguments that clap refused (or shows its help, which is no failure), and gives the exit code.
+/// Prints clap's usage error or help text and returns the exit code.
 pub(super) fn usage(error: &clap::Error, json: bool) -> u8 {
-    // Nothing can be done about a stream that is closed.
-    let _unread = if error.use_stderr() && priority::is_read() {
-        io::stderr().write_all(priority::marked(Level::ERROR, &error.render().to_string()).as_bytes())
+    // A write error cannot be reported anywhere.
+    let _unread = if error.use_stderr() && journald::is_connected() {
+        io::stderr().write_all(journald::with_priority(Level::ERROR, &error.render().to_string()).as_bytes())
     } else {
         error.print()
     };
@@ -185,38 +188,38 @@ pub(super) fn usage(error: &clap::Error, json: bool) -> u8 {
     if json {
         let message = error.render().to_string();
         let message = message.strip_prefix("error: ").unwrap_or(&message).trim().to_owned();
-        let mut output = Output::new(true);
-        let _unread = output.json(&Told::of(&Error::usage(message))).and_then(|()| output.flush());
+        let mut output = Printer::new(true);
+        let _unread = output.json(&JsonError::of(&Error::usage(message))).and_then(|()| output.flush());
     }
     Kind::Usage.exit_code()
 }
 
-/// A warning on stderr.
+/// Prints a warning to stderr.
 pub(super) fn warn(message: &str) {
-    say("warning", message);
+    print_to_stderr("warning", message);
 }
 
-/// Something on stderr that is neither wrong nor a result.
+/// Prints an informational note to stderr.
 pub(super) fn note(message: &str) {
-    say("note", message);
+    print_to_stderr("note", message);
 }
 
-/// The warning of two versions, where there is one.
-pub(super) fn warn_of_version(difference: Option<String>) {
+/// Prints the version mismatch warning, if there is one.
+pub(super) fn warn_version_mismatch(difference: Option<String>) {
     if let Some(difference) = difference {
         warn(&difference);
     }
 }
 
-fn say(what: &str, message: &str) {
-    let text = format!("{what}: {}\n", text::shown_lines(message));
-    let text = match what {
-        _ if !priority::is_read() => text,
-        "error" => priority::marked(Level::ERROR, &text),
-        "warning" => priority::marked(Level::WARN, &text),
-        _ => priority::marked(Level::INFO, &text),
+fn print_to_stderr(level: &str, message: &str) {
+    let text = format!("{level}: {}\n", text::escape_lines(message));
+    let text = match level {
+        _ if !journald::is_connected() => text,
+        "error" => journald::with_priority(Level::ERROR, &text),
+        "warning" => journald::with_priority(Level::WARN, &text),
+        _ => journald::with_priority(Level::INFO, &text),
     };
-    // A closed stderr leaves nobody to tell.
+    // A write error cannot be reported anywhere.
     let _unread = io::stderr().write_all(text.as_bytes());
 }
 
@@ -227,7 +230,7 @@ mod tests {
     #[test]
     fn a_failure_is_one_object_with_kind_and_message() {
         let error = Error::not_found("nobody has it").hint("wait");
-        let json = serde_json::to_string(&Told::of(&error)).expect("it encodes");
+        let json = serde_json::to_string(&JsonError::of(&error)).expect("it encodes");
         assert_eq!(json, r#"{"error":{"kind":"not_found","message":"nobody has it; wait"}}"#);
     }
 }

@@ -1,22 +1,22 @@
 //! `peers`.
 
 use super::{
-    daemon::OTHERS,
-    output::{Failure, Output, note, one, warn_of_version},
+    daemon::OTHER_NETWORK_HINT,
+    output::{CliFailure, Printer, note, single_result, warn_version_mismatch},
     text::{self, Columns},
 };
 use crate::{
     front::{
-        api::client::Client,
-        verbs::{peers::PeersRequest, status::StatusRequest},
+        api::client::ApiClient,
+        commands::{peers::PeersRequest, status::StatusRequest},
     },
-    report::{PeerLine, Status},
+    report::{PeerLine, StatusReport},
 };
 
-/// A line a peer: id, label, latency, how found, path, agent, addresses.
-pub(super) async fn run(client: &Client, output: &mut Output) -> Result<(), Failure> {
+/// Prints one line per peer: id, label, latency, discovery source, path, agent, addresses.
+pub(super) async fn run(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut peers = client.call(&PeersRequest {}).await?;
-    warn_of_version(peers.version_difference());
+    warn_version_mismatch(peers.version_difference());
     let mut columns = Columns::new(&['<', '<', '>', '<', '<', '<', '<']);
     let mut alone = true;
     while let Some(peer) = peers.next(|_| {}).await? {
@@ -28,11 +28,11 @@ pub(super) async fn run(client: &Client, output: &mut Output) -> Result<(), Fail
         }
     }
     columns.finish(output)?;
-    // Who is alone may have been meant to be with them.
+    // A node without peers may have been meant to join another network nearby.
     if alone {
-        let status: Status = one(client.call(&StatusRequest {}).await?, |_| {}).await?;
+        let status: StatusReport = single_result(client.call(&StatusRequest {}).await?, |_| {}).await?;
         if status.strangers > 0 && status.alone.is_none() {
-            note(OTHERS);
+            note(OTHER_NETWORK_HINT);
         }
     }
     Ok(())
@@ -40,12 +40,12 @@ pub(super) async fn run(client: &Client, output: &mut Output) -> Result<(), Fail
 
 fn row(peer: &PeerLine) -> Vec<String> {
     vec![
-        text::shown(&peer.peer_id),
-        peer.label.as_deref().map_or_else(|| "-".to_owned(), text::shown),
+        text::escape(&peer.peer_id),
+        peer.label.as_deref().map_or_else(|| "-".to_owned(), text::escape),
         peer.latency.map_or_else(|| "-".to_owned(), |seconds| format!("{:.1} ms", seconds * 1000.0)),
-        text::shown(&peer.source),
-        text::shown(&peer.path),
-        peer.agent.as_deref().map_or_else(|| "-".to_owned(), text::shown),
-        if peer.addresses.is_empty() { "-".to_owned() } else { text::shown(&peer.addresses.join(",")) },
+        text::escape(&peer.source),
+        text::escape(&peer.path),
+        peer.agent.as_deref().map_or_else(|| "-".to_owned(), text::escape),
+        if peer.addresses.is_empty() { "-".to_owned() } else { text::escape(&peer.addresses.join(",")) },
     ]
 }

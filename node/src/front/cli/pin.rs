@@ -3,57 +3,62 @@
 use clap::Args;
 
 use super::{
-    args::Global,
-    output::{Failure, Output, one, warn_of_version},
-    progress::Meter,
+    args::GlobalOptions,
+    output::{CliFailure, Printer, single_result, warn_version_mismatch},
+    progress::ProgressMeter,
     text,
 };
 use crate::{
     front::{
-        api::client::Client,
-        verbs::pin::{PinRequest, UnpinRequest},
+        api::client::ApiClient,
+        commands::pin::{PinRequest, UnpinRequest},
     },
-    report::{PinnedWhole, Unpinned},
+    report::{PinReport, UnpinReport},
 };
 
 /// Arguments of `pin`.
 #[derive(Args, Clone, Debug)]
-pub struct Pin {
-    /// What to keep here: NAME or PEER/NAME with its later versions; CID, CID/path/inside or NAME@VERSION as it is
+pub struct PinArgs {
+    /// Content to pin: NAME or PEER/NAME follows new versions; CID, CID/path/inside or NAME@VERSION stays fixed
     #[arg(value_name = "REF")]
     pub reference: String,
-    /// A directory is always meant with all that is in it
+    /// Ignored: a pin always covers a whole directory
     #[arg(short, long, hide = true)]
     pub recursive: bool,
 }
 
 /// Arguments of `unpin`.
 #[derive(Args, Clone, Debug)]
-pub struct Unpin {
-    /// What to keep no more, as it was pinned: NAME or PEER/NAME, or the CID
+pub struct UnpinArgs {
+    /// Content to unpin, as it was pinned: NAME, PEER/NAME or CID
     #[arg(value_name = "REF")]
     pub reference: String,
-    /// A directory is always meant with all that is in it
+    /// Ignored: a pin always covers a whole directory
     #[arg(short, long, hide = true)]
     pub recursive: bool,
 }
 
-/// Pins, waits until all of it is here, and prints the CID.
-pub(super) async fn run(verb: Pin, client: &Client, global: &Global, output: &mut Output) -> Result<(), Failure> {
-    let request = PinRequest { reference: verb.reference };
+/// Pins the content, waits until it is stored locally, and prints its CID.
+pub(super) async fn run(
+    args: PinArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let request = PinRequest { reference: args.reference };
     let answer = client.call(&request).await?;
-    warn_of_version(answer.version_difference());
-    let meter = Meter::new("pin", &request.reference, global);
-    let pinned: Result<PinnedWhole, _> = one(answer, |now| meter.show(now)).await;
+    warn_version_mismatch(answer.version_difference());
+    let meter = ProgressMeter::new("pin", &request.reference, global);
+    let pinned: Result<PinReport, _> = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
     let pinned = pinned?;
-    if output.is_json() { output.json(&pinned) } else { output.line(&text::shown(&pinned.cid)) }
+    if output.is_json() { output.json(&pinned) } else { output.line(&text::escape(&pinned.cid)) }
 }
 
 /// Unpins, and prints the CID.
-pub(super) async fn unpin(verb: Unpin, client: &Client, output: &mut Output) -> Result<(), Failure> {
-    let answer = client.call(&UnpinRequest { reference: verb.reference }).await?;
-    warn_of_version(answer.version_difference());
-    let unpinned: Unpinned = one(answer, |_| {}).await?;
-    if output.is_json() { output.json(&unpinned) } else { output.line(&text::shown(&unpinned.cid)) }
+pub(super) async fn unpin(args: UnpinArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let answer = client.call(&UnpinRequest { reference: args.reference }).await?;
+    warn_version_mismatch(answer.version_difference());
+    let unpinned: UnpinReport = single_result(answer, |_| {}).await?;
+    if output.is_json() { output.json(&unpinned) } else { output.line(&text::escape(&unpinned.cid)) }
 }

@@ -1,4 +1,4 @@
-//! How far an `add` or a `get` is: a bar on a terminal, a plain line now and then elsewhere, nothing with `-q`.
+//! Progress display: a bar on a terminal, an occasional line otherwise, nothing with `-q`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -8,55 +8,55 @@ use std::{
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::{args::Global, text};
-use crate::{report::Progress, settings::units::show_size};
+use super::{args::GlobalOptions, text};
+use crate::{report::ProgressReport, settings::units::human_size};
 
-/// How often a plain line is written where stderr is no terminal.
-const LINE_EVERY: Duration = Duration::from_secs(10);
-/// How often the bar is drawn, a second.
+/// Interval between progress lines when stderr is not a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+/// Refresh rate of the bar.
 const DRAWS_PER_SECOND: u8 = 10;
-/// How often the spinner turns where nothing moves.
-const TURN_EVERY: Duration = Duration::from_millis(250);
-/// Characters of the thing worked on that fit beside a bar.
+/// Interval between spinner ticks while there is no progress.
+const SPINNER_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum characters of the current path shown beside the bar.
 const NAME_CHARS: usize = 30;
 
 /// Shows the progress of one path.
-pub(super) struct Meter {
-    verb: &'static str,
+pub(super) struct ProgressMeter {
+    command: &'static str,
     subject: String,
-    shape: Shape,
+    mode: MeterMode,
 }
 
-enum Shape {
+enum MeterMode {
     Bar(ProgressBar, Cell<bool>),
     Lines(RefCell<Instant>, Instant),
     Silent,
 }
 
-impl Meter {
-    /// For `verb` on `subject`; nothing is drawn yet.
-    pub(super) fn new(verb: &'static str, subject: &str, global: &Global) -> Self {
-        let shape = if global.quiet > 0 {
-            Shape::Silent
+impl ProgressMeter {
+    /// Creates a meter for `command` on `subject`. Draws nothing yet.
+    pub(super) fn new(command: &'static str, subject: &str, global: &GlobalOptions) -> Self {
+        let mode = if global.quiet > 0 {
+            MeterMode::Silent
         } else if io::stderr().is_terminal() {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND));
-            Shape::Bar(bar, Cell::new(false))
+            MeterMode::Bar(bar, Cell::new(false))
         } else {
             let now = Instant::now();
-            Shape::Lines(RefCell::new(now), now)
+            MeterMode::Lines(RefCell::new(now), now)
         };
-        Self { verb, subject: text::shown(subject), shape }
+        Self { command, subject: text::escape(subject), mode }
     }
 
-    /// Shows `now`.
-    pub(super) fn show(&self, now: &Progress) {
-        match &self.shape {
-            Shape::Silent => {}
-            Shape::Bar(bar, started) => {
+    /// Updates the display.
+    pub(super) fn show(&self, now: &ProgressReport) {
+        match &self.mode {
+            MeterMode::Silent => {}
+            MeterMode::Bar(bar, started) => {
                 if !started.replace(true) {
                     bar.set_style(style(false));
-                    bar.set_prefix(self.verb);
-                    bar.enable_steady_tick(TURN_EVERY);
+                    bar.set_prefix(self.command);
+                    bar.enable_steady_tick(SPINNER_INTERVAL);
                 }
                 if let Some(total) = now.total_bytes.filter(|total| bar.length() != Some((*total).max(now.bytes))) {
                     bar.set_style(style(true));
@@ -65,8 +65,8 @@ impl Meter {
                 bar.set_position(now.bytes);
                 bar.set_message(self.message(now));
             }
-            Shape::Lines(last, started) => {
-                if last.borrow().elapsed() >= LINE_EVERY {
+            MeterMode::Lines(last, started) => {
+                if last.borrow().elapsed() >= LINE_INTERVAL {
                     last.replace(Instant::now());
                     let _unread = writeln!(io::stderr(), "{}", self.line(now, started.elapsed()));
                 }
@@ -74,23 +74,23 @@ impl Meter {
         }
     }
 
-    /// Takes the bar away.
+    /// Clears the bar.
     pub(super) fn finish(&self) {
-        if let Shape::Bar(bar, _) = &self.shape {
+        if let MeterMode::Bar(bar, _) = &self.mode {
             bar.finish_and_clear();
         }
     }
 
-    fn message(&self, now: &Progress) -> String {
+    fn message(&self, now: &ProgressReport) -> String {
         let copies = match now.copies {
             0 => String::new(),
             1 => "1 copy made  ".to_owned(),
             some => format!("{some} copies made  "),
         };
-        let name = now.current.as_deref().map_or_else(|| self.subject.clone(), text::shown);
+        let name = now.current.as_deref().map_or_else(|| self.subject.clone(), text::escape);
         let skipped = name.chars().count().saturating_sub(NAME_CHARS);
         let name: String = if skipped > 0 {
-            // The end of a path tells more than its start.
+            // The end of a path is more informative than its start.
             std::iter::once('…').chain(name.chars().skip(skipped + 1)).collect()
         } else {
             name
@@ -98,15 +98,15 @@ impl Meter {
         format!("{copies}{name}")
     }
 
-    fn line(&self, now: &Progress, elapsed: Duration) -> String {
+    fn line(&self, now: &ProgressReport, elapsed: Duration) -> String {
         let rate = (now.bytes as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
-        let of = now.total_bytes.map(|total| format!(" of {}", show_size(total))).unwrap_or_default();
+        let of = now.total_bytes.map(|total| format!(" of {}", human_size(total))).unwrap_or_default();
         let copies = if now.copies > 0 { format!(", {} copies made", now.copies) } else { String::new() };
-        format!("{} {}: {}{of}, {}/s{copies}", self.verb, self.subject, show_size(now.bytes), show_size(rate))
+        format!("{} {}: {}{of}, {}/s{copies}", self.command, self.subject, human_size(now.bytes), human_size(rate))
     }
 }
 
-/// Templates are constants that indicatif accepts; were one not, its default shows.
+/// Returns the bar or spinner style, or indicatif's default if the template is rejected.
 fn style(total_known: bool) -> ProgressStyle {
     let template = if total_known {
         "{prefix} [{bar:24}] {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta} left  {msg}"
@@ -121,20 +121,21 @@ fn style(total_known: bool) -> ProgressStyle {
 mod tests {
     use super::*;
 
-    fn meter(subject: &str) -> Meter {
-        Meter { verb: "add", subject: text::shown(subject), shape: Shape::Silent }
+    fn meter(subject: &str) -> ProgressMeter {
+        ProgressMeter { command: "add", subject: text::escape(subject), mode: MeterMode::Silent }
     }
 
     #[test]
-    fn a_plain_line_says_bytes_rate_and_copies() {
-        let now = Progress { bytes: 3 << 20, total_bytes: Some(6 << 20), copies: 7, ..Progress::default() };
+    fn plain_line_shows_bytes_rate_and_copies() {
+        let now = ProgressReport { bytes: 3 << 20, total_bytes: Some(6 << 20), copies: 7, ..ProgressReport::default() };
         let line = meter("a\u{1b}b").line(&now, Duration::from_secs(3));
         assert_eq!(line, "add a\\u{1b}b: 3.0 MiB of 6.0 MiB, 1.0 MiB/s, 7 copies made");
     }
 
     #[test]
     fn a_long_name_keeps_its_end() {
-        let now = Progress { copies: 1, current: Some(format!("{}/end", "x".repeat(90))), ..Progress::default() };
+        let now =
+            ProgressReport { copies: 1, current: Some(format!("{}/end", "x".repeat(90))), ..ProgressReport::default() };
         let message = meter("s").message(&now);
         assert!(message.starts_with("1 copy made  …x") && message.ends_with("/end"), "{message}");
         assert_eq!(message.chars().count(), "1 copy made  ".len() + NAME_CHARS);

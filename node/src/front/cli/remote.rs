@@ -1,5 +1,5 @@
-//! `add` and `get` where the daemon is another user's, such as a system service: this program reads and writes the files,
-//! with the rights of whoever runs it.
+//! `add` and `get` against another user's daemon, such as a system service. This process reads and writes the files,
+//! with the caller's permissions.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -14,7 +14,7 @@ use futures::{
     future::{BoxFuture, ready},
     stream,
 };
-use p2p_protocol::{Chunk, Cid, PeerId, catalogue::Kind, dag::Link, seal::ContentKey};
+use p2p_protocol::{Chunk, Cid, PeerId, catalogue::ContentKind, dag::DagLink, seal::ContentKey};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::interval,
@@ -22,53 +22,53 @@ use tokio::{
 
 use super::{
     absolute,
-    output::{one, warn_of_version},
-    progress::Meter,
+    output::{single_result, warn_version_mismatch},
+    progress::ProgressMeter,
 };
 use crate::{
     error::{Error, Result},
     front::{
-        api::client::{Client, Content},
-        verbs::{
+        api::client::{ApiClient, ContentStream},
+        commands::{
             add::read_options,
-            earlier::{EarlierAnswer, EarlierRequest},
-            remote::{AddSentRequest, Given, OpenRequest, Opened, question},
+            previous_version::{PreviousVersionRequest, PreviousVersionResponse},
+            remote::{AddSentRequest, OpenRequest, OpenResponse, ServedChunk, encode_chunk_request},
         },
     },
     report::{self, AddOptions, Added, Encryption, Got},
     service::{
-        blocking::Blocking,
-        distinct::Distinct,
+        blocking::BlockingPool,
+        distinct::DistinctChunks,
         export::{GetOptions, write_out},
         fetch::{ChunkSource, FetchError},
-        ingest::{Earlier, read_out},
-        inspect::Resolved,
-        progress::Progress,
+        ingest::{PreviousVersion, forward_path},
+        inspect::ResolvedNode,
+        progress::JobProgress,
         worker::Workers,
     },
 };
 
-/// Pieces and questions that wait for the daemon.
-const WAITING: usize = 64;
-/// How often it is shown how far a `get` is.
-const SHOWN_EVERY: Duration = Duration::from_millis(200);
+/// Capacity of the queues of content pieces and chunk requests for the daemon.
+const QUEUE_CAPACITY: usize = 64;
+/// Interval between progress updates of `get`.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reads a file or a tree here and sends its chunks.
+/// Reads a file or directory in this process and sends its chunks to the daemon.
 pub(super) async fn add(
-    client: &Client,
+    client: &ApiClient,
     path: &Path,
     shown: &str,
     options: &AddOptions,
-    meter: &Meter,
+    meter: &ProgressMeter,
 ) -> Result<Added> {
     let (name, encrypts) = (options.name.clone(), options.encrypt.is_some());
-    let before = AskedBefore { client: client.clone(), name };
-    let known = before.ask(Vec::new(), encrypts).await?;
+    let previous = RemotePreviousVersion { client: client.clone(), name };
+    let known = previous.query(Vec::new(), encrypts).await?;
     let key = match options.encrypt {
         None => None,
         Some(Encryption::Random) => Some(known.key.unwrap_or_else(rand::random::<[u8; 32]>)),
         Some(Encryption::Convergent) => {
-            let text = "The daemon is another user's, and does not tell what makes equal files equal when encrypted";
+            let text = "Convergent encryption needs a secret that another user's daemon does not share";
             return Err(Error::refused(text).hint("leave =convergent out"));
         }
     };
@@ -77,116 +77,117 @@ pub(super) async fn add(
     let label = absolute(path)?.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
     let request = AddSentRequest { shown: shown.to_owned(), label, options: options.clone(), key };
 
-    let (pieces, taken) = mpsc::channel(WAITING);
+    let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let (path, named, own_data) = (path.to_owned(), shown.to_owned(), client.data_dir().to_owned());
     let reading = tokio::task::spawn_blocking(move || {
         let send = |piece| pieces.blocking_send(Ok(piece)).is_ok();
-        let outcome = read_out(&path, &named, read, &own_data, &before, send);
+        let outcome = forward_path(&path, &named, read, &own_data, &previous, send);
         if outcome.is_err() {
-            // The daemon publishes nothing of what is broken off.
+            // Aborting the stream keeps the daemon from publishing partial content.
             let _gone = pieces.blocking_send(Err(std::io::Error::other("it could not be read")));
         }
         outcome
     });
     let answer = async {
-        let answer = client.call_with(&request, received(taken)).await?;
-        warn_of_version(answer.version_difference());
-        one(answer, |now| meter.show(now)).await
+        let answer = client.call_with(&request, receiver_stream(receiver)).await?;
+        warn_version_mismatch(answer.version_difference());
+        single_result(answer, |now| meter.show(now)).await
     };
     let answer = answer.await;
     match reading.await {
-        // What the daemon says then only follows from it.
+        // A read error takes precedence, because the daemon's error is only its consequence.
         Ok(Err(why)) => Err(why.into()),
         Ok(Ok((skipped, notes))) => answer.map(|added| {
-            let skipped = skipped.into_iter().map(report::Skipped::of).collect();
+            let skipped = skipped.into_iter().map(report::SkippedFile::of).collect();
             Added { skipped, notes, ..added }
         }),
         Err(_) => answer,
     }
 }
 
-/// Whether the daemon's settings say `keep-going`; false if no daemon answers.
-pub(super) async fn keeps_going(client: Client) -> bool {
-    AskedBefore { client, name: None }.ask(Vec::new(), false).await.is_ok_and(|answer| answer.keep_going)
+/// Whether the daemon has `keep-going` enabled; false if no daemon answers.
+pub(super) async fn keeps_going(client: ApiClient) -> bool {
+    RemotePreviousVersion { client, name: None }.query(Vec::new(), false).await.is_ok_and(|answer| answer.keep_going)
 }
 
-/// The version of a name that the daemon has.
-struct AskedBefore {
-    client: Client,
+/// The previous version of a name, queried through the daemon.
+struct RemotePreviousVersion {
+    client: ApiClient,
     name: Option<String>,
 }
 
-impl AskedBefore {
-    async fn ask(&self, path: Vec<String>, key: bool) -> Result<EarlierAnswer> {
-        one(self.client.call(&EarlierRequest { name: self.name.clone(), path, key }).await?, |_| {}).await
+impl RemotePreviousVersion {
+    async fn query(&self, path: Vec<String>, key: bool) -> Result<PreviousVersionResponse> {
+        single_result(self.client.call(&PreviousVersionRequest { name: self.name.clone(), path, key }).await?, |_| {})
+            .await
     }
 }
 
-impl Earlier for AskedBefore {
-    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(Link, Kind)>, String>> {
-        let asked = self.ask(path, false);
+impl PreviousVersion for RemotePreviousVersion {
+    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
+        let asked = self.query(path, false);
         async move { asked.await.map(|answer| answer.entry?.link()).map_err(|why| why.to_string()) }.boxed()
     }
 
-    fn list(&self, _: Cid, distinct: Distinct) -> BoxFuture<'_, Result<Distinct, String>> {
-        // The daemon lists what it keeps.
+    fn list(&self, _: Cid, distinct: DistinctChunks) -> BoxFuture<'_, Result<DistinctChunks, String>> {
+        // The daemon itself collects the chunks kept from the previous version.
         ready(Ok(distinct)).boxed()
     }
 }
 
-fn received<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl futures::Stream<Item = T> + Send + 'static {
+fn receiver_stream<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl futures::Stream<Item = T> + Send + 'static {
     stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) })
 }
 
-/// Has chunks sent, and writes them here.
-pub(super) async fn get(client: &Client, options: GetOptions, fresh: bool, meter: &Meter) -> Result<Got> {
+/// Requests chunks from the daemon and writes the files in this process.
+pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, meter: &ProgressMeter) -> Result<Got> {
     let began = Instant::now();
-    let (questions, asked) = mpsc::channel::<Bytes>(WAITING);
+    let (requests, asked) = mpsc::channel::<Bytes>(QUEUE_CAPACITY);
     let request = OpenRequest { reference: options.reference.clone(), fresh };
-    let content = client.content_with(&request, received(asked).map(Ok)).await?;
-    warn_of_version(content.version_difference());
-    let mut records = Records { content, buffer: BytesMut::new() };
-    let odd = || Error::failed("The daemon's answer cannot be read");
-    let opened = records.next().await?.ok_or_else(odd)?;
-    let opened: Opened = serde_json::from_slice(&opened).map_err(|_| odd())?;
+    let content = client.content_with(&request, receiver_stream(asked).map(Ok)).await?;
+    warn_version_mismatch(content.version_difference());
+    let mut records = DaemonRecordReader { content, buffer: BytesMut::new() };
+    let malformed = || Error::failed("The daemon's answer cannot be read");
+    let opened = records.next().await?.ok_or_else(malformed)?;
+    let opened: OpenResponse = serde_json::from_slice(&opened).map_err(|_| malformed())?;
     if opened.label.contains('/') || ["", ".", ".."].contains(&opened.label.as_str()) {
-        return Err(odd());
+        return Err(malformed());
     }
-    let root = records.next().await?.and_then(|record| Given::decode(&record)).ok_or_else(odd)?;
+    let root = records.next().await?.and_then(|record| ServedChunk::decode(&record)).ok_or_else(malformed)?;
 
-    let shared = Arc::new(Shared { questions, state: Mutex::default() });
-    let kept: Cid = opened.root.parse().map_err(|_| odd())?;
-    let opens = opened.decrypted || root.cid != kept;
-    let (chunk, from) = chunk_of(root, opens).map_err(|_| odd())?;
-    let source = Remote { shared: shared.clone(), root: (*chunk.cid(), kept), opens };
-    let found = Resolved::new(chunk, from, opened.label, opened.stated_bytes, source)
+    let shared = Arc::new(DaemonSession { requests, state: Mutex::default() });
+    let stored_cid: Cid = opened.root.parse().map_err(|_| malformed())?;
+    let decrypts = opened.decrypted || root.cid != stored_cid;
+    let (chunk, from) = verify_response(root, decrypts).map_err(|_| malformed())?;
+    let source = DaemonChunkSource { shared: shared.clone(), root: (*chunk.cid(), stored_cid), decrypts };
+    let found = ResolvedNode::new(chunk, from, opened.label, opened.stated_bytes, source)
         .map_err(|why| Error::failed(format!("{} cannot be read: {why}", options.reference)))?;
-    let answers = tokio::spawn(answer(records, shared.clone()));
+    let answers = tokio::spawn(dispatch_responses(records, shared.clone()));
 
     let workers = Workers::default();
-    let (progress, now) = watch::channel(Progress::default());
-    let (scratch, blocking) = (std::env::temp_dir(), Blocking::new(workers.layer()));
+    let (progress, now) = watch::channel(JobProgress::default());
+    let (scratch, blocking) = (std::env::temp_dir(), BlockingPool::new(workers.group()));
     let writing = write_out(found, options, &scratch, &progress, &blocking);
-    let (mut writing, mut ticks) = (std::pin::pin!(writing), interval(SHOWN_EVERY));
+    let (mut writing, mut ticks) = (std::pin::pin!(writing), interval(PROGRESS_INTERVAL));
     let written = loop {
         tokio::select! {
             written = &mut writing => break written,
-            _ = ticks.tick() => meter.show(&report::Progress::of(&now.borrow())),
+            _ = ticks.tick() => meter.show(&report::ProgressReport::of(&now.borrow())),
         }
     };
     answers.abort();
-    // Why no more chunks came is what the daemon says.
+    // The daemon's error, if any, explains why the chunks stopped arriving.
     let written = written.map_err(|why| shared.state().failed.take().unwrap_or_else(|| why.into()))?;
     Ok(Got::of(written, began.elapsed(), BTreeMap::new()))
 }
 
-/// What the daemon sends, `[length u32 LE][bytes]` each.
-struct Records {
-    content: Content,
+/// Splits the daemon's response into records of `[length u32 LE][bytes]`.
+struct DaemonRecordReader {
+    content: ContentStream,
     buffer: BytesMut,
 }
 
-impl Records {
+impl DaemonRecordReader {
     async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
             if let Some((length, rest)) = self.buffer.split_first_chunk::<4>() {
@@ -205,35 +206,35 @@ impl Records {
     }
 }
 
-struct Shared {
-    questions: mpsc::Sender<Bytes>,
-    state: Mutex<State>,
+struct DaemonSession {
+    requests: mpsc::Sender<Bytes>,
+    state: Mutex<DaemonSessionState>,
 }
 
 #[derive(Default)]
-struct State {
-    asked: u32,
-    waiting: HashMap<u32, oneshot::Sender<Given>>,
+struct DaemonSessionState {
+    last_request: u32,
+    pending: HashMap<u32, oneshot::Sender<ServedChunk>>,
     ended: bool,
     failed: Option<Error>,
 }
 
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl DaemonSession {
+    fn state(&self) -> MutexGuard<'_, DaemonSessionState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Gives each answer to who asked, until there are no more.
-async fn answer(mut records: Records, shared: Arc<Shared>) {
+/// Delivers each chunk to its pending request until the response ends.
+async fn dispatch_responses(mut records: DaemonRecordReader, shared: Arc<DaemonSession>) {
     let failed = loop {
         match records.next().await {
             Ok(Some(record)) => {
-                if let Some(given) = Given::decode(&record)
-                    && let Some(asker) = shared.state().waiting.remove(&given.number)
+                if let Some(response) = ServedChunk::decode(&record)
+                    && let Some(waiter) = shared.state().pending.remove(&response.number)
                 {
-                    // It may want it no more.
-                    let _ = asker.send(given);
+                    // The request may have been cancelled.
+                    let _ = waiter.send(response);
                 }
             }
             Ok(None) => break None,
@@ -242,50 +243,50 @@ async fn answer(mut records: Records, shared: Arc<Shared>) {
     };
     let mut state = shared.state();
     (state.ended, state.failed) = (true, failed);
-    state.waiting.clear();
+    state.pending.clear();
 }
 
-/// Chunks by way of the daemon.
+/// Fetches chunks through the daemon.
 #[derive(Clone)]
-struct Remote {
-    shared: Arc<Shared>,
-    /// The address of the root, and that under which it is kept.
+struct DaemonChunkSource {
+    shared: Arc<DaemonSession>,
+    /// The root's CID, and the CID under which it is stored.
     root: (Cid, Cid),
-    /// It is encrypted, and the daemon decrypts it.
-    opens: bool,
+    /// Whether the content is encrypted and the daemon decrypts it.
+    decrypts: bool,
 }
 
-fn chunk_of(given: Given, opens: bool) -> Result<(Chunk, PeerId), FetchError> {
-    let Given { cid, from, bytes, .. } = given;
-    // The daemon has compared what is encrypted: open, its bytes have another hash.
-    let chunk = if opens { Chunk::decrypted_by_daemon(cid, bytes) } else { Chunk::verify(cid, bytes) };
+fn verify_response(response: ServedChunk, decrypts: bool) -> Result<(Chunk, PeerId), FetchError> {
+    let ServedChunk { cid, from, bytes, .. } = response;
+    // Decrypted bytes do not match the CID, so the daemon's check of the ciphertext is trusted.
+    let chunk = if decrypts { Chunk::decrypted_by_daemon(cid, bytes) } else { Chunk::verify(cid, bytes) };
     chunk.map(|chunk| (chunk, from)).map_err(|why| FetchError::Store(format!("{cid}: {why}")))
 }
 
-impl ChunkSource for Remote {
+impl ChunkSource for DaemonChunkSource {
     async fn chunk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
-        let place = self.shared.questions.reserve().await.map_err(|_| FetchError::Stopped)?;
-        let given = {
+        let permit = self.shared.requests.reserve().await.map_err(|_| FetchError::Stopped)?;
+        let response = {
             let mut state = self.shared.state();
             if state.ended {
                 return Err(FetchError::Stopped);
             }
-            state.asked += 1;
-            let (asker, given) = oneshot::channel();
-            let number = state.asked;
-            state.waiting.insert(number, asker);
-            // Under the lock: they are numbered as they come.
-            place.send(question(&cid, bytes));
-            given
+            state.last_request += 1;
+            let (waiter, response) = oneshot::channel();
+            let number = state.last_request;
+            state.pending.insert(number, waiter);
+            // The request is sent under the lock, because the daemon numbers requests by arrival.
+            permit.send(encode_chunk_request(&cid, bytes));
+            response
         };
-        chunk_of(given.await.map_err(|_| FetchError::Stopped)?, self.opens)
+        verify_response(response.await.map_err(|_| FetchError::Stopped)?, self.decrypts)
     }
 
-    fn kept_as(&self, cid: Cid) -> Cid {
+    fn stored_cid(&self, cid: Cid) -> Cid {
         if cid == self.root.0 { self.root.1 } else { cid }
     }
 
-    fn opens(&self) -> bool {
-        self.opens
+    fn decrypts(&self) -> bool {
+        self.decrypts
     }
 }

@@ -1,40 +1,40 @@
-//! Waits for a daemon that starts its node again, in another network or with another identity.
+//! Waits for a daemon to restart its node in another network or with a new identity.
 
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use super::output::one;
+use super::output::single_result;
 use crate::{
     error::{Error, Result},
-    front::{api::client::Client, verbs::Verb},
+    front::{api::client::ApiClient, commands::ApiCommand},
 };
 
-/// How long a stop and a start may take: with a large index most of a minute, and as much again under load.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Between two requests.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Timeout for a restart. A large index takes most of a minute, and twice that under load.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+/// Delay between two requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Repeats `request` until its answer shows the change. `change` completes "The daemon has not come back …".
 ///
 /// # Errors
 /// No such answer came in time.
-pub(super) async fn wait<V: Verb<Answer: DeserializeOwned>>(
-    client: &Client,
+pub(super) async fn wait<V: ApiCommand<Answer: DeserializeOwned>>(
+    client: &ApiClient,
     request: &V,
     change: &str,
     is_changed: impl Fn(V::Answer) -> bool,
 ) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + RESTART_TIMEOUT;
     while Instant::now() < deadline {
         if let Ok(events) = client.call(request).await
-            && one(events, |_| {}).await.is_ok_and(&is_changed)
+            && single_result(events, |_| {}).await.is_ok_and(&is_changed)
         {
             return Ok(());
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(Error::failed(format!("The daemon has not come back {change} yet"))
-        .hint("`p2p-node status` shows when it has; its log says what keeps it"))
+        .hint("check with `p2p-node status`; the daemon's log shows the cause of the delay"))
 }

@@ -4,71 +4,71 @@ use clap::Args;
 use serde::Serialize;
 
 use super::{
-    output::{self, Failure, Output, warn_of_version},
+    output::{self, CliFailure, Printer, warn_version_mismatch},
     text,
 };
 use crate::{
     error::{Error, Kind},
     front::{
-        api::client::Client,
-        verbs::{Verb, restore::RestoreRequest, rm::RmRequest},
+        api::client::ApiClient,
+        commands::{ApiCommand, restore::RestoreRequest, rm::RmRequest},
     },
     report::Changed,
 };
 
 /// Arguments of `rm`.
 #[derive(Args, Clone, Debug)]
-pub struct Rm {
-    /// What to withdraw: CID, NAME or PEER/NAME
+pub struct RmArgs {
+    /// Content to remove: CID, NAME or PEER/NAME
     #[arg(value_name = "REF", required = true)]
     pub references: Vec<String>,
-    /// It goes with all that is in it
+    /// Ignored: directories are always removed recursively
     #[arg(short, long, hide = true)]
     pub recursive: bool,
-    /// Nothing is asked
+    /// Ignored: rm never asks for confirmation
     #[arg(short, long, hide = true)]
     pub force: bool,
 }
 
 /// Arguments of `restore`.
 #[derive(Args, Clone, Debug)]
-pub struct Restore {
-    /// What to bring back: a NAME or CID that was removed, or NAME@VERSION
+pub struct RestoreArgs {
+    /// Content to restore: a removed NAME or CID, or NAME@VERSION
     #[arg(value_name = "REF")]
     pub reference: String,
 }
 
-/// Withdraws; a line each.
-pub(super) async fn run(verb: Rm, client: &Client, output: &mut Output) -> Result<(), Failure> {
-    change(&RmRequest { references: verb.references }, client, output).await
+/// Removes the entries and prints a line for each.
+pub(super) async fn run(args: RmArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    apply_change(&RmRequest { references: args.references }, client, output).await
 }
 
-/// Brings back; a line each.
-pub(super) async fn restore(verb: Restore, client: &Client, output: &mut Output) -> Result<(), Failure> {
-    change(&RestoreRequest { reference: verb.reference }, client, output).await
+/// Restores the entries and prints a line for each.
+pub(super) async fn restore(args: RestoreArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    apply_change(&RestoreRequest { reference: args.reference }, client, output).await
 }
 
-/// A line for each change; where one is short of what was asked, that is said, and is the exit code.
-async fn change<V>(request: &V, client: &Client, output: &mut Output) -> Result<(), Failure>
+/// Sends `request` and prints each change. Too few confirmations are reported as an error and set the exit code.
+async fn apply_change<V>(request: &V, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure>
 where
-    V: Verb<Answer = Changed> + Serialize,
+    V: ApiCommand<Answer = Changed> + Serialize,
 {
     let mut lines = client.call(request).await?;
-    warn_of_version(lines.version_difference());
+    warn_version_mismatch(lines.version_difference());
     let mut short = false;
     while let Some(changed) = lines.next(|_| {}).await? {
         if output.is_json() {
             output.json(&changed)?;
         } else {
-            output.line(&text::shown(&changed.cid))?;
+            output.line(&text::escape(&changed.cid))?;
         }
         for warning in &changed.warnings {
             output::warn(warning);
         }
         if let Some(why) = changed.short {
             short = true;
-            output.failure(&Error::new(Kind::UnderReplicated, why))?;
+            output.print_error(&Error::new(Kind::UnderReplicated, why))?;
         }
     }
-    if short { Err(Failure::Reported(Kind::UnderReplicated)) } else { Ok(()) }
+    if short { Err(CliFailure::Reported(Kind::UnderReplicated)) } else { Ok(()) }
 }

@@ -4,62 +4,70 @@ use clap::Args;
 
 use super::{
     ls,
-    output::{Failure, Output, warn_of_version},
+    output::{CliFailure, Printer, warn_version_mismatch},
     text::{self, Columns},
 };
 use crate::{
     error::Error,
     front::{
-        api::client::{Client, Events},
-        verbs::stat::{StatLocalRequest, StatPart, StatRequest},
+        api::client::{ApiClient, EventStream},
+        commands::stat::{StatLocalRequest, StatPart, StatRequest},
     },
-    report::{self, Placement},
-    settings::units::show_size,
+    report::{self, PlacementLine},
+    settings::units::human_size,
 };
 
 /// Arguments of `stat`.
 #[derive(Args, Clone, Debug)]
-pub struct Stat {
-    /// What to look at: CID, CID/path/inside, NAME or PEER/NAME
+pub struct StatArgs {
+    /// Content to inspect: CID, CID/path/inside, NAME or PEER/NAME
     #[arg(value_name = "REF", required_unless_present = "local", conflicts_with = "local")]
     pub reference: Option<String>,
-    /// List every chunk in this node's own store instead, asking nobody
+    /// List every chunk stored on this machine, without contacting others
     #[arg(long)]
     pub local: bool,
-    /// Leave out the list of chunks and their copies
+    /// Omit the list of chunks and their copies
     #[arg(long, conflicts_with = "local")]
     pub no_placement: bool,
-    /// The newest version of the NAME, asked of a majority of the storing peers, or of its publisher (PEER/NAME); where too
-    /// few answer, it fails with exit code 4 rather than give an older one
+    /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
+    /// 4 if too few answer
     #[arg(long, conflicts_with = "local")]
     pub fresh: bool,
 }
 
-/// A table, or a line a chunk.
-pub(super) async fn run(verb: Stat, client: &Client, output: &mut Output) -> Result<(), Failure> {
-    let Some(reference) = verb.reference else { return local(client, output).await };
-    let request = StatRequest { reference, placement: !verb.no_placement, fresh: verb.fresh };
+/// Prints a summary of the content, or with `--local` one line per chunk.
+pub(super) async fn run(args: StatArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let Some(reference) = args.reference else { return list_local(client, output).await };
+    let request = StatRequest { reference, placement: !args.no_placement, fresh: args.fresh };
     let mut parts = client.call(&request).await?;
-    warn_of_version(parts.version_difference());
+    warn_version_mismatch(parts.version_difference());
     let Some(StatPart::Stat(stat)) = parts.next(|_| {}).await? else {
         return Err(Error::failed("The daemon's answer cannot be read: it lacks the summary").into());
     };
-    if output.is_json() { json(&stat, &mut parts, output).await } else { human(&stat, &mut parts, output).await }
+    if output.is_json() {
+        print_json(&stat, &mut parts, output).await
+    } else {
+        print_table(&stat, &mut parts, output).await
+    }
 }
 
-/// One object, its list written as it comes: a big DAG has a row for each of a million chunks.
-async fn json(stat: &report::Stat, parts: &mut Events<StatPart>, output: &mut Output) -> Result<(), Failure> {
-    let head = output.encode(&report::Stat { placement: None, ..stat.clone() })?;
+/// Streams the JSON object, because a large DAG can have a million rows.
+async fn print_json(
+    stat: &report::StatReport,
+    parts: &mut EventStream<StatPart>,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let head = output.encode(&report::StatReport { placement: None, ..stat.clone() })?;
     if stat.placement.is_none() {
-        // Reading to the end makes sure that nothing failed after it.
-        next(parts).await?;
+        // Reading to the end detects an error after the summary.
+        next_placement(parts).await?;
         return output.line(&head);
     }
     let open = head.strip_suffix('}').unwrap_or(&head);
     output.text(open)?;
     output.text(",\"placement\":[")?;
     let mut first = true;
-    while let Some(placement) = next(parts).await? {
+    while let Some(placement) = next_placement(parts).await? {
         if !first {
             output.text(",")?;
         }
@@ -70,14 +78,18 @@ async fn json(stat: &report::Stat, parts: &mut Events<StatPart>, output: &mut Ou
     output.line("]}")
 }
 
-async fn human(stat: &report::Stat, parts: &mut Events<StatPart>, output: &mut Output) -> Result<(), Failure> {
+async fn print_table(
+    stat: &report::StatReport,
+    parts: &mut EventStream<StatPart>,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
     let copies = stat.replicas;
     let there =
         if copies.min == copies.max { copies.min.to_string() } else { format!("{} to {}", copies.min, copies.max) };
     let mut rows = vec![
-        ("CID", text::shown(&stat.cid)),
-        ("Kind", ls::kind(stat.kind).to_owned()),
-        ("Size", format!("{} ({} bytes)", show_size(stat.size), stat.size)),
+        ("CID", text::escape(&stat.cid)),
+        ("Kind", ls::kind_name(stat.kind).to_owned()),
+        ("Size", format!("{} ({} bytes)", human_size(stat.size), stat.size)),
         ("Chunks", stat.chunks.to_string()),
         ("Copies", format!("{there} of each chunk, {} wanted", copies.wanted)),
     ];
@@ -88,22 +100,23 @@ async fn human(stat: &report::Stat, parts: &mut Events<StatPart>, output: &mut O
     output.text(&text::table(&rows))?;
     let mut columns = Columns::new(&['<', '>', '<']);
     let mut first = true;
-    while let Some(placement) = next(parts).await? {
+    while let Some(placement) = next_placement(parts).await? {
         if std::mem::take(&mut first) {
             output.line("")?;
         }
-        columns.row(vec![text::shown(&placement.cid), show_size(placement.size), copies_of(&placement)], output)?;
+        columns
+            .row(vec![text::escape(&placement.cid), human_size(placement.size), format_holders(&placement)], output)?;
     }
     columns.finish(output)
 }
 
-fn copies_of(placement: &Placement) -> String {
-    let cached = placement.cached.iter().map(|peer| format!("({})", text::shown(peer)));
-    let all: Vec<String> = placement.holders.iter().map(|peer| text::shown(peer)).chain(cached).collect();
-    if all.is_empty() { "nobody".to_owned() } else { all.join(" ") }
+fn format_holders(placement: &PlacementLine) -> String {
+    let cached = placement.cached.iter().map(|peer| format!("({})", text::escape(peer)));
+    let all: Vec<String> = placement.holders.iter().map(|peer| text::escape(peer)).chain(cached).collect();
+    if all.is_empty() { "none".to_owned() } else { all.join(" ") }
 }
 
-async fn next(parts: &mut Events<StatPart>) -> Result<Option<Placement>, Failure> {
+async fn next_placement(parts: &mut EventStream<StatPart>) -> Result<Option<PlacementLine>, CliFailure> {
     Ok(match parts.next(|_| {}).await? {
         Some(StatPart::Placement(placement)) => Some(placement),
         Some(StatPart::Stat(_)) => return Err(Error::failed("The daemon's answer cannot be read").into()),
@@ -111,17 +124,19 @@ async fn next(parts: &mut Events<StatPart>) -> Result<Option<Placement>, Failure
     })
 }
 
-async fn local(client: &Client, output: &mut Output) -> Result<(), Failure> {
+async fn list_local(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut chunks = client.call(&StatLocalRequest {}).await?;
-    warn_of_version(chunks.version_difference());
+    warn_version_mismatch(chunks.version_difference());
     let mut columns = Columns::new(&['<', '>', '<', '<']);
     while let Some(chunk) = chunks.next(|_| {}).await? {
         if output.is_json() {
             output.json(&chunk)?;
         } else {
             let wanted = format!("{} wanted", chunk.wanted);
-            columns
-                .row(vec![text::shown(&chunk.cid), show_size(chunk.size), text::shown(&chunk.role), wanted], output)?;
+            columns.row(
+                vec![text::escape(&chunk.cid), human_size(chunk.size), text::escape(&chunk.role), wanted],
+                output,
+            )?;
         }
     }
     columns.finish(output)

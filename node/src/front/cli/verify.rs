@@ -3,59 +3,64 @@
 use clap::Args;
 
 use super::{
-    args::Global,
-    output::{Failure, Output, one, warn_of_version},
-    progress::Meter,
+    args::GlobalOptions,
+    output::{CliFailure, Printer, single_result, warn_version_mismatch},
+    progress::ProgressMeter,
     text,
 };
 use crate::{
     error::Error,
     front::{
-        api::client::Client,
-        verbs::verify::{VerifyReferenceRequest, VerifyRequest},
+        api::client::ApiClient,
+        commands::verify::{VerifyReferenceRequest, VerifyRequest},
     },
-    report::{Manifest, Verified, VerifiedDag},
-    settings::units::{show_seconds, show_size},
+    report::{ManifestCheck, VerifyDagReport, VerifyReport},
+    settings::units::{human_duration, human_size},
 };
 
 /// Arguments of `verify`.
 #[derive(Args, Clone, Debug)]
-pub struct Verify {
-    /// What to check as a whole, wherever its chunks are: CID, CID/path/inside, NAME or PEER/NAME [default: the chunks of this node]
+pub struct VerifyArgs {
+    /// Content to check across the network: CID, CID/path/inside, NAME or PEER/NAME [default: all data on this machine]
     #[arg(value_name = "REF")]
     pub reference: Option<String>,
 }
 
-/// A summary; a failure where something is damaged or missing.
-pub(super) async fn run(verb: Verify, client: &Client, global: &Global, output: &mut Output) -> Result<(), Failure> {
-    let meter = Meter::new("verify", verb.reference.as_deref().unwrap_or("every chunk here"), global);
-    let answer = match verb.reference {
+/// Prints a summary, and fails if chunks remain damaged or missing.
+pub(super) async fn run(
+    args: VerifyArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let meter = ProgressMeter::new("verify", args.reference.as_deref().unwrap_or("every chunk here"), global);
+    let answer = match args.reference {
         Some(reference) => client.call(&VerifyReferenceRequest { reference }).await?,
         None => client.call(&VerifyRequest {}).await?,
     };
-    warn_of_version(answer.version_difference());
-    let found: Result<Verified, _> = one(answer, |now| meter.show(now)).await;
+    warn_version_mismatch(answer.version_difference());
+    let found: Result<VerifyReport, _> = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
     let found = found?;
     if output.is_json() {
         output.json(&found)?
     } else {
-        output.text(&page(&found))?
+        output.text(&format_summary(&found))?
     }
     output.flush()?;
-    let Some(failure) = failure(&found) else { return Ok(()) };
-    // The result stands on stdout already.
-    output.told(&failure);
-    Err(Failure::Reported(failure.kind))
+    let Some(failure) = verification_error(&found) else { return Ok(()) };
+    // The result is already on stdout.
+    output.print_error_to_stderr(&failure);
+    Err(CliFailure::Reported(failure.kind))
 }
 
-fn page(found: &Verified) -> String {
-    let Verified { chunks, bytes, damaged, repaired, missing, seconds, dag } = found;
-    let rate = show_size((*bytes as f64 / seconds.max(0.001)) as u64);
-    let (bytes, time) = (show_size(*bytes), show_seconds(*seconds));
+fn format_summary(found: &VerifyReport) -> String {
+    let VerifyReport { chunks, bytes, damaged, repaired, missing, seconds, dag } = found;
+    let rate = human_size((*bytes as f64 / seconds.max(0.001)) as u64);
+    let (bytes, time) = (human_size(*bytes), human_duration(*seconds));
     let damage = match damaged {
         0 => "0".to_owned(),
-        some => format!("{some}, of which {repaired} made good"),
+        some => format!("{some}, of which {repaired} repaired"),
     };
     let damage = ("Damaged", damage);
     let missing = ("Missing", missing.to_string());
@@ -67,20 +72,20 @@ fn page(found: &Verified) -> String {
         ]);
     };
     let manifest = match dag.manifest {
-        Manifest::None => "nothing of this root is published".to_owned(),
-        Manifest::Equal => "all of it, and nothing else".to_owned(),
-        Manifest::Unreadable => "not all of what lists it can be read".to_owned(),
-        Manifest::Differs => format!("{} too few, {} too many", text::chunks(dag.unlisted), dag.surplus),
+        ManifestCheck::None => "this CID is not published".to_owned(),
+        ManifestCheck::Equal => "matches the content".to_owned(),
+        ManifestCheck::Unreadable => "cannot be read in full".to_owned(),
+        ManifestCheck::Differs => format!("{} too few, {} too many", text::chunks(dag.unlisted), dag.surplus),
     };
     let copies = match dag.under_replicated {
-        0 => format!("{} wanted, and there are as many", dag.wanted),
+        0 => format!("{} wanted, all present", dag.wanted),
         1 => format!("{} wanted; 1 chunk has fewer", dag.wanted),
         few => format!("{} wanted; {few} chunks have fewer", dag.wanted),
     };
     let mut rows = vec![
-        ("CID", text::shown(&dag.cid)),
-        ("Looked at", format!("{}, {bytes} in {time}", text::chunks(*chunks))),
-        ("Listed", manifest),
+        ("CID", text::escape(&dag.cid)),
+        ("Checked", format!("{}, {bytes} in {time}", text::chunks(*chunks))),
+        ("Manifest", manifest),
         ("Copies", copies),
         damage,
         missing,
@@ -92,37 +97,37 @@ fn page(found: &Verified) -> String {
     text::table(&rows)
 }
 
-fn failure(found: &Verified) -> Option<Error> {
-    let open = found.damaged.saturating_sub(found.repaired);
-    let mut wrong = Vec::new();
-    if open > 0 {
-        wrong.push(format!("{} damaged here", count(open)));
+fn verification_error(found: &VerifyReport) -> Option<Error> {
+    let unrepaired = found.damaged.saturating_sub(found.repaired);
+    let mut problems = Vec::new();
+    if unrepaired > 0 {
+        problems.push(format!("{} damaged here", chunks_are(unrepaired)));
     }
     match (&found.dag, found.missing) {
         (_, 0) => {}
-        (None, missing) => wrong.push(format!("{} missing that should be here", count(missing))),
-        (Some(_), missing) => wrong.push(format!("{} missing: nobody who answers has them", count(missing))),
+        (None, missing) => problems.push(format!("{} missing on this machine", chunks_are(missing))),
+        (Some(_), missing) => problems.push(format!("{} missing on all reachable machines", chunks_are(missing))),
     }
-    let differs = |dag: &VerifiedDag| dag.manifest == Manifest::Differs;
-    let listed = found.dag.as_ref().is_some_and(differs);
-    if listed {
-        wrong.push("what is listed of it is not what it has".to_owned());
+    let differs = |dag: &VerifyDagReport| dag.manifest == ManifestCheck::Differs;
+    let manifest_differs = found.dag.as_ref().is_some_and(differs);
+    if manifest_differs {
+        problems.push("the published list of chunks does not match the content".to_owned());
     }
-    if wrong.is_empty() {
+    if problems.is_empty() {
         return None;
     }
-    let error = Error::failed(wrong.join("; "));
-    Some(if open == 0 && found.missing == 0 {
-        error.hint("add it again where it came from, so that it is published with what it has")
+    let error = Error::failed(problems.join("; "));
+    Some(if unrepaired == 0 && found.missing == 0 {
+        error.hint("add it again from the original files to publish a correct list")
     } else {
         error.hint(
-            "start the machines that have copies (`p2p-node peers` shows who is connected), or add the files again where \
-             they came from; what comes is kept by itself, and `p2p-node verify` then says so",
+            "start the machines that have copies (`p2p-node peers` shows which are connected), or add the \
+             original files again; repair is automatic, and `p2p-node verify` confirms it",
         )
     })
 }
 
-fn count(chunks: u64) -> String {
+fn chunks_are(chunks: u64) -> String {
     if chunks == 1 { "1 chunk is".to_owned() } else { format!("{chunks} chunks are") }
 }
 
@@ -133,46 +138,49 @@ mod tests {
     use super::*;
     use crate::error::Kind;
 
-    fn found(damaged: u64, repaired: u64, missing: u64) -> Verified {
-        Verified { chunks: 3, bytes: 2 << 20, damaged, repaired, missing, seconds: 2.0, dag: None }
+    fn found(damaged: u64, repaired: u64, missing: u64) -> VerifyReport {
+        VerifyReport { chunks: 3, bytes: 2 << 20, damaged, repaired, missing, seconds: 2.0, dag: None }
     }
 
-    fn of(manifest: Manifest, missing: u64) -> Verified {
+    fn dag_report(manifest: ManifestCheck, missing: u64) -> VerifyReport {
         let holders = BTreeMap::from([("12D3".to_owned(), 3)]);
         let labels = BTreeMap::from([("12D3".to_owned(), "nas".to_owned())]);
-        let (cid, unlisted) = ("bafk".to_owned(), u64::from(manifest == Manifest::Differs));
-        let dag = VerifiedDag { cid, under_replicated: 2, wanted: 3, holders, labels, manifest, unlisted, surplus: 0 };
-        Verified { dag: Some(dag), ..found(0, 0, missing) }
+        let (cid, unlisted) = ("bafk".to_owned(), u64::from(manifest == ManifestCheck::Differs));
+        let dag =
+            VerifyDagReport { cid, under_replicated: 2, wanted: 3, holders, labels, manifest, unlisted, surplus: 0 };
+        VerifyReport { dag: Some(dag), ..found(0, 0, missing) }
     }
 
     #[test]
-    fn what_is_still_damaged_or_missing_is_a_failure() {
-        for fine in [found(0, 0, 0), found(2, 2, 0), of(Manifest::Equal, 0), of(Manifest::None, 0)] {
-            assert_eq!(failure(&fine), None);
+    fn unrepaired_or_missing_chunks_are_an_error() {
+        for fine in
+            [found(0, 0, 0), found(2, 2, 0), dag_report(ManifestCheck::Equal, 0), dag_report(ManifestCheck::None, 0)]
+        {
+            assert_eq!(verification_error(&fine), None);
         }
-        for (found, says) in [
+        for (found, expected) in [
             (found(2, 1, 0), "1 chunk is damaged here"),
-            (found(0, 0, 4), "4 chunks are missing that should be here"),
+            (found(0, 0, 4), "4 chunks are missing on this machine"),
             (found(1, 0, 1), "1 chunk is damaged here; 1 chunk is missing"),
-            (of(Manifest::Equal, 2), "2 chunks are missing: nobody"),
-            (of(Manifest::Differs, 0), "is not what it has"),
+            (dag_report(ManifestCheck::Equal, 2), "2 chunks are missing on all reachable"),
+            (dag_report(ManifestCheck::Differs, 0), "does not match the content"),
         ] {
-            let error = failure(&found).expect("something is wrong");
-            assert!(error.kind == Kind::Failed && error.message.contains(says) && error.hint.is_some(), "{error}");
+            let error = verification_error(&found).expect("something is wrong");
+            assert!(error.kind == Kind::Failed && error.message.contains(expected) && error.hint.is_some(), "{error}");
         }
     }
 
     #[test]
-    fn the_summary_is_a_short_page() {
+    fn summary_is_a_short_table() {
         assert_eq!(
-            page(&found(1, 1, 0)),
-            "Read     3 chunks, 2.0 MiB in 2 s, 1.0 MiB/s\nDamaged  1, of which 1 made good\nMissing  0\n"
+            format_summary(&found(1, 1, 0)),
+            "Read     3 chunks, 2.0 MiB in 2 s, 1.0 MiB/s\nDamaged  1, of which 1 repaired\nMissing  0\n"
         );
         assert_eq!(
-            page(&of(Manifest::Differs, 0)),
-            "CID        bafk\nLooked at  3 chunks, 2.0 MiB in 2 s\nListed     1 chunk too few, 0 too many\n\
-             Copies     3 wanted; 2 chunks have fewer\nDamaged    0\nMissing    0\n\
-             Holders    nas (12D3) 3 chunks\n"
+            format_summary(&dag_report(ManifestCheck::Differs, 0)),
+            "CID       bafk\nChecked   3 chunks, 2.0 MiB in 2 s\nManifest  1 chunk too few, 0 too many\n\
+             Copies    3 wanted; 2 chunks have fewer\nDamaged   0\nMissing   0\n\
+             Holders   nas (12D3) 3 chunks\n"
         );
     }
 }

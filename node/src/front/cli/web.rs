@@ -1,29 +1,29 @@
-//! `web`: where the dashboard is, with what lets a browser in.
+//! `web`: prints the dashboard's login link.
 
 use std::process::{Command, Stdio};
 
 use clap::Args;
 
-use super::output::{self, Failure, Output, one};
+use super::output::{self, CliFailure, Printer, single_result};
 use crate::{
     error::Error,
-    front::{api::client::Client, verbs::web::LinkRequest},
+    front::{api::client::ApiClient, commands::web::LinkRequest},
     report::DashboardLink,
 };
 
 /// Arguments of `web`.
 #[derive(Args, Clone, Debug)]
-pub struct Web {
-    /// Open it in a browser too
+pub struct WebArgs {
+    /// Also open the link in a browser
     #[arg(long)]
     pub open: bool,
 }
 
 /// Prints the link.
-pub(super) async fn run(verb: &Web, client: &Client, output: &mut Output) -> Result<(), Failure> {
-    let link: DashboardLink = one(client.call(&LinkRequest {}).await?, |_| {}).await?;
-    if verb.open {
-        // In the background: some of these live as long as the browser does.
+pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let link: DashboardLink = single_result(client.call(&LinkRequest {}).await?, |_| {}).await?;
+    if args.open {
+        // The opener is not awaited, because it may run as long as the browser.
         let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
         let quiet = || Stdio::null();
         Command::new(opener).arg(&link.url).stdin(quiet()).stdout(quiet()).stderr(quiet()).spawn().map_err(|why| {

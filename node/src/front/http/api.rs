@@ -1,8 +1,8 @@
-//! The verbs of the command line by HTTP, with the JSON that it prints: `GET` those that only read, with their arguments in
-//! the query, and `POST` all, with a JSON body.
+//! The commands over HTTP, with the JSON that the command line prints. All accept `POST` with a JSON body; read-only
+//! commands also accept `GET` with query parameters.
 //!
-//! What fails before it begins has a status of its own; later, an error is the last line, and the answer is cut off, so that
-//! no client takes a part for the whole.
+//! An error before the first item sets the HTTP status. A later error is sent as the last line and aborts the response,
+//! so that clients cannot mistake it for complete.
 
 use std::io;
 
@@ -22,67 +22,72 @@ use crate::{
     error::{Error, Kind},
     front::{
         api::{
-            answer::Answer,
-            routes::{Api, MAX_REQUEST_BYTES, begin},
+            encoding::ResponseItem,
+            routes::{ApiState, MAX_REQUEST_BYTES, start_command},
         },
-        verbs::{self, Call, Items, Table, Verb},
+        commands::{self, ApiCommand, CommandContext, CommandRegistry, ResponseStream},
     },
     node::Node,
-    service::progress::Progress,
+    service::progress::JobProgress,
 };
 
-/// Pieces that wait for a slow client; what makes them waits with them.
-const PIECES: usize = 4;
+/// Response pieces buffered for a slow client before the command is blocked.
+const QUEUE_CAPACITY: usize = 4;
 
-struct Routes(Router<Api<Node>>);
+struct HttpRoutes(Router<ApiState<Node>>);
 
-impl Table for Routes {
-    fn verb<V: Verb>(&mut self) {
+impl CommandRegistry for HttpRoutes {
+    fn register<V: ApiCommand>(&mut self) {
         if V::USES_PATHS || V::SENDS_CONTENT || V::LOCAL_ONLY {
             return;
         }
         let path = ["/api/v1/", V::PATH].concat();
-        let methods = if V::ONLY_READS { post(posted::<V>).merge(get(got::<V>)) } else { post(posted::<V>) };
+        let methods =
+            if V::READ_ONLY { post(handle_post::<V>).merge(get(handle_get::<V>)) } else { post(handle_post::<V>) };
         self.0 = std::mem::take(&mut self.0).route(&path, methods);
     }
 }
 
-pub(super) fn routes(api: Api<Node>) -> Router {
-    let mut routes = Routes(Router::new());
-    verbs::table(&mut routes);
+pub(super) fn routes(api: ApiState<Node>) -> Router {
+    let mut routes = HttpRoutes(Router::new());
+    commands::register_all(&mut routes);
     routes.0.layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES)).with_state(api)
 }
 
-async fn got<V: Verb>(State(api): State<Api<Node>>, request: Request) -> Response {
+async fn handle_get<V: ApiCommand>(State(api): State<ApiState<Node>>, request: Request) -> Response {
     match Query::<V>::try_from_uri(request.uri()) {
-        Ok(Query(verb)) => answer(api, verb).await,
-        Err(rejection) => failure(&Error::usage(rejection.body_text())),
+        Ok(Query(command)) => run_command(api, command).await,
+        Err(rejection) => error_response(&Error::usage(rejection.body_text())),
     }
 }
 
-async fn posted<V: Verb>(State(api): State<Api<Node>>, request: Request) -> Response {
-    // Only what says that it is JSON is read: a form of another page cannot.
+async fn handle_post<V: ApiCommand>(State(api): State<ApiState<Node>>, request: Request) -> Response {
+    // The JSON content type is required, which a cross-site form cannot send.
     match Json::<V>::from_request(request, &()).await {
-        Ok(Json(verb)) => answer(api, verb).await,
-        Err(rejection) => failure(&Error::usage(rejection.body_text())),
+        Ok(Json(command)) => run_command(api, command).await,
+        Err(rejection) => error_response(&Error::usage(rejection.body_text())),
     }
 }
 
-async fn answer<V: Verb>(api: Api<Node>, verb: V) -> Response {
-    let progress = watch::channel(Progress::default()).0;
-    let items = begin(&api, verb, Call { progress, content: None });
-    reply(&api, items, V::UNTIL_STOPPED).await
+async fn run_command<V: ApiCommand>(api: ApiState<Node>, command: V) -> Response {
+    let progress = watch::channel(JobProgress::default()).0;
+    let items = start_command(&api, command, CommandContext { progress, content: None });
+    stream_response(&api, items, V::UNTIL_STOPPED).await
 }
 
-/// The answer that some items are; `endless`: the first may be long in coming.
-pub(super) async fn reply<T: Answer>(api: &Api<Node>, mut items: Items<T>, endless: bool) -> Response {
+/// Streams `items` as a response. Unless `endless` is set, waits for the first item to choose the status.
+pub(super) async fn stream_response<T: ResponseItem>(
+    api: &ApiState<Node>,
+    mut items: ResponseStream<T>,
+    endless: bool,
+) -> Response {
     let first = if endless { None } else { items.next().await };
     if let Some(Err(error)) = &first {
-        return failure(error);
+        return error_response(error);
     }
-    let (pieces, mut receiver) = mpsc::channel(PIECES);
+    let (pieces, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
     let (cancelled, items) = (api.stop.cancelled.clone(), stream::iter(first).chain(items));
-    // In a task of its own, so that a client which reads nothing holds nothing up that others wait for.
+    // A separate task keeps a stalled client from blocking shared resources.
     drop(api.tasks().task(async move {
         tokio::select! {
             () = pump(items.boxed(), &pieces) => {}
@@ -94,14 +99,14 @@ pub(super) async fn reply<T: Answer>(api: &Api<Node>, mut items: Items<T>, endle
     ([(header::CONTENT_TYPE, T::CONTENT_TYPE)], Body::from_stream(body)).into_response()
 }
 
-async fn pump<T: Answer>(mut items: Items<T>, pieces: &mpsc::Sender<io::Result<Bytes>>) {
+async fn pump<T: ResponseItem>(mut items: ResponseStream<T>, pieces: &mpsc::Sender<io::Result<Bytes>>) {
     while let Some(item) = items.next().await {
-        let (piece, last) = match item.map(T::plain) {
+        let (piece, last) = match item.map(T::encode_plain) {
             Ok(Ok(piece)) => (piece, false),
-            Ok(Err(why)) => (told(&Error::failed(format!("The answer cannot be written: {why}"))), true),
-            Err(error) => (told(&error), true),
+            Ok(Err(why)) => (error_line(&Error::failed(format!("The answer cannot be written: {why}"))), true),
+            Err(error) => (error_line(&error), true),
         };
-        // Bytes of a file are followed by no words.
+        // Error text is never appended to binary content.
         let sent = last && T::CONTENT_TYPE != "application/x-ndjson" || pieces.send(Ok(piece)).await.is_ok();
         if last && sent {
             let _ = pieces.send(Err(io::Error::other("the answer failed"))).await;
@@ -113,18 +118,18 @@ async fn pump<T: Answer>(mut items: Items<T>, pieces: &mpsc::Sender<io::Result<B
 }
 
 #[derive(Serialize)]
-struct Failed<'a> {
+struct HttpErrorBody<'a> {
     error: &'a Error,
 }
 
-fn told(error: &Error) -> Bytes {
-    let mut line = serde_json::to_vec(&Failed { error }).unwrap_or_default();
+fn error_line(error: &Error) -> Bytes {
+    let mut line = serde_json::to_vec(&HttpErrorBody { error }).unwrap_or_default();
     line.push(b'\n');
     line.into()
 }
 
-/// What went wrong, as a whole answer.
-pub(super) fn failure(error: &Error) -> Response {
+/// Converts an error to a JSON response with the matching status.
+pub(super) fn error_response(error: &Error) -> Response {
     let status = match error.kind {
         Kind::Usage => StatusCode::BAD_REQUEST,
         Kind::NotFound => StatusCode::NOT_FOUND,
@@ -132,5 +137,5 @@ pub(super) fn failure(error: &Error) -> Response {
         Kind::NoDaemon => StatusCode::SERVICE_UNAVAILABLE,
         Kind::Failed | Kind::UnderReplicated | Kind::Incomplete => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    (status, [(header::CONTENT_TYPE, "application/json")], told(error)).into_response()
+    (status, [(header::CONTENT_TYPE, "application/json")], error_line(error)).into_response()
 }

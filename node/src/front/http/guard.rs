@@ -1,12 +1,11 @@
-//! Who is let in, and what browsers are told to refuse.
+//! Access control and security headers of the dashboard.
 //!
-//! Any page that its owner has open can send requests to the loopback, and a name of the attacker's can lead there (DNS
-//! rebinding). So the Host is to be this machine's, an Origin the page's own, and the token is asked for every time.
+//! Any page open in the user's browser can send requests to the loopback, and an attacker's domain can resolve to it
+//! (DNS rebinding). So every request needs a Host of this machine, no foreign Origin, and the token.
 //!
-//! A Host is this machine's where nobody on the internet can make a browser load a page of theirs under it: an IP address,
-//! `localhost`, and beyond the loopback a name without dots and the same name below `.local` (RFC 6762). A name with dots is
-//! in somebody's DNS, and the host's name may be what a stranger's DHCP server said, so those are for the owner to name
-//! (`--http-origin`).
+//! A Host is accepted if no remote attacker can serve a page under it: an IP address, `localhost` and, when listening
+//! beyond the loopback, the machine's dotless name with or without `.local` (RFC 6762). Other names must be configured
+//! with `--http-origin`: a third party controls their DNS, and the host name may come from an untrusted DHCP server.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -21,25 +20,26 @@ use axum::{
 };
 use serde::Deserialize;
 
-use crate::{identity::web::Web, settings::HttpOrigin};
+use crate::{identity::web::DashboardAccess, settings::HttpOrigin};
 
-/// What the page may load: its own files. No script stands in its HTML, so that nothing that is put there runs.
+/// Content security policy: the page loads only its own files. Inline scripts are forbidden, so injected markup cannot
+/// run.
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; media-src 'self'; \
                       connect-src 'self'; frame-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
 /// How long a browser stays logged in.
 const COOKIE_SECONDS: u32 = 180 * 24 * 3600;
 
-/// Under which names the dashboard is found, beside its addresses.
+/// Host names under which the dashboard may be reached, besides its IP addresses.
 #[derive(Clone, Default, Debug)]
 pub struct DashboardNames {
-    /// This machine's, without a domain.
+    /// This machine's names, without a domain.
     machine: Vec<String>,
-    /// Those that the settings name.
+    /// Origins from the settings.
     origins: Vec<HttpOrigin>,
 }
 
 impl DashboardNames {
-    /// `names` are what this machine is called by its system and its owner; of a name with dots the first part counts.
+    /// Takes the machine's host name and label as `names`. Only the part before the first dot is used.
     pub fn new<'a>(names: impl IntoIterator<Item = &'a str>, origins: Vec<HttpOrigin>) -> Self {
         let first = |name: &str| name.split('.').next().unwrap_or_default().to_ascii_lowercase();
         let fits =
@@ -48,22 +48,22 @@ impl DashboardNames {
     }
 }
 
-/// Knows the token, and what this listener is called.
-pub(super) struct Guard {
-    /// Compared in constant time, as hashes are.
+/// Checks the token, Host and Origin of dashboard requests.
+pub(super) struct DashboardGuard {
+    /// Hash of the token. `blake3::Hash` compares in constant time.
     token: blake3::Hash,
-    /// Cookies are not told apart by ports.
+    /// Cookie name. It includes the port, because browsers share cookies across ports.
     cookie: String,
-    listens: IpAddr,
+    listen_ip: IpAddr,
     names: DashboardNames,
 }
 
-impl Guard {
-    pub(super) fn new(web: &Web, address: SocketAddr, names: DashboardNames) -> Self {
+impl DashboardGuard {
+    pub(super) fn new(web: &DashboardAccess, address: SocketAddr, names: DashboardNames) -> Self {
         Self {
             token: blake3::hash(web.token.as_bytes()),
             cookie: format!("p2p-node-{}", address.port()),
-            listens: address.ip(),
+            listen_ip: address.ip(),
             names,
         }
     }
@@ -72,8 +72,8 @@ impl Guard {
         blake3::hash(given.as_bytes()) == self.token
     }
 
-    /// Whether a request says the token, in its header or its cookie.
-    fn knows(&self, headers: &HeaderMap) -> bool {
+    /// Whether the request carries the token, as a bearer token or a cookie.
+    fn is_authenticated(&self, headers: &HeaderMap) -> bool {
         let text = |value: &'_ HeaderValue| value.to_str().ok().map(str::to_owned);
         let bearer = headers.get(header::AUTHORIZATION).and_then(text);
         let bearer = bearer.as_deref().and_then(|value| value.strip_prefix("Bearer "));
@@ -86,9 +86,9 @@ impl Guard {
         bearer.is_some_and(|token| self.is_token(token)) || cookie.is_some_and(|token| self.is_token(&token))
     }
 
-    /// Whether a Host is this machine's: its own address, or a name that leads nowhere else. A name of somebody's never is.
-    /// Where it listens on all addresses, any address may be its own.
-    fn is_own(&self, host: &str) -> bool {
+    /// Whether `host` is this machine's address or a name that cannot resolve elsewhere. A listener on all addresses
+    /// accepts any IP address.
+    fn is_own_host(&self, host: &str) -> bool {
         let Ok(host) = host.parse::<Authority>() else { return false };
         let name = host.host().to_ascii_lowercase();
         if name == "localhost" {
@@ -96,47 +96,48 @@ impl Guard {
         }
         let bare = name.trim_start_matches('[').trim_end_matches(']');
         if let Ok(ip) = bare.parse::<IpAddr>() {
-            return self.listens.is_unspecified() || ip == self.listens;
+            return self.listen_ip.is_unspecified() || ip == self.listen_ip;
         }
         let name = name.strip_suffix(".local").unwrap_or(&name);
-        !self.listens.is_loopback() && self.names.machine.iter().any(|own| own == name)
+        !self.listen_ip.is_loopback() && self.names.machine.iter().any(|own| own == name)
     }
 
-    /// Whether the settings name an origin with this Host.
-    fn is_named(&self, host: &str) -> bool {
+    /// Whether `host` belongs to a configured origin.
+    fn is_configured_host(&self, host: &str) -> bool {
         self.names.origins.iter().any(|origin| origin.host().eq_ignore_ascii_case(host))
     }
 
-    /// Whether a page of `origin` that asks at `host` is the dashboard. A proxy may send its own Host on, or this machine's.
-    fn is_own_page(&self, origin: &[u8], host: &str) -> bool {
+    /// Whether `origin` is the dashboard's own. A proxy may forward the browser's Host or replace it with this
+    /// machine's.
+    fn is_own_origin(&self, origin: &[u8], host: &str) -> bool {
         self.names.origins.iter().any(|own| own.to_string().as_bytes() == origin)
-            || self.is_own(host) && origin == format!("http://{host}").as_bytes()
+            || self.is_own_host(host) && origin == format!("http://{host}").as_bytes()
     }
 
-    /// Whether browsers reach `host` by TLS alone, so that they may send the cookie by nothing else.
+    /// Whether `host` is reached only over TLS, so that the cookie can be marked `Secure`.
     fn is_secure(&self, host: &str) -> bool {
         let mut named = self.names.origins.iter().filter(|origin| origin.host().eq_ignore_ascii_case(host)).peekable();
-        named.peek().is_some() && named.all(HttpOrigin::is_secure) && !self.is_own(host)
+        named.peek().is_some() && named.all(HttpOrigin::is_secure) && !self.is_own_host(host)
     }
 }
 
-/// Refuses whoever may not, and tells browsers what they may do with the answer.
-pub(super) async fn check(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {
+/// Rejects unauthorised requests and adds security headers to every response.
+pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Request, next: Next) -> Response {
     let headers = request.headers();
     let host = host(headers);
-    let own_origin = |origin: &HeaderValue| guard.is_own_page(origin.as_bytes(), host);
-    // Whether this node is well is no secret, and probes ask by any name.
+    let own_origin = |origin: &HeaderValue| guard.is_own_origin(origin.as_bytes(), host);
+    // Health is not secret, and probes may use any Host.
     let probe = request.uri().path().starts_with("/health/");
-    let free = probe || request.uri().path() == "/login";
-    let mut response = if !(probe || guard.is_own(host) || guard.is_named(host)) {
-        refused(
+    let public = probe || request.uri().path() == "/login";
+    let mut response = if !(probe || guard.is_own_host(host) || guard.is_configured_host(host)) {
+        forbidden(
             "this is not an address of this node: open the one that `p2p-node web` prints, or start the daemon with \
              `--http-origin` and this one\n",
         )
     } else if !headers.get_all(header::ORIGIN).iter().all(own_origin) {
-        refused("pages of others may not ask this node\n")
-    } else if !free && !guard.knows(headers) {
-        let why = "To come in, run `p2p-node web` on this machine, and open what it prints.\n";
+        forbidden("requests from other sites are not allowed\n")
+    } else if !public && !guard.is_authenticated(headers) {
+        let why = "To log in, run `p2p-node web` on this machine and open the link that it prints.\n";
         (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], why).into_response()
     } else {
         next.run(request).await
@@ -161,23 +162,23 @@ fn host(headers: &HeaderMap) -> &str {
     headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
 }
 
-fn refused(why: &'static str) -> Response {
+fn forbidden(why: &'static str) -> Response {
     (StatusCode::FORBIDDEN, why).into_response()
 }
 
 #[derive(Deserialize)]
-pub(super) struct Login {
+pub(super) struct LoginQuery {
     token: String,
 }
 
-/// Follows the link of `web`: the browser keeps the token, and no address bar or history shows it.
+/// Handles the login link: stores the token in a cookie and redirects, to keep it out of the address bar and history.
 pub(super) async fn login(
-    State(guard): State<Arc<Guard>>,
-    Query(Login { token }): Query<Login>,
+    State(guard): State<Arc<DashboardGuard>>,
+    Query(LoginQuery { token }): Query<LoginQuery>,
     headers: HeaderMap,
 ) -> Response {
     if !guard.is_token(&token) {
-        return refused("this link is of another node, or of an older data directory: run `p2p-node web` again\n");
+        return forbidden("this link belongs to another node or an older data directory: run `p2p-node web` again\n");
     }
     // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's own cookie.
     let forwarded = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
@@ -193,9 +194,9 @@ mod tests {
 
     use super::*;
 
-    fn guard(address: &str) -> Guard {
+    fn guard(address: &str) -> DashboardGuard {
         let address = address.parse().expect("an address");
-        let web = Web {
+        let web = DashboardAccess {
             token: Zeroizing::new("secret".to_owned()),
             address: Some(address),
             served: true,
@@ -203,15 +204,19 @@ mod tests {
         };
         let origins = ["https://home.example.org", "http://nas.example.org:4280"];
         let origins = origins.map(|origin| origin.parse().expect("an origin")).to_vec();
-        Guard::new(&web, address, DashboardNames::new(["Tower.evil.example", "nas", "anna's machine", ""], origins))
+        DashboardGuard::new(
+            &web,
+            address,
+            DashboardNames::new(["Tower.evil.example", "nas", "anna's machine", ""], origins),
+        )
     }
 
     #[test]
-    fn beyond_the_loopback_it_answers_to_the_machines_names_but_to_no_domain() {
+    fn non_loopback_listener_accepts_machine_names_but_no_domains() {
         for listens in ["0.0.0.0:4280", "192.0.2.1:4280", "[::]:4280"] {
             let guard = guard(listens);
             for host in ["nas:4280", "NAS", "nas.local:4280", "tower", "tower.local"] {
-                assert!(guard.is_own(host), "{host} on {listens}");
+                assert!(guard.is_own_host(host), "{host} on {listens}");
             }
             for host in [
                 "tower.evil.example",
@@ -222,19 +227,19 @@ mod tests {
                 "local",
                 "machine",
             ] {
-                assert!(!guard.is_own(host), "{host} on {listens}");
+                assert!(!guard.is_own_host(host), "{host} on {listens}");
             }
         }
-        assert!(!guard("127.0.0.1:4280").is_own("nas:4280"));
+        assert!(!guard("127.0.0.1:4280").is_own_host("nas:4280"));
     }
 
     #[test]
-    fn a_proxy_is_known_by_the_origin_that_the_settings_name() {
+    fn configured_proxy_origin_is_accepted() {
         let guard = guard("127.0.0.1:4280");
-        assert!(guard.is_named("home.example.org") && guard.is_named("NAS.example.org:4280"));
-        assert!(!guard.is_named("nas.example.org") && !guard.is_named("example.org"));
-        let own = |origin: &str, host: &str| guard.is_own_page(origin.as_bytes(), host);
-        // With the Host that the browser sent, and with the one that a proxy asks for.
+        assert!(guard.is_configured_host("home.example.org") && guard.is_configured_host("NAS.example.org:4280"));
+        assert!(!guard.is_configured_host("nas.example.org") && !guard.is_configured_host("example.org"));
+        let own = |origin: &str, host: &str| guard.is_own_origin(origin.as_bytes(), host);
+        // A proxy may forward the browser's Host or use the upstream address.
         assert!(
             own("https://home.example.org", "home.example.org") && own("https://home.example.org", "127.0.0.1:4280")
         );
@@ -247,8 +252,8 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_this_machine_or_nobody() {
-        let own = |listens: &str, host: &str| guard(listens).is_own(host);
+    fn foreign_hosts_are_rejected() {
+        let own = |listens: &str, host: &str| guard(listens).is_own_host(host);
         for host in ["localhost", "LOCALHOST:4280", "127.0.0.1:4280", "localhost:8080"] {
             assert!(own("127.0.0.1:4280", host), "{host}");
         }
@@ -265,7 +270,7 @@ mod tests {
     fn the_token_is_taken_from_a_header_or_the_cookie_of_this_port() {
         let guard = guard("127.0.0.1:4280");
         let knows = |name: HeaderName, value: &'static str| {
-            guard.knows(&[(name, HeaderValue::from_static(value))].into_iter().collect())
+            guard.is_authenticated(&[(name, HeaderValue::from_static(value))].into_iter().collect())
         };
         assert!(knows(header::AUTHORIZATION, "Bearer secret"));
         assert!(knows(header::COOKIE, "a=b; p2p-node-4280=secret"));

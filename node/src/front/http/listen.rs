@@ -1,4 +1,4 @@
-//! Where the dashboard listens, and its connections: slow ones are cut off.
+//! TCP listeners for HTTP. Stalled connections time out.
 
 use std::{
     io,
@@ -13,48 +13,48 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     error::{Error, Result},
-    front::api::server::{Caller, Listener},
-    settings::Served,
+    front::api::server::{Caller, HttpListener},
+    settings::ListenSetting,
 };
 
-/// Where it is found unless somebody else is there.
+/// Default port of the dashboard.
 const PORT: u16 = 4280;
-/// How long a client may take nothing of what it asked for.
-const STALL: Duration = Duration::from_secs(60);
+/// How long a client may go without reading before it is disconnected.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often an address is tried that could not be had.
-const AGAIN_EVERY: Duration = Duration::from_secs(5);
+/// Interval between attempts to bind an unavailable address.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Where something listens, or will.
+/// A listener that is bound, or is waiting for its address.
 #[derive(Debug)]
-pub enum Entrance {
-    /// It listens.
-    Open(Listening),
-    /// The address is not there yet, or another program has it.
-    Awaited(SocketAddr),
+pub enum HttpBinding {
+    /// The address is bound.
+    Bound(BoundHttpListener),
+    /// The address does not exist yet or is in use.
+    Pending(SocketAddr),
 }
 
-impl Entrance {
-    /// The address, where something listens there now.
+impl HttpBinding {
+    /// Returns the address if it is bound.
     pub fn address(&self) -> Option<SocketAddr> {
         match self {
-            Self::Open(listening) => Some(listening.address()),
-            Self::Awaited(_) => None,
+            Self::Bound(listening) => Some(listening.address()),
+            Self::Pending(_) => None,
         }
     }
 
-    /// Waits until the address can be had, for as long as it takes; `None`: `stopping` came first.
-    pub async fn opened(self, stopping: &CancellationToken) -> Option<Listening> {
+    /// Retries until the address is bound. Returns `None` if `stopping` is cancelled first.
+    pub async fn wait_until_bound(self, stopping: &CancellationToken) -> Option<BoundHttpListener> {
         let address = match self {
-            Self::Open(listening) => return Some(listening),
-            Self::Awaited(address) => address,
+            Self::Bound(listening) => return Some(listening),
+            Self::Pending(address) => address,
         };
         loop {
             tokio::select! {
                 () = stopping.cancelled() => return None,
-                () = tokio::time::sleep(AGAIN_EVERY) => {}
+                () = tokio::time::sleep(RETRY_INTERVAL) => {}
             }
-            if let Ok(listening) = open(address).await {
+            if let Ok(listening) = bind(address).await {
                 tracing::info!("listening on {address} now");
                 return Some(listening);
             }
@@ -62,74 +62,79 @@ impl Entrance {
     }
 }
 
-/// A socket that listens.
+/// A bound TCP listener.
 #[derive(Debug)]
-pub struct Listening {
+pub struct BoundHttpListener {
     listener: TcpListener,
     address: SocketAddr,
 }
 
-impl Listening {
-    /// Its address, with the port that the system gave.
+impl BoundHttpListener {
+    /// The local address, with the actual port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 }
 
-/// Listens where `wanted` says; else on the loopback, at the port of the run before, the usual one, or any other.
+/// Binds the dashboard at the configured address, or else on the loopback at the previous, the default or any free
+/// port.
 ///
 /// # Errors
 /// As [`listen_at`].
-pub async fn listen(wanted: Option<Served>, before: Option<SocketAddr>, typed: bool) -> Result<Option<Entrance>> {
-    match wanted {
-        Some(Served::Off) => return Ok(None),
-        Some(Served::At(address)) => return listen_at(address, "http", typed).await.map(Some),
+pub async fn listen(
+    configured: Option<ListenSetting>,
+    previous: Option<SocketAddr>,
+    interactive: bool,
+) -> Result<Option<HttpBinding>> {
+    match configured {
+        Some(ListenSetting::Off) => return Ok(None),
+        Some(ListenSetting::At(address)) => return listen_at(address, "http", interactive).await.map(Some),
         None => {}
     }
-    let before = before.filter(|before| before.ip() == Ipv4Addr::LOCALHOST).map(|before| before.port());
-    for port in before.into_iter().chain([PORT, 0]) {
-        if let Ok(listening) = open((Ipv4Addr::LOCALHOST, port).into()).await {
-            return Ok(Some(Entrance::Open(listening)));
+    let previous = previous.filter(|previous| previous.ip() == Ipv4Addr::LOCALHOST).map(|previous| previous.port());
+    for port in previous.into_iter().chain([PORT, 0]) {
+        if let Ok(listening) = bind((Ipv4Addr::LOCALHOST, port).into()).await {
+            return Ok(Some(HttpBinding::Bound(listening)));
         }
     }
-    // A node without a dashboard is still a node.
-    tracing::warn!("there is no dashboard: nothing can listen on this machine's loopback");
+    // The node can run without a dashboard.
+    tracing::warn!("there is no dashboard: cannot listen on this machine's loopback address");
     Ok(None)
 }
 
-/// Listens where `option` says. An address that cannot be had is waited for, unless it was `typed`: a service starts before
-/// some of its machine's addresses are there, and the store does not need them.
+/// Binds `address`, which was set by `option`. An unavailable address is retried later unless `interactive` is set: a
+/// service may start before the address exists, and the store does not need it.
 ///
 /// # Errors
-/// A typed address cannot be had.
-pub async fn listen_at(address: SocketAddr, option: &str, typed: bool) -> Result<Entrance> {
-    match open(address).await {
-        Ok(listening) => Ok(Entrance::Open(listening)),
-        Err(why) if typed => Err(Error::failed(format!("Nothing can listen on {address}: {why}"))
+/// An address given interactively is unavailable.
+pub async fn listen_at(address: SocketAddr, option: &str, interactive: bool) -> Result<HttpBinding> {
+    match bind(address).await {
+        Ok(listening) => Ok(HttpBinding::Bound(listening)),
+        Err(why) if interactive => Err(Error::failed(format!("Cannot listen on {address}: {why}"))
             .hint(format!("give --{option} another address, or `--{option} off`"))),
         Err(why) => {
-            tracing::warn!("nothing can listen on {address} ({option}): {why}; it is tried again until it works");
-            Ok(Entrance::Awaited(address))
+            tracing::warn!("cannot listen on {address} ({option}): {why}; retrying until it works");
+            Ok(HttpBinding::Pending(address))
         }
     }
 }
 
-async fn open(address: SocketAddr) -> io::Result<Listening> {
+async fn bind(address: SocketAddr) -> io::Result<BoundHttpListener> {
     let listener = TcpListener::bind(address).await?;
     let address = listener.local_addr()?;
-    Ok(Listening { listener, address })
+    Ok(BoundHttpListener { listener, address })
 }
 
-impl Listener for Listening {
+impl HttpListener for BoundHttpListener {
     type Stream = Pin<Box<TimeoutStream<TcpStream>>>;
 
     async fn accept(&self) -> io::Result<(Self::Stream, Caller)> {
         let (stream, _) = self.listener.accept().await?;
-        // Events are small, and are to be seen at once.
+        // Events are small and should arrive immediately.
         stream.set_nodelay(true)?;
         let mut stream = TimeoutStream::new(stream);
-        stream.set_write_timeout(Some(STALL));
-        // Whoever may do what is asked the guard says.
+        stream.set_write_timeout(Some(WRITE_TIMEOUT));
+        // The guard middleware handles authorisation.
         Ok((Box::pin(stream), Caller::Owner))
     }
 }
@@ -141,26 +146,26 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_is_taken_is_waited_for_unless_it_was_typed() -> Result<()> {
+    async fn busy_address_is_retried_unless_given_interactively() -> Result<()> {
         let failed = |why: io::Error| Error::failed(why.to_string());
-        let other = open((Ipv4Addr::LOCALHOST, 0).into()).await.map_err(failed)?;
+        let other = bind((Ipv4Addr::LOCALHOST, 0).into()).await.map_err(failed)?;
         let address = other.address();
         let refused = listen_at(address, "metrics", true).await;
         assert!(refused.is_err_and(|error| error.to_string().contains("--metrics")));
         let awaited = listen_at(address, "metrics", false).await?;
         assert_eq!(awaited.address(), None);
         drop(other);
-        let opened = awaited.opened(&CancellationToken::new()).await;
+        let opened = awaited.wait_until_bound(&CancellationToken::new()).await;
         assert_eq!(opened.map(|listening| listening.address()), Some(address));
         let stopped = CancellationToken::new();
         stopped.cancel();
-        assert!(Entrance::Awaited(address).opened(&stopped).await.is_none());
+        assert!(HttpBinding::Pending(address).wait_until_bound(&stopped).await.is_none());
         Ok(())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_nothing_of_what_he_asked_for_is_cut_off() -> io::Result<()> {
-        let listening = open((Ipv4Addr::LOCALHOST, 0).into()).await?;
+    async fn stalled_client_is_disconnected() -> io::Result<()> {
+        let listening = bind((Ipv4Addr::LOCALHOST, 0).into()).await?;
         let (silent, taken) = tokio::join!(TcpStream::connect(listening.address()), listening.accept());
         let (_silent, (mut taken, _)) = (silent?, taken?);
         let began = Instant::now();
@@ -170,7 +175,7 @@ mod tests {
                 break why.kind();
             }
         };
-        assert_eq!((outcome, began.elapsed() >= STALL), (io::ErrorKind::TimedOut, true));
+        assert_eq!((outcome, began.elapsed() >= WRITE_TIMEOUT), (io::ErrorKind::TimedOut, true));
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
-//! What changes, as it does: server-sent events (WHATWG HTML, 9.2) of the node, its peers, uploads and the catalogue.
+//! Server-sent events (WHATWG HTML, 9.2) about the node, its peers, uploads and the catalogue.
 //!
-//! Nothing is made for a viewer that does not read: what was missed is in the next event, and whoever connects reads the
-//! whole catalogue first.
+//! No events are produced while a client is not reading; the next event covers the gap. A client reads the whole
+//! catalogue when it connects.
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -14,71 +14,71 @@ use axum::{
     routing::get,
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use p2p_protocol::{Key, PeerId, placement::Candidate, ranking::Ranking};
+use p2p_protocol::{Key, PeerId, placement::KeyedPeer, ranking::Ranking};
 use serde::Serialize;
 use tokio::{
     sync::{mpsc, watch},
     time::{MissedTickBehavior, interval},
 };
 
-use super::upload::Jobs;
+use super::upload::UploadJobs;
 use crate::{
     error::Result,
     front::{
-        api::routes::{Api, begin},
-        verbs::{Call, Verb, peers::PeersRequest, status::StatusRequest, watch::WatchRequest},
+        api::routes::{ApiState, start_command},
+        commands::{ApiCommand, CommandContext, peers::PeersRequest, status::StatusRequest, watch::WatchRequest},
     },
     node::Node,
-    report::{PeerLine, Progress, Status},
+    report::{PeerLine, ProgressReport, StatusReport},
 };
 
-/// How often the node is looked at.
-const EVERY: Duration = Duration::from_secs(1);
-/// Events that wait for a slow viewer; the next is made when there is room.
-const EVENTS: usize = 4;
-/// Places of the keyspace that are looked at to say who has which share of it.
-const PLACES: u16 = 2048;
+/// Interval between status snapshots.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
+/// Events buffered for a slow client before production pauses.
+const QUEUE_CAPACITY: usize = 4;
+/// Number of keys sampled to estimate each peer's share of the keyspace.
+const SAMPLE_KEYS: u16 = 2048;
 
-pub(super) fn routes(api: Api<Node>, jobs: Jobs) -> Router {
+pub(super) fn routes(api: ApiState<Node>, jobs: UploadJobs) -> Router {
     Router::new().route("/api/v1/live", get(live)).with_state((api, jobs))
 }
 
-/// The network as it is now.
+/// A snapshot of the node and its network.
 #[derive(Serialize)]
-struct Glance {
-    status: Status,
+struct LiveSnapshot {
+    status: StatusReport,
     peers: Vec<PeerLine>,
-    /// Storing peers, this node too: where in the keyspace each is, and how much of it is its to hold, both from 0 to 1.
-    ring: Vec<Place>,
-    uploads: BTreeMap<String, Progress>,
+    /// The storing peers, including this node, with their keyspace position and share, both from 0 to 1.
+    ring: Vec<KeyspaceShare>,
+    uploads: BTreeMap<String, ProgressReport>,
 }
 
 #[derive(Clone, Serialize)]
-struct Place {
+struct KeyspaceShare {
     peer_id: String,
     at: f64,
     share: f64,
 }
 
-async fn live(State((api, jobs)): State<(Api<Node>, Jobs)>) -> Response {
-    let call = Call { progress: watch::channel(Default::default()).0, content: None };
-    let mut updates = begin(&api, WatchRequest::default(), call).fuse();
-    let (events, mut receiver) = mpsc::channel::<io::Result<Bytes>>(EVENTS);
+async fn live(State((api, jobs)): State<(ApiState<Node>, UploadJobs)>) -> Response {
+    let call = CommandContext { progress: watch::channel(Default::default()).0, content: None };
+    let mut updates = start_command(&api, WatchRequest::default(), call).fuse();
+    let (events, mut receiver) = mpsc::channel::<io::Result<Bytes>>(QUEUE_CAPACITY);
     drop(api.tasks().clone().task(async move {
-        let mut ticks = interval(EVERY);
+        let mut ticks = interval(SNAPSHOT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut ring = Ring::default();
+        let mut ring = KeyspaceShareCache::default();
         loop {
             let event = tokio::select! {
                 () = events.closed() => return,
                 () = api.stop.stopping.cancelled() => return,
-                _ = ticks.tick() => match glance(&api, &jobs, &mut ring).await {
-                    Ok(glance) => event("glance", &glance),
+                _ = ticks.tick() => match take_snapshot(&api, &jobs, &mut ring).await {
+                    Ok(snapshot) => event("glance", &snapshot),
                     Err(_) => return,
                 },
                 update = updates.select_next_some() => match update {
                     Ok(update) => event("update", &update),
-                    // The browser comes again, and reads the catalogue anew.
+                    // The browser reconnects and rereads the catalogue.
                     Err(_) => return,
                 },
             };
@@ -92,52 +92,52 @@ async fn live(State((api, jobs)): State<(Api<Node>, Jobs)>) -> Response {
 }
 
 fn event(name: &str, data: &impl Serialize) -> Bytes {
-    // JSON has no line breaks of its own.
+    // Compact JSON has no line breaks, so it fits one `data` line.
     let data = serde_json::to_string(data).unwrap_or_default();
     format!("event: {name}\ndata: {data}\n\n").into()
 }
 
-async fn glance(api: &Api<Node>, jobs: &Jobs, ring: &mut Ring) -> Result<Glance> {
-    let mut status = all(api, StatusRequest {}).await?;
-    let peers = all(api, PeersRequest {}).await?;
-    let rooms = api.node.rooms();
-    let connected = rooms.locate.storing().into_iter().filter(|(_, connected, _)| *connected);
+async fn take_snapshot(api: &ApiState<Node>, jobs: &UploadJobs, ring: &mut KeyspaceShareCache) -> Result<LiveSnapshot> {
+    let mut status = collect_results(api, StatusRequest {}).await?;
+    let peers = collect_results(api, PeersRequest {}).await?;
+    let services = api.node.rooms();
+    let connected = services.locate.storing().into_iter().filter(|(_, connected, _)| *connected);
     let mut storing: Vec<PeerId> = connected.map(|(peer, ..)| peer).collect();
     if status[0].capacity > 0 {
-        storing.push(rooms.network.local());
+        storing.push(services.network.local());
     }
     let status = status.remove(0);
-    Ok(Glance { ring: ring.of(storing, status.replication.factor), status, peers, uploads: jobs.progress() })
+    Ok(LiveSnapshot { ring: ring.get(storing, status.replication.factor), status, peers, uploads: jobs.progress() })
 }
 
-async fn all<V: Verb>(api: &Api<Node>, verb: V) -> Result<Vec<V::Answer>> {
-    let call = Call { progress: watch::channel(Default::default()).0, content: None };
-    begin(api, verb, call).try_collect().await
+async fn collect_results<V: ApiCommand>(api: &ApiState<Node>, command: V) -> Result<Vec<V::Answer>> {
+    let call = CommandContext { progress: watch::channel(Default::default()).0, content: None };
+    start_command(api, command, call).try_collect().await
 }
 
-/// Remembers what follows from who is there.
+/// Caches the keyspace shares until the set of peers changes.
 #[derive(Default)]
-struct Ring {
-    of: Vec<PeerId>,
-    places: Vec<Place>,
+struct KeyspaceShareCache {
+    peers: Vec<PeerId>,
+    shares: Vec<KeyspaceShare>,
 }
 
-impl Ring {
-    fn of(&mut self, mut peers: Vec<PeerId>, copies: u8) -> Vec<Place> {
+impl KeyspaceShareCache {
+    fn get(&mut self, mut peers: Vec<PeerId>, copies: u8) -> Vec<KeyspaceShare> {
         peers.sort_unstable();
-        if self.of != peers {
-            self.places = places(&peers, copies);
-            self.of = peers;
+        if self.peers != peers {
+            self.shares = keyspace_shares(&peers, copies);
+            self.peers = peers;
         }
-        self.places.clone()
+        self.shares.clone()
     }
 }
 
-/// Where peers are, and of how many places each is among the nearest that keep what lies there.
-fn places(peers: &[PeerId], copies: u8) -> Vec<Place> {
-    let ranking = Ranking::new(peers.iter().copied().map(Candidate::from));
+/// Computes each peer's keyspace position and the fraction of sampled keys assigned to it.
+fn keyspace_shares(peers: &[PeerId], copies: u8) -> Vec<KeyspaceShare> {
+    let ranking = Ranking::new(peers.iter().copied().map(KeyedPeer::from));
     let mut held: BTreeMap<PeerId, u32> = BTreeMap::new();
-    for place in 0..PLACES {
+    for place in 0..SAMPLE_KEYS {
         for peer in ranking.nearest(&Key::of(&place.to_be_bytes()), copies.into()) {
             *held.entry(peer).or_default() += 1;
         }
@@ -146,10 +146,10 @@ fn places(peers: &[PeerId], copies: u8) -> Vec<Place> {
         let [a, b, c, d, ..] = key.0;
         f64::from(u32::from_be_bytes([a, b, c, d])) / 2_f64.powi(32)
     };
-    let place = |peer: &PeerId| Place {
+    let place = |peer: &PeerId| KeyspaceShare {
         peer_id: peer.to_string(),
         at: at(&Key::from(peer)),
-        share: f64::from(held.get(peer).copied().unwrap_or_default()) / f64::from(PLACES),
+        share: f64::from(held.get(peer).copied().unwrap_or_default()) / f64::from(SAMPLE_KEYS),
     };
     peers.iter().map(place).collect()
 }
@@ -159,16 +159,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shares_of_all_are_the_copies_that_are_wanted() {
+    fn shares_sum_to_the_number_of_copies() {
         let peers: Vec<PeerId> = (0..8).map(|_| PeerId::random()).collect();
-        let places = places(&peers, 3);
-        let all: f64 = places.iter().map(|place| place.share).sum();
-        assert!((all - 3.0).abs() < 1e-9 && places.iter().all(|place| (0.0..1.0).contains(&place.at)));
-        assert!(super::places(&peers[..2], 3).iter().all(|place| place.share == 1.0), "too few have all of it");
+        let shares = keyspace_shares(&peers, 3);
+        let all: f64 = shares.iter().map(|place| place.share).sum();
+        assert!((all - 3.0).abs() < 1e-9 && shares.iter().all(|place| (0.0..1.0).contains(&place.at)));
+        assert!(
+            super::keyspace_shares(&peers[..2], 3).iter().all(|place| place.share == 1.0),
+            "with fewer peers than copies, each holds everything"
+        );
     }
 
     #[test]
-    fn an_event_is_what_browsers_read() {
+    fn event_uses_server_sent_event_format() {
         let event = event("update", &"a\nb");
         assert_eq!(event, "event: update\ndata: \"a\\nb\"\n\n");
     }

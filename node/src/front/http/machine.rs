@@ -1,26 +1,26 @@
-//! What the machine runs with and what its log says last, for its owner.
+//! Serves the daemon's settings and recent log lines to the dashboard.
 
 use std::sync::Arc;
 
 use axum::{Json, Router, extract::State, http::header, routing::get};
 
-use crate::{front::recent::Recent, settings::Shown};
+use crate::{front::log_buffer::LogBuffer, settings::DisplayedSetting};
 
-/// What the dashboard shows of the machine itself.
+/// The settings and log that the dashboard shows.
 #[derive(Clone, Default, Debug)]
-pub struct Machine {
-    /// By their options' names.
-    pub settings: Vec<Shown>,
+pub struct MachineInfo {
+    /// The settings, by option name.
+    pub settings: Vec<DisplayedSetting>,
     /// The log's last lines.
-    pub log: Recent,
+    pub log: LogBuffer,
 }
 
-pub(super) fn routes(machine: Machine) -> Router {
+pub(super) fn routes(machine: MachineInfo) -> Router {
     Router::new()
-        .route("/api/v1/settings", get(async |State(machine): State<Arc<Machine>>| Json(machine.settings.clone())))
+        .route("/api/v1/settings", get(async |State(machine): State<Arc<MachineInfo>>| Json(machine.settings.clone())))
         .route(
             "/api/v1/log",
-            get(async |State(machine): State<Arc<Machine>>| {
+            get(async |State(machine): State<Arc<MachineInfo>>| {
                 ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], machine.log.lines().join("\n"))
             }),
         )

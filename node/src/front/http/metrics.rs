@@ -1,6 +1,7 @@
-//! What Prometheus asks for, as OpenMetrics text: read off the rooms when it is asked, so that nothing is counted twice.
+//! Prometheus metrics as OpenMetrics text. Values are read from the services on each scrape, so nothing is counted
+//! twice.
 //!
-//! `docs/metrics.md` lists all of it for who runs a node; a test holds that the two are the same.
+//! `docs/metrics.md` lists all metrics, and a test keeps it in step with this file.
 
 use std::{collections::BTreeMap, fmt, sync::atomic::Ordering, time::Duration};
 
@@ -19,15 +20,15 @@ use prometheus_client::{
 };
 
 use crate::{
-    front::{api::request, verbs::status},
+    front::{api::request_tracing, commands::status},
     node::Node,
-    report::Status,
-    service::audit::Figures,
-    timing::Timing,
+    report::StatusReport,
+    service::audit::AuditStats,
+    timing::DurationHistogram,
 };
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// What every name begins with.
+/// Prefix of the metric names.
 const PREFIX: &str = "p2p_node";
 
 pub(super) fn routes(node: Node) -> Router {
@@ -36,7 +37,7 @@ pub(super) fn routes(node: Node) -> Router {
 
 async fn metrics(State(node): State<Node>) -> Response {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Snapshot::of(&node)));
+    registry.register_collector(Box::new(MetricsSnapshot::of(&node)));
     let mut out = String::new();
     match text::encode(&mut out, &registry) {
         Ok(()) => ([(header::CONTENT_TYPE, OPEN_METRICS)], out).into_response(),
@@ -46,59 +47,60 @@ async fn metrics(State(node): State<Node>) -> Response {
     }
 }
 
-/// All figures of one moment.
+/// All metric values at one instant.
 #[derive(Debug)]
-struct Snapshot {
-    status: Status,
-    audits: Figures,
+struct MetricsSnapshot {
+    status: StatusReport,
+    audits: AuditStats,
     direct: usize,
     relayed: usize,
-    process: Process,
-    commits: Timing,
-    syncs: Timing,
-    sessions: Timing,
-    lookups: Timing,
+    process: ProcessStats,
+    commits: DurationHistogram,
+    syncs: DurationHistogram,
+    sessions: DurationHistogram,
+    lookups: DurationHistogram,
     gossip: [u64; 3],
     transferred: [(u64, u64); 2],
     repaired_bytes: u64,
 }
 
-impl Snapshot {
+impl MetricsSnapshot {
     fn of(node: &Node) -> Self {
         let table = node.rooms().network.peers().borrow().clone();
         let connected = || table.peers.values().filter(|peer| peer.connected);
         let relayed = connected().filter(|peer| peer.relayed).count();
-        let (rooms, judged) = (node.rooms(), node.rooms().catalogue.judged());
-        let written = rooms.store.timings();
+        let (services, verdicts) = (node.rooms(), node.rooms().catalogue.gossip_counts());
+        let timings = services.store.timings();
         Self {
             status: status::status(node),
-            audits: node.rooms().audit.figures(),
+            audits: node.rooms().audit.stats(),
             direct: connected().count() - relayed,
             relayed,
-            process: Process::now().unwrap_or_default(),
-            commits: written.commit.clone(),
-            syncs: written.sync.clone(),
-            sessions: rooms.sync.timing().clone(),
-            transferred: rooms.transfer.transferred_by_path(),
-            repaired_bytes: rooms.keep.health().repaired_bytes,
-            lookups: rooms.network.lookups().clone(),
-            gossip: [&judged.accepted, &judged.ignored, &judged.rejected].map(|count| count.load(Ordering::Relaxed)),
+            process: ProcessStats::now().unwrap_or_default(),
+            commits: timings.commit.clone(),
+            syncs: timings.sync.clone(),
+            sessions: services.catch_up.timing().clone(),
+            transferred: services.transfer.transferred_by_path(),
+            repaired_bytes: services.repair.health().repaired_bytes,
+            lookups: services.network.lookups().clone(),
+            gossip: [&verdicts.accepted, &verdicts.ignored, &verdicts.rejected]
+                .map(|count| count.load(Ordering::Relaxed)),
         }
     }
 }
 
-/// What the system says of this process, where it keeps that in files.
+/// Resource usage of this process, read from `/proc`.
 #[derive(Clone, Copy, Default, Debug)]
-struct Process {
+struct ProcessStats {
     cpu: Duration,
     resident_bytes: u64,
     open_files: u64,
 }
 
-impl Process {
+impl ProcessStats {
     fn now() -> std::io::Result<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat")?;
-        // What stands before the last parenthesis is the program's name.
+        // The program's name ends at the last parenthesis and may contain spaces.
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
         let field = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok()).unwrap_or_default();
         let (ticks, page) = (rustix::param::clock_ticks_per_second().max(1), rustix::param::page_size() as u64);
@@ -110,9 +112,9 @@ impl Process {
     }
 }
 
-struct Writer<'a>(DescriptorEncoder<'a>);
+struct MetricsWriter<'a>(DescriptorEncoder<'a>);
 
-impl Writer<'_> {
+impl MetricsWriter<'_> {
     fn put(&mut self, name: &str, help: &str, unit: Option<&Unit>, metric: &impl EncodeMetric) -> fmt::Result {
         metric.encode(self.0.encode_descriptor(name, help, unit, metric.metric_type())?)
     }
@@ -125,8 +127,8 @@ impl Writer<'_> {
         self.put(&format!("{PREFIX}_{name}"), help, Some(&Unit::Bytes), &ConstGauge::new(value as i64))
     }
 
-    /// One metric of several values, told apart by a label.
-    fn each(
+    /// Writes a metric with one value per label value.
+    fn labelled(
         &mut self,
         name: &str,
         help: &str,
@@ -144,7 +146,7 @@ impl Writer<'_> {
     }
 }
 
-impl Writer<'_> {
+impl MetricsWriter<'_> {
     fn transfers(&mut self, by_path: [(u64, u64); 2]) -> fmt::Result {
         let (name, unit) = (format!("{PREFIX}_transfer"), Some(&Unit::Bytes));
         let counter = ConstCounter::new(0_u64).metric_type();
@@ -159,77 +161,77 @@ impl Writer<'_> {
     }
 }
 
-impl Collector for Snapshot {
+impl Collector for MetricsSnapshot {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
-        let (mut to, status) = (Writer(encoder), &self.status);
+        let (mut writer, status) = (MetricsWriter(encoder), &self.status);
         let replication = &status.replication;
-        to.each(
+        writer.labelled(
             "build",
-            "The program that runs, always 1",
+            "Version of the running program, always 1",
             None,
             "version",
             &[(&status.version, &ConstGauge::new(1))],
         )?;
-        to.gauge("chunks", "Chunks on this disk", status.chunks)?;
-        to.bytes("chunks", "Their bytes", status.bytes)?;
-        to.bytes("capacity", "The most that chunks may take on this disk", status.capacity)?;
+        writer.gauge("chunks", "Chunks on this disk", status.chunks)?;
+        writer.bytes("chunks", "Size of the chunks on this disk", status.bytes)?;
+        writer.bytes("capacity", "Maximum space for chunks on this disk", status.capacity)?;
         let disk = status.disk.clone().unwrap_or_default();
-        to.gauge("disk_writable", "1 where new chunks can be written to this disk", disk.writable.into())?;
-        to.bytes("disk_free", "What is free on this disk", disk.free_bytes)?;
-        to.bytes("disk_size", "What this disk has in all", disk.total_bytes)?;
+        writer.gauge("disk_writable", "1 if new chunks can be written to this disk", disk.writable.into())?;
+        writer.bytes("disk_free", "Free space on this disk", disk.free_bytes)?;
+        writer.bytes("disk_size", "Total size of this disk", disk.total_bytes)?;
         let errors = ConstCounter::new(disk.errors);
-        to.put(&format!("{PREFIX}_disk_errors"), "Reads and writes that this disk failed", None, &errors)?;
-        to.gauge("duty_chunks", "Chunks that this node should hold", replication.duty)?;
-        to.gauge("missing_chunks", "Of those, chunks that are not here yet", replication.missing)?;
-        to.gauge(
+        writer.put(&format!("{PREFIX}_disk_errors"), "Failed reads and writes on this disk", None, &errors)?;
+        writer.gauge("duty_chunks", "Chunks that this node should hold", replication.duty)?;
+        writer.gauge("missing_chunks", "Chunks that this node should hold but lacks", replication.missing)?;
+        writer.gauge(
             "under_replicated_chunks",
             "Chunks that this node should hold with fewer copies than wanted on machines that can be reached now",
             replication.under_replicated,
         )?;
-        to.gauge(
+        writer.gauge(
             "wanted_copies",
-            "Copies of each chunk that this node asks for when it adds",
+            "Default number of copies for content added on this node",
             replication.factor.into(),
         )?;
         let repaired = ConstCounter::new(self.repaired_bytes);
-        to.put(&format!("{PREFIX}_repaired"), "Bytes that were missing here and came", Some(&Unit::Bytes), &repaired)?;
-        to.gauge("damaged_chunks", "Chunks that were found damaged here and have not come again", status.damaged)?;
-        to.gauge("copies_in_flight", "Copies that are being made, by adds and by repair", replication.in_flight)?;
+        writer.put(&format!("{PREFIX}_repaired"), "Bytes fetched by repair", Some(&Unit::Bytes), &repaired)?;
+        writer.gauge("damaged_chunks", "Damaged local chunks that are not repaired yet", status.damaged)?;
+        writer.gauge("copies_in_flight", "Copies that are being made, by adds and by repair", replication.in_flight)?;
         let peers = [self.direct, self.relayed].map(|count| ConstGauge::new(count as i64));
-        to.each("peers", "Connected peers", None, "path", &[("direct", &peers[0]), ("relayed", &peers[1])])?;
-        to.gauge("storing_peers", "Peers that a chunk could be placed on now", status.known_peers as u64)?;
-        to.transfers(self.transferred)?;
+        writer.labelled("peers", "Connected peers", None, "path", &[("direct", &peers[0]), ("relayed", &peers[1])])?;
+        writer.gauge("storing_peers", "Peers that a chunk could be placed on now", status.known_peers as u64)?;
+        writer.transfers(self.transferred)?;
         let audits = &self.audits;
         let compared = [audits.equal, audits.compared.saturating_sub(audits.equal)].map(ConstCounter::new);
         let outcomes: [(&str, &dyn EncodeMetric); 2] = [("equal", &compared[0]), ("different", &compared[1])];
-        to.each("audits", "Comparisons with neighbours", None, "outcome", &outcomes)?;
+        writer.labelled("audits", "Comparisons with neighbours", None, "outcome", &outcomes)?;
         let audited = [audits.compared_bytes, audits.proved_bytes].map(ConstCounter::new);
         let parts: [(&str, &dyn EncodeMetric); 2] = [("comparing", &audited[0]), ("proving", &audited[1])];
-        to.each("audit", "Bytes that comparisons and proofs took", Some(&Unit::Bytes), "part", &parts)?;
-        to.gauge(
+        writer.labelled("audit", "Bytes used by comparisons and proofs", Some(&Unit::Bytes), "part", &parts)?;
+        writer.gauge(
             "catalogue_full",
-            "1 where the catalogue had no room for all that is published",
+            "1 if the catalogue rejected entries because it is full",
             status.catalogue_full.into(),
         )?;
-        to.gauge("cautious", "1 where over a third of the storing peers are away at once", status.cautious.into())?;
-        to.gauge("draining", "1 where this node hands its share over", status.draining.into())?;
+        writer.gauge("cautious", "1 if over a third of the storing peers are offline", status.cautious.into())?;
+        writer.gauge("draining", "1 if this node is draining", status.draining.into())?;
         let gossip = self.gossip.map(ConstCounter::new);
         let verdicts: [(&str, &dyn EncodeMetric); 3] =
             [("accepted", &gossip[0]), ("ignored", &gossip[1]), ("rejected", &gossip[2])];
-        to.each("gossip", "Publications that were heard by gossip", None, "verdict", &verdicts)?;
+        writer.labelled("gossip", "Publications received by gossip", None, "verdict", &verdicts)?;
         for (name, help, timing) in [
-            ("store_commit", "From taking what is to be written to having it on disk", &self.commits),
-            ("store_sync", "Of that, waiting for the disk to have the chunks", &self.syncs),
-            ("catalogue_sync", "Comparing the catalogue with a peer's", &self.sessions),
-            ("lookup", "Finding peers or providers by a key", &self.lookups),
+            ("store_commit", "Time to commit writes to disk", &self.commits),
+            ("store_sync", "Time that a commit spends syncing chunks to disk", &self.syncs),
+            ("catalogue_sync", "Duration of catalogue catch-up sessions", &self.sessions),
+            ("lookup", "Duration of peer and provider lookups", &self.lookups),
         ] {
-            to.put(&format!("{PREFIX}_{name}"), help, Some(&Unit::Seconds), timing.histogram())?;
+            writer.put(&format!("{PREFIX}_{name}"), help, Some(&Unit::Seconds), timing.histogram())?;
         }
-        to.put(
+        writer.put(
             &format!("{PREFIX}_request"),
-            "Answering what the command line, browsers and other programs ask",
+            "Duration of API and HTTP requests",
             Some(&Unit::Seconds),
-            request::times(),
+            request_tracing::durations(),
         )?;
         let mut failed = BTreeMap::<&str, i64>::new();
         for work in &status.work {
@@ -237,7 +239,7 @@ impl Collector for Snapshot {
         }
         let failed: Vec<_> = failed.into_iter().map(|(name, count)| (name, ConstGauge::new(count))).collect();
         let named: Vec<_> = failed.iter().map(|(name, count)| (*name, count as &dyn EncodeMetric)).collect();
-        to.each("work_failed", "Background work of this name that failed", None, "work", &named)?;
+        writer.labelled("work_failed", "Failed background tasks", None, "work", &named)?;
         let mut left = BTreeMap::<&str, i64>::new();
         for work in &status.work {
             *left.entry(&work.name).or_default() +=
@@ -245,21 +247,27 @@ impl Collector for Snapshot {
         }
         let left: Vec<_> = left.into_iter().map(|(name, count)| (name, ConstGauge::new(count))).collect();
         let named: Vec<_> = left.iter().map(|(name, count)| (*name, count as &dyn EncodeMetric)).collect();
-        to.each("work_left", "What work of this name has still to do, in a unit of its own", None, "work", &named)?;
+        writer.labelled(
+            "work_left",
+            "Remaining work of a background task, in the task's own unit",
+            None,
+            "work",
+            &named,
+        )?;
         let process = &self.process;
         let cpu = ConstCounter::new(process.cpu.as_secs_f64());
-        to.put("process_cpu", "What the process computed", Some(&Unit::Seconds), &cpu)?;
+        writer.put("process_cpu", "CPU time used by the process", Some(&Unit::Seconds), &cpu)?;
         let resident = ConstGauge::new(process.resident_bytes as i64);
-        to.put("process_resident_memory", "Its memory", Some(&Unit::Bytes), &resident)?;
-        to.put(
+        writer.put("process_resident_memory", "Resident memory of the process", Some(&Unit::Bytes), &resident)?;
+        writer.put(
             "process_open_fds",
-            "Files and sockets that it has open",
+            "Open files and sockets of the process",
             None,
             &ConstGauge::new(process.open_files as i64),
         )?;
-        to.put(
+        writer.put(
             &format!("{PREFIX}_uptime"),
-            "How long it has run",
+            "Time since the node started",
             Some(&Unit::Seconds),
             &ConstGauge::new(status.uptime),
         )

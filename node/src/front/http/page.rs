@@ -1,4 +1,4 @@
-//! The dashboard's own files, as they stand beside this one: no build step, nothing from elsewhere.
+//! The dashboard's static files, embedded from `page/`. There is no build step and no external resource.
 
 use axum::{
     Router,
@@ -16,7 +16,7 @@ const HTML: &str = include_str!("page/index.html");
 const STYLE: &str = include_str!("page/style.css");
 const ICON: &str = include_str!("page/icon.svg");
 
-/// Path, type and content of each but the page itself.
+/// Path, content type and content of every file except the HTML page.
 const FILES: [(&str, &str, &str); 8] = [
     ("/icon.svg", "image/svg+xml", ICON),
     ("/start.js", SCRIPT, include_str!("page/start.js")),
@@ -29,28 +29,29 @@ const FILES: [(&str, &str, &str); 8] = [
 ];
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The page with what it looks like inside it: the browser paints without asking again. That was a fifth of the time to
-/// the first paint.
+/// Returns the page with its style sheet and icon inlined, which saves a fifth of the time to first paint.
 fn html() -> String {
     HTML.replace("<link rel=\"stylesheet\" href=\"/style.css\">", &format!("<style>{STYLE}</style>"))
         .replace("<img src=\"/icon.svg\" alt=\"\">", ICON)
 }
 
-/// What guards every answer, and that this one style may stand in the page.
+/// Returns the content security policy, extended to allow the inlined style sheet.
 fn policy() -> String {
     let hash = BASE64_STANDARD.encode(Sha256::digest(STYLE));
     POLICY.replace("style-src 'self'", &format!("style-src 'self' 'sha256-{hash}'"))
 }
 
 pub(super) fn routes() -> Router {
-    let router = Router::new().route("/", served("text/html; charset=utf-8", html().into(), Some(policy())));
-    FILES.into_iter().fold(router, |router, (path, kind, text)| router.route(path, served(kind, text.into(), None)))
+    let router = Router::new().route("/", static_route("text/html; charset=utf-8", html().into(), Some(policy())));
+    FILES
+        .into_iter()
+        .fold(router, |router, (path, kind, text)| router.route(path, static_route(kind, text.into(), None)))
 }
 
-fn served(kind: &'static str, text: Bytes, policy: Option<String>) -> MethodRouter {
+fn static_route(kind: &'static str, text: Bytes, policy: Option<String>) -> MethodRouter {
     let tag = format!("\"{}\"", &blake3::hash(&text).to_hex()[..16]);
     get(move |headers: HeaderMap| async move {
-        // Asked for each time, so that an upgrade is seen at once; it costs a few bytes.
+        // Browsers revalidate each time, which is cheap and makes upgrades visible at once.
         let known = headers.get(header::IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes());
         let policy = policy.map(|policy| [(header::CONTENT_SECURITY_POLICY, policy)]);
         let caching = [(header::ETAG, tag), (header::CACHE_CONTROL, "no-cache".to_owned())];
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_of_it_is_small_and_loads_nothing_else() {
+    fn dashboard_is_small_and_self_contained() {
         let page = html();
         let bytes: usize = FILES.iter().map(|(.., text)| text.len()).sum();
         assert!(page.len() + bytes < 150_000, "{bytes}");

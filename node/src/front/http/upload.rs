@@ -1,7 +1,8 @@
-//! What is dropped on the page: files and folders, as a tar archive that the browser makes while it sends.
+//! Dashboard uploads: files and folders, streamed by the browser as a tar archive.
 //!
-//! It is written to the data directory's scratch first and added from there, by the very verb of the command line: so a
-//! folder is published as one, and the answer comes when the copies are acknowledged. What is not whole is never added.
+//! The archive is unpacked into the scratch directory and added with the ordinary `add` command. A folder is thus
+//! published as one entry, and the response follows the acknowledgement of the copies. An incomplete upload is never
+//! added.
 
 use std::{
     collections::BTreeMap,
@@ -27,125 +28,135 @@ use tokio::{
 };
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use super::api::{failure, reply};
+use super::api::{error_response, stream_response};
 use crate::{
     error::{Error, Result},
     front::{
         api::{
-            routes::{Api, begin},
+            routes::{ApiState, start_command},
             wire::WirePath,
         },
-        verbs::{Call, add::AddRequest},
+        commands::{CommandContext, add::AddRequest},
     },
     node::Node,
     report::{self, AddOptions, Added},
-    service::progress::Progress,
+    service::progress::JobProgress,
 };
 
-/// Uploads at once: each has a thread that writes what comes.
-const AT_ONCE: usize = 8;
-/// How long a browser may send nothing.
-const STALL: Duration = Duration::from_secs(60);
-/// Names of jobs are the page's own.
+/// Maximum concurrent uploads. Each uses a thread for unpacking.
+const MAX_UPLOADS: usize = 8;
+/// How long a browser may go without sending data.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum length of a job id, which the page chooses.
 const MAX_JOB_BYTES: usize = 64;
 
-/// Uploads under way, by the names that the page gave them: how far each is.
+/// Progress of the running uploads, by job id.
 #[derive(Clone)]
-pub(super) struct Jobs {
-    running: Arc<Mutex<BTreeMap<String, watch::Receiver<Progress>>>>,
-    places: Arc<Semaphore>,
+pub(super) struct UploadJobs {
+    running: Arc<Mutex<BTreeMap<String, watch::Receiver<JobProgress>>>>,
+    permits: Arc<Semaphore>,
 }
 
-impl Default for Jobs {
+impl Default for UploadJobs {
     fn default() -> Self {
-        Self { running: Arc::default(), places: Arc::new(Semaphore::new(AT_ONCE)) }
+        Self { running: Arc::default(), permits: Arc::new(Semaphore::new(MAX_UPLOADS)) }
     }
 }
 
-impl Jobs {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, watch::Receiver<Progress>>> {
+impl UploadJobs {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, watch::Receiver<JobProgress>>> {
         // Nothing under this lock panics.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn begin(&self, job: String, progress: watch::Receiver<Progress>) -> Result<Running> {
+    fn register(&self, job: String, progress: watch::Receiver<JobProgress>) -> Result<UploadGuard> {
         let mut running = self.lock();
         if running.contains_key(&job) {
-            return Err(Error::usage("An upload of this name is under way already"));
+            return Err(Error::usage("An upload with this job id is already running"));
         }
         running.insert(job.clone(), progress);
-        Ok(Running(self.clone(), job))
+        Ok(UploadGuard(self.clone(), job))
     }
 
-    pub(super) fn progress(&self) -> BTreeMap<String, report::Progress> {
+    pub(super) fn progress(&self) -> BTreeMap<String, report::ProgressReport> {
         let running = self.lock();
-        running.iter().map(|(job, progress)| (job.clone(), report::Progress::of(&progress.borrow()))).collect()
+        running.iter().map(|(job, progress)| (job.clone(), report::ProgressReport::of(&progress.borrow()))).collect()
     }
 }
 
-/// One of them, for as long as it runs.
-struct Running(Jobs, String);
+/// Unregisters an upload when dropped.
+struct UploadGuard(UploadJobs, String);
 
-impl Drop for Running {
+impl Drop for UploadGuard {
     fn drop(&mut self) {
         self.0.lock().remove(&self.1);
     }
 }
 
-pub(super) fn routes(api: Api<Node>, jobs: Jobs) -> Router {
+pub(super) fn routes(api: ApiState<Node>, jobs: UploadJobs) -> Router {
     let upload = Router::new().route("/api/v1/upload", post(upload));
-    // It is streamed: its disk bounds it.
+    // The body is streamed, so only the disk limits its size.
     upload.layer(DefaultBodyLimit::disable()).with_state((api, jobs))
 }
 
 #[derive(Deserialize)]
-struct Asked {
-    /// What the page calls it, to be told how far it is.
+struct UploadQuery {
+    /// Id under which the page receives progress.
     job: String,
-    /// Publish it under this name; only where it is one file or folder.
+    /// Name to publish under. Requires a single top-level file or folder.
     name: Option<String>,
 }
 
-async fn upload(State((api, jobs)): State<(Api<Node>, Jobs)>, asked: Query<Asked>, request: Request) -> Response {
-    let Query(Asked { job, name }) = asked;
+async fn upload(
+    State((api, jobs)): State<(ApiState<Node>, UploadJobs)>,
+    query: Query<UploadQuery>,
+    request: Request,
+) -> Response {
+    let Query(UploadQuery { job, name }) = query;
     match add(&api, &jobs, job, name, request).await {
-        Ok(added) => reply(&api, stream::iter(added.into_iter().map(Ok)).boxed(), false).await,
-        Err(error) => failure(&error),
+        Ok(added) => stream_response(&api, stream::iter(added.into_iter().map(Ok)).boxed(), false).await,
+        Err(error) => error_response(&error),
     }
 }
 
-async fn add(api: &Api<Node>, jobs: &Jobs, job: String, name: Option<String>, request: Request) -> Result<Vec<Added>> {
+async fn add(
+    api: &ApiState<Node>,
+    jobs: &UploadJobs,
+    job: String,
+    name: Option<String>,
+    request: Request,
+) -> Result<Vec<Added>> {
     if job.is_empty() || job.len() > MAX_JOB_BYTES {
-        return Err(Error::usage("An upload is to have a name of its own"));
+        return Err(Error::usage("The upload's job id is empty or too long"));
     }
-    let _place = jobs.places.try_acquire().map_err(|_| Error::refused("So many uploads are under way already"))?;
-    let progress = watch::channel(Progress::default()).0;
-    let _running = jobs.begin(job, progress.subscribe())?;
-    let cannot = |why: io::Error| Error::failed(format!("What was sent cannot be written down: {why}"));
+    let _permit = jobs.permits.try_acquire().map_err(|_| Error::refused("Too many uploads are in progress"))?;
+    let progress = watch::channel(JobProgress::default()).0;
+    let _running = jobs.register(job, progress.subscribe())?;
+    let cannot = |why: io::Error| Error::failed(format!("Cannot save the upload: {why}"));
     let scratch = tempfile::Builder::new().prefix("upload").tempdir_in(api.node.scratch()).map_err(cannot)?;
-    let tops = unpack(request, scratch.path().to_owned()).await?;
-    if tops.is_empty() {
+    let roots = unpack(request, scratch.path().to_owned()).await?;
+    if roots.is_empty() {
         return Err(Error::usage("Nothing was sent"));
     }
-    if name.is_some() && tops.len() > 1 {
+    if name.is_some() && roots.len() > 1 {
         return Err(Error::usage("Several files cannot have one name").hint("put them into a folder"));
     }
     let mut added = Vec::new();
-    for top in tops {
+    for root in roots {
         let options = AddOptions { name: name.clone(), ..AddOptions::default() };
-        let verb = AddRequest { path: WirePath(scratch.path().join(&top)), shown: top, options };
-        let items = begin(api, verb, Call { progress: progress.clone(), content: None });
+        let command = AddRequest { path: WirePath(scratch.path().join(&root)), shown: root, options };
+        let items = start_command(api, command, CommandContext { progress: progress.clone(), content: None });
         added.extend(items.try_collect::<Vec<Added>>().await?);
     }
-    // The files are many, perhaps.
+    // Deleting many files may block.
     drop(tokio::task::spawn_blocking(move || drop(scratch)));
     Ok(added)
 }
 
-/// Writes the archive that comes into a directory; gives the names at its top.
+/// Unpacks the request body into a directory and returns the top-level names.
 async fn unpack(request: Request, into: PathBuf) -> Result<Vec<String>> {
     let pieces = stream::unfold(request.into_body().into_data_stream(), |mut pieces| async move {
-        let piece = match timeout(STALL, pieces.next()).await {
+        let piece = match timeout(READ_TIMEOUT, pieces.next()).await {
             Ok(piece) => piece?.map_err(io::Error::other),
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         };
@@ -153,38 +164,45 @@ async fn unpack(request: Request, into: PathBuf) -> Result<Vec<String>> {
     });
     let reader = SyncIoBridge::new(StreamReader::new(pieces.boxed()));
     let (done, unpacked) = oneshot::channel();
-    // A thread of its own: it waits for a browser, and those of the runtime are for what comes to its end by itself.
+    // Unpacking waits for the browser, so it gets its own thread: the blocking pool is only for jobs that finish on
+    // their own.
     let thread = std::thread::Builder::new().name("upload".to_owned());
-    let spawned = thread.spawn(move || drop(done.send(write(reader, &into))));
-    spawned.map_err(|why| Error::failed(format!("There is no thread for an upload: {why}")))?;
-    let unpacked = unpacked.map(|outcome| outcome.unwrap_or_else(|_| Err(io::Error::other("it was given up")))).await;
+    let spawned = thread.spawn(move || drop(done.send(extract_archive(reader, &into))));
+    spawned.map_err(|why| Error::failed(format!("Cannot start a thread for the upload: {why}")))?;
+    let unpacked =
+        unpacked.map(|outcome| outcome.unwrap_or_else(|_| Err(io::Error::other("unpacking was aborted")))).await;
     unpacked.map_err(|why| match why.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            Error::refused("The disk of this machine has no room for what was sent").hint("add it on another one")
+            Error::refused("This machine's disk has no space for the upload").hint("add the files on another machine")
         }
-        _ => Error::failed(format!("What was sent did not come whole: {why}")).hint("send it again"),
+        _ => Error::failed(format!("The upload is incomplete or invalid: {why}")).hint("send it again"),
     })
 }
 
-fn write(reader: impl Read, into: &Path) -> io::Result<Vec<String>> {
+fn extract_archive(reader: impl Read, into: &Path) -> io::Result<Vec<String>> {
     let mut archive = Archive::new(reader);
     archive.set_overwrite(false);
     for entry in archive.entries()? {
         let mut entry = entry?;
-        // Browsers have no others, and through a link one could leave the directory.
+        // Browsers send no other entry types, and a link could escape the directory.
         if !matches!(entry.header().entry_type(), EntryType::Regular | EntryType::Directory) {
-            return Err(io::Error::other("it has something else than files and folders"));
+            return Err(io::Error::other("it contains an entry that is neither a file nor a folder"));
         }
         if !entry.unpack_in(into)? {
-            return Err(io::Error::other("it has a path that leads out of it"));
+            return Err(io::Error::other("it contains a path outside the uploaded folder"));
         }
     }
-    let mut tops = Vec::new();
+    let mut roots = Vec::new();
     for entry in fs::read_dir(into)? {
-        tops.push(entry?.file_name().into_string().map_err(|_| io::Error::other("it has a name that is no text"))?);
+        roots.push(
+            entry?
+                .file_name()
+                .into_string()
+                .map_err(|_| io::Error::other("it contains a name that is not valid UTF-8"))?,
+        );
     }
-    tops.sort();
-    Ok(tops)
+    roots.sort();
+    Ok(roots)
 }
 
 #[cfg(test)]
@@ -198,7 +216,7 @@ mod tests {
         header.set_entry_type(kind);
         header.set_size(2);
         header.set_mode(0o644);
-        // Written by hand: the library would refuse it.
+        // The path is written directly, because the tar crate would reject it.
         header.as_mut_bytes()[..path.len()].copy_from_slice(path.as_bytes());
         header.set_cksum();
         let mut builder = Builder::new(Vec::new());
@@ -207,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_stays_where_it_is_put() {
+    fn archive_cannot_escape_its_directory() {
         let outside = tempfile::tempdir().expect("a directory");
         let inside = |name: &str| {
             let directory = outside.path().join(name);
@@ -215,11 +233,11 @@ mod tests {
             directory
         };
         let good = archive("a/b", EntryType::Regular);
-        assert_eq!(write(&good[..], &inside("good")).expect("it is whole"), ["a"]);
+        assert_eq!(extract_archive(&good[..], &inside("good")).expect("it is whole"), ["a"]);
         assert_eq!(fs::read(outside.path().join("good/a/b")).expect("it is there"), b"hi");
-        assert!(write(&good[..600], &inside("cut")).is_err(), "it was cut off");
-        assert!(write(&archive("../out", EntryType::Regular)[..], &inside("up")).is_err());
-        assert!(write(&archive("link", EntryType::Symlink)[..], &inside("link")).is_err());
+        assert!(extract_archive(&good[..600], &inside("cut")).is_err(), "it was cut off");
+        assert!(extract_archive(&archive("../out", EntryType::Regular)[..], &inside("up")).is_err());
+        assert!(extract_archive(&archive("link", EntryType::Symlink)[..], &inside("link")).is_err());
         assert!(!outside.path().join("out").exists());
     }
 }

@@ -2,42 +2,42 @@
 
 use std::io;
 
-/// Its length.
+/// Size of an encoded header.
 pub(super) const HEADER_BYTES: usize = 12;
 
-/// The first frame of a stream, or a question.
+/// Opens a stream, or marks a ping request.
 pub(super) const SYN: u16 = 1;
-/// The first answer on a stream, or to a question.
+/// Acknowledges a new stream, or marks a ping reply.
 pub(super) const ACK: u16 = 2;
-/// No more comes from this side.
+/// Closes the sender's half of the stream.
 pub(super) const FIN: u16 = 4;
-/// The stream is over for both.
+/// Resets the stream in both directions.
 pub(super) const RST: u16 = 8;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
-    /// Bytes of a stream; the length is theirs.
+pub(super) enum YamuxFrameKind {
+    /// Stream data of `length` bytes.
     Data = 0,
-    /// The peer may send so many bytes more on a stream.
-    Window = 1,
-    /// A question and its answer, which have the same number for a length.
+    /// Allows the peer to send `length` more bytes on the stream.
+    WindowUpdate = 1,
+    /// A ping or its reply, matched by the value of `length`.
     Ping = 2,
-    /// The connection is over; the length says why.
-    Farewell = 3,
+    /// Ends the connection; `length` is the error code.
+    GoAway = 3,
 }
 
-/// What stands before each frame.
+/// A frame header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Header {
-    pub(super) kind: Kind,
+pub(super) struct YamuxHeader {
+    pub(super) kind: YamuxFrameKind,
     pub(super) flags: u16,
-    /// 0: the connection itself.
+    /// Stream id, or 0 for the connection itself.
     pub(super) stream: u32,
     pub(super) length: u32,
 }
 
-impl Header {
+impl YamuxHeader {
     pub(super) fn has(&self, flag: u16) -> bool {
         self.flags & flag != 0
     }
@@ -52,15 +52,15 @@ impl Header {
     }
 
     /// # Errors
-    /// It is of another version, or of no kind that there is.
+    /// Fails on an unknown version or frame type.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> io::Result<Self> {
         let [version, kind, f0, f1, s0, s1, s2, s3, l0, l1, l2, l3] = *bytes;
         let kind = match (version, kind) {
-            (0, 0) => Kind::Data,
-            (0, 1) => Kind::Window,
-            (0, 2) => Kind::Ping,
-            (0, 3) => Kind::Farewell,
-            _ => return Err(super::broken("a frame of a kind that there is not")),
+            (0, 0) => YamuxFrameKind::Data,
+            (0, 1) => YamuxFrameKind::WindowUpdate,
+            (0, 2) => YamuxFrameKind::Ping,
+            (0, 3) => YamuxFrameKind::GoAway,
+            _ => return Err(super::protocol_error("unknown frame version or type")),
         };
         let (flags, stream) = (u16::from_be_bytes([f0, f1]), u32::from_be_bytes([s0, s1, s2, s3]));
         Ok(Self { kind, flags, stream, length: u32::from_be_bytes([l0, l1, l2, l3]) })
@@ -72,15 +72,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_as_the_specification_has_them() -> io::Result<()> {
-        let window = Header { kind: Kind::Window, flags: SYN | ACK, stream: 0x0102_0304, length: 0x0506_0708 };
+    fn header_encoding_matches_the_spec() -> io::Result<()> {
+        let window = YamuxHeader {
+            kind: YamuxFrameKind::WindowUpdate,
+            flags: SYN | ACK,
+            stream: 0x0102_0304,
+            length: 0x0506_0708,
+        };
         assert_eq!(window.encode(), [0, 1, 0, 3, 1, 2, 3, 4, 5, 6, 7, 8]);
-        for kind in [Kind::Data, Kind::Window, Kind::Ping, Kind::Farewell] {
-            let header = Header { kind, ..window };
-            assert_eq!(Header::decode(&header.encode())?, header);
+        for kind in [YamuxFrameKind::Data, YamuxFrameKind::WindowUpdate, YamuxFrameKind::Ping, YamuxFrameKind::GoAway] {
+            let header = YamuxHeader { kind, ..window };
+            assert_eq!(YamuxHeader::decode(&header.encode())?, header);
         }
         for (version, kind) in [(1, 0), (0, 4), (0, 255)] {
-            assert!(Header::decode(&[version, kind, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]).is_err());
+            assert!(YamuxHeader::decode(&[version, kind, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]).is_err());
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! A stream, and how much may be on its way to it.
+//! A Yamux stream and its flow control.
 //!
-//! A window is what the peer may send before something is read. It begins with what the specification has, and grows to
-//! four times what is read within a round trip: one that is used up whole fourfold each time, until the link is full.
+//! The receive window is the amount of unread data that the peer may send. It starts at the specification's default and
+//! grows to four times the bytes read per round trip. A fully used window thus quadruples until the link is saturated.
 
 use std::{
     collections::VecDeque,
@@ -15,73 +15,73 @@ use std::{
 use futures::{AsyncRead, AsyncWrite};
 
 use super::{
-    broken,
-    frame::{FIN, Header, Kind, RST, SYN},
-    link::{Link, lock},
+    frame::{FIN, RST, SYN, YamuxFrameKind, YamuxHeader},
+    protocol_error,
+    shared::{SharedConnection, lock},
 };
 use crate::{buffers::Buffer, runner::now};
 
 /// The window of each side of a new stream.
-pub(super) const FIRST_WINDOW: u32 = 256 * 1024;
-/// It grows no further: a gigabit a second over an eighth of one.
-const LAST_WINDOW: u32 = 16 << 20;
-/// A window is filled again when this part of it was read: the peer goes on with the rest for a round trip.
-const PARTS: u32 = 8;
-/// The longest body that is sent: with its header it fills four records of TLS, which takes no more at once.
-const MOST_BODY_BYTES: usize = 4 * 16 * 1024 - super::HEADER_BYTES;
-/// Bodies up to this are put together while nobody reads them: each piece costs more than it is long.
-const SHORT_BYTES: usize = 1024;
+pub(super) const INITIAL_WINDOW: u32 = 256 * 1024;
+/// Maximum window: 1 Gbit/s at a round-trip time of 125 ms.
+const MAX_WINDOW: u32 = 16 << 20;
+/// A window update is sent once 1/n of the window is read. The rest keeps the peer busy for a round trip.
+const WINDOW_UPDATE_DIVISOR: u32 = 8;
+/// Maximum size of a sent body. With its header it fills four TLS records, the most that TLS accepts per write.
+const MAX_SENT_BODY_BYTES: usize = 4 * 16 * 1024 - super::HEADER_BYTES;
+/// Unread bodies up to this size are merged, because a buffer's overhead would exceed their size.
+const MAX_MERGED_BODY_BYTES: usize = 1024;
 
-/// A stream, as the connection's task has it.
-pub(super) struct Line {
+/// The part of a stream that is shared with the connection task.
+pub(super) struct StreamEntry {
     pub(super) id: u32,
-    /// When it wrote last, in frames of the connection.
-    last: AtomicU64,
-    state: Mutex<State>,
+    /// Connection-wide number of the last frame that this stream wrote.
+    last_write: AtomicU64,
+    state: Mutex<YamuxStreamState>,
 }
 
-struct State {
-    /// What nobody has read yet, and how much that is.
+struct YamuxStreamState {
+    /// Unread frame bodies and their total size.
     received: VecDeque<Buffer>,
     received_bytes: u32,
-    /// What the peer may still send, and what that is at the most.
+    /// Remaining and maximum receive window, in bytes.
     window: u32,
-    most: u32,
-    /// What was read, and since when.
+    max_window: u32,
+    /// Bytes read in the current measuring interval, and the interval's start.
     read_bytes: u32,
     since: Instant,
-    /// What may still be sent.
+    /// Remaining send window, in bytes.
     credit: u32,
-    /// To go with the first thing that is said here.
+    /// `SYN` or `ACK` to send with the first frame; 0 afterwards.
     flag: u16,
     acknowledged: bool,
-    /// Nothing more is sent; nothing more comes.
-    finished: bool,
-    ended: bool,
+    /// Whether this side has sent `FIN`.
+    write_closed: bool,
+    read_closed: bool,
     reset: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
 
-impl Line {
+impl StreamEntry {
     pub(super) fn new(id: u32, flag: u16) -> Self {
-        let state = State {
+        let state = YamuxStreamState {
             received: VecDeque::new(),
             received_bytes: 0,
-            window: FIRST_WINDOW,
-            most: FIRST_WINDOW,
+            window: INITIAL_WINDOW,
+            max_window: INITIAL_WINDOW,
             read_bytes: 0,
             since: now(),
-            credit: FIRST_WINDOW,
+            credit: INITIAL_WINDOW,
             flag,
             acknowledged: false,
-            finished: false,
-            ended: false,
+            write_closed: false,
+            read_closed: false,
             reset: false,
             reader: None,
             writer: None,
         };
-        Self { id, last: AtomicU64::new(0), state: Mutex::new(state) }
+        Self { id, last_write: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
     pub(super) fn is_acknowledged(&self) -> bool {
@@ -92,12 +92,12 @@ impl Line {
         lock(&self.state).acknowledged = true;
     }
 
-    /// What its window has grown by.
-    pub(super) fn wider_bytes(&self) -> u32 {
-        lock(&self.state).most - FIRST_WINDOW
+    /// Returns by how many bytes the receive window has grown.
+    pub(super) fn window_growth(&self) -> u32 {
+        lock(&self.state).max_window - INITIAL_WINDOW
     }
 
-    /// The peer takes so much more.
+    /// Adds `bytes` to the send window.
     pub(super) fn grant(&self, bytes: u32) {
         let mut state = lock(&self.state);
         state.credit = state.credit.saturating_add(bytes);
@@ -105,15 +105,16 @@ impl Line {
     }
 
     /// # Errors
-    /// It is more than was allowed.
+    /// Fails if `body` exceeds the receive window.
     pub(super) fn receive(&self, body: Buffer) -> io::Result<()> {
         let mut state = lock(&self.state);
-        // No body is longer than a number of 32 bits.
+        // A frame's length field has 32 bits.
         let length = body.len() as u32;
-        state.window = state.window.checked_sub(length).ok_or_else(|| broken("more came than a window has"))?;
+        state.window =
+            state.window.checked_sub(length).ok_or_else(|| protocol_error("the peer exceeded the receive window"))?;
         state.received_bytes += length;
-        let joined =
-            body.len() <= SHORT_BYTES && state.received.back_mut().is_some_and(|last| last.extend_from_slice(&body));
+        let joined = body.len() <= MAX_MERGED_BODY_BYTES
+            && state.received.back_mut().is_some_and(|last| last.extend_from_slice(&body));
         if !joined {
             state.received.push_back(body);
         }
@@ -121,10 +122,10 @@ impl Line {
         Ok(())
     }
 
-    /// Nothing more comes.
-    pub(super) fn finish(&self) {
+    /// Handles the peer's `FIN`.
+    pub(super) fn on_fin(&self) {
         let mut state = lock(&self.state);
-        state.ended = true;
+        state.read_closed = true;
         wake(&mut state.reader);
     }
 
@@ -134,7 +135,7 @@ impl Line {
     }
 
     #[cfg(test)]
-    pub(super) fn pieces(&self) -> usize {
+    pub(super) fn buffer_count(&self) -> usize {
         lock(&self.state).received.len()
     }
 
@@ -151,167 +152,170 @@ fn wake(waker: &mut Option<Waker>) {
     }
 }
 
-/// A stream, as whoever uses it has it.
-pub(in crate::net) struct Stream<C> {
-    link: Arc<Link<C>>,
-    line: Arc<Line>,
-    /// What is being read, and how far it is.
-    piece: Buffer,
-    at: usize,
+/// A Yamux stream.
+pub(in crate::net) struct YamuxStream<C> {
+    shared: Arc<SharedConnection<C>>,
+    entry: Arc<StreamEntry>,
+    /// The frame body being read, and the read position in it.
+    current: Buffer,
+    offset: usize,
 }
 
-impl<C> Stream<C> {
-    pub(super) fn new(link: Arc<Link<C>>, line: Arc<Line>) -> Self {
-        Self { link, line, piece: Buffer::new(0), at: 0 }
+impl<C> YamuxStream<C> {
+    pub(super) fn new(shared: Arc<SharedConnection<C>>, entry: Arc<StreamEntry>) -> Self {
+        Self { shared, entry, current: Buffer::new(0), offset: 0 }
     }
 
-    fn header(&self, kind: Kind, flags: u16, length: u32) -> Header {
-        Header { kind, flags, stream: self.line.id, length }
+    fn header(&self, kind: YamuxFrameKind, flags: u16, length: u32) -> YamuxHeader {
+        YamuxHeader { kind, flags, stream: self.entry.id, length }
     }
 
-    /// Something was read: gives the peer room where it has used up a part of it.
-    fn make_room(&self) {
-        let mut state = lock(&self.line.state);
-        let room = |state: &State| state.most - state.window - state.received_bytes;
-        if state.ended || state.reset || room(&state) < (state.most / PARTS).max(FIRST_WINDOW / 2) {
+    /// Sends a window update if enough data was read, growing the window as needed.
+    fn update_window(&self) {
+        let mut state = lock(&self.entry.state);
+        let freed = |state: &YamuxStreamState| state.max_window - state.window - state.received_bytes;
+        if state.read_closed
+            || state.reset
+            || freed(&state) < (state.max_window / WINDOW_UPDATE_DIVISOR).max(INITIAL_WINDOW / 2)
+        {
             return;
         }
-        state.read_bytes = state.read_bytes.saturating_add(room(&state));
-        let (now, trip) = (now(), self.link.round_trip());
-        if let Some(trip) = trip.filter(|trip| now.duration_since(state.since) >= *trip) {
-            let trips = now.duration_since(state.since).as_secs_f64() / trip.as_secs_f64();
-            let most = (4.0 * f64::from(state.read_bytes) / trips).min(f64::from(LAST_WINDOW)) as u32;
-            if most > state.most && self.link.may_widen(most - state.most) {
-                state.most = most;
+        state.read_bytes = state.read_bytes.saturating_add(freed(&state));
+        let (now, rtt) = (now(), self.shared.round_trip());
+        if let Some(rtt) = rtt.filter(|rtt| now.duration_since(state.since) >= *rtt) {
+            let trips = now.duration_since(state.since).as_secs_f64() / rtt.as_secs_f64();
+            let max_window = (4.0 * f64::from(state.read_bytes) / trips).min(f64::from(MAX_WINDOW)) as u32;
+            if max_window > state.max_window && self.shared.try_grow_window(max_window - state.max_window) {
+                state.max_window = max_window;
             }
             (state.since, state.read_bytes) = (now, 0);
         }
-        let more = room(&state);
+        let more = freed(&state);
         state.window += more;
         let flag = std::mem::take(&mut state.flag);
         drop(state);
-        self.link.tell(self.header(Kind::Window, flag, more));
+        self.shared.send_control(self.header(YamuxFrameKind::WindowUpdate, flag, more));
     }
 }
 
-impl<C: Unpin> AsyncRead for Stream<C> {
+impl<C: Unpin> AsyncRead for YamuxStream<C> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
         let mut read = 0;
         while read < into.len() {
             let stream = &mut *self;
-            if stream.at < stream.piece.len() {
-                let count = (into.len() - read).min(stream.piece.len() - stream.at);
-                into[read..read + count].copy_from_slice(&stream.piece[stream.at..stream.at + count]);
-                stream.at += count;
+            if stream.offset < stream.current.len() {
+                let count = (into.len() - read).min(stream.current.len() - stream.offset);
+                into[read..read + count].copy_from_slice(&stream.current[stream.offset..stream.offset + count]);
+                stream.offset += count;
                 read += count;
                 continue;
             }
-            let mut state = lock(&stream.line.state);
+            let mut state = lock(&stream.entry.state);
             if let Some(piece) = state.received.pop_front() {
                 state.received_bytes -= piece.len() as u32;
                 drop(state);
-                (stream.piece, stream.at) = (piece, 0);
+                (stream.current, stream.offset) = (piece, 0);
                 continue;
             }
             if read > 0 {
                 break;
             }
-            if state.ended {
+            if state.read_closed {
                 return Poll::Ready(Ok(0));
             }
             if state.reset {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
             state.reader = Some(context.waker().clone());
-            // After that: who ends the connection wakes whom he finds.
-            if stream.link.has_ended() {
+            // This check follows the waker's registration, because `end` wakes only registered tasks.
+            if stream.shared.has_ended() {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
             }
             drop(state);
-            // A buffer that is read out is somebody else's.
-            stream.piece = Buffer::new(0);
-            stream.at = 0;
+            // The consumed buffer returns to the pool.
+            stream.current = Buffer::new(0);
+            stream.offset = 0;
             return Poll::Pending;
         }
         if read > 0 {
-            self.make_room();
+            self.update_window();
         }
         Poll::Ready(Ok(read))
     }
 }
 
-impl<C: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<C> {
+impl<C: AsyncRead + AsyncWrite + Unpin> AsyncWrite for YamuxStream<C> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        let mut state = lock(&self.line.state);
+        let mut state = lock(&self.entry.state);
         if state.reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        if state.finished {
+        if state.write_closed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         if state.credit == 0 {
             state.writer = Some(context.waker().clone());
         }
-        if self.link.has_ended() {
+        if self.shared.has_ended() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if state.credit == 0 {
             drop(state);
-            // There is more only once the peer has read what was written: that must be on its way.
-            self.link.wake_driver();
+            // The peer grants credit only after reading, so the written data must be flushed.
+            self.shared.wake_driver();
             return Poll::Pending;
         }
-        let length = bytes.len().min(state.credit as usize).min(MOST_BODY_BYTES);
+        let length = bytes.len().min(state.credit as usize).min(MAX_SENT_BODY_BYTES);
         let flag = state.flag;
         drop(state);
-        let header = self.header(Kind::Data, flag, length as u32);
-        ready!(self.link.send(context, &self.line.last, header, &bytes[..length]))?;
-        let mut state = lock(&self.line.state);
+        let header = self.header(YamuxFrameKind::Data, flag, length as u32);
+        ready!(self.shared.send(context, &self.entry.last_write, header, &bytes[..length]))?;
+        let mut state = lock(&self.entry.state);
         state.credit -= length as u32;
         state.flag = 0;
         Poll::Ready(Ok(length))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Where it is gathered first, it goes with what others say in this turn.
-        self.link.wake_driver();
+        // The connection task flushes, together with the writes of other streams.
+        self.shared.wake_driver();
         Poll::Ready(Ok(()))
     }
 
     fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut state = lock(&self.line.state);
-        if !state.finished && !state.reset {
-            state.finished = true;
+        let mut state = lock(&self.entry.state);
+        if !state.write_closed && !state.reset {
+            state.write_closed = true;
             let flag = std::mem::take(&mut state.flag);
             drop(state);
-            self.link.tell(self.header(Kind::Data, FIN | flag, 0));
+            self.shared.send_control(self.header(YamuxFrameKind::Data, FIN | flag, 0));
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<C> Drop for Stream<C> {
+impl<C> Drop for YamuxStream<C> {
     fn drop(&mut self) {
-        self.link.forget(&self.line);
-        let state = lock(&self.line.state);
-        let last = match (state.finished, state.ended) {
-            // The peer has never heard of it, or has no interest any more.
+        self.shared.remove_stream(&self.entry);
+        let state = lock(&self.entry.state);
+        let last = match (state.write_closed, state.read_closed) {
+            // The peer has reset the stream or never saw it.
             _ if state.reset || state.flag & SYN != 0 => 0,
             (false, false) => RST,
             (false, true) => FIN,
-            // It would wait for room that nobody makes.
+            // The peer would wait forever for a window update.
             (true, false) if state.window == 0 => RST,
             (true, _) => 0,
         };
         let flag = state.flag;
         drop(state);
         if last != 0 {
-            self.link.say(self.header(Kind::Data, last | flag, 0));
+            self.shared.queue_control(self.header(YamuxFrameKind::Data, last | flag, 0));
         }
-        // Somebody may wait for a place to open one.
-        self.link.wake_driver();
+        // A task may be waiting for capacity to open a stream.
+        self.shared.wake_driver();
     }
 }

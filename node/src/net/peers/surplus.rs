@@ -1,5 +1,5 @@
-//! Connections that nobody needs any more. Lookups and placement dial whom they name, and in a network of thousands that is
-//! everybody after a while; but a node has room for so many connections, and whom it cannot dial it cannot place on.
+//! Selects idle connections to close. In a network of thousands, lookups and placement eventually dial every peer, and
+//! a node at its connection limit could no longer place chunks.
 
 use std::{
     collections::BTreeSet,
@@ -8,55 +8,55 @@ use std::{
 
 use libp2p::{PeerId, swarm::ConnectionId};
 
-use super::Peers;
+use super::PeerTracker;
 
-/// Up to so many peers stay connected: half of all connections that there may be.
-const MOST: usize = 512;
-/// A connection on which something came within this time is in use.
-const QUIET: Duration = Duration::from_secs(60);
+/// Number of connected peers above which idle peers are dropped: half the connection limit.
+const MAX_CONNECTED: usize = 512;
+/// A connection is idle after receiving nothing for this long.
+const IDLE_AFTER: Duration = Duration::from_secs(60);
 
-impl Peers {
-    /// Whether there are more than there should be.
+impl PeerTracker {
+    /// Returns whether too many peers are connected.
     pub fn has_surplus(&self) -> bool {
-        self.open.len() > MOST
+        self.open.len() > MAX_CONNECTED
     }
 
-    /// Connections to be closed so that there are no more: those that this node made, to peers that it does not stay with
-    /// (`near`), and that have been quiet for longest. Who dialled this node wants it, and would come again.
+    /// Returns the connections to close: the longest-idle outbound connections to peers outside `near`. Inbound
+    /// connections stay, because their peers would reconnect.
     pub fn surplus(&self, near: &BTreeSet<PeerId>, now: Instant) -> Vec<ConnectionId> {
-        let mut quiet: Vec<_> = self
+        let mut idle: Vec<_> = self
             .open
             .iter()
             .filter(|(peer, open)| {
                 open.identified && !near.contains(peer) && open.connections.iter().all(|c| c.dialled)
             })
-            .map(|(_, open)| (open.heard.last(), open))
-            .filter(|(last, _)| now.saturating_duration_since(*last) > QUIET)
+            .map(|(_, open)| (open.liveness.last_seen(), open))
+            .filter(|(last, _)| now.saturating_duration_since(*last) > IDLE_AFTER)
             .collect();
-        quiet.sort_by_key(|(last, _)| *last);
-        let over = self.open.len().saturating_sub(MOST);
-        quiet.into_iter().take(over).flat_map(|(_, open)| open.connections.iter().map(|c| c.id)).collect()
+        idle.sort_by_key(|(last, _)| *last);
+        let excess = self.open.len().saturating_sub(MAX_CONNECTED);
+        idle.into_iter().take(excess).flat_map(|(_, open)| open.connections.iter().map(|c| c.id)).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{
-        super::tests::{endpoint, said, table},
+        super::tests::{endpoint, identify_info, table},
         *,
     };
 
     #[test]
-    fn beyond_so_many_peers_those_go_that_nobody_needs() {
+    fn idle_peers_over_the_limit_are_disconnected() {
         let ((mut peers, _watch), now) = (table(), Instant::now());
-        let all: Vec<PeerId> = (0..MOST + 10).map(|_| PeerId::random()).collect();
+        let all: Vec<PeerId> = (0..MAX_CONNECTED + 10).map(|_| PeerId::random()).collect();
         for (number, peer) in all.iter().enumerate() {
             peers.on_established(*peer, ConnectionId::new_unchecked(number), &endpoint(), now);
-            peers.on_identify(*peer, &said("a"), None, now);
+            peers.on_identify(*peer, &identify_info("a"), None, now);
         }
         assert!(peers.has_surplus());
-        assert_eq!(peers.surplus(&BTreeSet::new(), now), [], "all of them were heard a moment ago");
-        let later = now + 2 * QUIET;
+        assert_eq!(peers.surplus(&BTreeSet::new(), now), [], "no peer is idle yet");
+        let later = now + 2 * IDLE_AFTER;
         let near: BTreeSet<PeerId> = all.iter().skip(5).copied().collect();
         let mut closed = peers.surplus(&near, later);
         closed.sort();

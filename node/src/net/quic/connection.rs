@@ -1,4 +1,4 @@
-//! libp2p's view of a connection of QUIC, which has its streams within.
+//! Adapts a QUIC connection to libp2p's `StreamMuxer`.
 
 use std::{
     io,
@@ -13,69 +13,69 @@ use futures::{
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent};
 use quinn::{ConnectionError, RecvStream, SendStream};
 
-type Streams = BoxStream<'static, Result<(SendStream, RecvStream), ConnectionError>>;
+type QuicStreamSource = BoxStream<'static, Result<(SendStream, RecvStream), ConnectionError>>;
 
-/// A connection.
-pub(in crate::net) struct Connection {
+/// A QUIC connection.
+pub(in crate::net) struct QuicConnection {
     connection: quinn::Connection,
-    /// Those that the peer opens, and those that this side does, as they are asked for.
-    arriving: Streams,
-    opening: Streams,
+    /// Inbound streams, and outbound streams opened on demand.
+    inbound: QuicStreamSource,
+    outbound: QuicStreamSource,
 }
 
-impl Connection {
+impl QuicConnection {
     pub(super) fn new(connection: quinn::Connection) -> Self {
-        let arriving = stream::unfold(connection.clone(), async |from| Some((from.accept_bi().await, from))).boxed();
-        let opening = stream::unfold(connection.clone(), async |from| Some((from.open_bi().await, from))).boxed();
-        Self { connection, arriving, opening }
+        let inbound = stream::unfold(connection.clone(), async |from| Some((from.accept_bi().await, from))).boxed();
+        let outbound = stream::unfold(connection.clone(), async |from| Some((from.open_bi().await, from))).boxed();
+        Self { connection, inbound, outbound }
     }
 }
 
-fn next(streams: &mut Streams, context: &mut Context<'_>) -> Poll<io::Result<Stream>> {
-    // They do not end, but with an error each time.
+fn poll_next_stream(streams: &mut QuicStreamSource, context: &mut Context<'_>) -> Poll<io::Result<QuicStream>> {
+    // The source never ends: after a close it keeps yielding errors.
     let next = ready!(streams.poll_next_unpin(context)).unwrap_or(Err(ConnectionError::LocallyClosed));
     let (send, receive) = next?;
-    Poll::Ready(Ok(Stream { send, receive, closed: false }))
+    Poll::Ready(Ok(QuicStream { send, receive, closed: false }))
 }
 
-impl StreamMuxer for Connection {
-    type Substream = Stream;
+impl StreamMuxer for QuicConnection {
+    type Substream = QuicStream;
     type Error = io::Error;
 
-    fn poll_inbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<Stream>> {
-        next(&mut self.arriving, context)
+    fn poll_inbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<QuicStream>> {
+        poll_next_stream(&mut self.inbound, context)
     }
 
-    fn poll_outbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<Stream>> {
-        next(&mut self.opening, context)
+    fn poll_outbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<QuicStream>> {
+        poll_next_stream(&mut self.outbound, context)
     }
 
     fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Its task says so to the peer.
+        // quinn's connection task notifies the peer.
         self.connection.close(0_u32.into(), &[]);
         Poll::Ready(Ok(()))
     }
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
-        // Its peer's address does not change.
+        // Migration is disabled, so there are no address changes.
         Poll::Pending
     }
 }
 
-/// A stream.
-pub(in crate::net) struct Stream {
+/// A bidirectional QUIC stream.
+pub(in crate::net) struct QuicStream {
     send: SendStream,
     receive: RecvStream,
     closed: bool,
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for QuicStream {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         AsyncRead::poll_read(Pin::new(&mut self.receive), context, buffer)
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for QuicStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         AsyncWrite::poll_write(Pin::new(&mut self.send), context, bytes)
     }
@@ -85,7 +85,7 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // To quinn a second time is an error, to others it is none.
+        // quinn fails on a second close, but callers expect it to succeed.
         if std::mem::replace(&mut self.closed, true) {
             return Poll::Ready(Ok(()));
         }

@@ -1,7 +1,8 @@
-//! Where quinn's tasks run. Each connection has one, which decrypts what comes, checks the peer's certificate, and answers.
+//! Schedules quinn's tasks. Each connection has a task that decrypts packets, checks the peer's certificate and
+//! replies.
 //!
-//! A task that a handshake begins is run by whoever does the handshake ([`whole`]), which may be a thread that gives way to
-//! all others; when the handshake is over, the node goes on with the task.
+//! A task spawned by a handshake is polled with that handshake ([`run_with_tasks`]), possibly on a low-priority thread.
+//! Afterwards it moves to the main runtime.
 
 use std::{
     cell::RefCell,
@@ -18,102 +19,102 @@ use futures::{FutureExt as _, future::BoxFuture};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::runtime::Handle;
 
-type Task = BoxFuture<'static, ()>;
+type QuinnTask = BoxFuture<'static, ()>;
 
-/// What a step of a handshake has brought about.
+/// Side effects of one poll of a handshake.
 #[derive(Default)]
-struct Begun {
-    tasks: Vec<Task>,
-    /// How long the node worked for it.
-    at_home: Duration,
+struct HandshakeEffects {
+    tasks: Vec<QuinnTask>,
+    /// Time spent on the main runtime.
+    main_runtime_time: Duration,
 }
 
 tokio::task_local! {
-    static BEGUN: RefCell<Begun>;
+    static BEGUN: RefCell<HandshakeEffects>;
 }
 
-/// What `begin` gives, and what it has brought about.
-fn apart<T>(begin: impl FnOnce() -> T) -> (T, Begun) {
-    BEGUN.sync_scope(RefCell::default(), || (begin(), BEGUN.with(RefCell::take)))
+/// Calls `work`, capturing the tasks that it spawns.
+fn capture_tasks<T>(work: impl FnOnce() -> T) -> (T, HandshakeEffects) {
+    BEGUN.sync_scope(RefCell::default(), || (work(), BEGUN.with(RefCell::take)))
 }
 
-/// Tasks that whoever has them runs. The node goes on with those that are let go, since each has a last word to say.
-struct Tasks {
-    running: Vec<Task>,
-    home: Handle,
+/// Tasks polled by their owner. On drop they move to the main runtime, because each still has packets to send.
+struct InlineTasks {
+    running: Vec<QuinnTask>,
+    main_runtime: Handle,
 }
 
-impl Tasks {
+impl InlineTasks {
     fn poll(&mut self, context: &mut Context<'_>) {
         self.running.retain_mut(|task| task.poll_unpin(context).is_pending());
     }
 }
 
-impl Drop for Tasks {
+impl Drop for InlineTasks {
     fn drop(&mut self) {
         for task in mem::take(&mut self.running) {
-            self.home.spawn(task);
+            self.main_runtime.spawn(task);
         }
     }
 }
 
-/// The handshake `hands` with all tasks that it begins, which go on at `home`. `rest` hears after each step how long that
-/// took, and how long the node worked for it.
-pub(in crate::net) fn whole<T: Send + 'static>(
-    mut hands: BoxFuture<'static, T>,
-    home: Handle,
-    rest: impl Fn(Duration, Duration) + Send + 'static,
+/// Runs `handshake` with the tasks that it spawns, which then continue on `main_runtime`. `after_poll` receives each
+/// poll's duration and the time spent on the main runtime.
+pub(in crate::net) fn run_with_tasks<T: Send + 'static>(
+    mut handshake: BoxFuture<'static, T>,
+    main_runtime: Handle,
+    after_poll: impl Fn(Duration, Duration) + Send + 'static,
 ) -> impl Future<Output = T> + Send + 'static {
-    let mut tasks = Tasks { running: Vec::new(), home };
+    let mut tasks = InlineTasks { running: Vec::new(), main_runtime };
     poll_fn(move |context| {
-        let began = Instant::now();
-        let (step, begun) = apart(|| hands.poll_unpin(context));
-        tasks.running.extend(begun.tasks);
+        let started = Instant::now();
+        let (step, spawned) = capture_tasks(|| handshake.poll_unpin(context));
+        tasks.running.extend(spawned.tasks);
         tasks.poll(context);
-        rest(began.elapsed(), begun.at_home);
+        after_poll(started.elapsed(), spawned.main_runtime_time);
         step
     })
 }
 
-/// What `begin` gives, done at home; the tasks that it begins are those of the handshake that waits for it.
+/// Calls `work` on the main runtime, and hands the tasks that it spawns to the calling handshake.
 ///
-/// It is for what holds a lock that all connections need: they would wait for a thread that gives way.
+/// This is for work that takes a lock shared by all connections, which would otherwise wait for a low-priority thread.
 ///
 /// # Errors
-/// The node ends.
-pub(super) async fn at_home<T: Send + 'static>(
-    home: Handle,
-    begin: impl FnOnce() -> T + Send + 'static,
+/// Fails if the runtime is shutting down.
+pub(super) async fn on_main_runtime<T: Send + 'static>(
+    main_runtime: Handle,
+    work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    let of = home.clone();
-    let begun = home.spawn(async move {
-        let began = Instant::now();
-        let (given, Begun { tasks, .. }) = apart(begin);
-        (given, Tasks { running: tasks, home: of }, began.elapsed())
+    let runtime = main_runtime.clone();
+    let spawned = main_runtime.spawn(async move {
+        let started = Instant::now();
+        let (output, HandshakeEffects { tasks, .. }) = capture_tasks(work);
+        (output, InlineTasks { running: tasks, main_runtime: runtime }, started.elapsed())
     });
-    let (given, mut tasks, worked) = begun.await?;
-    // Without such a handshake they stay at home.
-    let _ = BEGUN.try_with(|of_hands| {
-        let mut of_hands = of_hands.borrow_mut();
-        of_hands.tasks.append(&mut tasks.running);
-        of_hands.at_home += worked;
+    let (output, mut tasks, worked) = spawned.await?;
+    // Outside `run_with_tasks`, the tasks stay on the main runtime.
+    let _ = BEGUN.try_with(|effects| {
+        let mut effects = effects.borrow_mut();
+        effects.tasks.append(&mut tasks.running);
+        effects.main_runtime_time += worked;
     });
-    Ok(given)
+    Ok(output)
 }
 
-/// The node's own runtime, as quinn sees it. Timers and sockets are always its own.
+/// Adapts the main runtime to quinn. Timers and sockets always belong to it.
 #[derive(Debug)]
-pub(super) struct Home(pub Handle);
+pub(super) struct QuinnRuntime(pub Handle);
 
-impl Runtime for Home {
+impl Runtime for QuinnRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         let _entered = self.0.enter();
         TokioRuntime.new_timer(at)
     }
 
-    fn spawn(&self, task: Task) {
+    fn spawn(&self, task: QuinnTask) {
         let mut task = Some(task);
-        let _ = BEGUN.try_with(|begun| begun.borrow_mut().tasks.extend(task.take()));
+        let _ = BEGUN.try_with(|spawned| spawned.borrow_mut().tasks.extend(task.take()));
         if let Some(task) = task {
             self.0.spawn(task);
         }

@@ -1,4 +1,4 @@
-//! Connections of QUIC as libp2p's own transport sees them, and where their handshakes are done.
+//! Tests of interoperability with libp2p's QUIC transport, and of handshake scheduling.
 
 use std::{future::poll_fn, thread::current};
 
@@ -13,118 +13,119 @@ use tokio::{net::UdpSocket as Socket, runtime::Builder, sync::oneshot::channel};
 
 use super::*;
 
-type Any = Boxed<(PeerId, StreamMuxerBox)>;
-type Make = fn(&Keypair) -> Any;
+type BoxedQuic = Boxed<(PeerId, StreamMuxerBox)>;
+type QuicFactory = fn(&Keypair) -> BoxedQuic;
 
-fn own(keypair: &Keypair) -> Any {
-    let quic = Quic::new(keypair).expect("a certificate can be made");
+fn our_transport(keypair: &Keypair) -> BoxedQuic {
+    let quic = QuicTransport::new(keypair).expect("a certificate can be made");
     quic.map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer))).boxed()
 }
 
-fn stock(keypair: &Keypair) -> Any {
+fn libp2p_transport(keypair: &Keypair) -> BoxedQuic {
     let quic = libp2p::quic::tokio::Transport::new(libp2p::quic::Config::new(keypair));
     quic.map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer))).boxed()
 }
 
-async fn listen(transport: &mut Any) -> Multiaddr {
+async fn listen(transport: &mut BoxedQuic) -> Multiaddr {
     let any = "/ip4/127.0.0.1/udp/0/quic-v1".parse().expect("a multiaddr");
     transport.listen_on(ListenerId::next(), any).expect("a free port");
     transport.select_next_some().await.into_new_address().expect("its address comes first")
 }
 
-async fn coming(transport: &mut Any) -> <Any as Transport>::ListenerUpgrade {
-    transport.select_next_some().await.into_incoming().expect("somebody comes").0
+async fn next_incoming(transport: &mut BoxedQuic) -> <BoxedQuic as Transport>::ListenerUpgrade {
+    transport.select_next_some().await.into_incoming().expect("an inbound connection").0
 }
 
-fn dial(transport: &mut Any, address: &Multiaddr, role: Role) -> <Any as Transport>::Dial {
+fn dial(transport: &mut BoxedQuic, address: &Multiaddr, role: Role) -> <BoxedQuic as Transport>::Dial {
     transport.dial(address.clone(), DialOpts { role, port_use: PortUse::Reuse }).expect("an address of QUIC")
 }
 
-/// One opens a stream, and the other answers on it.
-async fn talk(mut one: StreamMuxerBox, mut other: StreamMuxerBox) -> io::Result<()> {
+/// Checks a request and its reply on a new stream.
+async fn check_round_trip(mut one: StreamMuxerBox, mut other: StreamMuxerBox) -> io::Result<()> {
     let asks = async {
         let mut stream = poll_fn(|context| one.poll_outbound_unpin(context)).await?;
         stream.write_all(b"ping").await?;
         stream.close().await?;
         stream.close().await?;
-        let mut heard = Vec::new();
-        stream.read_to_end(&mut heard).await?;
-        io::Result::Ok(heard)
+        let mut data = Vec::new();
+        stream.read_to_end(&mut data).await?;
+        io::Result::Ok(data)
     };
     let answers = async {
         let mut stream = poll_fn(|context| other.poll_inbound_unpin(context)).await?;
-        let mut heard = Vec::new();
-        stream.read_to_end(&mut heard).await?;
-        heard.extend(b"pong");
-        stream.write_all(&heard).await?;
+        let mut data = Vec::new();
+        stream.read_to_end(&mut data).await?;
+        data.extend(b"pong");
+        stream.write_all(&data).await?;
         stream.close().await?;
         io::Result::Ok(())
     };
-    let (heard, answered) = join(asks, answers).await;
+    let (data, answered) = join(asks, answers).await;
     answered?;
-    assert_eq!(heard?, b"pingpong");
+    assert_eq!(data?, b"pingpong");
     Ok(())
 }
 
 #[tokio::test]
-async fn libp2ps_own_transport_is_understood_on_both_sides() -> io::Result<()> {
+async fn interoperates_with_libp2p_quic() -> io::Result<()> {
     let keypairs = [(); 2].map(|()| Keypair::generate_ed25519());
     let ids = keypairs.each_ref().map(|keypair| keypair.public().to_peer_id());
-    let ways: [[Make; 2]; 3] = [[own, own], [own, stock], [stock, own]];
-    for [dials, listens] in ways {
+    let pairs: [[QuicFactory; 2]; 3] =
+        [[our_transport, our_transport], [our_transport, libp2p_transport], [libp2p_transport, our_transport]];
+    for [dials, listens] in pairs {
         let (mut dialler, mut listener) = (dials(&keypairs[0]), listens(&keypairs[1]));
         let address = listen(&mut listener).await;
         let dialled = dial(&mut dialler, &address, Role::Dialer);
-        let (dialled, came) = join(dialled, async { coming(&mut listener).await.await }).await;
-        let (dialled, came) = (dialled?, came?);
-        assert_eq!([came.0, dialled.0], ids);
-        talk(dialled.1, came.1).await?;
+        let (dialled, accepted) = join(dialled, async { next_incoming(&mut listener).await.await }).await;
+        let (dialled, accepted) = (dialled?, accepted?);
+        assert_eq!([accepted.0, dialled.0], ids);
+        check_round_trip(dialled.1, accepted.1).await?;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn two_that_dial_each_other_at_once_meet_where_one_is_taken_for_the_listener() -> io::Result<()> {
-    let [mut one, mut other] = [(); 2].map(|()| own(&Keypair::generate_ed25519()));
+async fn simultaneous_dials_connect_with_one_side_as_listener() -> io::Result<()> {
+    let [mut one, mut other] = [(); 2].map(|()| our_transport(&Keypair::generate_ed25519()));
     let (first, second) = (listen(&mut one).await, listen(&mut other).await);
     let waits = dial(&mut one, &second, Role::Listener);
     let again = one.dial(second, DialOpts { role: Role::Listener, port_use: PortUse::Reuse });
-    assert!(again.is_err(), "it is waited for already");
+    assert!(again.is_err(), "a hole punch is already pending");
     let dials = dial(&mut other, &first, Role::Dialer);
-    // What comes is for whoever waits, not for the swarm.
+    // The inbound connection is delivered to the hole punch, not to the swarm.
     let met = join(waits, dials);
     let (waited, dialled) = tokio::select! {
         met = met => met,
         event = one.next() => panic!("{event:?}"),
     };
-    talk(waited?.1, dialled?.1).await
+    check_round_trip(waited?.1, dialled?.1).await
 }
 
 #[tokio::test]
-async fn who_only_says_where_he_is_takes_no_place() -> io::Result<()> {
+async fn unvalidated_address_gets_a_retry_above_the_threshold() -> io::Result<()> {
     let keypair = Keypair::generate_ed25519();
-    let mut listener = own(&keypair);
+    let mut listener = our_transport(&keypair);
     let address = listen(&mut listener).await;
     let at = socket_address(&address).expect("it is one");
-    // The first packet of a dialler, sent on from another address.
+    // This closure replays a dialler's first packet from another address.
     let first = async || {
         let trap = Socket::bind("127.0.0.1:0").await?;
         let port = trap.local_addr()?.port();
         let trapped: Multiaddr = format!("/ip4/127.0.0.1/udp/{port}/quic-v1").parse().expect("a multiaddr");
-        let (mut packet, mut dialler) = (vec![0; 2048], stock(&keypair));
+        let (mut packet, mut dialler) = (vec![0; 2048], libp2p_transport(&keypair));
         let length = tokio::select! {
             received = trap.recv_from(&mut packet) => received?.0,
-            _ = dial(&mut dialler, &trapped, Role::Dialer) => panic!("nobody answers"),
+            _ = dial(&mut dialler, &trapped, Role::Dialer) => panic!("the dial must stay pending"),
         };
         packet.truncate(length);
         let socket = Socket::bind("127.0.0.1:0").await?;
         socket.send_to(&packet, at).await?;
         io::Result::Ok(socket)
     };
-    let mut places = Vec::new();
-    for _ in 0..UNASKED {
+    let mut slots = Vec::new();
+    for _ in 0..RETRY_THRESHOLD {
         let socket = first().await?;
-        places.push((socket, coming(&mut listener).await));
+        slots.push((socket, next_incoming(&mut listener).await));
     }
     let (socket, mut answer) = (first().await?, [0; 2048]);
     tokio::select! {
@@ -132,44 +133,48 @@ async fn who_only_says_where_he_is_takes_no_place() -> io::Result<()> {
         event = listener.next() => panic!("{event:?}"),
     }
     assert_eq!(answer[0] >> 4, 0xf, "a Retry (RFC 9000, 17.2.5)");
-    // Whoever answers comes in.
-    let mut dialler = stock(&Keypair::generate_ed25519());
+    // A client that answers the Retry connects.
+    let mut dialler = libp2p_transport(&Keypair::generate_ed25519());
     let dialled = dial(&mut dialler, &address, Role::Dialer);
-    let (dialled, came) = join(dialled, async { coming(&mut listener).await.await }).await;
-    talk(dialled?.1, came?.1).await
+    let (dialled, accepted) = join(dialled, async { next_incoming(&mut listener).await.await }).await;
+    check_round_trip(dialled?.1, accepted?.1).await
 }
 
 #[tokio::test]
-async fn a_handshake_is_done_with_its_tasks_and_the_node_goes_on_with_them() -> io::Result<()> {
-    let aside = Builder::new_multi_thread().worker_threads(1).thread_name("aside").build()?;
-    let ((tell, told), (end, ended), (last, lasted)) = (channel(), channel::<()>(), channel());
-    let home = Home(Handle::current());
-    let hands = async move {
+async fn handshake_tasks_run_inline_then_move_to_the_main_runtime() -> io::Result<()> {
+    let side_runtime = Builder::new_multi_thread().worker_threads(1).thread_name("aside").build()?;
+    let ((sender, receiver), (end, ended), (last, lasted)) = (channel(), channel::<()>(), channel());
+    let runtime = QuinnRuntime(Handle::current());
+    let handshake = async move {
         let task = async move {
-            let _ = tell.send(current().name().map(str::to_owned));
+            let _ = sender.send(current().name().map(str::to_owned));
             let _ = ended.await;
             let _ = last.send(current().name().map(str::to_owned));
         };
-        home.spawn(task.boxed());
-        told.await
+        runtime.spawn(task.boxed());
+        receiver.await
     };
-    let by = aside.spawn(tasks::whole(hands.boxed(), Handle::current(), |_, _| ())).await?.expect("it told");
+    let by = side_runtime
+        .spawn(tasks::run_with_tasks(handshake.boxed(), Handle::current(), |_, _| ()))
+        .await?
+        .expect("the task ran");
     assert_eq!(by.as_deref(), Some("aside"));
-    aside.shutdown_background();
+    side_runtime.shutdown_background();
     let _ = end.send(());
     assert_eq!(lasted.await.expect("it goes on").as_deref(), current().name());
 
-    // The same with a connection.
-    let aside = Builder::new_multi_thread().worker_threads(1).build()?;
-    let (mut dialler, mut listener) = (own(&Keypair::generate_ed25519()), own(&Keypair::generate_ed25519()));
+    // A real connection also survives the move.
+    let side_runtime = Builder::new_multi_thread().worker_threads(1).build()?;
+    let (mut dialler, mut listener) =
+        (our_transport(&Keypair::generate_ed25519()), our_transport(&Keypair::generate_ed25519()));
     let address = listen(&mut listener).await;
-    let came = async {
-        let upgrade = coming(&mut listener).await.boxed();
-        aside.spawn(tasks::whole(upgrade, Handle::current(), |_, _| ())).await
+    let accepted = async {
+        let upgrade = next_incoming(&mut listener).await.boxed();
+        side_runtime.spawn(tasks::run_with_tasks(upgrade, Handle::current(), |_, _| ())).await
     };
-    let (dialled, came) = join(dial(&mut dialler, &address, Role::Dialer), came).await;
-    aside.shutdown_background();
-    talk(dialled?.1, came??.1).await
+    let (dialled, accepted) = join(dial(&mut dialler, &address, Role::Dialer), accepted).await;
+    side_runtime.shutdown_background();
+    check_round_trip(dialled?.1, accepted??.1).await
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The answering side: keeps nothing between two questions, and bounds what a peer can have it compute and read.
+//! Audited side: keeps no state between requests and limits the CPU time and disk reads that a peer can cause.
 
 use std::{
     sync::{Arc, Mutex},
@@ -8,181 +8,183 @@ use std::{
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_protocol::{
     Multihash, PeerId,
-    audit::{Challenge, PROOF_BYTES, is_comparable},
-    bucket::Bucket,
+    audit::{AuditChallenge, PROOF_BYTES, is_comparable},
     reconcile::{Fingerprint, respond},
+    token_bucket::TokenBucket,
     wire::{
-        audit::{Frame, MAX_MESSAGE_BYTES, PROVED_BYTES},
-        turns::TurnError,
+        audit::{AuditFrame, MAX_MESSAGE_BYTES, PROOF_BUDGET_BYTES},
+        session::SessionFrameError,
     },
 };
 use tokio::time::{Instant, sleep};
 
-use super::{FRAME, Shared, lock};
+use super::{AuditState, FRAME_TIMEOUT, lock};
 use crate::{
-    net::{BAN, Stream},
+    net::{BAN_DURATION, Stream},
     runner::now,
     service::{
-        turns::{
-            Answerer, SessionError, out_of_turn,
-            serve::{self, Service},
+        references::{RowFilter, RowSet},
+        sessions::{
+            SessionError, SessionResponder,
+            serve::{self, SessionHandler},
+            unexpected_frame,
         },
-        wanted::{InRange, Side},
     },
 };
 
-/// The most frames of one session: what a comparison takes that finds all of a large part to be lacking.
-const FRAMES: usize = 2048;
-/// Milliseconds of comparing that a peer may have at once, and that come back in a second: a tenth of a processor.
-const THINKING_MS: u32 = 2_000;
-const THINKING_MS_PER_SECOND: u32 = 100;
-/// Chunk bytes that a peer may have read at once, and that come back in a second: two answers, and a tenth of what a
-/// slow disk reads.
-const READING_BYTES: u32 = 16 << 20;
-const READING_BYTES_PER_SECOND: u32 = 8 << 20;
-/// The same for all peers together: what is read for proofs leaves the disk to whoever is served.
-const NODE_READING_BYTES: u32 = 64 << 20;
-const NODE_READING_BYTES_PER_SECOND: u32 = 32 << 20;
-/// What looking for a chunk that is not here counts as.
+/// Maximum frames per session: enough for a comparison that finds a large range entirely missing.
+const MAX_FRAMES: usize = 2048;
+/// Burst and refill rate of each peer's comparison time, in milliseconds: a tenth of a core.
+const CPU_BURST_MS: u32 = 2_000;
+const CPU_MS_PER_SECOND: u32 = 100;
+/// Burst and refill rate of each peer's chunk reads: two responses, and a tenth of a slow disk's throughput.
+const READ_BURST_BYTES: u32 = 16 << 20;
+const READ_BYTES_PER_SECOND: u32 = 8 << 20;
+/// Read limits for all peers together, so that proofs leave disk bandwidth for other requests.
+const NODE_READ_BURST_BYTES: u32 = 64 << 20;
+const NODE_READ_BYTES_PER_SECOND: u32 = 32 << 20;
+/// Minimum charge per chunk, which covers the lookup of an absent chunk.
 const LOOKUP_BYTES: u32 = 4096;
 
-/// What one peer may ask of this node.
-pub(super) struct Budget {
-    thinking: Mutex<Bucket>,
-    reading: Mutex<Bucket>,
+/// Rate limits for one peer's audit requests.
+pub(super) struct AuditBudget {
+    cpu: Mutex<TokenBucket>,
+    reads: Mutex<TokenBucket>,
 }
 
-impl Default for Budget {
+impl Default for AuditBudget {
     fn default() -> Self {
         Self {
-            thinking: Mutex::new(Bucket::new(now(), THINKING_MS, THINKING_MS_PER_SECOND)),
-            reading: Mutex::new(Bucket::new(now(), READING_BYTES, READING_BYTES_PER_SECOND)),
+            cpu: Mutex::new(TokenBucket::new(now(), CPU_BURST_MS, CPU_MS_PER_SECOND)),
+            reads: Mutex::new(TokenBucket::new(now(), READ_BURST_BYTES, READ_BYTES_PER_SECOND)),
         }
     }
 }
 
-impl serve::Budget for Budget {
+impl serve::SessionBudget for AuditBudget {
     fn is_full(&self) -> bool {
-        lock(&self.thinking).is_full(now()) && lock(&self.reading).is_full(now())
+        lock(&self.cpu).is_full(now()) && lock(&self.reads).is_full(now())
     }
 }
 
-/// What answers others' sessions.
-pub(super) struct Serving {
-    shared: Arc<Shared>,
-    /// What is read for all of them.
-    reading: Arc<Mutex<Bucket>>,
+/// Serves inbound audit sessions.
+pub(super) struct AuditServer {
+    shared: Arc<AuditState>,
+    /// Read budget shared by all peers.
+    reads: Arc<Mutex<TokenBucket>>,
 }
 
-impl Serving {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        let reading = Bucket::new(now(), NODE_READING_BYTES, NODE_READING_BYTES_PER_SECOND);
-        Self { shared, reading: Arc::new(Mutex::new(reading)) }
+impl AuditServer {
+    pub(super) fn new(shared: Arc<AuditState>) -> Self {
+        let reads = TokenBucket::new(now(), NODE_READ_BURST_BYTES, NODE_READ_BYTES_PER_SECOND);
+        Self { shared, reads: Arc::new(Mutex::new(reads)) }
     }
 }
 
-impl Service for Serving {
-    type Budget = Budget;
+impl SessionHandler for AuditServer {
+    type Budget = AuditBudget;
     type Done = ();
 
-    fn knows(&self, peer: &PeerId) -> bool {
-        self.shared.wanted.knows(peer)
+    fn is_known(&self, peer: &PeerId) -> bool {
+        self.shared.references.is_established(peer)
     }
 
     fn session(
         &self,
         peer: PeerId,
         stream: Stream,
-        budget: Arc<Budget>,
+        budget: Arc<AuditBudget>,
     ) -> BoxFuture<'static, Result<(), SessionError>> {
-        let (shared, reading) = (self.shared.clone(), self.reading.clone());
-        async move { answer(&shared, peer, stream, &budget, &reading).await }.boxed()
+        let (shared, reads) = (self.shared.clone(), self.reads.clone());
+        async move { serve_session(&shared, peer, stream, &budget, &reads).await }.boxed()
     }
 
-    async fn ended(&mut self, peer: PeerId, _begun: std::time::Instant, outcome: Result<(), SessionError>) {
+    async fn on_ended(&mut self, peer: PeerId, _begun: std::time::Instant, outcome: Result<(), SessionError>) {
         match outcome {
             Ok(()) => {}
             Err(SessionError::Hostile(reason)) => {
-                tracing::warn!(%peer, reason, "a peer broke the rules of audits");
-                self.shared.network.ban(peer, BAN, reason).await;
+                tracing::warn!(%peer, reason, "a machine violated the audit protocol");
+                self.shared.network.ban(peer, BAN_DURATION, reason).await;
             }
-            Err(error) => tracing::debug!(%peer, %error, "a session of audits broke"),
+            Err(error) => tracing::debug!(%peer, %error, "inbound audit failed"),
         }
     }
 }
 
-/// Answers until the opener closes.
-async fn answer(
-    shared: &Arc<Shared>,
+/// Answers requests until the peer closes the stream.
+async fn serve_session(
+    shared: &Arc<AuditState>,
     peer: PeerId,
     stream: Stream,
-    budget: &Budget,
-    node: &Mutex<Bucket>,
+    budget: &AuditBudget,
+    node: &Mutex<TokenBucket>,
 ) -> Result<(), SessionError> {
-    let Some(mut answerer) = Answerer::begin(stream, shared.hello(), FRAME, FRAMES).await? else { return Ok(()) };
-    while let Some(asked) = answerer.next().await? {
-        let answer = match asked {
-            Ok(Frame::Compare { catalogue, range, message }) => {
+    let Some(mut session) = SessionResponder::begin(stream, shared.hello(), FRAME_TIMEOUT, MAX_FRAMES).await? else {
+        return Ok(());
+    };
+    while let Some(request) = session.next().await? {
+        let answer = match request {
+            Ok(AuditFrame::Compare { catalogue, range, message }) => {
                 let began = Instant::now();
-                let answer = compared(shared, peer, catalogue, range, &message).await?;
-                // It pays afterwards, by what it took: whoever owes waits for its next answer.
-                let owed = lock(&budget.thinking).take(now(), Shared::spent(began));
+                let answer = handle_compare(shared, peer, catalogue, range, &message).await?;
+                // The time is charged afterwards, so a peer over its budget waits for the response.
+                let owed = lock(&budget.cpu).take(now(), AuditState::elapsed_ms(began));
                 wait(owed).await;
                 answer
             }
-            Ok(Frame::Prove { nonce, hashes }) => {
-                let challenge = Challenge { nonce, asker: peer };
-                Frame::Proofs(proofs(shared, challenge, &hashes, budget, node).await?)
+            Ok(AuditFrame::Prove { nonce, hashes }) => {
+                let challenge = AuditChallenge { nonce, auditor: peer };
+                AuditFrame::Proofs(handle_prove(shared, challenge, &hashes, budget, node).await?)
             }
-            Err(TurnError::Unsupported(_)) => Frame::Unsupported,
-            Ok(_) => return Err(out_of_turn()),
+            Err(SessionFrameError::Unsupported(_)) => AuditFrame::Unsupported,
+            Ok(_) => return Err(unexpected_frame()),
             Err(error) => return Err(error.into()),
         };
-        answerer.answer(&answer).await?;
+        session.respond(&answer).await?;
     }
     Ok(())
 }
 
-async fn compared(
-    shared: &Arc<Shared>,
+async fn handle_compare(
+    shared: &Arc<AuditState>,
     peer: PeerId,
     catalogue: Fingerprint,
     range: Fingerprint,
     message: &bytes::Bytes,
-) -> Result<Frame, SessionError> {
+) -> Result<AuditFrame, SessionError> {
     let missing = shared.missing.load(std::sync::atomic::Ordering::Relaxed);
-    let apart = Frame::Compared { missing, message: None };
-    let Some(standing) = shared.standing() else { return Ok(apart) };
-    let common = Arc::new(standing.common(&peer, &shared.network.local()));
-    if !is_comparable(shared.catalogue_print(), catalogue) || common.fingerprint() != range {
-        return Ok(apart);
+    let incomparable = AuditFrame::Compared { missing, message: None };
+    let Some(view) = shared.view() else { return Ok(incomparable) };
+    let common = Arc::new(view.common_range(&peer, &shared.network.local()));
+    if !is_comparable(shared.catalogue_fingerprint(), catalogue) || common.fingerprint() != range {
+        return Ok(incomparable);
     }
     let message = message.clone();
-    let answer = move |set: &InRange<'_>| respond(set, &message, MAX_MESSAGE_BYTES);
-    let response = shared.within(&common, Side::Held, answer).await??;
-    Ok(Frame::Compared { missing, message: Some(response.into()) })
+    let answer = move |set: &RowSet<'_>| respond(set, &message, MAX_MESSAGE_BYTES);
+    let response = shared.query_range(&common, RowFilter::Held, answer).await??;
+    Ok(AuditFrame::Compared { missing, message: Some(response.into()) })
 }
 
-/// Proofs of the first of these, as many as one answer may read.
-async fn proofs(
-    shared: &Arc<Shared>,
-    challenge: Challenge,
+/// Computes proofs for as long a prefix of `hashes` as the read limit of one response allows.
+async fn handle_prove(
+    shared: &Arc<AuditState>,
+    challenge: AuditChallenge,
     hashes: &[Multihash],
-    budget: &Budget,
-    node: &Mutex<Bucket>,
+    budget: &AuditBudget,
+    node: &Mutex<TokenBucket>,
 ) -> Result<Vec<Option<[u8; PROOF_BYTES]>>, SessionError> {
     let (mut proofs, mut bytes) = (Vec::new(), 0);
     for hash in hashes {
-        let length = shared.store.entry(hash)?.map(|entry| entry.length);
+        let length = shared.store.lookup(hash)?.map(|entry| entry.length);
         bytes += u64::from(length.unwrap_or(0));
-        if bytes > PROVED_BYTES && !proofs.is_empty() {
+        if bytes > PROOF_BUDGET_BYTES && !proofs.is_empty() {
             break;
         }
         let cost = length.unwrap_or(0).max(LOOKUP_BYTES);
-        let waits = [&budget.reading, node].map(|bucket| lock(bucket).take(now(), cost));
+        let waits = [&budget.reads, node].map(|bucket| lock(bucket).take(now(), cost));
         wait(waits[0].max(waits[1])).await;
         proofs.push(match length {
-            Some(_) => shared.own_proof(challenge, hash).await?,
+            Some(_) => shared.local_proof(challenge, hash).await?,
             None => None,
         });
     }
@@ -190,7 +192,7 @@ async fn proofs(
 }
 
 async fn wait(time: Duration) {
-    // No time at all would still take a tick of the timer.
+    // A sleep of zero would still take a timer tick.
     if !time.is_zero() {
         sleep(time).await;
     }

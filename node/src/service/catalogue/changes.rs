@@ -1,8 +1,7 @@
-//! Changes of the catalogue, from now on or from an earlier position on.
+//! A stream of catalogue changes, starting now or at an earlier position.
 //!
-//! Every change that this node made its own has a position, one more than the one before, and its publication's record
-//! carries it. So the past is told from the log: each publication that stands, in the order in which it came; what was
-//! superseded meanwhile is left out.
+//! Every change that this node accepts gets the next position, which is saved in the publication's record. Past changes
+//! are replayed from the log in order of arrival, omitting publications that have since been superseded.
 
 use std::collections::VecDeque;
 
@@ -12,158 +11,160 @@ use tokio::sync::broadcast;
 
 use super::{
     Catalogue,
-    ledger::{Ledger, PAGE},
-    records::{self, Value},
+    ledger::{Ledger, PAGE_RECORDS},
+    records::{self, PublicationRecord},
 };
 use crate::store::StoreError;
 
-/// What a change was.
+/// The kind of a catalogue change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Event {
-    /// Nothing stood there before.
+pub enum ChangeKind {
+    /// The entry did not exist or had been removed.
     Added,
-    /// It is a new version of what stood there.
+    /// An existing entry has a new version.
     Updated,
-    /// It is a removal.
+    /// The entry was removed.
     Removed,
 }
 
 /// A change of the catalogue.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Change {
-    /// Which of this node's changes it is, from 1; it grows from one to the next.
+pub struct CatalogueChange {
+    /// Sequence number of the change on this node, increasing from 1.
     pub position: u64,
-    /// What it was.
-    pub event: Event,
-    /// What is current now.
+    /// The kind of change.
+    pub event: ChangeKind,
+    /// The entry's new current version.
     pub publication: Publication,
 }
 
-/// What makes chunks wanted, or no longer: a publication that stands and is no removal, current or kept, is live.
+/// A change in the set of live publications: the retained versions other than removals, whose chunks are referenced.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Live {
-    /// It stands from now on.
-    Became(Publication),
-    /// It does not stand any more.
-    Ceased(Publication),
+pub enum LiveChange {
+    /// The publication became live.
+    Added(Publication),
+    /// The publication is no longer live.
+    Dropped(Publication),
 }
 
-/// Why the changes from a position on cannot be told.
+/// An error from replaying changes since a position.
 #[derive(Debug, thiserror::Error)]
-pub enum SinceError {
-    /// This node was never there.
+pub enum ReplayError {
+    /// The position is beyond this node's last position.
     #[error("there is no position {asked}: this node's last is {last}")]
     Ahead {
-        /// What was asked for.
+        /// The requested position.
         asked: u64,
-        /// The last one.
+        /// This node's last position.
         last: u64,
     },
-    /// The store's log.
+    /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// Changes, first those of the past that were asked for, then each as it comes.
+/// A stream of the requested past changes, followed by new changes as they happen.
 #[derive(Debug)]
-pub struct Changes {
-    /// Positions and records of the past, ascending.
+pub struct ChangeStream {
+    /// Positions and record keys of the past changes still to deliver, ascending.
     past: VecDeque<(u64, Bytes)>,
     ledger: std::sync::Arc<Ledger>,
-    /// The last position that was told; those up to it are not told again.
-    told: u64,
-    live: broadcast::Receiver<Change>,
-    /// Changes after `told` came faster than they were taken, and some of them are to be had from the log alone.
-    behind: bool,
+    /// Highest position delivered or queued in `past`. Live changes up to it are skipped.
+    cursor: u64,
+    live: broadcast::Receiver<CatalogueChange>,
+    /// Whether the receiver lagged, so that the changes after `cursor` must be read from the log.
+    lagged: bool,
 }
 
 impl Catalogue {
-    /// Changes from now on, or all after position `since`. What becomes current once this returned is never missed.
-    pub async fn changes(&self, since: Option<u64>) -> Result<Changes, SinceError> {
+    /// Subscribes to changes from now, or after position `since`. No version that becomes current after this returns is
+    /// missed.
+    pub async fn changes(&self, since: Option<u64>) -> Result<ChangeStream, ReplayError> {
         let last = self.ledger.position();
-        // Before the past is read: what comes meanwhile is told by this.
+        // The subscription precedes the replay, so that concurrent changes are not missed.
         let live = self.ledger.changes();
-        let told = since.unwrap_or(last);
-        let mut changes = Changes { past: VecDeque::new(), ledger: self.ledger.clone(), told, live, behind: false };
-        if told > last {
-            return Err(SinceError::Ahead { asked: told, last });
+        let cursor = since.unwrap_or(last);
+        let mut changes =
+            ChangeStream { past: VecDeque::new(), ledger: self.ledger.clone(), cursor, live, lagged: false };
+        if cursor > last {
+            return Err(ReplayError::Ahead { asked: cursor, last });
         }
         if since.is_some() {
-            changes.catch_up().await?;
+            changes.replay().await?;
         }
         Ok(changes)
     }
 }
 
 impl Catalogue {
-    /// Which publications become live and cease to be from now on, in the order of the changes, each once it is on disk. A
-    /// receiver that lags loses the oldest, and is told so: then it compares with [`live_pages`](Self::live_pages) anew.
-    pub fn liveness(&self) -> broadcast::Receiver<Live> {
-        self.ledger.liveness()
+    /// Subscribes to changes in the set of live publications, each delivered in order once it is on disk. A lagging
+    /// receiver loses the oldest changes, gets an error, and must then rescan [`live_pages`](Self::live_pages).
+    pub fn subscribe_live(&self) -> broadcast::Receiver<LiveChange> {
+        self.ledger.subscribe_live()
     }
 }
 
-impl Changes {
-    /// Has what came after the last that was told read from the log.
-    async fn catch_up(&mut self) -> Result<(), StoreError> {
+impl ChangeStream {
+    /// Queues the changes after `cursor` from the log.
+    async fn replay(&mut self) -> Result<(), StoreError> {
         let last = self.ledger.position();
-        // What was given a position by now is in the log after this; what comes later is told as it comes.
+        // The flush puts every position up to `last` in the log. Later changes arrive through the channel.
         self.ledger.flushed().await?;
-        self.past = past(&self.ledger, self.told, last).await?.into();
-        self.told = last;
-        self.behind = false;
+        self.past = read_positions(&self.ledger, self.cursor, last).await?.into();
+        self.cursor = last;
+        self.lagged = false;
         Ok(())
     }
 
-    /// The next change, once there is one; `None` when the catalogue is gone. Whoever takes them more slowly than they come
-    /// is told from the log what that has, without those that were superseded meanwhile. Cancel-safe.
+    /// Waits for the next change, or returns `None` once the catalogue is dropped. A slow consumer is served from the
+    /// log, which omits superseded changes. Cancel-safe.
     ///
     /// # Errors
     ///
-    /// The store's log.
-    pub async fn next(&mut self) -> Option<Result<Change, StoreError>> {
+    /// Fails if the store fails.
+    pub async fn next(&mut self) -> Option<Result<CatalogueChange, StoreError>> {
         loop {
             while let Some((position, record)) = self.past.pop_front() {
-                // What was superseded since the list was made is told by what superseded it.
+                // A change superseded since it was queued is skipped, because its successor will be delivered.
                 if let Some(change) = read(&self.ledger, position, &record) {
                     return Some(Ok(change));
                 }
             }
-            if self.behind {
-                if let Err(why) = self.catch_up().await {
+            if self.lagged {
+                if let Err(why) = self.replay().await {
                     return Some(Err(why));
                 }
                 continue;
             }
             match self.live.recv().await {
-                Ok(change) if change.position <= self.told => {}
+                Ok(change) if change.position <= self.cursor => {}
                 Ok(change) => {
-                    self.told = change.position;
+                    self.cursor = change.position;
                     return Some(Ok(change));
                 }
-                Err(broadcast::error::RecvError::Lagged(_)) => self.behind = true,
+                Err(broadcast::error::RecvError::Lagged(_)) => self.lagged = true,
                 Err(broadcast::error::RecvError::Closed) => return None,
             }
         }
     }
 }
 
-/// Positions after `since` up to `last`, and the keys of their records: some 100 bytes each, 6 MiB for a full catalogue.
-async fn past(ledger: &Ledger, since: u64, last: u64) -> Result<Vec<(u64, Bytes)>, StoreError> {
+/// Returns the positions in `(since, last]` with their record keys: about 100 bytes each, 6 MiB for a full catalogue.
+async fn read_positions(ledger: &Ledger, since: u64, last: u64) -> Result<Vec<(u64, Bytes)>, StoreError> {
     let mut past = Vec::new();
     let mut after: Option<Bytes> = None;
     loop {
-        let page = ledger.store().records(records::PREFIX, after.as_deref(), PAGE)?;
+        let page = ledger.store().records(records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
         let Some((end, _)) = page.last() else { break };
         after = Some(end.clone());
         tokio::task::yield_now().await;
         for (key, value) in page {
-            if let Some(Value { position, event: Some(_), network, .. }) = Value::decode(&value)
+            if let Some(PublicationRecord { position, event: Some(_), network, .. }) = PublicationRecord::decode(&value)
                 && network == ledger.network_tag()
                 && since < position
                 && position <= last
             {
-                // A copy: what is read is a part of its page.
+                // The key is copied, because a slice would keep the whole page alive.
                 past.push((position, Bytes::copy_from_slice(&key)));
             }
         }
@@ -172,9 +173,9 @@ async fn past(ledger: &Ledger, since: u64, last: u64) -> Result<Vec<(u64, Bytes)
     Ok(past)
 }
 
-fn read(ledger: &Ledger, position: u64, record: &[u8]) -> Option<Change> {
-    let value = Value::decode(&ledger.store().record(record).ok()??)?;
+fn read(ledger: &Ledger, position: u64, record: &[u8]) -> Option<CatalogueChange> {
+    let value = PublicationRecord::decode(&ledger.store().record(record).ok()??)?;
     let event = value.event.filter(|_| value.position == position)?;
-    let signed = SignedPublication::read_back(&value.signed_bytes).ok()?;
-    Some(Change { position, event, publication: signed.into_parts().0 })
+    let signed = SignedPublication::decode_trusted(&value.signed_bytes).ok()?;
+    Some(CatalogueChange { position, event, publication: signed.into_parts().0 })
 }

@@ -1,8 +1,8 @@
-//! Publications of other machines whose version number was used twice, kept until their publisher has seen them.
+//! Saves other machines' publications whose version number was used twice, until their publisher has seen them.
 //!
-//! A restored data directory that first meets a peer which is behind uses a number again. The catalogue keeps one of the two
-//! publications, and only the publisher can give the other a new number ([`own`](super::own)). The two may meet on any node,
-//! so each node saves the one that it had, and returns it in its next comparison with the publisher.
+//! A restored data directory reuses a number if its first peer is out of date. The catalogue retains one of the two
+//! publications, and only the publisher can renumber the other ([`recovery`](super::recovery)). The two can collide on
+//! any node, so each node saves the publication it had and returns it in its next catch-up with the publisher.
 
 use std::{
     collections::BTreeMap,
@@ -19,60 +19,61 @@ use tokio::sync::Notify;
 use super::{ledger::Ledger, records};
 use crate::store::{Store, StoreError};
 
-/// Publications that are saved for one publisher: the longest history of a name.
-const PER_PUBLISHER: usize = MAX_VERSIONS;
-/// Publications that are saved in all, 6 MiB at the most: a hostile publisher can use numbers twice on purpose.
-const TOTAL: usize = 4 * PER_PUBLISHER;
+/// Maximum number of saved publications per publisher: the longest history of a name.
+const MAX_PER_PUBLISHER: usize = MAX_VERSIONS;
+/// Maximum number of saved publications (6 MiB), because a hostile publisher can reuse numbers on purpose.
+const MAX_TOTAL: usize = 4 * MAX_PER_PUBLISHER;
 
 /// The saved publications.
 #[derive(Debug)]
-pub(super) struct Conflicts {
-    /// The records of the log: signed bytes by key.
+pub(super) struct VersionConflicts {
+    /// Signed bytes by record key, mirroring the log.
     saved: Mutex<BTreeMap<Bytes, Bytes>>,
     /// The publisher of the latest conflict.
     latest: Mutex<Option<PeerId>>,
     found: Notify,
 }
 
-impl Conflicts {
-    /// Reads what an earlier run saved.
+impl VersionConflicts {
+    /// Loads the conflicts saved by earlier runs.
     pub(super) fn load(store: &Store, network: records::NetworkTag) -> Result<Self, StoreError> {
-        let saved = store.records(&[records::CONFLICT, &network].concat(), None, TOTAL)?.into_iter().collect();
+        let saved = store.records(&[records::CONFLICT, &network].concat(), None, MAX_TOTAL)?.into_iter().collect();
         Ok(Self { saved: Mutex::new(saved), latest: Mutex::default(), found: Notify::new() })
     }
 }
 
-/// Nothing under these locks panics.
+/// Locks `mutex`, ignoring poison: no code panics while holding these locks.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Ledger {
-    /// Saves the publication that has the number of `incoming` and other content, before a merge may drop it.
+    /// Saves a retained publication with the same version as `incoming` but different content, before a merge can drop
+    /// it.
     pub(super) async fn save_conflict(&self, incoming: &Publication) {
         let publisher = incoming.publisher;
-        let standing = self.look(|map, kept| map.version(&publisher, &incoming.key(), incoming.version, kept));
-        let rival = standing.filter(|standing| !standing.removed && !standing.has_content_of(incoming));
+        let retained = self.with_map(|map, stored| map.version(&publisher, &incoming.key(), incoming.version, stored));
+        let rival = retained.filter(|retained| !retained.removed && !retained.has_same_content(incoming));
         let Some(signed) = rival.and_then(|rival| self.bytes_of(&rival)) else { return };
-        if lock(&self.conflicts.saved).len() >= TOTAL || self.conflicts_of(&publisher).len() >= PER_PUBLISHER {
+        if lock(&self.conflicts.saved).len() >= MAX_TOTAL || self.conflicts_of(&publisher).len() >= MAX_PER_PUBLISHER {
             return;
         }
         let key = self.conflict_key(&publisher, &signed);
         if let Err(error) = self.store().put_record(key.clone(), signed.clone()).await {
-            tracing::debug!(%error, "a publication whose number was used twice is kept in memory only");
+            tracing::debug!(%error, "cannot save a version conflict; keeping it in memory only");
         }
         lock(&self.conflicts.saved).insert(key, signed);
         *lock(&self.conflicts.latest) = Some(publisher);
         self.conflicts.found.notify_one();
     }
 
-    /// Waits for a conflict and gives its publisher. One that is missed waits for a routine comparison. Cancel-safe.
+    /// Waits for a conflict and returns its publisher. A missed conflict waits for a routine catch-up. Cancel-safe.
     pub(in crate::service) async fn next_conflict(&self) -> Option<PeerId> {
         self.conflicts.found.notified().await;
         *lock(&self.conflicts.latest)
     }
 
-    /// The signed publications that are to be returned to `publisher`.
+    /// Returns the signed publications to send back to `publisher`.
     pub(in crate::service) fn conflicts_of(&self, publisher: &PeerId) -> Vec<Bytes> {
         let (prefix, saved) = (self.conflict_prefix(publisher), lock(&self.conflicts.saved));
         let of_publisher = saved.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
@@ -86,7 +87,7 @@ impl Ledger {
             lock(&self.conflicts.saved).remove(key);
         }
         if let Err(error) = self.store().change_records(removals).await {
-            tracing::debug!(%error, "publications are returned to their publisher once more after a restart");
+            tracing::debug!(%error, "cannot delete returned version conflicts; they will be sent again after a restart");
         }
     }
 

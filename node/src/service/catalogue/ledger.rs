@@ -1,4 +1,4 @@
-//! The catalogue's state: the map, what of it is still to be written, and who is told.
+//! The catalogue's state: the map, its pending writes and its subscribers.
 
 use std::{
     collections::HashSet,
@@ -11,81 +11,81 @@ use libp2p::identity::Keypair;
 use p2p_protocol::{
     PeerId,
     catalogue::{
-        Catalogue as Map, Class, EntryKey, Kept as _, Limits, MAX_SIGNED_BYTES, Merge, Outcome, Publication,
-        PublicationId, SignedPublication, VersionKey,
+        CatalogueLimits, CatalogueMap, EntryKey, MAX_SIGNED_BYTES, MergeOutcome, MergeReport, Publication,
+        PublicationId, PublisherClass, SignedBytesSource as _, SignedPublication, VersionKey,
     },
 };
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 
 use super::{
-    Change, Event, Live, PublishError,
-    conflicts::Conflicts,
-    keep,
-    keep::{Item, Made, Progress, Queue, Then},
-    kept::{self, Lookup, Pending},
-    own::Own,
-    payload,
+    CatalogueChange, ChangeKind, LiveChange, PublishError,
+    conflicts::VersionConflicts,
+    gossip_payload,
+    lookup::{self, PublicationLookup, UnwrittenPublications},
     publish::removal_of,
-    records::{self, NetworkTag, Value},
+    records::{self, NetworkTag, PublicationRecord},
+    recovery::OwnPublications,
+    writer,
+    writer::{AfterWrite, CatalogueWriteProgress, ChangeQueue, PendingPublish, QueuedChange},
 };
 use crate::{
     net::{Keyring, Network},
     store::{Store, StoreError},
 };
 
-/// Changes that a slow receiver may be behind: what a catch-up brings in some seconds; about 1 MiB while it is full.
-const CHANGES: usize = 1024;
-/// Records of a page, after which other tasks get a turn while the log is read: under a millisecond. What a page takes is
-/// in pieces of a few ten KiB at the most: the allocator has an area of its own for each size of bigger ones, on each
-/// thread, and keeps it.
-pub(super) const PAGE: usize = 64;
-/// Publishers that are remembered as known: as many as there are peers in the table of those that store.
-const KNOWN: usize = 8192;
+/// Number of changes by which a subscriber may lag: a few seconds of catch-up, about 1 MiB.
+const CHANGE_BUFFER_LEN: usize = 1024;
+/// Records read from the log before yielding to other tasks: under a millisecond. This also keeps allocations to a few
+/// tens of KiB; for each larger size the allocator retains a separate area per thread.
+pub(super) const PAGE_RECORDS: usize = 64;
+/// Maximum number of known publishers, equal to the size of the storing peer table.
+const MAX_KNOWN_PUBLISHERS: usize = 8192;
 
-/// What gossip, catch-up and the handle share.
+/// State shared by gossip, catch-up and the catalogue handle.
 pub(in crate::service) struct Ledger {
     network: Network,
     store: Store,
     keypair: Keypair,
     network_name: String,
-    /// Who knows which members were shut out; `None`: nobody ever is.
+    /// Source of the excluded members. With `None`, no member is ever excluded.
     keyring: Option<Keyring>,
     network_tag: NetworkTag,
     topic: String,
     local: PeerId,
-    /// Held while a publication is merged and put into the queue, so that both have one order. Never across an await.
-    state: Mutex<State>,
-    /// There is something in the queue.
+    /// Locked while a publication is merged and queued, so that both happen in the same order. Never held across an
+    /// await.
+    state: Mutex<LedgerState>,
+    /// Wakes the writer when a change is queued.
     queued: Notify,
-    progress: watch::Receiver<Progress>,
-    pub(super) own: Own,
-    pub(super) conflicts: Conflicts,
-    changes: broadcast::Sender<Change>,
-    live: broadcast::Sender<Live>,
-    fresh: Notify,
-    /// Whether the peers that are here were compared with.
+    progress: watch::Receiver<CatalogueWriteProgress>,
+    pub(super) own: OwnPublications,
+    pub(super) conflicts: VersionConflicts,
+    changes: broadcast::Sender<CatalogueChange>,
+    live: broadcast::Sender<LiveChange>,
+    new_publications: Notify,
+    /// Whether catch-up has run with all connected peers.
     caught_up: watch::Sender<bool>,
 }
 
-/// What stands, and what of it is not on disk yet.
-pub(super) struct State {
-    map: Map,
-    pub(super) queue: Queue,
-    pending: Pending,
-    /// The last that was given to a change.
+/// The retained publications and their pending writes.
+pub(super) struct LedgerState {
+    map: CatalogueMap,
+    pub(super) queue: ChangeQueue,
+    pending: UnwrittenPublications,
+    /// The last position assigned to a change.
     position: u64,
     known: HashSet<PeerId>,
 }
 
-impl State {
-    /// The last position that was given.
+impl LedgerState {
+    /// Returns the last assigned position.
     pub(super) fn last_position(&self) -> u64 {
         self.position
     }
 
-    /// Whether nothing waits to be written or is held until it is.
+    /// Returns whether no write is queued or pending.
     #[cfg(test)]
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_flushed(&self) -> bool {
         self.queue.is_empty() && self.pending.is_empty()
     }
 }
@@ -96,35 +96,35 @@ impl fmt::Debug for Ledger {
     }
 }
 
-/// The map, for as long as it is looked at.
-pub(in crate::service) struct MapGuard<'a>(MutexGuard<'a, State>);
+/// Read access to the map, holding the ledger's lock.
+pub(in crate::service) struct MapGuard<'a>(MutexGuard<'a, LedgerState>);
 
 impl std::ops::Deref for MapGuard<'_> {
-    type Target = Map;
+    type Target = CatalogueMap;
 
-    fn deref(&self) -> &Map {
+    fn deref(&self) -> &CatalogueMap {
         &self.0.map
     }
 }
 
 impl Ledger {
-    /// Reads the store. What is of another network is left out; records of what does not stand are removed.
+    /// Loads the ledger from the store. Skips records of other networks and deletes obsolete records.
     pub(super) async fn load(
         network: Network,
         store: Store,
         keypair: Keypair,
         (network_name, keyring): (&str, Option<Keyring>),
         topic: &str,
-        limits: Limits,
-        progress: watch::Receiver<Progress>,
+        limits: CatalogueLimits,
+        progress: watch::Receiver<CatalogueWriteProgress>,
     ) -> Result<Self, StoreError> {
         let local = keypair.public().to_peer_id();
-        let mut map = Map::with_limits(limits);
-        map.set_class(&local, Class::Own);
+        let mut map = CatalogueMap::with_limits(limits);
+        map.set_class(&local, PublisherClass::Own);
         let network_tag = records::network_tag(network_name);
-        let (position, last_own) = read(&store, network_tag, (&local, &mut map)).await?;
-        let own = Own::load(&store, network_tag, (position, last_own)).await?;
-        let conflicts = Conflicts::load(&store, network_tag)?;
+        let (position, last_own) = load_map(&store, network_tag, (&local, &mut map)).await?;
+        let own = OwnPublications::load(&store, network_tag, (position, last_own)).await?;
+        let conflicts = VersionConflicts::load(&store, network_tag)?;
         Ok(Self {
             network,
             store,
@@ -134,10 +134,10 @@ impl Ledger {
             network_tag,
             topic: topic.to_owned(),
             local,
-            state: Mutex::new(State {
+            state: Mutex::new(LedgerState {
                 map,
-                queue: Queue::default(),
-                pending: Pending::default(),
+                queue: ChangeQueue::default(),
+                pending: UnwrittenPublications::default(),
                 position,
                 known: HashSet::new(),
             }),
@@ -145,9 +145,9 @@ impl Ledger {
             progress,
             own,
             conflicts,
-            changes: broadcast::Sender::new(CHANGES),
-            live: broadcast::Sender::new(CHANGES),
-            fresh: Notify::new(),
+            changes: broadcast::Sender::new(CHANGE_BUFFER_LEN),
+            live: broadcast::Sender::new(CHANGE_BUFFER_LEN),
+            new_publications: Notify::new(),
             caught_up: watch::Sender::new(false),
         })
     }
@@ -168,7 +168,7 @@ impl Ledger {
         &self.store
     }
 
-    /// Whether the peers that are here were compared with, as it is and as it changes.
+    /// Subscribes to whether catch-up has run with all connected peers.
     pub(in crate::service) fn caught_up(&self) -> watch::Receiver<bool> {
         self.caught_up.subscribe()
     }
@@ -178,37 +178,37 @@ impl Ledger {
         self.caught_up.send_if_modified(|before| std::mem::replace(before, caught_up) != caught_up);
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing under it panics; if something did, what stands is still signed and complete.
+    pub(super) fn state(&self) -> MutexGuard<'_, LedgerState> {
+        // No code panics under this lock, and even after a panic the retained publications are signed and complete.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The map, for a short look.
+    /// Locks the map. Hold the guard only briefly.
     pub(in crate::service) fn map(&self) -> MapGuard<'_> {
         MapGuard(self.state())
     }
 
-    /// A look at the map that needs bytes of what stands, which may have to be read from the disk.
-    pub(in crate::service) fn look<T>(&self, look: impl FnOnce(&Map, &Lookup<'_>) -> T) -> T {
+    /// Calls `f` with the locked map and a source of signed bytes, which may read from disk.
+    pub(in crate::service) fn with_map<T>(&self, f: impl FnOnce(&CatalogueMap, &PublicationLookup<'_>) -> T) -> T {
         let state = self.state();
-        look(&state.map, &self.lookup(&state.pending))
+        f(&state.map, &self.lookup(&state.pending))
     }
 
-    fn lookup<'a>(&'a self, pending: &'a Pending) -> Lookup<'a> {
-        Lookup { pending, store: &self.store, network: self.network_tag }
+    fn lookup<'a>(&'a self, pending: &'a UnwrittenPublications) -> PublicationLookup<'a> {
+        PublicationLookup { pending, store: &self.store, network: self.network_tag }
     }
 
-    /// The signed bytes of a publication, if it still stands.
+    /// Returns the signed bytes of a publication, if it is still retained.
     pub(in crate::service) fn bytes_of(&self, publication: &Publication) -> Option<Bytes> {
         let (publisher, key, version) = (&publication.publisher, publication.key(), publication.version);
-        self.look(|map, kept| {
-            let stands = map.stands(publisher, &key, version);
-            stands.then(|| kept.signed_bytes(&publication.version_key())).flatten()
+        self.with_map(|map, stored| {
+            let retained = map.contains(publisher, &key, version);
+            retained.then(|| stored.signed_bytes(&publication.version_key())).flatten()
         })
     }
 
-    /// The signed bytes of what stands by an id, without holding anybody up while they are read. What is lost on the disk
-    /// is forgotten: then it comes again from others.
+    /// Returns the signed bytes for `id`, normally reading without the lock. A publication that is missing on disk is
+    /// forgotten, so that catch-up fetches it again.
     pub(in crate::service) fn signed_bytes(&self, id: &PublicationId) -> Option<Bytes> {
         let key = {
             let state = self.state();
@@ -218,25 +218,25 @@ impl Ledger {
             }
             key
         };
-        let read = || kept::read(&self.store, self.network_tag, &key);
-        let is_it = |bytes: &Bytes| blake3::hash(bytes) == *id;
+        let read = || lookup::read(&self.store, self.network_tag, &key);
+        let matches_id = |bytes: &Bytes| blake3::hash(bytes) == *id;
         match read() {
-            Ok(Some(bytes)) if is_it(&bytes) => return Some(bytes),
+            Ok(Some(bytes)) if matches_id(&bytes) => return Some(bytes),
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(%error, "a publication could not be read");
+                tracing::warn!(%error, "cannot read a catalogue entry from disk");
                 return None;
             }
         }
-        // It may have been superseded, or replaced by one that is not on disk yet, or written just now.
+        // The publication may meanwhile have been superseded, replaced by a pending write, or written.
         let mut state = self.state();
         if state.map.key_of(id)? != key || state.pending.get(&key).is_some() {
             return None;
         }
         match read() {
-            Ok(Some(bytes)) if is_it(&bytes) => Some(bytes),
+            Ok(Some(bytes)) if matches_id(&bytes) => Some(bytes),
             Ok(_) => {
-                tracing::warn!("a publication is lost on the disk; it is asked for again");
+                tracing::warn!("a catalogue entry is missing on disk; it will be fetched from another machine");
                 state.map.forget_id(id);
                 None
             }
@@ -244,239 +244,242 @@ impl Ledger {
         }
     }
 
-    /// These are on disk.
-    pub(super) fn written(&self, items: &[(u64, Item)]) {
+    /// Drops the pending bytes of changes that are now on disk.
+    pub(super) fn on_written(&self, items: &[(u64, QueuedChange)]) {
         let mut state = self.state();
         for (number, item) in items {
             if let Some((key, _)) = &item.write {
-                state.pending.written(key, *number);
+                state.pending.on_written(key, *number);
             }
         }
     }
 
-    pub(super) fn changes(&self) -> broadcast::Receiver<Change> {
+    pub(super) fn changes(&self) -> broadcast::Receiver<CatalogueChange> {
         self.changes.subscribe()
     }
 
-    /// The last position that was given.
+    /// Returns the last assigned position.
     pub(in crate::service) fn position(&self) -> u64 {
         self.state().position
     }
 
-    pub(super) fn progress(&self) -> watch::Receiver<Progress> {
+    pub(super) fn progress(&self) -> watch::Receiver<CatalogueWriteProgress> {
         self.progress.clone()
     }
 
-    /// Returns when something may be in the queue. Cancel-safe; one waiter.
+    /// Waits until the queue may have changes. Cancel-safe; supports one waiter.
     pub(super) async fn queued(&self) {
         self.queued.notified().await;
     }
 
-    /// Tells whoever watches.
-    pub(super) fn tell(&self, change: Change) {
-        // Nobody may be listening.
+    /// Sends a change to the subscribers.
+    pub(super) fn notify_change(&self, change: CatalogueChange) {
+        // There may be no subscribers.
         let _ = self.changes.send(change);
     }
 
-    pub(super) fn liveness(&self) -> broadcast::Receiver<Live> {
+    pub(super) fn subscribe_live(&self) -> broadcast::Receiver<LiveChange> {
         self.live.subscribe()
     }
 
-    /// Tells whoever keeps chunks because of it.
-    pub(super) fn tell_live(&self, live: Live) {
-        // Nobody may be listening.
+    /// Sends a change of the live set to the subscribers that reference its chunks.
+    pub(super) fn notify_live(&self, live: LiveChange) {
+        // There may be no subscribers.
         let _ = self.live.send(live);
     }
 
-    /// These are storing peers: what they publish does not give way to strangers any more.
-    pub(super) fn know(&self, peers: impl IntoIterator<Item = PeerId>) {
+    /// Marks storing peers as known, so that strangers' publications cannot evict theirs.
+    pub(super) fn add_known_publishers(&self, peers: impl IntoIterator<Item = PeerId>) {
         let mut state = self.state();
         for peer in peers {
-            if peer != self.local && state.known.len() < KNOWN && state.known.insert(peer) {
-                state.map.set_class(&peer, Class::Known);
+            if peer != self.local && state.known.len() < MAX_KNOWN_PUBLISHERS && state.known.insert(peer) {
+                state.map.set_class(&peer, PublisherClass::Known);
             }
         }
     }
 
-    /// Whether these very signed bytes stand already.
-    pub(in crate::service) fn knows(&self, signed_bytes: &[u8]) -> bool {
+    /// Returns whether exactly these signed bytes are already retained.
+    pub(in crate::service) fn contains(&self, signed_bytes: &[u8]) -> bool {
         signed_bytes.len() <= MAX_SIGNED_BYTES && self.map().ids().contains(blake3::hash(signed_bytes).as_bytes())
     }
 
-    /// Returns when something new is here that gossip may have missed to bring elsewhere. Cancel-safe; one waiter.
-    pub(in crate::service) async fn fresh(&self) {
-        self.fresh.notified().await;
+    /// Waits for new publications that gossip may not have spread. Cancel-safe; supports one waiter.
+    pub(in crate::service) async fn wait_for_new(&self) {
+        self.new_publications.notified().await;
     }
 
-    /// Says that something new is here: it was published, or came by catch-up.
-    pub(in crate::service) fn set_fresh(&self) {
-        self.fresh.notify_one();
+    /// Signals that a new publication was made here or arrived by catch-up.
+    pub(in crate::service) fn notify_new(&self) {
+        self.new_publications.notify_one();
     }
 
-    /// Waits until all that was taken in by now is on disk. See [`keep::flushed`].
+    /// Waits until every change merged so far is on disk. See [`writer::flushed`].
     pub(in crate::service) async fn flushed(&self) -> Result<(), StoreError> {
-        keep::flushed(self).await
+        writer::flushed(self).await
     }
 
-    /// Takes in what was heard or pulled; says what became of it. It is on disk some milliseconds later: see
-    /// [`flushed`](Self::flushed). Waits where more than that is waiting to be written. Cancel-safe.
-    pub(in crate::service) async fn take(&self, signed: SignedPublication) -> Outcome {
-        keep::room(self).await;
-        if signed.is_on_behalf() && !self.is_out(&signed.publication().publisher) {
-            // Where the news of it is late, this is asked for again.
-            return Outcome::Beyond;
+    /// Merges a publication from gossip or catch-up, first waiting if the write queue is full. It reaches the disk a
+    /// few milliseconds later: see [`flushed`](Self::flushed). Cancel-safe.
+    pub(in crate::service) async fn receive(&self, signed: SignedPublication) -> MergeOutcome {
+        writer::wait_for_capacity(self).await;
+        if signed.is_on_behalf() && !self.is_excluded(&signed.publication().publisher) {
+            // The exclusion may not have arrived yet. A later catch-up then fetches the removal again.
+            return MergeOutcome::Refused;
         }
         if signed.publication().publisher == self.local {
-            return self.take_own(signed).await;
+            return self.receive_own(signed).await;
         }
         self.save_conflict(signed.publication()).await;
         self.merge(signed).0
     }
 
-    /// Whether a publisher was shut out of the network, so that any member may remove what it left.
-    pub(in crate::service) fn is_out(&self, publisher: &PeerId) -> bool {
-        self.keyring.as_ref().is_some_and(|keyring| keyring.now().is_out(publisher))
+    /// Returns whether a publisher was excluded from the network, so that any member may remove its entries.
+    pub(in crate::service) fn is_excluded(&self, publisher: &PeerId) -> bool {
+        self.keyring.as_ref().is_some_and(|keyring| keyring.current().is_excluded(publisher))
     }
 
-    /// Publishes the removal of what is current under `key` of a publisher that [is out](Self::is_out). Not cancel-safe.
-    pub(super) async fn remove_left(&self, publisher: PeerId, key: EntryKey) -> Result<Publication, PublishError> {
-        let current = self.look(|map, kept| map.get(&publisher, &key, kept));
+    /// Publishes the removal of the entry `key` of an [excluded](Self::is_excluded) publisher. Not cancel-safe.
+    pub(super) async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication, PublishError> {
+        let current = self.with_map(|map, stored| map.get(&publisher, &key, stored));
         let removal = removal_of(current)?;
         let signed = SignedPublication::sign_on_behalf(&self.keypair, &self.network_name, removal.clone())
             .map_err(|why| PublishError::invalid(&removal, why.to_string()))?;
-        if !self.take(signed.clone()).await.is_taken() {
-            return Err(PublishError::Nothing);
+        if !self.receive(signed.clone()).await.is_accepted() {
+            return Err(PublishError::NotFound);
         }
         self.flushed().await?;
-        self.say(payload(&signed)).await;
-        self.set_fresh();
+        self.gossip(gossip_payload(&signed)).await;
+        self.notify_new();
         Ok(removal)
     }
 
-    /// Publishes what `next` makes of what is current under `key` and the floor there (0: nothing stands), so that `keep`
-    /// versions stay (0: all). Not cancel-safe.
+    /// Publishes the version that `next` derives from the entry's current version and floor (0 for a new entry). `keep`
+    /// is the number of versions to retain (0: all). Not cancel-safe.
     pub(super) async fn publish(
         &self,
         (key, keep): (EntryKey, u64),
-        next: impl FnOnce(Option<Publication>, u64) -> Result<Next, PublishError>,
+        next: impl FnOnce(Option<Publication>, u64) -> Result<PublishDecision, PublishError>,
     ) -> Result<Publication, PublishError> {
-        let mut unsettled = self.own.publishing.lock().await;
-        if self.has_yielded() {
-            return Err(PublishError::Copied);
+        let mut unconfirmed = self.own.publishing.lock().await;
+        if self.is_publishing_disabled() {
+            return Err(PublishError::DuplicateIdentity);
         }
-        let (current, floor) = self.look(|map, kept| (map.get(&self.local, &key, kept), map.floor(&self.local, &key)));
+        let (current, floor) =
+            self.with_map(|map, stored| (map.get(&self.local, &key, stored), map.floor(&self.local, &key)));
         let publication = match next(current.clone(), floor)? {
-            Next::Stands(publication) => {
-                self.note_repeated(&mut unsettled, &publication, keep).await;
+            PublishDecision::Unchanged(publication) => {
+                self.record_repeated_add(&mut unconfirmed, &publication, keep).await;
                 return Ok(publication);
             }
-            Next::Publish(publication) => publication,
+            PublishDecision::Publish(publication) => publication,
         };
-        if !self.map().has_room(&self.local, &key, publication.version, publication.floor) {
-            return Err(PublishError::Share(self.map().limits().entries_per_publisher));
+        if !self.map().fits_quota(&self.local, &key, publication.version, publication.floor) {
+            return Err(PublishError::QuotaExceeded(self.map().limits().entries_per_publisher));
         }
         if let Some(current) = &current {
-            self.forget_repeated(&mut unsettled, current).await?;
+            self.forget_repeated_add(&mut unconfirmed, current).await?;
         }
-        let published = self.issue(publication).await?;
-        unsettled.made(&published, keep, self.position());
+        let published = self.sign_and_commit(publication).await?;
+        unconfirmed.record(&published, keep, self.position());
         Ok(published)
     }
 
-    /// Signs, keeps in the log, merges, tells. The caller holds the lock of what is being published.
-    pub(super) async fn issue(&self, publication: Publication) -> Result<Publication, PublishError> {
+    /// Signs, writes, merges and announces a publication. The caller must hold the `publishing` lock.
+    pub(super) async fn sign_and_commit(&self, publication: Publication) -> Result<Publication, PublishError> {
         let signed = SignedPublication::sign(&self.keypair, &self.network_name, publication.clone())
             .map_err(|why| PublishError::invalid(&publication, why.to_string()))?;
-        let (answer, kept) = oneshot::channel();
+        let (reply, stored) = oneshot::channel();
         {
             let mut state = self.state();
             let previous = state.map.get(&self.local, &publication.key(), &self.lookup(&state.pending));
-            let (position, event) = (state.position + 1, event(&publication, previous.as_ref()));
+            let (position, event) = (state.position + 1, change_kind(&publication, previous.as_ref()));
             state.position = position;
-            self.own.gave(position);
-            let value = Value {
+            self.own.record_position(position);
+            let value = PublicationRecord {
                 position,
                 event: Some(event),
                 network: self.network_tag,
                 signed_bytes: Bytes::copy_from_slice(signed.bytes()),
             };
-            let change = Change { position, event, publication: publication.clone() };
-            state.queue.push(Item {
+            let change = CatalogueChange { position, event, publication: publication.clone() };
+            state.queue.push(QueuedChange {
                 write: Some((publication.version_key(), value)),
-                gone: Vec::new(),
+                deleted: Vec::new(),
                 position,
-                // That is known once it is merged.
+                // The changes to the live set are known only after the merge.
                 live: Vec::new(),
-                then: Then::Merge(Box::new(Made { signed: signed.clone(), change, answer })),
+                after_write: AfterWrite::Merge(Box::new(PendingPublish { signed: signed.clone(), change, reply })),
             });
         }
         self.queued.notify_one();
-        kept.await.map_err(|_| StoreError::Closed)??;
+        stored.await.map_err(|_| StoreError::Closed)??;
         if self.own.has_compared() {
-            self.say(payload(&signed)).await;
+            self.gossip(gossip_payload(&signed)).await;
         }
-        self.set_fresh();
+        self.notify_new();
         Ok(publication)
     }
 
     /// Gossips a publication.
-    pub(super) async fn say(&self, payload: Bytes) {
+    pub(super) async fn gossip(&self, payload: Bytes) {
         if let Err(error) = self.network.publish(&self.topic, payload).await {
-            // Catch-up brings it to the others.
+            // Catch-up delivers the publication instead.
             tracing::debug!(%error, "could not gossip a publication");
         }
     }
 
-    /// Forgets a version of this node; gives what it said.
-    pub(super) fn forget(&self, state: &mut State, key: &EntryKey, version: u64) -> Option<Publication> {
+    /// Removes one of this node's versions from the map and returns it.
+    pub(super) fn forget(&self, state: &mut LedgerState, key: &EntryKey, version: u64) -> Option<Publication> {
         let publication = state.map.version(&self.local, key, version, &self.lookup(&state.pending));
         state.map.forget(&self.local, key, version);
         publication
     }
 
-    /// Something is in the queue.
+    /// Wakes the writer after a change was queued.
     pub(super) fn wake_writer(&self) {
         self.queued.notify_one();
     }
 
-    /// Merges one of this node that is in the log already.
-    pub(super) fn merge_kept(&self, signed: SignedPublication) -> Outcome {
+    /// Merges a publication of this node that is already in the log.
+    pub(super) fn merge_written(&self, signed: SignedPublication) -> MergeOutcome {
         let mut state = self.state();
-        let Merged { outcome, mut gone, live } = self.merge_into(&mut state, &signed);
-        if matches!(outcome, Outcome::Older | Outcome::Beyond) {
-            gone.push(signed.publication().version_key());
+        let MergeEffects { outcome, mut deleted, live } = self.merge_into(&mut state, &signed);
+        if matches!(outcome, MergeOutcome::Obsolete | MergeOutcome::Refused) {
+            deleted.push(signed.publication().version_key());
         }
-        if !gone.is_empty() || !live.is_empty() {
+        if !deleted.is_empty() || !live.is_empty() {
             let position = state.position;
-            state.queue.push(Item { write: None, gone, position, live, then: Then::Nothing });
+            state.queue.push(QueuedChange { write: None, deleted, position, live, after_write: AfterWrite::Nothing });
             self.queued.notify_one();
         }
         outcome
     }
 
-    /// Merges, and puts what changed into the queue; gives what was current before.
-    pub(super) fn merge(&self, signed: SignedPublication) -> (Outcome, Option<Publication>) {
+    /// Merges a publication and queues the change. Also returns the previously current version.
+    pub(super) fn merge(&self, signed: SignedPublication) -> (MergeOutcome, Option<Publication>) {
         let mut state = self.state();
         let (publisher, key) = (&signed.publication().publisher, signed.publication().key());
         let previous = state.map.get(publisher, &key, &self.lookup(&state.pending));
-        let Merged { outcome, gone, live } = self.merge_into(&mut state, &signed);
+        let MergeEffects { outcome, deleted, live } = self.merge_into(&mut state, &signed);
         let signed_bytes = Bytes::copy_from_slice(signed.bytes());
         let publication = signed.into_parts().0;
         let key = publication.version_key();
-        let (mut write, mut then) = (None, Then::Nothing);
-        if let Outcome::Taken { current, .. } = &outcome {
+        let (mut write, mut after_write) = (None, AfterWrite::Nothing);
+        if let MergeOutcome::Accepted { current, .. } = &outcome {
             state.position += 1;
             let position = state.position;
-            let event = current.then(|| event(&publication, previous.as_ref()));
-            write =
-                Some((key, Value { position, event, network: self.network_tag, signed_bytes: signed_bytes.clone() }));
+            let event = current.then(|| change_kind(&publication, previous.as_ref()));
+            write = Some((
+                key,
+                PublicationRecord { position, event, network: self.network_tag, signed_bytes: signed_bytes.clone() },
+            ));
             if let Some(event) = event {
-                then = Then::Tell(Box::new(Change { position, event, publication }));
+                after_write = AfterWrite::Notify(Box::new(CatalogueChange { position, event, publication }));
             }
         }
-        if write.is_some() || !gone.is_empty() {
+        if write.is_some() || !deleted.is_empty() {
             let (position, wrote) = (state.position, write.is_some());
-            let number = state.queue.push(Item { write, gone, position, live, then });
+            let number = state.queue.push(QueuedChange { write, deleted, position, live, after_write });
             if wrote {
                 state.pending.put(key, number, signed_bytes);
             }
@@ -485,99 +488,103 @@ impl Ledger {
         (outcome, previous)
     }
 
-    fn merge_into(&self, state: &mut State, signed: &SignedPublication) -> Merged {
-        let State { map, pending, .. } = state;
+    fn merge_into(&self, state: &mut LedgerState, signed: &SignedPublication) -> MergeEffects {
+        let LedgerState { map, pending, .. } = state;
         let overflowed = map.has_overflowed();
-        let Merge { outcome, dropped } = map.merge(signed, &self.lookup(pending));
+        let MergeReport { outcome, dropped } = map.merge(signed, &self.lookup(pending));
         if !overflowed && map.has_overflowed() {
             tracing::warn!(
                 entries = map.len(),
-                "the catalogue has no room for all that is published: the rest is not listed here, and its chunks are not kept"
+                "the catalogue is full: some files are neither listed nor stored on this machine"
             );
         }
         let publication = signed.publication();
-        // One of the same version is overwritten.
-        let gone = dropped.iter().map(|other| other.key).filter(|key| *key != publication.version_key()).collect();
+        // A record of the same version is overwritten, so it needs no deletion.
+        let deleted = dropped.iter().map(|other| other.key).filter(|key| *key != publication.version_key()).collect();
         let ceased = dropped.into_iter().filter_map(|other| other.publication).filter(|other| !other.removed);
-        let became = (outcome.is_taken() && !publication.removed).then(|| Live::Became(publication.clone()));
-        // What comes first: chunks that both list are wanted all the time.
-        let live = became.into_iter().chain(ceased.map(Live::Ceased)).collect();
-        Merged { outcome, gone, live }
+        let added = (outcome.is_accepted() && !publication.removed).then(|| LiveChange::Added(publication.clone()));
+        // The addition is sent first, so that shared chunks stay referenced throughout.
+        let live = added.into_iter().chain(ceased.map(LiveChange::Dropped)).collect();
+        MergeEffects { outcome, deleted, live }
     }
 }
 
-/// What a merge did, and what follows from it.
-struct Merged {
-    outcome: Outcome,
-    /// What does not stand any more.
-    gone: Vec<VersionKey>,
-    live: Vec<Live>,
+/// The outcome of a merge and its side effects.
+struct MergeEffects {
+    outcome: MergeOutcome,
+    /// Dropped versions, whose records must be deleted.
+    deleted: Vec<VersionKey>,
+    live: Vec<LiveChange>,
 }
 
-/// What is to be published.
-pub(super) enum Next {
-    /// Nothing: this stands.
-    Stands(Publication),
-    /// This.
+/// The decision whether to publish a new version.
+pub(super) enum PublishDecision {
+    /// This publication is already current.
+    Unchanged(Publication),
+    /// This publication becomes the next version.
     Publish(Publication),
 }
 
-fn event(publication: &Publication, previous: Option<&Publication>) -> Event {
+fn change_kind(publication: &Publication, previous: Option<&Publication>) -> ChangeKind {
     match previous {
-        _ if publication.removed => Event::Removed,
-        Some(previous) if !previous.removed => Event::Updated,
-        _ => Event::Added,
+        _ if publication.removed => ChangeKind::Removed,
+        Some(previous) if !previous.removed => ChangeKind::Updated,
+        _ => ChangeKind::Added,
     }
 }
 
-/// Fills the map from the log; gives the last position that was given, and the last of a publication of `local`.
-async fn read(store: &Store, network: NetworkTag, (local, map): (&PeerId, &mut Map)) -> Result<(u64, u64), StoreError> {
+/// Fills the map from the log. Returns the last assigned position and the last position of a publication by `local`.
+async fn load_map(
+    store: &Store,
+    network: NetworkTag,
+    (local, map): (&PeerId, &mut CatalogueMap),
+) -> Result<(u64, u64), StoreError> {
     let mut last_own = 0;
     let last = store.record(records::POSITION)?;
     let mut position = last.and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes);
-    let pending = Pending::default();
-    let lookup = Lookup { pending: &pending, store, network };
-    let mut gone = Vec::new();
+    let pending = UnwrittenPublications::default();
+    let lookup = PublicationLookup { pending: &pending, store, network };
+    let mut deleted = Vec::new();
     let mut after: Option<Bytes> = None;
     loop {
-        let page = store.records(records::PREFIX, after.as_deref(), PAGE)?;
+        let page = store.records(records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
         let Some((last, _)) = page.last() else { break };
         after = Some(last.clone());
         tokio::task::yield_now().await;
         for (key, value) in page {
-            let Some(value) = Value::decode(&value) else {
-                tracing::debug!("left out a record of the catalogue that only a later version can read");
+            let Some(value) = PublicationRecord::decode(&value) else {
+                tracing::debug!("skipped a catalogue record in a newer format");
                 continue;
             };
             position = position.max(value.position);
-            // It stays in the log for that network.
+            // A record of another network stays in the log for that network.
             if value.network != network {
                 continue;
             }
-            // Its signature was checked before it was written.
-            match SignedPublication::read_back(&value.signed_bytes) {
+            // The signature was verified before the record was written.
+            match SignedPublication::decode_trusted(&value.signed_bytes) {
                 Ok(signed) if records::is_key_of(&key, signed.publication()) => {
                     if signed.publication().publisher == *local {
                         last_own = last_own.max(value.position);
                     }
-                    let Merge { outcome, dropped } = map.merge(&signed, &lookup);
-                    gone.extend(dropped.iter().map(|other| records::key(&other.key)));
-                    if !outcome.is_taken() {
-                        gone.push(key);
+                    let MergeReport { outcome, dropped } = map.merge(&signed, &lookup);
+                    deleted.extend(dropped.iter().map(|other| records::key(&other.key)));
+                    if !outcome.is_accepted() {
+                        deleted.push(key);
                     }
                 }
-                Ok(_) => gone.push(key),
-                // A later version wrote it, and will read it again.
-                Err(error) => tracing::debug!(%error, "left out a publication of the log"),
+                Ok(_) => deleted.push(key),
+                // A newer release wrote this record and can read it again.
+                Err(error) => tracing::debug!(%error, "skipped an unreadable publication in the log"),
             }
         }
     }
-    if !gone.is_empty() {
+    if !deleted.is_empty() {
         let position = Bytes::copy_from_slice(&position.to_be_bytes());
         store.tidy_records(vec![(Bytes::from_static(records::POSITION), Some(position))]).await?;
-        gone.sort_unstable();
-        gone.dedup();
-        store.tidy_records(gone.into_iter().map(|key| (key, None)).collect()).await?;
+        deleted.sort_unstable();
+        deleted.dedup();
+        store.tidy_records(deleted.into_iter().map(|key| (key, None)).collect()).await?;
     }
     Ok((position, last_own))
 }

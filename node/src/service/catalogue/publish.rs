@@ -1,201 +1,211 @@
-//! What this node publishes, removes and restores.
+//! Publishes, removes and restores this node's entries.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use p2p_protocol::{
     Cid, PeerId,
-    catalogue::{EntryKey, Kind, MAX_TIME_MILLISECONDS, Publication, floor_of as floor, label_from},
-    manifest::Listing,
+    catalogue::{ContentKind, EntryKey, MAX_TIME_MILLISECONDS, Publication, floor_of as floor, label_from},
+    manifest::ChunkListing,
     seal::WrappedKey,
 };
 
-use super::{Catalogue, ledger::Next};
+use super::{Catalogue, ledger::PublishDecision};
 use crate::store::StoreError;
 
-/// What an add publishes.
+/// The content and options that an add publishes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Draft {
+pub struct PublicationDraft {
     /// The name, or none. Checked with [`p2p_protocol::catalogue::check_name`].
     pub name: Option<String>,
-    /// The file's name; what no label may contain is replaced.
+    /// The file name. Characters that are invalid in a label are replaced.
     pub label: String,
-    /// The root.
+    /// Root of the DAG.
     pub root: Cid,
-    /// What it is.
-    pub kind: Kind,
-    /// Content bytes.
+    /// Kind of the root.
+    pub kind: ContentKind,
+    /// Content size in bytes.
     pub size: u64,
-    /// Copies wanted.
+    /// Number of wanted copies.
     pub replicas: u8,
-    /// Distinct chunks.
+    /// Number of distinct chunks.
     pub chunks: u64,
-    /// Which they are.
-    pub listing: Listing,
-    /// Versions of the name that are kept, this one included; 0: all. What has no name keeps one.
+    /// The chunk list, inline or as a manifest.
+    pub listing: ChunkListing,
+    /// Number of versions to keep, including this version (0: all). An unnamed entry keeps one.
     pub keep: u64,
-    /// What opens it for members of the network.
+    /// The content key, wrapped for the network's members.
     pub wrapped_key: Option<WrappedKey>,
 }
 
-/// Why something is not published.
+/// An error from publishing.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PublishError {
-    /// It has as many publications as the catalogue keeps of one publisher.
-    #[error("this node has published {0} versions, and the catalogue keeps no more of one publisher")]
-    Share(usize),
-    /// It cannot be signed.
+    /// This node has reached the catalogue's per-publisher limit.
+    #[error("this machine has published {0} versions, which is the catalogue's limit for one machine")]
+    QuotaExceeded(usize),
+    /// The publication cannot be signed.
     #[error("cannot publish {what}: {why}")]
     Invalid {
-        /// Its name or label.
+        /// The publication's name or label.
         what: String,
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// Nothing is published there.
-    #[error("nothing is published there any more")]
-    Nothing,
-    /// It was not removed.
+    /// The entry or version does not exist.
+    #[error("that name or version no longer exists")]
+    NotFound,
+    /// The entry to restore was not removed.
     #[error("{0} was not removed")]
-    Stands(String),
-    /// Another machine has a copy of the data directory, and goes on with its identity.
+    NotRemoved(String),
+    /// Another machine has a copy of the data directory and continues with its identity.
     #[error(
-        "This machine has the identity of another one that is running, because its data directory is a copy, and adds \
-         nothing under it"
+        "This machine cannot add files: its data directory is a copy, and another running machine has the same \
+         identity"
     )]
-    Copied,
-    /// The store's log.
+    DuplicateIdentity,
+    /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl PublishError {
     pub(super) fn invalid(publication: &Publication, why: String) -> Self {
-        Self::Invalid { what: shown(publication), why }
+        Self::Invalid { what: name_or_label(publication), why }
     }
 }
 
 type Result<T, E = PublishError> = std::result::Result<T, E>;
 
 impl Catalogue {
-    /// Whether a version more of a name (or something without one) would find room; for who is about to do much work
-    /// before it publishes.
+    /// Checks that another version of a name, or an unnamed entry, would fit, so that a caller can fail before
+    /// expensive work.
     ///
     /// # Errors
     ///
-    /// [`PublishError::Share`] where it would not.
-    pub fn check_room(&self, name: Option<&str>, keep: u64) -> Result<()> {
-        if self.ledger.has_yielded() {
-            return Err(PublishError::Copied);
+    /// [`PublishError::QuotaExceeded`] if it would not fit.
+    pub fn check_quota(&self, name: Option<&str>, keep: u64) -> Result<()> {
+        if self.ledger.is_publishing_disabled() {
+            return Err(PublishError::DuplicateIdentity);
         }
         let (local, map) = (self.ledger.local(), self.ledger.map());
-        // Without a name nobody knows the root yet: any other key will do.
+        // The root of an unnamed entry is not known yet, so any unused key serves.
         let key = EntryKey::named(&local, name.unwrap_or(""));
         let version = map.current(&local, &key).unwrap_or(0).saturating_add(1);
-        if map.has_room(&local, &key, version, floor(version, keep, map.floor(&local, &key))) {
+        if map.fits_quota(&local, &key, version, floor(version, keep, map.floor(&local, &key))) {
             Ok(())
         } else {
-            Err(PublishError::Share(map.limits().entries_per_publisher))
+            Err(PublishError::QuotaExceeded(map.limits().entries_per_publisher))
         }
     }
 
-    /// Signs, keeps durably, gossips. Publishing what already stands unchanged makes no new version, unless one of the
-    /// versions before it is no longer to be kept.
+    /// Signs, durably stores and gossips a publication. Unchanged content creates no new version, unless `keep` drops
+    /// an earlier version.
     ///
-    /// The version is one more than the highest known here for that name or root, whether it is from this node's log
-    /// or was heard. Once begun it is carried through even if the caller goes away.
+    /// The version is one more than the highest known for that name or root, from the log or from peers. Once started,
+    /// the operation completes even if the caller is cancelled.
     ///
     /// # Errors
     ///
-    /// [`PublishError::Share`] where this node has as many publications as the catalogue keeps of one publisher;
-    /// [`PublishError::Invalid`] for a name or a number of replicas that cannot be; else what the store's log says.
-    pub async fn publish(&self, draft: Draft) -> Result<Publication> {
-        self.hear_own().await;
+    /// [`PublishError::QuotaExceeded`] at the per-publisher limit, [`PublishError::Invalid`] for an invalid name or
+    /// replica count, or a store error.
+    pub async fn publish(&self, draft: PublicationDraft) -> Result<Publication> {
+        self.wait_for_first_catch_up().await;
         let (local, keep) = (self.ledger.local(), if draft.name.is_some() { draft.keep } else { 1 });
         let publication = draft.into_publication(local);
         let (key, ledger) = (publication.key(), self.ledger.clone());
         let lowest = self.history(&local, &key).last().map_or(0, |lowest| lowest.version);
-        let next = move |current: Option<Publication>, in_force| {
+        let next = move |current: Option<Publication>, current_floor| {
             if let Some(current) = &current
-                && current.has_content_of(&publication)
-                && lowest >= floor(current.version, keep, in_force)
+                && current.has_same_content(&publication)
+                && lowest >= floor(current.version, keep, current_floor)
             {
-                return Ok(Next::Stands(current.clone()));
+                return Ok(PublishDecision::Unchanged(current.clone()));
             }
             let version = version_after(current.as_ref(), &publication)?;
-            Ok(Next::Publish(Publication { version, floor: floor(version, keep, in_force), ..publication }))
+            Ok(PublishDecision::Publish(Publication {
+                version,
+                floor: floor(version, keep, current_floor),
+                ..publication
+            }))
         };
-        self.carry(async move { ledger.publish((key, keep), next).await }).await
+        self.run_to_completion(async move { ledger.publish((key, keep), next).await }).await
     }
 
-    /// Withdraws what this node has under `key`: a removal, kept and gossiped like any version.
+    /// Removes this node's entry `key` by publishing a removal, which is stored and gossiped like any version.
     ///
     /// # Errors
     ///
-    /// [`PublishError::Nothing`] where nothing is published there; else as [`publish`](Self::publish).
-    pub async fn withdraw(&self, key: EntryKey) -> Result<Publication> {
-        self.hear_own().await;
+    /// [`PublishError::NotFound`] if the entry does not exist; otherwise as [`publish`](Self::publish).
+    pub async fn remove(&self, key: EntryKey) -> Result<Publication> {
+        self.wait_for_first_catch_up().await;
         let ledger = self.ledger.clone();
-        let next = |current: Option<Publication>, _| removal_of(current).map(Next::Publish);
-        self.carry(async move { ledger.publish((key, 0), next).await }).await
+        let next = |current: Option<Publication>, _| removal_of(current).map(PublishDecision::Publish);
+        self.run_to_completion(async move { ledger.publish((key, 0), next).await }).await
     }
 
-    /// Withdraws what a machine has under `key` that was shut out of the network: any member may.
+    /// Removes the entry `key` of an excluded machine. Any member may do so.
     ///
     /// # Errors
     ///
-    /// [`PublishError::Nothing`] where nothing is published there, or it was not shut out; else as
+    /// [`PublishError::NotFound`] if the entry does not exist or its publisher is not excluded; otherwise as
     /// [`publish`](Self::publish).
-    pub async fn withdraw_left(&self, publisher: PeerId, key: EntryKey) -> Result<Publication> {
+    pub async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication> {
         let ledger = self.ledger.clone();
-        self.carry(async move { ledger.remove_left(publisher, key).await }).await
+        self.run_to_completion(async move { ledger.remove_on_behalf(publisher, key).await }).await
     }
 
-    /// Publishes again, as the newest version, what a removal under `key` removed, or an earlier version that is kept.
+    /// Republishes the removed content of the entry `key`, or an earlier retained version, as the newest version.
     ///
     /// # Errors
     ///
-    /// [`PublishError::Stands`] where nothing was removed, [`PublishError::Nothing`] where there is no such version; else
-    /// as [`publish`](Self::publish).
+    /// [`PublishError::NotRemoved`] if nothing was removed, [`PublishError::NotFound`] if there is no such version;
+    /// otherwise as [`publish`](Self::publish).
     pub async fn restore(&self, key: EntryKey, version: Option<u64>) -> Result<Publication> {
-        self.hear_own().await;
+        self.wait_for_first_catch_up().await;
         let (ledger, local) = (self.ledger.clone(), self.ledger.local());
         let earlier = version.map(|version| self.version(&local, &key, version));
-        let next = move |current: Option<Publication>, in_force| {
-            let current = current.ok_or(PublishError::Nothing)?;
+        let next = move |current: Option<Publication>, current_floor| {
+            let current = current.ok_or(PublishError::NotFound)?;
             let content = match earlier {
-                Some(earlier) => earlier.ok_or(PublishError::Nothing)?,
+                Some(earlier) => earlier.ok_or(PublishError::NotFound)?,
                 None if current.removed => current.clone(),
-                None => return Err(PublishError::Stands(shown(&current))),
+                None => return Err(PublishError::NotRemoved(name_or_label(&current))),
             };
-            if !current.removed && current.has_content_of(&content) {
-                return Ok(Next::Stands(current));
+            if !current.removed && current.has_same_content(&content) {
+                return Ok(PublishDecision::Unchanged(current));
             }
             let version = version_after(Some(&current), &content)?;
             let time_milliseconds = now_milliseconds();
-            Ok(Next::Publish(Publication { version, floor: in_force, time_milliseconds, removed: false, ..content }))
+            Ok(PublishDecision::Publish(Publication {
+                version,
+                floor: current_floor,
+                time_milliseconds,
+                removed: false,
+                ..content
+            }))
         };
-        self.carry(async move { ledger.publish((key, 0), next).await }).await
+        self.run_to_completion(async move { ledger.publish((key, 0), next).await }).await
     }
 
-    /// Waits for what peers that are connected have of this node's publications: its data directory may be an older copy.
-    async fn hear_own(&self) {
+    /// Waits for connected peers to return this node's publications, because the data directory may be an older copy.
+    async fn wait_for_first_catch_up(&self) {
         if !self.ledger.has_compared(Duration::ZERO).await {
             self.caught_up().await;
         }
     }
 
-    /// In a task of its own: between the log and the map there is no place to stop.
-    async fn carry(
+    /// Runs `publishing` in its own task, because it must not be cancelled between the log write and the merge.
+    async fn run_to_completion(
         &self,
         publishing: impl Future<Output = Result<Publication>> + Send + 'static,
     ) -> Result<Publication> {
-        let published = self.workers.carry_through(publishing).await;
+        let published = self.workers.graceful_task(publishing).await;
         published.ok().flatten().unwrap_or(Err(StoreError::Closed.into()))
     }
 }
 
-impl Draft {
-    /// What is published, version and floor to be set.
+impl PublicationDraft {
+    /// Converts the draft to a publication. The caller sets the version and floor.
     pub(super) fn into_publication(self, publisher: PeerId) -> Publication {
         Publication {
             publisher,
@@ -216,15 +226,15 @@ impl Draft {
     }
 }
 
-/// The removal of what is current, if that is none.
+/// Returns the removal of `current`, which must exist and not be a removal itself.
 pub(super) fn removal_of(current: Option<Publication>) -> Result<Publication> {
-    let current = current.filter(|current| !current.removed).ok_or(PublishError::Nothing)?;
+    let current = current.filter(|current| !current.removed).ok_or(PublishError::NotFound)?;
     let version = version_after(Some(&current), &current)?;
     let time_milliseconds = now_milliseconds();
     Ok(Publication { version, floor: version, time_milliseconds, removed: true, ..current })
 }
 
-/// For people: a clock before 1970 or after 9999 shows the nearest time that can be written.
+/// Returns the Unix time in milliseconds, clamped to the representable years 1970 to 9999.
 pub(super) fn now_milliseconds() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     u64::try_from(now).unwrap_or(u64::MAX).min(MAX_TIME_MILLISECONDS)
@@ -232,10 +242,10 @@ pub(super) fn now_milliseconds() -> u64 {
 
 fn version_after(current: Option<&Publication>, publication: &Publication) -> Result<u64> {
     let version = current.map_or(0, |current| current.version).checked_add(1);
-    version.ok_or_else(|| PublishError::invalid(publication, "its version cannot grow any more".to_owned()))
+    version.ok_or_else(|| PublishError::invalid(publication, "it has reached the highest version number".to_owned()))
 }
 
-pub(super) fn shown(publication: &Publication) -> String {
+pub(super) fn name_or_label(publication: &Publication) -> String {
     publication.name.as_ref().unwrap_or(&publication.label).clone()
 }
 
@@ -244,8 +254,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_floor_keeps_as_many_as_it_says_and_never_falls() {
-        for (version, keep, in_force, expected) in [
+    fn floor_keeps_the_requested_versions_and_never_decreases() {
+        for (version, keep, current_floor, expected) in [
             (1, 10, 0, 1),
             (10, 10, 1, 1),
             (11, 10, 1, 2),
@@ -256,7 +266,7 @@ mod tests {
             (u64::MAX, 2, 0, u64::MAX - 1),
             (3, u64::MAX, 0, 1),
         ] {
-            assert_eq!(floor(version, keep, in_force), expected, "{version} {keep} {in_force}");
+            assert_eq!(floor(version, keep, current_floor), expected, "{version} {keep} {current_floor}");
         }
     }
 }

@@ -1,5 +1,4 @@
-//! A DAG, or a part of it, as a CAR: its chunks in the order in which a reader needs them, fetched ahead by a bounded
-//! window, and nothing of it kept.
+//! Streams all or part of a DAG as a CAR in traversal order, with bounded read-ahead. Nothing is stored.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,86 +13,86 @@ use futures::{
 };
 use p2p_protocol::{
     Chunk, Cid, car,
-    dag::{ChunkWalker, Scope, Wanted},
+    dag::{ChunkStep, ChunkWalker, DagScope},
 };
 
 use super::{
-    Result, WriteError,
+    ExportError, Result,
     cat::PIECE_BYTES,
-    read_ahead::{ReadBudget, ReadLease, ReadWindow},
+    read_ahead::{ReadAheadWindow, ReadBudget, ReadLease},
 };
 use crate::service::{
     fetch::{ChunkSource, FetchError},
-    inspect::{Resolved, dag_error, fetch_error},
+    inspect::{ResolvedNode, dag_error, fetch_error},
 };
 
 /// Chunks that are fetched ahead of the reader.
 const AHEAD_CHUNKS: usize = 16;
-/// Bytes that a lone reader has here or on their way. Beyond its window only the very next chunk is requested.
+/// Bytes buffered or in flight for a lone reader. With a full window only the next chunk is requested.
 const AHEAD_BYTES: u64 = 32 << 20;
-/// What a chunk counts for until its length is known: the default chunk size.
+/// Window cost of a chunk until its length is known: the default chunk size.
 const UNKNOWN_BYTES: u64 = 1 << 20;
-/// What a chunk is expected to weigh.
+/// Size hint passed to the chunk source.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
-type Fetched = std::result::Result<Chunk, FetchError>;
+type CarFetchResult = std::result::Result<Chunk, FetchError>;
 
-/// What of a DAG is put into it.
+/// Selects the chunks that a CAR contains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Archived {
-    /// Below what was found.
-    pub scope: Scope,
-    /// The chunks too by which that was found, from the reference's root on.
-    pub way: bool,
-    /// Each chunk as often as it stands there.
+pub struct CarOptions {
+    /// Part of the DAG below the resolved node.
+    pub scope: DagScope,
+    /// Whether to include the chunks on the path from the reference's root to the resolved node.
+    pub include_path: bool,
+    /// Whether to repeat a chunk each time it occurs in the DAG.
     pub repeats: bool,
 }
 
-impl Archived {
-    /// All of it, each chunk once.
-    pub const ALL: Self = Self { scope: Scope::All, way: false, repeats: false };
+impl CarOptions {
+    /// The whole DAG, each chunk once.
+    pub const ALL: Self = Self { scope: DagScope::All, include_path: false, repeats: false };
 }
 
-struct Reading<S> {
+struct CarStream<S> {
     source: S,
     reference: String,
     walker: ChunkWalker,
     /// Requested chunks, with the result of those that arrived.
-    ahead: BTreeMap<Cid, (ReadLease, Option<Fetched>)>,
-    window: Arc<ReadWindow>,
-    fetching: FuturesUnordered<BoxFuture<'static, (Cid, Fetched)>>,
-    /// What is given out next.
+    ahead: BTreeMap<Cid, (ReadLease, Option<CarFetchResult>)>,
+    window: Arc<ReadAheadWindow>,
+    fetching: FuturesUnordered<BoxFuture<'static, (Cid, CarFetchResult)>>,
+    /// Output that is ready to be yielded.
     pieces: VecDeque<Bytes>,
 }
 
-/// The archive of what was found.
+/// Streams resolved content as a CAR.
 pub(super) fn stream<S: ChunkSource>(
-    found: Resolved<S>,
+    resolved: ResolvedNode<S>,
     reference: &str,
-    wanted: Archived,
+    options: CarOptions,
     budget: &ReadBudget,
 ) -> Result<BoxStream<'static, Result<Bytes>>> {
-    if found.source.opens() {
-        return Err(WriteError::Sealed(reference.to_owned()));
+    if resolved.source.decrypts() {
+        return Err(ExportError::Sealed(reference.to_owned()));
     }
-    let root = *found.chunk.cid();
-    let way = if wanted.way { &found.way[..] } else { &[] };
+    let root = *resolved.chunk.cid();
+    let path = if options.include_path { &resolved.path_chunks[..] } else { &[] };
     let window = budget.window(AHEAD_BYTES);
-    let reading = Reading {
-        source: found.source,
+    let reading = CarStream {
+        source: resolved.source,
         reference: reference.to_owned(),
-        walker: ChunkWalker::new(way, root, wanted.scope, wanted.repeats),
-        // It was fetched to find out what it is.
-        ahead: BTreeMap::from([(root, (window.lease(found.chunk.len() as u64), Some(Ok(found.chunk))))]),
+        walker: ChunkWalker::new(path, root, options.scope, options.repeats),
+        // The root was already fetched during resolution.
+        ahead: BTreeMap::from([(root, (window.lease(resolved.chunk.len() as u64), Some(Ok(resolved.chunk))))]),
         window,
         fetching: FuturesUnordered::new(),
         pieces: VecDeque::from([car::header(&[root]).into()]),
     };
-    let next = |mut reading: Reading<S>| async move { Ok(reading.next().await?.map(|bytes| (bytes, reading))) };
+    let next = |mut reading: CarStream<S>| async move { Ok(reading.next().await?.map(|bytes| (bytes, reading))) };
     Ok(stream::try_unfold(reading, next).boxed())
 }
 
-impl<S: ChunkSource> Reading<S> {
+impl<S: ChunkSource> CarStream<S> {
     async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
             if let Some(piece) = self.pieces.front_mut() {
@@ -104,18 +103,18 @@ impl<S: ChunkSource> Reading<S> {
                 }
                 return Ok(Some(part));
             }
-            let Some(Wanted { cid, again }) = self.walker.next_step() else { return Ok(None) };
+            let Some(ChunkStep { cid, revisit }) = self.walker.next_step() else { return Ok(None) };
             let chunk = self.chunk(cid).await.map_err(|why| fetch_error(&self.reference, &why))?;
             self.walker.supply(&chunk).map_err(|why| dag_error(&self.reference, why))?;
-            if !again {
-                self.pieces.push_back(car::before(&chunk).into());
+            if !revisit {
+                self.pieces.push_back(car::block_prefix(&chunk).into());
                 self.pieces.extend(Some(chunk.into_bytes()).filter(|bytes| !bytes.is_empty()));
             }
         }
     }
 
-    /// The next chunk, while those behind it are sent for.
-    async fn chunk(&mut self, cid: Cid) -> Fetched {
+    /// Waits for `cid` while prefetching the chunks after it.
+    async fn chunk(&mut self, cid: Cid) -> CarFetchResult {
         loop {
             self.fill();
             if let Some((_, Some(_))) = self.ahead.get(&cid)
@@ -123,16 +122,16 @@ impl<S: ChunkSource> Reading<S> {
             {
                 return fetched;
             }
-            let Some((came, fetched)) = self.fetching.next().await else { return Err(FetchError::Stopped) };
+            let Some((arrived, fetched)) = self.fetching.next().await else { return Err(FetchError::Stopped) };
             let lease = self.window.lease(length(&fetched) as u64);
-            self.ahead.insert(came, (lease, Some(fetched)));
+            self.ahead.insert(arrived, (lease, Some(fetched)));
         }
     }
 
     fn fill(&mut self) {
-        for (place, cid) in self.walker.upcoming(AHEAD_CHUNKS).enumerate() {
-            let full = self.fetching.len() >= AHEAD_CHUNKS || !self.window.has_room();
-            if place > 0 && full {
+        for (index, cid) in self.walker.upcoming(AHEAD_CHUNKS).enumerate() {
+            let full = self.fetching.len() >= AHEAD_CHUNKS || !self.window.has_space();
+            if index > 0 && full {
                 return;
             }
             if self.ahead.contains_key(&cid) {
@@ -146,6 +145,6 @@ impl<S: ChunkSource> Reading<S> {
     }
 }
 
-fn length(fetched: &Fetched) -> usize {
+fn length(fetched: &CarFetchResult) -> usize {
     fetched.as_ref().map_or(0, Chunk::len)
 }

@@ -1,4 +1,4 @@
-//! A file's bytes in order, read ahead by a bounded window.
+//! Streams a file's bytes in order, with bounded read-ahead.
 
 use std::sync::Arc;
 
@@ -10,60 +10,62 @@ use futures::{
 };
 use p2p_protocol::{
     Chunk, PeerId,
-    dag::{FileWalker, Node, Step, check_leaf},
+    dag::{DagNode, FileStep, FileWalker, check_leaf},
 };
 
 use super::{
-    Result, WriteError,
-    read_ahead::{ReadBudget, ReadLease, ReadWindow},
+    ExportError, Result,
+    read_ahead::{ReadAheadWindow, ReadBudget, ReadLease},
 };
 use crate::service::{
     fetch::{ChunkSource, FetchError},
-    inspect::{Resolved, dag_error, fetch_error},
+    inspect::{ResolvedNode, dag_error, fetch_error},
 };
 
-/// Content bytes that are fetched ahead of a lone reader: what several peers deliver while it looks away.
+/// Content bytes prefetched for a lone reader: enough to keep several peers busy while the reader pauses.
 const AHEAD_BYTES: u64 = 16 << 20;
-/// Leaves that are fetched ahead, however small.
+/// Maximum number of prefetched leaves.
 const AHEAD_LEAVES: usize = 64;
-/// A part of a leaf is read by itself where it is at most one of so many.
-const LEAST_PART: u64 = 2;
-/// The longest piece that is given out: the command line sees a failure between two of them.
+/// A leaf is read partially if the range is at most its length divided by this.
+const PARTIAL_READ_DIVISOR: u64 = 2;
+/// Maximum size of a yielded piece. The command line can detect a failure between pieces.
 pub(super) const PIECE_BYTES: usize = 256 * 1024;
 
-type Fetched = std::result::Result<(Chunk, PeerId), FetchError>;
+type NodeFetchResult = std::result::Result<(Chunk, PeerId), FetchError>;
 
-struct Reading<S> {
+struct CatStream<S> {
     source: S,
     reference: String,
     walker: FileWalker,
-    /// Leaves on their way, in the order of the file.
+    /// Leaves in flight, in file order.
     ahead: FuturesOrdered<BoxFuture<'static, (ReadLease, Result<Bytes>)>>,
-    window: Arc<ReadWindow>,
-    /// A node that must be read before the walk goes on.
-    inner: Option<BoxFuture<'static, Fetched>>,
-    /// What is left of a leaf that is being given out.
+    window: Arc<ReadAheadWindow>,
+    /// Fetch of the inner node that the walk needs next.
+    inner: Option<BoxFuture<'static, NodeFetchResult>>,
+    /// Part of the current leaf that has not been yielded yet.
     piece: Bytes,
 }
 
-/// The bytes of what was found, from `offset` on.
+/// Streams a resolved file from `offset`.
 pub(super) fn stream<S: ChunkSource>(
-    found: Resolved<S>,
+    resolved: ResolvedNode<S>,
     reference: &str,
     offset: u64,
     length: Option<u64>,
     budget: &ReadBudget,
 ) -> Result<BoxStream<'static, Result<Bytes>>> {
-    match found.node() {
-        Node::Leaf(_) | Node::File { .. } => {}
-        Node::Directory { .. } | Node::Shard { .. } => return Err(WriteError::IsDirectory(reference.to_owned())),
-        Node::Symlink { .. } => return Err(WriteError::IsLink(reference.to_owned())),
+    match resolved.node() {
+        DagNode::Leaf(_) | DagNode::File { .. } => {}
+        DagNode::Directory { .. } | DagNode::Shard { .. } => {
+            return Err(ExportError::IsDirectory(reference.to_owned()));
+        }
+        DagNode::Symlink { .. } => return Err(ExportError::IsLink(reference.to_owned())),
     }
     let end = length.map_or(u64::MAX, |length| offset.saturating_add(length));
-    let walker =
-        FileWalker::below(found.node(), *found.chunk.cid(), offset..end).map_err(|why| dag_error(reference, why))?;
-    let reading = Reading {
-        source: found.source,
+    let walker = FileWalker::from_node(resolved.node(), *resolved.chunk.cid(), offset..end)
+        .map_err(|why| dag_error(reference, why))?;
+    let reading = CatStream {
+        source: resolved.source,
         reference: reference.to_owned(),
         walker,
         ahead: FuturesOrdered::new(),
@@ -71,11 +73,11 @@ pub(super) fn stream<S: ChunkSource>(
         inner: None,
         piece: Bytes::new(),
     };
-    let next = |mut reading: Reading<S>| async move { Ok(reading.next().await?.map(|bytes| (bytes, reading))) };
+    let next = |mut reading: CatStream<S>| async move { Ok(reading.next().await?.map(|bytes| (bytes, reading))) };
     Ok(stream::try_unfold(reading, next).boxed())
 }
 
-impl<S: ChunkSource> Reading<S> {
+impl<S: ChunkSource> CatStream<S> {
     async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
             if !self.piece.is_empty() {
@@ -103,26 +105,26 @@ impl<S: ChunkSource> Reading<S> {
         }
     }
 
-    /// Sends for what comes next, as far as the window allows.
+    /// Requests the next chunks until the window is full.
     fn fill(&mut self) {
-        while self.inner.is_none() && self.window.has_room() && self.ahead.len() < AHEAD_LEAVES {
+        while self.inner.is_none() && self.window.has_space() && self.ahead.len() < AHEAD_LEAVES {
             let (source, reference) = (self.source.clone(), self.reference.clone());
             match self.walker.next_step() {
                 None => return,
-                Some(Step::Inner(cid)) => {
+                Some(FileStep::Inner(cid)) => {
                     self.inner = Some(async move { source.chunk(cid, 64 * 1024).await }.boxed());
                 }
-                Some(Step::Bytes { bytes, .. }) => {
+                Some(FileStep::Bytes { bytes, .. }) => {
                     let lease = self.window.lease(bytes.len() as u64);
                     self.ahead.push_back(std::future::ready((lease, Ok(bytes))).boxed());
                 }
-                Some(Step::Leaf { cid, length, skip, take, .. }) => {
+                Some(FileStep::Leaf { cid, length, skip, take, .. }) => {
                     let lease = self.window.lease(length);
                     let leaf = async move {
-                        // Both are within the leaf, whose length is checked.
+                        // Both bounds lie within the leaf, whose length is checked.
                         let range = skip as usize..(skip + take) as usize;
-                        if take <= length / LEAST_PART
-                            && let Some(bytes) = source.part(cid, length, range.clone()).await
+                        if take <= length / PARTIAL_READ_DIVISOR
+                            && let Some(bytes) = source.read_range(cid, length, range.clone()).await
                         {
                             return Ok(bytes);
                         }

@@ -1,4 +1,4 @@
-//! Syncing what was written, as far as the file system can: shares and FUSE drivers lack some kinds of `fsync`.
+//! Syncs written files as far as the file system allows. Network shares and FUSE drivers lack some kinds of `fsync`.
 
 use std::{fs::File, io, os::fd::OwnedFd};
 
@@ -10,10 +10,10 @@ pub(super) const SYNCS_FILES: bool = cfg!(target_os = "linux");
 /// Syncs a file. Blocks.
 ///
 /// # Errors
-/// The disk failed or is full. A file system that cannot sync is no error.
+/// The disk failed or is full. Missing support for syncing is not an error.
 pub fn sync_file(file: &File) -> io::Result<()> {
     match file.sync_all() {
-        // On macOS that was F_FULLFSYNC, which shares refuse.
+        // On macOS `sync_all` uses F_FULLFSYNC, which network shares reject.
         Err(why) if Errno::from_io_error(&why).is_some_and(is_unsupported) => if_supported(rustix::fs::fsync(file)),
         done => done,
     }
@@ -24,7 +24,7 @@ pub(super) fn sync_directory(directory: &OwnedFd) -> io::Result<()> {
     if_supported(rustix::fs::fsync(directory))
 }
 
-/// Syncs a whole tree in one call where the system can: a sync of each small file costs more than writing it. Blocks.
+/// Syncs a whole tree in one call if the OS can, because syncing a small file costs more than writing it. Blocks.
 pub(super) fn sync_tree(tree: &OwnedFd) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     let synced = rustix::fs::syncfs(tree);

@@ -1,6 +1,6 @@
-//! Who may read and write what a `get` makes: what the content says, or what the caller's umask leaves.
+//! Permissions and times of exported files, from the DAG's metadata or the caller's umask.
 
-use p2p_protocol::dag::Metadata;
+use p2p_protocol::dag::FileMetadata;
 use rustix::{
     fs::{AtFlags, Mode, RawMode},
     io::Errno,
@@ -10,38 +10,38 @@ use super::durable::is_unsupported;
 
 /// The modes of new files and directories.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Modes {
-    /// The caller's; `None`: it is this process's own, which the system applies by itself.
+pub(super) struct ModePolicy {
+    /// The caller's umask. `None` means this process's umask, which the OS applies.
     pub(super) umask: Option<u32>,
 }
 
-impl Modes {
-    /// With which a file begins: it is never open to more users than at the end, and never to all for writing.
-    pub(super) fn first_of_file(self, metadata: &Metadata) -> Mode {
-        self.first(metadata.mode.unwrap_or(0o666) & 0o664 | 0o600)
+impl ModePolicy {
+    /// Returns the mode to create a file with: never open to more users than the final mode, and never world-writable.
+    pub(super) fn initial_file_mode(self, metadata: &FileMetadata) -> Mode {
+        self.initial_mode(metadata.mode.unwrap_or(0o666) & 0o664 | 0o600)
     }
 
-    /// With which a directory begins.
-    pub(super) fn first_of_directory(self, metadata: &Metadata) -> Mode {
-        self.first(metadata.mode.unwrap_or(0o777) & 0o775 | 0o700)
+    /// Returns the mode to create a directory with.
+    pub(super) fn initial_dir_mode(self, metadata: &FileMetadata) -> Mode {
+        self.initial_mode(metadata.mode.unwrap_or(0o777) & 0o775 | 0o700)
     }
 
-    fn first(self, mode: u32) -> Mode {
+    fn initial_mode(self, mode: u32) -> Mode {
         raw(mode & !(self.umask.unwrap_or(0) & 0o077))
     }
 
-    /// What a file has at the end; `None`: what it began with.
-    pub(super) fn last_of_file(self, metadata: &Metadata) -> Option<Mode> {
-        self.last(metadata, 0o666)
+    /// Returns the mode of a finished file, or `None` to keep the initial mode.
+    pub(super) fn final_file_mode(self, metadata: &FileMetadata) -> Option<Mode> {
+        self.final_mode(metadata, 0o666)
     }
 
-    /// What a directory has at the end.
-    pub(super) fn last_of_directory(self, metadata: &Metadata) -> Option<Mode> {
-        self.last(metadata, 0o777)
+    /// Returns the mode of a finished directory, or `None` to keep the initial mode.
+    pub(super) fn final_dir_mode(self, metadata: &FileMetadata) -> Option<Mode> {
+        self.final_mode(metadata, 0o777)
     }
 
-    fn last(self, metadata: &Metadata, all: u32) -> Option<Mode> {
-        // Set-user-id and its like are left out.
+    fn final_mode(self, metadata: &FileMetadata, all: u32) -> Option<Mode> {
+        // The set-user-id, set-group-id and sticky bits are dropped.
         metadata.mode.map(|mode| mode & 0o777).or_else(|| Some(all & !self.umask?)).map(raw)
     }
 }
@@ -51,13 +51,17 @@ fn raw(mode: u32) -> Mode {
     Mode::from_raw_mode(mode as RawMode)
 }
 
-/// Gives a file or directory its mode, and its time where the DAG has one.
-pub(super) fn restore(file: impl rustix::fd::AsFd, mode: Option<Mode>, metadata: &Metadata) -> rustix::io::Result<()> {
+/// Sets the mode of a file or directory, and its modification time if the DAG has one.
+pub(super) fn restore(
+    file: impl rustix::fd::AsFd,
+    mode: Option<Mode>,
+    metadata: &FileMetadata,
+) -> rustix::io::Result<()> {
     if let Some(mode) = mode {
-        unless_unknown(rustix::fs::fchmod(&file, mode))?;
+        ignore_unsupported(rustix::fs::fchmod(&file, mode))?;
     }
     match metadata.mtime {
-        Some(mtime) => unless_unknown(rustix::fs::futimens(file, &times(mtime))),
+        Some(mtime) => ignore_unsupported(rustix::fs::futimens(file, &times(mtime))),
         None => Ok(()),
     }
 }
@@ -66,32 +70,35 @@ pub(super) fn restore(file: impl rustix::fd::AsFd, mode: Option<Mode>, metadata:
 pub(super) fn restore_directory(
     directory: impl rustix::fd::AsFd,
     mode: Option<Mode>,
-    metadata: &Metadata,
+    metadata: &FileMetadata,
 ) -> rustix::io::Result<()> {
     let inherited = Mode::from_raw_mode(rustix::fs::fstat(&directory)?.st_mode) & Mode::SGID;
     restore(directory, mode.map(|mode| mode | inherited), metadata)
 }
 
-/// Lets its owner write into a read-only directory. Returns the mode that it had, if that was changed.
+/// Makes a read-only directory writable by its owner. Returns the previous mode if it was changed.
 pub(super) fn unlock(directory: impl rustix::fd::AsFd) -> Option<Mode> {
     let mode = Mode::from_raw_mode(rustix::fs::fstat(&directory).ok()?.st_mode);
     (!mode.contains(Mode::RWXU) && rustix::fs::fchmod(directory, mode | Mode::RWXU).is_ok()).then_some(mode)
 }
 
-/// Gives a symbolic link its time, where the DAG has it.
+/// Sets the modification time of a symbolic link if the DAG has one.
 pub(super) fn restore_link(
     directory: impl rustix::fd::AsFd,
     name: &str,
-    metadata: &Metadata,
+    metadata: &FileMetadata,
 ) -> rustix::io::Result<()> {
     match metadata.mtime {
         None => Ok(()),
-        Some(mtime) => unless_unknown(rustix::fs::utimensat(directory, name, &times(mtime), AtFlags::SYMLINK_NOFOLLOW)),
+        Some(mtime) => {
+            ignore_unsupported(rustix::fs::utimensat(directory, name, &times(mtime), AtFlags::SYMLINK_NOFOLLOW))
+        }
     }
 }
 
-/// Some disks keep no modes, or no times of links: of a file of this user's own nothing else is refused.
-fn unless_unknown(done: rustix::io::Result<()>) -> rustix::io::Result<()> {
+/// Ignores errors from file systems without modes or link times. `EPERM` has no other cause, because this user owns the
+/// file.
+fn ignore_unsupported(done: rustix::io::Result<()>) -> rustix::io::Result<()> {
     match done {
         Err(why) if why == Errno::PERM || is_unsupported(why) => Ok(()),
         done => done,
@@ -111,8 +118,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_open_to_more_users_before_its_end() {
-        let (none, private) = (Metadata::default(), Metadata { mode: Some(0o4600), mtime: None });
+    fn initial_mode_is_no_more_open_than_final_mode() {
+        let (none, private) = (FileMetadata::default(), FileMetadata { mode: Some(0o4600), mtime: None });
         for (umask, metadata, first, last) in [
             (Some(0o022), none, 0o644, Some(0o644)),
             (Some(0o077), none, 0o600, Some(0o600)),
@@ -121,11 +128,11 @@ mod tests {
             (Some(0o022), private, 0o600, Some(0o600)),
             (None, private, 0o600, Some(0o600)),
         ] {
-            let modes = Modes { umask };
-            let found = (modes.first_of_file(&metadata), modes.last_of_file(&metadata));
+            let modes = ModePolicy { umask };
+            let found = (modes.initial_file_mode(&metadata), modes.final_file_mode(&metadata));
             assert_eq!(found, (raw(first), last.map(raw)), "{umask:?} {metadata:?}");
         }
-        let modes = Modes { umask: Some(0o027) };
-        assert_eq!(modes.last_of_directory(&none), Some(raw(0o750)));
+        let modes = ModePolicy { umask: Some(0o027) };
+        assert_eq!(modes.final_dir_mode(&none), Some(raw(0o750)));
     }
 }

@@ -23,15 +23,15 @@ pub(super) struct ReadBudget(Arc<AtomicU64>);
 
 impl ReadBudget {
     /// Opens the window of a reader that fetches `lone_bytes` ahead while it is the only one.
-    pub(super) fn window(&self, lone_bytes: u64) -> Arc<ReadWindow> {
+    pub(super) fn window(&self, lone_bytes: u64) -> Arc<ReadAheadWindow> {
         let (held, queue, released) = Default::default();
-        Arc::new(ReadWindow { budget: self.clone(), lone_bytes, held, queue, released })
+        Arc::new(ReadAheadWindow { budget: self.clone(), lone_bytes, held, queue, released })
     }
 }
 
 /// One reader's share of the budget.
 #[derive(Debug)]
-pub struct ReadWindow {
+pub struct ReadAheadWindow {
     budget: ReadBudget,
     lone_bytes: u64,
     held: AtomicU64,
@@ -40,15 +40,15 @@ pub struct ReadWindow {
     released: Notify,
 }
 
-impl ReadWindow {
+impl ReadAheadWindow {
     /// Whether the reader may fetch another chunk. Always true while it holds none.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_space(&self) -> bool {
         let held = self.held.load(Relaxed);
         let of_others = self.budget.0.load(Relaxed).saturating_sub(held);
         held < FLOOR_BYTES.max(self.lone_bytes * BUDGET_BYTES.saturating_sub(of_others) / BUDGET_BYTES)
     }
 
-    /// Counts a chunk of `bytes`, whether there is room or not.
+    /// Charges a chunk of `bytes` to the window, even if it is full.
     pub(super) fn lease(self: &Arc<Self>, bytes: u64) -> ReadLease {
         // A parent node can claim any length.
         let bytes = bytes.min(MAX_CHUNK_BYTES as u64);
@@ -57,10 +57,10 @@ impl ReadWindow {
         ReadLease { window: self.clone(), bytes }
     }
 
-    /// Counts a chunk of `bytes` once there is room. Waits only for this reader's own leases. Cancel-safe.
+    /// Charges a chunk of `bytes` once the window has space. Waits only for this reader's own leases. Cancel-safe.
     pub async fn acquire(self: &Arc<Self>, bytes: u64) -> ReadLease {
         let _first = self.queue.lock().await;
-        while !self.has_room() {
+        while !self.has_space() {
             self.released.notified().await;
         }
         self.lease(bytes)
@@ -70,7 +70,7 @@ impl ReadWindow {
 /// A chunk's bytes in the budget, returned on drop.
 #[derive(Debug)]
 pub struct ReadLease {
-    window: Arc<ReadWindow>,
+    window: Arc<ReadAheadWindow>,
     bytes: u64,
 }
 
@@ -92,7 +92,7 @@ mod tests {
 
     fn stalled_reader(budget: &ReadBudget) -> Vec<ReadLease> {
         let window = budget.window(16 * MIB);
-        std::iter::from_fn(|| window.has_room().then(|| window.lease(MIB))).collect()
+        std::iter::from_fn(|| window.has_space().then(|| window.lease(MIB))).collect()
     }
 
     #[test]

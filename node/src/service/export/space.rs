@@ -1,8 +1,8 @@
-//! Refusing a file or a tree that does not fit, before its content is fetched.
+//! Checks that a file or tree fits on the disk before its content is fetched.
 //!
-//! The root's own figures settle most cases. If space is tight, the DAG's inner nodes are read: files take whole blocks,
-//! holes take none, and the partial of an earlier attempt has its space already. A file system that compresses might have
-//! taken what is refused here.
+//! The sizes in the root decide most cases. If space is tight, the DAG's inner nodes are read: files take whole blocks,
+//! holes take none, and an earlier partial already has its space. The check may reject content that would fit on a
+//! compressing file system.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,27 +14,29 @@ use std::{
 use futures::{StreamExt as _, stream};
 use p2p_protocol::{
     Chunk, Cid, Codec,
-    dag::{Node, Part, decode, links},
+    dag::{DagNode, FilePart, decode, links},
 };
 
-use super::{Job, Result, WriteError, sparse::is_zero, tree::NODE_BYTES};
+use super::{ExportError, ExportJob, Result, sparse::is_zero, tree::NODE_BYTES};
 use crate::service::fetch::ChunkSource;
 
-/// A directory entry takes more than this in its node, which bounds the number of files in a tree.
+/// Lower bound on the encoded size of a directory entry, which bounds the number of files in a tree.
 const ENTRY_BYTES: u64 = 32;
-/// Rounding to blocks is assumed to add no more than this plus the tree's size, so that a roomy disk causes no second walk.
+/// Rounding to blocks is assumed to add at most this plus the tree's size, so that a disk with ample space needs no
+/// second walk.
 const ROUNDING_BYTES: u64 = 1 << 30;
-/// A hole counts for one part in so many: a few chunks can describe petabytes of zeros, which would never finish.
+/// A hole counts as its length divided by this. A few chunks can describe petabytes of zeros, which would never finish
+/// writing.
 const HOLE_RATIO: u64 = 4096;
 /// Distinct nodes of one level that are remembered, at about 120 bytes each. Further nodes count with their stated size.
 const MAX_LEVEL: usize = 100_000;
 /// Nodes that are fetched at once.
-const AT_ONCE: usize = 32;
+const CONCURRENT_FETCHES: usize = 32;
 
-/// Fails if the DAG of `root` does not fit on the disk of the partial. `stated_bytes` is its content according to the
-/// publisher; `held_bytes` blocks, and returns the space that an earlier attempt at it takes.
+/// Fails if the DAG at `root` does not fit on the partial's disk. `stated_bytes` is the content size according to the
+/// publisher. `held_bytes` blocks and returns the space that an earlier attempt occupies.
 pub(super) async fn check<S: ChunkSource>(
-    job: &Job<S>,
+    job: &ExportJob<S>,
     root: &Chunk,
     stated_bytes: Option<u64>,
     held_bytes: impl FnOnce() -> u64 + Send + 'static,
@@ -44,10 +46,10 @@ pub(super) async fn check<S: ChunkSource>(
     let disk = job.run(move || rustix::fs::statvfs(&partial)).await?.ok().filter(|disk| disk.f_blocks > 0);
     let Some(disk) = disk else { return Ok(()) };
     let (block, free_bytes) = (disk.f_frsize.max(1), disk.f_bavail.saturating_mul(disk.f_frsize));
-    let (size, rounding) = match decode(root).map_err(|why| job.refused(why))?.file_size() {
+    let (size, rounding) = match decode(root).map_err(|why| job.dag_error(why))?.file_size() {
         Some(size) => (size, 0),
         None => {
-            let links = links(root).map_err(|why| job.refused(why))?;
+            let links = links(root).map_err(|why| job.dag_error(why))?;
             let size = links.iter().map(|link| link.tsize).fold(root.len() as u64, u64::saturating_add);
             let entries = size.saturating_sub(stated_bytes.unwrap_or(0)) / ENTRY_BYTES;
             (size, entries.saturating_mul(block).min(size.saturating_add(ROUNDING_BYTES)))
@@ -57,18 +59,18 @@ pub(super) async fn check<S: ChunkSource>(
         return Ok(());
     }
     let partial = job.partial.clone();
-    let (held_bytes, holes) = job.run(move || (held_bytes(), partial.parent().is_some_and(keeps_holes))).await?;
+    let (held_bytes, holes) = job.run(move || (held_bytes(), partial.parent().is_some_and(supports_holes))).await?;
     let available = free_bytes.saturating_add(held_bytes);
-    let mut footprint = Footprint { job, block, holes, zeros: BTreeSet::new(), next: BTreeMap::new(), bytes: 0 };
+    let mut footprint = DiskFootprint { job, block, holes, zeros: BTreeSet::new(), next: BTreeMap::new(), bytes: 0 };
     footprint.measure(root, available).await?;
     if footprint.bytes <= available {
         return Ok(());
     }
     let size = footprint.bytes.max(stated_bytes.unwrap_or(size));
-    Err(WriteError::NoRoom { reference: job.reference.clone(), size, free_bytes })
+    Err(ExportError::NoSpace { reference: job.reference.clone(), size, free_bytes })
 }
 
-/// The space that a file or a tree takes on its disk, as far as it can be read. Blocks.
+/// Returns the disk space of a file or tree in bytes, ignoring unreadable entries. Blocks.
 pub(super) fn allocated(path: PathBuf) -> u64 {
     let (mut bytes, mut pending) = (0, vec![path]);
     while let Some(path) = pending.pop() {
@@ -82,18 +84,18 @@ pub(super) fn allocated(path: PathBuf) -> u64 {
 }
 
 /// Whether files in `directory` can have holes. Blocks.
-fn keeps_holes(directory: &Path) -> bool {
+fn supports_holes(directory: &Path) -> bool {
     const LENGTH: u64 = 1 << 20;
     let Ok(probe) = tempfile::NamedTempFile::new_in(directory) else { return false };
     let found = probe.as_file().set_len(LENGTH).and_then(|()| probe.as_file().metadata());
-    // Closed before it is removed: FUSE keeps an open file under a hidden name.
+    // The file is closed before removal, because FUSE keeps an open file under a hidden name.
     drop(probe.into_temp_path());
     found.is_ok_and(|found| found.blocks() * 512 < LENGTH)
 }
 
 /// Sums the space of a DAG level by level, so that a node is read once however often a level links to it.
-struct Footprint<'a, S> {
-    job: &'a Job<S>,
+struct DiskFootprint<'a, S> {
+    job: &'a ExportJob<S>,
     block: u64,
     holes: bool,
     /// Leaves that are all zeros: one for each length.
@@ -103,14 +105,15 @@ struct Footprint<'a, S> {
     bytes: u64,
 }
 
-impl<S: ChunkSource> Footprint<'_, S> {
-    /// Counts all below `root`, or until the sum exceeds `limit`.
+impl<S: ChunkSource> DiskFootprint<'_, S> {
+    /// Sums the DAG at `root`, stopping once the total exceeds `limit`.
     async fn measure(&mut self, root: &Chunk, limit: u64) -> Result<()> {
         self.count_node(root, 1).await?;
         let job = self.job;
         while !self.next.is_empty() && self.bytes <= limit {
             let fetch = |(cid, times)| async move { (job.source.chunk(cid, NODE_BYTES).await, times) };
-            let mut nodes = stream::iter(std::mem::take(&mut self.next)).map(fetch).buffer_unordered(AT_ONCE);
+            let mut nodes =
+                stream::iter(std::mem::take(&mut self.next)).map(fetch).buffer_unordered(CONCURRENT_FETCHES);
             while self.bytes <= limit
                 && let Some((fetched, times)) = nodes.next().await
             {
@@ -123,10 +126,10 @@ impl<S: ChunkSource> Footprint<'_, S> {
     }
 
     async fn count_node(&mut self, chunk: &Chunk, times: u64) -> Result<()> {
-        match decode(chunk).map_err(|why| self.job.refused(why))? {
-            Node::Symlink { .. } => {}
-            Node::Leaf(leaf) => self.add(self.rounded(leaf.bytes.len() as u64), times),
-            Node::File { size, inline, parts, .. } => {
+        match decode(chunk).map_err(|why| self.job.dag_error(why))? {
+            DagNode::Symlink { .. } => {}
+            DagNode::Leaf(leaf) => self.add(self.rounded(leaf.bytes.len() as u64), times),
+            DagNode::File { size, inline, parts, .. } => {
                 self.add(inline.len() as u64 + (self.rounded(size) - size), times);
                 if self.holes {
                     self.find_zeros(&parts).await;
@@ -136,9 +139,9 @@ impl<S: ChunkSource> Footprint<'_, S> {
                     self.count_link(part.cid, bytes, times);
                 }
             }
-            Node::Directory { .. } | Node::Shard { .. } => {
+            DagNode::Directory { .. } | DagNode::Shard { .. } => {
                 self.add(self.rounded(chunk.len() as u64), times);
-                for link in links(chunk).map_err(|why| self.job.refused(why))? {
+                for link in links(chunk).map_err(|why| self.job.dag_error(why))? {
                     self.count_link(link.cid, self.rounded(link.tsize), times);
                 }
             }
@@ -146,8 +149,9 @@ impl<S: ChunkSource> Footprint<'_, S> {
         Ok(())
     }
 
-    /// Fetches the leaf whose repeats take the most bytes of `parts`: in a sparse file that is the hole.
-    async fn find_zeros(&mut self, parts: &[Part]) {
+    /// Checks whether the leaf whose repeats cover the most bytes of `parts` is all zeros. In a sparse file that leaf
+    /// is the hole.
+    async fn find_zeros(&mut self, parts: &[FilePart]) {
         let mut counts = BTreeMap::<_, u64>::new();
         for part in parts.iter().filter(|part| part.cid.codec == Codec::Raw) {
             *counts.entry((part.cid, part.size)).or_default() += 1;

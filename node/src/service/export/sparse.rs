@@ -1,4 +1,4 @@
-//! Writing bytes so that blocks of zeros become holes.
+//! Sparse writes: blocks of zeros become holes.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _};
 
@@ -11,9 +11,10 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(BLOCK_BYTES).all(|block| *block == ZEROS[..block.len()])
 }
 
-/// Writes `bytes` at `offset`, except for blocks of zeros that read as zeros already. The first `present` bytes of the file
-/// are of an earlier attempt. Returns whether the last byte was written: if not, the file may still be too short. Blocks.
-pub(super) fn write(file: &File, bytes: &[u8], offset: u64, present: u64) -> io::Result<bool> {
+/// Writes `bytes` at `offset`, skipping zero blocks that already read as zeros. The first `existing_len` bytes of the
+/// file are from an earlier attempt. Returns whether the last byte was written; if not, the file may still be too
+/// short. Blocks.
+pub(super) fn write(file: &File, bytes: &[u8], offset: u64, existing_len: u64) -> io::Result<bool> {
     let reads_as_zeros = |position: u64, length: usize| {
         let found = &mut [0; BLOCK_BYTES][..length];
         file.read_exact_at(found, position).is_ok() && is_zero(found)
@@ -22,7 +23,7 @@ pub(super) fn write(file: &File, bytes: &[u8], offset: u64, present: u64) -> io:
     while at < bytes.len() {
         let position = offset + at as u64;
         let end = bytes.len().min(at + BLOCK_BYTES - (position % BLOCK_BYTES as u64) as usize);
-        if is_zero(&bytes[at..end]) && (position >= present || reads_as_zeros(position, end - at)) {
+        if is_zero(&bytes[at..end]) && (position >= existing_len || reads_as_zeros(position, end - at)) {
             file.write_all_at(&bytes[unwritten..at], offset + unwritten as u64)?;
             unwritten = end;
         }
@@ -38,7 +39,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_file_has_the_bytes_whatever_it_had_before(
+        fn sparse_write_overwrites_any_previous_content(
             runs in prop::collection::vec((0_u8..2, 0_usize..9000), 0..6),
             before in (0_u8..2, 0_usize..30_000),
             offset in 0_usize..5000,

@@ -1,7 +1,7 @@
-//! Where a `get` writes: the target's name, the partial beside it, and the rename at the end.
+//! The destination of a `get`: the target path, the partial beside it, and the final rename.
 //!
-//! The partial is `.<name>.<end of the CID>.p2p-partial`: the same content for the same place finds it again. It is
-//! locked while it is written; a lock goes with the process that had it.
+//! The partial is named `.<name>.<end of the CID>.p2p-partial`, so a `get` of the same content to the same path resumes
+//! it. It is locked while being written; the lock is released when the process exits.
 
 use std::{
     fs::{self, File},
@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use p2p_protocol::{
     Cid,
-    dag::{Metadata, Node, check_name},
+    dag::{DagNode, FileMetadata, check_name},
 };
 use rustix::{
     fs::{Access, AtFlags, FileType, FlockOperation, Mode, OFlags},
@@ -25,83 +25,84 @@ use rustix::{
 };
 
 use super::{
-    GetOptions, Result, WriteError, aside,
+    ExportError, GetOptions, Result,
     durable::{sync_directory, sync_file, sync_tree},
-    modes::{Modes, restore, restore_directory, restore_link},
-    names::{DiskNames, refuses_links},
-    own, write_error,
+    modes::{ModePolicy, restore, restore_directory, restore_link},
+    names::{NameRules, refuses_links},
+    ownership, replace, write_error,
 };
-use crate::service::{fetch::ChunkSource, inspect::Resolved, reason::reason};
+use crate::service::{fetch::ChunkSource, inspect::ResolvedNode, reason::reason};
 
-/// The most bytes of a file's name on every common file system.
+/// The longest file name that all common file systems accept.
 const MAX_FILE_NAME_BYTES: usize = 255;
-/// How many characters of the CID tell partials apart: the last twelve carry 60 bits.
+/// Trailing CID characters in a partial's name. Twelve carry 60 bits.
 const CID_CHARACTERS: usize = 12;
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// What is to be written.
+/// Describes the content that a target is opened for.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
-    /// What to call it where the user does not say.
+pub(super) struct TargetSpec {
+    /// Default file name.
     pub(super) label: String,
     pub(super) root: Cid,
     pub(super) directory: bool,
     pub(super) link: bool,
-    pub(super) metadata: Metadata,
+    pub(super) metadata: FileMetadata,
 }
 
-impl Wanted {
-    pub(super) fn of(found: &Resolved<impl ChunkSource>) -> Self {
+impl TargetSpec {
+    pub(super) fn of(found: &ResolvedNode<impl ChunkSource>) -> Self {
         Self {
             label: found.label.clone(),
-            root: found.source.kept_as(*found.chunk.cid()),
+            root: found.source.stored_cid(*found.chunk.cid()),
             directory: found.node().is_directory(),
-            link: matches!(found.node(), Node::Symlink { .. }),
+            link: matches!(found.node(), DagNode::Symlink { .. }),
             metadata: found.node().metadata(),
         }
     }
 }
 
-/// A target whose partial is open and locked. Exactly one of `file` and `tree` is there, or neither for a link.
+/// A target whose partial is open and locked. Exactly one of `file` and `tree` is set, or neither for a link.
 #[derive(Debug)]
-pub(super) struct Target {
-    /// The directory that holds the partial and what is moved aside.
+pub(super) struct ExportTarget {
+    /// The directory that holds the partial and any replaced files.
     parent: OwnedFd,
     parent_path: PathBuf,
     path: PathBuf,
     pub(super) name: String,
-    /// The name that the disk refused, if `name` is a stand-in.
+    /// The name that the file system rejected, if `name` is a substitute.
     pub(super) renamed_from: Option<String>,
     /// The existing directory that a tree is merged into.
     merge_into: Option<OwnedFd>,
     partial: String,
-    existing: Existing,
-    modes: Modes,
+    existing: OverwritePolicy,
+    modes: ModePolicy,
     /// The partial of a file.
     pub(super) file: Option<Arc<File>>,
     /// The partial of a directory.
     pub(super) tree: Option<Arc<OwnedFd>>,
 }
 
-/// What becomes of what stands in the target's place.
+/// How a `get` treats an existing target.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum Existing {
-    /// It is in the way.
+pub enum OverwritePolicy {
+    /// Fail with an error.
     #[default]
     Refuse,
-    /// The content takes its place; what it has not is moved aside.
+    /// Replace the target. Files that the new content lacks are moved aside.
     Replace,
-    /// A directory's content is written into it; what is not in the content stays. Anything else is replaced.
+    /// Merge a directory into the target, keeping unrelated files. Any other target is replaced.
     Merge,
 }
 
-/// Says what is in the way as far as that is known before the content is: a path that is there and not a directory.
-pub(super) fn check_early(output: &Path, existing: Existing) -> Result<()> {
+/// Reports conflicts that do not depend on the content: `output` is a special file, or an existing non-directory that
+/// may not be replaced.
+pub(super) fn check_early(output: &Path, existing: OverwritePolicy) -> Result<()> {
     match fs::metadata(output) {
         Ok(found) if found.is_dir() => Ok(()),
-        Ok(found) if !found.is_file() => Err(WriteError::Special(output.display().to_string())),
+        Ok(found) if !found.is_file() => Err(ExportError::SpecialFile(output.display().to_string())),
         _ => match fs::symlink_metadata(output) {
-            Ok(_) if existing == Existing::Refuse => Err(in_the_way(output)),
+            Ok(_) if existing == OverwritePolicy::Refuse => Err(already_exists(output)),
             _ => Ok(()),
         },
     }
@@ -109,68 +110,68 @@ pub(super) fn check_early(output: &Path, existing: Existing) -> Result<()> {
 
 /// Refuses a target that contains `scratch`, which is in the data directory: the store would be moved away from the running
 /// node. Blocks.
-pub(super) fn check_own_data(wanted: &Wanted, options: &GetOptions, scratch: &Path) -> Result<()> {
-    let (parent, name) = place(wanted, options)?;
+pub(super) fn check_data_dir(spec: &TargetSpec, options: &GetOptions, scratch: &Path) -> Result<()> {
+    let (parent, name) = resolve_path(spec, options)?;
     match (parent.canonicalize(), scratch.parent().map(Path::canonicalize)) {
         (Ok(parent), Some(Ok(data))) if data.starts_with(parent.join(&name)) => {
-            Err(WriteError::OwnData(parent.join(name).display().to_string()))
+            Err(ExportError::ContainsDataDir(parent.join(name).display().to_string()))
         }
         _ => Ok(()),
     }
 }
 
-fn in_the_way(path: &Path) -> WriteError {
-    WriteError::Taken(path.display().to_string())
+fn already_exists(path: &Path) -> ExportError {
+    ExportError::AlreadyExists(path.display().to_string())
 }
 
-/// The path to write to, from what the user said.
-fn place(wanted: &Wanted, options: &GetOptions) -> Result<(PathBuf, String)> {
+/// Returns the target's parent directory and file name.
+fn resolve_path(spec: &TargetSpec, options: &GetOptions) -> Result<(PathBuf, String)> {
     let label = || {
-        let usable = check_name(wanted.label.as_bytes()).is_ok() && wanted.label.len() <= MAX_FILE_NAME_BYTES;
-        if usable { wanted.label.clone() } else { wanted.root.to_string() }
+        let usable = check_name(spec.label.as_bytes()).is_ok() && spec.label.len() <= MAX_FILE_NAME_BYTES;
+        if usable { spec.label.clone() } else { spec.root.to_string() }
     };
     let Some(output) = &options.output else { return Ok((options.directory.clone(), label())) };
     if fs::metadata(output).is_ok_and(|found| found.is_dir()) {
         return Ok((output.clone(), label()));
     }
-    let shown = output.display().to_string();
+    let display_path = output.display().to_string();
     if output.as_os_str().as_bytes().ends_with(b"/") {
-        return Err(WriteError::NoDirectory(shown));
+        return Err(ExportError::NoDirectory(display_path));
     }
     match (output.parent(), output.file_name().and_then(|name| name.to_str())) {
         (Some(parent), Some(name)) => {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             Ok((parent.to_owned(), name.to_owned()))
         }
-        _ => Err(WriteError::NoName(shown)),
+        _ => Err(ExportError::NoName(display_path)),
     }
 }
 
-/// The partial's name: the target's is cut where both together would be too long.
+/// Returns the partial's file name, truncating `name` to fit.
 fn partial_name(name: &str, root: &Cid) -> String {
     let cid = root.to_string();
     let cid = &cid[cid.len().saturating_sub(CID_CHARACTERS)..];
-    let room = MAX_FILE_NAME_BYTES - ".".len() - ".".len() - CID_CHARACTERS - ".p2p-partial".len();
-    let mut end = name.len().min(room);
+    let max_len = MAX_FILE_NAME_BYTES - ".".len() - ".".len() - CID_CHARACTERS - ".p2p-partial".len();
+    let mut end = name.len().min(max_len);
     while !name.is_char_boundary(end) {
         end -= 1;
     }
     format!(".{}.{cid}.p2p-partial", &name[..end])
 }
 
-impl Target {
-    /// Finds the place, refuses what is in the way, and opens the partial. Blocks.
-    pub(super) fn open(wanted: &Wanted, options: &GetOptions) -> Result<Self> {
-        let (parent_path, mut name) = place(wanted, options)?;
-        let renamed_from = DiskNames::stand_in(&parent_path, &name).map(|new| std::mem::replace(&mut name, new));
+impl ExportTarget {
+    /// Resolves the path, checks for conflicts, and opens and locks the partial. Blocks.
+    pub(super) fn open(spec: &TargetSpec, options: &GetOptions) -> Result<Self> {
+        let (parent_path, mut name) = resolve_path(spec, options)?;
+        let renamed_from = NameRules::substitute(&parent_path, &name).map(|new| std::mem::replace(&mut name, new));
         let parent = rustix::fs::open(&parent_path, DIRECTORY, Mode::empty()).map_err(|why| {
             let directory = parent_path.display().to_string();
             match why {
-                rustix::io::Errno::NOENT => WriteError::NoDirectory(directory),
-                _ => WriteError::Directory { directory, why: reason(&why.into()) },
+                rustix::io::Errno::NOENT => ExportError::NoDirectory(directory),
+                _ => ExportError::Directory { directory, why: reason(&why.into()) },
             }
         })?;
-        let (partial, modes) = (partial_name(&name, &wanted.root), Modes { umask: options.umask });
+        let (partial, modes) = (partial_name(&name, &spec.root), ModePolicy { umask: options.umask });
         let (existing, path) = (options.existing, parent_path.join(&name));
         let mut target = Self {
             parent,
@@ -185,27 +186,28 @@ impl Target {
             file: None,
             tree: None,
         };
-        // Where a link leads to one, the link is not replaced either: it may be the system's own.
-        let behind = rustix::fs::statat(&target.parent, &*target.name, AtFlags::empty());
-        match (target.found(), behind.map(|found| FileType::from_raw_mode(found.st_mode))) {
+        // A link to a device or pipe is not replaced either, because it may belong to the OS.
+        let followed = rustix::fs::statat(&target.parent, &*target.name, AtFlags::empty());
+        match (target.existing_type(), followed.map(|found| FileType::from_raw_mode(found.st_mode))) {
             (None, _) => {}
-            (Some(_), _) if existing == Existing::Refuse => return Err(in_the_way(&target.path())),
+            (Some(_), _) if existing == OverwritePolicy::Refuse => return Err(already_exists(&target.path())),
             (Some(_), Ok(FileType::Directory | FileType::RegularFile) | Err(_)) => {}
-            (Some(_), Ok(_)) => return Err(WriteError::Special(target.path().display().to_string())),
+            (Some(_), Ok(_)) => return Err(ExportError::SpecialFile(target.path().display().to_string())),
         }
-        if wanted.directory && existing == Existing::Merge {
-            target.prepare_merge().map_err(|why| WriteError::Directory {
+        if spec.directory && existing == OverwritePolicy::Merge {
+            target.prepare_merge().map_err(|why| ExportError::Directory {
                 directory: target.path.display().to_string(),
                 why: reason(&why),
             })?;
         }
-        if wanted.directory {
-            let made = own::open_directory(&target.parent, &target.partial, modes.first_of_directory(&wanted.metadata));
+        if spec.directory {
+            let made =
+                ownership::open_directory(&target.parent, &target.partial, modes.initial_dir_mode(&spec.metadata));
             let tree = made.map_err(|why| target.partial_error(why))?;
             target.lock(&tree)?;
             target.tree = Some(Arc::new(tree));
-        } else if !wanted.link {
-            let made = own::open_file(&target.parent, &target.partial, modes.first_of_file(&wanted.metadata));
+        } else if !spec.link {
+            let made = ownership::open_file(&target.parent, &target.partial, modes.initial_file_mode(&spec.metadata));
             let file = made.map_err(|why| target.partial_error(why))?;
             target.lock(&file)?;
             target.file = Some(Arc::new(file));
@@ -213,8 +215,8 @@ impl Target {
         Ok(target)
     }
 
-    /// Opens the directory to merge into, if there is one; a symbolic link may lead to it. The partial goes inside it where
-    /// files cannot be moved in from beside it: it is on another disk, or its parent is not writable, as that of a home.
+    /// Opens the directory to merge into, if any, following a symbolic link. The partial is placed inside it if files
+    /// cannot be moved in from its parent: that is on another disk or not writable, as for a home directory.
     fn prepare_merge(&mut self) -> io::Result<()> {
         let into = match rustix::fs::openat(&self.parent, &*self.name, DIRECTORY, Mode::empty()) {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
@@ -237,56 +239,59 @@ impl Target {
         self.parent_path.join(&self.partial)
     }
 
-    /// What stands under the target's name.
-    fn found(&self) -> Option<FileType> {
+    /// Returns the file type of the existing target, if any.
+    fn existing_type(&self) -> Option<FileType> {
         let found = rustix::fs::statat(&self.parent, &*self.name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
         Some(FileType::from_raw_mode(found.st_mode))
     }
 
     fn lock(&self, partial: impl AsFd) -> Result<()> {
         match rustix::fs::flock(partial, FlockOperation::NonBlockingLockExclusive) {
-            Err(Errno::WOULDBLOCK) => Err(WriteError::Busy(self.path().display().to_string())),
-            // A file system without locks has one get at a time, by its user's care.
+            Err(Errno::WOULDBLOCK) => Err(ExportError::Busy(self.path().display().to_string())),
+            // On a file system without locks, the user must avoid concurrent gets.
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    fn partial_error(&self, why: Errno) -> WriteError {
+    fn partial_error(&self, why: Errno) -> ExportError {
         let path = self.partial_path();
         match why {
             Errno::LOOP | Errno::NOTDIR | Errno::EXIST | Errno::ISDIR | Errno::MLINK | Errno::NXIO => {
-                WriteError::NotOurs { target: self.path().display().to_string(), partial: path.display().to_string() }
+                ExportError::ForeignPartial {
+                    target: self.path().display().to_string(),
+                    partial: path.display().to_string(),
+                }
             }
             why => write_error(&path.display().to_string(), &why.into(), &path),
         }
     }
 
-    /// Ends a `get` that failed: a partial in which there is nothing goes, any other stays. Blocks.
-    pub(super) fn leave(self) {
+    /// Cleans up after a failed `get`: deletes the partial if it is empty. Blocks.
+    pub(super) fn abort(self) {
         let empty = self.file.as_ref().is_some_and(|file| file.metadata().is_ok_and(|found| found.len() == 0));
         if empty {
             let _ = rustix::fs::unlinkat(&self.parent, &*self.partial, AtFlags::empty());
         }
         if self.tree.is_some() {
-            // Fails where there is something in it.
+            // The removal fails if the directory is not empty.
             let _ = rustix::fs::unlinkat(&self.parent, &*self.partial, AtFlags::REMOVEDIR);
         }
     }
 
-    /// Has everything on the disk and gives it its name. `link` is what a symbolic link points to. Gives where it is, and
-    /// where that is which stood there before and is not in it. Blocks.
+    /// Syncs the partial and moves it to the target. `link` is set if the content is a symbolic link. Returns the
+    /// target path and the path of any files that were moved aside. Blocks.
     pub(super) fn commit(
         self,
-        link: Option<(Bytes, Metadata)>,
-        metadata: Metadata,
+        link: Option<(Bytes, FileMetadata)>,
+        metadata: FileMetadata,
     ) -> Result<(PathBuf, Option<PathBuf>)> {
         let error = |why: io::Error| write_error(&self.path().display().to_string(), &why, &self.partial_path());
         if let Some(file) = &self.file {
-            restore(file, self.modes.last_of_file(&metadata), &metadata).map_err(|why| error(why.into()))?;
+            restore(file, self.modes.final_file_mode(&metadata), &metadata).map_err(|why| error(why.into()))?;
             sync_file(file).map_err(error)?;
         }
         if let Some(tree) = self.tree.as_ref().filter(|_| self.merge_into.is_none()) {
-            restore_directory(tree, self.modes.last_of_directory(&metadata), &metadata)
+            restore_directory(tree, self.modes.final_dir_mode(&metadata), &metadata)
                 .map_err(|why| error(why.into()))?;
         }
         if let Some(tree) = &self.tree {
@@ -300,16 +305,16 @@ impl Target {
             })?;
             restore_link(&self.parent, &self.partial, &metadata).map_err(|why| error(why.into()))?;
         }
-        let aside = if self.existing == Existing::Refuse {
+        let aside = if self.existing == OverwritePolicy::Refuse {
             self.rename_new().map_err(|why| match why {
-                Errno::EXIST | Errno::NOTEMPTY => in_the_way(&self.path()),
+                Errno::EXIST | Errno::NOTEMPTY => already_exists(&self.path()),
                 why => error(why.into()),
             })?;
             None
         } else if let (Some(tree), Some(into)) = (&self.tree, &self.merge_into) {
             self.merge(tree, into, !metadata.is_empty()).map_err(error)?
         } else {
-            self.settle().map_err(error)?
+            self.replace_existing().map_err(error)?
         };
         sync_directory(&self.parent).map_err(error)?;
         Ok((self.path(), aside.map(|name| self.parent_path.join(name))))
@@ -320,9 +325,9 @@ impl Target {
         let (name, mut made) = (self.aside_name(), None);
         let mut aside = || match &made {
             Some(directory) => OwnedFd::try_clone(directory),
-            None => made.insert(own::open_directory(&self.parent, &name, Mode::RWXU)?).try_clone(),
+            None => made.insert(ownership::open_directory(&self.parent, &name, Mode::RWXU)?).try_clone(),
         };
-        let merged = aside::merge(tree, into, preserved, &mut aside);
+        let merged = replace::merge(tree, into, preserved, &mut aside);
         if let (Err(why), Some(_)) = (&merged, &made) {
             let aside = self.parent_path.join(name);
             return Err(io::Error::new(
@@ -336,21 +341,21 @@ impl Target {
         Ok(made.map(|_| name))
     }
 
-    /// Gives the partial its name although something may stand there. What the partial has not of that goes under a name of
-    /// its own, which is given.
-    fn settle(&self) -> io::Result<Option<String>> {
+    /// Renames the partial to the target, moving an existing target aside. Returns the name under which old files that
+    /// differ are kept.
+    fn replace_existing(&self) -> io::Result<Option<String>> {
         match self.rename_new() {
             Err(Errno::EXIST | Errno::NOTEMPTY) => {}
             done => return Ok(done.map(|()| None)?),
         }
         let aside = self.aside_name();
         self.swap(&aside)?;
-        // What cannot be compared stays.
-        let left = aside::prune(&self.parent, &aside, &self.parent, &self.name).unwrap_or(true);
+        // The old files are kept if the comparison fails.
+        let left = replace::prune(&self.parent, &aside, &self.parent, &self.name).unwrap_or(true);
         Ok(left.then_some(aside))
     }
 
-    /// A free name for what is replaced.
+    /// Returns an unused name for replaced files.
     fn aside_name(&self) -> String {
         let mut end = self.name.len().min(MAX_FILE_NAME_BYTES - ".replaced-".len() - 20);
         while !self.name.is_char_boundary(end) {
@@ -370,30 +375,30 @@ impl Target {
     fn rename_new(&self) -> rustix::io::Result<()> {
         let flags = rustix::fs::RenameFlags::NOREPLACE;
         match rustix::fs::renameat_with(&self.parent, &*self.partial, &self.parent, &*self.name, flags) {
-            // The file system cannot tell: looked at first, then renamed.
-            Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => self.rename_looked(),
+            // The file system lacks `RENAME_NOREPLACE`, so the check and the rename are separate.
+            Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => self.check_and_rename(),
             done => done,
         }
     }
 
     #[cfg(not(target_os = "linux"))]
     fn rename_new(&self) -> rustix::io::Result<()> {
-        self.rename_looked()
+        self.check_and_rename()
     }
 
-    fn rename_looked(&self) -> rustix::io::Result<()> {
-        if self.found().is_some() {
+    fn check_and_rename(&self) -> rustix::io::Result<()> {
+        if self.existing_type().is_some() {
             return Err(Errno::EXIST);
         }
         rustix::fs::renameat(&self.parent, &*self.partial, &self.parent, &*self.name)
     }
 
-    /// Puts the partial in the place of what stands there, which is called `aside` from then on.
+    /// Renames the existing target to `aside` and the partial to the target.
     fn swap(&self, aside: &str) -> rustix::io::Result<()> {
         #[cfg(target_os = "linux")]
         {
-            // At no moment is there nothing under the name. The old content never has the partial's name, under which the
-            // next get after a crash would overwrite it.
+            // The exchange keeps the target present at all times. The old content never has the partial's name, under
+            // which the next get after a crash would overwrite it.
             rustix::fs::renameat(&self.parent, &*self.partial, &self.parent, aside)?;
             let flags = rustix::fs::RenameFlags::EXCHANGE;
             if rustix::fs::renameat_with(&self.parent, aside, &self.parent, &*self.name, flags).is_ok() {
@@ -403,15 +408,15 @@ impl Target {
         }
         rustix::fs::renameat(&self.parent, &*self.name, &self.parent, aside)?;
         rustix::fs::renameat(&self.parent, &*self.partial, &self.parent, &*self.name).inspect_err(|_| {
-            // The old one goes back.
+            // The old target is restored.
             let _ = rustix::fs::renameat(&self.parent, aside, &self.parent, &*self.name);
         })
     }
 }
 
-impl Drop for Target {
-    /// Lets the next `get` in at once: a write that was under way when this one was cancelled still has the partial open
-    /// for a moment (and writes what is right).
+impl Drop for ExportTarget {
+    /// Unlocks explicitly so that the next `get` can start at once. After a cancellation, a running write may briefly
+    /// keep the partial open; it only writes correct data.
     fn drop(&mut self) {
         if let Some(file) = &self.file {
             let _ = rustix::fs::flock(file, FlockOperation::Unlock);

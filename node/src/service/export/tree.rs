@@ -1,8 +1,7 @@
-//! Writing a tree: many entries at once, directories from the deepest known one on, so that little of a huge tree is
-//! held.
+//! Writes a directory tree with many entries in flight, depth first, so that little of a huge tree is held in memory.
 //!
-//! Everything is made relative to its directory's descriptor and never through a symbolic link, so that whatever a DAG
-//! claims and whatever stands in a partial already, nothing is written outside of it.
+//! Every entry is created relative to its directory's descriptor and never through a symbolic link. Neither a malicious
+//! DAG nor the contents of an old partial can cause a write outside the partial.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -20,7 +19,7 @@ use futures::{
 };
 use p2p_protocol::{
     Chunk, Cid, Codec,
-    dag::{DirectoryWalker, Entry, Metadata, Node, decode},
+    dag::{DagNode, DirectoryEntry, DirectoryWalker, FileMetadata, decode},
 };
 use rustix::{
     fs::{AtFlags, Dir as Listing, Mode, OFlags, StatVfs},
@@ -28,60 +27,60 @@ use rustix::{
 };
 
 use super::{
-    Job, Result, WINDOW_ENTRIES, WriteError,
+    ExportError, ExportJob, Result, WINDOW_ENTRIES,
     durable::{SYNCS_FILES, sync_file, sync_tree},
     file,
-    modes::{Modes, restore, restore_directory, restore_link, unlock},
-    names::DiskNames,
-    own, space, sparse,
+    modes::{ModePolicy, restore, restore_directory, restore_link, unlock},
+    names::NameRules,
+    ownership, space, sparse,
 };
 use crate::service::fetch::ChunkSource;
 
-/// Directories whose descriptors are kept open for what is below them: far under the 1024 files of a process.
+/// Directory descriptors kept open; far below the usual limit of 1024 per process.
 const OPEN_DIRECTORIES: usize = 64;
-/// Entries that are held (about 110 bytes each) before directories are entered one at a time only.
-const MANY_ENTRIES: usize = 100_000;
-/// Entries that are held at most: a tree that unfolds wider than that at every level was made to exhaust memory.
-const MAX_ENTRIES: usize = 600_000;
-/// Entries that one `get` writes: more than most disks have inodes for. A few nodes that link to each other unfold to 2^30 files, and no
-/// count of what is held at once tells them from an honest tree.
-pub(super) const MOST_WRITTEN: u64 = 1 << 24;
-/// After so many bytes what is dirty is sent to the disk, as in one file, but sooner: 20,000 small files have 80 MiB.
+/// Queued entries (about 110 bytes each) above which directories are entered one at a time.
+const SOFT_MAX_QUEUED: usize = 100_000;
+/// Maximum number of queued entries. A tree that needs more was built to exhaust memory.
+const MAX_QUEUED: usize = 600_000;
+/// Maximum entries per `get`; more than most disks have inodes for. A few nodes with repeated links can expand to 2^30
+/// files without exceeding the queue limit.
+pub(super) const MAX_WRITTEN_ENTRIES: u64 = 1 << 24;
+/// Bytes written between background syncs. Lower than for a single file, because 20,000 small files have only 80 MiB.
 const SYNC_EVERY_BYTES: u64 = 24 << 20;
-/// After so many entries the disk is asked for its free inodes.
-const INODES_EVERY: u64 = 4096;
-/// The part of a disk's inodes that a tree leaves free: without any, nobody else makes a file on it.
-const INODES_LEFT: u64 = 20;
-/// Directories below each other: every honest tree is shallower (a path has 4096 bytes).
+/// Entries between checks of the free inodes.
+const INODE_CHECK_EVERY: u64 = 4096;
+/// The disk's inode count divided by this stays free, so that other programs can still create files.
+const INODE_RESERVE_DIVISOR: u64 = 20;
+/// Maximum directory depth. Real trees are shallower, because a path has at most 4096 bytes.
 const MAX_DEPTH: usize = 8192;
-/// What a node that is not raw is expected to weigh.
+/// Expected size of a DAG node that is not a raw leaf.
 pub(super) const NODE_BYTES: u64 = 64 * 1024;
 /// Space is checked again before a larger file: a directory can understate its size, and other programs use the disk too.
 const LARGE_FILE_BYTES: u64 = 16 << 20;
-/// Directories that are looked at for something to begin: those above wait for their shards meanwhile.
-const LOOKED_AT: usize = 8;
+/// Number of deepest directories searched for work, so that writing continues while some wait for shards.
+const MAX_SCANNED_FRAMES: usize = 8;
 
-/// A directory that is being written. It is finished, its time set last, when nobody refers to it any more.
+/// A directory that is being written. Its mode and time are set when the last reference is released.
 #[derive(Debug)]
-struct Place {
-    above: Option<Arc<Place>>,
+struct OutputDir {
+    parent: Option<Arc<OutputDir>>,
     name: String,
     depth: usize,
-    metadata: Metadata,
+    metadata: FileMetadata,
     descriptor: Mutex<Option<Arc<OwnedFd>>>,
-    /// Set before the first entry is begun, on disks that restrict names.
+    /// Set before the first entry is started, on file systems that restrict names.
     plan: OnceLock<NamePlan>,
 }
 
-/// What follows from all names of a directory.
+/// Data derived from the complete list of a directory's names.
 #[derive(Debug)]
 struct NamePlan {
     entries: usize,
-    link_rivals: HashSet<String>,
+    link_conflicts: HashSet<String>,
 }
 
-impl Place {
-    /// Its descriptor, opened again if it was closed. Blocks.
+impl OutputDir {
+    /// Returns the descriptor, reopening it if it was closed. Blocks.
     fn open(&self) -> rustix::io::Result<Arc<OwnedFd>> {
         let mut closed = Vec::new();
         let mut at = self;
@@ -90,162 +89,178 @@ impl Place {
                 break open.clone();
             }
             closed.push(at);
-            at = at.above.as_deref().ok_or(Errno::BADF)?;
+            at = at.parent.as_deref().ok_or(Errno::BADF)?;
         };
-        while let Some(place) = closed.pop() {
-            descriptor = Arc::new(rustix::fs::openat(&descriptor, &*place.name, DIRECTORY, Mode::empty())?);
+        while let Some(dir) = closed.pop() {
+            descriptor = Arc::new(rustix::fs::openat(&descriptor, &*dir.name, DIRECTORY, Mode::empty())?);
         }
         *self.descriptor.lock().unwrap_or_else(PoisonError::into_inner) = Some(descriptor.clone());
         Ok(descriptor)
     }
 
     fn close(&self) {
-        // The top's is the only way in.
-        if self.above.is_some() {
+        // The root stays open, because all other directories are reopened through it.
+        if self.parent.is_some() {
             self.descriptor.lock().unwrap_or_else(PoisonError::into_inner).take();
         }
     }
 
-    /// Where `name` in it is, from the top of the tree.
+    /// Returns the path of the entry `name`, relative to the root of the tree.
     fn path(&self, name: &str) -> String {
         let mut names = vec![name];
         let mut at = self;
-        while let Some(above) = &at.above {
+        while let Some(parent) = &at.parent {
             names.push(&at.name);
-            at = above;
+            at = parent;
         }
         names.reverse();
         names.join("/")
     }
 }
 
-impl Drop for Place {
-    /// One after the other: a chain of thousands must not end in as many calls within each other.
+impl Drop for OutputDir {
+    /// Drops ancestors iteratively, because recursion over thousands of levels could overflow the stack.
     fn drop(&mut self) {
-        let mut above = self.above.take();
-        while let Some(mut place) = above.and_then(Arc::into_inner) {
-            above = place.above.take();
+        let mut parent = self.parent.take();
+        while let Some(mut dir) = parent.and_then(Arc::into_inner) {
+            parent = dir.parent.take();
         }
     }
 }
 
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// A directory whose entries are being begun.
-struct Frame {
-    place: Arc<Place>,
+/// A directory with entries that have not been started yet.
+struct WriteFrame {
+    dir: Arc<OutputDir>,
     walker: DirectoryWalker,
-    entries: Vec<Entry>,
+    entries: Vec<DirectoryEntry>,
     /// Entries that wait until all names of the directory are known.
-    unnamed: Vec<Entry>,
+    unnamed: Vec<DirectoryEntry>,
     shards: Vec<Cid>,
 }
 
-impl Frame {
-    fn new(place: Place, walker: DirectoryWalker) -> Self {
-        Self { place: Arc::new(place), walker, entries: Vec::new(), unnamed: Vec::new(), shards: Vec::new() }
+impl WriteFrame {
+    fn new(dir: OutputDir, walker: DirectoryWalker) -> Self {
+        Self { dir: Arc::new(dir), walker, entries: Vec::new(), unnamed: Vec::new(), shards: Vec::new() }
     }
 }
 
-/// What something that was begun came to.
-enum Done {
-    /// An entry of the place is complete: so many content bytes.
-    Written { place: Arc<Place>, size: u64, node: bool },
-    /// An entry was a directory, and is there now; the place it stands in.
-    Entered { place: Arc<Place>, frame: Box<Frame> },
-    /// A shard of a frame.
+/// Result of a completed write or fetch.
+enum TreeWriteEvent {
+    /// An entry of `dir` with `size` content bytes is complete.
+    Written { dir: Arc<OutputDir>, size: u64, node: bool },
+    /// A subdirectory of `dir` was created.
+    Entered { dir: Arc<OutputDir>, frame: Box<WriteFrame> },
+    /// A shard arrived for the frame with this id.
     Shard(u64, Chunk),
 }
 
-struct Writing<'a, S> {
-    job: &'a Job<S>,
-    /// Whether there is nothing of an earlier attempt.
+struct TreeWriter<'a, S> {
+    job: &'a ExportJob<S>,
+    /// Whether the partial was empty at the start.
     fresh: bool,
-    names: DiskNames,
-    frames: BTreeMap<u64, Frame>,
+    names: NameRules,
+    frames: BTreeMap<u64, WriteFrame>,
     next: u64,
-    held: usize,
-    /// Entries under way that may turn out to be directories.
+    queued: usize,
+    /// Entries in flight that may turn out to be directories.
     nodes: usize,
-    /// Entries begun, and the most that may be.
-    begun: u64,
-    most: u64,
+    /// Number of entries started so far.
+    started: u64,
+    max_entries: u64,
     size: u64,
 }
 
-/// Writes the directory whose root is `root` into `top`, which may hold an earlier attempt at it, `most` entries at most
-/// ([`MOST_WRITTEN`]). Gives its content bytes.
-pub(super) async fn write<S: ChunkSource>(job: &Job<S>, root: Chunk, top: Arc<OwnedFd>, most: u64) -> Result<u64> {
-    let looked = top.clone();
-    let look = move || {
+/// Writes the directory at `root` into `top`, which may hold an earlier attempt. Fails beyond `max_entries`
+/// ([`MAX_WRITTEN_ENTRIES`]). Returns the content size.
+pub(super) async fn write<S: ChunkSource>(
+    job: &ExportJob<S>,
+    root: Chunk,
+    top: Arc<OwnedFd>,
+    max_entries: u64,
+) -> Result<u64> {
+    let probed = top.clone();
+    let probe = move || {
         // An earlier attempt may have restored a mode that forbids writing.
-        let _ = unlock(&looked);
-        Ok((count_entries(&looked)? == 0, DiskNames::of(&looked)?))
+        let _ = unlock(&probed);
+        Ok((count_entries(&probed)? == 0, NameRules::probe(&probed)?))
     };
-    let (fresh, names) = job.run(look).await?.map_err(|why: Errno| job.io("the partial", &why.into()))?;
-    let walker = DirectoryWalker::new(&root).map_err(|why| job.refused(why))?;
-    let metadata = decode(&root).map_err(|why| job.refused(why))?.metadata();
+    let (fresh, names) =
+        job.run(probe).await?.map_err(|why: Errno| job.io_error("the partial download", &why.into()))?;
+    let walker = DirectoryWalker::new(&root).map_err(|why| job.dag_error(why))?;
+    let metadata = decode(&root).map_err(|why| job.dag_error(why))?.metadata();
     drop(root);
     let disk = top.clone();
-    let place = Place {
-        above: None,
+    let dir = OutputDir {
+        parent: None,
         name: String::new(),
         depth: 0,
         metadata,
         descriptor: Mutex::new(Some(top)),
         plan: OnceLock::new(),
     };
-    let frame = Frame::new(place, walker);
-    let mut writing =
-        Writing { job, fresh, names, frames: BTreeMap::new(), next: 0, held: 0, nodes: 0, begun: 0, most, size: 0 };
-    writing.enter(frame)?;
-    let mut asked = 0;
-    let mut under_way: FuturesUnordered<BoxFuture<'_, Result<Done>>> = FuturesUnordered::new();
+    let frame = WriteFrame::new(dir, walker);
+    let mut writer = TreeWriter {
+        job,
+        fresh,
+        names,
+        frames: BTreeMap::new(),
+        next: 0,
+        queued: 0,
+        nodes: 0,
+        started: 0,
+        max_entries,
+        size: 0,
+    };
+    writer.enter(frame)?;
+    let mut last_inode_check = 0;
+    let mut in_flight: FuturesUnordered<BoxFuture<'_, Result<TreeWriteEvent>>> = FuturesUnordered::new();
     let (mut synced, mut syncing) = (0, None);
     loop {
-        while under_way.len() < WINDOW_ENTRIES
-            && let Some(begun) = writing.begin()?
+        while in_flight.len() < WINDOW_ENTRIES
+            && let Some(started) = writer.start_next()?
         {
-            under_way.push(begun);
+            in_flight.push(started);
         }
-        if writing.begun - asked >= INODES_EVERY {
-            asked = writing.begun;
+        if writer.started - last_inode_check >= INODE_CHECK_EVERY {
+            last_inode_check = writer.started;
             let disk = disk.clone();
             let found = job.run(move || rustix::fs::fstatvfs(&*disk)).await?;
-            enough_inodes(job, &found.map_err(|why| job.io("the partial", &why.into()))?)?;
+            check_inodes(job, &found.map_err(|why| job.io_error("the partial download", &why.into()))?)?;
         }
-        if SYNCS_FILES && writing.size - synced >= SYNC_EVERY_BYTES && syncing.is_none() {
-            synced = writing.size;
+        if SYNCS_FILES && writer.size - synced >= SYNC_EVERY_BYTES && syncing.is_none() {
+            synced = writer.size;
             let disk = disk.clone();
             syncing = Some(job.run(move || sync_tree(&disk)).boxed());
         }
         tokio::select! {
-            Some(done) = under_way.next() => writing.take(done?)?,
+            Some(done) = in_flight.next() => writer.handle_event(done?)?,
             Some(ended) = OptionFuture::from(syncing.as_mut()), if syncing.is_some() => {
                 syncing = None;
-                ended?.map_err(|why| job.io("the partial", &why))?;
+                ended?.map_err(|why| job.io_error("the partial download", &why))?;
             }
-            else => return Ok(writing.size),
+            else => return Ok(writer.size),
         }
     }
 }
 
-/// Refuses to go on where a disk runs short of inodes.
-fn enough_inodes<S>(job: &Job<S>, disk: &StatVfs) -> Result<()> {
-    if spares_inodes(disk.f_files, disk.f_favail) {
+/// Fails if the disk is running out of inodes.
+fn check_inodes<S>(job: &ExportJob<S>, disk: &StatVfs) -> Result<()> {
+    if has_spare_inodes(disk.f_files, disk.f_favail) {
         return Ok(());
     }
-    Err(WriteError::NoInodes {
+    Err(ExportError::NoInodes {
         reference: job.reference.clone(),
         left: disk.f_favail,
         partial: job.partial.display().to_string(),
     })
 }
 
-/// Whether so many free inodes are enough. File systems that make them as they are needed tell no total, or none free while files are
-/// still made: where there is truly none, the next file fails by itself.
-pub(super) fn spares_inodes(total: u64, free: u64) -> bool {
-    free == 0 || free >= total / INODES_LEFT
+/// Returns whether enough inodes are free. File systems that allocate inodes on demand report zero total or zero free.
+/// If there really are none, creating the next file fails anyway.
+pub(super) fn has_spare_inodes(total: u64, free: u64) -> bool {
+    free == 0 || free >= total / INODE_RESERVE_DIVISOR
 }
 
 fn count_entries(directory: &OwnedFd) -> rustix::io::Result<usize> {
@@ -254,188 +269,192 @@ fn count_entries(directory: &OwnedFd) -> rustix::io::Result<usize> {
         .sum()
 }
 
-impl<'a, S: ChunkSource> Writing<'a, S> {
-    fn enter(&mut self, mut frame: Frame) -> Result<()> {
-        let came = self.admit(&mut frame);
-        self.hold(came)?;
+impl<'a, S: ChunkSource> TreeWriter<'a, S> {
+    fn enter(&mut self, mut frame: WriteFrame) -> Result<()> {
+        let added = self.queue_entries(&mut frame);
+        self.add_queued(added)?;
         self.frames.insert(self.next, frame);
         self.next += 1;
         if let Some((_, deep)) = self.frames.iter().rev().nth(OPEN_DIRECTORIES) {
-            deep.place.close();
+            deep.dir.close();
         }
         Ok(())
     }
 
-    /// Takes the entries that are new to a frame, under the names that the disk has for them; gives their number.
-    fn admit(&self, frame: &mut Frame) -> usize {
+    /// Queues a frame's newly decoded entries under names that the file system accepts. Returns their number.
+    fn queue_entries(&self, frame: &mut WriteFrame) -> usize {
         let mut entries = frame.walker.take_entries();
-        let came = entries.len();
-        if !self.names.are_plain() {
+        let added = entries.len();
+        if !self.names.is_unrestricted() {
             frame.unnamed.append(&mut entries);
-            if !frame.walker.done() {
-                return came;
+            if !frame.walker.is_done() {
+                return added;
             }
             entries = std::mem::take(&mut frame.unnamed);
         }
-        self.names.plan(&mut entries, |old, new| self.job.renamed(frame.place.path(old), new));
-        if !self.names.are_plain() {
-            frame
-                .place
-                .plan
-                .get_or_init(|| NamePlan { entries: entries.len(), link_rivals: self.names.link_rivals(&entries) });
+        self.names.assign_names(&mut entries, |old, new| self.job.record_renamed(frame.dir.path(old), new));
+        if !self.names.is_unrestricted() {
+            frame.dir.plan.get_or_init(|| NamePlan {
+                entries: entries.len(),
+                link_conflicts: self.names.link_conflicts(&entries),
+            });
         }
-        // From the end on: the first name first.
+        // Entries are popped from the end, so reversing preserves their order.
         entries.reverse();
         frame.entries.append(&mut entries);
-        came
+        added
     }
 
-    fn hold(&mut self, entries: usize) -> Result<()> {
-        self.held += entries;
-        if self.held > MAX_ENTRIES {
-            return Err(WriteError::TooWide { reference: self.job.reference.clone(), most: MAX_ENTRIES });
+    fn add_queued(&mut self, entries: usize) -> Result<()> {
+        self.queued += entries;
+        if self.queued > MAX_QUEUED {
+            return Err(ExportError::TooWide { reference: self.job.reference.clone(), most: MAX_QUEUED });
         }
         Ok(())
     }
 
-    fn too_many(&self) -> WriteError {
-        let Job { reference, partial, .. } = self.job;
-        WriteError::TooMany { reference: reference.clone(), most: self.most, partial: partial.display().to_string() }
+    fn too_many(&self) -> ExportError {
+        let ExportJob { reference, partial, .. } = self.job;
+        ExportError::TooManyEntries {
+            reference: reference.clone(),
+            most: self.max_entries,
+            partial: partial.display().to_string(),
+        }
     }
 
-    /// Something to do next, if there is any; directories that are done are left.
-    fn begin(&mut self) -> Result<Option<BoxFuture<'a, Result<Done>>>> {
-        let mut looked_at = 0;
+    /// Starts the next entry or shard fetch, if any, and removes finished frames.
+    fn start_next(&mut self) -> Result<Option<BoxFuture<'a, Result<TreeWriteEvent>>>> {
+        let mut scanned = 0;
         let mut below = u64::MAX;
-        while looked_at < LOOKED_AT {
+        while scanned < MAX_SCANNED_FRAMES {
             let Some((&id, frame)) = self.frames.range_mut(..below).next_back() else { break };
             below = id;
-            looked_at += 1;
+            scanned += 1;
             if let Some(entry) = frame.entries.last() {
                 let node = entry.cid.codec != Codec::Raw;
-                if node && self.held > MANY_ENTRIES && self.nodes > 0 {
+                if node && self.queued > SOFT_MAX_QUEUED && self.nodes > 0 {
                     continue;
                 }
-                let place = frame.place.clone();
+                let dir = frame.dir.clone();
                 let Some(entry) = frame.entries.pop() else { continue };
-                self.held -= 1;
+                self.queued -= 1;
                 self.nodes += usize::from(node);
-                self.begun += 1;
-                if self.begun > self.most {
+                self.started += 1;
+                if self.started > self.max_entries {
                     return Err(self.too_many());
                 }
                 let (job, fresh) = (self.job, self.fresh);
-                return Ok(Some(self::entry(job, place, entry, self.names, fresh).boxed()));
+                return Ok(Some(self::write_entry(job, dir, entry, self.names, fresh).boxed()));
             }
             if frame.shards.is_empty() {
-                frame.shards = frame.walker.wanted();
+                frame.shards = frame.walker.next_requests();
                 frame.shards.reverse();
             }
             if let Some(cid) = frame.shards.pop() {
                 let job = self.job;
                 let shard = async move {
                     let _permit = job.permit(NODE_BYTES).await?;
-                    Ok(Done::Shard(id, job.chunk(cid, NODE_BYTES).await?))
+                    Ok(TreeWriteEvent::Shard(id, job.chunk(cid, NODE_BYTES).await?))
                 };
                 return Ok(Some(shard.boxed()));
             }
-            if frame.walker.done()
+            if frame.walker.is_done()
                 && let Some(frame) = self.frames.remove(&id)
             {
-                looked_at -= 1;
-                self.leave(frame.place)?;
+                scanned -= 1;
+                self.release(frame.dir)?;
             }
         }
         Ok(None)
     }
 
-    fn take(&mut self, done: Done) -> Result<()> {
+    fn handle_event(&mut self, done: TreeWriteEvent) -> Result<()> {
         match done {
-            Done::Written { place, size, node } => {
+            TreeWriteEvent::Written { dir, size, node } => {
                 self.nodes -= usize::from(node);
                 self.size = self.size.saturating_add(size);
-                self.leave(place)
+                self.release(dir)
             }
-            Done::Entered { place, frame } => {
+            TreeWriteEvent::Entered { dir, frame } => {
                 self.nodes -= 1;
                 self.enter(*frame)?;
-                self.leave(place)
+                self.release(dir)
             }
-            Done::Shard(id, chunk) => {
+            TreeWriteEvent::Shard(id, chunk) => {
                 let Some(mut frame) = self.frames.remove(&id) else { return Ok(()) };
-                frame.walker.supply(&chunk).map_err(|why| self.job.refused(why))?;
-                let came = self.admit(&mut frame);
+                frame.walker.supply(&chunk).map_err(|why| self.job.dag_error(why))?;
+                let added = self.queue_entries(&mut frame);
                 self.frames.insert(id, frame);
-                self.hold(came)
+                self.add_queued(added)
             }
         }
     }
 
-    /// Fails if two entries of a finished directory became one by a rule that [`DiskNames`] does not know, such as FAT's short
-    /// names. A first attempt notices that by itself, because it opens no existing file.
-    fn check_distinct(&self, place: &Place) -> io::Result<()> {
-        match place.plan.get() {
-            Some(plan) if !self.fresh && count_entries(&*place.open()?)? < plan.entries => {
-                Err(io::Error::other("the disk takes two of its names for one"))
+    /// Fails if two entries of a finished directory collided under a rule unknown to [`NameRules`], such as FAT's short
+    /// names. A first attempt needs no check, because it never opens an existing file.
+    fn check_distinct(&self, dir: &OutputDir) -> io::Result<()> {
+        match dir.plan.get() {
+            Some(plan) if !self.fresh && count_entries(&*dir.open()?)? < plan.entries => {
+                Err(io::Error::other("the disk treats two of its names as the same"))
             }
             _ => Ok(()),
         }
     }
 
-    /// Lets go of a place; whoever is last sets its mode and time.
-    fn leave(&self, place: Arc<Place>) -> Result<()> {
-        let mut place = Some(place);
-        while let Some(mut last) = place.and_then(Arc::into_inner) {
-            self.check_distinct(&last).map_err(|why| self.job.io(&shown(self.job, &last, ""), &why))?;
+    /// Releases a reference to a directory. The last release sets its mode and time.
+    fn release(&self, dir: Arc<OutputDir>) -> Result<()> {
+        let mut dir = Some(dir);
+        while let Some(mut last) = dir.and_then(Arc::into_inner) {
+            self.check_distinct(&last).map_err(|why| self.job.io_error(&display_path(self.job, &last, ""), &why))?;
             if !last.metadata.is_empty() {
-                let mode = self.job.modes.last_of_directory(&last.metadata);
+                let mode = self.job.modes.final_dir_mode(&last.metadata);
                 let restored = last.open().and_then(|directory| restore_directory(&*directory, mode, &last.metadata));
-                restored.map_err(|why| self.job.io(&last.path(""), &why.into()))?;
+                restored.map_err(|why| self.job.io_error(&last.path(""), &why.into()))?;
             }
-            place = last.above.take();
+            dir = last.parent.take();
         }
         Ok(())
     }
 }
 
-/// Has one entry in its place.
-async fn entry<S: ChunkSource>(
-    job: &Job<S>,
-    place: Arc<Place>,
-    entry: Entry,
-    names: DiskNames,
+/// Fetches and writes one directory entry.
+async fn write_entry<S: ChunkSource>(
+    job: &ExportJob<S>,
+    dir: Arc<OutputDir>,
+    entry: DirectoryEntry,
+    names: NameRules,
     fresh: bool,
-) -> Result<Done> {
-    let Entry { name, cid, tsize } = entry;
+) -> Result<TreeWriteEvent> {
+    let DirectoryEntry { name, cid, tsize } = entry;
     let raw = cid.codec == Codec::Raw;
     let bytes = if raw { tsize } else { NODE_BYTES };
     let name: Arc<str> = name.into();
-    let failed = |why: io::Error| job.io(&shown(job, &place, &name), &why);
+    let failed = |why: io::Error| job.io_error(&display_path(job, &dir, &name), &why);
     let permit = job.permit(bytes).await?;
     if raw && !fresh && tsize <= p2p_protocol::MAX_CHUNK_BYTES as u64 {
-        let (source, at, called) = (job.source.clone(), place.clone(), name.clone());
-        if job.run(move || is_there(&source, &at, &called, cid, tsize as usize)).await? {
-            job.count_kept(&cid, tsize)?;
-            job.wrote(tsize);
-            return Ok(Done::Written { place, size: tsize, node: false });
+        let (source, at, file_name) = (job.source.clone(), dir.clone(), name.clone());
+        if job.run(move || is_already_written(&source, &at, &file_name, cid, tsize as usize)).await? {
+            job.count_reused(&cid, tsize)?;
+            job.record_written(tsize);
+            return Ok(TreeWriteEvent::Written { dir, size: tsize, node: false });
         }
     }
     let chunk = job.chunk(cid, bytes).await?;
-    let (at, called, modes) = (place.clone(), name.clone(), job.modes);
-    let size = match decode(&chunk).map_err(|why| job.refused(why))? {
-        Node::Leaf(leaf) => {
+    let (at, file_name, modes) = (dir.clone(), name.clone(), job.modes);
+    let size = match decode(&chunk).map_err(|why| job.dag_error(why))? {
+        DagNode::Leaf(leaf) => {
             let size = leaf.bytes.len() as u64;
-            job.run(move || put_small(&at, &called, &leaf.bytes, (&leaf.metadata, modes), fresh))
+            job.run(move || write_small_file(&at, &file_name, &leaf.bytes, (&leaf.metadata, modes), fresh))
                 .await?
                 .map_err(failed)?;
-            job.wrote(size);
+            job.record_written(size);
             size
         }
-        Node::File { size, metadata, .. } => {
-            // What a large file has under way is its own leaves.
+        DagNode::File { size, metadata, .. } => {
+            // The file's leaves acquire their own permits.
             drop(permit);
             let file = job
-                .run(move || open_file(&at, &called, modes.first_of_file(&metadata), fresh))
+                .run(move || open_file(&at, &file_name, modes.initial_file_mode(&metadata), fresh))
                 .await?
                 .map_err(failed)?;
             let file = Arc::new(file);
@@ -448,84 +467,85 @@ async fn entry<S: ChunkSource>(
             job.run(move || finish_file(&file, &metadata, modes)).await?.map_err(failed)?;
             size
         }
-        Node::Symlink { target, metadata } => {
-            if let Some(plan) = place.plan.get().filter(|_| names.lacks_links) {
-                let stand_in = names.link_stand_in(&name, &plan.link_rivals);
-                job.skipped(
-                    place.path(&name),
-                    format!("the disk has no symbolic links; its target is written in {stand_in}"),
+        DagNode::Symlink { target, metadata } => {
+            if let Some(plan) = dir.plan.get().filter(|_| names.lacks_links) {
+                let substitute = names.link_substitute(&name, &plan.link_conflicts);
+                job.record_skipped(
+                    dir.path(&name),
+                    format!("the disk has no symbolic links; its target is written in {substitute}"),
                 );
-                job.run(move || put_small(&at, &stand_in, &target, (&metadata, modes), fresh))
+                job.run(move || write_small_file(&at, &substitute, &target, (&metadata, modes), fresh))
                     .await?
                     .map_err(failed)?;
             } else {
-                job.run(move || put_link(&at, &called, &target, &metadata, fresh)).await?.map_err(failed)?;
+                job.run(move || write_link(&at, &file_name, &target, &metadata, fresh)).await?.map_err(failed)?;
             }
             0
         }
-        Node::Directory { metadata, .. } | Node::Shard { metadata, .. } => {
+        DagNode::Directory { metadata, .. } | DagNode::Shard { metadata, .. } => {
             drop(permit);
-            if place.depth >= MAX_DEPTH {
-                return Err(WriteError::TooDeep { reference: job.reference.clone(), most: MAX_DEPTH });
+            if dir.depth >= MAX_DEPTH {
+                return Err(ExportError::TooDeep { reference: job.reference.clone(), most: MAX_DEPTH });
             }
-            let walker = DirectoryWalker::new(&chunk).map_err(|why| job.refused(why))?;
-            let below = job.run(move || make_directory(at, &called, metadata, modes, fresh)).await?.map_err(failed)?;
-            return Ok(Done::Entered { place, frame: Box::new(Frame::new(below, walker)) });
+            let walker = DirectoryWalker::new(&chunk).map_err(|why| job.dag_error(why))?;
+            let below =
+                job.run(move || make_directory(at, &file_name, metadata, modes, fresh)).await?.map_err(failed)?;
+            return Ok(TreeWriteEvent::Entered { dir, frame: Box::new(WriteFrame::new(below, walker)) });
         }
     };
-    Ok(Done::Written { place, size, node: !raw })
+    Ok(TreeWriteEvent::Written { dir, size, node: !raw })
 }
 
-fn shown<S>(job: &Job<S>, place: &Place, name: &str) -> String {
-    format!("{} of {}", place.path(name), job.reference)
+fn display_path<S>(job: &ExportJob<S>, dir: &OutputDir, name: &str) -> String {
+    format!("{} of {}", dir.path(name), job.reference)
 }
 
-/// Whether a file of these bytes stands there already. Blocks.
-fn is_there(source: &impl ChunkSource, place: &Place, name: &str, cid: Cid, length: usize) -> bool {
+/// Returns whether the file `name` already exists with the content of `cid`. Blocks.
+fn is_already_written(source: &impl ChunkSource, dir: &OutputDir, name: &str, cid: Cid, length: usize) -> bool {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let Ok(directory) = place.open() else { return false };
+    let Ok(directory) = dir.open() else { return false };
     let Ok(found) = rustix::fs::openat(&*directory, name, flags, Mode::empty()) else { return false };
     let found = File::from(found);
     found.metadata().is_ok_and(|is| is.is_file() && is.len() == length as u64)
-        && file::holds(source, &found, cid, 0, length)
+        && file::contains_chunk(source, &found, cid, 0, length)
 }
 
-/// Opens an entry's file. In a partial that is fresh nothing can be there; in an older one, only a file of its own.
-fn open_file(place: &Place, name: &str, mode: Mode, fresh: bool) -> io::Result<File> {
-    let directory = place.open()?;
+/// Creates an entry's file. In a resumed partial, an existing file is reused if only this user controls it.
+fn open_file(dir: &OutputDir, name: &str, mode: Mode, fresh: bool) -> io::Result<File> {
+    let directory = dir.open()?;
     if fresh {
-        return Ok(own::new_file(&*directory, name, mode)?);
+        return Ok(ownership::new_file(&*directory, name, mode)?);
     }
-    if let Ok(found) = own::open_file(&*directory, name, mode) {
+    if let Ok(found) = ownership::open_file(&*directory, name, mode) {
         return Ok(found);
     }
-    // It cannot be opened (its mode was restored already) or is something else: a new one takes its place.
+    // The existing entry is unwritable (its mode was already restored) or unsafe to reuse, so it is replaced.
     rustix::fs::unlinkat(&*directory, name, AtFlags::empty())?;
-    Ok(own::new_file(&*directory, name, mode)?)
+    Ok(ownership::new_file(&*directory, name, mode)?)
 }
 
-fn put_small(
-    place: &Place,
+fn write_small_file(
+    dir: &OutputDir,
     name: &str,
     bytes: &Bytes,
-    (metadata, modes): (&Metadata, Modes),
+    (metadata, modes): (&FileMetadata, ModePolicy),
     fresh: bool,
 ) -> io::Result<()> {
-    let file = open_file(place, name, modes.first_of_file(metadata), fresh)?;
-    let present = if fresh { 0 } else { file.metadata()?.len() };
-    if !sparse::write(&file, bytes, 0, present)? || !fresh {
+    let file = open_file(dir, name, modes.initial_file_mode(metadata), fresh)?;
+    let existing_len = if fresh { 0 } else { file.metadata()?.len() };
+    if !sparse::write(&file, bytes, 0, existing_len)? || !fresh {
         file.set_len(bytes.len() as u64)?;
     }
     finish_file(&file, metadata, modes)
 }
 
-fn finish_file(file: &File, metadata: &Metadata, modes: Modes) -> io::Result<()> {
-    restore(file, modes.last_of_file(metadata), metadata)?;
+fn finish_file(file: &File, metadata: &FileMetadata, modes: ModePolicy) -> io::Result<()> {
+    restore(file, modes.final_file_mode(metadata), metadata)?;
     if SYNCS_FILES { Ok(()) } else { sync_file(file) }
 }
 
-fn put_link(place: &Place, name: &str, target: &Bytes, metadata: &Metadata, fresh: bool) -> io::Result<()> {
-    let directory = place.open()?;
+fn write_link(dir: &OutputDir, name: &str, target: &Bytes, metadata: &FileMetadata, fresh: bool) -> io::Result<()> {
+    let directory = dir.open()?;
     match rustix::fs::symlinkat(&**target, &*directory, name) {
         Err(Errno::EXIST) if !fresh => {
             rustix::fs::unlinkat(&*directory, name, AtFlags::empty())?;
@@ -536,9 +556,15 @@ fn put_link(place: &Place, name: &str, target: &Bytes, metadata: &Metadata, fres
     Ok(restore_link(&*directory, name, metadata)?)
 }
 
-fn make_directory(above: Arc<Place>, name: &str, metadata: Metadata, modes: Modes, fresh: bool) -> io::Result<Place> {
-    let directory = above.open()?;
-    match rustix::fs::mkdirat(&*directory, name, modes.first_of_directory(&metadata)) {
+fn make_directory(
+    parent: Arc<OutputDir>,
+    name: &str,
+    metadata: FileMetadata,
+    modes: ModePolicy,
+    fresh: bool,
+) -> io::Result<OutputDir> {
+    let directory = parent.open()?;
+    match rustix::fs::mkdirat(&*directory, name, modes.initial_dir_mode(&metadata)) {
         Err(Errno::EXIST) if !fresh => {}
         made => made?,
     }
@@ -548,9 +574,9 @@ fn make_directory(above: Arc<Place>, name: &str, metadata: Metadata, modes: Mode
         let _ = unlock(&made);
     }
     if metadata.mode.is_none() {
-        restore_directory(&made, modes.last_of_directory(&metadata), &Metadata::default())?;
+        restore_directory(&made, modes.final_dir_mode(&metadata), &FileMetadata::default())?;
     }
-    let depth = above.depth + 1;
+    let depth = parent.depth + 1;
     let descriptor = Mutex::new(Some(Arc::new(made)));
-    Ok(Place { above: Some(above), name: name.to_owned(), depth, metadata, descriptor, plan: OnceLock::new() })
+    Ok(OutputDir { parent: Some(parent), name: name.to_owned(), depth, metadata, descriptor, plan: OnceLock::new() })
 }

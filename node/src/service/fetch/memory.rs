@@ -1,4 +1,4 @@
-//! A source of chunks for tests: a map, with what a network does to it.
+//! In-memory chunk source for tests, with simulated loss and reordering.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,22 +12,22 @@ use p2p_protocol::{Chunk, Cid, PeerId};
 use super::{ChunkSource, FetchError};
 use crate::service::ingest::{AddError, ReadOptions, chunks_of};
 
-/// Chunks in memory, given by one of three peers each.
+/// Chunks in memory, each attributed to one of three peers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Memory(Arc<Mutex<State>>);
+pub(crate) struct MemorySource(Arc<Mutex<MemorySourceState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct MemorySourceState {
     chunks: BTreeMap<Cid, Chunk>,
     lost: BTreeSet<Cid>,
     asked: Vec<Cid>,
-    /// After so many answers nothing more comes.
+    /// Number of requests left before all further requests fail.
     answers: Option<usize>,
 }
 
-impl Memory {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no test panics with it")
+impl MemorySource {
+    fn state(&self) -> MutexGuard<'_, MemorySourceState> {
+        self.0.lock().expect("not poisoned")
     }
 
     pub(crate) fn insert(&self, chunk: Chunk) -> Cid {
@@ -36,7 +36,7 @@ impl Memory {
         cid
     }
 
-    /// Reads a file or a tree in; its root.
+    /// Adds a file or tree and returns its root.
     pub(crate) fn add(&self, path: &Path, options: ReadOptions) -> Result<Cid, AddError> {
         chunks_of(path, options, |chunk| {
             self.insert(chunk);
@@ -55,19 +55,19 @@ impl Memory {
         self.state().lost.insert(cid);
     }
 
-    pub(crate) fn find_again(&self) {
+    pub(crate) fn clear_faults(&self) {
         let mut state = self.state();
         state.lost.clear();
         state.answers = None;
     }
 
-    /// After so many more answers nothing comes.
-    pub(crate) fn answer_only(&self, answers: usize) {
+    /// Fails all requests after the next `answers`.
+    pub(crate) fn fail_after(&self, answers: usize) {
         self.state().answers = Some(answers);
     }
 
-    /// What was asked for since the last call.
-    pub(crate) fn take_asked(&self) -> Vec<Cid> {
+    /// Returns the CIDs requested since the last call.
+    pub(crate) fn take_requested(&self) -> Vec<Cid> {
         std::mem::take(&mut self.state().asked)
     }
 
@@ -76,9 +76,9 @@ impl Memory {
     }
 }
 
-impl ChunkSource for Memory {
+impl ChunkSource for MemorySource {
     async fn chunk(&self, cid: Cid, _: u64) -> Result<(Chunk, PeerId), FetchError> {
-        // So that answers come in another order than asks.
+        // Yielding makes replies arrive out of order.
         for _ in 0..cid.hash.digest[1] % 5 {
             tokio::task::yield_now().await;
         }

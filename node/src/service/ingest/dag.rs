@@ -1,49 +1,49 @@
-//! Adding a DAG that somebody made already, as it is: its chunks are not cut again.
+//! Adds an existing DAG unchanged, without chunking it again.
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use p2p_protocol::{
     Chunk, Cid, Codec,
-    catalogue::Kind,
-    dag::{ChunkWalker, DagError, Link, Scope},
+    catalogue::ContentKind,
+    dag::{ChunkWalker, DagError, DagLink, DagScope},
 };
 
-use super::{AddError, Batch, Outcome, Reader, Result};
-use crate::service::{blocking::Blocking, reason::reason};
+use super::{AddError, BatchReader, IngestBatch, ReaderOutcome, Result};
+use crate::service::{blocking::BlockingPool, reason::reason};
 
-/// Chunks that are on this machine, by their addresses.
-pub trait Blocks: Send + Sync + 'static {
-    /// One of them, verified. Blocks.
+/// Local chunks that can be read by CID.
+pub trait BlockSource: Send + Sync + 'static {
+    /// Reads and verifies a chunk. Blocks.
     fn read(&self, cid: &Cid) -> std::io::Result<Chunk>;
 }
 
-/// What is known of a DAG before it is added.
+/// Describes a complete DAG that is about to be added.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Whole {
-    /// Its root, its content bytes, and those of its chunks.
-    pub link: Link,
-    /// What it is.
-    pub kind: Kind,
-    /// What its asker calls it.
+pub struct CompleteDag {
+    /// The root, content size and total chunk size.
+    pub link: DagLink,
+    /// Whether the content is a file, directory or symbolic link.
+    pub kind: ContentKind,
+    /// Name used in error messages.
     pub shown: String,
 }
 
-/// The read of one DAG.
+/// Reads an existing DAG in batches.
 pub(super) struct DagReader<B> {
     blocks: Arc<B>,
-    whole: Whole,
+    dag: CompleteDag,
     walker: ChunkWalker,
     done: bool,
 }
 
-impl<B: Blocks> DagReader<B> {
-    pub(super) fn new(blocks: Arc<B>, whole: Whole) -> Self {
-        let walker = ChunkWalker::new(&[], whole.link.cid, Scope::All, false);
-        Self { blocks, whole, walker, done: false }
+impl<B: BlockSource> DagReader<B> {
+    pub(super) fn new(blocks: Arc<B>, dag: CompleteDag) -> Self {
+        let walker = ChunkWalker::new(&[], dag.link.cid, DagScope::All, false);
+        Self { blocks, dag, walker, done: false }
     }
 
-    fn read(&mut self, batch: &mut Batch) -> Result<()> {
+    fn read(&mut self, batch: &mut IngestBatch) -> Result<()> {
         while !batch.is_full((0, 0)) {
             let Some(wanted) = self.walker.next_step() else {
                 self.done = true;
@@ -60,15 +60,15 @@ impl<B: Blocks> DagReader<B> {
     }
 
     fn failed(&self, why: String) -> AddError {
-        AddError::Failed { shown: self.whole.shown.clone(), why }
+        AddError::Failed { shown: self.dag.shown.clone(), why }
     }
 }
 
-impl<B: Blocks> Reader for DagReader<B> {
-    fn next(mut self, blocking: Blocking) -> BoxFuture<'static, Result<(Self, Batch)>> {
+impl<B: BlockSource> BatchReader for DagReader<B> {
+    fn next(mut self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>> {
         Box::pin(async move {
             let step = move || {
-                let mut batch = Batch::default();
+                let mut batch = IngestBatch::default();
                 self.read(&mut batch).map(|()| (self, batch))
             };
             blocking.run(step).await?
@@ -84,10 +84,10 @@ impl<B: Blocks> Reader for DagReader<B> {
     }
 
     fn total_bytes(&self) -> Option<u64> {
-        Some(self.whole.link.size)
+        Some(self.dag.link.size)
     }
 
-    fn outcome(self) -> Result<Outcome> {
-        Ok(Outcome::whole(self.whole.link, self.whole.kind))
+    fn outcome(self) -> Result<ReaderOutcome> {
+        Ok(ReaderOutcome::complete(self.dag.link, self.dag.kind))
     }
 }

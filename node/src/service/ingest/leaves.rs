@@ -1,61 +1,61 @@
-//! One file's bytes on their way into a DAG: cut, hashed (large ones on two threads), linked.
+//! Hashes a file's leaves, on two threads for large batches, and links them into a DAG.
 
 use bytes::Bytes;
 use p2p_protocol::{
     Chunk,
-    dag::{FileBuilder, Link, Metadata, Profile},
+    dag::{DagLink, DagProfile, FileBuilder, FileMetadata},
     seal::MAX_CONTENT_BYTES,
 };
 
-use super::Batch;
+use super::IngestBatch;
 
-/// Leaves of together so many bytes are hashed on a second thread too: below it, starting one costs more than it gains.
+/// Minimum batch size for hashing on a second thread. Below it, spawning costs more than it saves.
 const SPLIT_BYTES: usize = 2 << 20;
 
-/// The DAG of one file while its bytes come. Leaves wait until a batch is full, so that they can be hashed together.
+/// Builds the DAG of one file. Leaves are buffered until a batch is full, so that they can be hashed together.
 #[derive(Debug)]
-pub(super) struct Leaves {
-    profile: Profile,
+pub(super) struct LeafHasher {
+    profile: DagProfile,
     builder: FileBuilder,
-    cut: Vec<Bytes>,
-    cut_bytes: usize,
+    pending: Vec<Bytes>,
+    pending_bytes: usize,
 }
 
-impl Leaves {
-    pub(super) fn new(metadata: Metadata, profile: Profile) -> Self {
+impl LeafHasher {
+    pub(super) fn new(metadata: FileMetadata, profile: DagProfile) -> Self {
         let builder = FileBuilder::with_profile(metadata, profile.clone());
-        Self { profile, builder, cut: Vec::new(), cut_bytes: 0 }
+        Self { profile, builder, pending: Vec::new(), pending_bytes: 0 }
     }
 
     pub(super) fn push(&mut self, mut leaf: Bytes) {
-        self.cut_bytes += leaf.len();
-        // What is encrypted grows by a little, and a chunk that was cut by content may have no room for it.
+        self.pending_bytes += leaf.len();
+        // Encryption adds a few bytes, which could push a content-defined chunk over the size limit.
         if self.profile.is_sealed() && leaf.len() > MAX_CONTENT_BYTES {
-            self.cut.push(leaf.split_to(MAX_CONTENT_BYTES));
+            self.pending.push(leaf.split_to(MAX_CONTENT_BYTES));
         }
-        self.cut.push(leaf);
+        self.pending.push(leaf);
     }
 
-    /// How many wait to be hashed, and their bytes.
-    pub(super) fn waiting(&self) -> (usize, usize) {
-        (self.cut.len(), self.cut_bytes)
+    /// Returns the number and total bytes of leaves that are not hashed yet.
+    pub(super) fn pending(&self) -> (usize, usize) {
+        (self.pending.len(), self.pending_bytes)
     }
 
-    /// Hashes what waits and puts it into `batch`, inner nodes that are complete by that too.
-    pub(super) fn settle(&mut self, batch: &mut Batch) {
-        let leaves = std::mem::take(&mut self.cut);
-        let bytes = std::mem::take(&mut self.cut_bytes);
+    /// Hashes the pending leaves and adds them to `batch`, with any inner nodes that they complete.
+    pub(super) fn flush(&mut self, batch: &mut IngestBatch) {
+        let leaves = std::mem::take(&mut self.pending);
+        let bytes = std::mem::take(&mut self.pending_bytes);
         let mut inner = Vec::new();
         for (link, chunk) in hash(&self.profile, leaves, bytes) {
-            self.builder.leaf(link, &mut inner);
+            self.builder.add_leaf(link, &mut inner);
             batch.push(chunk);
         }
         inner.into_iter().for_each(|chunk| batch.push(chunk));
     }
 
-    /// Ends the file.
-    pub(super) fn finish(mut self, batch: &mut Batch) -> Link {
-        self.settle(batch);
+    /// Flushes the remaining chunks and returns the link to the file's root.
+    pub(super) fn finish(mut self, batch: &mut IngestBatch) -> DagLink {
+        self.flush(batch);
         let mut inner = Vec::new();
         let link = self.builder.finish(&mut inner);
         inner.into_iter().for_each(|chunk| batch.push(chunk));
@@ -63,20 +63,20 @@ impl Leaves {
     }
 }
 
-fn hash(profile: &Profile, mut leaves: Vec<Bytes>, bytes: usize) -> Vec<(Link, Chunk)> {
+fn hash(profile: &DagProfile, mut leaves: Vec<Bytes>, bytes: usize) -> Vec<(DagLink, Chunk)> {
     if bytes < SPLIT_BYTES || leaves.len() < 2 {
-        return hash_here(profile, leaves);
+        return hash_serial(profile, leaves);
     }
     let second = leaves.split_off(leaves.len() / 2);
     let (mut first, second) = std::thread::scope(|scope| {
-        let second = scope.spawn(|| hash_here(profile, second));
-        (hash_here(profile, leaves), second.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        let second = scope.spawn(|| hash_serial(profile, second));
+        (hash_serial(profile, leaves), second.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
     first.extend(second);
     first
 }
 
-fn hash_here(profile: &Profile, leaves: Vec<Bytes>) -> Vec<(Link, Chunk)> {
+fn hash_serial(profile: &DagProfile, leaves: Vec<Bytes>) -> Vec<(DagLink, Chunk)> {
     let leaf = |bytes| profile.leaf(bytes).expect("a chunker cuts at 2 MiB at the latest");
     leaves.into_iter().map(leaf).collect()
 }

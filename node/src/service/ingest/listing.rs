@@ -1,72 +1,72 @@
-//! The listing of what was added: its few chunks, or a manifest that is kept like any other chunks.
+//! Builds the listing of an add: inline for a few chunks, otherwise a manifest that is stored like other chunks.
 
 use futures::future::try_join_all;
 use p2p_protocol::{
     Chunk,
-    manifest::{LEAF_ENTRIES, Listing, WriteError, Writer},
+    manifest::{ChunkListing, LEAF_ENTRIES, ManifestWriteError, ManifestWriter},
 };
 
-use super::{AddError, ChunkSink, Result, count_error, store_error};
+use super::{AddError, ChunkSink, Result, scratch_error, store_error};
 use crate::service::{
-    blocking::Blocking,
-    distinct::{Distinct, Sorted},
+    blocking::BlockingPool,
+    distinct::{DistinctChunks, SortedChunks},
 };
 
-/// Entries of a step: 64 leaves, 320 KiB of chunks, so that a manifest of any size is made in bounded memory and no step
-/// holds its thread for long.
+/// Entries per step: 64 leaves, or 320 KiB of chunks. This bounds memory and the time for which a step holds its
+/// thread.
 const STEP_ENTRIES: usize = 64 * LEAF_ENTRIES;
 
-/// A manifest that is being made.
-struct Making {
-    sorted: Sorted,
-    writer: Writer,
+/// State of a manifest under construction.
+struct ListingBuilder {
+    sorted: SortedChunks,
+    writer: ManifestWriter,
 }
 
-enum Made {
-    More(Box<Making>),
-    /// And the number of entries.
-    All(Listing, u64),
+enum ListingStep {
+    More(Box<ListingBuilder>),
+    /// The finished listing and its number of entries.
+    Done(ChunkListing, u64),
 }
 
-/// Makes the listing of the chunks that were gathered, has its manifest's own chunks kept by `sink`, if it has one, and
-/// also gives the number of chunks that it lists.
+/// Builds the listing of `distinct` and submits any manifest chunks to `sink`. Also returns the number of listed
+/// chunks.
 pub(super) async fn list<S: ChunkSink>(
-    distinct: Distinct,
+    distinct: DistinctChunks,
     sink: &S,
     shown: &str,
-    blocking: &Blocking,
-) -> Result<(Listing, u64)> {
-    let sorted = blocking.run(move || distinct.sorted()).await?.map_err(|why| count_error(&why))?;
-    let mut making = Box::new(Making { sorted, writer: Writer::new() });
+    blocking: &BlockingPool,
+) -> Result<(ChunkListing, u64)> {
+    let sorted = blocking.run(move || distinct.sorted()).await?.map_err(|why| scratch_error(&why))?;
+    let mut builder = Box::new(ListingBuilder { sorted, writer: ManifestWriter::new() });
     loop {
-        let shown_there = shown.to_owned();
-        let (made, chunks) = blocking.run(move || making.step(&shown_there)).await??;
-        // Together, so that one batch of the store takes them.
+        let owned_name = shown.to_owned();
+        let (step, chunks) = blocking.run(move || builder.step(&owned_name)).await??;
+        // The chunks are submitted concurrently so that the store commits them in one batch.
         try_join_all(chunks.into_iter().map(|chunk| sink.submit(chunk)))
             .await
             .map_err(|why| store_error(shown, &why))?;
-        match made {
-            Made::More(more) => making = more,
-            Made::All(listing, entries) => return Ok((listing, entries)),
+        match step {
+            ListingStep::More(more) => builder = more,
+            ListingStep::Done(listing, entries) => return Ok((listing, entries)),
         }
     }
 }
 
-impl Making {
-    fn step(mut self: Box<Self>, shown: &str) -> Result<(Made, Vec<Chunk>)> {
+impl ListingBuilder {
+    fn step(mut self: Box<Self>, shown: &str) -> Result<(ListingStep, Vec<Chunk>)> {
         let mut chunks = Vec::new();
-        let entries = self.sorted.take(STEP_ENTRIES).map_err(|why| count_error(&why))?;
+        let entries = self.sorted.take(STEP_ENTRIES).map_err(|why| scratch_error(&why))?;
         if entries.is_empty() {
             let count = self.writer.entries();
-            return Ok((Made::All(self.writer.finish_listing(&mut chunks), count), chunks));
+            return Ok((ListingStep::Done(self.writer.finish_listing(&mut chunks), count), chunks));
         }
         for entry in entries {
-            self.writer.push(entry, &mut chunks).map_err(|why| unlisted(shown, why))?;
+            self.writer.push(entry, &mut chunks).map_err(|why| manifest_error(shown, why))?;
         }
-        Ok((Made::More(self), chunks))
+        Ok((ListingStep::More(self), chunks))
     }
 }
 
-fn unlisted(shown: &str, why: WriteError) -> AddError {
+fn manifest_error(shown: &str, why: ManifestWriteError) -> AddError {
     AddError::Failed { shown: shown.to_owned(), why: why.to_string() }
 }

@@ -1,7 +1,7 @@
-//! Reading one file so that what is kept is what it was at one time.
+//! Reads a consistent snapshot of a file that may be changing.
 //!
-//! A file is taken as long as it was when it was opened, so that a log may grow meanwhile. If anything else of it changed, it
-//! is read again: what two readings in a row agree on stood there between them.
+//! Only the length at the time of opening is read, so a log may grow meanwhile. A file that changed is read again. If
+//! two consecutive reads agree, the file had that content between them.
 
 use std::{
     fs::File,
@@ -11,26 +11,26 @@ use std::{
 use p2p_protocol::{
     Cid,
     chunker::Chunker,
-    dag::{Link, Metadata, Profile},
+    dag::{DagLink, DagProfile, FileMetadata},
 };
 use rustix::fs::Stat;
 
-use super::{Batch, leaves::Leaves, listed::Mark, tree::stamp};
+use super::{IngestBatch, chunk_set::IngestMarker, leaves::LeafHasher, tree::stamp};
 use crate::{buffers::Buffer, service::reason::reason};
 
-/// How often a file is read that changes all the time.
-const READINGS: usize = 4;
+/// Maximum number of reads of a file that keeps changing.
+const MAX_ATTEMPTS: usize = 4;
 
-/// What makes a file or a directory the same one, and the same as before.
+/// Device and inode, which identify a file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Identity {
+pub(super) struct InodeId {
     pub(super) device: u64,
     pub(super) inode: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Stamp {
-    pub(super) identity: Identity,
+pub(super) struct FileStamp {
+    pub(super) identity: InodeId,
     pub(super) size: u64,
     pub(super) mtime: (i64, u32),
 }
@@ -40,34 +40,45 @@ pub(super) struct Stamp {
 pub(super) struct OpenFile {
     pub(super) name: String,
     file: File,
-    /// As it was when this reading began.
-    before: Stamp,
+    /// The file's stamp at the start of this attempt.
+    before: FileStamp,
     read: u64,
-    leaves: Leaves,
-    metadata: Metadata,
-    profile: Profile,
-    readings: usize,
-    /// What the reading before this one found, if it came to its end.
-    last: Option<Cid>,
-    /// Chunks of this reading were given out already.
-    begun: bool,
+    leaves: LeafHasher,
+    metadata: FileMetadata,
+    profile: DagProfile,
+    attempts: usize,
+    /// Root from the previous attempt, if that reached the end.
+    previous_root: Option<Cid>,
+    /// Whether this attempt has already emitted chunks.
+    emitted: bool,
 }
 
-/// How far a file is.
-pub(super) enum Step {
+/// Result of one read step.
+pub(super) enum FileReadStep {
     /// There is more to read.
     More,
-    /// All of it was read.
-    Whole(Link),
-    /// It cannot be taken.
+    /// The file was fully read.
+    Done(DagLink),
+    /// The file cannot be added, for this reason.
     Failed(String),
 }
 
 impl OpenFile {
-    pub(super) fn new(name: String, file: File, stat: &Stat, metadata: Metadata, profile: Profile) -> Self {
-        let leaves = Leaves::new(metadata, profile.clone());
+    pub(super) fn new(name: String, file: File, stat: &Stat, metadata: FileMetadata, profile: DagProfile) -> Self {
+        let leaves = LeafHasher::new(metadata, profile.clone());
         let before = stamp(stat);
-        Self { name, file, before, read: 0, leaves, metadata, profile, readings: 1, last: None, begun: false }
+        Self {
+            name,
+            file,
+            before,
+            read: 0,
+            leaves,
+            metadata,
+            profile,
+            attempts: 1,
+            previous_root: None,
+            emitted: false,
+        }
     }
 
     /// Content bytes.
@@ -75,34 +86,34 @@ impl OpenFile {
         self.before.size
     }
 
-    /// How many leaves wait to be hashed, and their bytes.
-    pub(super) fn waiting(&self) -> (usize, usize) {
-        self.leaves.waiting()
+    /// Returns the number and total bytes of leaves that are not hashed yet.
+    pub(super) fn pending(&self) -> (usize, usize) {
+        self.leaves.pending()
     }
 
-    /// Gives out what was read so far.
-    pub(super) fn settle(&mut self, batch: &mut Batch) {
-        if self.leaves.waiting().0 > 0 && !self.begun {
-            self.begun = true;
-            batch.mark(Mark::Begin);
+    /// Emits the leaves read so far into `batch`.
+    pub(super) fn flush(&mut self, batch: &mut IngestBatch) {
+        if self.leaves.pending().0 > 0 && !self.emitted {
+            self.emitted = true;
+            batch.mark(IngestMarker::Begin);
         }
-        self.leaves.settle(batch);
+        self.leaves.flush(batch);
     }
 
     /// Reads the next piece. `chunker` is empty at the beginning of a file, and again at its end.
-    pub(super) fn step(&mut self, chunker: &mut Chunker, batch: &mut Batch) -> Step {
+    pub(super) fn step(&mut self, chunker: &mut Chunker, batch: &mut IngestBatch) -> FileReadStep {
         let left = self.before.size.saturating_sub(self.read);
         if left == 0 {
             return self.end(chunker, batch);
         }
         let whole = chunker.next_length().filter(|length| *length as u64 <= left);
         let read = match whole {
-            // Not the chunker's own buffer: a new one for each chunk costs more than its hash.
+            // A pooled buffer bypasses the chunker's, because allocating for each chunk costs more than hashing it.
             Some(length) => fill(&mut self.file, Buffer::new(length)).map(|(buffer, read)| {
                 if read == length {
                     self.leaves.push(buffer.freeze());
                 } else {
-                    // The file has become shorter, which its end will tell. Less than a chunk has room.
+                    // The file has shrunk, which `end` detects. The chunker has space for less than a chunk.
                     let _ = chunker.push(&buffer[..read]);
                 }
                 read
@@ -121,19 +132,19 @@ impl OpenFile {
                 while let Some(leaf) = chunker.next_chunk() {
                     self.leaves.push(leaf);
                 }
-                Step::More
+                FileReadStep::More
             }
-            Err(why) if why.kind() == ErrorKind::Interrupted => Step::More,
+            Err(why) if why.kind() == ErrorKind::Interrupted => FileReadStep::More,
             Err(why) => {
-                // The rest of its bytes must not become the next file's first.
+                // Leftover bytes in the chunker must not leak into the next file.
                 drop(chunker.finish());
                 self.fail(reason(&why), batch)
             }
         }
     }
 
-    /// Ends a reading: takes the file if it stands, else begins anew.
-    fn end(&mut self, chunker: &mut Chunker, batch: &mut Batch) -> Step {
+    /// Ends an attempt: accepts the file if it was stable, and otherwise restarts the read.
+    fn end(&mut self, chunker: &mut Chunker, batch: &mut IngestBatch) -> FileReadStep {
         for leaf in chunker.finish() {
             self.leaves.push(leaf);
         }
@@ -144,57 +155,57 @@ impl OpenFile {
         if self.before.size == 0 && after.size == 0 && self.file.read(&mut [0]).is_ok_and(|read| read > 0) {
             return self.fail(NO_LENGTH.to_owned(), batch);
         }
-        let leaves = std::mem::replace(&mut self.leaves, Leaves::new(self.metadata, self.profile.clone()));
+        let leaves = std::mem::replace(&mut self.leaves, LeafHasher::new(self.metadata, self.profile.clone()));
         let complete = self.read == self.before.size;
         if complete && after == self.before {
             let link = leaves.finish(batch);
-            return self.take(link, batch);
+            return self.accept(link, batch);
         }
-        let mut rest = Batch::default();
+        let mut rest = IngestBatch::default();
         let link = leaves.finish(&mut rest);
-        if complete && self.last == Some(link.cid) {
-            batch.absorb(rest);
-            return self.take(link, batch);
+        if complete && self.previous_root == Some(link.cid) {
+            batch.append(rest);
+            return self.accept(link, batch);
         }
-        if self.readings == READINGS {
-            return self.fail(CHANGES.to_owned(), batch);
+        if self.attempts == MAX_ATTEMPTS {
+            return self.fail(KEEPS_CHANGING.to_owned(), batch);
         }
         if let Err(why) = self.file.rewind() {
             return self.fail(reason(&why), batch);
         }
-        self.drop_begun(batch);
+        self.discard_emitted(batch);
         // Two readings that differ mean that the file was rewritten: its old length would cut the new content off.
-        let may_have_grown = complete && self.last.is_none();
+        let may_have_grown = complete && self.previous_root.is_none();
         let size = if may_have_grown { self.before.size.min(after.size) } else { after.size };
-        (self.before, self.read, self.last) =
-            (Stamp { size, ..after }, 0, (complete && size == self.read).then_some(link.cid));
-        self.readings += 1;
-        Step::More
+        (self.before, self.read, self.previous_root) =
+            (FileStamp { size, ..after }, 0, (complete && size == self.read).then_some(link.cid));
+        self.attempts += 1;
+        FileReadStep::More
     }
 
-    fn take(&mut self, link: Link, batch: &mut Batch) -> Step {
-        if self.begun {
-            batch.mark(Mark::Keep);
+    fn accept(&mut self, link: DagLink, batch: &mut IngestBatch) -> FileReadStep {
+        if self.emitted {
+            batch.mark(IngestMarker::Keep);
         }
-        Step::Whole(link)
+        FileReadStep::Done(link)
     }
 
-    fn fail(&mut self, why: String, batch: &mut Batch) -> Step {
-        self.drop_begun(batch);
-        Step::Failed(why)
+    fn fail(&mut self, why: String, batch: &mut IngestBatch) -> FileReadStep {
+        self.discard_emitted(batch);
+        FileReadStep::Failed(why)
     }
 
-    fn drop_begun(&mut self, batch: &mut Batch) {
-        if std::mem::take(&mut self.begun) {
-            batch.mark(Mark::Drop);
+    fn discard_emitted(&mut self, batch: &mut IngestBatch) {
+        if std::mem::take(&mut self.emitted) {
+            batch.mark(IngestMarker::Drop);
         }
     }
 }
 
-const CHANGES: &str = "it changes all the time";
-const NO_LENGTH: &str = "the system does not say how long it is; add what it holds by way of standard input";
+const KEEPS_CHANGING: &str = "it changes all the time";
+const NO_LENGTH: &str = "the system does not report its length; add its content through standard input";
 
-/// Reads until the buffer is full or the file ends; says how much is in it.
+/// Reads until the buffer is full or the file ends. Returns the buffer and the number of bytes read.
 fn fill(file: &mut File, mut buffer: Buffer) -> io::Result<(Buffer, usize)> {
     let mut read = 0;
     while read < buffer.len() {
@@ -214,27 +225,31 @@ mod tests {
 
     use super::*;
 
-    /// The length that is taken of a file of 3000 ones which gets `content` after its first chunk was read.
-    fn taken_after(content: &[u8]) -> u64 {
+    /// Returns the added length of a file of 3000 ones that is overwritten with `content` after its first chunk is
+    /// read.
+    fn size_after_overwrite(content: &[u8]) -> u64 {
         let named = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&named, [1; 3000]).expect("it is ours");
         let (file, stat) = (named.reopen().expect("it is there"), rustix::fs::fstat(&named).expect("it is there"));
-        let mut open = OpenFile::new(String::new(), file, &stat, Metadata::default(), Profile::STANDARD);
+        let mut open = OpenFile::new(String::new(), file, &stat, FileMetadata::default(), DagProfile::STANDARD);
         let mut chunker = Chunker::new(ChunkerKind::Fixed { bytes: 1024 }).expect("a valid size");
-        let mut batch = Batch::default();
+        let mut batch = IngestBatch::default();
         open.step(&mut chunker, &mut batch);
         std::fs::write(&named, content).expect("it is ours");
         loop {
             match open.step(&mut chunker, &mut batch) {
-                Step::More => {}
-                Step::Whole(link) => return link.size,
-                Step::Failed(why) => panic!("{why}"),
+                FileReadStep::More => {}
+                FileReadStep::Done(link) => return link.size,
+                FileReadStep::Failed(why) => panic!("{why}"),
             }
         }
     }
 
     #[test]
-    fn a_file_that_grew_keeps_its_length_and_a_rewritten_one_is_taken_whole() {
-        assert_eq!([taken_after(&[1; 5000]), taken_after(&[2; 5000]), taken_after(&[2; 2000])], [3000, 5000, 2000]);
+    fn grown_file_keeps_its_length_and_rewritten_file_is_reread() {
+        assert_eq!(
+            [size_after_overwrite(&[1; 5000]), size_after_overwrite(&[2; 5000]), size_after_overwrite(&[2; 2000])],
+            [3000, 5000, 2000]
+        );
     }
 }

@@ -1,41 +1,42 @@
-//! Reading a stream of bytes of unknown length as one file.
+//! Reads a byte stream of unknown length as one file.
 
 use std::io;
 
 use futures::future::BoxFuture;
 use p2p_protocol::{
     Cid,
-    catalogue::Kind,
+    catalogue::ContentKind,
     chunker::Chunker,
-    dag::{Link, Metadata, Profile},
+    dag::{DagLink, DagProfile, FileMetadata},
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{AddError, Batch, Outcome, ReadOptions, Reader, Result, leaves::Leaves};
-use crate::service::{blocking::Blocking, reason::reason};
+use super::{AddError, BatchReader, IngestBatch, ReadOptions, ReaderOutcome, Result, leaves::LeafHasher};
+use crate::service::{blocking::BlockingPool, reason::reason};
 
-/// The read of one stream.
+/// Reads a stream in batches.
 pub(super) struct StreamReader {
     reader: Box<dyn AsyncRead + Send + Unpin>,
     chunker: Chunker,
-    profile: Profile,
-    leaves: Option<Leaves>,
-    root: Option<Link>,
+    profile: DagProfile,
+    leaves: Option<LeafHasher>,
+    root: Option<DagLink>,
 }
 
 impl StreamReader {
     pub(super) fn new(reader: Box<dyn AsyncRead + Send + Unpin>, options: ReadOptions) -> Result<Self> {
         let profile = options.profile();
-        let leaves = Some(Leaves::new(Metadata::default(), profile.clone()));
+        let leaves = Some(LeafHasher::new(FileMetadata::default(), profile.clone()));
         Ok(Self { reader, chunker: chunker(&options)?, profile, leaves, root: None })
     }
 
-    async fn read(mut self, blocking: Blocking) -> Result<(Self, Batch)> {
-        let mut leaves = self.leaves.take().unwrap_or_else(|| Leaves::new(Metadata::default(), self.profile.clone()));
+    async fn read(mut self, blocking: BlockingPool) -> Result<(Self, IngestBatch)> {
+        let mut leaves =
+            self.leaves.take().unwrap_or_else(|| LeafHasher::new(FileMetadata::default(), self.profile.clone()));
         let mut ended = false;
-        let mut batch = Batch::default();
-        while !ended && !batch.is_full(leaves.waiting()) {
-            let read = self.reader.read(self.chunker.spare()).await.map_err(|why| broken(&why))?;
+        let mut batch = IngestBatch::default();
+        while !ended && !batch.is_full(leaves.pending()) {
+            let read = self.reader.read(self.chunker.spare()).await.map_err(|why| stream_error(&why))?;
             batch.bytes += read as u64;
             self.chunker.advance(read);
             while let Some(leaf) = self.chunker.next_chunk() {
@@ -50,7 +51,7 @@ impl StreamReader {
             if ended {
                 self.root = Some(leaves.finish(&mut batch));
             } else {
-                leaves.settle(&mut batch);
+                leaves.flush(&mut batch);
                 self.leaves = Some(leaves);
             }
             (self, batch)
@@ -59,8 +60,8 @@ impl StreamReader {
     }
 }
 
-impl Reader for StreamReader {
-    fn next(self, blocking: Blocking) -> BoxFuture<'static, Result<(Self, Batch)>> {
+impl BatchReader for StreamReader {
+    fn next(self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>> {
         Box::pin(self.read(blocking))
     }
 
@@ -76,41 +77,41 @@ impl Reader for StreamReader {
         None
     }
 
-    fn outcome(self) -> Result<Outcome> {
+    fn outcome(self) -> Result<ReaderOutcome> {
         let root = self
             .root
             .ok_or_else(|| AddError::Failed { shown: "-".to_owned(), why: "it was not read to its end".to_owned() })?;
-        Ok(Outcome::whole(root, Kind::File))
+        Ok(ReaderOutcome::complete(root, ContentKind::File))
     }
 }
 
-/// The root of what a blocking reader gives.
+/// Computes the root of the bytes from a blocking reader.
 pub(super) fn hash_only(reader: &mut dyn io::Read, options: ReadOptions) -> Result<Cid> {
     let mut chunker = chunker(&options)?;
-    let mut leaves = Leaves::new(Metadata::default(), options.profile());
+    let mut leaves = LeafHasher::new(FileMetadata::default(), options.profile());
     loop {
         match reader.read(chunker.spare()) {
             Ok(0) => break,
             Ok(read) => chunker.advance(read),
             Err(why) if why.kind() == io::ErrorKind::Interrupted => {}
-            Err(why) => return Err(broken(&why)),
+            Err(why) => return Err(stream_error(&why)),
         }
         while let Some(leaf) = chunker.next_chunk() {
             leaves.push(leaf);
         }
-        let mut batch = Batch::default();
-        if batch.is_full(leaves.waiting()) {
-            leaves.settle(&mut batch);
+        let mut batch = IngestBatch::default();
+        if batch.is_full(leaves.pending()) {
+            leaves.flush(&mut batch);
         }
     }
     chunker.finish().into_iter().for_each(|leaf| leaves.push(leaf));
-    Ok(leaves.finish(&mut Batch::default()).cid)
+    Ok(leaves.finish(&mut IngestBatch::default()).cid)
 }
 
 fn chunker(options: &ReadOptions) -> Result<Chunker> {
     Chunker::new(options.chunker).map_err(|why| AddError::BadChunker { shown: "-".to_owned(), why: why.to_string() })
 }
 
-fn broken(why: &io::Error) -> AddError {
+fn stream_error(why: &io::Error) -> AddError {
     AddError::Stream(reason(why))
 }

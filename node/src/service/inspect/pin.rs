@@ -1,86 +1,87 @@
-//! What a reference would have a node keep a whole copy of, and what that is called when it ends.
+//! Resolves references for pinning and unpinning.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use p2p_protocol::{
     Cid, PeerId,
     catalogue::{MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS, MIN_REPLICAS, Publication},
-    manifest::Listing,
+    manifest::ChunkListing,
 };
 
 use super::{
-    Inspect, ReadError, Resolved, Result, kind,
+    Inspect, ReadError, ResolvedNode, Result, kind,
     measure::walk,
-    resolve::{What, named},
+    resolve::{ReferenceBase, find_by_name},
 };
 use crate::service::{
-    distinct::{Distinct, Sorted},
+    distinct::{DistinctChunks, SortedChunks},
     reason::reason,
 };
 
-/// What a reference means to whoever would keep all of it.
+/// The content that pinning a reference would keep.
 #[derive(Debug)]
-pub enum Keepable {
-    /// The newest version of a publisher's name, whichever that is.
+pub enum Pinnable {
+    /// A publisher's name, following its newest version.
     Name(Box<Publication>),
-    /// What was published so, be it an earlier version or removed lately.
+    /// One fixed publication, possibly an earlier or recently removed version.
     Published(Box<Publication>),
-    /// Nobody published it as such: its own links say what it has.
-    Walked(Box<Walked>),
+    /// An unpublished DAG, whose chunks are found by following its links.
+    Walked(Box<WalkedDag>),
 }
 
 /// A DAG whose links were followed.
 #[derive(Debug)]
-pub struct Walked {
-    /// What is to be said of it, but for its listing and the number of its chunks.
+pub struct WalkedDag {
+    /// Description of the DAG. The listing and the chunk count are not set.
     pub content: Publication,
-    /// Its distinct chunks.
-    pub sorted: Sorted,
+    /// The DAG's distinct chunks.
+    pub sorted: SortedChunks,
 }
 
-/// What a reference names, without a look at what there is.
+/// The form of a reference, whether or not its target exists.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Naming {
-    /// A root.
+pub enum ReferenceForm {
+    /// A root CID.
     Root(Cid),
-    /// A name as it was written, perhaps with a version, and whose.
+    /// An optional publisher and the name as written, possibly with a version.
     Name(Option<PeerId>, String),
-    /// Something inside.
+    /// A path inside a DAG.
     Inside,
 }
 
 impl Inspect {
-    /// What a reference names.
+    /// Returns the form of a reference.
     ///
     /// # Errors
-    /// A malformed reference.
-    pub fn naming(&self, reference: &str) -> Result<Naming> {
+    /// Fails if the reference is malformed.
+    pub fn reference_form(&self, reference: &str) -> Result<ReferenceForm> {
         let parsed = self.parse(reference)?;
-        Ok(match parsed.what {
-            _ if !parsed.path.is_empty() => Naming::Inside,
-            What::Root(root) => Naming::Root(root),
-            What::Name { peer, text } => Naming::Name(peer, text),
+        Ok(match parsed.base {
+            _ if !parsed.path.is_empty() => ReferenceForm::Inside,
+            ReferenceBase::Root(root) => ReferenceForm::Root(root),
+            ReferenceBase::Name { peer, text } => ReferenceForm::Name(peer, text),
         })
     }
 
-    /// What would be kept of a reference: a name with its later versions, else content. What nobody published is walked,
-    /// for which its inner nodes are fetched. Cancel-safe.
+    /// Resolves a reference for pinning: to a name including its future versions, or else to fixed content. An
+    /// unpublished DAG is walked, which fetches its inner nodes. Cancel-safe.
     ///
     /// # Errors
-    /// As [`resolve`](Self::resolve); of what is walked, too wide or too deep a DAG, and no room for the list of its chunks.
-    pub async fn keepable(&self, reference: &str) -> Result<Keepable> {
-        if let Some(found) = self.published(reference) {
+    /// As [`resolve`](Self::resolve). A walk also fails if the DAG is too wide or deep, or its chunk list does not fit
+    /// on disk.
+    pub async fn resolve_pinnable(&self, reference: &str) -> Result<Pinnable> {
+        if let Some(found) = self.find_published(reference) {
             return found;
         }
-        self.settled().await;
-        match self.published(reference) {
+        self.wait_for_catalogue().await;
+        match self.find_published(reference) {
             Some(found) => found,
-            None => Ok(Keepable::Walked(Box::new(self.walked(reference).await?))),
+            None => Ok(Pinnable::Walked(Box::new(self.walk_unpublished(reference).await?))),
         }
     }
 
-    /// `None`: nobody published it, or not that this node knew.
-    fn published(&self, reference: &str) -> Option<Result<Keepable>> {
+    /// Looks a reference up in the local catalogue. Returns `None` if no publication is known.
+    fn find_published(&self, reference: &str) -> Option<Result<Pinnable>> {
         let parsed = match self.parse(reference) {
             Ok(parsed) => parsed,
             Err(why) => return Some(Err(why)),
@@ -88,16 +89,16 @@ impl Inspect {
         if !parsed.path.is_empty() {
             return None;
         }
-        let published = |content: Publication| Keepable::Published(Box::new(content));
-        match parsed.what {
-            What::Root(root) => {
+        let published = |content: Publication| Pinnable::Published(Box::new(content));
+        match parsed.base {
+            ReferenceBase::Root(root) => {
                 let live = self.catalogue.by_root(&root).into_iter().next();
-                // A removal says what it removed.
-                let found = live.or_else(|| self.catalogue.standing_with_root(&root).into_iter().next());
+                // A removal still describes the removed content.
+                let found = live.or_else(|| self.catalogue.all_with_root(&root).into_iter().next());
                 found.map(|found| Ok(published(found)))
             }
-            What::Name { peer, text } => match named(peer, &text, self) {
-                Ok(found) if found.name.as_deref() == Some(&text) => Some(Ok(Keepable::Name(Box::new(found)))),
+            ReferenceBase::Name { peer, text } => match find_by_name(peer, &text, self) {
+                Ok(found) if found.name.as_deref() == Some(&text) => Some(Ok(Pinnable::Name(Box::new(found)))),
                 Ok(found) => Some(Ok(published(found))),
                 Err(ReadError::UnknownName(_) | ReadError::NoVersion { .. }) => None,
                 Err(why) => Some(Err(why)),
@@ -105,25 +106,25 @@ impl Inspect {
         }
     }
 
-    async fn walked(&self, reference: &str) -> Result<Walked> {
-        // Of a name that nobody has this is the failure that says so.
+    async fn walk_unpublished(&self, reference: &str) -> Result<WalkedDag> {
+        // An unknown name fails here with the proper error.
         let found = self.resolve(reference).await?;
         let scratch_error = |why: std::io::Error| ReadError::Scratch {
             directory: self.scratch.display().to_string(),
             why: reason(&why),
         };
         let root = *found.chunk.cid();
-        let mut distinct = Distinct::new(&self.scratch);
+        let mut distinct = DistinctChunks::new(&self.scratch);
         let size = walk(&found.source, root, reference, true, |cid, bytes| {
-            // Up to 65,536 chunks this touches no disk, and then once in so many.
+            // This call writes to disk only once per 65,536 chunks.
             distinct.push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(scratch_error)
         })
         .await?;
         let sorted = self.blocking.run(move || distinct.sorted()).await?.map_err(scratch_error)?;
-        Ok(Walked { content: self.described(&found, size), sorted })
+        Ok(WalkedDag { content: self.describe(&found, size), sorted })
     }
 
-    fn described(&self, found: &Resolved, size: u64) -> Publication {
+    fn describe(&self, found: &ResolvedNode, size: u64) -> Publication {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         Publication {
             publisher: self.network.local(),
@@ -134,7 +135,7 @@ impl Inspect {
             size: size.min(MAX_SIZE_BYTES),
             replicas: MIN_REPLICAS,
             chunks: 0,
-            listing: Listing::Inline(Vec::new()),
+            listing: ChunkListing::Inline(Vec::new()),
             version: 1,
             floor: 1,
             time_milliseconds: u64::try_from(now).unwrap_or(u64::MAX).min(MAX_TIME_MILLISECONDS),

@@ -1,9 +1,8 @@
-//! One add's chunks on their way: kept here, sent to the replica set, counted as they are acknowledged.
+//! Replicates the chunks of one add: stores them locally, sends them to their replica sets and counts acknowledgements.
 //!
-//! A chunk is kept here whether or not this node is of its replica set: it serves whoever asks before the copies are
-//! made. An add that is given up (its job dropped before the end) was never published, and what it left is freed when
-//! its grace is over. One that takes long renews what it sent (`renew.rs`), so that its beginning is still there at its
-//! end.
+//! This node stores each chunk even outside its replica set, to serve reads before the copies exist. If the job is
+//! dropped unfinished, nothing is published and its chunks are deleted after the grace period. A long add renews its
+//! chunks (`renew.rs`), so that the first do not expire before it ends.
 
 use std::{
     collections::{BTreeSet, HashSet, VecDeque},
@@ -17,8 +16,8 @@ use std::{
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use p2p_protocol::{
     Chunk, Multihash, PeerId,
-    manifest::Entry,
-    replicate::{Plan, Tally, most_asked},
+    manifest::ChunkRef,
+    replicate::{ReplicaPlan, ReplicaTally, max_candidates},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
@@ -27,101 +26,101 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    PATIENCE, Report, Shared, UNIT_BYTES, Wish,
-    renew::{MENDING, Mending, Renewing},
-    sent::Sent,
+    HEDGE_DELAY, ReplicateInner, ReplicationOptions, ReplicationReport, UNIT_BYTES,
+    renew::{CONCURRENT_RESENDS, Renewer, ResendCounts},
+    renewal_queue::RenewalQueue,
 };
 use crate::{
     service::transfer::TransferError,
-    store::{Put, StoreError},
+    store::{PutOutcome, StoreError},
 };
 
-/// Chunk bytes that one add may have in flight: two windows of a session, so that neither disk nor link waits.
+/// Permits for one add's chunks in flight: two session windows, so that neither disk nor link is idle.
 const JOB_UNITS: usize = 32 * 1024;
-/// What a small chunk counts at least, so that at most 2048 are in flight.
-const LEAST_UNITS: u32 = 16;
-/// Chunks of an add that are remembered, to send what repeats once: 3 MiB. What repeats later costs an offer.
-const REMEMBERED: usize = 65_536;
+/// Minimum permits per chunk, which limits an add to 2048 chunks in flight.
+const MIN_UNITS: u32 = 16;
+/// Recent hashes kept to skip duplicate chunks (3 MiB). An older duplicate costs an offer.
+const DEDUP_WINDOW: usize = 65_536;
 
-/// One add's chunks on their way. Bounded: `submit` waits when too many bytes are in flight.
+/// Replication of one add. `submit` waits while too many bytes are in flight.
 #[derive(Debug)]
-pub struct Job {
-    state: Arc<State>,
+pub struct ReplicationJob {
+    state: Arc<ReplicationJobState>,
     finished: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct State {
-    pub(super) shared: Arc<Shared>,
-    pub(super) wish: Wish,
-    /// It keeps a copy of everything here, as an add does.
+pub(super) struct ReplicationJobState {
+    pub(super) shared: Arc<ReplicateInner>,
+    pub(super) options: ReplicationOptions,
+    /// Whether this node stores every chunk, not only those assigned to it.
     pub(super) keeps_all: bool,
-    /// What is to be renewed if it takes long.
-    pub(super) sent: Sent,
-    /// Held by who renews.
-    pub(super) renewing: tokio::sync::Mutex<Renewing>,
-    /// Chunks that are short of copies, and are being made whole again beside the renewals.
-    pub(super) mending: watch::Sender<Mending>,
-    /// Those that are at once.
-    pub(super) mends: Semaphore,
+    /// Chunks to renew if the add takes long.
+    pub(super) renewal_queue: RenewalQueue,
+    /// Locked for the duration of a renewal round.
+    pub(super) renewer: tokio::sync::Mutex<Renewer>,
+    /// Counts under-replicated chunks that are being resent alongside the renewals.
+    pub(super) resends: watch::Sender<ResendCounts>,
+    /// Limits concurrent resends.
+    pub(super) resend_permits: Semaphore,
     units: Arc<Semaphore>,
-    /// Chunks that have not yet what the wish waits for.
-    unsettled: watch::Sender<u64>,
+    /// Number of chunks that do not yet have the awaited copies.
+    pending: watch::Sender<u64>,
     copies: AtomicU64,
-    progress: Mutex<Progress>,
-    pub(super) given_up: CancellationToken,
-    /// It is over, well or not.
-    pub(super) over: CancellationToken,
+    progress: Mutex<ReplicationProgress>,
+    pub(super) aborted: CancellationToken,
+    /// Cancelled when the job ends, successfully or not.
+    pub(super) ended: CancellationToken,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Progress {
-    pub(super) tally: Tally,
-    /// The first failure of this node's own store: the add cannot go on.
+pub(super) struct ReplicationProgress {
+    pub(super) tally: ReplicaTally,
+    /// The first error of the local store, which fails the add.
     pub(super) failed: Option<StoreError>,
-    remembered: HashSet<Multihash>,
+    recent: HashSet<Multihash>,
     order: VecDeque<Multihash>,
 }
 
-impl Progress {
-    /// Whether it is the first time, as far as is remembered.
+impl ReplicationProgress {
+    /// Records a hash and returns whether it is new within the deduplication window.
     fn remember(&mut self, hash: Multihash) -> bool {
-        if !self.remembered.insert(hash) {
+        if !self.recent.insert(hash) {
             return false;
         }
         self.order.push_back(hash);
-        if self.order.len() > REMEMBERED
+        if self.order.len() > DEDUP_WINDOW
             && let Some(oldest) = self.order.pop_front()
         {
-            self.remembered.remove(&oldest);
+            self.recent.remove(&oldest);
         }
         true
     }
 }
 
-/// A chunk that has not yet what the wish waits for; however its task ends, it is counted off.
-struct Unsettled(Arc<State>);
+/// Counts a chunk as pending until dropped, however its task ends.
+struct PendingChunkGuard(Arc<ReplicationJobState>);
 
-impl Unsettled {
-    fn new(state: &Arc<State>) -> Self {
-        state.unsettled.send_modify(|count| *count += 1);
+impl PendingChunkGuard {
+    fn new(state: &Arc<ReplicationJobState>) -> Self {
+        state.pending.send_modify(|count| *count += 1);
         Self(state.clone())
     }
 
-    /// Enough copies, or no more to be had.
-    fn settle(self, copies: u8) {
-        self.0.progress().tally.chunk(copies);
+    /// Records the chunk's copies once it has enough or no more can be made.
+    fn complete(self, copies: u8) {
+        self.0.progress().tally.record_chunk(copies);
     }
 }
 
-impl Drop for Unsettled {
+impl Drop for PendingChunkGuard {
     fn drop(&mut self) {
-        self.0.unsettled.send_modify(|count| *count = count.saturating_sub(1));
+        self.0.pending.send_modify(|count| *count = count.saturating_sub(1));
     }
 }
 
-impl State {
-    pub(super) fn progress(&self) -> MutexGuard<'_, Progress> {
+impl ReplicationJobState {
+    pub(super) fn progress(&self) -> MutexGuard<'_, ReplicationProgress> {
         // Nothing under this lock panics.
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -134,192 +133,194 @@ impl State {
         self: Arc<Self>,
         chunk: Chunk,
         permits: (OwnedSemaphorePermit, OwnedSemaphorePermit),
-        unsettled: Unsettled,
+        pending: PendingChunkGuard,
     ) {
-        let given_up = self.given_up.clone();
+        let aborted = self.aborted.clone();
         tokio::select! {
-            // First of all: what has not begun does not begin any more.
+            // Cancellation is checked first, so that an aborted job starts no new work.
             biased;
-            () = given_up.cancelled() => {}
-            placed = self.place(chunk, unsettled) => if let Err(error) = placed {
+            () = aborted.cancelled() => {}
+            placed = self.replicate_chunk(chunk, pending) => if let Err(error) = placed {
                 self.progress().failed.get_or_insert(error);
             },
         }
         drop(permits);
     }
 
-    async fn place(self: &Arc<Self>, chunk: Chunk, unsettled: Unsettled) -> Result<(), StoreError> {
-        let (shared, wanted, hash) = (&self.shared, self.wish.wanted, chunk.cid().hash);
+    async fn replicate_chunk(self: &Arc<Self>, chunk: Chunk, pending: PendingChunkGuard) -> Result<(), StoreError> {
+        let (shared, wanted, hash) = (&self.shared, self.options.wanted, chunk.cid().hash);
         let local = shared.locate.local();
-        let ranked = shared.locate.ranked(&hash, most_asked(wanted)).await;
+        let ranked = shared.locate.ranked(&hash, max_candidates(wanted)).await;
         let is_member = ranked.iter().take(wanted.into()).any(|peer| *peer == local);
-        let mut plan = Plan::new(wanted, ranked);
+        let mut plan = ReplicaPlan::new(wanted, ranked);
         let since = Instant::now();
-        // A node without capacity, such as a laptop, has the others keep what it adds.
-        let elsewhere = !self.wish.local && shared.store.usage().capacity_bytes == 0;
-        let put = if elsewhere { Ok(Put::New) } else { shared.wanted.put(chunk.clone()).await };
+        // A node without capacity, such as a laptop, stores its adds only on peers.
+        let remote_only = !self.options.local && shared.store.usage().capacity_bytes == 0;
+        let put = if remote_only { Ok(PutOutcome::New) } else { shared.references.put(chunk.clone()).await };
         let kept = match put {
-            // A chunk has 2 MiB at the most. Before it is here it would be taken for gone.
-            Ok(_) => self.note(Entry { cid: *chunk.cid(), length: chunk.len() as u32 }, since).await,
+            // A chunk is at most 2 MiB. It is queued after the put, or a renewal could consider it lost.
+            Ok(_) => self.queue_renewal(ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 }, since).await,
             Err(error) => Err(error),
         };
-        // Said before the chunk is counted off: `finish` looks for failures as soon as none is left.
+        // The error is recorded before the guard drops, because `finish` checks for errors once nothing is pending.
         kept.inspect_err(|error| {
             self.progress().failed.get_or_insert(error.clone());
         })?;
-        if self.wish.local {
-            unsettled.settle(u8::from(is_member));
+        if self.options.local {
+            pending.complete(u8::from(is_member));
             return Ok(());
         }
-        let wait = self.wish.wait.unwrap_or(wanted).min(wanted);
-        let mut unsettled = Some(unsettled);
-        self.spread(&mut plan, &chunk, &BTreeSet::new(), |plan| {
+        let wait = self.options.wait.unwrap_or(wanted).min(wanted);
+        let mut pending = Some(pending);
+        self.distribute(&mut plan, &chunk, &BTreeSet::new(), |plan| {
             if plan.copies() >= wait
-                && let Some(unsettled) = unsettled.take()
+                && let Some(pending) = pending.take()
             {
-                unsettled.settle(plan.copies());
+                pending.complete(plan.copies());
             }
         })
         .await;
-        if elsewhere && plan.copies() == 0 {
-            // Its own store says that it has no room.
-            let refused = shared.wanted.put(chunk).await.map(drop);
+        if remote_only && plan.copies() == 0 {
+            // No peer took the chunk. The local put produces the out-of-space error.
+            let refused = shared.references.put(chunk).await.map(drop);
             return refused.inspect_err(|error| {
                 self.progress().failed.get_or_insert(error.clone());
             });
         }
-        if let Some(unsettled) = unsettled {
-            unsettled.settle(plan.copies());
+        if let Some(pending) = pending {
+            pending.complete(plan.copies());
         }
         Ok(())
     }
 
-    /// Notes what is to be renewed if it takes long.
-    async fn note(&self, entry: Entry, since: Instant) -> Result<(), StoreError> {
-        let noted = self.sent.push(entry, since).await;
-        noted.map_err(|source| StoreError::Io { doing: "noting what was sent".into(), source: Arc::new(source) })
+    /// Queues a chunk for renewal in case the add takes long.
+    async fn queue_renewal(&self, entry: ChunkRef, since: Instant) -> Result<(), StoreError> {
+        let queued = self.renewal_queue.push(entry, since).await;
+        queued.map_err(|source| StoreError::Io {
+            doing: "writing the list of sent chunks".into(),
+            source: Arc::new(source),
+        })
     }
 
-    /// Has those of a plan keep a chunk that is here, but for those that `have` it anyway; after each step, `told`.
-    pub(super) async fn spread(
+    /// Sends a chunk to the peers of `plan`, skipping those in `have`. Calls `on_step` after each step.
+    pub(super) async fn distribute(
         &self,
-        plan: &mut Plan,
+        plan: &mut ReplicaPlan,
         chunk: &Chunk,
         have: &BTreeSet<PeerId>,
-        mut told: impl FnMut(&Plan),
+        mut on_step: impl FnMut(&ReplicaPlan),
     ) {
         let (shared, local) = (&self.shared, self.shared.locate.local());
-        let (mut asks, mut silences) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let (mut uploads, mut idle_timers) = (FuturesUnordered::new(), FuturesUnordered::new());
         loop {
             let mut asked = Vec::new();
-            while let Some(peer) = plan.poll_ask() {
+            while let Some(peer) = plan.poll_request() {
                 if peer == local || have.contains(&peer) {
-                    plan.kept(&peer);
+                    plan.on_stored(&peer);
                 } else {
                     asked.push(peer);
                 }
             }
-            for (peer, turn) in shared.turns(asked) {
-                let (chunk, (patience, patient)) = (chunk.clone(), watch::channel(Some(PATIENCE)));
-                asks.push(async move { (peer, shared.hand_over(peer, chunk, turn, patience).await) });
-                silences.push(async move {
-                    shared.falls_silent(peer, Duration::MAX, patient).await;
+            for (peer, position) in shared.build_chain(asked) {
+                let (chunk, (timeout_tx, timeout_rx)) = (chunk.clone(), watch::channel(Some(HEDGE_DELAY)));
+                uploads.push(async move { (peer, shared.store_on_peer(peer, chunk, position, timeout_tx).await) });
+                idle_timers.push(async move {
+                    shared.wait_until_idle(peer, Duration::MAX, timeout_rx).await;
                     peer
                 });
             }
-            told(plan);
-            if plan.is_over() {
+            on_step(plan);
+            if plan.is_finished() {
                 break;
             }
             let (peer, answer) = tokio::select! {
                 biased;
-                Some(answered) = asks.next() => answered,
-                Some(peer) = silences.next() => {
-                    plan.silent(&peer);
+                Some(answered) = uploads.next() => answered,
+                Some(peer) = idle_timers.next() => {
+                    plan.on_overdue(&peer);
                     continue;
                 }
                 else => break,
             };
             match answer {
                 Ok(()) => {
-                    plan.kept(&peer);
+                    plan.on_stored(&peer);
                     self.copies.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(error) => {
-                    plan.refused(&peer);
-                    self.progress().tally.failure(peer, error.to_string());
+                    plan.on_refused(&peer);
+                    self.progress().tally.record_failure(peer, error.to_string());
                 }
             }
         }
-        // Others answered in the meantime, so that it is not this node which is cut off.
-        for peer in plan.silent_peers() {
+        // Other peers answered meanwhile, so the fault is not in this node's connection.
+        for peer in plan.overdue_peers() {
             let error = TransferError::Timeout { peer: *peer };
-            shared.shun(*peer, &error);
-            self.progress().tally.failure(*peer, error.to_string());
+            shared.start_backoff(*peer, &error);
+            self.progress().tally.record_failure(*peer, error.to_string());
         }
     }
 }
 
-impl Job {
-    pub(super) fn new(shared: Arc<Shared>, wish: Wish, keeps_all: bool) -> Self {
-        let sent = Sent::new(&shared.scratch);
-        let state = State {
+impl ReplicationJob {
+    pub(super) fn new(shared: Arc<ReplicateInner>, options: ReplicationOptions, keeps_all: bool) -> Self {
+        let renewal_queue = RenewalQueue::new(&shared.scratch);
+        let state = ReplicationJobState {
             shared,
-            wish,
+            options,
             keeps_all,
-            sent,
-            renewing: tokio::sync::Mutex::default(),
-            mending: watch::Sender::new(Mending::default()),
-            mends: Semaphore::new(MENDING),
+            renewal_queue,
+            renewer: tokio::sync::Mutex::default(),
+            resends: watch::Sender::new(ResendCounts::default()),
+            resend_permits: Semaphore::new(CONCURRENT_RESENDS),
             units: Arc::new(Semaphore::new(JOB_UNITS)),
-            unsettled: watch::Sender::new(0),
+            pending: watch::Sender::new(0),
             copies: AtomicU64::new(0),
             progress: Mutex::default(),
-            given_up: CancellationToken::new(),
-            over: CancellationToken::new(),
+            aborted: CancellationToken::new(),
+            ended: CancellationToken::new(),
         };
         let state = Arc::new(state);
-        drop(state.shared.workers.task(state.clone().renew_on()));
+        drop(state.shared.workers.task(state.clone().run_renewals()));
         Self { state, finished: false }
     }
 
-    /// Takes a chunk to keep it here and to send it to the replica set, and returns whether it was new to this node, before
-    /// any of that is done: what fails at the own store is the error of a later call, of [`finish`](Self::finish) at the
-    /// latest. Waits while too many bytes are in flight. Cancel-safe: until it returns nothing was begun.
-    pub async fn submit(&self, chunk: Chunk) -> Result<Put, StoreError> {
+    /// Queues a chunk for local storage and replication, and returns whether it is new to this node. A store error
+    /// surfaces in a later call, at the latest in [`finish`](Self::finish). Waits while too many bytes are in flight.
+    /// Cancel-safe: nothing starts until it returns.
+    pub async fn submit(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
         let state = &self.state;
-        state.shared.transfer.foreground().serves();
+        state.shared.transfer.throttle().record_activity();
         let units = u32::try_from((chunk.len() as u64).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
-        let units = units.clamp(LEAST_UNITS, JOB_UNITS as u32);
-        // Neither is ever closed.
+        let units = units.clamp(MIN_UNITS, JOB_UNITS as u32);
+        // Neither semaphore is ever closed.
         let own = state.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
         let all = state.shared.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
         let hash = chunk.cid().hash;
-        let entry = state.shared.store.entry(&hash)?;
+        let entry = state.shared.store.lookup(&hash)?;
         {
             let mut progress = state.progress();
             if let Some(error) = &progress.failed {
                 return Err(error.clone());
             }
             if !progress.remember(hash) {
-                return Ok(Put::Known);
+                return Ok(PutOutcome::Existing);
             }
         }
-        // Counted before the task runs: `finish` may look before it does.
-        drop(state.shared.workers.task(state.clone().run(chunk, (own, all), Unsettled::new(state))));
-        Ok(if entry.is_some() { Put::Known } else { Put::New })
+        // The chunk is counted before its task runs, because `finish` may check first.
+        drop(state.shared.workers.task(state.clone().run(chunk, (own, all), PendingChunkGuard::new(state))));
+        Ok(if entry.is_some() { PutOutcome::Existing } else { PutOutcome::New })
     }
 
-    /// Has those that should hold these chunks go on keeping them, as if they were sent now, and makes the copies that are
-    /// missing of those that are left. Gives the chunks that are neither here nor with any of those: whoever finds one
-    /// elsewhere submits it.
-    pub async fn keep_on(&self, entries: &[Entry]) -> Result<Vec<Entry>, StoreError> {
+    /// Renews chunks on their replica sets as if they were just sent, and restores missing copies. Returns the chunks
+    /// found neither locally nor there; the caller may fetch them elsewhere and submit them.
+    pub async fn renew_existing(&self, entries: &[ChunkRef]) -> Result<Vec<ChunkRef>, StoreError> {
         let since = Instant::now();
-        let gone = self.state.renew(entries).await?;
-        for entry in entries.iter().filter(|entry| !gone.contains(entry)) {
-            self.state.note(*entry, since).await?;
+        let lost = self.state.renew(entries).await?;
+        for entry in entries.iter().filter(|entry| !lost.contains(entry)) {
+            self.state.queue_renewal(*entry, since).await?;
         }
-        Ok(gone)
+        Ok(lost)
     }
 
     /// Copies that other peers acknowledged so far.
@@ -327,13 +328,13 @@ impl Job {
         self.state.copies.load(Ordering::Relaxed)
     }
 
-    /// Waits for what `wish` said. Copies beyond it are still made afterwards, in the background.
-    pub async fn finish(mut self) -> Result<Report, StoreError> {
-        let mut unsettled = self.state.unsettled.subscribe();
-        // The sender lives in this job.
-        let _ = unsettled.wait_for(|count| *count == 0).await;
+    /// Waits for the copies that the options require. Further copies continue in the background.
+    pub async fn finish(mut self) -> Result<ReplicationReport, StoreError> {
+        let mut pending = self.state.pending.subscribe();
+        // The job owns the sender, so this cannot fail.
+        let _ = pending.wait_for(|count| *count == 0).await;
         if self.state.failed().is_none() {
-            self.state.renew_once_more().await;
+            self.state.renew_before_finish().await;
         }
         if let Some(error) = self.state.failed() {
             return Err(error);
@@ -341,15 +342,19 @@ impl Job {
         self.finished = true;
         let progress = self.state.progress();
         let failures: Vec<(PeerId, String)> = progress.tally.failures().to_vec();
-        Ok(Report { min: progress.tally.min().unwrap_or(0), seen: self.state.shared.locate.seen(), failures })
+        Ok(ReplicationReport {
+            min: progress.tally.min_copies().unwrap_or(0),
+            seen: self.state.shared.locate.seen(),
+            failures,
+        })
     }
 }
 
-impl Drop for Job {
+impl Drop for ReplicationJob {
     fn drop(&mut self) {
-        self.state.over.cancel();
+        self.state.ended.cancel();
         if !self.finished {
-            self.state.given_up.cancel();
+            self.state.aborted.cancel();
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Renewals: an add that takes long asks those that keep what it sent to go on keeping it, and sends again what is gone.
+//! Renewals: a long add asks holders to keep its chunks, and resends lost copies.
 //!
-//! Nothing lists an add's chunks before its end, and what nothing lists is freed when its grace is over since it was last
-//! acknowledged. So what was acknowledged over a quarter of the grace ago is renewed, again and again, at those that
-//! should hold it by now, and here; before the end all that is so old is renewed once more. A short add renews nothing.
+//! An add's chunks are unreferenced until it is published, so they expire one grace period after their last
+//! acknowledgement. Chunks acknowledged over a quarter of the grace period ago are therefore renewed locally and on
+//! their current replica set, periodically and once more at the end. A short add renews nothing.
 //!
-//! Nobody waits for a peer that is dead: who owes an answer for a quarter of the grace is not counted on until it comes,
-//! and what it keeps goes to the next nearest, beside the rounds of renewals. So two quarters are left of each grace.
+//! A peer that does not reply within another quarter is ignored until it does, and its chunks are resent to the next
+//! nearest peer in the background. Half of the grace period remains as a margin.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,113 +21,113 @@ use std::{
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use p2p_protocol::{
     Chunk, Key, Multihash, PeerId,
-    manifest::Entry,
-    replicate::{Plan, most_asked},
+    manifest::ChunkRef,
+    replicate::{ReplicaPlan, max_candidates},
 };
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::{Transfer, TransferError, job::State};
+use super::{TransferError, TransferService, job::ReplicationJobState};
 use crate::store::StoreError;
 
-/// Chunks of an add that are made whole again at once: 16 MiB at the most.
-pub(super) const MENDING: usize = 8;
-/// Chunks of an add that wait to be made whole again: their tasks have a few KiB each.
-const MOST_MENDING: usize = 2048;
+/// Concurrent resends per add: at most 16 MiB.
+pub(super) const CONCURRENT_RESENDS: usize = 8;
+/// Maximum queued resends per add. Each task takes a few KiB.
+const MAX_QUEUED_RESENDS: usize = 2048;
 
-/// Who is asked to renew, one request a peer at a time: whoever owes an answer is not waited for, nor counted.
+/// Sends renewals, one request per peer at a time. A peer with an overdue reply is neither awaited nor counted.
 #[derive(Default)]
-pub(super) struct Renewing {
-    /// Answers that did not come in time. Bounded by the peers that there are.
+pub(super) struct Renewer {
+    /// Overdue requests, at most one per peer.
     late: BTreeMap<PeerId, BoxFuture<'static, ()>>,
 }
 
-impl fmt::Debug for Renewing {
+impl fmt::Debug for Renewer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Renewing").field("late", &self.late.keys()).finish()
+        f.debug_struct("Renewer").field("late", &self.late.keys()).finish()
     }
 }
 
-impl Renewing {
-    /// Asks each peer about its own, and waits until all have answered or `patience` is over. Gives what each renewed;
-    /// who is late stands in [`late`](Self::late).
+impl Renewer {
+    /// Sends each peer its hashes and waits up to `timeout` for the replies. Returns the hashes that each peer renewed.
+    /// Overdue peers are added to [`late`](Self::late).
     async fn ask(
         &mut self,
-        transfer: &Transfer,
-        at_peers: BTreeMap<PeerId, Vec<Multihash>>,
-        patience: Duration,
+        transfer: &TransferService,
+        by_peer: BTreeMap<PeerId, Vec<Multihash>>,
+        timeout: Duration,
     ) -> BTreeMap<PeerId, BTreeSet<Multihash>> {
-        let asking = at_peers.into_iter().map(|(peer, hashes)| {
+        let requests = by_peer.into_iter().map(|(peer, hashes)| {
             let transfer = transfer.clone();
-            let asked = async move {
+            let request = async move {
                 let renewed = transfer.renew(peer, hashes.clone()).await.unwrap_or_else(|error| {
-                    tracing::debug!(%peer, %error, "a peer did not renew what it keeps for an add");
+                    tracing::debug!(%peer, %error, "a renewal request failed");
                     Vec::new()
                 });
                 hashes.into_iter().zip(renewed).filter(|(_, renewed)| *renewed).map(|(hash, _)| hash).collect()
             };
-            (peer, asked.boxed())
+            (peer, request.boxed())
         });
-        let mut asking: BTreeMap<PeerId, BoxFuture<'static, BTreeSet<Multihash>>> = asking.collect();
+        let mut requests: BTreeMap<PeerId, BoxFuture<'static, BTreeSet<Multihash>>> = requests.collect();
         let mut renewed = BTreeMap::new();
-        let until = Instant::now() + patience;
-        while !asking.is_empty() {
+        let deadline = Instant::now() + timeout;
+        while !requests.is_empty() {
             let next = poll_fn(|context| {
-                let done = asking.iter_mut().find_map(|(peer, asked)| match asked.poll_unpin(context) {
+                let done = requests.iter_mut().find_map(|(peer, request)| match request.poll_unpin(context) {
                     Poll::Ready(hashes) => Some((*peer, hashes)),
                     Poll::Pending => None,
                 });
                 done.map_or(Poll::Pending, Poll::Ready)
             });
-            let Ok((peer, hashes)) = timeout_at(until, next).await else { break };
-            asking.remove(&peer);
+            let Ok((peer, hashes)) = timeout_at(deadline, next).await else { break };
+            requests.remove(&peer);
             renewed.insert(peer, hashes);
         }
-        for (peer, asked) in asking {
-            tracing::debug!(%peer, "a peer is late to renew what it keeps for an add: it does not count meanwhile");
-            self.late.insert(peer, asked.map(drop).boxed());
+        for (peer, request) in requests {
+            tracing::debug!(%peer, "a renewal is overdue; ignoring the peer until it replies");
+            self.late.insert(peer, request.map(drop).boxed());
         }
         renewed
     }
 
-    /// Those who still owe an answer.
+    /// Returns the peers whose reply is still overdue.
     fn late(&mut self) -> BTreeSet<PeerId> {
-        self.late.retain(|_, asked| asked.now_or_never().is_none());
+        self.late.retain(|_, request| request.now_or_never().is_none());
         self.late.keys().copied().collect()
     }
 }
 
-/// Chunks of an add that are being made whole again.
+/// Numbers of an add's chunks that are being resent.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Mending {
+pub(super) struct ResendCounts {
     all: usize,
-    /// Those of them that have fewer copies than the add waits for.
+    /// Chunks with fewer copies than the add waits for.
     awaited: usize,
 }
 
-/// A chunk that has not all its copies, and who has it.
-struct Short {
-    entry: Entry,
-    /// How many of those who should have it do.
+/// A chunk with missing copies, and its holders.
+struct UnderReplicatedChunk {
+    entry: ChunkRef,
+    /// Number of copies within the replica set.
     copies: u8,
-    /// Those who should have it by now, the nearest first, and those who would instead.
+    /// The current replica set followed by its fallbacks, nearest first.
     peers: Vec<PeerId>,
     have: BTreeSet<PeerId>,
 }
 
-impl State {
-    /// Renews what is due, until the add is over.
-    pub(super) async fn renew_on(self: Arc<Self>) {
-        let over = self.over.clone();
+impl ReplicationJobState {
+    /// Renews chunks as they become due, until the add ends.
+    pub(super) async fn run_renewals(self: Arc<Self>) {
+        let ended = self.ended.clone();
         tokio::select! {
-            () = over.cancelled() => {}
-            () = self.renew_for_ever() => {}
+            () = ended.cancelled() => {}
+            () = self.renewal_loop() => {}
         }
     }
 
-    async fn renew_for_ever(self: &Arc<Self>) {
+    async fn renewal_loop(self: &Arc<Self>) {
         let age = self.shared.grace / 4;
         loop {
-            let oldest = self.sent.oldest().unwrap_or_else(Instant::now);
+            let oldest = self.renewal_queue.oldest().unwrap_or_else(Instant::now);
             sleep_until(oldest + age).await;
             if self.renew_due().await.is_break() {
                 return;
@@ -135,40 +135,41 @@ impl State {
         }
     }
 
-    /// Renews all that is due now, once, and waits until what had not all its copies has them, or cannot.
-    pub(super) async fn renew_once_more(self: &Arc<Self>) {
-        // What becomes due meanwhile is renewed by the rounds that go on, or left: whoever reads the publication has three
-        // quarters of the grace to do so.
+    /// Renews all due chunks once, then waits for the resends that the add depends on.
+    pub(super) async fn renew_before_finish(self: &Arc<Self>) {
+        // Chunks that become due meanwhile need no further round: peers have three quarters of the grace period to
+        // index the publication.
         let _ = self.renew_due().await;
-        // The sender lives in this job.
-        let _ = self.mending.subscribe().wait_for(|mending| mending.awaited == 0).await;
+        // The job owns the sender, so this cannot fail.
+        let _ = self.resends.subscribe().wait_for(|resends| resends.awaited == 0).await;
     }
 
-    /// Renews what is due, page by page, each once. What is short of copies is mended beside it: that may take long, and
-    /// what is to be renewed must not wait.
+    /// Renews each due page once. Resends run in separate tasks, because they can be slow and must not delay renewals.
     async fn renew_due(self: &Arc<Self>) -> ControlFlow<()> {
         let age = self.shared.grace / 4;
-        let mut renewing = self.renewing.lock().await;
-        // A round that takes longer than a quarter of the grace ends all the same: somebody else may wait for the next.
+        let mut renewer = self.renewer.lock().await;
+        // The round ends even if its pages become due again, because another caller may be waiting for the lock.
         let began = Instant::now();
         loop {
-            if self.sent.oldest().is_none_or(|oldest| oldest >= began) {
+            if self.renewal_queue.oldest().is_none_or(|oldest| oldest >= began) {
                 return ControlFlow::Continue(());
             }
-            let due = match self.sent.take_due(age).await {
+            let due = match self.renewal_queue.take_due(age).await {
                 Ok(None) => return ControlFlow::Continue(()),
                 Ok(Some(due)) => Ok(due),
-                Err(source) => Err(StoreError::Io { doing: "reading what was sent".into(), source: Arc::new(source) }),
+                Err(source) => {
+                    Err(StoreError::Io { doing: "reading the list of sent chunks".into(), source: Arc::new(source) })
+                }
             };
             let renewed = async {
                 let (page, entries) = due?;
                 let began = Instant::now();
-                let short = self.look(&mut renewing, &entries).await?;
-                self.sent.renewed(page, began);
-                // So that the next page is renewed in time, whatever this one lacks.
-                let until = self.sent.oldest().unwrap_or(began) + 2 * age;
+                let short = self.renew_and_check(&mut renewer, &entries).await?;
+                self.renewal_queue.requeue(page, began);
+                // The deadline ensures that resends for this page cannot make the next page late.
+                let deadline = self.renewal_queue.oldest().unwrap_or(began) + 2 * age;
                 for short in short {
-                    self.mend_beside(short, until).await;
+                    self.spawn_resend(short, deadline).await;
                 }
                 Ok(())
             };
@@ -179,48 +180,56 @@ impl State {
         }
     }
 
-    /// Renews these here and at their k closest; what is not there any more is sent again. Gives those that none of all
-    /// these has.
-    pub(super) async fn renew(&self, entries: &[Entry]) -> Result<Vec<Entry>, StoreError> {
-        let mut renewing = self.renewing.lock().await;
-        let short = self.look(&mut renewing, entries).await?;
-        drop(renewing);
-        let mended: Vec<_> =
-            stream::iter(short).map(|short| self.mend(short)).buffer_unordered(MENDING).try_collect().await?;
-        Ok(mended.into_iter().flatten().collect())
+    /// Renews chunks locally and on their k nearest peers, and resends missing copies. Returns the chunks that none of
+    /// them has.
+    pub(super) async fn renew(&self, entries: &[ChunkRef]) -> Result<Vec<ChunkRef>, StoreError> {
+        let mut renewer = self.renewer.lock().await;
+        let short = self.renew_and_check(&mut renewer, entries).await?;
+        drop(renewer);
+        let resent: Vec<_> = stream::iter(short)
+            .map(|short| self.resend(short))
+            .buffer_unordered(CONCURRENT_RESENDS)
+            .try_collect()
+            .await?;
+        Ok(resent.into_iter().flatten().collect())
     }
 
-    /// Renews these here and at their k closest, and gives those that are not with all of them. Who does not answer within
-    /// a quarter of the grace is left out until it does: the next nearest stands in for it.
-    async fn look(&self, renewing: &mut Renewing, entries: &[Entry]) -> Result<Vec<Short>, StoreError> {
+    /// Renews chunks locally and on their k nearest peers, and returns those with missing copies. A peer that does not
+    /// reply within a quarter of the grace period is replaced by the next nearest until it does.
+    async fn renew_and_check(
+        &self,
+        renewer: &mut Renewer,
+        entries: &[ChunkRef],
+    ) -> Result<Vec<UnderReplicatedChunk>, StoreError> {
         let shared = &self.shared;
         let hashes: Vec<_> = entries.iter().map(|entry| entry.cid.hash).collect();
-        let here = shared.wanted.renew(&hashes).await?;
-        let wanted = usize::from(self.wish.wanted);
-        let late = renewing.late();
-        let (patience, mut at_peers) = (shared.grace / 4, BTreeMap::<PeerId, Vec<Multihash>>::new());
-        let until = Instant::now() + patience;
+        let here = shared.references.renew(&hashes).await?;
+        let wanted = usize::from(self.options.wanted);
+        let late = renewer.late();
+        let (timeout, mut by_peer) = (shared.grace / 4, BTreeMap::<PeerId, Vec<Multihash>>::new());
+        let deadline = Instant::now() + timeout;
         let mut ranked = Vec::with_capacity(entries.len());
         for hash in &hashes {
-            let mut peers = if self.wish.local {
+            let mut peers = if self.options.local {
                 Vec::new()
             } else {
-                let most = most_asked(self.wish.wanted);
-                // A look at the network may be held up by somebody dead, too.
-                let ranked = timeout_at(until, shared.locate.ranked(hash, most)).await;
-                ranked.unwrap_or_else(|_| shared.locate.known(&Key::from(hash), most))
+                let limit = max_candidates(self.options.wanted);
+                // A dead peer can delay the lookup too.
+                let ranked = timeout_at(deadline, shared.locate.ranked(hash, limit)).await;
+                ranked.unwrap_or_else(|_| shared.locate.ranked_cached(&Key::from(hash), limit))
             };
             let known = peers.len();
             peers.retain(|peer| !late.contains(peer));
             for peer in peers.iter().take(wanted).filter(|peer| **peer != shared.locate.local()) {
-                at_peers.entry(*peer).or_default().push(*hash);
+                by_peer.entry(*peer).or_default().push(*hash);
             }
             ranked.push((peers, known));
         }
-        let renewed = renewing.ask(&shared.transfer, at_peers, patience).await;
-        let late = renewing.late();
+        let renewed = renewer.ask(&shared.transfer, by_peer, timeout).await;
+        let late = renewer.late();
         let mut progress = self.progress();
-        late.iter().for_each(|peer| progress.tally.failure(*peer, TransferError::Timeout { peer: *peer }.to_string()));
+        late.iter()
+            .for_each(|peer| progress.tally.record_failure(*peer, TransferError::Timeout { peer: *peer }.to_string()));
         let short = entries.iter().zip(here).zip(ranked).filter_map(|((entry, here), (mut peers, known))| {
             let local = shared.locate.local();
             let has = |peer: &PeerId| renewed.get(peer).is_some_and(|which| which.contains(&entry.cid.hash));
@@ -228,57 +237,57 @@ impl State {
             peers.retain(|peer| !late.contains(peer));
             let closest = peers.iter().take(wanted);
             let count = closest.clone().filter(|peer| if **peer == local { here } else { have.contains(peer) }).count();
-            // At most `wanted`, which came as a u8.
+            // The count is at most `wanted`, which is a u8.
             let copies = u8::try_from(count).unwrap_or(u8::MAX);
             if count < closest.len() || !here && self.keeps_all {
-                return Some(Short { entry: *entry, copies, peers, have });
+                return Some(UnderReplicatedChunk { entry: *entry, copies, peers, have });
             }
             if count < wanted.min(known) {
-                // Nobody is there to stand in for those who are late.
-                progress.tally.chunk(copies);
+                // No peer is available to replace the overdue peers.
+                progress.tally.record_chunk(copies);
             }
             None
         });
         Ok(short.collect())
     }
 
-    /// Mends a chunk in a task of its own. Where many are under way until then, it is left to a later round.
-    async fn mend_beside(self: &Arc<Self>, short: Short, until: Instant) {
-        let mut mending = self.mending.subscribe();
-        if timeout_at(until, mending.wait_for(|mending| mending.all < MOST_MENDING)).await.is_err() {
-            self.progress().tally.chunk(short.copies);
+    /// Resends a chunk in its own task. If the queue is still full at `deadline`, the chunk is left for a later round.
+    async fn spawn_resend(self: &Arc<Self>, short: UnderReplicatedChunk, deadline: Instant) {
+        let mut resends = self.resends.subscribe();
+        if timeout_at(deadline, resends.wait_for(|resends| resends.all < MAX_QUEUED_RESENDS)).await.is_err() {
+            self.progress().tally.record_chunk(short.copies);
             return;
         }
-        let awaited = usize::from(short.copies < self.wish.wait.unwrap_or(self.wish.wanted));
-        self.mending.send_modify(|mending| {
-            mending.all += 1;
-            mending.awaited += awaited;
+        let awaited = usize::from(short.copies < self.options.wait.unwrap_or(self.options.wanted));
+        self.resends.send_modify(|resends| {
+            resends.all += 1;
+            resends.awaited += awaited;
         });
         let state = self.clone();
         drop(self.shared.workers.task(async move {
-            let given_up = state.given_up.clone();
-            let mend = async {
-                let _place = state.mends.acquire().await;
-                state.mend(short).await
+            let aborted = state.aborted.clone();
+            let resend = async {
+                let _permit = state.resend_permits.acquire().await;
+                state.resend(short).await
             };
-            let mended = tokio::select! {
+            let resent = tokio::select! {
                 biased;
-                () = given_up.cancelled() => Ok(None),
-                mended = mend => mended,
+                () = aborted.cancelled() => Ok(None),
+                resent = resend => resent,
             };
-            if let Some(error) = mended.map_or_else(Some, |gone| gone.as_ref().map(is_gone)) {
+            if let Some(error) = resent.map_or_else(Some, |lost| lost.as_ref().map(lost_chunk_error)) {
                 state.progress().failed.get_or_insert(error);
             }
-            state.mending.send_modify(|mending| {
-                mending.all -= 1;
-                mending.awaited -= awaited;
+            state.resends.send_modify(|resends| {
+                resends.all -= 1;
+                resends.awaited -= awaited;
             });
         }));
     }
 
-    /// Makes the copies of a chunk that are missing, of one that is left; gives it back where none is.
-    async fn mend(&self, short: Short) -> Result<Option<Entry>, StoreError> {
-        let Short { entry, mut peers, have, .. } = short;
+    /// Restores a chunk's missing copies from a surviving copy. Returns its entry if none survives.
+    async fn resend(&self, short: UnderReplicatedChunk) -> Result<Option<ChunkRef>, StoreError> {
+        let UnderReplicatedChunk { entry, mut peers, have, .. } = short;
         let shared = &self.shared;
         let found = match shared.store.get(&entry.cid.hash).await? {
             Some(chunk) => Some(chunk),
@@ -286,11 +295,11 @@ impl State {
         };
         let Some(chunk) = found else { return Ok(Some(entry)) };
         let local = shared.locate.local();
-        if self.keeps_all || peers.iter().take(self.wish.wanted.into()).any(|peer| *peer == local) {
-            // Here too it may have been freed just now.
-            match shared.wanted.put(chunk.clone()).await {
+        if self.keeps_all || peers.iter().take(self.options.wanted.into()).any(|peer| *peer == local) {
+            // The local copy may also have just been deleted.
+            match shared.references.put(chunk.clone()).await {
                 Ok(_) => {}
-                // The next nearest takes it.
+                // The next nearest peer takes the copy.
                 Err(StoreError::NoSpace { .. } | StoreError::ReadOnly) if !self.keeps_all => {
                     peers.retain(|peer| *peer != local)
                 }
@@ -299,16 +308,16 @@ impl State {
         } else {
             peers.retain(|peer| *peer != local);
         }
-        if self.wish.local {
+        if self.options.local {
             return Ok(None);
         }
-        let mut plan = Plan::new(self.wish.wanted, peers);
-        self.spread(&mut plan, &chunk, &have, |_| {}).await;
-        self.progress().tally.chunk(plan.copies());
+        let mut plan = ReplicaPlan::new(self.options.wanted, peers);
+        self.distribute(&mut plan, &chunk, &have, |_| {}).await;
+        self.progress().tally.record_chunk(plan.copies());
         Ok(None)
     }
 
-    async fn fetch_back(&self, entry: &Entry, have: &BTreeSet<PeerId>) -> Option<Chunk> {
+    async fn fetch_back(&self, entry: &ChunkRef, have: &BTreeSet<PeerId>) -> Option<Chunk> {
         for peer in have {
             if let Ok(Some(chunk)) = self.shared.transfer.fetch(*peer, entry.cid).await {
                 return Some(chunk);
@@ -318,11 +327,10 @@ impl State {
     }
 }
 
-fn is_gone(entry: &Entry) -> StoreError {
-    let source = io::Error::new(io::ErrorKind::NotFound, "nobody has it any more");
+fn lost_chunk_error(entry: &ChunkRef) -> StoreError {
+    let source = io::Error::new(io::ErrorKind::NotFound, "no machine has it any more");
     StoreError::Io { doing: format!("renewing chunk {}", entry.cid), source: Arc::new(source) }
 }
 
 #[cfg(test)]
-#[path = "renew_tests.rs"]
 mod tests;

@@ -1,122 +1,122 @@
-//! How far one pass over all chunks is, and how fast it goes on.
+//! Progress and rate of a scrub pass.
 
 use std::time::Duration;
 
-use p2p_protocol::duty::Moment;
+use p2p_protocol::replication::LocalTime;
 
-use crate::store::{Pass, PassPosition};
+use crate::store::{ScrubCursor, ScrubStep};
 
-/// The least that a pass reads a second: a small store is done with soon, and its disk may sleep again.
-const FLOOR: u64 = 1 << 20;
-/// The most: a disk that serves others has most of its time left for them. A period that would need more is not kept.
-const CEILING: u64 = 32 << 20;
+/// Minimum bytes per second, so that a small store finishes soon and its disk can sleep.
+const MIN_RATE: u64 = 1 << 20;
+/// Maximum bytes per second, which leaves most disk time for serving. It takes precedence over the period.
+const MAX_RATE: u64 = 32 << 20;
 
-/// How fast chunks are read.
+/// Computes the read rate of the scrub.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Pace {
-    /// Within which each chunk is read again, not zero.
+pub(super) struct ScrubPace {
+    /// Time within which every chunk is re-read. Never zero.
     pub(super) period: Duration,
 }
 
-impl Pace {
-    /// A pass has half of the period, and one begins each half: what came right behind the beginning of one is read
-    /// within the next.
-    fn half(&self) -> Duration {
+impl ScrubPace {
+    /// Returns the duration and interval of passes: half the period, so that a chunk added just after one pass starts
+    /// is read in time by the next.
+    fn pass_interval(&self) -> Duration {
         self.period / 2
     }
 
-    /// How long the next step of a pass waits, that began then, after `read` bytes of which `left` were to be read.
-    pub(super) fn wait(&self, read: u64, left: u64, began: Moment, now: Moment) -> Duration {
-        let gone = Duration::from_secs(now.0.saturating_sub(began.0));
-        let time = self.half().saturating_sub(gone).as_secs_f64();
-        // Nine tenths of the time that is left: what comes meanwhile is read too.
-        let even = if time > 0.0 { left as f64 / (time * 0.9) } else { CEILING as f64 };
-        Duration::from_secs_f64(read as f64 / even.clamp(FLOOR as f64, CEILING as f64))
+    /// Returns the delay after a step that read `read` of the `left` remaining bytes, in a pass that started at
+    /// `began`.
+    pub(super) fn wait(&self, read: u64, left: u64, began: LocalTime, now: LocalTime) -> Duration {
+        let elapsed = Duration::from_secs(now.0.saturating_sub(began.0));
+        let time = self.pass_interval().saturating_sub(elapsed).as_secs_f64();
+        // The rate targets 90 % of the remaining time, to allow for chunks added meanwhile.
+        let even = if time > 0.0 { left as f64 / (time * 0.9) } else { MAX_RATE as f64 };
+        Duration::from_secs_f64(read as f64 / even.clamp(MIN_RATE as f64, MAX_RATE as f64))
     }
 }
 
-/// A pass: under way, or the last one.
+/// State of the current or last pass.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Scrubbing {
-    /// When it began.
-    pub(super) began: Moment,
-    /// There was none yet, or it is over: nothing is under way.
-    over: Over,
-    /// Where it goes on; `None`: at the beginning.
-    pub(super) position: Option<PassPosition>,
+pub(super) struct ScrubProgress {
+    /// Start time of the pass.
+    pub(super) began: LocalTime,
+    phase: ScrubPhase,
+    /// Position to resume from; `None` at the beginning.
+    pub(super) position: Option<ScrubCursor>,
     /// Chunks that were read.
     pub(super) chunks: u64,
-    /// Their payload bytes.
+    /// Payload bytes read.
     pub(super) bytes: u64,
-    /// Those of them that were damaged.
+    /// Number of damaged chunks found.
     pub(super) damaged: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-enum Over {
-    /// There was none yet.
+enum ScrubPhase {
+    /// No pass has run yet.
     #[default]
-    Never,
-    No,
-    Yes,
+    NotStarted,
+    Running,
+    Finished,
 }
 
-/// Bytes of what is kept.
-const KEPT_BYTES: usize = 8 + 1 + 3 * 8 + 24;
+/// Maximum size of the encoded state.
+const ENCODED_BYTES: usize = 8 + 1 + 3 * 8 + 24;
 
-impl Scrubbing {
-    /// One that begins now.
-    pub(super) fn begin(now: Moment) -> Self {
-        Self { began: now, over: Over::No, ..Self::default() }
+impl ScrubProgress {
+    /// Starts a pass at `now`.
+    pub(super) fn begin(now: LocalTime) -> Self {
+        Self { began: now, phase: ScrubPhase::Running, ..Self::default() }
     }
 
-    /// Whether something of it is still to be read.
-    pub(super) fn is_under_way(&self) -> bool {
-        self.over == Over::No
+    /// Returns whether the pass has chunks left to read.
+    pub(super) fn is_running(&self) -> bool {
+        self.phase == ScrubPhase::Running
     }
 
-    /// How long nothing is to be done; `None`: something is now.
-    pub(super) fn rests(&self, pace: &Pace, now: Moment) -> Option<Duration> {
-        let next = self.began.plus(pace.half());
-        (self.over == Over::Yes && next > now).then(|| Duration::from_secs(next.0 - now.0))
+    /// Returns the time until the next pass, or `None` if there is work now.
+    pub(super) fn idle_time(&self, pace: &ScrubPace, now: LocalTime) -> Option<Duration> {
+        let next = self.began.plus(pace.pass_interval());
+        (self.phase == ScrubPhase::Finished && next > now).then(|| Duration::from_secs(next.0 - now.0))
     }
 
-    /// A step was made.
-    pub(super) fn take(&mut self, step: &Pass) {
+    /// Records a completed step.
+    pub(super) fn record_step(&mut self, step: &ScrubStep) {
         self.chunks += step.chunks;
         self.bytes += step.bytes;
         self.damaged += step.damaged.len() as u64;
         self.position = step.next;
         if step.next.is_none() {
-            self.over = Over::Yes;
+            self.phase = ScrubPhase::Finished;
         }
     }
 
-    /// As it is kept: when it began (8), whether it is over (1), chunks, bytes and damaged ones (8 each), and, unless it
-    /// is over or at its beginning, the position (24).
+    /// Encodes the state: start time (8 bytes), finished flag (1), chunks, bytes and damaged chunks (8 each), and the
+    /// position (24) if there is one.
     pub(super) fn to_bytes(self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(KEPT_BYTES);
+        let mut out = Vec::with_capacity(ENCODED_BYTES);
         out.extend_from_slice(&self.began.0.to_be_bytes());
-        out.push(u8::from(self.over == Over::Yes));
+        out.push(u8::from(self.phase == ScrubPhase::Finished));
         for number in [self.chunks, self.bytes, self.damaged] {
             out.extend_from_slice(&number.to_be_bytes());
         }
-        out.extend(self.position.iter().flat_map(PassPosition::to_bytes));
+        out.extend(self.position.iter().flat_map(ScrubCursor::to_bytes));
         out
     }
 
-    /// `None` where it is not that.
+    /// Decodes the state. Returns `None` if it is malformed.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (numbers, position) = bytes.split_at_checked(KEPT_BYTES - 24)?;
+        let (numbers, position) = bytes.split_at_checked(ENCODED_BYTES - 24)?;
         let number = |at: usize| Some(u64::from_be_bytes(numbers.get(at..at + 8)?.try_into().ok()?));
-        let over = match numbers.get(8)? {
-            0 => Over::No,
-            1 => Over::Yes,
+        let phase = match numbers.get(8)? {
+            0 => ScrubPhase::Running,
+            1 => ScrubPhase::Finished,
             _ => return None,
         };
-        let position = if position.is_empty() { None } else { Some(PassPosition::from_bytes(position)?) };
+        let position = if position.is_empty() { None } else { Some(ScrubCursor::from_bytes(position)?) };
         let [chunks, bytes, damaged] = [number(9)?, number(17)?, number(25)?];
-        Some(Self { began: Moment(number(0)?), over, position, chunks, bytes, damaged })
+        Some(Self { began: LocalTime(number(0)?), phase, position, chunks, bytes, damaged })
     }
 }
 
@@ -126,45 +126,47 @@ mod tests {
 
     const DAY: u64 = 86_400;
 
-    fn position() -> PassPosition {
-        PassPosition::from_bytes(&[[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 9], [0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 7]].concat())
+    fn position() -> ScrubCursor {
+        ScrubCursor::from_bytes(&[[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 9], [0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 7]].concat())
             .expect("it has its length")
     }
 
     #[test]
-    fn a_pass_is_kept_as_it_is() {
-        let mut pass = Scrubbing::begin(Moment(5));
-        assert_eq!(Scrubbing::from_bytes(&pass.to_bytes()), Some(pass));
-        pass.take(&Pass { next: Some(position()), chunks: 3, bytes: 700, ..Pass::default() });
-        assert_eq!(Scrubbing::from_bytes(&pass.to_bytes()), Some(pass));
-        assert!(pass.is_under_way());
+    fn progress_round_trips() {
+        let mut pass = ScrubProgress::begin(LocalTime(5));
+        assert_eq!(ScrubProgress::from_bytes(&pass.to_bytes()), Some(pass));
+        pass.record_step(&ScrubStep { next: Some(position()), chunks: 3, bytes: 700, ..ScrubStep::default() });
+        assert_eq!(ScrubProgress::from_bytes(&pass.to_bytes()), Some(pass));
+        assert!(pass.is_running());
         let bytes = pass.to_bytes();
-        assert!((0..bytes.len()).filter(|cut| *cut != 33).all(|cut| Scrubbing::from_bytes(&bytes[..cut]).is_none()));
-        pass.take(&Pass { next: None, chunks: 1, bytes: 1, ..Pass::default() });
-        assert_eq!(Scrubbing::from_bytes(&pass.to_bytes()), Some(pass));
-        assert_eq!((pass.is_under_way(), pass.chunks, pass.bytes), (false, 4, 701));
+        assert!(
+            (0..bytes.len()).filter(|cut| *cut != 33).all(|cut| ScrubProgress::from_bytes(&bytes[..cut]).is_none())
+        );
+        pass.record_step(&ScrubStep { next: None, chunks: 1, bytes: 1, ..ScrubStep::default() });
+        assert_eq!(ScrubProgress::from_bytes(&pass.to_bytes()), Some(pass));
+        assert_eq!((pass.is_running(), pass.chunks, pass.bytes), (false, 4, 701));
     }
 
     #[test]
-    fn a_pass_begins_each_half_of_the_period_and_at_once_where_there_was_none() {
-        let pace = Pace { period: Duration::from_secs(30 * DAY) };
-        assert_eq!(Scrubbing::default().rests(&pace, Moment(0)), None);
-        let mut pass = Scrubbing::begin(Moment(DAY));
-        assert_eq!(pass.rests(&pace, Moment(DAY)), None);
-        pass.take(&Pass::default());
-        assert_eq!(pass.rests(&pace, Moment(2 * DAY)), Some(Duration::from_secs(14 * DAY)));
-        assert_eq!(pass.rests(&pace, Moment(16 * DAY)), None);
+    fn passes_start_at_once_and_then_every_half_period() {
+        let pace = ScrubPace { period: Duration::from_secs(30 * DAY) };
+        assert_eq!(ScrubProgress::default().idle_time(&pace, LocalTime(0)), None);
+        let mut pass = ScrubProgress::begin(LocalTime(DAY));
+        assert_eq!(pass.idle_time(&pace, LocalTime(DAY)), None);
+        pass.record_step(&ScrubStep::default());
+        assert_eq!(pass.idle_time(&pace, LocalTime(2 * DAY)), Some(Duration::from_secs(14 * DAY)));
+        assert_eq!(pass.idle_time(&pace, LocalTime(16 * DAY)), None);
     }
 
     #[test]
-    fn the_pace_is_even_with_a_floor_and_a_ceiling() {
-        let pace = Pace { period: Duration::from_secs(20 * DAY) };
-        let rate = |left: u64, now: u64| 1e6 / pace.wait(1_000_000, left, Moment(0), Moment(now)).as_secs_f64();
-        assert_eq!(rate(1 << 30, 0) as u64, FLOOR);
+    fn rate_is_even_within_min_and_max() {
+        let pace = ScrubPace { period: Duration::from_secs(20 * DAY) };
+        let rate = |left: u64, now: u64| 1e6 / pace.wait(1_000_000, left, LocalTime(0), LocalTime(now)).as_secs_f64();
+        assert_eq!(rate(1 << 30, 0) as u64, MIN_RATE);
         let terabytes = rate(9 << 40, 0);
         assert!((terabytes - (9_u64 << 40) as f64 / (9.0 * DAY as f64)).abs() < 100.0, "{terabytes}");
-        assert!(rate(9 << 40, DAY) > terabytes, "what is late goes faster");
-        assert_eq!(rate(1 << 50, 0) as u64, CEILING);
-        assert_eq!(rate(1, 11 * DAY) as u64, CEILING, "and as fast as it may once its time is over");
+        assert!(rate(9 << 40, DAY) > terabytes, "a late pass speeds up");
+        assert_eq!(rate(1 << 50, 0) as u64, MAX_RATE);
+        assert_eq!(rate(1, 11 * DAY) as u64, MAX_RATE, "an overdue pass runs at the maximum rate");
     }
 }

@@ -1,4 +1,4 @@
-//! Reading every chunk again now, and waiting for what is missing.
+//! On-demand verification: re-reads every chunk and waits for repairs.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -8,47 +8,47 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Scrub, pass::Scrubbing};
+use super::{ScrubService, pass::ScrubProgress};
 use crate::{
-    service::{blocking::Unfinished, keep::KeepError, progress::Progress},
+    service::{blocking::BlockingError, progress::JobProgress, repair::RepairError},
     store::StoreError,
 };
 
-/// Payload bytes of one step: the disk reads them in one go, and progress is told of each.
+/// Payload bytes per step. Each step reads without pausing and then reports progress.
 const STEP_BYTES: u64 = 8 << 20;
-/// Chunks that are waited for by name; the others are found by the next look at the table.
-pub(super) const MOST_NAMED: usize = 4096;
-/// How long nothing has to come before what is missing is not waited for any more: longer than it takes to find out that
-/// a peer is dead, to ask the others, and to try again what failed once (`protocol/src/duty/pulls.rs`).
-const PATIENCE: Duration = Duration::from_secs(45);
-/// How often it is looked whether something came.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Maximum chunks awaited by hash. The next scan of the table finds the rest.
+pub(super) const MAX_TRACKED: usize = 4096;
+/// Time without progress after which the wait ends. Long enough for the repair queue to detect a dead peer, ask the
+/// others and retry once.
+const STALL_TIMEOUT: Duration = Duration::from_secs(45);
+/// Interval between checks for repaired chunks.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What re-reading every chunk found.
+/// Result of verifying all local chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Verified {
+pub struct VerifyOutcome {
     /// Chunks that were read.
     pub chunks: u64,
-    /// Their payload bytes.
+    /// Payload bytes read.
     pub bytes: u64,
-    /// Chunks that are damaged: found now, or earlier and not here again when this began.
+    /// Damaged chunks, found by this run or still unrepaired at its start.
     pub damaged: u64,
-    /// Of those: here again, or a copy too many that another peer has too.
+    /// Damaged chunks that were fetched again, or dropped as surplus copies that a peer holds.
     pub repaired: u64,
-    /// Chunks that this node should hold, that were not here when all was read, and are not at the end.
+    /// Assigned chunks that were missing after the read and still are at the end.
     pub missing: u64,
 }
 
-/// Why chunks could not be read again.
+/// Failure to verify the local chunks.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs)] // The sentences say it.
+#[allow(missing_docs)] // The messages document the variants.
 pub enum VerifyError {
-    #[error("the chunks cannot be read again: {0}")]
+    #[error("cannot verify the stored data: {0}")]
     Store(StoreError),
     #[error(transparent)]
-    Keep(#[from] KeepError),
+    Repair(#[from] RepairError),
     #[error(transparent)]
-    Unfinished(#[from] Unfinished),
+    Blocking(#[from] BlockingError),
 }
 
 impl From<StoreError> for VerifyError {
@@ -57,54 +57,54 @@ impl From<StoreError> for VerifyError {
     }
 }
 
-/// What is damaged and was not seen to yet.
+/// Damaged chunks that are not resolved yet.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(super) struct Left {
-    /// How many.
+pub(super) struct RemainingDamage {
+    /// Total number of damaged chunks.
     pub(super) damaged: u64,
-    /// Those of them that this node should hold, as far as they are named.
-    pub(super) duty: Vec<Multihash>,
+    /// Damaged chunks assigned to this node, up to `MAX_TRACKED`.
+    pub(super) assigned: Vec<Multihash>,
 }
 
-impl Scrub {
-    /// Reads every chunk again, as fast as the disk goes; what is damaged is set aside, and waited for, with what is
-    /// missing beside it, as long as something comes. Cancel-safe: what was set aside is fetched again all the same.
-    pub async fn verify(&self, progress: &Sender<Progress>) -> Result<Verified, VerifyError> {
-        let mut verified = Verified::default();
+impl ScrubService {
+    /// Re-reads every chunk at full speed and quarantines damaged chunks. Then waits for damaged and missing chunks
+    /// while repair makes progress. Cancel-safe: quarantined chunks are still repaired.
+    pub async fn verify(&self, progress: &Sender<JobProgress>) -> Result<VerifyOutcome, VerifyError> {
+        let mut verified = VerifyOutcome::default();
         self.inner.locate.discovered().await;
         {
-            // The worker waits meanwhile.
+            // The lock pauses the periodic scrub.
             let mut pass = self.inner.pass.lock().await;
-            let before = self.mend().await?;
-            let mut own = Scrubbing::begin(self.inner.keep.moment());
-            while own.is_under_way() {
-                self.step(&mut own, STEP_BYTES).await?;
-                let total = self.inner.store.usage().bytes.max(own.bytes);
+            let before = self.triage_damage().await?;
+            let mut full_pass = ScrubProgress::begin(self.inner.repair.local_time());
+            while full_pass.is_running() {
+                self.step(&mut full_pass, STEP_BYTES).await?;
+                let total = self.inner.store.usage().bytes.max(full_pass.bytes);
                 progress.send_modify(|now| {
-                    (now.bytes, now.total_bytes, now.chunks) = (own.bytes, Some(total), own.chunks);
+                    (now.bytes, now.total_bytes, now.chunks) = (full_pass.bytes, Some(total), full_pass.chunks);
                 });
             }
-            (verified.chunks, verified.bytes) = (own.chunks, own.bytes);
-            verified.damaged = before.damaged + own.damaged;
-            // Nothing has to be read a second time.
-            *pass = own;
-            self.note(&pass);
+            (verified.chunks, verified.bytes) = (full_pass.chunks, full_pass.bytes);
+            verified.damaged = before.damaged + full_pass.damaged;
+            // This run counts as a periodic pass, so nothing is read twice.
+            *pass = full_pass;
+            self.save_progress(&pass);
         }
-        self.inner.keep.compare().await;
+        self.inner.repair.check_table().await;
         self.wait(&mut verified, progress).await?;
         Ok(verified)
     }
 
-    /// Waits for these, which are damaged, as long as something comes; gives how many are left. Cancel-safe.
-    pub async fn see_through(&self, mut damaged: Vec<Multihash>) -> Result<u64, VerifyError> {
+    /// Waits for the `damaged` chunks while repair makes progress. Returns how many remain damaged. Cancel-safe.
+    pub async fn wait_for_repair(&self, mut damaged: Vec<Multihash>) -> Result<u64, VerifyError> {
         let mut since = Instant::now();
-        self.inner.keep.look_at(damaged.clone()).await;
+        self.inner.repair.rescan(damaged.clone()).await;
         loop {
-            // What is not this node's to hold is forgotten where others have it.
-            self.mend().await?;
-            let (store, looked) = (self.inner.store.clone(), damaged.clone());
+            // Unassigned chunks are forgotten if a peer holds them.
+            self.triage_damage().await?;
+            let (store, checked) = (self.inner.store.clone(), damaged.clone());
             let step = move || {
-                let marked = looked.iter().map(|hash| store.is_damaged(hash));
+                let marked = checked.iter().map(|hash| store.is_damaged(hash));
                 marked.collect::<Result<Vec<bool>, StoreError>>()
             };
             let mut marked = self.inner.blocking.run(step).await??.into_iter();
@@ -113,58 +113,58 @@ impl Scrub {
             if damaged.len() < before {
                 since = Instant::now();
             }
-            if damaged.is_empty() || since.elapsed() >= self.patience() {
+            if damaged.is_empty() || since.elapsed() >= self.stall_timeout() {
                 return Ok(damaged.len() as u64);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// At a pace that lets a chunk take long, it is waited for longer.
-    fn patience(&self) -> Duration {
-        PATIENCE.max(self.inner.keep.time_for(2 * MAX_CHUNK_BYTES as u64))
+    /// Returns the stall timeout, extended if the repair rate limit makes a single chunk slow.
+    fn stall_timeout(&self) -> Duration {
+        STALL_TIMEOUT.max(self.inner.repair.fetch_time(2 * MAX_CHUNK_BYTES as u64))
     }
 
-    /// Waits for what is damaged or missing, as long as something comes. What others add meanwhile is not waited for: in a
-    /// busy network a part of that is always on its way.
-    async fn wait(&self, verified: &mut Verified, progress: &Sender<Progress>) -> Result<(), VerifyError> {
-        let (mut least, mut since) = (u64::MAX, Instant::now());
+    /// Waits for damaged and missing chunks while repair makes progress. Ignores content added meanwhile, because a
+    /// busy network always has some in flight.
+    async fn wait(&self, verified: &mut VerifyOutcome, progress: &Sender<JobProgress>) -> Result<(), VerifyError> {
+        let (mut fewest, mut since) = (u64::MAX, Instant::now());
         let mut first: Option<HashSet<Multihash>> = None;
         loop {
-            let looked = Instant::now();
-            let left = self.mend().await?;
-            let mut lacking = self.inner.keep.lacking().await?;
-            if lacking.count == lacking.some.len() as u64 {
-                let first = first.get_or_insert_with(|| lacking.some.iter().copied().collect());
-                lacking.some.retain(|hash| first.contains(hash));
-                lacking.count = lacking.some.len() as u64;
+            let checked = Instant::now();
+            let remaining = self.triage_damage().await?;
+            let mut lacking = self.inner.repair.find_missing().await?;
+            if lacking.count == lacking.sample.len() as u64 {
+                let first = first.get_or_insert_with(|| lacking.sample.iter().copied().collect());
+                lacking.sample.retain(|hash| first.contains(hash));
+                lacking.count = lacking.sample.len() as u64;
             }
-            // One that others read meanwhile, and found damaged.
-            verified.damaged = verified.damaged.max(left.damaged);
-            verified.repaired = verified.damaged - left.damaged;
+            // Other readers may have found more damage meanwhile.
+            verified.damaged = verified.damaged.max(remaining.damaged);
+            verified.repaired = verified.damaged - remaining.damaged;
             verified.missing = lacking.count;
-            let mut waiting: Vec<Multihash> = left.duty.into_iter().chain(lacking.some).collect();
+            let mut waiting: Vec<Multihash> = remaining.assigned.into_iter().chain(lacking.sample).collect();
             waiting.sort_unstable();
             waiting.dedup();
-            self.inner.keep.look_at(waiting.clone()).await;
-            let open = left.damaged.max(lacking.count);
+            self.inner.repair.rescan(waiting.clone()).await;
+            let open = remaining.damaged.max(lacking.count);
             if open == 0 {
                 return Ok(());
             }
-            progress.send_modify(|now| now.current = Some(format!("{open} chunks are waited for")));
-            if open < least {
-                (least, since) = (open, Instant::now());
+            progress.send_modify(|now| now.current = Some(format!("waiting for {open} chunks")));
+            if open < fewest {
+                (fewest, since) = (open, Instant::now());
             }
-            // Looking at those that are named costs less than at everything, which takes a fifth of the time at most.
-            let pause = LOOK_EVERY.max(looked.elapsed() * 4);
+            // Polling the tracked chunks is cheaper than a full scan. The pause limits scans to a fifth of the time.
+            let pause = POLL_INTERVAL.max(checked.elapsed() * 4);
             loop {
-                if since.elapsed() >= self.patience() {
+                if since.elapsed() >= self.stall_timeout() {
                     return Ok(());
                 }
                 sleep(pause).await;
-                let (store, named) = (self.inner.store.clone(), waiting.clone());
+                let (store, tracked) = (self.inner.store.clone(), waiting.clone());
                 let step = move || {
-                    let missing = named.iter().map(|hash| Ok(store.entry(hash)?.is_none()));
+                    let missing = tracked.iter().map(|hash| Ok(store.lookup(hash)?.is_none()));
                     missing.collect::<Result<Vec<bool>, StoreError>>()
                 };
                 let missing = self.inner.blocking.run(step).await??;

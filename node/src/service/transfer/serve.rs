@@ -1,7 +1,8 @@
-//! The answering side of a session: chunks read ahead and written as they come, chunks taken, checked and acknowledged.
+//! The serving side of a session: sends requested chunks with read-ahead, and verifies, stores and acknowledges
+//! uploads.
 //!
-//! Bytes read ahead, bytes taken and requests are bounded a session and over all of them, and a peer that asks for more
-//! is read more slowly. What breaks the rules is dropped and remembered; what is not understood is answered so.
+//! Buffered bytes and requests are bounded per session and per node; a peer that exceeds them gets backpressure.
+//! Protocol violations cause a ban. Unknown requests are answered with `Unsupported`.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -12,8 +13,8 @@ use bytes::Bytes;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, StreamExt as _, stream::FuturesUnordered};
 use p2p_protocol::{
     Chunk, ChunkError, Cid, MAX_CHUNK_BYTES, Multihash, PeerId,
-    bucket::Bucket,
-    wire::transfer::{Held, Message, Offer, WireError, carries_chunk, is_request, limit},
+    token_bucket::TokenBucket,
+    wire::transfer::{HeldChunk, Offer, TransferMessage, WireError, carries_chunk, is_request, limit},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
@@ -22,248 +23,251 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Shared, Transfer, lock,
-    promised::Promised,
-    session::{INLINE_HASH_BYTES, OPENING},
-    stream::{FrameReader, FrameWriter, Progress, STALL, StreamError, greet},
+    TransferInner, TransferService, lock,
+    reservations::SpaceReservations,
+    session::{INLINE_HASH_BYTES, OPEN_TIMEOUT},
+    stream::{FrameReader, FrameStreamError, FrameWriter, STALL_TIMEOUT, StreamActivity, greet},
 };
 use crate::{
     net::Stream,
     runner::now,
-    store::{StoreError, Within},
+    store::{BoundedRead, StoreError},
 };
 
-/// Budgets are counted in this, and even an empty chunk costs one.
+/// Bytes per budget permit. Even an empty chunk costs one permit.
 const UNIT_BYTES: u64 = 1024;
-/// Chunk bytes read ahead of the wire for one session, and taken from it and not yet on disk: eight chunks of 1 MiB keep
-/// disk, hash and wire busy at once.
+/// Permits for buffered chunks per session and direction. Eight chunks of 1 MiB keep disk, hashing and network busy.
 const SESSION_UNITS: usize = 8 * 1024;
-/// The same over all sessions, each way: with the node's own work a daemon stays under 256 MiB.
+/// Permits across all sessions, per direction. With the node's own work a daemon stays under 256 MiB.
 const NODE_UNITS: usize = 32 * 1024;
-/// Of them, what peers may have all together that this node does not know for long. Keys cost nothing: whoever opens many
-/// sessions, and lets the bytes of a chunk trickle or reads none, keeps other strangers waiting and nobody else.
+/// Share of `NODE_UNITS` for all strangers: peers that this node has not known for long. An attacker that stalls
+/// sessions under many identities delays only other strangers.
 const STRANGERS_UNITS: usize = NODE_UNITS / 2;
-/// Wants that wait to be read ahead: four full windows of the smallest chunks; beyond it the peer is not read.
-const WANTS: usize = 1024;
+/// Capacity of the want queue: four full windows of the smallest chunks. The stream is not read while it is full.
+const WANT_QUEUE: usize = 1024;
 /// Chunks of one session that are read from the store at once.
-const READS: usize = 8;
-/// A chunk is read as soon as there is room for so much: how long it is becomes known then.
+const CONCURRENT_READS: usize = 8;
+/// Bytes reserved for the first attempt to read a chunk, which reveals its length.
 const SMALL_BYTES: u32 = 16 * 1024;
-/// Answers that wait for the wire; those with payload are bounded by bytes before that.
-const ANSWERS: usize = 256;
-/// Puts and offers of one session whose answers are not written yet.
-const OPEN: usize = 1024;
-/// Requests a second that a peer may make, and how many of them at once: more than two cores answer with small chunks (some
-/// 75,000), at ten microseconds each, so that they take no more than one. All strangers have as much together.
+/// Capacity of the reply queue. Replies with a payload are also bounded by the byte budgets.
+const REPLY_QUEUE: usize = 256;
+/// Maximum unanswered puts, takes, offers and renewals per session.
+const MAX_OPEN_REQUESTS: usize = 1024;
+/// Request rate limit per peer, and for all strangers together. It exceeds the 75,000 small chunks a second that two
+/// cores serve, and takes at most one core at 10 µs per request.
 const REQUESTS_PER_SECOND: u32 = 100_000;
 const REQUESTS_BURST: u32 = 10_000;
-/// After so long without a byte from the one who is to have a chunk, whoever named it is asked for the chunk itself.
-const TAKING_PATIENCE: Duration = Duration::from_secs(1);
+/// Idle timeout for the source of a `Take`. After it the requester must upload the chunk itself.
+const TAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Index lookups after which other tasks get a turn.
-const LOOKUPS: usize = 64;
+const LOOKUPS_PER_YIELD: usize = 64;
 
-/// What a node is asked for in a second.
-pub(super) fn requests() -> Bucket {
-    Bucket::new(now(), REQUESTS_BURST, REQUESTS_PER_SECOND)
+/// Creates a token bucket for the request rate limit.
+pub(super) fn request_limiter() -> TokenBucket {
+    TokenBucket::new(now(), REQUESTS_BURST, REQUESTS_PER_SECOND)
 }
 
-/// Chunk bytes that are on their way in one direction, over all sessions.
-pub(super) struct Budget {
+/// Limits the chunk bytes in flight in one direction, across all sessions.
+pub(super) struct TransferBudget {
     all: Arc<Semaphore>,
     strangers: Arc<Semaphore>,
 }
 
-impl Default for Budget {
+impl Default for TransferBudget {
     fn default() -> Self {
         let units = |count| Arc::new(Semaphore::new(count));
         Self { all: units(NODE_UNITS), strangers: units(STRANGERS_UNITS) }
     }
 }
 
-/// A part of the budgets of a session, of strangers, and of the node.
-type Permits = [Option<OwnedSemaphorePermit>; 3];
+/// Permits from the session, stranger and node budgets.
+type TransferPermits = [Option<OwnedSemaphorePermit>; 3];
 
-/// Why serving ended other than by the peer closing.
+/// Reason why an inbound session ended abnormally.
 #[derive(Debug)]
-enum Ended {
-    /// The stream.
-    Stream(StreamError),
-    /// A broken rule.
+enum InboundSessionError {
+    /// The stream failed.
+    Stream(FrameStreamError),
+    /// The peer violated the protocol.
     Violation(String),
 }
 
-impl From<StreamError> for Ended {
-    fn from(error: StreamError) -> Self {
+impl From<FrameStreamError> for InboundSessionError {
+    fn from(error: FrameStreamError) -> Self {
         Self::Stream(error)
     }
 }
 
-/// A rule that a task of the session saw broken.
+/// Lets a spawned task report a protocol violation to its session.
 #[derive(Default)]
-struct Fault {
+struct ViolationSignal {
     reason: OnceLock<String>,
     seen: CancellationToken,
 }
 
-/// An answer on its way, and what it holds until it is written.
-struct Reply {
+/// A queued reply and the permits that it holds until it is written.
+struct QueuedReply {
     request: u32,
-    message: Message,
-    _permits: Option<Permits>,
+    message: TransferMessage,
+    _permits: Option<TransferPermits>,
 }
 
-impl Reply {
-    fn new(request: u32, message: Message) -> Self {
+impl QueuedReply {
+    fn new(request: u32, message: TransferMessage) -> Self {
         Self { request, message, _permits: None }
     }
 }
 
 /// Serves one inbound stream until it ends, breaks, breaks a rule or is cancelled.
-pub(super) async fn serve(shared: Arc<Shared>, peer: PeerId, stream: Stream, cancelled: CancellationToken) {
+pub(super) async fn serve(shared: Arc<TransferInner>, peer: PeerId, stream: Stream, cancelled: CancellationToken) {
     let served = tokio::select! {
         () = cancelled.cancelled() => Ok(()),
         served = run(&shared, peer, stream) => served,
     };
     match served {
         Ok(()) => tracing::debug!(%peer, "an inbound transfer session ended"),
-        Err(Ended::Violation(reason)) => drop(shared.ban(peer, reason).await),
-        Err(Ended::Stream(StreamError::Wire(error))) => drop(shared.ban(peer, error.to_string()).await),
-        Err(Ended::Stream(error)) => tracing::debug!(%peer, ?error, "an inbound transfer session broke"),
+        Err(InboundSessionError::Violation(reason)) => drop(shared.ban(peer, reason).await),
+        Err(InboundSessionError::Stream(FrameStreamError::Wire(error))) => {
+            drop(shared.ban(peer, error.to_string()).await)
+        }
+        Err(InboundSessionError::Stream(error)) => tracing::debug!(%peer, ?error, "an inbound transfer session broke"),
     }
 }
 
-async fn run(shared: &Arc<Shared>, peer: PeerId, stream: Stream) -> Result<(), Ended> {
+async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Result<(), InboundSessionError> {
     let (read, write) = stream.split();
-    let progress = Progress::new(shared.traffic_with(&peer));
-    let mut reader = FrameReader::new(read, progress.clone());
-    let mut writer = FrameWriter::new(write, progress);
-    let greeting = timeout(OPENING, greet(shared.own_greeting(), &mut reader, &mut writer)).await;
-    let Some(greeting) = greeting.unwrap_or(Err(StreamError::Stalled))? else {
-        return Err(Ended::Violation("it did not begin with a greeting".into()));
+    let activity = StreamActivity::new(shared.traffic_with(&peer));
+    let mut reader = FrameReader::new(read, activity.clone());
+    let mut writer = FrameWriter::new(write, activity);
+    let greeting = timeout(OPEN_TIMEOUT, greet(shared.own_greeting(), &mut reader, &mut writer)).await;
+    let Some(greeting) = greeting.unwrap_or(Err(FrameStreamError::Stalled))? else {
+        return Err(InboundSessionError::Violation("it did not begin with a greeting".into()));
     };
-    shared.hear(peer, greeting).await;
+    shared.on_greeting(peer, greeting).await;
 
-    let (replies, replying) = mpsc::channel(ANSWERS);
-    let (wants, wanted) = mpsc::channel(WANTS);
-    let fault = Arc::new(Fault::default());
-    let reading = listen(shared, peer, reader, wants, replies.clone(), fault.clone());
-    let ahead = read_ahead(shared, peer, wanted, replies);
-    let writing = write_replies(writer, replying);
-    // The reader ends with the stream; then the others end as their queues close, after the last answer is written.
+    let (replies, reply_rx) = mpsc::channel(REPLY_QUEUE);
+    let (wants, want_rx) = mpsc::channel(WANT_QUEUE);
+    let violation = Arc::new(ViolationSignal::default());
+    let reading = read_requests(shared, peer, reader, wants, replies.clone(), violation.clone());
+    let ahead = read_ahead(shared, peer, want_rx, replies);
+    let writing = write_replies(writer, reply_rx);
+    // The reader ends with the stream. The other futures end when their queues close, after the last reply is written.
     tokio::select! {
-        () = fault.seen.cancelled() => Err(Ended::Violation(fault.reason.get().cloned().unwrap_or_default())),
+        () = violation.seen.cancelled() => Err(InboundSessionError::Violation(violation.reason.get().cloned().unwrap_or_default())),
         done = async { tokio::try_join!(reading, async { ahead.await; Ok(()) }, writing) } => done.map(|_| ()),
     }
 }
 
-async fn listen<R: AsyncRead + Unpin>(
-    shared: &Arc<Shared>,
+async fn read_requests<R: AsyncRead + Unpin>(
+    shared: &Arc<TransferInner>,
     peer: PeerId,
     mut reader: FrameReader<R>,
     wants: mpsc::Sender<(u32, Multihash)>,
-    replies: mpsc::Sender<Reply>,
-    fault: Arc<Fault>,
-) -> Result<(), Ended> {
-    let taking = Arc::new(Semaphore::new(SESSION_UNITS));
-    let open = Arc::new(Semaphore::new(OPEN));
-    let promised = Arc::new(Promised::default());
-    let mut requests = requests();
+    replies: mpsc::Sender<QueuedReply>,
+    violation: Arc<ViolationSignal>,
+) -> Result<(), InboundSessionError> {
+    let receive_budget = Arc::new(Semaphore::new(SESSION_UNITS));
+    let open = Arc::new(Semaphore::new(MAX_OPEN_REQUESTS));
+    let reservations = Arc::new(SpaceReservations::default());
+    let mut limiter = request_limiter();
     while reader.ready().await? {
         let header = reader.header().await?;
         let request = header.request;
         if limit(header.kind).is_none() {
             reader.skip(header.length).await?;
-            pay(shared, &peer, &mut requests, 1).await;
-            send(&replies, Reply::new(request, Message::Unsupported)).await;
+            rate_limit(shared, &peer, &mut limiter, 1).await;
+            send(&replies, QueuedReply::new(request, TransferMessage::Unsupported)).await;
             continue;
         }
         if !is_request(header.kind) {
-            return Err(Ended::Violation(format!("frame kind 0x{:02x} is no request", header.kind)));
+            return Err(InboundSessionError::Violation(format!("frame kind 0x{:02x} is not a request", header.kind)));
         }
         let permits = if carries_chunk(header.kind) {
-            Some(permits(shared, &peer, (&taking, &shared.taking), u64::from(header.length)).await)
+            Some(permits(shared, &peer, (&receive_budget, &shared.receive_budget), u64::from(header.length)).await)
         } else {
             None
         };
         let body = reader.body(header.length).await?;
-        let message = match Message::decode(header.kind, body) {
+        let message = match TransferMessage::decode(header.kind, body) {
             Ok(message) => message,
-            Err(WireError::Unsupported { .. }) => Message::Unsupported,
-            Err(error) => return Err(StreamError::Wire(error).into()),
+            Err(WireError::Unsupported { .. }) => TransferMessage::Unsupported,
+            Err(error) => return Err(FrameStreamError::Wire(error).into()),
         };
-        pay(shared, &peer, &mut requests, cost(&message)).await;
-        if matches!(message, Message::Want(_) | Message::Put(..) | Message::Take(..)) {
-            shared.foreground.serves();
+        rate_limit(shared, &peer, &mut limiter, cost(&message)).await;
+        if matches!(message, TransferMessage::Want(_) | TransferMessage::Put(..) | TransferMessage::Take(..)) {
+            shared.throttle.record_activity();
         }
         match message {
-            Message::Unsupported => send(&replies, Reply::new(request, Message::Unsupported)).await,
-            Message::Greeting(greeting) => shared.hear(peer, greeting).await,
-            Message::Greet => {
-                send(&replies, Reply::new(request, Message::Greeting(shared.own_greeting()))).await;
+            TransferMessage::Unsupported => {
+                send(&replies, QueuedReply::new(request, TransferMessage::Unsupported)).await
             }
-            Message::Want(hashes) => {
+            TransferMessage::Greeting(greeting) => shared.on_greeting(peer, greeting).await,
+            TransferMessage::Greet => {
+                send(&replies, QueuedReply::new(request, TransferMessage::Greeting(shared.own_greeting()))).await;
+            }
+            TransferMessage::Want(hashes) => {
                 for (at, hash) in (0_u32..).zip(hashes) {
-                    // The reading side goes only with this whole session.
+                    // The receiver is dropped only with the whole session.
                     let _ = wants.send((request.wrapping_add(at), hash)).await;
                 }
             }
-            Message::Have(hashes) => {
+            TransferMessage::Have(hashes) => {
                 let held = holdings(shared, &hashes).await;
-                send(&replies, Reply::new(request, Message::Holdings(held))).await;
+                send(&replies, QueuedReply::new(request, TransferMessage::Holdings(held))).await;
             }
-            Message::Renew(hashes) => {
-                let place = permit(&open, 1).await;
-                let (asked, replies) = (shared.clone(), replies.clone());
+            TransferMessage::Renew(hashes) => {
+                let slot = permit(&open, 1).await;
+                let (inner, replies) = (shared.clone(), replies.clone());
                 drop(shared.workers.task(async move {
-                    let renewed = renew(&asked, &peer, &hashes).await;
-                    send(&replies, Reply::new(request, renewed)).await;
-                    drop(place);
+                    let renewed = handle_renew(&inner, &peer, &hashes).await;
+                    send(&replies, QueuedReply::new(request, renewed)).await;
+                    drop(slot);
                 }));
             }
-            Message::Offer(offers) => {
-                let place = permit(&open, 1).await;
-                let (asked, replies, promised) = (shared.clone(), replies.clone(), promised.clone());
+            TransferMessage::Offer(offers) => {
+                let slot = permit(&open, 1).await;
+                let (inner, replies, reservations) = (shared.clone(), replies.clone(), reservations.clone());
                 drop(shared.workers.task(async move {
-                    consider(&asked, &peer, request, offers, &promised, &replies).await;
-                    drop(place);
+                    handle_offers(&inner, &peer, request, offers, &reservations, &replies).await;
+                    drop(slot);
                 }));
             }
-            Message::Put(cid, bytes) => {
-                let place = permit(&open, 1).await;
-                let (asked, replies, fault) = (shared.clone(), replies.clone(), fault.clone());
-                let promised = promised.clone();
+            TransferMessage::Put(cid, bytes) => {
+                let slot = permit(&open, 1).await;
+                let (inner, replies, violation) = (shared.clone(), replies.clone(), violation.clone());
+                let reservations = reservations.clone();
                 drop(shared.workers.task(async move {
-                    let answer = keep(&asked, &peer, cid, bytes, &fault).await;
-                    promised.settle(&cid.hash);
+                    let answer = handle_put(&inner, &peer, cid, bytes, &violation).await;
+                    reservations.release(&cid.hash);
                     drop(permits);
                     if let Some(answer) = answer {
-                        send(&replies, Reply::new(request, answer)).await;
+                        send(&replies, QueuedReply::new(request, answer)).await;
                     }
-                    drop(place);
+                    drop(slot);
                 }));
             }
-            Message::Take(source, offer) => {
-                let place = permit(&open, 1).await;
-                let (asked, replies, taking) = (shared.clone(), replies.clone(), taking.clone());
-                let promised = promised.clone();
+            TransferMessage::Take(source, offer) => {
+                let slot = permit(&open, 1).await;
+                let (inner, replies, receive_budget) = (shared.clone(), replies.clone(), receive_budget.clone());
+                let reservations = reservations.clone();
                 drop(shared.workers.task(async move {
-                    let answer = take(&asked, &peer, (source, offer), &promised, &taking).await;
-                    promised.settle(&offer.cid.hash);
-                    send(&replies, Reply::new(request, answer)).await;
-                    drop(place);
+                    let answer = handle_take(&inner, &peer, (source, offer), &reservations, &receive_budget).await;
+                    reservations.release(&offer.cid.hash);
+                    send(&replies, QueuedReply::new(request, answer)).await;
+                    drop(slot);
                 }));
             }
-            // `is_request` let nothing else through.
-            _ => return Err(Ended::Violation("it sent an answer on a stream that it opened".into())),
+            // `is_request` has already rejected all other kinds.
+            _ => return Err(InboundSessionError::Violation("it sent an answer on a stream that it opened".into())),
         }
     }
     Ok(())
 }
 
-/// Waits until `count` tokens are there. A sleep of no time at all would still take a tick of the timer, a millisecond.
-async fn pay(shared: &Shared, peer: &PeerId, requests: &mut Bucket, count: u32) {
-    let mut wait = requests.take(now(), count);
-    if !shared.wanted.knows(peer) {
+/// Waits for `count` tokens. Skips a zero-length sleep, which would still take a timer tick of a millisecond.
+async fn rate_limit(shared: &TransferInner, peer: &PeerId, limiter: &mut TokenBucket, count: u32) {
+    let mut wait = limiter.take(now(), count);
+    if !shared.references.is_established(peer) {
         wait = wait.max(lock(&shared.strangers_requests).take(now(), count));
     }
     if !wait.is_zero() {
@@ -271,201 +275,218 @@ async fn pay(shared: &Shared, peer: &PeerId, requests: &mut Bucket, count: u32) 
     }
 }
 
-/// What a message costs of the budget of requests; a look at the index is cheaper than a read.
-fn cost(message: &Message) -> u32 {
+/// Returns a message's cost in rate-limit tokens. An index lookup is cheaper than a read.
+fn cost(message: &TransferMessage) -> u32 {
     let count = match message {
-        Message::Want(hashes) => hashes.len(),
-        Message::Offer(offers) => offers.len(),
-        Message::Renew(hashes) => hashes.len(),
-        Message::Have(hashes) => hashes.len().div_ceil(8),
+        TransferMessage::Want(hashes) => hashes.len(),
+        TransferMessage::Offer(offers) => offers.len(),
+        TransferMessage::Renew(hashes) => hashes.len(),
+        TransferMessage::Have(hashes) => hashes.len().div_ceil(8),
         _ => 1,
     };
     u32::try_from(count).unwrap_or(REQUESTS_BURST)
 }
 
-async fn send(replies: &mpsc::Sender<Reply>, reply: Reply) {
-    // The writer is gone: so is the peer.
+async fn send(replies: &mpsc::Sender<QueuedReply>, reply: QueuedReply) {
+    // Sending fails only if the session has ended.
     let _ = replies.send(reply).await;
 }
 
-/// A budget that is never closed.
+/// Acquires `units` permits from a semaphore that is never closed.
 async fn permit(budget: &Arc<Semaphore>, units: u32) -> Option<OwnedSemaphorePermit> {
     budget.clone().acquire_many_owned(units).await.ok()
 }
 
-/// First the session's own share, so that a peer that asks for much waits there and not in front of the others; then that
-/// of all strangers, if it is one, so that they do the same.
-async fn permits(shared: &Shared, peer: &PeerId, (session, node): (&Arc<Semaphore>, &Budget), bytes: u64) -> Permits {
-    // A chunk and its address are a quarter of a session's share at most.
+/// Acquires the session budget first, then the stranger budget if it applies, then the node budget. A greedy peer or
+/// group thus queues on its own share and does not delay others.
+async fn permits(
+    shared: &TransferInner,
+    peer: &PeerId,
+    (session, node): (&Arc<Semaphore>, &TransferBudget),
+    bytes: u64,
+) -> TransferPermits {
+    // A chunk with its CID takes at most about a quarter of a session's budget.
     let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX).clamp(1, SESSION_UNITS as u32);
     let session = permit(session, units).await;
-    let stranger = if shared.wanted.knows(peer) { None } else { permit(&node.strangers, units).await };
+    let stranger = if shared.references.is_established(peer) { None } else { permit(&node.strangers, units).await };
     [session, stranger, permit(&node.all, units).await]
 }
 
-async fn holdings(shared: &Shared, hashes: &[Multihash]) -> Vec<Option<Held>> {
+async fn holdings(shared: &TransferInner, hashes: &[Multihash]) -> Vec<Option<HeldChunk>> {
     let mut held = Vec::with_capacity(hashes.len());
     for (at, hash) in hashes.iter().enumerate() {
-        if at % LOOKUPS == LOOKUPS - 1 {
+        if at % LOOKUPS_PER_YIELD == LOOKUPS_PER_YIELD - 1 {
             tokio::task::yield_now().await;
         }
-        let entry = shared.store.entry(hash).unwrap_or_else(|error| {
+        let entry = shared.store.lookup(hash).unwrap_or_else(|error| {
             tracing::warn!(%error, "the index cannot be read");
             None
         });
-        held.push(entry.map(|entry| Held { length: entry.length }));
+        held.push(entry.map(|entry| HeldChunk { length: entry.length }));
     }
     held
 }
 
-/// Answers a batch of offers: what is here and intact is acknowledged, as if it had been put again.
-async fn consider(
-    shared: &Shared,
+/// Answers a batch of offers. Intact local chunks are acknowledged as if they had been put again.
+async fn handle_offers(
+    shared: &TransferInner,
     peer: &PeerId,
     first: u32,
     offers: Vec<Offer>,
-    promised: &Promised,
-    replies: &mpsc::Sender<Reply>,
+    reservations: &SpaceReservations,
+    replies: &mpsc::Sender<QueuedReply>,
 ) {
     let mut kept = Vec::new();
     for (at, offer) in (0_u32..).zip(&offers) {
         let request = first.wrapping_add(at);
         let answer = if !shared.storing {
-            Message::Refused("it takes no chunks".into())
+            TransferMessage::Refused("it does not store copies".into())
         } else {
-            // Read and hashed: "kept" says that its bytes are intact.
+            // The chunk is read and hashed, because `Kept` guarantees that it is intact.
             match shared.store.verify(&offer.cid.hash).await {
                 Err(error) => refusal(&error),
-                Ok(None) => may_send(shared, peer, offer, promised).await,
+                Ok(None) => reserve_space(shared, peer, offer, reservations).await,
                 Ok(Some(_)) => {
                     kept.push((request, *offer));
                     continue;
                 }
             }
         };
-        send(replies, Reply::new(request, answer)).await;
+        send(replies, QueuedReply::new(request, answer)).await;
     }
     let hashes: Vec<_> = kept.iter().map(|(_, offer)| offer.cid.hash).collect();
-    let renewed = shared.wanted.renew_for(peer, &hashes).await;
+    let renewed = shared.references.renew_for(peer, &hashes).await;
     for (at, (request, offer)) in kept.into_iter().enumerate() {
         let message = match &renewed {
-            Ok(renewed) if renewed[at] => Message::Kept,
-            // It went between the look and the note, or has to be brought again to be kept.
-            Ok(_) => may_send(shared, peer, &offer, promised).await,
+            Ok(renewed) if renewed[at] => TransferMessage::Kept,
+            // The chunk was deleted since the check, or cannot be renewed without another upload.
+            Ok(_) => reserve_space(shared, peer, &offer, reservations).await,
             Err(error) => refusal(error),
         };
-        send(replies, Reply::new(request, message)).await;
+        send(replies, QueuedReply::new(request, message)).await;
     }
 }
 
-/// Whether a peer may send a chunk: there is room, and its share of it.
-async fn may_send(shared: &Shared, peer: &PeerId, offer: &Offer, promised: &Promised) -> Message {
-    match shared.wanted.room_for(peer, &offer.cid.hash).await {
-        Ok(room) if promised.take(offer.cid.hash, offer.length, room, now()) => Message::Send,
-        Ok(_) => Message::NoSpace,
+/// Answers `Send` and reserves space if the store and the peer's quota allow the chunk.
+async fn reserve_space(
+    shared: &TransferInner,
+    peer: &PeerId,
+    offer: &Offer,
+    reservations: &SpaceReservations,
+) -> TransferMessage {
+    match shared.references.space_for(peer, &offer.cid.hash).await {
+        Ok(space) if reservations.try_reserve(offer.cid.hash, offer.length, space, now()) => TransferMessage::Send,
+        Ok(_) => TransferMessage::NoSpace,
         Err(error) => refusal(&error),
     }
 }
 
-/// Notes what is here as acknowledged once more.
-async fn renew(shared: &Shared, peer: &PeerId, hashes: &[Multihash]) -> Message {
+/// Renews the acknowledgement of the chunks that are stored here.
+async fn handle_renew(shared: &TransferInner, peer: &PeerId, hashes: &[Multihash]) -> TransferMessage {
     if !shared.storing {
-        return Message::Renewed(vec![false; hashes.len()]);
+        return TransferMessage::Renewed(vec![false; hashes.len()]);
     }
-    match shared.wanted.renew_for(peer, hashes).await {
-        Ok(renewed) => Message::Renewed(renewed),
+    match shared.references.renew_for(peer, hashes).await {
+        Ok(renewed) => TransferMessage::Renewed(renewed),
         Err(error) => {
-            tracing::warn!(%error, "what a peer counts on could not be noted");
-            Message::Renewed(vec![false; hashes.len()])
+            tracing::warn!(%error, "cannot renew copies for another machine");
+            TransferMessage::Renewed(vec![false; hashes.len()])
         }
     }
 }
 
-/// Checks and keeps a chunk; the answer is given after it is on disk. `None`: its bytes are wrong, the session ends.
-async fn keep(shared: &Shared, peer: &PeerId, cid: Cid, bytes: Bytes, fault: &Fault) -> Option<Message> {
+/// Verifies and stores a chunk, and returns the reply once it is synced. Returns `None` and ends the session if the
+/// hash is wrong.
+async fn handle_put(
+    shared: &TransferInner,
+    peer: &PeerId,
+    cid: Cid,
+    bytes: Bytes,
+    violation: &ViolationSignal,
+) -> Option<TransferMessage> {
     if !shared.storing {
-        return Some(Message::Refused("it takes no chunks".into()));
+        return Some(TransferMessage::Refused("it does not store copies".into()));
     }
-    match verified(cid, bytes).await {
+    match verify_chunk(cid, bytes).await {
         Err(error) => {
-            // The first reason stands.
-            let _ = fault.reason.set(error.to_string());
-            fault.seen.cancel();
+            // The first reason is kept.
+            let _ = violation.reason.set(error.to_string());
+            violation.seen.cancel();
             None
         }
-        Ok(None) => Some(Message::Refused("it is stopping".into())),
-        Ok(Some(chunk)) => Some(match shared.wanted.put_from(peer, chunk).await {
-            Ok(_) => Message::Kept,
+        Ok(None) => Some(TransferMessage::Refused("it is stopping".into())),
+        Ok(Some(chunk)) => Some(match shared.references.put_from(peer, chunk).await {
+            Ok(_) => TransferMessage::Kept,
             Err(error) => refusal(&error),
         }),
     }
 }
 
-/// Gets a chunk from `source`, and keeps it as if `peer` had sent it. Whoever is slow there is not waited for: `peer` has it
-/// too.
-async fn take(
-    shared: &Arc<Shared>,
+/// Fetches a chunk from `source` and stores it as if `peer` had sent it. Gives up on a slow source, because `peer` can
+/// upload the chunk.
+async fn handle_take(
+    shared: &Arc<TransferInner>,
     peer: &PeerId,
     (source, offer): (PeerId, Offer),
-    promised: &Promised,
-    taking: &Arc<Semaphore>,
-) -> Message {
-    // First, so that of those who are asked for it at once a few fetch it, and the others find it here. How long it really
-    // is nobody knows before that.
-    let _permits = permits(shared, peer, (taking, &shared.taking), MAX_CHUNK_BYTES as u64).await;
-    // As if it were offered again: what is here, or has no room, is not fetched however often somebody asks for it.
+    reservations: &SpaceReservations,
+    receive_budget: &Arc<Semaphore>,
+) -> TransferMessage {
+    // Permits are acquired first, so that only a few concurrent requests fetch the same chunk and the rest find it
+    // stored. The stated length is not trusted.
+    let _permits = permits(shared, peer, (receive_budget, &shared.receive_budget), MAX_CHUNK_BYTES as u64).await;
+    // The request is treated as an offer, so a chunk that is stored or does not fit is never fetched.
     let (replies, mut answers) = mpsc::channel(1);
-    consider(shared, peer, 0, vec![offer], promised, &replies).await;
+    handle_offers(shared, peer, 0, vec![offer], reservations, &replies).await;
     match answers.recv().await {
-        Some(Reply { message: Message::Send, .. }) => {}
-        answer => return answer.map_or(Message::Missing, |answer| answer.message),
+        Some(QueuedReply { message: TransferMessage::Send, .. }) => {}
+        answer => return answer.map_or(TransferMessage::Missing, |answer| answer.message),
     }
-    // Nobody is dialled because somebody says so.
+    // A peer must not be able to make this node dial another.
     if shared.epoch(source).is_none() {
-        return Message::Missing;
+        return TransferMessage::Missing;
     }
-    let transfer = Transfer { shared: shared.clone() };
+    let transfer = TransferService { shared: shared.clone() };
     let fetched = tokio::select! {
         fetched = transfer.fetch(source, offer.cid) => fetched,
-        () = transfer.silence(source, TAKING_PATIENCE) => return Message::Missing,
+        () = transfer.wait_until_idle(source, TAKE_TIMEOUT) => return TransferMessage::Missing,
     };
-    let Ok(Some(chunk)) = fetched else { return Message::Missing };
-    shared.wanted.put_from(peer, chunk).await.map_or_else(|error| refusal(&error), |_| Message::Kept)
+    let Ok(Some(chunk)) = fetched else { return TransferMessage::Missing };
+    shared.references.put_from(peer, chunk).await.map_or_else(|error| refusal(&error), |_| TransferMessage::Kept)
 }
 
-async fn verified(cid: Cid, bytes: Bytes) -> Result<Option<Chunk>, ChunkError> {
+async fn verify_chunk(cid: Cid, bytes: Bytes) -> Result<Option<Chunk>, ChunkError> {
     if bytes.len() <= INLINE_HASH_BYTES {
         return Chunk::verify(cid, bytes).map(Some);
     }
-    // A thread is refused only while the runtime shuts down.
+    // Spawning fails only during runtime shutdown.
     tokio::task::spawn_blocking(move || Chunk::verify(cid, bytes)).await.ok().transpose()
 }
 
-/// What a peer is told: not which file failed.
-fn refusal(error: &StoreError) -> Message {
+/// Converts a store error to a reply without revealing local paths.
+fn refusal(error: &StoreError) -> TransferMessage {
     match error {
-        // For the peer it is the same: another one is to take it.
-        StoreError::NoSpace { .. } | StoreError::ReadOnly => Message::NoSpace,
-        StoreError::Closed => Message::Refused("it is stopping".into()),
+        // In both cases the peer should choose another holder.
+        StoreError::NoSpace { .. } | StoreError::ReadOnly => TransferMessage::NoSpace,
+        StoreError::Closed => TransferMessage::Refused("it is stopping".into()),
         error => {
-            tracing::warn!(%error, "a chunk from a peer could not be kept");
-            Message::Refused("its store failed".into())
+            tracing::warn!(%error, "cannot store data from another machine");
+            TransferMessage::Refused("its store failed".into())
         }
     }
 }
 
 /// Reads wanted chunks from the store, several at once, within the budgets.
 async fn read_ahead(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransferInner>,
     peer: PeerId,
-    mut wanted: mpsc::Receiver<(u32, Multihash)>,
-    replies: mpsc::Sender<Reply>,
+    mut want_rx: mpsc::Receiver<(u32, Multihash)>,
+    replies: mpsc::Sender<QueuedReply>,
 ) {
     let reading = Arc::new(Semaphore::new(SESSION_UNITS));
     let mut reads = FuturesUnordered::new();
     loop {
         tokio::select! {
-            want = wanted.recv(), if reads.len() < READS => match want {
+            want = want_rx.recv(), if reads.len() < CONCURRENT_READS => match want {
                 Some((request, hash)) => reads.push(read_one(shared, &peer, &reading, request, hash, &replies)),
                 None => break,
             },
@@ -476,41 +497,41 @@ async fn read_ahead(
 }
 
 async fn read_one(
-    shared: &Shared,
+    shared: &TransferInner,
     peer: &PeerId,
     budget: &Arc<Semaphore>,
     request: u32,
     hash: Multihash,
-    replies: &mpsc::Sender<Reply>,
+    replies: &mpsc::Sender<QueuedReply>,
 ) {
     let mut bytes = SMALL_BYTES;
     let (message, permits) = loop {
-        let permits = permits(shared, peer, (budget, &shared.reading), u64::from(bytes)).await;
-        match shared.store.get_within(&hash, bytes).await {
-            Ok(Some(Within::Chunk(chunk))) => break (Message::Chunk(chunk.into_bytes()), Some(permits)),
-            // Once more, with room for it.
-            Ok(Some(Within::Longer(length))) => bytes = length,
-            Ok(None) => break (Message::Missing, None),
+        let permits = permits(shared, peer, (budget, &shared.send_budget), u64::from(bytes)).await;
+        match shared.store.get_bounded(&hash, bytes).await {
+            Ok(Some(BoundedRead::Chunk(chunk))) => break (TransferMessage::Chunk(chunk.into_bytes()), Some(permits)),
+            // The read is retried with enough permits for the chunk.
+            Ok(Some(BoundedRead::TooLarge(length))) => bytes = length,
+            Ok(None) => break (TransferMessage::Missing, None),
             Err(error) => {
-                tracing::warn!(%error, "a chunk that a peer wants cannot be read");
-                break (Message::Missing, None);
+                tracing::warn!(%error, "cannot read data that another machine requested");
+                break (TransferMessage::Missing, None);
             }
         }
     };
-    send(replies, Reply { request, message, _permits: permits }).await;
+    send(replies, QueuedReply { request, message, _permits: permits }).await;
 }
 
 async fn write_replies<W: AsyncWrite + Unpin>(
     mut writer: FrameWriter<W>,
-    mut replies: mpsc::Receiver<Reply>,
-) -> Result<(), Ended> {
+    mut replies: mpsc::Receiver<QueuedReply>,
+) -> Result<(), InboundSessionError> {
     while let Some(reply) = replies.recv().await {
         writer.push(reply.request, &reply.message).await?;
         if replies.is_empty() {
             writer.flush().await?;
         }
     }
-    // A peer that closed its side first may be gone altogether: then there is nobody to close for.
-    let _ = timeout(STALL, writer.close()).await;
+    // Errors are ignored, because a peer that closed first may already have disconnected.
+    let _ = timeout(STALL_TIMEOUT, writer.close()).await;
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! The asking side of a session: a writer that batches requests, a reader that answers them ([`asked`](super::asked)).
+//! The requesting side of a session: a writer batches requests, and a reader matches replies to them
+//! ([`pending`](super::pending)).
 //!
-//! One task polls both halves. Chunks are hashed off it. A session that fails answers every request with the reason.
+//! One task polls both halves; large chunks are hashed on other threads. A session error fails every pending request.
 
 use std::{
     sync::{Arc, Mutex, PoisonError, atomic::Ordering},
@@ -11,7 +12,9 @@ use bytes::Bytes;
 use futures::{AsyncReadExt as _, AsyncWrite};
 use p2p_protocol::{
     Chunk, Cid, Multihash, PeerId,
-    wire::transfer::{Greeting, Held, MAX_OFFERS, MAX_WANTS, Message, Offer, carries_chunk, is_answer, limit},
+    wire::transfer::{
+        Greeting, HeldChunk, MAX_OFFERS, MAX_WANTS, Offer, TransferMessage, carries_chunk, is_response, limit,
+    },
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
@@ -19,103 +22,102 @@ use tokio::{
 };
 
 use super::{
-    Shared, TransferError,
-    asked::{LEAST_UNITS, State, WINDOW_UNITS, Waiting, units},
-    broken,
-    gathering::{Answer, Gathering},
-    is_offered_first,
-    pace::Pace,
-    stream::{FrameReader, FrameWriter, Progress, STALL, StreamError, greet},
+    TransferError, TransferInner, is_offered_first,
+    pending::{MIN_UNITS, PendingTransfer, TransferSessionState, WINDOW_UNITS, units},
+    session_error,
+    stream::{FrameReader, FrameStreamError, FrameWriter, STALL_TIMEOUT, StreamActivity, greet},
+    throughput::ThroughputMeter,
+    want_batch::{TransferReplySender, WantBatch},
 };
 
-/// Opening and greeting take at most so long: a dial, a handshake and a round trip on a bad link.
-pub(super) const OPENING: Duration = Duration::from_secs(10);
-/// With requests open and no byte moving for so long, the peer is taken for dead.
-const SILENCE: Duration = STALL;
-/// The longest that one request may take on a session on which other things move: a whole window over a very slow link.
-const REQUEST_LIMIT: Duration = Duration::from_secs(300);
-/// An idle session gives its read buffer back after so long (a guess).
-const IDLE: Duration = Duration::from_secs(10);
+/// Timeout for opening and greeting: a dial, a handshake and a round trip on a bad link.
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time without traffic, while requests are pending, after which the peer counts as dead.
+const SILENCE_TIMEOUT: Duration = STALL_TIMEOUT;
+/// Timeout of one request on an otherwise active session: a whole window over a very slow link.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// Idle time after which a session shrinks its read buffer (a guess).
+const SHRINK_AFTER: Duration = Duration::from_secs(10);
 
-/// The window grows with the round trip beyond this, so that the link stays as full …
+/// Round-trip time that the base window covers. Beyond it the window grows in proportion, to keep the link full.
 const WINDOW_ROUND_TRIP: Duration = Duration::from_millis(10);
-/// … up to 64 chunks: at 20 ms they moved a quarter more than 16 did.
-const WINDOW_MOST: u32 = 4;
-/// Requests that wait for the writer: more than a window of the smallest.
+/// Maximum window multiplier (64 chunks). At 20 ms it is 25 % faster than the base window.
+const MAX_WINDOW_SCALE: u32 = 4;
+/// Capacity of the writer's queue; more than a window of the smallest chunks.
 const QUEUE: usize = 1024;
-/// Requests that one gathering of the writer takes.
-const GATHER: usize = 256;
-/// Chunks up to this are hashed where they arrive (some 30 µs), larger ones on a thread of their own.
+/// Requests that the writer dequeues at once.
+const WRITE_BATCH: usize = 256;
+/// Chunks up to this size are hashed inline (about 30 µs), larger chunks on a blocking thread.
 pub(super) const INLINE_HASH_BYTES: usize = 32 * 1024;
 
 /// The answer to an offer that was not refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Offered {
-    /// The peer had it: it is a replica there now.
+pub enum OfferReply {
+    /// The peer already has the chunk, which now counts as a replica.
     Kept,
-    /// It lacks it and has room.
+    /// The peer lacks the chunk and has space for it.
     Send,
 }
 
-/// What is asked of a peer.
-enum Call {
-    Want(Vec<Cid>, Arc<Gathering>),
-    Offer { offer: Offer, answer: Answer<Offered>, permit: OwnedSemaphorePermit },
-    Put { cid: Cid, bytes: Bytes, answer: Answer<()>, permit: OwnedSemaphorePermit },
-    Take { source: PeerId, offer: Offer, answer: Answer<bool>, permit: OwnedSemaphorePermit },
-    Have { hashes: Vec<Multihash>, answer: Answer<Vec<Option<Held>>> },
-    Renew { hashes: Vec<Multihash>, answer: Answer<Vec<bool>> },
-    Greet { answer: Answer<Greeting> },
-    Tell(Box<Greeting>),
+/// A request queued for the writer.
+enum TransferRequest {
+    Want(Vec<Cid>, Arc<WantBatch>),
+    Offer { offer: Offer, answer: TransferReplySender<OfferReply>, permit: OwnedSemaphorePermit },
+    Put { cid: Cid, bytes: Bytes, answer: TransferReplySender<()>, permit: OwnedSemaphorePermit },
+    Take { source: PeerId, offer: Offer, answer: TransferReplySender<bool>, permit: OwnedSemaphorePermit },
+    Have { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<Option<HeldChunk>>> },
+    Renew { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<bool>> },
+    Greet { answer: TransferReplySender<Greeting> },
+    Announce(Box<Greeting>),
 }
 
-/// A session with one peer. When the last handle goes, what is open is still answered, then the stream is closed.
-pub(super) struct Session {
-    state: Arc<State>,
-    queue: mpsc::Sender<Call>,
-    /// The peer table's epoch when it was opened, once the table had one.
+/// An outbound session with one peer. When it is dropped, pending requests complete before the stream closes.
+pub(super) struct TransferSession {
+    state: Arc<TransferSessionState>,
+    queue: mpsc::Sender<TransferRequest>,
+    /// The peer's connection epoch at opening, or the first epoch seen afterwards.
     epoch: Mutex<Option<u64>>,
-    /// How many times [`WINDOW_UNITS`] the windows are now.
-    windows: Mutex<u32>,
-    pace: Pace,
+    /// Current window size as a multiple of [`WINDOW_UNITS`].
+    window_scale: Mutex<u32>,
+    throughput: ThroughputMeter,
 }
 
-impl Session {
+impl TransferSession {
     /// Opens a stream, exchanges greetings and starts the task.
-    pub(super) async fn open(shared: &Arc<Shared>, peer: PeerId) -> Result<Arc<Self>, TransferError> {
+    pub(super) async fn open(shared: &Arc<TransferInner>, peer: PeerId) -> Result<Arc<Self>, TransferError> {
         let opening = async {
-            // An acceptor that lags resets a stream: once more, then it is an error.
-            match Self::begin(shared, peer).await {
-                Err(TransferError::Net(crate::net::NetError::Unreachable { .. })) => Self::begin(shared, peer).await,
+            // An overloaded acceptor resets the stream, so opening is retried once.
+            match Self::try_open(shared, peer).await {
+                Err(TransferError::Net(crate::net::NetError::Unreachable { .. })) => Self::try_open(shared, peer).await,
                 other => other,
             }
         };
-        timeout(OPENING, opening).await.unwrap_or(Err(TransferError::Timeout { peer }))
+        timeout(OPEN_TIMEOUT, opening).await.unwrap_or(Err(TransferError::Timeout { peer }))
     }
 
-    async fn begin(shared: &Arc<Shared>, peer: PeerId) -> Result<Arc<Self>, TransferError> {
-        let (version, stream) = shared.network.open_spoken(peer, &shared.protocol).await?;
+    async fn try_open(shared: &Arc<TransferInner>, peer: PeerId) -> Result<Arc<Self>, TransferError> {
+        let (version, stream) = shared.network.open_versioned(peer, &shared.protocol).await?;
         let (read, write) = stream.split();
-        let progress = Progress::new(shared.traffic_with(&peer));
-        let mut reader = FrameReader::new(read, progress.clone());
-        let mut writer = FrameWriter::new(write, progress.clone());
+        let activity = StreamActivity::new(shared.traffic_with(&peer));
+        let mut reader = FrameReader::new(read, activity.clone());
+        let mut writer = FrameWriter::new(write, activity.clone());
         let greeting = match greet(shared.own_greeting(), &mut reader, &mut writer).await {
             Ok(Some(greeting)) => greeting,
             Ok(None) => return Err(shared.ban(peer, "it did not begin with a greeting").await),
-            Err(StreamError::Wire(error)) => return Err(shared.ban(peer, error.to_string()).await),
-            Err(StreamError::Stalled) => return Err(TransferError::Timeout { peer }),
-            Err(StreamError::Io(error)) => return Err(broken(peer, error)),
+            Err(FrameStreamError::Wire(error)) => return Err(shared.ban(peer, error.to_string()).await),
+            Err(FrameStreamError::Stalled) => return Err(TransferError::Timeout { peer }),
+            Err(FrameStreamError::Io(error)) => return Err(session_error(peer, error)),
         };
         tracing::debug!(%peer, version, hello = ?greeting.hello, "a transfer session is open");
-        let state = Arc::new(State::new(peer, progress, greeting));
+        let state = Arc::new(TransferSessionState::new(peer, activity, greeting));
         let (queue, calls) = mpsc::channel(QUEUE);
         drop(shared.workers.task(run(shared.clone(), state.clone(), reader, writer, calls)));
         let epoch = Mutex::new(shared.epoch(peer));
-        Ok(Arc::new(Self { state, queue, epoch, windows: Mutex::new(1), pace: Pace::default() }))
+        Ok(Arc::new(Self { state, queue, epoch, window_scale: Mutex::new(1), throughput: ThroughputMeter::default() }))
     }
 
-    /// Whether it can be used for a peer that is at `epoch` now.
-    pub(super) fn serves(&self, epoch: Option<u64>) -> bool {
+    /// Returns whether the session is alive and matches the peer's current `epoch`.
+    pub(super) fn is_usable(&self, epoch: Option<u64>) -> bool {
         if self.state.dead.is_cancelled() {
             return false;
         }
@@ -127,110 +129,111 @@ impl Session {
     }
 
     /// Lets the windows grow with the measured round trip; they never shrink.
-    pub(super) fn widen(&self, round_trip: Duration) {
-        // Rounded down: what a busy machine adds to the round trip of a LAN is no reason to hold more.
-        let times = round_trip.as_micros() / WINDOW_ROUND_TRIP.as_micros();
-        let times = u32::try_from(times).unwrap_or(WINDOW_MOST).clamp(1, WINDOW_MOST);
-        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
-        if times > *windows {
-            let more = ((times - *windows) * WINDOW_UNITS) as usize;
+    pub(super) fn scale_windows(&self, round_trip: Duration) {
+        // The ratio is rounded down, so that delay from a busy machine on a LAN does not grow the window.
+        let scale = round_trip.as_micros() / WINDOW_ROUND_TRIP.as_micros();
+        let scale = u32::try_from(scale).unwrap_or(MAX_WINDOW_SCALE).clamp(1, MAX_WINDOW_SCALE);
+        let mut windows = self.window_scale.lock().unwrap_or_else(PoisonError::into_inner);
+        if scale > *windows {
+            let more = ((scale - *windows) * WINDOW_UNITS) as usize;
             self.state.gets.add_permits(more);
             self.state.puts.add_permits(more);
-            *windows = times;
+            *windows = scale;
         }
     }
 
-    /// When a byte last came or went, or somebody began to wait for one.
-    pub(super) fn moved(&self) -> Instant {
-        self.state.progress.last()
+    /// Returns when bytes last moved, or when an idle session last got a request.
+    pub(super) fn last_activity(&self) -> Instant {
+        self.state.activity.last()
     }
 
-    /// What the peer said of itself last.
+    /// Returns the peer's latest greeting.
     pub(super) fn greeting(&self) -> Greeting {
         self.state.greeting.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Says what this node says of itself now; nothing comes back.
-    pub(super) async fn tell(&self, own: Greeting) {
-        // A session that ended needs no telling.
-        let _ = self.queue.send(Call::Tell(Box::new(own))).await;
+    /// Sends this node's current greeting. There is no reply.
+    pub(super) async fn announce(&self, own: Greeting) {
+        // A closed session needs no announcement.
+        let _ = self.queue.send(TransferRequest::Announce(Box::new(own))).await;
     }
 
     pub(super) async fn refresh(&self) -> Result<Greeting, TransferError> {
-        self.call(|answer| Call::Greet { answer }).await
+        self.call(|answer| TransferRequest::Greet { answer }).await
     }
 
-    /// Chunks in the order in which they are asked for; answered when the last one is here. Several are small ones.
+    /// Fetches chunks and returns them in order once all have arrived. A batch of several must contain only small
+    /// chunks.
     pub(super) async fn want(&self, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, TransferError> {
         let units = match u32::try_from(cids.len()) {
             Ok(0) => return Ok(Vec::new()),
             Ok(1) => self.state.average_units.load(Ordering::Relaxed),
-            count => count.unwrap_or(u32::MAX).saturating_mul(LEAST_UNITS).min(WINDOW_UNITS),
+            count => count.unwrap_or(u32::MAX).saturating_mul(MIN_UNITS).min(WINDOW_UNITS),
         };
         let permit = self.permit(&self.state.gets, units).await?;
         self.call(|answer| {
-            let gathering = Gathering::new(cids.len(), answer, permit);
-            Call::Want(cids, Arc::new(gathering))
+            let batch = WantBatch::new(cids.len(), answer, permit);
+            TransferRequest::Want(cids, Arc::new(batch))
         })
         .await
     }
 
-    pub(super) async fn offer(&self, offer: Offer) -> Result<Offered, TransferError> {
-        let permit = self.permit(&self.state.puts, LEAST_UNITS).await?;
-        self.call(|answer| Call::Offer { offer, answer, permit }).await
+    pub(super) async fn offer(&self, offer: Offer) -> Result<OfferReply, TransferError> {
+        let permit = self.permit(&self.state.puts, MIN_UNITS).await?;
+        self.call(|answer| TransferRequest::Offer { offer, answer, permit }).await
     }
 
     pub(super) async fn put(&self, chunk: Chunk) -> Result<(), TransferError> {
         let permit = self.permit(&self.state.puts, units(chunk.len())).await?;
         let (cid, length, is_large) = (*chunk.cid(), chunk.len(), is_offered_first(&chunk));
-        // Small ones wait for disks and not for the link.
-        let under_way = is_large.then(|| self.pace.begins());
-        let kept = self.call(|answer| Call::Put { cid, bytes: chunk.into_bytes(), answer, permit }).await;
-        if let Some(under_way) = under_way.filter(|_| kept.is_ok()) {
-            under_way.arrived(length);
+        // Small chunks are not measured, because the disk limits them and not the link.
+        let upload = is_large.then(|| self.throughput.start_upload());
+        let kept = self.call(|answer| TransferRequest::Put { cid, bytes: chunk.into_bytes(), answer, permit }).await;
+        if let Some(upload) = upload.filter(|_| kept.is_ok()) {
+            upload.complete(length);
         }
         kept
     }
 
-    /// How many bytes of chunks the peer takes in a second, if it was measured.
-    pub(super) fn pace(&self) -> Option<u64> {
-        self.pace.last()
+    /// Returns the upload rate in chunk bytes per second, if measured.
+    pub(super) fn throughput(&self) -> Option<u64> {
+        self.throughput.last()
     }
 
-    /// Whether the peer got it from `source`, and keeps it.
+    /// Asks the peer to fetch a chunk from `source`. Returns whether it stored the chunk.
     pub(super) async fn take(&self, source: PeerId, offer: Offer) -> Result<bool, TransferError> {
         let permit = self.permit(&self.state.puts, units(offer.length as usize)).await?;
-        self.call(|answer| Call::Take { source, offer, answer, permit }).await
+        self.call(|answer| TransferRequest::Take { source, offer, answer, permit }).await
     }
 
-    pub(super) async fn have(&self, hashes: Vec<Multihash>) -> Result<Vec<Option<Held>>, TransferError> {
-        self.call(|answer| Call::Have { hashes, answer }).await
+    pub(super) async fn have(&self, hashes: Vec<Multihash>) -> Result<Vec<Option<HeldChunk>>, TransferError> {
+        self.call(|answer| TransferRequest::Have { hashes, answer }).await
     }
 
     pub(super) async fn renew(&self, hashes: Vec<Multihash>) -> Result<Vec<bool>, TransferError> {
-        self.call(|answer| Call::Renew { hashes, answer }).await
+        self.call(|answer| TransferRequest::Renew { hashes, answer }).await
     }
 
     async fn permit(&self, window: &Arc<Semaphore>, units: u32) -> Result<OwnedSemaphorePermit, TransferError> {
         window.clone().acquire_many_owned(units).await.map_err(|_| self.state.error())
     }
 
-    async fn call<T>(&self, call: impl FnOnce(Answer<T>) -> Call) -> Result<T, TransferError> {
+    async fn call<T>(&self, call: impl FnOnce(TransferReplySender<T>) -> TransferRequest) -> Result<T, TransferError> {
         let (answer, answered) = oneshot::channel();
         let asked = async {
             self.queue.send(call(answer)).await.map_err(|_| self.state.error())?;
             answered.await.map_err(|_| self.state.error())?
         };
-        timeout(REQUEST_LIMIT, asked).await.unwrap_or(Err(TransferError::Timeout { peer: self.state.peer }))
+        timeout(REQUEST_TIMEOUT, asked).await.unwrap_or(Err(TransferError::Timeout { peer: self.state.peer }))
     }
 }
 
 async fn run<R, W>(
-    shared: Arc<Shared>,
-    state: Arc<State>,
+    shared: Arc<TransferInner>,
+    state: Arc<TransferSessionState>,
     mut reader: FrameReader<R>,
     mut writer: FrameWriter<W>,
-    mut calls: mpsc::Receiver<Call>,
+    mut calls: mpsc::Receiver<TransferRequest>,
 ) where
     R: futures::AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -244,7 +247,7 @@ async fn run<R, W>(
             error = &mut reading => error,
             written = &mut writing => match written {
                 Err(error) => stream_error(&state, error),
-                // Nobody will ask again: the answers that are still due are read, then it ends.
+                // All handles are dropped. The session reads the outstanding replies and then ends.
                 Ok(()) => reading.await,
             },
         };
@@ -256,73 +259,76 @@ async fn run<R, W>(
     tracing::debug!(peer = %state.peer, reason = %state.error(), "a transfer session ended");
 }
 
-fn stream_error(state: &State, error: StreamError) -> TransferError {
+fn stream_error(state: &TransferSessionState, error: FrameStreamError) -> TransferError {
     match error {
-        StreamError::Io(error) => broken(state.peer, error),
-        StreamError::Wire(error) => state.violation(error.to_string()),
-        StreamError::Stalled => TransferError::Timeout { peer: state.peer },
+        FrameStreamError::Io(error) => session_error(state.peer, error),
+        FrameStreamError::Wire(error) => state.violation(error.to_string()),
+        FrameStreamError::Stalled => TransferError::Timeout { peer: state.peer },
     }
 }
 
 async fn write<W: AsyncWrite + Unpin>(
-    state: &State,
+    state: &TransferSessionState,
     writer: &mut FrameWriter<W>,
-    calls: &mut mpsc::Receiver<Call>,
-) -> Result<(), StreamError> {
+    calls: &mut mpsc::Receiver<TransferRequest>,
+) -> Result<(), FrameStreamError> {
     let mut next = 1_u32;
-    let mut gathered = Vec::with_capacity(16);
-    while calls.recv_many(&mut gathered, GATHER).await > 0 {
+    let mut dequeued = Vec::with_capacity(16);
+    while calls.recv_many(&mut dequeued, WRITE_BATCH).await > 0 {
         let (mut wants, mut offers) = (Vec::new(), Vec::new());
-        for call in gathered.drain(..) {
-            let (waiting, message) = match call {
-                Call::Want(cids, gathering) if gathering.is_wanted() => {
+        for call in dequeued.drain(..) {
+            let (pending, message) = match call {
+                TransferRequest::Want(cids, batch) if batch.is_awaited() => {
                     let asked = cids.into_iter().enumerate();
-                    wants.extend(asked.map(|(place, cid)| (cid, place, gathering.clone())));
+                    wants.extend(asked.map(|(index, cid)| (cid, index, batch.clone())));
                     continue;
                 }
-                Call::Offer { offer, answer, permit } if !answer.is_closed() => {
+                TransferRequest::Offer { offer, answer, permit } if !answer.is_closed() => {
                     offers.push((offer, answer, permit));
                     continue;
                 }
-                Call::Put { cid, bytes, answer, permit } if !answer.is_closed() => {
-                    (Waiting::Kept { answer, _permit: permit }, Message::Put(cid, bytes))
+                TransferRequest::Put { cid, bytes, answer, permit } if !answer.is_closed() => {
+                    (PendingTransfer::Kept { answer, _permit: permit }, TransferMessage::Put(cid, bytes))
                 }
-                Call::Take { source, offer, answer, permit } if !answer.is_closed() => {
-                    (Waiting::Taken { answer, _permit: permit }, Message::Take(source, offer))
+                TransferRequest::Take { source, offer, answer, permit } if !answer.is_closed() => {
+                    (PendingTransfer::Taken { answer, _permit: permit }, TransferMessage::Take(source, offer))
                 }
-                Call::Have { hashes, answer } if !answer.is_closed() => {
-                    (Waiting::Holdings(hashes.len(), answer), Message::Have(hashes))
+                TransferRequest::Have { hashes, answer } if !answer.is_closed() => {
+                    (PendingTransfer::Holdings(hashes.len(), answer), TransferMessage::Have(hashes))
                 }
-                Call::Renew { hashes, answer } if !answer.is_closed() => {
-                    (Waiting::Renewed(hashes.len(), answer), Message::Renew(hashes))
+                TransferRequest::Renew { hashes, answer } if !answer.is_closed() => {
+                    (PendingTransfer::Renewed(hashes.len(), answer), TransferMessage::Renew(hashes))
                 }
-                Call::Greet { answer } if !answer.is_closed() => (Waiting::Greeting(answer), Message::Greet),
-                Call::Tell(own) => {
-                    writer.push(0, &Message::Greeting(*own)).await?;
+                TransferRequest::Greet { answer } if !answer.is_closed() => {
+                    (PendingTransfer::Greeting(answer), TransferMessage::Greet)
+                }
+                TransferRequest::Announce(own) => {
+                    writer.push(0, &TransferMessage::Greeting(*own)).await?;
                     continue;
                 }
-                // Nobody waits for it any more.
+                // The caller has cancelled.
                 _ => continue,
             };
             let first = next;
-            next = state.register(first, [waiting]);
+            next = state.register(first, [pending]);
             writer.push(first, &message).await?;
         }
         while !wants.is_empty() {
             let frame: Vec<_> = wants.drain(..wants.len().min(MAX_WANTS)).collect();
             let hashes = frame.iter().map(|(cid, ..)| cid.hash).collect();
             let first = next;
-            let asked = frame.into_iter().map(|(cid, place, gathering)| Waiting::Chunk(cid, place, gathering));
+            let asked = frame.into_iter().map(|(cid, index, batch)| PendingTransfer::Chunk(cid, index, batch));
             next = state.register(first, asked);
-            writer.push(first, &Message::Want(hashes)).await?;
+            writer.push(first, &TransferMessage::Want(hashes)).await?;
         }
-        const { assert!(GATHER <= MAX_OFFERS, "one gathering is one frame") };
+        const { assert!(WRITE_BATCH <= MAX_OFFERS, "a batch of offers must fit in one frame") };
         if !offers.is_empty() {
             let offered = offers.iter().map(|(offer, ..)| *offer).collect();
             let first = next;
-            let asked = offers.into_iter().map(|(_, answer, permit)| Waiting::Offered { answer, _permit: permit });
+            let asked =
+                offers.into_iter().map(|(_, answer, permit)| PendingTransfer::Offered { answer, _permit: permit });
             next = state.register(first, asked);
-            writer.push(first, &Message::Offer(offered)).await?;
+            writer.push(first, &TransferMessage::Offer(offered)).await?;
         }
         if calls.is_empty() {
             writer.flush().await?;
@@ -331,14 +337,17 @@ async fn write<W: AsyncWrite + Unpin>(
     writer.close().await
 }
 
-async fn read<R: futures::AsyncRead + Unpin>(state: &Arc<State>, reader: &mut FrameReader<R>) -> TransferError {
+async fn read<R: futures::AsyncRead + Unpin>(
+    state: &Arc<TransferSessionState>,
+    reader: &mut FrameReader<R>,
+) -> TransferError {
     loop {
         if !reader.is_ready()
-            && let Err(error) = wait(state, reader).await
+            && let Err(error) = wait_for_reply(state, reader).await
         {
             return error;
         }
-        match answer(state, reader).await {
+        match read_reply(state, reader).await {
             Ok(Ok(())) => {}
             Ok(Err(violation)) => return violation,
             Err(error) => return stream_error(state, error),
@@ -347,11 +356,14 @@ async fn read<R: futures::AsyncRead + Unpin>(state: &Arc<State>, reader: &mut Fr
 }
 
 /// Waits for the first byte of the next answer; silence while requests are open is an error.
-async fn wait<R: futures::AsyncRead + Unpin>(state: &State, reader: &mut FrameReader<R>) -> Result<(), TransferError> {
-    let mut resting = false;
+async fn wait_for_reply<R: futures::AsyncRead + Unpin>(
+    state: &TransferSessionState,
+    reader: &mut FrameReader<R>,
+) -> Result<(), TransferError> {
+    let mut shrunk = false;
     loop {
-        let open = !state.table().waiting.is_empty();
-        let deadline = state.progress.last() + SILENCE;
+        let open = !state.table().pending.is_empty();
+        let deadline = state.activity.last() + SILENCE_TIMEOUT;
         if open && Instant::now() >= deadline {
             return Err(TransferError::Timeout { peer: state.peer });
         }
@@ -359,129 +371,137 @@ async fn wait<R: futures::AsyncRead + Unpin>(state: &State, reader: &mut FrameRe
             biased;
             ready = reader.ready() => return match ready {
                 Ok(true) => Ok(()),
-                Ok(false) => Err(broken(state.peer, "it closed the session")),
+                Ok(false) => Err(session_error(state.peer, "it closed the session")),
                 Err(error) => Err(stream_error(state, error)),
             },
             () = state.armed.notified() => {}
             () = sleep_until(deadline), if open => {}
-            () = sleep(IDLE), if !open && !resting => {
-                reader.rest();
-                resting = true;
+            () = sleep(SHRINK_AFTER), if !open && !shrunk => {
+                reader.shrink();
+                shrunk = true;
             }
         }
     }
 }
 
-/// Reads one answer. The inner error is a broken rule.
-async fn answer<R: futures::AsyncRead + Unpin>(
-    state: &Arc<State>,
+/// Reads one reply. The inner error is a protocol violation.
+async fn read_reply<R: futures::AsyncRead + Unpin>(
+    state: &Arc<TransferSessionState>,
     reader: &mut FrameReader<R>,
-) -> Result<Result<(), TransferError>, StreamError> {
+) -> Result<Result<(), TransferError>, FrameStreamError> {
     let header = reader.header().await?;
     let known = limit(header.kind).is_some();
-    if known && !is_answer(header.kind) {
-        return Ok(Err(state.violation(format!("frame kind 0x{:02x} is no answer", header.kind))));
+    if known && !is_response(header.kind) {
+        return Ok(Err(state.violation(format!("frame kind 0x{:02x} is not a reply", header.kind))));
     }
-    // Taken before its bytes are read: what was not asked for is not allocated for.
-    let Some((first, waiting)) = state.table().waiting.remove(&header.request) else {
+    // The request is looked up before the body is read, so an unsolicited frame causes no allocation.
+    let Some((first, pending)) = state.table().pending.remove(&header.request) else {
         return Ok(Err(state.violation(format!("request {} was never made", header.request))));
     };
     if !known {
-        waiting.fail(TransferError::Unsupported { peer: state.peer });
+        pending.fail(TransferError::Unsupported { peer: state.peer });
         reader.skip(header.length).await?;
         return Ok(Ok(()));
     }
-    if carries_chunk(header.kind) && !matches!(waiting, Waiting::Chunk(..)) {
-        let error = state.violation("a chunk came that was not asked for");
-        waiting.fail(error.clone());
+    if carries_chunk(header.kind) && !matches!(pending, PendingTransfer::Chunk(..)) {
+        let error = state.violation("it sent a chunk that was not requested");
+        pending.fail(error.clone());
         return Ok(Err(error));
     }
-    if let Waiting::Chunk(_, place, gathering) = &waiting
-        && !gathering.has_room(header.length)
+    if let PendingTransfer::Chunk(_, index, batch) = &pending
+        && !batch.accepts_size(header.length)
     {
         reader.skip(header.length).await?;
-        gathering.take(*place, None);
+        batch.record(*index, None);
         return Ok(Ok(()));
     }
     let message = match reader.body(header.length).await {
-        Ok(body) => Message::decode(header.kind, body).map_err(StreamError::Wire),
+        Ok(body) => TransferMessage::decode(header.kind, body).map_err(FrameStreamError::Wire),
         Err(error) => Err(error),
     };
     let message = match message {
         Ok(message) => message,
         Err(error) => {
-            waiting.fail(stream_error(
+            pending.fail(stream_error(
                 state,
                 match &error {
-                    StreamError::Wire(wire) => StreamError::Wire(wire.clone()),
-                    StreamError::Stalled => StreamError::Stalled,
-                    StreamError::Io(io) => StreamError::Io(io.kind().into()),
+                    FrameStreamError::Wire(wire) => FrameStreamError::Wire(wire.clone()),
+                    FrameStreamError::Stalled => FrameStreamError::Stalled,
+                    FrameStreamError::Io(io) => FrameStreamError::Io(io.kind().into()),
                 },
             ));
             return Err(error);
         }
     };
-    if message == Message::Unsupported {
-        waiting.fail(TransferError::Unsupported { peer: state.peer });
-        state.unsupported(first);
+    if message == TransferMessage::Unsupported {
+        pending.fail(TransferError::Unsupported { peer: state.peer });
+        state.fail_unsupported(first);
         return Ok(Ok(()));
     }
-    Ok(settle(state, waiting, message))
+    Ok(complete_request(state, pending, message))
 }
 
-fn settle(state: &Arc<State>, waiting: Waiting, message: Message) -> Result<(), TransferError> {
+fn complete_request(
+    state: &Arc<TransferSessionState>,
+    pending: PendingTransfer,
+    message: TransferMessage,
+) -> Result<(), TransferError> {
     let peer = state.peer;
-    match (waiting, message) {
-        (Waiting::Chunk(cid, place, gathering), Message::Chunk(bytes)) => {
-            state.learn_size(bytes.len());
+    match (pending, message) {
+        (PendingTransfer::Chunk(cid, index, batch), TransferMessage::Chunk(bytes)) => {
+            state.record_size(bytes.len());
             if bytes.len() <= INLINE_HASH_BYTES {
-                verify(state, cid, bytes, place, &gathering);
+                verify(state, cid, bytes, index, &batch);
             } else {
                 let state = state.clone();
-                // Bounded by the window: the permit goes along. Nothing waits for the thread but the caller.
-                tokio::task::spawn_blocking(move || verify(&state, cid, bytes, place, &gathering));
+                // The window bounds these jobs, because the batch holds its permit. Only the caller waits for the
+                // thread.
+                tokio::task::spawn_blocking(move || verify(&state, cid, bytes, index, &batch));
             }
         }
-        (Waiting::Chunk(_, place, gathering), Message::Missing) => gathering.take(place, None),
-        (Waiting::Offered { answer, .. }, Message::Kept) => drop(answer.send(Ok(Offered::Kept))),
-        (Waiting::Offered { answer, .. }, Message::Send) => drop(answer.send(Ok(Offered::Send))),
-        (Waiting::Kept { answer, .. }, Message::Kept) => drop(answer.send(Ok(()))),
-        (Waiting::Taken { answer, .. }, Message::Kept) => drop(answer.send(Ok(true))),
-        (Waiting::Taken { answer, .. }, Message::Missing) => drop(answer.send(Ok(false))),
-        (waiting @ (Waiting::Offered { .. } | Waiting::Kept { .. } | Waiting::Taken { .. }), Message::NoSpace) => {
-            waiting.fail(TransferError::NoSpace { peer });
+        (PendingTransfer::Chunk(_, index, batch), TransferMessage::Missing) => batch.record(index, None),
+        (PendingTransfer::Offered { answer, .. }, TransferMessage::Kept) => drop(answer.send(Ok(OfferReply::Kept))),
+        (PendingTransfer::Offered { answer, .. }, TransferMessage::Send) => drop(answer.send(Ok(OfferReply::Send))),
+        (PendingTransfer::Kept { answer, .. }, TransferMessage::Kept) => drop(answer.send(Ok(()))),
+        (PendingTransfer::Taken { answer, .. }, TransferMessage::Kept) => drop(answer.send(Ok(true))),
+        (PendingTransfer::Taken { answer, .. }, TransferMessage::Missing) => drop(answer.send(Ok(false))),
+        (
+            pending @ (PendingTransfer::Offered { .. } | PendingTransfer::Kept { .. } | PendingTransfer::Taken { .. }),
+            TransferMessage::NoSpace,
+        ) => {
+            pending.fail(TransferError::NoSpace { peer });
         }
         (
-            waiting @ (Waiting::Offered { .. } | Waiting::Kept { .. } | Waiting::Taken { .. }),
-            Message::Refused(reason),
-        ) => waiting.fail(TransferError::Refused { peer, reason }),
-        (Waiting::Holdings(count, answer), Message::Holdings(held)) if held.len() == count => {
+            pending @ (PendingTransfer::Offered { .. } | PendingTransfer::Kept { .. } | PendingTransfer::Taken { .. }),
+            TransferMessage::Refused(reason),
+        ) => pending.fail(TransferError::Refused { peer, reason }),
+        (PendingTransfer::Holdings(count, answer), TransferMessage::Holdings(held)) if held.len() == count => {
             drop(answer.send(Ok(held)));
         }
-        (Waiting::Renewed(count, answer), Message::Renewed(renewed)) if renewed.len() == count => {
+        (PendingTransfer::Renewed(count, answer), TransferMessage::Renewed(renewed)) if renewed.len() == count => {
             drop(answer.send(Ok(renewed)));
         }
-        (Waiting::Greeting(answer), Message::Greeting(greeting)) => {
+        (PendingTransfer::Greeting(answer), TransferMessage::Greeting(greeting)) => {
             *state.greeting.lock().unwrap_or_else(PoisonError::into_inner) = greeting.clone();
             drop(answer.send(Ok(greeting)));
         }
-        (waiting, message) => {
-            let error = state.violation(format!("an answer of kind 0x{:02x} does not fit", message.kind()));
-            waiting.fail(error.clone());
+        (pending, message) => {
+            let error = state.violation(format!("a reply of kind 0x{:02x} does not match its request", message.kind()));
+            pending.fail(error.clone());
             return Err(error);
         }
     }
     Ok(())
 }
 
-fn verify(state: &State, cid: Cid, bytes: Bytes, place: usize, gathering: &Gathering) {
+fn verify(state: &TransferSessionState, cid: Cid, bytes: Bytes, index: usize, batch: &WantBatch) {
     match Chunk::verify(cid, bytes) {
-        Ok(chunk) => gathering.take(place, Some(chunk)),
+        Ok(chunk) => batch.record(index, Some(chunk)),
         Err(error) => {
             let error = state.violation(error.to_string());
             // The session's task bans the peer when it ends.
             state.fail(error.clone());
-            gathering.fail(error);
+            batch.fail(error);
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Frames on a byte stream: reading them without copying payloads, writing them with few calls.
+//! Reads and writes frames on a byte stream, with few copies and few calls.
 //!
-//! Reads are large, so that many small frames cost one; a payload is read into a buffer of its own, made once, that
-//! becomes the chunk. Writes gather small frames, and are flushed only by whoever has nothing more to say.
+//! One large read covers many small frames. A large payload is read directly into the buffer that becomes the chunk.
+//! Small frames are coalesced until the caller has nothing more to send and flushes.
 
 use std::{
     io,
@@ -15,64 +15,64 @@ use std::{
 use bytes::Bytes;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use p2p_protocol::wire::{
-    frame::{HEADER_BYTES, Header},
-    transfer::{Greeting, Message, WireError, carries_chunk, limit},
+    frame::{FrameHeader, HEADER_BYTES},
+    transfer::{Greeting, TransferMessage, WireError, carries_chunk, limit},
 };
 use tokio::time::{Instant, timeout};
 
 use crate::buffers::Buffer;
 
-/// Without a byte for so long in the middle of a frame, or of a write, the other side is gone or hostile.
-pub(super) const STALL: Duration = Duration::from_secs(20);
-/// A reader's buffer starts so small, because most sessions of a large network are idle …
-const BUFFER_START_BYTES: usize = 4 * 1024;
-/// … and grows to this while reads fill it: what TLS and the muxer deliver at once.
-const BUFFER_MOST_BYTES: usize = 64 * 1024;
-/// Small frames, and the head of a large one, are gathered up to so many bytes: one muxer frame.
-const GATHER_BYTES: usize = 64 * 1024;
-/// Payloads up to this are copied out of the read buffer; larger ones are read where they stay.
+/// Time without progress within a frame or write after which the peer counts as dead or hostile.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Initial size of the read buffer. It is small because most sessions in a large network are idle.
+const MIN_BUFFER_BYTES: usize = 4 * 1024;
+/// Size to which the read buffer grows while reads fill it: the most that TLS and the muxer deliver at once.
+const MAX_BUFFER_BYTES: usize = 64 * 1024;
+/// Small frames and the head of a large frame are coalesced up to this size: one muxer frame.
+const COALESCE_BYTES: usize = 64 * 1024;
+/// Payloads up to this size are copied from the read buffer. Larger payloads are read into their own buffer.
 const COPY_BYTES: usize = 4 * 1024;
 
-/// Why a stream cannot go on.
+/// Fatal error of a transfer stream.
 #[derive(Debug)]
-pub(super) enum StreamError {
-    /// It broke, or ended in the middle of a frame.
+pub(super) enum FrameStreamError {
+    /// The stream failed or ended within a frame.
     Io(io::Error),
-    /// What came is no message.
+    /// The received bytes are not a valid message.
     Wire(WireError),
-    /// Nothing moved for [`STALL`].
+    /// No bytes moved for [`STALL_TIMEOUT`].
     Stalled,
 }
 
-impl From<io::Error> for StreamError {
+impl From<io::Error> for FrameStreamError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
 }
 
-impl From<WireError> for StreamError {
+impl From<WireError> for FrameStreamError {
     fn from(error: WireError) -> Self {
         Self::Wire(error)
     }
 }
 
-/// Bytes of all sessions of a node since its start, of every frame and whatever it says.
+/// Bytes of all frames across a node's sessions since startup.
 #[derive(Debug, Default)]
-pub(super) struct Traffic {
+pub(super) struct TransferTraffic {
     pub(super) sent_bytes: AtomicU64,
     pub(super) received_bytes: AtomicU64,
 }
 
-/// When bytes last moved on a session, in either direction; they are counted as they do.
+/// Tracks when a session last sent or received bytes, and adds them to the traffic counters.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct StreamActivity {
     start: Instant,
     last_milliseconds: AtomicU64,
-    traffic: Arc<Traffic>,
+    traffic: Arc<TransferTraffic>,
 }
 
-impl Progress {
-    pub(super) fn new(traffic: Arc<Traffic>) -> Arc<Self> {
+impl StreamActivity {
+    pub(super) fn new(traffic: Arc<TransferTraffic>) -> Arc<Self> {
         Arc::new(Self { start: Instant::now(), last_milliseconds: AtomicU64::new(0), traffic })
     }
 
@@ -96,52 +96,52 @@ impl Progress {
     }
 }
 
-/// Reads frames. One reader a stream.
+/// Buffered frame reader. Each stream has exactly one.
 pub(super) struct FrameReader<R> {
     io: R,
     /// Bytes `start..end` are read and not yet taken.
     buffer: Vec<u8>,
     start: usize,
     end: usize,
-    progress: Arc<Progress>,
+    activity: Arc<StreamActivity>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(super) fn new(io: R, progress: Arc<Progress>) -> Self {
-        Self { io, buffer: vec![0; BUFFER_START_BYTES], start: 0, end: 0, progress }
+    pub(super) fn new(io: R, activity: Arc<StreamActivity>) -> Self {
+        Self { io, buffer: vec![0; MIN_BUFFER_BYTES], start: 0, end: 0, activity }
     }
 
     /// Waits, however long it takes, for the first byte of a frame; `false` at the end of the stream. Cancel-safe.
-    pub(super) async fn ready(&mut self) -> Result<bool, StreamError> {
+    pub(super) async fn ready(&mut self) -> Result<bool, FrameStreamError> {
         Ok(self.start < self.end || self.fill().await? > 0)
     }
 
-    /// Whether a byte is here already.
+    /// Returns whether any bytes are buffered.
     pub(super) fn is_ready(&self) -> bool {
         self.start < self.end
     }
 
-    /// Gives the buffer back while nothing comes.
-    pub(super) fn rest(&mut self) {
-        if self.start == self.end && self.buffer.len() > BUFFER_START_BYTES {
-            self.buffer = vec![0; BUFFER_START_BYTES];
+    /// Shrinks the buffer to its initial size if it is empty.
+    pub(super) fn shrink(&mut self) {
+        if self.start == self.end && self.buffer.len() > MIN_BUFFER_BYTES {
+            self.buffer = vec![0; MIN_BUFFER_BYTES];
             (self.start, self.end) = (0, 0);
         }
     }
 
-    /// The next header, its claim judged. Not cancel-safe.
-    pub(super) async fn header(&mut self) -> Result<Header, StreamError> {
+    /// Reads the next header and checks its length against the limit. Not cancel-safe.
+    pub(super) async fn header(&mut self) -> Result<FrameHeader, FrameStreamError> {
         while self.end - self.start < HEADER_BYTES {
             self.fill_or_fail().await?;
         }
         let mut head = [0; HEADER_BYTES];
         head.copy_from_slice(&self.buffer[self.start..self.start + HEADER_BYTES]);
         self.start += HEADER_BYTES;
-        Ok(Header::decode(&head, limit).map_err(WireError::from)?)
+        Ok(FrameHeader::decode(&head, limit).map_err(WireError::from)?)
     }
 
-    /// The bytes of a frame whose header was accepted. Not cancel-safe.
-    pub(super) async fn body(&mut self, length: u32) -> Result<Bytes, StreamError> {
+    /// Reads the body of a frame whose header was accepted. Not cancel-safe.
+    pub(super) async fn body(&mut self, length: u32) -> Result<Bytes, FrameStreamError> {
         let length = length as usize;
         if length <= COPY_BYTES {
             while self.end - self.start < length {
@@ -156,14 +156,14 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         while have < length {
             let rest = &mut body[have..];
             if rest.len() >= self.buffer.len() {
-                let read = within_stall(self.io.read(rest)).await?;
+                let read = with_stall_timeout(self.io.read(rest)).await?;
                 if read == 0 {
-                    return Err(ended());
+                    return Err(unexpected_eof());
                 }
-                self.progress.received(read);
+                self.activity.received(read);
                 have += read;
             } else {
-                // The last piece goes through the buffer, so that the next header comes with it.
+                // The last piece is read through the buffer, so that the same read can fetch the next header.
                 self.fill_or_fail().await?;
                 have += self.take(&mut body[have..]);
             }
@@ -171,8 +171,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(body.freeze())
     }
 
-    /// Passes over the bytes of a frame, however many, without keeping them. Not cancel-safe.
-    pub(super) async fn skip(&mut self, length: u32) -> Result<(), StreamError> {
+    /// Discards the body of a frame without allocating. Not cancel-safe.
+    pub(super) async fn skip(&mut self, length: u32) -> Result<(), FrameStreamError> {
         let mut rest = length as usize;
         loop {
             let passed = rest.min(self.end - self.start);
@@ -192,17 +192,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         count
     }
 
-    async fn fill_or_fail(&mut self) -> Result<(), StreamError> {
-        match timeout(STALL, self.fill()).await {
-            Err(_) => Err(StreamError::Stalled),
-            Ok(Ok(0)) => Err(ended()),
+    async fn fill_or_fail(&mut self) -> Result<(), FrameStreamError> {
+        match timeout(STALL_TIMEOUT, self.fill()).await {
+            Err(_) => Err(FrameStreamError::Stalled),
+            Ok(Ok(0)) => Err(unexpected_eof()),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(error),
         }
     }
 
-    /// Reads once into the buffer: nothing is lost where it is cancelled.
-    async fn fill(&mut self) -> Result<usize, StreamError> {
+    /// Reads once into the buffer. Cancel-safe.
+    async fn fill(&mut self) -> Result<usize, FrameStreamError> {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
         } else if self.end == self.buffer.len() {
@@ -211,94 +211,95 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
         let read = self.io.read(&mut self.buffer[self.end..]).await?;
         self.end += read;
-        self.progress.received(read);
-        if self.end == self.buffer.len() && self.buffer.len() < BUFFER_MOST_BYTES {
-            self.buffer.resize((self.buffer.len() * 2).min(BUFFER_MOST_BYTES), 0);
+        self.activity.received(read);
+        if self.end == self.buffer.len() && self.buffer.len() < MAX_BUFFER_BYTES {
+            self.buffer.resize((self.buffer.len() * 2).min(MAX_BUFFER_BYTES), 0);
         }
         Ok(read)
     }
 }
 
-fn ended() -> StreamError {
-    StreamError::Io(io::ErrorKind::UnexpectedEof.into())
+fn unexpected_eof() -> FrameStreamError {
+    FrameStreamError::Io(io::ErrorKind::UnexpectedEof.into())
 }
 
-async fn within_stall<T>(future: impl Future<Output = io::Result<T>>) -> Result<T, StreamError> {
-    match timeout(STALL, future).await {
+async fn with_stall_timeout<T>(future: impl Future<Output = io::Result<T>>) -> Result<T, FrameStreamError> {
+    match timeout(STALL_TIMEOUT, future).await {
         Ok(result) => Ok(result?),
-        Err(_) => Err(StreamError::Stalled),
+        Err(_) => Err(FrameStreamError::Stalled),
     }
 }
 
-/// Writes frames. One writer a stream; no method is cancel-safe.
+/// Buffered frame writer. Each stream has exactly one. No method is cancel-safe.
 pub(super) struct FrameWriter<W> {
     io: W,
-    gathered: Vec<u8>,
-    progress: Arc<Progress>,
+    buffer: Vec<u8>,
+    activity: Arc<StreamActivity>,
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
-    pub(super) fn new(io: W, progress: Arc<Progress>) -> Self {
-        Self { io, gathered: Vec::new(), progress }
+    pub(super) fn new(io: W, activity: Arc<StreamActivity>) -> Self {
+        Self { io, buffer: Vec::new(), activity }
     }
 
-    /// Takes a frame: a small one waits for company, a large one is written.
-    pub(super) async fn push(&mut self, request: u32, message: &Message) -> Result<(), StreamError> {
-        let payload = message.encode(request, &mut self.gathered);
-        let room = GATHER_BYTES.saturating_sub(self.gathered.len());
-        let (head, rest) = payload.split_at(room.min(payload.len()));
-        self.gathered.extend_from_slice(head);
-        if self.gathered.len() >= GATHER_BYTES {
-            write_all(&mut self.io, &self.gathered, &self.progress).await?;
-            self.gathered.clear();
+    /// Buffers a small frame, or writes a large frame at once.
+    pub(super) async fn push(&mut self, request: u32, message: &TransferMessage) -> Result<(), FrameStreamError> {
+        let payload = message.encode(request, &mut self.buffer);
+        let space = COALESCE_BYTES.saturating_sub(self.buffer.len());
+        let (head, rest) = payload.split_at(space.min(payload.len()));
+        self.buffer.extend_from_slice(head);
+        if self.buffer.len() >= COALESCE_BYTES {
+            write_all(&mut self.io, &self.buffer, &self.activity).await?;
+            self.buffer.clear();
         }
-        write_all(&mut self.io, rest, &self.progress).await
+        write_all(&mut self.io, rest, &self.activity).await
     }
 
-    /// Writes what waits, and asks the stream to send it on. An idle writer keeps no buffer.
-    pub(super) async fn flush(&mut self) -> Result<(), StreamError> {
-        let gathered = std::mem::take(&mut self.gathered);
-        write_all(&mut self.io, &gathered, &self.progress).await?;
-        within_stall(self.io.flush()).await
+    /// Writes buffered frames and flushes the stream. Frees the buffer, so that an idle writer holds no memory.
+    pub(super) async fn flush(&mut self) -> Result<(), FrameStreamError> {
+        let buffer = std::mem::take(&mut self.buffer);
+        write_all(&mut self.io, &buffer, &self.activity).await?;
+        with_stall_timeout(self.io.flush()).await
     }
 
     /// Ends this direction of the stream.
-    pub(super) async fn close(&mut self) -> Result<(), StreamError> {
+    pub(super) async fn close(&mut self) -> Result<(), FrameStreamError> {
         self.flush().await?;
-        within_stall(self.io.close()).await
+        with_stall_timeout(self.io.close()).await
     }
 }
 
 async fn write_all<W: AsyncWrite + Unpin>(
     io: &mut W,
     mut bytes: &[u8],
-    progress: &Progress,
-) -> Result<(), StreamError> {
+    activity: &StreamActivity,
+) -> Result<(), FrameStreamError> {
     while !bytes.is_empty() {
-        let written = within_stall(io.write(bytes)).await?;
+        let written = with_stall_timeout(io.write(bytes)).await?;
         if written == 0 {
-            return Err(StreamError::Io(io::ErrorKind::WriteZero.into()));
+            return Err(FrameStreamError::Io(io::ErrorKind::WriteZero.into()));
         }
-        progress.sent(written);
+        activity.sent(written);
         bytes = &bytes[written..];
     }
     Ok(())
 }
 
-/// Says `own` and reads the other side's greeting; both speak at once. `None`: it began with something else.
+/// Sends `own` and reads the peer's greeting; both sides send first. Returns `None` if the first frame is not a
+/// greeting.
 pub(super) async fn greet<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     own: Greeting,
     reader: &mut FrameReader<R>,
     writer: &mut FrameWriter<W>,
-) -> Result<Option<Greeting>, StreamError> {
-    writer.push(0, &Message::Greeting(own)).await?;
+) -> Result<Option<Greeting>, FrameStreamError> {
+    writer.push(0, &TransferMessage::Greeting(own)).await?;
     writer.flush().await?;
     let header = reader.header().await?;
     if carries_chunk(header.kind) {
         return Ok(None);
     }
-    match Message::decode(header.kind, reader.body(header.length).await?) {
-        Ok(Message::Greeting(greeting)) => Ok(Some(greeting)),
+    match TransferMessage::decode(header.kind, reader.body(header.length).await?) {
+        Ok(TransferMessage::Greeting(greeting)) => Ok(Some(greeting)),
         Ok(_) | Err(WireError::Unsupported { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }

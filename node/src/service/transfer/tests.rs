@@ -1,4 +1,4 @@
-//! Sessions between nodes in memory, and against peers that lie, are silent or send garbage.
+//! Tests of sessions between simulated nodes, and with peers that lie, stall or send garbage.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -10,17 +10,17 @@ use futures::{
 use p2p_protocol::{
     Chunk, Cid, Codec, Label, Multihash, PeerId,
     wire::{
-        frame::{HEADER_BYTES, Header},
-        transfer::{Greeting, Message, limit},
-        version::{Dialect, Hello, Versions},
+        frame::{FrameHeader, HEADER_BYTES},
+        transfer::{Greeting, TransferMessage, limit},
+        version::{Hello, ProtocolSupport, VersionRange},
     },
 };
 use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    net::{Stream, simulated::Fabric},
-    service::rig::{NETWORK, ROOMY, Serve as _, eventually, peer, transfer_protocol},
+    net::{Stream, simulated::SimulatedNetwork},
+    service::fixture::{AMPLE_CAPACITY, NETWORK, ServeChunks as _, eventually, peer, transfer_protocol},
 };
 
 fn chunk(seed: u32, length: usize) -> Chunk {
@@ -30,69 +30,72 @@ fn chunk(seed: u32, length: usize) -> Chunk {
     Chunk::new(Codec::Raw, bytes).expect("tests keep to two mebibytes")
 }
 
-/// What a message takes on the wire.
-fn frame(message: &Message) -> u64 {
+/// Returns the encoded size of a message in bytes.
+fn frame_len(message: &TransferMessage) -> u64 {
     let mut head = Vec::new();
     let payload = message.encode(0, &mut head);
     (head.len() + payload.len()) as u64
 }
 
-async fn write(stream: &mut Stream, request: u32, message: &Message) {
+async fn write(stream: &mut Stream, request: u32, message: &TransferMessage) {
     let mut out = Vec::new();
     let payload = message.encode(request, &mut out);
     out.extend_from_slice(&payload);
     stream.write_all(&out).await.expect("the other side reads");
 }
 
-async fn read(stream: &mut Stream) -> Option<(u32, Message)> {
+async fn read(stream: &mut Stream) -> Option<(u32, TransferMessage)> {
     let mut head = [0; HEADER_BYTES];
     stream.read_exact(&mut head).await.ok()?;
-    let header = Header::decode(&head, limit).expect("nodes write headers that they would read");
+    let header = FrameHeader::decode(&head, limit).expect("nodes write headers that they would read");
     let mut body = vec![0; header.length as usize];
     stream.read_exact(&mut body).await.ok()?;
-    Some((header.request, Message::decode(header.kind, Bytes::from(body)).expect("nodes write what they would read")))
+    Some((
+        header.request,
+        TransferMessage::decode(header.kind, Bytes::from(body)).expect("nodes write what they would read"),
+    ))
 }
 
-fn greeting() -> Message {
+fn greeting() -> TransferMessage {
     let hello = Hello { version: 1, features: 0 };
     let (storing, full, leaving) = (true, false, false);
     let label = Label::new("played by a test");
-    Message::Greeting(Greeting { hello, storing, full, leaving, capacity_bytes: 1, free_bytes: 1, label })
+    TransferMessage::Greeting(Greeting { hello, storing, full, leaving, capacity_bytes: 1, free_bytes: 1, label })
 }
 
-/// A stream to a node's transfer service from a peer that the test plays, greetings over.
-async fn raw(fabric: &Fabric, seed: u8, to: PeerId) -> Stream {
+/// Opens a raw stream to a node's transfer service and exchanges greetings.
+async fn raw_stream(fabric: &SimulatedNetwork, seed: u8, to: PeerId) -> Stream {
     let network = fabric.join(peer(seed));
     let mut stream = network.open_stream(to, transfer_protocol()).await.expect("it accepts");
     write(&mut stream, 0, &greeting()).await;
-    assert!(matches!(read(&mut stream).await, Some((0, Message::Greeting(_)))));
+    assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
     stream
 }
 
-/// A peer whose answers the test writes: its first inbound stream, greetings over.
-async fn played(fabric: &Fabric, seed: u8) -> tokio::task::JoinHandle<Stream> {
+/// Starts a peer that the test controls. Yields its first inbound stream after the greetings.
+async fn mock_peer(fabric: &SimulatedNetwork, seed: u8) -> tokio::task::JoinHandle<Stream> {
     let network = fabric.join(peer(seed));
     let mut inbound = network.accept_streams(transfer_protocol(), 4).await.expect("the fabric accepts");
     tokio::spawn(async move {
         let (_, mut stream) = inbound.recv().await.expect("somebody opens a stream");
         write(&mut stream, 0, &greeting()).await;
-        assert!(matches!(read(&mut stream).await, Some((0, Message::Greeting(_)))));
-        // Later streams wait for ever: the acceptor stays.
+        assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
+        // The acceptor is leaked, so that later streams hang instead of failing.
         std::mem::forget((inbound, network));
         stream
     })
 }
 
-async fn is_over(mut stream: Stream) {
+async fn assert_closed(mut stream: Stream) {
     let rest = timeout(Duration::from_secs(60), async { while read(&mut stream).await.is_some() {} });
     assert!(rest.await.is_ok(), "the session was not closed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn chunks_of_every_size_go_there_and_come_back() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
-    let (_, store, b) = fabric.serve(2, ROOMY).await;
+async fn chunks_of_every_size_round_trip() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let (_, store, b) = fabric.serve(2, AMPLE_CAPACITY).await;
     let sizes = [0, 1, 4096, 16 * 1024, 16 * 1024 + 1, 100_000, 1 << 20, 2 << 20];
     let chunks: Vec<Chunk> = (0..).zip(sizes).map(|(seed, size)| chunk(seed, size)).collect();
     let stored = join_all(chunks.iter().map(|chunk| a.store(peer(2), chunk.clone(), ready(None)))).await;
@@ -116,17 +119,17 @@ async fn chunks_of_every_size_go_there_and_come_back() {
     hashes.insert(1, absent.cid().hash);
     let holdings = a.holdings(peer(2), hashes).await.expect("it answers");
     assert_eq!(holdings[1], None);
-    assert_eq!(holdings[8], Some(Held { length: 2 << 20 }));
+    assert_eq!(holdings[8], Some(HeldChunk { length: 2 << 20 }));
     let many = vec![absent.cid().hash; 2500];
     assert_eq!(a.holdings(peer(2), many).await, Ok(vec![None; 2500]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_chunks_that_are_asked_for_together_come_in_their_order() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
-    let (_, store, b) = fabric.serve(2, ROOMY).await;
-    // More than a frame asks for, and some that are not there.
+async fn batched_chunks_are_returned_in_order() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let (_, store, b) = fabric.serve(2, AMPLE_CAPACITY).await;
+    // The batch exceeds one frame, and the peer lacks some chunks.
     let chunks: Vec<Chunk> = (0..600).map(|seed| chunk(seed, 10)).collect();
     let there: Vec<Option<Chunk>> =
         chunks.iter().map(|chunk| (chunk.cid().hash.digest[0] > 20).then(|| chunk.clone())).collect();
@@ -136,13 +139,13 @@ async fn small_chunks_that_are_asked_for_together_come_in_their_order() {
     let cids: Vec<Cid> = chunks.iter().map(|chunk| *chunk.cid()).collect();
     assert_eq!(a.fetch_all(peer(2), cids.clone()).await, Ok(there));
     let asked = b.transferred().1 - before;
-    let own = frame(&Message::Greeting(a.own_greeting()));
-    assert!(asked <= own + 3 * HEADER_BYTES as u64 + 34 * 600, "{asked} bytes for three questions");
+    let own = frame_len(&TransferMessage::Greeting(a.own_greeting()));
+    assert!(asked <= own + 3 * HEADER_BYTES as u64 + 34 * 600, "{asked} bytes for three requests");
     assert_eq!(a.fetch_all(peer(2), Vec::new()).await, Ok(Vec::new()));
-    // One that is not small does not take the memory of many.
+    // An oversized chunk in a batch counts as missing, which bounds memory.
     let [small, large] = [chunk(700, 64 * 1024), chunk(701, 64 * 1024 + 1)];
     for chunk in [&small, &large] {
-        store.put(chunk.clone()).await.expect("there is room");
+        store.put(chunk.clone()).await.expect("enough space");
     }
     let both = vec![*large.cid(), *small.cid()];
     assert_eq!(a.fetch_all(peer(2), both).await, Ok(vec![None, Some(small)]));
@@ -150,28 +153,28 @@ async fn small_chunks_that_are_asked_for_together_come_in_their_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_peer_has_is_acknowledged_without_sending_it() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
-    let (_, store, b) = fabric.serve(2, ROOMY).await;
+async fn existing_chunk_is_acknowledged_without_upload() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let (_, store, b) = fabric.serve(2, AMPLE_CAPACITY).await;
     let chunk = chunk(1, 1 << 20);
-    store.put(chunk.clone()).await.expect("there is room");
+    store.put(chunk.clone()).await.expect("enough space");
     a.store(peer(2), chunk.clone(), ready(None)).await.expect("it keeps it");
-    let offer = Message::Offer(vec![Offer { cid: *chunk.cid(), length: 1 << 20 }]);
-    let (asked, answered) = (frame(&offer), frame(&Message::Kept));
-    let (own, other) = (Message::Greeting(a.own_greeting()), Message::Greeting(b.own_greeting()));
-    assert_eq!(a.transferred(), (frame(&own) + asked, frame(&other) + answered), "the frames, and no chunk");
-    assert_eq!(a.offer(peer(2), *chunk.cid(), 1 << 20).await, Ok(Offered::Kept));
+    let offer = TransferMessage::Offer(vec![Offer { cid: *chunk.cid(), length: 1 << 20 }]);
+    let (asked, answered) = (frame_len(&offer), frame_len(&TransferMessage::Kept));
+    let (own, other) = (TransferMessage::Greeting(a.own_greeting()), TransferMessage::Greeting(b.own_greeting()));
+    assert_eq!(a.transferred(), (frame_len(&own) + asked, frame_len(&other) + answered), "the frames, and no chunk");
+    assert_eq!(a.offer(peer(2), *chunk.cid(), 1 << 20).await, Ok(OfferReply::Kept));
 }
 
 #[tokio::test(start_paused = true)]
 async fn hundreds_of_requests_share_one_session() {
-    let fabric = Fabric::default();
-    let (_, store, _a) = fabric.serve(1, ROOMY).await;
-    let (_, _, b) = fabric.serve(2, ROOMY).await;
+    let fabric = SimulatedNetwork::default();
+    let (_, store, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let (_, _, b) = fabric.serve(2, AMPLE_CAPACITY).await;
     let chunks: Vec<Chunk> = (0..700).map(|seed| chunk(seed, if seed % 20 == 0 { 1 << 20 } else { 3000 })).collect();
     for chunk in &chunks {
-        store.put(chunk.clone()).await.expect("there is room");
+        store.put(chunk.clone()).await.expect("enough space");
     }
     let fetched = join_all(chunks.iter().map(|chunk| b.fetch(peer(1), *chunk.cid()))).await;
     assert!(fetched.iter().zip(&chunks).all(|(fetched, chunk)| *fetched == Ok(Some(chunk.clone()))));
@@ -179,13 +182,13 @@ async fn hundreds_of_requests_share_one_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_call_is_forgotten_and_the_session_goes_on() {
-    let fabric = Fabric::default();
-    let (_, store, _a) = fabric.serve(1, ROOMY).await;
-    let (_, _, b) = fabric.serve(2, ROOMY).await;
+async fn session_survives_cancelled_calls() {
+    let fabric = SimulatedNetwork::default();
+    let (_, store, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let (_, _, b) = fabric.serve(2, AMPLE_CAPACITY).await;
     let chunks: Vec<Chunk> = (0..64).map(|seed| chunk(seed, 300_000)).collect();
     for chunk in &chunks {
-        store.put(chunk.clone()).await.expect("there is room");
+        store.put(chunk.clone()).await.expect("enough space");
     }
     for round in 0..20_u64 {
         let all = join_all(chunks.iter().map(|chunk| b.fetch(peer(1), *chunk.cid())));
@@ -202,14 +205,14 @@ async fn a_dropped_call_is_forgotten_and_the_session_goes_on() {
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_serves_wrong_bytes_is_banned_and_its_chunk_refused() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
-    let liar = played(&fabric, 2).await;
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let liar = mock_peer(&fabric, 2).await;
     tokio::spawn(async move {
-        let mut stream = liar.await.expect("it is played");
-        while let Some((request, Message::Want(hashes))) = read(&mut stream).await {
+        let mut stream = liar.await.expect("mock peer runs");
+        while let Some((request, TransferMessage::Want(hashes))) = read(&mut stream).await {
             for at in 0..hashes.len() as u32 {
-                write(&mut stream, request + at, &Message::Chunk(vec![7; 100_000].into())).await;
+                write(&mut stream, request + at, &TransferMessage::Chunk(vec![7; 100_000].into())).await;
             }
         }
     });
@@ -219,14 +222,16 @@ async fn a_peer_that_serves_wrong_bytes_is_banned_and_its_chunk_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_answers_what_was_not_asked_is_banned() {
+async fn unsolicited_reply_bans_the_peer() {
     let wanted = chunk(1, 10);
-    for answer in [Message::Chunk(vec![0; 2 << 20].into()), Message::Kept, Message::Holdings(vec![None])] {
-        let fabric = Fabric::default();
-        let (_, _, a) = fabric.serve(1, ROOMY).await;
-        let liar = played(&fabric, 2).await;
+    for answer in
+        [TransferMessage::Chunk(vec![0; 2 << 20].into()), TransferMessage::Kept, TransferMessage::Holdings(vec![None])]
+    {
+        let fabric = SimulatedNetwork::default();
+        let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+        let liar = mock_peer(&fabric, 2).await;
         tokio::spawn(async move {
-            let mut stream = liar.await.expect("it is played");
+            let mut stream = liar.await.expect("mock peer runs");
             let (request, _) = read(&mut stream).await.expect("it is asked");
             write(&mut stream, request + 7, &answer).await;
             while read(&mut stream).await.is_some() {}
@@ -238,40 +243,40 @@ async fn a_peer_that_answers_what_was_not_asked_is_banned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wrong_bytes_handed_over_are_refused_and_their_sender_banned() {
+async fn corrupt_upload_is_refused_and_sender_banned() {
     for length in [100, 200_000] {
-        let fabric = Fabric::default();
-        let (_, store, _a) = fabric.serve(1, ROOMY).await;
-        let mut stream = raw(&fabric, 2, peer(1)).await;
+        let fabric = SimulatedNetwork::default();
+        let (_, store, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
+        let mut stream = raw_stream(&fabric, 2, peer(1)).await;
         let promised = *chunk(1, length).cid();
-        write(&mut stream, 1, &Message::Put(promised, vec![1; length].into())).await;
-        is_over(stream).await;
+        write(&mut stream, 1, &TransferMessage::Put(promised, vec![1; length].into())).await;
+        assert_closed(stream).await;
         eventually("the sender is banned", || fabric.bans().iter().any(|ban| ban.peer == peer(2))).await;
         assert_eq!(store.usage().chunks, 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frame_that_claims_four_gibibytes_and_garbage_are_refused_at_their_header() {
+async fn oversized_and_garbage_frames_are_refused_at_the_header() {
     let cid = *chunk(1, 10).cid();
     let mut put = Vec::new();
-    let _ = Message::Put(cid, Bytes::new()).encode(1, &mut put);
-    let claim = Header { kind: put[0], request: 1, length: u32::MAX }.encode();
-    for bytes in [claim.to_vec(), vec![0xff; 64], b"GET / HTTP/1.1\r\n\r\n".to_vec(), Message::Kept.encoded()] {
-        let fabric = Fabric::default();
-        let (_, _, _a) = fabric.serve(1, ROOMY).await;
-        let mut stream = raw(&fabric, 2, peer(1)).await;
+    let _ = TransferMessage::Put(cid, Bytes::new()).encode(1, &mut put);
+    let claim = FrameHeader { kind: put[0], request: 1, length: u32::MAX }.encode();
+    for bytes in [claim.to_vec(), vec![0xff; 64], b"GET / HTTP/1.1\r\n\r\n".to_vec(), TransferMessage::Kept.encoded()] {
+        let fabric = SimulatedNetwork::default();
+        let (_, _, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
+        let mut stream = raw_stream(&fabric, 2, peer(1)).await;
         stream.write_all(&bytes).await.expect("it is read");
-        is_over(stream).await;
+        assert_closed(stream).await;
         eventually("it is banned", || fabric.bans().iter().any(|ban| ban.peer == peer(2))).await;
     }
 }
 
-trait Encoded {
+trait EncodeFrame {
     fn encoded(&self) -> Vec<u8>;
 }
 
-impl Encoded for Message {
+impl EncodeFrame for TransferMessage {
     fn encoded(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let payload = self.encode(1, &mut out);
@@ -281,23 +286,23 @@ impl Encoded for Message {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_does_not_greet_or_stops_in_a_frame_is_given_up() {
-    let fabric = Fabric::default();
-    let (_, _, _a) = fabric.serve(1, ROOMY).await;
+async fn missing_greeting_or_stalled_frame_closes_the_session() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let network = fabric.join(peer(2));
     let silent = network.open_stream(peer(1), transfer_protocol()).await.expect("it accepts");
-    is_over(silent).await;
-    let mut half = raw(&fabric, 3, peer(1)).await;
-    half.write_all(&Message::Want(vec![chunk(1, 1).cid().hash]).encoded()[..20]).await.expect("it is read");
-    is_over(half).await;
+    assert_closed(silent).await;
+    let mut half = raw_stream(&fabric, 3, peer(1)).await;
+    half.write_all(&TransferMessage::Want(vec![chunk(1, 1).cid().hash]).encoded()[..20]).await.expect("it is read");
+    assert_closed(half).await;
     assert!(fabric.bans().is_empty(), "slow is not hostile");
 }
 
 #[tokio::test(start_paused = true)]
 async fn silence_while_requests_are_open_ends_the_session() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
-    let silent = played(&fabric, 2).await;
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let silent = mock_peer(&fabric, 2).await;
     let began = tokio::time::Instant::now();
     let (one, two) = tokio::join!(a.fetch(peer(2), *chunk(1, 1).cid()), a.store(peer(2), chunk(2, 9), ready(None)));
     assert_eq!(one, Err(TransferError::Timeout { peer: peer(2) }));
@@ -307,12 +312,12 @@ async fn silence_while_requests_are_open_ends_the_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_session_stays() {
-    let fabric = Fabric::default();
-    let (_, store, _a) = fabric.serve(1, ROOMY).await;
-    let (_, _, b) = fabric.serve(2, ROOMY).await;
+async fn idle_session_stays_open() {
+    let fabric = SimulatedNetwork::default();
+    let (_, store, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let (_, _, b) = fabric.serve(2, AMPLE_CAPACITY).await;
     let chunk = chunk(1, 5);
-    store.put(chunk.clone()).await.expect("there is room");
+    store.put(chunk.clone()).await.expect("enough space");
     assert!(b.fetch(peer(1), *chunk.cid()).await.is_ok());
     let session = b.shared.session(peer(1)).await.expect("it is open");
     tokio::time::sleep(Duration::from_secs(7200)).await;
@@ -322,30 +327,30 @@ async fn an_idle_session_stays() {
 
 #[tokio::test(start_paused = true)]
 async fn a_session_that_breaks_fails_its_requests_and_a_new_one_is_opened() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
-    let silent = played(&fabric, 2).await;
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let silent = mock_peer(&fabric, 2).await;
     let wanted = *chunk(1, 1).cid();
     let asking = tokio::spawn({
         let a = a.clone();
         async move { a.fetch(peer(2), wanted).await }
     });
-    let stream = silent.await.expect("it is played");
-    fabric.leave(peer(2));
+    let stream = silent.await.expect("mock peer runs");
+    fabric.take_offline(peer(2));
     let failed = asking.await.expect("it does not panic");
     assert!(matches!(failed, Err(TransferError::Net(_))), "{failed:?}");
     drop(stream);
     assert!(matches!(a.fetch(peer(2), wanted).await, Err(TransferError::Net(_))));
-    let (_, store, _b) = fabric.serve(2, ROOMY).await;
-    store.put(chunk(1, 1)).await.expect("there is room");
-    fabric.back(peer(2));
+    let (_, store, _b) = fabric.serve(2, AMPLE_CAPACITY).await;
+    store.put(chunk(1, 1)).await.expect("enough space");
+    fabric.bring_online(peer(2));
     assert_eq!(a.fetch(peer(2), wanted).await, Ok(Some(chunk(1, 1))));
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_who_wait_for_one_session_share_its_failure() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
+async fn concurrent_callers_share_one_failed_open() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let network = fabric.join(peer(2));
     let _inbound = network.accept_streams(transfer_protocol(), 64).await.expect("the fabric accepts");
     let began = tokio::time::Instant::now();
@@ -356,9 +361,9 @@ async fn those_who_wait_for_one_session_share_its_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_takes_no_chunks_refuses_and_who_is_full_says_so() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
+async fn non_storing_peer_refuses_and_full_peer_reports_no_space() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let (_, _, _client) = fabric.serve(2, 0).await;
     let (_, _, _full) = fabric.serve(3, 50_000).await;
     assert!(!a.greeting(peer(2)).await.expect("it greets").storing);
@@ -374,15 +379,15 @@ async fn who_takes_no_chunks_refuses_and_who_is_full_says_so() {
     assert!(free <= 40_000, "{free}");
 }
 
-/// Asks for 30,000 chunks that nobody has; how long it took.
+/// Sends 30,000 requests for a missing chunk and returns the time taken.
 async fn flood(mut stream: Stream) -> Duration {
     let began = tokio::time::Instant::now();
     let (mut asked, mut answered) = (0, HashMap::new());
     while asked < 30_000_u32 {
-        write(&mut stream, asked, &Message::Want(vec![chunk(1, 1).cid().hash; 250])).await;
+        write(&mut stream, asked, &TransferMessage::Want(vec![chunk(1, 1).cid().hash; 250])).await;
         for _ in 0..250 {
             let (request, message) = read(&mut stream).await.expect("it goes on");
-            assert_eq!(message, Message::Missing);
+            assert_eq!(message, TransferMessage::Missing);
             answered.insert(request, ());
         }
         asked += 250;
@@ -393,20 +398,20 @@ async fn flood(mut stream: Stream) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_requests_is_slowed_and_not_banned() {
-    let fabric = Fabric::default();
-    let (_, _, _a) = fabric.serve(1, ROOMY).await;
-    let took = flood(raw(&fabric, 2, peer(1)).await).await;
+    let fabric = SimulatedNetwork::default();
+    let (_, _, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let took = flood(raw_stream(&fabric, 2, peer(1)).await).await;
     assert!(took >= Duration::from_millis(150), "{took:?}");
     assert!(fabric.bans().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_asks_by_many_keys_is_slowed_as_one_and_those_that_are_known_are_not() {
-    let fabric = Fabric::default();
-    let (_, _, node) = fabric.serve(1, ROOMY).await;
-    node.shared.wanted.met([peer(9)]);
-    let strangers = join_all([2, 3, 4, 5].map(|seed| raw(&fabric, seed, peer(1)))).await;
-    let known = raw(&fabric, 9, peer(1)).await;
+async fn strangers_share_a_rate_limit_that_spares_known_peers() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, node) = fabric.serve(1, AMPLE_CAPACITY).await;
+    node.shared.references.restore_established([peer(9)]);
+    let strangers = join_all([2, 3, 4, 5].map(|seed| raw_stream(&fabric, seed, peer(1)))).await;
+    let known = raw_stream(&fabric, 9, peer(1)).await;
     let (slowed, took) = futures::join!(join_all(strangers.into_iter().map(flood)), flood(known));
     let slowest = slowed.into_iter().max().expect("there are four");
     assert!(slowest >= Duration::from_millis(1000), "{slowest:?}");
@@ -414,101 +419,102 @@ async fn whoever_asks_by_many_keys_is_slowed_as_one_and_those_that_are_known_are
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_has_two_inbound_sessions_and_the_newest_count() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
+async fn third_inbound_session_evicts_the_oldest() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let network = fabric.join(peer(2));
     let mut streams = Vec::new();
     for _ in 0..3 {
         let mut stream = network.open_stream(peer(1), transfer_protocol()).await.expect("it accepts");
         write(&mut stream, 0, &greeting()).await;
-        assert!(matches!(read(&mut stream).await, Some((0, Message::Greeting(_)))));
+        assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
         streams.push(stream);
     }
     let mut newest = streams.pop().expect("three were opened");
-    is_over(streams.remove(0)).await;
-    write(&mut newest, 5, &Message::Greet).await;
-    assert!(matches!(read(&mut newest).await, Some((5, Message::Greeting(_)))));
+    assert_closed(streams.remove(0)).await;
+    write(&mut newest, 5, &TransferMessage::Greet).await;
+    assert!(matches!(read(&mut newest).await, Some((5, TransferMessage::Greeting(_)))));
     assert_eq!(lock(&a.shared.inbound)[&peer(2)].len(), 2);
     let _: Cid = *chunk(1, 1).cid();
 }
 
 #[tokio::test]
-async fn whoever_has_many_keys_leaves_half_of_the_sessions_to_those_that_are_known() {
-    let fabric = Fabric::default();
-    let (_, _, node) = fabric.serve(1, ROOMY).await;
+async fn half_of_inbound_sessions_are_reserved_for_known_peers() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, node) = fabric.serve(1, AMPLE_CAPACITY).await;
     let admit = |peer| node.shared.admit(peer, 0).is_some();
-    let admitted = (0..2 * INBOUND).filter(|_| admit(PeerId::random())).count();
-    assert_eq!(admitted, INBOUND_OF_STRANGERS);
-    node.shared.wanted.met([peer(9)]);
+    let admitted = (0..2 * MAX_INBOUND).filter(|_| admit(PeerId::random())).count();
+    assert_eq!(admitted, MAX_STRANGER_INBOUND);
+    node.shared.references.restore_established([peer(9)]);
     assert!(admit(peer(9)) && !admit(peer(8)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_kind_is_answered_unsupported_and_nobody_is_banned() {
-    let fabric = Fabric::default();
-    let (_, store, _a) = fabric.serve(1, ROOMY).await;
+async fn unknown_frame_kind_is_answered_unsupported_without_a_ban() {
+    let fabric = SimulatedNetwork::default();
+    let (_, store, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let network = fabric.join(peer(2));
     let mut stream = network.open_stream(peer(1), transfer_protocol()).await.expect("it accepts");
-    // A greeting of a later version: every feature, and more than is known.
-    let mut newer = Header { kind: 1, request: 0, length: 200 }.encode().to_vec();
+    // The greeting imitates a later version, with all feature bits and unknown trailing bytes.
+    let mut newer = FrameHeader { kind: 1, request: 0, length: 200 }.encode().to_vec();
     newer.resize(HEADER_BYTES + 26, 0xff);
     newer.push(0);
     newer.resize(HEADER_BYTES + 200, 0xff);
     stream.write_all(&newer).await.expect("it is read");
-    assert!(matches!(read(&mut stream).await, Some((0, Message::Greeting(_)))));
+    assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
 
     let other = chunk(2, 10);
     for length in [0, 1, 65_536] {
-        let mut unknown = Header { kind: 0x40, request: 7, length }.encode().to_vec();
+        let mut unknown = FrameHeader { kind: 0x40, request: 7, length }.encode().to_vec();
         unknown.resize(HEADER_BYTES + length as usize, 0x31);
         stream.write_all(&unknown).await.expect("it is read");
-        assert_eq!(read(&mut stream).await, Some((7, Message::Unsupported)));
+        assert_eq!(read(&mut stream).await, Some((7, TransferMessage::Unsupported)));
     }
-    // The session goes on.
-    write(&mut stream, 8, &Message::Put(*other.cid(), other.clone().into_bytes())).await;
-    assert_eq!(read(&mut stream).await, Some((8, Message::Kept)));
+    // The session still works.
+    write(&mut stream, 8, &TransferMessage::Put(*other.cid(), other.clone().into_bytes())).await;
+    assert_eq!(read(&mut stream).await, Some((8, TransferMessage::Kept)));
     assert_eq!((store.usage().chunks, fabric.bans()), (1, Vec::new()));
-    // One byte more than an unknown kind may have is a broken rule.
-    stream.write_all(&Header { kind: 0x40, request: 9, length: 65_537 }.encode()).await.expect("it is read");
-    is_over(stream).await;
+    // A frame one byte over the limit for unknown kinds is a violation.
+    stream.write_all(&FrameHeader { kind: 0x40, request: 9, length: 65_537 }.encode()).await.expect("it is read");
+    assert_closed(stream).await;
     eventually("it is banned", || fabric.bans().len() == 1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn unknown_kinds_are_paid_for_from_the_budget_of_requests() {
-    let fabric = Fabric::default();
-    let (_, _, _a) = fabric.serve(1, ROOMY).await;
-    let mut stream = raw(&fabric, 2, peer(1)).await;
+async fn unknown_frame_kinds_are_rate_limited() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let mut stream = raw_stream(&fabric, 2, peer(1)).await;
     let began = tokio::time::Instant::now();
     for _ in 0..300 {
-        let frames: Vec<u8> = (0..100).flat_map(|request| Header { kind: 0x40, request, length: 0 }.encode()).collect();
+        let frames: Vec<u8> =
+            (0..100).flat_map(|request| FrameHeader { kind: 0x40, request, length: 0 }.encode()).collect();
         stream.write_all(&frames).await.expect("it is read");
         for request in 0..100 {
-            assert_eq!(read(&mut stream).await, Some((request, Message::Unsupported)));
+            assert_eq!(read(&mut stream).await, Some((request, TransferMessage::Unsupported)));
         }
     }
     assert!(began.elapsed() >= Duration::from_millis(150), "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_is_not_understood_fails_its_request_and_not_the_session() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
-    let later = played(&fabric, 2).await;
+async fn unknown_reply_fails_its_request_but_not_the_session() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let later = mock_peer(&fabric, 2).await;
     let kept = chunk(3, 100);
     let given = kept.clone();
     tokio::spawn(async move {
-        let mut stream = later.await.expect("it is played");
+        let mut stream = later.await.expect("mock peer runs");
         while let Some((request, message)) = read(&mut stream).await {
             match message {
-                // One answer for the whole frame.
-                Message::Offer(_) => write(&mut stream, request, &Message::Unsupported).await,
-                Message::Want(hashes) if hashes.contains(&given.cid().hash) => {
-                    write(&mut stream, request, &Message::Chunk(given.clone().into_bytes())).await;
+                // A single reply covers the whole frame.
+                TransferMessage::Offer(_) => write(&mut stream, request, &TransferMessage::Unsupported).await,
+                TransferMessage::Want(hashes) if hashes.contains(&given.cid().hash) => {
+                    write(&mut stream, request, &TransferMessage::Chunk(given.clone().into_bytes())).await;
                 }
                 _ => {
-                    let mut unknown = Header { kind: 0x60, request, length: 60_000 }.encode().to_vec();
+                    let mut unknown = FrameHeader { kind: 0x60, request, length: 60_000 }.encode().to_vec();
                     unknown.resize(HEADER_BYTES + 60_000, 9);
                     stream.write_all(&unknown).await.expect("it is read");
                 }
@@ -519,7 +525,7 @@ async fn an_answer_that_is_not_understood_fails_its_request_and_not_the_session(
     let began = tokio::time::Instant::now();
     let offers = join_all((0..50).map(|seed| a.offer(peer(2), *chunk(seed, 10).cid(), 10))).await;
     assert!(offers.iter().all(|offer| *offer == Err(unsupported.clone())), "{offers:?}");
-    assert!(began.elapsed() < Duration::from_secs(1), "some waited until they were given up");
+    assert!(began.elapsed() < Duration::from_secs(1), "some offers timed out");
     assert_eq!(a.fetch(peer(2), *chunk(1, 10).cid()).await, Err(unsupported.clone()));
     assert_eq!(a.put(peer(2), chunk(2, 10)).await, Err(unsupported.clone()));
     assert_eq!(a.holdings(peer(2), vec![kept.cid().hash]).await, Err(unsupported));
@@ -530,46 +536,46 @@ async fn an_answer_that_is_not_understood_fails_its_request_and_not_the_session(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_gets_a_chunk_from_another_if_it_is_there_and_answers_for_its_own_copy() {
-    let fabric = Fabric::default();
-    let (_, _, a) = fabric.serve(1, ROOMY).await;
-    let (_, store, b) = fabric.serve(2, ROOMY).await;
-    let (_, other, c) = fabric.serve(3, ROOMY).await;
+async fn take_fetches_from_the_source_or_falls_back_to_upload() {
+    let fabric = SimulatedNetwork::default();
+    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let (_, store, b) = fabric.serve(2, AMPLE_CAPACITY).await;
+    let (_, other, c) = fabric.serve(3, AMPLE_CAPACITY).await;
     let given = chunk(1, 500_000);
-    other.put(given.clone()).await.expect("there is room");
+    other.put(given.clone()).await.expect("enough space");
     a.store(peer(2), given.clone(), ready(Some(peer(3)))).await.expect("it is kept");
     assert_eq!(store.get(&given.cid().hash).await.expect("it reads"), Some(given.clone()));
     assert!(a.transferred().0 < 1000 && c.transferred().0 > 500_000, "the other one sent it");
-    // Named again and again, it is not sent again.
+    // Repeated takes do not transfer the chunk again.
     let (frames, sent) = (a.shared.session(peer(2)).await.expect("it is open"), c.transferred().0);
     let offer = Offer { cid: *given.cid(), length: 1 };
     let again = join_all((0..20).map(|_| frames.take(peer(3), offer))).await;
     assert!(again.iter().all(|kept| *kept == Ok(true)) && c.transferred().0 == sent, "{again:?}");
-    // Nor is it where all are asked for it before it is there.
+    // Concurrent takes of a new chunk transfer it only a few times.
     let wanted = chunk(8, 500_000);
-    other.put(wanted.clone()).await.expect("there is room");
+    other.put(wanted.clone()).await.expect("enough space");
     let offer = Offer { cid: *wanted.cid(), length: 1 };
     let at_once = join_all((0..100).map(|_| frames.take(peer(3), offer))).await;
     let times = (c.transferred().0 - sent) / 500_000;
     assert!(at_once.iter().all(|kept| *kept == Ok(true)) && (1..=4).contains(&times), "{times} times: {at_once:?}");
-    // It is not there, nobody is there, or it is the node itself that is named: then it comes from whoever asks.
+    // The requester uploads the chunk if the source lacks it, is not connected or is the receiver itself.
     for (seed, source) in [(2, peer(3)), (3, peer(9)), (4, peer(2)), (5, peer(1))] {
         let chunk = chunk(seed, 200_000);
         a.store(peer(2), chunk.clone(), ready(Some(source))).await.expect("it is kept");
-        assert!(store.entry(&chunk.cid().hash).expect("it reads").is_some());
+        assert!(store.lookup(&chunk.cid().hash).expect("it reads").is_some());
     }
     assert!(a.transferred().0 > 800_000 && fabric.bans().is_empty());
-    // Whoever has it and says nothing is waited for a second, and whoever lies about it is refused.
+    // A silent source times out after a second, and a lying source is banned.
     let began = tokio::time::Instant::now();
-    let silent = played(&fabric, 7).await;
+    let silent = mock_peer(&fabric, 7).await;
     a.store(peer(2), chunk(6, 200_000), ready(Some(peer(7)))).await.expect("it is kept");
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     drop(silent.await);
-    let liar = played(&fabric, 8).await;
+    let liar = mock_peer(&fabric, 8).await;
     let lying = tokio::spawn(async move {
         let mut stream = liar.await.expect("somebody asks");
-        let Some((request, Message::Want(_))) = read(&mut stream).await else { panic!("it wants the chunk") };
-        write(&mut stream, request, &Message::Chunk(Bytes::from_static(b"something else"))).await;
+        let Some((request, TransferMessage::Want(_))) = read(&mut stream).await else { panic!("it wants the chunk") };
+        write(&mut stream, request, &TransferMessage::Chunk(Bytes::from_static(b"something else"))).await;
         stream
     });
     a.store(peer(2), chunk(7, 200_000), ready(Some(peer(8)))).await.expect("it is kept");
@@ -579,18 +585,21 @@ async fn a_peer_gets_a_chunk_from_another_if_it_is_there_and_answers_for_its_own
     drop((lying.await, b));
 }
 
-/// A node whose newest version is `newest`, over the fabric.
-async fn speaking(fabric: &Fabric, seed: u8, newest: u8) -> Transfer {
-    let dialect = Dialect { transfer: Versions::up_to(newest), features: u64::MAX, ..Dialect::default() };
-    let (network, store) = (fabric.join(peer(seed)).speaking(dialect), Store::in_memory(ROOMY));
-    let wanted = Wanted::open(store.clone()).expect("it opens");
-    Transfer::start(network, store, wanted, NETWORK, true, &Layer::alone()).await.expect("the fabric accepts")
+/// Starts a simulated node whose newest protocol version is `newest`.
+async fn node_with_version(fabric: &SimulatedNetwork, seed: u8, newest: u8) -> TransferService {
+    let dialect =
+        ProtocolSupport { transfer: VersionRange::up_to(newest), features: u64::MAX, ..ProtocolSupport::default() };
+    let (network, store) = (fabric.join(peer(seed)).with_protocol_support(dialect), Store::in_memory(AMPLE_CAPACITY));
+    let wanted = ReferenceTable::open(store.clone()).expect("it opens");
+    TransferService::start(network, store, wanted, NETWORK, true, &TaskGroup::detached())
+        .await
+        .expect("the fabric accepts")
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_one_version_apart_exchange_chunks_and_nodes_two_apart_say_that_they_cannot() {
-    let fabric = Fabric::default();
-    let [one, two, three] = [1, 2, 3].map(|newest| speaking(&fabric, newest, newest));
+async fn only_adjacent_versions_interoperate() {
+    let fabric = SimulatedNetwork::default();
+    let [one, two, three] = [1, 2, 3].map(|newest| node_with_version(&fabric, newest, newest));
     let nodes = [one.await, two.await, three.await];
     for (from, to) in [(1, 2), (2, 1), (2, 3), (3, 2)] {
         let chunk = chunk(from * 16 + to, 50_000);

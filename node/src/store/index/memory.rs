@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Floor, Index, Pair, StoreError, Write};
+use super::{Index, IndexPair, IndexWrite, PredecessorIndex, StoreError};
 
 /// An ordered map under a lock.
 #[derive(Default)]
@@ -19,7 +19,7 @@ impl Index for MemoryIndex {
         Ok(self.0.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned())
     }
 
-    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<IndexPair>, StoreError> {
         if start >= end {
             return Ok(Vec::new());
         }
@@ -28,7 +28,7 @@ impl Index for MemoryIndex {
         Ok(range.take(limit).map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())).collect())
     }
 
-    fn apply(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+    fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
         let mut map = self.0.write().unwrap_or_else(PoisonError::into_inner);
         for (key, value) in writes {
             match value {
@@ -44,8 +44,8 @@ impl Index for MemoryIndex {
     }
 }
 
-impl Floor for MemoryIndex {
-    fn floor(&self, start: &[u8], key: &[u8]) -> Result<Option<Pair>, StoreError> {
+impl PredecessorIndex for MemoryIndex {
+    fn last_in(&self, start: &[u8], key: &[u8]) -> Result<Option<IndexPair>, StoreError> {
         let map = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let found = map.range::<[u8], _>((Bound::Included(start), Bound::Included(key))).next_back();
         Ok(found.map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())))

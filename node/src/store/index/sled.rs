@@ -1,7 +1,7 @@
-//! The index in sled 0.34.
+//! Index backend on sled 0.34.
 //!
-//! Its `flush` alone is not durable (measured: acknowledged entries were lost in every simulated power cut), so
-//! its `db` file is synced once more. It panics where its file is damaged: every call is caught.
+//! sled's `flush` is not durable: it lost acknowledged entries in every simulated power cut. Its `db` file is therefore
+//! synced as well. sled panics on a damaged file, so every call catches panics.
 
 use std::{
     fs::{File, OpenOptions},
@@ -13,48 +13,48 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Floor, Index, Look, Pair, StoreError, Write};
-use crate::store::quiet::quietly;
+use super::{Index, IndexPair, IndexVisitor, IndexWrite, PredecessorIndex, StoreError};
+use crate::store::catch_panic::catch_panic;
 
-/// sled's page cache, by what its pages take in the file; in memory they take four times as much. Enough for the inner
-/// nodes of millions of entries: leaves are read from the system's cache.
+/// Size of sled's page cache in on-disk bytes; it takes four times as much memory. Enough for the inner nodes of
+/// millions of entries. Leaves are read from the system's cache.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
-/// How often sled's own thread writes out what `apply` without `sync` left (metadata only) and cleans its file.
-/// Without that thread the file is never cleaned.
+/// Interval of sled's background thread, which flushes unsynced writes and is the only cleaner of its file.
 const FLUSH_MILLISECONDS: u64 = 1000;
 
-/// Changes after which what was written is waited for. sled hands its buffers of 512 KiB to a few threads, and stands still
-/// for ever where all of them wait for whoever waits for its file to be cut behind them in the queue
-/// (spacejam/sled#1269): a rebuild of the key table did, in one of some two hundred runs. And what waits takes memory.
-const UNWRITTEN: usize = 128;
+/// Changes after which `apply` waits for a flush. With many 512 KiB buffers pending, sled's I/O threads can deadlock on
+/// a queued file truncation (spacejam/sled#1269). The limit also bounds memory.
+const MAX_UNFLUSHED: usize = 128;
 
-/// How long one that was closed just now may still hold its lock: its threads have little to end.
-const LOCKED: Duration = Duration::from_secs(2);
+/// How long to wait for a just-closed instance to release its file lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An open sled.
+/// An open sled database.
 pub(in crate::store) struct SledIndex {
-    // An option so that `drop` can catch the panic of a damaged one.
+    // The `Option` lets `drop` catch the panic of a damaged database.
     tree: Option<sled::Db>,
     file: File,
-    /// Changes since the last wait.
-    unwritten: AtomicUsize,
+    /// Changes since the last flush.
+    unflushed: AtomicUsize,
 }
 
 impl SledIndex {
-    /// Opens the index in `directory`, or makes it.
+    /// Opens or creates the index in `directory`.
     pub(in crate::store) fn open(directory: &Path) -> Result<Self, StoreError> {
         let config = sled::Config::new()
             .path(directory)
             .cache_capacity(CACHE_BYTES)
             .mode(sled::Mode::LowSpace)
             .flush_every_ms(Some(FLUSH_MILLISECONDS));
-        // Its threads let go of the file a moment after it was dropped.
+        // sled's threads release the file shortly after the database is dropped.
         let started = Instant::now();
         let tree = loop {
-            match caught(|| config.open()) {
-                // It has no error of its own for that.
-                Err(StoreError::Index(reason)) if reason.contains("acquire lock") && started.elapsed() < LOCKED => {
-                    thread::sleep(LOCKED / 100);
+            match call_sled(|| config.open()) {
+                // sled has no error variant for a held lock.
+                Err(StoreError::Index(reason))
+                    if reason.contains("acquire lock") && started.elapsed() < LOCK_TIMEOUT =>
+                {
+                    thread::sleep(LOCK_TIMEOUT / 100);
                 }
                 opened => break opened?,
             }
@@ -64,27 +64,27 @@ impl SledIndex {
             .write(true)
             .open(directory.join("db"))
             .map_err(|error| StoreError::Index(format!("its file cannot be opened: {error}")))?;
-        Ok(Self { tree: Some(tree), file, unwritten: AtomicUsize::new(0) })
+        Ok(Self { tree: Some(tree), file, unflushed: AtomicUsize::new(0) })
     }
 
     fn tree(&self) -> Result<&sled::Db, StoreError> {
         self.tree.as_ref().ok_or(StoreError::Closed)
     }
 
-    /// Waits until all is written, which does not make it durable.
-    fn written(&self) -> Result<(), StoreError> {
+    /// Waits for sled to write its buffers. This does not make them durable.
+    fn flush(&self) -> Result<(), StoreError> {
         let tree = self.tree()?;
-        self.unwritten.store(0, Ordering::Relaxed);
-        caught(|| tree.flush()).map(drop)
+        self.unflushed.store(0, Ordering::Relaxed);
+        call_sled(|| tree.flush()).map(drop)
     }
 }
 
 impl Drop for SledIndex {
     fn drop(&mut self) {
         let tree = self.tree.take();
-        // A damaged sled may panic while it flushes for the last time; what it held is in the segments.
-        if let Err(panic) = quietly(move || drop(tree)) {
-            tracing::debug!(%panic, "the index failed while it was closed");
+        // A damaged sled may panic in its final flush. The index can be rebuilt from the segments.
+        if let Err(panic) = catch_panic(move || drop(tree)) {
+            tracing::debug!(%panic, "the index failed while closing");
         }
     }
 }
@@ -92,15 +92,15 @@ impl Drop for SledIndex {
 impl Index for SledIndex {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let tree = self.tree()?;
-        caught(|| tree.get(key)).map(|found| found.map(|value| Bytes::copy_from_slice(&value)))
+        call_sled(|| tree.get(key)).map(|found| found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<IndexPair>, StoreError> {
         let tree = self.tree()?;
         if start >= end {
             return Ok(Vec::new());
         }
-        caught(|| {
+        call_sled(|| {
             tree.range(start..end)
                 .take(limit)
                 .map(|pair| pair.map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
@@ -108,16 +108,16 @@ impl Index for SledIndex {
         })
     }
 
-    fn walk(&self, start: &[u8], end: &[u8], look: &mut Look<'_>) -> Result<(), StoreError> {
+    fn walk(&self, start: &[u8], end: &[u8], visit: &mut IndexVisitor<'_>) -> Result<(), StoreError> {
         let tree = self.tree()?;
         if start >= end {
             return Ok(());
         }
         let mut seen = Ok(());
-        caught(|| {
+        call_sled(|| {
             for pair in tree.range(start..end) {
                 let (key, value) = pair?;
-                seen = look(&key, &value);
+                seen = visit(&key, &value);
                 if seen.is_err() {
                     break;
                 }
@@ -127,10 +127,10 @@ impl Index for SledIndex {
         seen
     }
 
-    fn apply(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+    fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
         let tree = self.tree()?;
-        let unwritten = self.unwritten.fetch_add(writes.len(), Ordering::Relaxed) + writes.len();
-        caught(|| {
+        let unflushed = self.unflushed.fetch_add(writes.len(), Ordering::Relaxed) + writes.len();
+        call_sled(|| {
             let mut batch = sled::Batch::default();
             for (key, value) in writes {
                 match value {
@@ -140,25 +140,25 @@ impl Index for SledIndex {
             }
             tree.apply_batch(batch)
         })?;
-        if unwritten >= UNWRITTEN { self.written() } else { Ok(()) }
+        if unflushed >= MAX_UNFLUSHED { self.flush() } else { Ok(()) }
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.written()?;
+        self.flush()?;
         self.file.sync_data().map_err(|error| StoreError::Index(format!("its file cannot be synced: {error}")))
     }
 }
 
-impl Floor for SledIndex {
-    fn floor(&self, start: &[u8], key: &[u8]) -> Result<Option<Pair>, StoreError> {
+impl PredecessorIndex for SledIndex {
+    fn last_in(&self, start: &[u8], key: &[u8]) -> Result<Option<IndexPair>, StoreError> {
         let tree = self.tree()?;
-        let found = caught(|| tree.range(start..=key).next_back().transpose())?;
+        let found = call_sled(|| tree.range(start..=key).next_back().transpose())?;
         Ok(found.map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
     }
 }
 
-fn caught<T>(work: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {
-    match quietly(work) {
+fn call_sled<T>(work: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {
+    match catch_panic(work) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(StoreError::Index(error.to_string())),
         Err(panic) => Err(StoreError::Index(panic)),
@@ -171,12 +171,12 @@ mod tests {
     use crate::store::index::memory::MemoryIndex;
 
     #[test]
-    fn a_walk_shows_what_a_range_has_until_it_is_broken_off() {
-        let directory = tempfile::tempdir().expect("there is room");
+    fn walk_matches_range_and_stops_on_error() {
+        let directory = tempfile::tempdir().expect("enough space");
         let indexes: [Box<dyn Index>; 2] =
             [Box::new(SledIndex::open(directory.path()).expect("it opens")), Box::new(MemoryIndex::default())];
         for index in indexes {
-            // More than a page of the walk that an index without one of its own has.
+            // The keys span several pages of the default `walk`.
             for part in (0..3000_u32).collect::<Vec<_>>().chunks(60) {
                 let writes = part.iter().map(|number| (number.to_be_bytes().to_vec(), Some(vec![1; 40]))).collect();
                 index.apply(writes).expect("it writes");

@@ -1,8 +1,8 @@
-//! A disk for tests, in memory: it keeps what was synced, and at a power cut loses, tears and reorders the rest.
+//! In-memory test disk. A power cut keeps synced data, and loses, tears or reorders the rest.
 //!
-//! What is written is seen at once, as in a page cache, and survives a killed process. A cut applies a part of the writes
-//! of each file by sectors, and of the changes of each directory, in any order. A sync that fails writes some and forgets
-//! the rest, as Linux does: it is still read, and no later sync writes it.
+//! Writes are visible at once, as in a page cache, and survive a killed process. A power cut applies a random subset of
+//! the pending sectors and directory changes. A failed sync writes some data and, like Linux, leaves the rest readable
+//! but never writes it.
 
 use std::{
     collections::BTreeMap,
@@ -20,101 +20,101 @@ use rustix::io::Errno;
 use crate::store::{
     StoreError,
     disk::{Disk, DiskFile},
-    health::Space,
-    index::{Floor, Index, Pair, Write, packed::Packed},
+    health::DiskSpace,
+    index::{Index, IndexPair, IndexWrite, PredecessorIndex, merge_tree::MergeTree},
 };
 
-/// What a power cut leaves of what was not synced.
+/// How much unsynced data survives a power cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Leaves {
+pub(super) enum Survives {
     Nothing,
     /// A random part; sectors have 512 bytes or 4 KiB.
     Some,
 }
 
-/// What is to fail next.
+/// The operation to fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fault {
-    /// A file's sync, with EIO.
+pub(super) enum InjectedFault {
+    /// A file sync fails with EIO.
     Sync,
-    /// A write, with ENOSPC, half of it done.
+    /// A write fails halfway with ENOSPC.
     Write,
-    /// The sync of the index.
+    /// An index sync fails.
     IndexSync,
 }
 
 #[derive(Clone, Debug)]
-enum Change {
+enum PendingFileChange {
     Bytes(u64, Vec<u8>),
     Length(u64),
 }
 
 #[derive(Clone, Debug, Default)]
-struct FileNode {
+struct FileInode {
     cached: Vec<u8>,
     durable: Vec<u8>,
-    pending: Vec<Change>,
+    pending: Vec<PendingFileChange>,
 }
 
-type Map = BTreeMap<Vec<u8>, Bytes>;
+type IndexContents = BTreeMap<Vec<u8>, Bytes>;
 
 #[derive(Clone, Debug, Default)]
-struct IndexNode {
-    cached: Map,
-    durable: Map,
-    pending: Vec<Vec<Write>>,
-    /// Its own directory was synced since it was made.
-    made: bool,
+struct IndexInode {
+    cached: IndexContents,
+    durable: IndexContents,
+    pending: Vec<Vec<IndexWrite>>,
+    /// Whether the index's directory has been synced since its creation.
+    directory_synced: bool,
 }
 
 #[derive(Clone, Debug)]
-enum Node {
-    File(FileNode),
-    Index(IndexNode),
+enum TestInode {
+    File(FileInode),
+    Index(IndexInode),
 }
 
 #[derive(Clone, Debug)]
-enum Move {
+enum DirectoryChange {
     Link(String, u64),
     Unlink(String),
     Rename(String, String),
 }
 
 #[derive(Clone, Debug, Default)]
-struct Directory {
+struct TestDiskDirectory {
     cached: BTreeMap<String, u64>,
     durable: BTreeMap<String, u64>,
-    pending: Vec<Move>,
+    pending: Vec<DirectoryChange>,
 }
 
-/// All that a disk holds, and what its cache does.
+/// Durable and cached contents of the disk.
 #[derive(Clone, Debug)]
-pub(super) struct State {
-    nodes: BTreeMap<u64, Node>,
-    directories: BTreeMap<PathBuf, Directory>,
+pub(super) struct TestDiskState {
+    nodes: BTreeMap<u64, TestInode>,
+    directories: BTreeMap<PathBuf, TestDiskDirectory>,
     next: u64,
-    fault: Option<(Fault, u32)>,
-    /// Every write fails with this error of the system.
+    fault: Option<(InjectedFault, u32)>,
+    /// If set, every write fails with this error.
     pub(super) broken: Option<Errno>,
     /// Every read of this byte of any file fails with EIO.
     pub(super) bad_offset: Option<u64>,
-    /// The most bytes that a file may have.
+    /// Maximum file size in bytes.
     pub(super) full_at: u64,
-    /// What it says is free.
+    /// Reported free space.
     pub(super) free_bytes: u64,
-    /// What it says it has.
+    /// Reported total size.
     pub(super) total_bytes: u64,
-    /// Bytes that were read from files.
+    /// Total bytes read from files.
     pub(super) read_bytes: u64,
 }
 
-type Hook = Box<dyn FnMut(&State) + Send>;
+type DiskHook = Box<dyn FnMut(&TestDiskState) + Send>;
 
-/// See the module's text; clone it freely.
+/// In-memory disk with fault injection. Clones share the same state.
 #[derive(Clone)]
 pub(super) struct TestDisk {
-    state: Arc<Mutex<State>>,
-    hook: Arc<Mutex<Option<Hook>>>,
+    state: Arc<Mutex<TestDiskState>>,
+    hook: Arc<Mutex<Option<DiskHook>>>,
 }
 
 impl fmt::Debug for TestDisk {
@@ -123,12 +123,12 @@ impl fmt::Debug for TestDisk {
     }
 }
 
-impl Directory {
-    fn apply(entries: &mut BTreeMap<String, u64>, change: &Move) {
+impl TestDiskDirectory {
+    fn apply(entries: &mut BTreeMap<String, u64>, change: &DirectoryChange) {
         match change {
-            Move::Link(name, node) => drop(entries.insert(name.clone(), *node)),
-            Move::Unlink(name) => drop(entries.remove(name)),
-            Move::Rename(from, to) => {
+            DirectoryChange::Link(name, node) => drop(entries.insert(name.clone(), *node)),
+            DirectoryChange::Unlink(name) => drop(entries.remove(name)),
+            DirectoryChange::Rename(from, to) => {
                 if let Some(node) = entries.remove(from) {
                     entries.insert(to.clone(), node);
                 }
@@ -136,13 +136,13 @@ impl Directory {
         }
     }
 
-    fn change(&mut self, change: Move) {
+    fn change(&mut self, change: DirectoryChange) {
         Self::apply(&mut self.cached, &change);
         self.pending.push(change);
     }
 }
 
-impl Change {
+impl PendingFileChange {
     fn apply(&self, bytes: &mut Vec<u8>) {
         match self {
             Self::Length(length) => bytes.resize(*length as usize, 0),
@@ -154,11 +154,11 @@ impl Change {
         }
     }
 
-    /// Applies a random part of it.
-    fn tear(&self, bytes: &mut Vec<u8>, random: &mut StdRng, sector: u64, share: f64) {
+    /// Applies a random subset of the change's sectors.
+    fn tear(&self, bytes: &mut Vec<u8>, rng: &mut StdRng, sector: u64, share: f64) {
         match self {
             Self::Length(_) => {
-                if random.random_bool(share) {
+                if rng.random_bool(share) {
                     self.apply(bytes);
                 }
             }
@@ -167,13 +167,13 @@ impl Change {
                 while at < written.len() {
                     let from = offset + at as u64;
                     let length = ((sector - from % sector) as usize).min(written.len() - at);
-                    if random.random_bool(share) {
+                    if rng.random_bool(share) {
                         Self::Bytes(from, written[at..at + length].to_vec()).apply(bytes);
                     }
                     at += length;
                 }
-                // The length is another thing than the bytes: a file may end in zeros that nobody wrote.
-                if random.random_bool(share / 2.0) {
+                // The length persists independently of the data, so a file may end in unwritten zeros.
+                if rng.random_bool(share / 2.0) {
                     bytes.resize(bytes.len().max(*offset as usize + written.len()), 0);
                 }
             }
@@ -181,7 +181,7 @@ impl Change {
     }
 }
 
-fn write_to(map: &mut Map, writes: &[Write]) {
+fn write_to(map: &mut IndexContents, writes: &[IndexWrite]) {
     for (key, value) in writes {
         match value {
             Some(value) => drop(map.insert(key.clone(), value.clone().into())),
@@ -190,8 +190,8 @@ fn write_to(map: &mut Map, writes: &[Write]) {
     }
 }
 
-impl State {
-    fn directory(&mut self, path: &Path) -> (&mut Directory, String) {
+impl TestDiskState {
+    fn directory(&mut self, path: &Path) -> (&mut TestDiskDirectory, String) {
         let parent = path.parent().expect("no test uses the root").to_owned();
         let name = path.file_name().expect("it has one").to_string_lossy().into_owned();
         (self.directories.entry(parent).or_default(), name)
@@ -202,30 +202,30 @@ impl State {
         directory.cached.get(path.file_name()?.to_str()?).copied()
     }
 
-    fn file(&mut self, node: u64) -> &mut FileNode {
+    fn file(&mut self, node: u64) -> &mut FileInode {
         match self.nodes.get_mut(&node) {
-            Some(Node::File(file)) => file,
+            Some(TestInode::File(file)) => file,
             other => panic!("no file: {other:?}"),
         }
     }
 
-    fn index(&mut self, node: u64) -> &mut IndexNode {
+    fn index(&mut self, node: u64) -> &mut IndexInode {
         match self.nodes.get_mut(&node) {
-            Some(Node::Index(index)) => index,
+            Some(TestInode::Index(index)) => index,
             other => panic!("no index: {other:?}"),
         }
     }
 
-    fn add(&mut self, path: &Path, node: Node) -> u64 {
+    fn add(&mut self, path: &Path, node: TestInode) -> u64 {
         self.next += 1;
         let number = self.next;
         self.nodes.insert(number, node);
         let (directory, name) = self.directory(path);
-        directory.change(Move::Link(name, number));
+        directory.change(DirectoryChange::Link(name, number));
         number
     }
 
-    fn fails(&mut self, now: Fault) -> bool {
+    fn fails(&mut self, now: InjectedFault) -> bool {
         match &mut self.fault {
             Some((fault, 0)) if *fault == now => {
                 self.fault = None;
@@ -239,44 +239,44 @@ impl State {
         }
     }
 
-    /// Fails where the disk takes no writes.
+    /// Fails if the disk is not writable.
     fn check(&self) -> io::Result<()> {
         self.broken.map_or(Ok(()), |errno| Err(errno.into()))
     }
 
-    /// Nothing is left that is to fail.
+    /// Returns whether no injected fault is pending.
     pub(super) fn faultless(&self) -> bool {
         self.fault.is_none()
     }
 
-    /// The disk as a power cut leaves it.
-    pub(super) fn cut(&self, leaves: Leaves, random: &mut StdRng) -> TestDisk {
+    /// Returns the disk as it would be after a power cut.
+    pub(super) fn power_cut(&self, survives: Survives, rng: &mut StdRng) -> TestDisk {
         let mut state = self.clone();
         state.fault = None;
-        let sector = if random.random() { 512 } else { 4096 };
-        let share = if leaves == Leaves::Nothing { 0.0 } else { random.random_range(0.0..=1.0) };
+        let sector = if rng.random() { 512 } else { 4096 };
+        let share = if survives == Survives::Nothing { 0.0 } else { rng.random_range(0.0..=1.0) };
         for directory in state.directories.values_mut() {
             for change in std::mem::take(&mut directory.pending) {
-                if random.random_bool(share) {
-                    Directory::apply(&mut directory.durable, &change);
+                if rng.random_bool(share) {
+                    TestDiskDirectory::apply(&mut directory.durable, &change);
                 }
             }
             directory.cached = directory.durable.clone();
         }
         for node in state.nodes.values_mut() {
             match node {
-                Node::File(file) => {
+                TestInode::File(file) => {
                     for change in std::mem::take(&mut file.pending) {
-                        change.tear(&mut file.durable, random, sector, share);
+                        change.tear(&mut file.durable, rng, sector, share);
                     }
                     file.cached = file.durable.clone();
                 }
-                Node::Index(index) => {
-                    // It is a log itself: of what was not synced a first part is there, by batches.
+                TestInode::Index(index) => {
+                    // The index is a log itself, so a prefix of its unsynced batches survives.
                     let pending = std::mem::take(&mut index.pending);
                     let kept = (pending.len() as f64 * share) as usize;
                     pending[..kept].iter().for_each(|writes| write_to(&mut index.durable, writes));
-                    if !index.made && !random.random_bool(share) {
+                    if !index.directory_synced && !rng.random_bool(share) {
                         index.durable.clear();
                     }
                     index.cached = index.durable.clone();
@@ -289,7 +289,7 @@ impl State {
 
 impl TestDisk {
     pub(super) fn new() -> Self {
-        Self::of(State {
+        Self::of(TestDiskState {
             nodes: BTreeMap::new(),
             directories: BTreeMap::new(),
             next: 0,
@@ -303,35 +303,35 @@ impl TestDisk {
         })
     }
 
-    fn of(state: State) -> Self {
+    fn of(state: TestDiskState) -> Self {
         Self { state: Arc::new(Mutex::new(state)), hook: Arc::default() }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics under it")
+    pub(super) fn state(&self) -> MutexGuard<'_, TestDiskState> {
+        self.state.lock().expect("lock is not poisoned")
     }
 
-    /// A disk that holds the same, with the same things synced: what a killed process leaves.
-    pub(super) fn killed(state: &State) -> Self {
-        Self::of(State { fault: None, ..state.clone() })
+    /// Returns a copy with the cache intact, as a killed process leaves it.
+    pub(super) fn killed(state: &TestDiskState) -> Self {
+        Self::of(TestDiskState { fault: None, ..state.clone() })
     }
 
-    /// `hook` sees the disk before each change.
-    pub(super) fn watch(&self, hook: impl FnMut(&State) + Send + 'static) {
-        *self.hook.lock().expect("nothing panics under it") = Some(Box::new(hook));
+    /// Calls `hook` with the disk's state before each change.
+    pub(super) fn watch(&self, hook: impl FnMut(&TestDiskState) + Send + 'static) {
+        *self.hook.lock().expect("lock is not poisoned") = Some(Box::new(hook));
     }
 
-    /// The next such operation but `skip` fails.
-    pub(super) fn fail(&self, fault: Fault, skip: u32) {
+    /// Makes a matching operation fail after `skip` successful ones.
+    pub(super) fn fail(&self, fault: InjectedFault, skip: u32) {
         self.state().fault = Some((fault, skip));
     }
 
-    /// Which index is in the data directory: another one has another number.
+    /// Returns the inode number of the index, which changes with a rebuild.
     pub(super) fn index_node(&self, root: &Path) -> Option<u64> {
         self.state().find(&root.join("index"))
     }
 
-    /// The bytes of a file, to be looked at and changed behind the store's back; on the disk at once.
+    /// Inspects or modifies a file's bytes, bypassing the store. The result is durable at once.
     pub(super) fn tamper(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state();
         let node = state.find(path).expect("it is there");
@@ -341,44 +341,44 @@ impl TestDisk {
         file.pending.clear();
     }
 
-    fn step(&self) {
-        // A copy, so that the hook may open it; and none of its own changes are watched.
-        let Some(mut hook) = self.hook.lock().expect("nothing panics under it").take() else { return };
+    fn run_hook(&self) {
+        // The hook gets a copy that it can open. It is unset meanwhile, so its own changes do not trigger it.
+        let Some(mut hook) = self.hook.lock().expect("lock is not poisoned").take() else { return };
         let state = self.state().clone();
         hook(&state);
-        *self.hook.lock().expect("nothing panics under it") = Some(hook);
+        *self.hook.lock().expect("lock is not poisoned") = Some(hook);
     }
 }
 
 #[derive(Debug)]
-struct Open {
+struct InodeHandle {
     disk: TestDisk,
     node: u64,
 }
 
 impl Disk for TestDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.step();
+        self.run_hook();
         let mut state = self.state();
         state.check()?;
         let node = match state.find(path) {
             Some(node) => {
                 let file = state.file(node);
                 file.cached.clear();
-                file.pending.push(Change::Length(0));
+                file.pending.push(PendingFileChange::Length(0));
                 node
             }
-            None => state.add(path, Node::File(FileNode::default())),
+            None => state.add(path, TestInode::File(FileInode::default())),
         };
-        Ok(Arc::new(Open { disk: self.clone(), node }))
+        Ok(Arc::new(InodeHandle { disk: self.clone(), node }))
     }
 
     fn open(&self, path: &Path, _: bool) -> io::Result<Arc<dyn DiskFile>> {
         let node = self.state().find(path).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Arc::new(Open { disk: self.clone(), node }))
+        Ok(Arc::new(InodeHandle { disk: self.clone(), node }))
     }
 
-    fn names(&self, directory: &Path) -> io::Result<Vec<String>> {
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let state = self.state();
         Ok(state.directories.get(directory).map_or_else(Vec::new, |found| found.cached.keys().cloned().collect()))
     }
@@ -388,23 +388,23 @@ impl Disk for TestDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.step();
+        self.run_hook();
         assert_eq!(from.parent(), to.parent());
         let (_, to) = self.state().directory(to);
         let mut state = self.state();
         state.check()?;
         let (directory, from) = state.directory(from);
-        directory.change(Move::Rename(from, to));
+        directory.change(DirectoryChange::Rename(from, to));
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.step();
+        self.run_hook();
         let mut state = self.state();
         state.check()?;
         state.find(path).ok_or(io::ErrorKind::NotFound)?;
         let (directory, name) = state.directory(path);
-        directory.change(Move::Unlink(name));
+        directory.change(DirectoryChange::Unlink(name));
         Ok(())
     }
 
@@ -412,10 +412,10 @@ impl Disk for TestDisk {
         if self.exists(path) {
             return Ok(());
         }
-        self.step();
+        self.run_hook();
         let mut state = self.state();
         state.check()?;
-        state.add(path, Node::Index(IndexNode::default()));
+        state.add(path, TestInode::Index(IndexInode::default()));
         Ok(())
     }
 
@@ -424,10 +424,10 @@ impl Disk for TestDisk {
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        self.step();
+        self.run_hook();
         let mut state = self.state();
         if let Some(node) = state.find(path) {
-            state.index(node).made = true;
+            state.index(node).directory_synced = true;
         } else if let Some(directory) = state.directories.get_mut(path) {
             directory.pending.clear();
             directory.durable = directory.cached.clone();
@@ -435,22 +435,22 @@ impl Disk for TestDisk {
         Ok(())
     }
 
-    fn space(&self, _: &Path) -> io::Result<Space> {
+    fn space(&self, _: &Path) -> io::Result<DiskSpace> {
         let state = self.state();
         let read_only = state.broken == Some(Errno::ROFS);
-        Ok(Space { free_bytes: state.free_bytes, total_bytes: state.total_bytes, read_only })
+        Ok(DiskSpace { free_bytes: state.free_bytes, total_bytes: state.total_bytes, read_only })
     }
 
     fn read_only(&self, _: &Path) -> io::Result<Arc<dyn Disk>> {
-        let whole = State { broken: None, ..self.state().clone() };
+        let whole = TestDiskState { broken: None, ..self.state().clone() };
         Ok(Arc::new(Self::killed(&whole)))
     }
 
-    fn forget(&self, directory: &Path) -> io::Result<()> {
-        self.step();
+    fn drop_cache(&self, directory: &Path) -> io::Result<()> {
+        self.run_hook();
         let mut state = self.state();
         let Some(node) = state.find(directory) else { return Ok(()) };
-        let failed = state.fails(Fault::IndexSync);
+        let failed = state.fails(InjectedFault::IndexSync);
         let index = state.index(node);
         let pending = std::mem::take(&mut index.pending);
         if failed {
@@ -461,14 +461,14 @@ impl Disk for TestDisk {
         Ok(())
     }
 
-    fn index(&self, directory: &Path) -> Result<Arc<dyn Index>, StoreError> {
+    fn open_index(&self, directory: &Path) -> Result<Arc<dyn Index>, StoreError> {
         let node = self.state().find(directory).expect("it was made");
-        // So few changes in memory that most are in blocks.
-        Ok(Arc::new(Packed::open_with(Arc::new(Open { disk: self.clone(), node }), 2000)?))
+        // A tiny memtable forces most entries into blocks.
+        Ok(Arc::new(MergeTree::open_with(Arc::new(InodeHandle { disk: self.clone(), node }), 2000)?))
     }
 }
 
-impl DiskFile for Open {
+impl DiskFile for InodeHandle {
     fn length(&self) -> io::Result<u64> {
         Ok(self.disk.state().file(self.node).cached.len() as u64)
     }
@@ -486,40 +486,40 @@ impl DiskFile for Open {
     }
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
-        self.disk.step();
+        self.disk.run_hook();
         let bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
         let mut state = self.disk.state();
         state.check()?;
         let limit = state.full_at.saturating_sub(offset).min(bytes.len() as u64) as usize;
-        let room = if state.fails(Fault::Write) { bytes.len() / 2 } else { limit };
-        let change = Change::Bytes(offset, bytes[..room].to_vec());
+        let fitting = if state.fails(InjectedFault::Write) { bytes.len() / 2 } else { limit };
+        let change = PendingFileChange::Bytes(offset, bytes[..fitting].to_vec());
         let file = state.file(self.node);
         change.apply(&mut file.cached);
         file.pending.push(change);
-        if room < bytes.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+        if fitting < bytes.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn set_length(&self, length: u64) -> io::Result<()> {
-        self.disk.step();
+        self.disk.run_hook();
         let mut state = self.disk.state();
         state.check()?;
         let file = state.file(self.node);
-        let change = Change::Length(length);
+        let change = PendingFileChange::Length(length);
         change.apply(&mut file.cached);
         file.pending.push(change);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.disk.step();
+        self.disk.run_hook();
         let mut state = self.disk.state();
         state.check()?;
-        let failed = state.fails(Fault::Sync);
+        let failed = state.fails(InjectedFault::Sync);
         let file = state.file(self.node);
         let pending = std::mem::take(&mut file.pending);
         if failed {
-            let mut random = StdRng::seed_from_u64(file.cached.len() as u64);
-            pending.iter().for_each(|change| change.tear(&mut file.durable, &mut random, 512, 0.5));
+            let mut rng = StdRng::seed_from_u64(file.cached.len() as u64);
+            pending.iter().for_each(|change| change.tear(&mut file.durable, &mut rng, 512, 0.5));
             return Err(io::Error::from_raw_os_error(5));
         }
         pending.iter().for_each(|change| change.apply(&mut file.durable));
@@ -527,21 +527,21 @@ impl DiskFile for Open {
     }
 }
 
-impl Index for Open {
+impl Index for InodeHandle {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(self.disk.state().index(self.node).cached.get(key).cloned())
     }
 
-    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<IndexPair>, StoreError> {
         let mut state = self.disk.state();
         let range = state.index(self.node).cached.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
         Ok(range.take(limit).map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())).collect())
     }
 
-    fn apply(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.disk.step();
+    fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
+        self.disk.run_hook();
         let mut state = self.disk.state();
-        // As sled says it.
+        // sled reports I/O errors as index errors.
         state.check().map_err(|error| StoreError::Index(error.to_string()))?;
         let index = state.index(self.node);
         write_to(&mut index.cached, &writes);
@@ -550,10 +550,10 @@ impl Index for Open {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.disk.step();
+        self.disk.run_hook();
         let mut state = self.disk.state();
         state.check().map_err(|error| StoreError::Index(error.to_string()))?;
-        let failed = state.fails(Fault::IndexSync);
+        let failed = state.fails(InjectedFault::IndexSync);
         let index = state.index(self.node);
         let pending = std::mem::take(&mut index.pending);
         if failed {
@@ -564,8 +564,8 @@ impl Index for Open {
     }
 }
 
-impl Floor for Open {
-    fn floor(&self, start: &[u8], key: &[u8]) -> Result<Option<Pair>, StoreError> {
+impl PredecessorIndex for InodeHandle {
+    fn last_in(&self, start: &[u8], key: &[u8]) -> Result<Option<IndexPair>, StoreError> {
         let mut state = self.disk.state();
         let mut range = state.index(self.node).cached.range::<[u8], _>((Bound::Included(start), Bound::Included(key)));
         Ok(range.next_back().map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())))

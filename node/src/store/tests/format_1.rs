@@ -1,4 +1,4 @@
-//! The conversion from format 1, through power cuts, full disks and damage. `golden-1.txt` is a whole segment of it.
+//! Tests the conversion from format 1 with power cuts, full disks and damage. `golden-1.txt` is a format 1 segment.
 
 use std::{
     fs,
@@ -11,12 +11,12 @@ use p2p_protocol::{Cid, Codec, catalogue::format_1::is_signed_for};
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use super::{
-    SMALL, all, directory,
-    disk::{Fault, Leaves, TestDisk},
+    SMALL, all_chunks, directory,
+    disk::{InjectedFault, Survives, TestDisk},
     open, run,
 };
 use crate::store::{
-    Entry, Store, StoreError,
+    Store, StoreError, StoredChunk,
     disk::Disk as _,
     format_1::{PEERS, PUBLICATIONS, convert_segments},
     index::{Index as _, sled::SledIndex},
@@ -33,7 +33,7 @@ fn from_hex(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("it is hex")).collect()
 }
 
-/// The golden segment under any number.
+/// Returns the golden segment, renumbered as `number`.
 fn segment(number: u32) -> Vec<u8> {
     let lines = include_str!("golden-1.txt").lines();
     let mut bytes: Vec<u8> = lines.flat_map(|line| from_hex(line.rsplit(' ').next().expect("one word"))).collect();
@@ -55,7 +55,7 @@ fn disk_with(root: &Path, segments: &[Vec<u8>]) -> TestDisk {
     disk
 }
 
-/// Two segments, each of which has a part of the golden one: its first chunk, and all others.
+/// Splits the golden segment in two: its first chunk, and all other records.
 fn two_segments(root: &Path) -> TestDisk {
     let (mut first, mut second) = (segment(1), segment(2));
     first.truncate(128 + 96 + 12);
@@ -70,7 +70,7 @@ fn convert(disk: &TestDisk, root: &Path) -> Result<Store, StoreError> {
 
 async fn assert_golden(store: Store) {
     let cid = Cid::of(Codec::Raw, b"hello world\n");
-    assert_eq!(all(&store), [Entry { cid, length: 12 }]);
+    assert_eq!(all_chunks(&store), [StoredChunk { cid, length: 12 }]);
     assert!(store.get(&cid.hash).await.expect("it reads").is_some());
     assert_eq!(store.damaged(None, 9).expect("it reads").len(), 1);
     assert_eq!(store.record(b"key").expect("it reads").as_deref(), Some(&b"value"[..]));
@@ -82,14 +82,16 @@ fn a_kill_or_a_power_cut_before_any_step_loses_nothing() {
     let root = directory();
     let (disk, states) = (two_segments(root.path()), Arc::new(Mutex::new(Vec::new())));
     let seen = Arc::clone(&states);
-    disk.watch(move |state| seen.lock().expect("nothing panics").push(state.clone()));
+    disk.watch(move |state| seen.lock().expect("not poisoned").push(state.clone()));
     convert_segments(&disk, &root.path().join("segments")).expect("it converts");
-    let states = std::mem::take(&mut *states.lock().expect("nothing panics"));
+    let states = std::mem::take(&mut *states.lock().expect("not poisoned"));
     assert!(states.len() > 10);
-    let random = &mut StdRng::seed_from_u64(1);
+    let rng = &mut StdRng::seed_from_u64(1);
     run(async {
         for state in &states {
-            for disk in [TestDisk::killed(state), state.cut(Leaves::Nothing, random), state.cut(Leaves::Some, random)] {
+            for disk in
+                [TestDisk::killed(state), state.power_cut(Survives::Nothing, rng), state.power_cut(Survives::Some, rng)]
+            {
                 assert_golden(convert(&disk, root.path()).expect("it opens")).await;
             }
         }
@@ -98,13 +100,13 @@ fn a_kill_or_a_power_cut_before_any_step_loses_nothing() {
 
 #[test]
 fn a_disk_that_fills_up_or_fails_at_any_write_loses_nothing() {
-    // Two files for each of the two segments, and for the one that is added.
-    for (fault, skip) in (0..6).flat_map(|skip| [(Fault::Write, skip), (Fault::Sync, skip)]) {
+    // The conversion writes two files for each of the two segments and for the added one.
+    for (fault, skip) in (0..6).flat_map(|skip| [(InjectedFault::Write, skip), (InjectedFault::Sync, skip)]) {
         let root = directory();
         let disk = two_segments(root.path());
         disk.fail(fault, skip);
         let error = convert(&disk, root.path()).expect_err("the disk fails");
-        assert_eq!(matches!(error, StoreError::NoSpace { .. }), fault == Fault::Write, "{error}");
+        assert_eq!(matches!(error, StoreError::NoSpace { .. }), fault == InjectedFault::Write, "{error}");
         assert!(!disk.exists(&root.path().join("segments/converting")));
         run(assert_golden(convert(&disk, root.path()).expect("it opens")));
     }
@@ -114,7 +116,7 @@ fn a_disk_that_fills_up_or_fails_at_any_write_loses_nothing() {
 fn damage_costs_only_the_damaged_record() {
     let root = directory();
     let (mut first, mut unreadable, mut torn) = (segment(1), segment(2), segment(3));
-    // One copy of the header, and the header of the second chunk.
+    // The flips hit one copy of the segment header and the second chunk's header.
     first[20] ^= 1;
     first[128 + 108 + 20] ^= 1;
     unreadable[..128].fill(0);

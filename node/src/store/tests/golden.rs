@@ -1,33 +1,33 @@
-//! The bytes of every kind of record, kept for ever: `golden-2.txt` is a whole segment of format 2, a part a line.
+//! Golden encoding of every record kind. `golden-2.txt` is a format 2 segment, one record per line, and never changes.
 
 use bytes::Bytes;
 use p2p_protocol::{Chunk, Codec};
 
-use super::{super::*, all, directory, open, run};
+use super::{super::*, all_chunks, directory, open, run};
 use crate::store::{
-    record::{Gone, Head, Record, Salt},
+    record::{DeletionReason, LogRecord, RecordHeader, SegmentSalt},
     segment,
 };
 
-const SALT: Salt = Salt(*b"0123456789abcdef");
+const SALT: SegmentSalt = SegmentSalt(*b"0123456789abcdef");
 
-/// The parts of the segment: their names, and the records.
-fn records() -> Vec<(&'static str, Record)> {
+/// Returns the golden segment's records with their names.
+fn records() -> Vec<(&'static str, LogRecord)> {
     let one = Chunk::new(Codec::Raw, &b"hello world\n"[..]).expect("it is short");
     let two = Chunk::new(Codec::DagPb, &b"\x0a\x02\x08\x01"[..]).expect("it is short");
     let three = Chunk::new(Codec::Raw, &b""[..]).expect("it is short");
-    let entry = |chunk: &Chunk| Entry { cid: *chunk.cid(), length: chunk.len() as u32 };
+    let entry = |chunk: &Chunk| StoredChunk { cid: *chunk.cid(), length: chunk.len() as u32 };
     vec![
-        ("chunk", Record::Chunk(entry(&one), one.bytes().clone())),
-        ("chunk", Record::Chunk(entry(&two), two.bytes().clone())),
-        ("chunk", Record::Chunk(entry(&three), three.bytes().clone())),
-        ("deletion removed", Record::Deletion(entry(&two), Gone::Removed, None)),
-        ("deletion damaged", Record::Deletion(entry(&three), Gone::Damaged, None)),
-        ("deletion removed, copied", Record::Deletion(entry(&two), Gone::Removed, Some(1))),
-        ("value", Record::Value(Bytes::from_static(b"key"), Bytes::from_static(b"value"))),
-        ("value", Record::Value(Bytes::from_static(b"gone"), Bytes::from_static(b""))),
-        ("value removed", Record::Unset(Bytes::from_static(b"gone"), None)),
-        ("value removed, copied", Record::Unset(Bytes::from_static(b"gone"), Some(1))),
+        ("chunk", LogRecord::Chunk(entry(&one), one.bytes().clone())),
+        ("chunk", LogRecord::Chunk(entry(&two), two.bytes().clone())),
+        ("chunk", LogRecord::Chunk(entry(&three), three.bytes().clone())),
+        ("deletion removed", LogRecord::Deletion(entry(&two), DeletionReason::Removed, None)),
+        ("deletion damaged", LogRecord::Deletion(entry(&three), DeletionReason::Damaged, None)),
+        ("deletion removed, copied", LogRecord::Deletion(entry(&two), DeletionReason::Removed, Some(1))),
+        ("value", LogRecord::Value(Bytes::from_static(b"key"), Bytes::from_static(b"value"))),
+        ("value", LogRecord::Value(Bytes::from_static(b"gone"), Bytes::from_static(b""))),
+        ("value removed", LogRecord::Unset(Bytes::from_static(b"gone"), None)),
+        ("value removed, copied", LogRecord::Unset(Bytes::from_static(b"gone"), Some(1))),
     ]
 }
 
@@ -41,20 +41,20 @@ fn golden() -> String {
 }
 
 #[test]
-fn records_are_written_and_read_as_ever() {
-    let header = segment::SegmentHead { salt: SALT, end: 0 };
+fn record_encoding_matches_the_golden_file() {
+    let header = segment::SegmentHeader { salt: SALT, end: 0 };
     let mut lines = vec![format!("header: {}", hex(&header.encode(1)))];
-    let mut offset = segment::SEGMENT_HEAD_BYTES;
+    let mut offset = segment::SEGMENT_HEADER_BYTES;
     for (name, record) in records() {
         let mut bytes = Vec::new();
-        record.encode_head(SALT, offset, &mut bytes);
-        let head = Head::decode(&bytes, SALT, offset).expect("it was just made");
+        record.encode_header(SALT, offset, &mut bytes);
+        let head = RecordHeader::decode(&bytes, SALT, offset).expect("it was just built");
         assert_eq!(
-            (head.head_bytes(), head.head_bytes() + head.body_bytes()),
+            (head.header_bytes(), head.header_bytes() + head.body_bytes()),
             (bytes.len() as u64, record.total_bytes())
         );
-        assert_eq!(Head::decode(&bytes, SALT, offset + 1), None, "a record is only valid where it was written");
-        assert_eq!(Head::decode(&bytes, Salt([1; 16]), offset), None, "and only in its segment");
+        assert_eq!(RecordHeader::decode(&bytes, SALT, offset + 1), None, "a record is only valid where it was written");
+        assert_eq!(RecordHeader::decode(&bytes, SegmentSalt([1; 16]), offset), None, "and only in its segment");
         record.body().iter().for_each(|part| bytes.extend_from_slice(part));
         offset += record.total_bytes();
         lines.push(format!("{name}: {}", hex(&bytes)));
@@ -79,7 +79,7 @@ fn a_store_of_format_2_opens() {
         std::fs::write(directory.path().join("format"), "2\n").expect("it can be written");
         let store = open(directory.path());
         let one = Chunk::new(Codec::Raw, &b"hello world\n"[..]).expect("it is short");
-        assert_eq!(all(&store), [Entry { cid: *one.cid(), length: 12 }]);
+        assert_eq!(all_chunks(&store), [StoredChunk { cid: *one.cid(), length: 12 }]);
         assert_eq!(store.get(&one.cid().hash).await.expect("it reads"), Some(one));
         assert_eq!(store.damaged(None, 9).expect("it reads").len(), 1);
         let record = (Bytes::from_static(b"key"), Bytes::from_static(b"value"));
@@ -89,7 +89,7 @@ fn a_store_of_format_2_opens() {
 }
 
 #[test]
-fn a_newer_format_is_refused_and_a_senseless_one_too() {
+fn newer_or_invalid_format_is_refused() {
     let directory = directory();
     let open_as = |format: &str| {
         std::fs::write(directory.path().join("format"), format).expect("it can be written");
@@ -97,8 +97,8 @@ fn a_newer_format_is_refused_and_a_senseless_one_too() {
     };
     let opened = open_as("3\n");
     assert!(matches!(opened, Err(StoreError::TooNew { found: 3, known: 2 })), "{opened:?}");
-    for senseless in ["", "0\n", "one\n"] {
-        let opened = open_as(senseless);
+    for invalid in ["", "0\n", "one\n"] {
+        let opened = open_as(invalid);
         assert!(matches!(&opened, Err(StoreError::Io { doing, .. }) if doing.contains("format")), "{opened:?}");
     }
 }

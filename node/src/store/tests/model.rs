@@ -6,11 +6,11 @@ use bytes::Bytes;
 use p2p_protocol::{Chunk, Key};
 use proptest::prelude::*;
 
-use super::{super::*, all, chunk, directory, open, run, until};
+use super::{super::*, all_chunks, chunk, directory, open, run, until};
 
-/// What a test does; chunks are named by a small number, which gives their bytes.
+/// A test operation. A small number identifies each chunk and determines its bytes.
 #[derive(Clone, Debug)]
-enum Step {
+enum StoreOp {
     Put(Vec<u8>),
     Remove(Vec<u8>),
     Value(u8, u8),
@@ -22,45 +22,45 @@ enum Step {
 }
 
 fn named(name: u8) -> Chunk {
-    // From empty to several segments' worth of a few chunks.
+    // Sizes range from empty to a quarter of a segment.
     chunk(u64::from(name), usize::from(name) * 61 % 4096)
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = StoreOp> {
     let names = || proptest::collection::vec(0..40u8, 1..6);
     prop_oneof![
-        6 => proptest::collection::vec(0..40u8, 1..12).prop_map(Step::Put),
-        3 => names().prop_map(Step::Remove),
-        2 => (0..5u8, any::<u8>()).prop_map(|(key, value)| Step::Value(key, value)),
-        1 => proptest::collection::btree_set(0..5u8, 1..4).prop_map(|keys| Step::Unset(keys.into_iter().collect())),
-        1 => (0..5u8, any::<Option<u8>>()).prop_map(|(key, value)| Step::Meta(key, value)),
-        1 => Just(Step::Reopen),
-        1 => Just(Step::Rebuild),
+        6 => proptest::collection::vec(0..40u8, 1..12).prop_map(StoreOp::Put),
+        3 => names().prop_map(StoreOp::Remove),
+        2 => (0..5u8, any::<u8>()).prop_map(|(key, value)| StoreOp::Value(key, value)),
+        1 => proptest::collection::btree_set(0..5u8, 1..4).prop_map(|keys| StoreOp::Unset(keys.into_iter().collect())),
+        1 => (0..5u8, any::<Option<u8>>()).prop_map(|(key, value)| StoreOp::Meta(key, value)),
+        1 => Just(StoreOp::Reopen),
+        1 => Just(StoreOp::Rebuild),
     ]
 }
 
 #[derive(Default)]
-struct Model {
+struct StoreModel {
     chunks: BTreeMap<Key, Chunk>,
     values: BTreeMap<Bytes, Bytes>,
     meta: BTreeMap<Bytes, Bytes>,
 }
 
-impl Model {
-    fn put(&mut self, name: u8) -> Put {
+impl StoreModel {
+    fn put(&mut self, name: u8) -> PutOutcome {
         let chunk = named(name);
         let known = self.chunks.insert(Key::from(&chunk.cid().hash), chunk);
-        if known.is_some() { Put::Known } else { Put::New }
+        if known.is_some() { PutOutcome::Existing } else { PutOutcome::New }
     }
 
-    fn entries(&self) -> Vec<Entry> {
-        self.chunks.values().map(|chunk| Entry { cid: *chunk.cid(), length: chunk.len() as u32 }).collect()
+    fn entries(&self) -> Vec<StoredChunk> {
+        self.chunks.values().map(|chunk| StoredChunk { cid: *chunk.cid(), length: chunk.len() as u32 }).collect()
     }
 }
 
-async fn compare(store: &Store, model: &Model) {
+async fn compare(store: &Store, model: &StoreModel) {
     let entries = model.entries();
-    assert_eq!(all(store), entries);
+    assert_eq!(all_chunks(store), entries);
     let values: Vec<_> = model.values.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
     assert_eq!(store.records(b"", None, usize::MAX).expect("it reads"), values);
     for key in 0..5u8 {
@@ -82,51 +82,51 @@ async fn compare(store: &Store, model: &Model) {
     assert_eq!(store.damaged(None, 100).expect("it reads"), []);
 }
 
-async fn play(path: Option<&Path>, steps: &[Step]) {
-    let mut model = Model::default();
+async fn play(path: Option<&Path>, steps: &[StoreOp]) {
+    let mut model = StoreModel::default();
     let mut store = path.map_or_else(|| Store::in_memory(1 << 40), open);
     for step in steps {
         match step {
-            Step::Put(puts) => {
-                // At once, so that they share a batch; of one chunk only one, for they are done in any order.
+            StoreOp::Put(puts) => {
+                // The puts run concurrently to share a batch. Duplicates are dropped, because their order is undefined.
                 let mut seen = std::collections::BTreeSet::new();
                 let puts: Vec<_> = puts.iter().filter(|name| seen.insert(**name)).collect();
                 let puts_here = puts.iter().map(|name| store.put(named(**name)));
                 let done = futures::future::join_all(puts_here).await;
                 for (name, put) in puts.iter().zip(done) {
-                    assert_eq!(put.expect("there is room"), model.put(**name));
+                    assert_eq!(put.expect("enough space"), model.put(**name));
                 }
             }
-            Step::Remove(names) => {
+            StoreOp::Remove(names) => {
                 let hashes: Vec<_> = names.iter().map(|name| named(*name).cid().hash).collect();
                 hashes.iter().for_each(|hash| drop(model.chunks.remove(&Key::from(hash))));
                 store.remove(hashes).await.expect("it writes");
             }
-            Step::Value(key, value) => {
+            StoreOp::Value(key, value) => {
                 let (key, value) = (Bytes::from(vec![*key; 9]), Bytes::from(vec![*value; usize::from(*value)]));
                 store.put_record(key.clone(), value.clone()).await.expect("it writes");
                 model.values.insert(key, value);
             }
-            Step::Unset(keys) => {
+            StoreOp::Unset(keys) => {
                 let keys: Vec<_> = keys.iter().map(|key| Bytes::from(vec![*key; 9])).collect();
                 keys.iter().for_each(|key| drop(model.values.remove(key)));
                 let changes = keys.into_iter().map(|key| (key, None)).collect();
                 store.change_records(changes).await.expect("it writes");
             }
-            Step::Meta(key, Some(value)) => {
+            StoreOp::Meta(key, Some(value)) => {
                 store.set_meta("tree", &[*key], &[*value]).expect("it writes");
                 store.set_meta("tres", &[*key], b"of another tree").expect("it writes");
                 model.meta.insert(vec![*key].into(), vec![*value].into());
             }
-            Step::Meta(key, None) => {
+            StoreOp::Meta(key, None) => {
                 store.remove_meta("tree", &[*key]).expect("it writes");
                 model.meta.remove(&[*key][..]);
             }
-            Step::Reopen | Step::Rebuild => {
+            StoreOp::Reopen | StoreOp::Rebuild => {
                 let Some(path) = path else { continue };
                 store.close().await.expect("it closes");
-                assert!(matches!(store.entry(&named(1).cid().hash), Err(StoreError::Closed)));
-                if matches!(step, Step::Rebuild) {
+                assert!(matches!(store.lookup(&named(1).cid().hash), Err(StoreError::Closed)));
+                if matches!(step, StoreOp::Rebuild) {
                     std::fs::remove_dir_all(path.join("index")).expect("it is there");
                     model.meta.clear();
                 }
@@ -142,7 +142,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn both_stores_do_what_the_model_does(steps in proptest::collection::vec(step(), 1..40)) {
+    fn both_stores_match_the_model(steps in proptest::collection::vec(step(), 1..40)) {
         run(async {
             play(None, &steps).await;
             let directory = directory();
@@ -152,13 +152,13 @@ proptest! {
 }
 
 #[test]
-fn what_is_removed_gives_its_space_back_and_stays_removed() {
+fn removed_chunks_free_their_space_and_stay_removed() {
     run(async {
         let directory = directory();
         let store = open(directory.path());
         let chunks: Vec<_> = (0..200).map(|seed| chunk(seed, 1000)).collect();
         for chunk in &chunks {
-            store.put(chunk.clone()).await.expect("there is room");
+            store.put(chunk.clone()).await.expect("enough space");
         }
         let disk = || super::segment_files(directory.path()).len();
         let full = disk();
@@ -168,29 +168,29 @@ fn what_is_removed_gives_its_space_back_and_stays_removed() {
         for chunk in kept {
             assert_eq!(store.get(&chunk.cid().hash).await.expect("it reads").as_ref(), Some(chunk));
         }
-        let before = all(&store);
+        let before = all_chunks(&store);
         store.close().await.expect("it closes");
         std::fs::remove_dir_all(directory.path().join("index")).expect("it is there");
         let store = open(directory.path());
-        assert_eq!(all(&store), before, "the log alone says what is here after a compaction");
+        assert_eq!(all_chunks(&store), before, "the compacted log rebuilds the same index");
         for chunk in gone {
-            assert_eq!(store.entry(&chunk.cid().hash).expect("it reads"), None);
+            assert_eq!(store.lookup(&chunk.cid().hash).expect("it reads"), None);
         }
         store.close().await.expect("it closes");
     });
 }
 
 #[test]
-fn reads_survive_a_compaction_under_them() {
+fn reads_succeed_during_compaction() {
     run(async {
         let directory = directory();
         let store = open(directory.path());
         let kept: Vec<_> = (0..40).map(|seed| chunk(seed, 900)).collect();
         let filler: Vec<_> = (1000..1320).map(|seed| chunk(seed, 900)).collect();
-        // Each segment has some of both, so that every one of them is compacted when the filler goes.
+        // Each segment holds both kinds, so removing the filler compacts them all.
         for (kept, filler) in kept.iter().zip(filler.chunks(8)) {
             let puts = filler.iter().chain([kept]).map(|chunk| store.put(chunk.clone()));
-            futures::future::try_join_all(puts).await.expect("there is room");
+            futures::future::try_join_all(puts).await.expect("enough space");
         }
         let first = super::segment_files(directory.path());
         let stop = Arc::new(AtomicBool::new(false));

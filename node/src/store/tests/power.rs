@@ -1,5 +1,5 @@
-//! Power cuts at every step of random work, on a disk that loses, tears and reorders what was not synced: all that was
-//! acknowledged is there and intact, nothing that was removed is back, and the index is not made anew.
+//! Cuts the power at every step of a random workload. Acknowledged data must be intact, removed data must stay removed,
+//! and the index must not need a rebuild.
 //!
 //! `P2P_TEST_SEED=7 cargo test -p p2p-node --lib store::tests::power` runs one seed.
 
@@ -17,19 +17,19 @@ use tokio::sync::oneshot;
 
 use super::{
     super::*,
-    SMALL, all, chunk,
-    disk::{Fault, Leaves, State, TestDisk},
+    SMALL, all_chunks, chunk,
+    disk::{InjectedFault, Survives, TestDisk, TestDiskState},
 };
 use crate::store::{compact::LIVE_PERCENT, writer};
 
-const TUNING: Tuning = Tuning { segment_bytes: 6 * 1024, ..SMALL };
+const TUNING: StoreTuning = StoreTuning { segment_bytes: 6 * 1024, ..SMALL };
 const ROOT: &str = "/store";
 const NAMES: u8 = 16;
-/// Less than all names take, so that caches give way.
+/// Too small for all chunks, so that some puts are refused.
 const CAPACITY: u64 = 14 * 1024;
 const STEPS: usize = 30;
 
-/// What an inline store is asked is done at once.
+/// Polls `future` once. A store without threads never waits.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("it does not wait")
 }
@@ -43,49 +43,51 @@ fn reopen(disk: &TestDisk) -> Result<Store, StoreError> {
     open(&disk, Path::new(ROOT))
 }
 
-/// Without threads.
+/// Opens a store without threads.
 pub(super) fn open(disk: &Arc<dyn Disk>, root: &Path) -> Result<Store, StoreError> {
     let writer = writer::open(disk, root, Some(CAPACITY), TUNING)?;
     let shared = Arc::clone(&writer.shared);
-    Ok(Store { inner: Arc::new(Inner { shared, door: Door::Inline(Box::new(Mutex::new(Some(writer)))) }) })
+    Ok(Store {
+        inner: Arc::new(StoreInner { shared, writer: WriterAccess::Inline(Box::new(Mutex::new(Some(writer)))) }),
+    })
 }
 
-pub(super) fn writer(store: &Store) -> MutexGuard<'_, Option<Writer>> {
-    match &store.inner.door {
-        Door::Inline(writer) => writer.lock().expect("nothing panics under it"),
-        Door::Thread { .. } => panic!("opened without threads"),
+pub(super) fn writer(store: &Store) -> MutexGuard<'_, Option<StoreWriter>> {
+    match &store.inner.writer {
+        WriterAccess::Inline(writer) => writer.lock().expect("lock is not poisoned"),
+        WriterAccess::Thread { .. } => panic!("opened without threads"),
     }
 }
 
-/// Commits all at once, as the writer's thread does, and gives the answers.
-pub(super) fn batch(store: &Store, requests: Vec<Request>) -> Vec<Outcome> {
+/// Commits `requests` as one batch, as the writer thread does, and returns the replies.
+pub(super) fn batch(store: &Store, requests: Vec<WriteRequest>) -> Vec<WriteResult> {
     let (operations, answers): (Vec<_>, Vec<_>) = requests
         .into_iter()
         .map(|request| {
             let (reply, answer) = oneshot::channel();
-            (Operation { request, reply, permit: None }, answer)
+            (WriteOp { request, reply, permit: None }, answer)
         })
         .unzip();
     writer(store).as_mut().expect("it is open").commit(operations);
     answers.into_iter().map(|answer| answer.blocking_recv().expect("all are answered")).collect()
 }
 
-/// Compacts all that is worth it.
+/// Compacts every eligible segment.
 pub(super) fn compact(store: &Store, disk: &Arc<dyn Disk>, root: &Path) -> Result<(), StoreError> {
     let mut stuck = BTreeSet::new();
     loop {
-        let job = writer(store).as_mut().expect("it is open").worth_compacting(LIVE_PERCENT, &stuck);
+        let job = writer(store).as_mut().expect("it is open").next_to_compact(LIVE_PERCENT, &stuck);
         let Some((number, sealed)) = job else { return Ok(()) };
-        let asked = store.clone();
-        let ask = move |request| match request {
-            Request::Retire(number) => writer(&asked).as_mut().expect("it is open").retire(number).map(drop),
-            request => batch(&asked, vec![request]).remove(0).map(drop),
+        let handle = store.clone();
+        let submit = move |request| match request {
+            WriteRequest::Retire(number) => writer(&handle).as_mut().expect("it is open").retire(number).map(drop),
+            request => batch(&handle, vec![request]).remove(0).map(drop),
         };
-        let compaction = Compaction {
+        let compaction = Compactor {
             shared: Arc::clone(&store.inner.shared),
             disk: Arc::clone(disk),
             directory: root.join("segments"),
-            ask: Box::new(ask),
+            submit: Box::new(submit),
             stop: Arc::default(),
         };
         if !compaction.compact(number, sealed)? {
@@ -94,74 +96,78 @@ pub(super) fn compact(store: &Store, disk: &Arc<dyn Disk>, root: &Path) -> Resul
     }
 }
 
-/// Every other one is among those that there may be a million of.
+/// Returns a record key. Odd names get the publication prefix, to cover `CompactLocations`.
 fn value_key(name: u8) -> Bytes {
-    if name.is_multiple_of(2) { vec![name].into() } else { [MANY, &[name; 16], &[0; 7], &[name]].concat().into() }
+    if name.is_multiple_of(2) {
+        vec![name].into()
+    } else {
+        [PUBLICATION_PREFIX, &[name; 16], &[0; 7], &[name]].concat().into()
+    }
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Step {
+pub(super) enum WorkloadOp {
     Put(u8),
     Remove(u8),
     Value(u8, u8),
     Unset(u8),
 }
 
-impl Step {
-    pub(super) fn random(random: &mut StdRng) -> Self {
-        let name = random.random_range(0..NAMES);
-        match random.random_range(0..9) {
+impl WorkloadOp {
+    pub(super) fn random(rng: &mut StdRng) -> Self {
+        let name = rng.random_range(0..NAMES);
+        match rng.random_range(0..9) {
             0..5 => Self::Put(name),
             5..8 => Self::Remove(name),
-            _ if random.random_bool(0.3) => Self::Unset(name % 4),
-            _ => Self::Value(name % 4, random.random()),
+            _ if rng.random_bool(0.3) => Self::Unset(name % 4),
+            _ => Self::Value(name % 4, rng.random()),
         }
     }
 
-    pub(super) fn request(&self) -> Request {
+    pub(super) fn request(&self) -> WriteRequest {
         let hash = |name: &u8| named(*name).cid().hash;
         match self {
-            Self::Put(name) => Request::Put(named(*name)),
-            Self::Remove(name) => Request::Remove(vec![hash(name)]),
-            Self::Value(name, value) => Request::Values(vec![(value_key(*name), Some(vec![*value; 40].into()))]),
-            Self::Unset(name) => Request::Values(vec![(value_key(*name), None)]),
+            Self::Put(name) => WriteRequest::Put(named(*name)),
+            Self::Remove(name) => WriteRequest::Remove(vec![hash(name)]),
+            Self::Value(name, value) => WriteRequest::Values(vec![(value_key(*name), Some(vec![*value; 40].into()))]),
+            Self::Unset(name) => WriteRequest::Values(vec![(value_key(*name), None)]),
         }
     }
 
-    /// Whether `name` is here after it, if it was or was not before.
-    fn after(&self, name: u8, here: bool) -> bool {
+    /// Returns whether chunk `name` is stored after this operation, given whether it was before.
+    fn after(&self, name: u8, stored: bool) -> bool {
         match self {
             Self::Put(put) if *put == name => true,
             Self::Remove(removed) if *removed == name => false,
-            _ => here,
+            _ => stored,
         }
     }
 }
 
-/// What was acknowledged, and what is under way.
+/// Acknowledged state and pending operations.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Expected {
+pub(super) struct ExpectedStore {
     chunks: BTreeSet<u8>,
     values: BTreeMap<u8, u8>,
-    pub(super) pending: Vec<Step>,
-    /// The index is there and no test took it away: no power cut is a reason to make it anew.
-    settled: bool,
+    pub(super) pending: Vec<WorkloadOp>,
+    /// Whether the index is durable, so that a power cut must not cause a rebuild.
+    index_durable: bool,
 }
 
-impl Expected {
-    /// Whether `name` may be here now, and whether it may be missing: any part of what is under way may be done.
+impl ExpectedStore {
+    /// Returns the allowed presence states of chunk `name`. Any subset of the pending operations may be applied.
     fn allowed(&self, name: u8) -> BTreeSet<bool> {
         let mut states = BTreeSet::from([self.chunks.contains(&name)]);
         for step in &self.pending {
-            let more: Vec<_> = states.iter().map(|here| step.after(name, *here)).collect();
+            let more: Vec<_> = states.iter().map(|stored| step.after(name, *stored)).collect();
             states.extend(more);
         }
         states
     }
 
     pub(super) fn check(&self, store: &Store, what: &str) {
-        let mut found: BTreeMap<Key, Entry> =
-            all(store).into_iter().map(|entry| (Key::from(&entry.cid.hash), entry)).collect();
+        let mut found: BTreeMap<Key, StoredChunk> =
+            all_chunks(store).into_iter().map(|entry| (Key::from(&entry.cid.hash), entry)).collect();
         for name in 0..NAMES {
             let chunk = named(name);
             let entry = found.remove(&Key::from(&chunk.cid().hash));
@@ -177,8 +183,8 @@ impl Expected {
             let mut allowed: Vec<Option<u8>> = vec![self.values.get(&name).copied()];
             let pending = self.pending.iter();
             allowed.extend(pending.filter_map(|step| match step {
-                Step::Value(key, value) if *key == name => Some(Some(*value)),
-                Step::Unset(key) if *key == name => Some(None),
+                WorkloadOp::Value(key, value) if *key == name => Some(Some(*value)),
+                WorkloadOp::Unset(key) if *key == name => Some(None),
                 _ => None,
             }));
             let value = values.get(&value_key(name)).map(|value| value[0]);
@@ -191,37 +197,37 @@ impl Expected {
     }
 }
 
-impl Expected {
-    /// Takes in what was answered to `steps`.
-    pub(super) fn take(&mut self, store: &Store, steps: &[Step], answers: &[Outcome]) {
-        // What failed may still be done by a kill, until something else is answered.
+impl ExpectedStore {
+    /// Updates the expected state from the replies to `steps`.
+    pub(super) fn record_replies(&mut self, store: &Store, steps: &[WorkloadOp], answers: &[WriteResult]) {
+        // A failed operation may still take effect after a kill, until another is acknowledged.
         if answers.iter().any(Result::is_ok) {
             self.pending.clear();
         }
-        let done: Vec<&Step> =
+        let done: Vec<&WorkloadOp> =
             steps.iter().zip(answers).filter(|(_, answer)| answer.is_ok()).map(|(step, _)| step).collect();
-        let found: BTreeSet<_> = all(store).into_iter().map(|entry| entry.cid).collect();
+        let found: BTreeSet<_> = all_chunks(store).into_iter().map(|entry| entry.cid).collect();
         for name in 0..NAMES {
             let before = self.chunks.remove(&name);
-            let after = done.iter().fold(before, |here, step| step.after(name, here));
-            let here = found.contains(named(name).cid());
-            assert_eq!(here, after, "chunk {name}");
-            if here {
+            let after = done.iter().fold(before, |stored, step| step.after(name, stored));
+            let stored = found.contains(named(name).cid());
+            assert_eq!(stored, after, "chunk {name}");
+            if stored {
                 self.chunks.insert(name);
             }
         }
         for step in done {
             match step {
-                Step::Value(key, value) => drop(self.values.insert(*key, *value)),
-                Step::Unset(key) => drop(self.values.remove(key)),
-                Step::Put(_) | Step::Remove(_) => {}
+                WorkloadOp::Value(key, value) => drop(self.values.insert(*key, *value)),
+                WorkloadOp::Unset(key) => drop(self.values.remove(key)),
+                WorkloadOp::Put(_) | WorkloadOp::Remove(_) => {}
             }
         }
     }
 
-    /// Takes what the store says for what was acknowledged.
+    /// Resets the expected state to the store's contents.
     fn adopt(&mut self, store: &Store) {
-        let found: BTreeSet<_> = all(store).into_iter().map(|entry| entry.cid).collect();
+        let found: BTreeSet<_> = all_chunks(store).into_iter().map(|entry| entry.cid).collect();
         self.chunks = (0..NAMES).filter(|name| found.contains(named(*name).cid())).collect();
         let values = store.records(b"", None, usize::MAX).expect("it reads").into_iter();
         self.values = values.map(|(key, value)| (key[key.len() - 1], value[0])).collect();
@@ -235,86 +241,86 @@ fn without_index(disk: &TestDisk) -> TestDisk {
     disk
 }
 
-/// Looks at `state` as power cuts leave it.
-fn check_cuts(state: &State, expected: &Expected, random: &mut StdRng, what: &str) {
-    for leaves in [Leaves::Nothing, Leaves::Some] {
-        let what = format!("{what}, {leaves:?} left");
-        let disk = state.cut(leaves, random);
+/// Checks recovery from power cuts at `state`.
+fn check_cuts(state: &TestDiskState, expected: &ExpectedStore, rng: &mut StdRng, what: &str) {
+    for survives in [Survives::Nothing, Survives::Some] {
+        let what = format!("{what}, {survives:?} left");
+        let disk = state.power_cut(survives, rng);
         let (image, seen) = (TestDisk::killed(&disk.state()), Arc::new(Mutex::new(Vec::new())));
-        if random.random_bool(0.1) {
+        if rng.random_bool(0.1) {
             let seen = Arc::clone(&seen);
-            disk.watch(move |state| seen.lock().expect("nothing panics under it").push(state.clone()));
+            disk.watch(move |state| seen.lock().expect("lock is not poisoned").push(state.clone()));
         }
         let before = disk.index_node(Path::new(ROOT));
         let store = reopen(&disk).unwrap_or_else(|error| panic!("{what}: {error}"));
         expected.check(&store, &what);
-        let anew = before.is_none() || before != disk.index_node(Path::new(ROOT));
-        assert!(!(expected.settled && anew), "{what}: the index was made anew");
+        let rebuilt = before.is_none() || before != disk.index_node(Path::new(ROOT));
+        assert!(!(expected.index_durable && rebuilt), "{what}: the index was rebuilt");
         drop(store);
         let store = reopen(&without_index(&image)).unwrap_or_else(|error| panic!("{what}, no index: {error}"));
         expected.check(&store, &format!("{what}, no index"));
-        // The power goes again while it recovers.
-        let seen = seen.lock().expect("nothing panics under it");
+        // A second power cut hits during recovery.
+        let seen = seen.lock().expect("lock is not poisoned");
         if !seen.is_empty() {
-            let disk = seen[random.random_range(0..seen.len())].cut(Leaves::Some, random);
+            let disk = seen[rng.random_range(0..seen.len())].power_cut(Survives::Some, rng);
             let store = reopen(&disk).unwrap_or_else(|error| panic!("{what}, twice: {error}"));
             expected.check(&store, &format!("{what}, twice"));
         }
     }
 }
 
-/// A killed process leaves all in the cache: what is put again then is acknowledged, and survives a cut.
-fn check_kill(state: &State, expected: &Expected, random: &mut StdRng, what: &str) {
+/// Checks that chunks acknowledged after a kill, which keeps the cache, survive a later power cut.
+fn check_kill(state: &TestDiskState, expected: &ExpectedStore, rng: &mut StdRng, what: &str) {
     let disk = TestDisk::killed(state);
     let store = reopen(&disk).unwrap_or_else(|error| panic!("{what}, killed: {error}"));
     expected.check(&store, &format!("{what}, killed"));
-    let here: Vec<u8> =
-        (0..NAMES).filter(|name| store.entry(&named(*name).cid().hash).expect("it reads").is_some()).collect();
-    for name in &here {
-        assert_eq!(block_on(store.put(named(*name))).expect("it is here"), Put::Known);
+    let stored: Vec<u8> =
+        (0..NAMES).filter(|name| store.lookup(&named(*name).cid().hash).expect("it reads").is_some()).collect();
+    for name in &stored {
+        assert_eq!(block_on(store.put(named(*name))).expect("it is here"), PutOutcome::Existing);
     }
-    let cut = disk.state().cut(Leaves::Nothing, random);
+    let cut = disk.state().power_cut(Survives::Nothing, rng);
     for disk in [without_index(&cut), cut] {
         let store = reopen(&disk).unwrap_or_else(|error| panic!("{what}, killed and cut: {error}"));
-        for name in &here {
+        for name in &stored {
             let found = block_on(store.get(&named(*name).cid().hash)).expect("it reads");
             assert_eq!(found, Some(named(*name)), "{what}: chunk {name} was known after a kill, and lost by a cut");
         }
     }
 }
 
-/// Runs random work, with faults or without, and looks at every step of it.
-fn work(seed: u64, faults: bool) {
-    let mut random = StdRng::seed_from_u64(seed);
+/// Runs random operations, optionally with faults, and checks crash recovery at every disk step.
+fn run_workload(seed: u64, faults: bool) {
+    let mut rng = StdRng::seed_from_u64(seed);
     let disk = TestDisk::new();
-    let expected = Arc::new(Mutex::new(Expected::default()));
-    let now = || expected.lock().expect("nothing panics under it");
+    let expected = Arc::new(Mutex::new(ExpectedStore::default()));
+    let now = || expected.lock().expect("lock is not poisoned");
     {
         let expected = Arc::clone(&expected);
-        let mut random = StdRng::seed_from_u64(seed ^ 1);
+        let mut rng = StdRng::seed_from_u64(seed ^ 1);
         let mut step = 0;
         disk.watch(move |state| {
             step += 1;
-            let expected = expected.lock().expect("nothing panics under it").clone();
+            let expected = expected.lock().expect("lock is not poisoned").clone();
             let what = format!("P2P_TEST_SEED={seed}, faults {faults}, step {step}");
-            check_cuts(state, &expected, &mut random, &what);
-            check_kill(state, &expected, &mut random, &what);
+            check_cuts(state, &expected, &mut rng, &what);
+            check_kill(state, &expected, &mut rng, &what);
         });
     }
     let mut store = reopen(&disk).expect("it opens");
-    now().settled = true;
+    now().index_durable = true;
     for _ in 0..STEPS {
-        if faults && random.random_bool(0.3) {
-            let fault = [Fault::Sync, Fault::Write, Fault::IndexSync][random.random_range(0..3)];
-            disk.fail(fault, random.random_range(0..2));
-            now().settled &= fault != Fault::IndexSync;
+        if faults && rng.random_bool(0.3) {
+            let fault = [InjectedFault::Sync, InjectedFault::Write, InjectedFault::IndexSync][rng.random_range(0..3)];
+            disk.fail(fault, rng.random_range(0..2));
+            now().index_durable &= fault != InjectedFault::IndexSync;
         }
-        match random.random_range(0..14) {
-            // A pass, which overwrites what was removed.
+        match rng.random_range(0..14) {
+            // A scrub pass erases removed chunks.
             12.. => {
                 let mut position = None;
                 loop {
-                    let step = block_on(store.read_pass(position, 700));
+                    let step = block_on(store.scrub_step(position, 700));
                     let Ok(step) = step.map_err(|error| assert!(faults, "{error}")) else { break };
                     position = step.next;
                     if position.is_none() {
@@ -332,31 +338,32 @@ fn work(seed: u64, faults: bool) {
                 }
                 drop(store);
                 if kind == 3 {
-                    now().settled = false;
+                    now().index_durable = false;
                     disk.remove_directory(&Path::new(ROOT).join("index")).expect("it is removed");
                 }
                 store = match reopen(&disk) {
                     Ok(store) => store,
                     Err(error) => {
                         assert!(faults, "{error}");
-                        // A fault comes once.
+                        // An injected fault fires only once.
                         reopen(&disk).expect("it opens without a fault")
                     }
                 };
-                // What had failed is done or not from now on.
+                // Reopening settles the outcome of failed operations.
                 let seen = now().clone();
                 seen.check(&store, &format!("P2P_TEST_SEED={seed}, faults {faults}, opened"));
                 now().adopt(&store);
             }
             _ => {
-                let steps: Vec<Step> = (0..random.random_range(1..6)).map(|_| Step::random(&mut random)).collect();
+                let steps: Vec<WorkloadOp> =
+                    (0..rng.random_range(1..6)).map(|_| WorkloadOp::random(&mut rng)).collect();
                 now().pending.extend_from_slice(&steps);
-                let answers = batch(&store, steps.iter().map(Step::request).collect());
-                let refused = |answer: &Outcome| matches!(answer, Err(StoreError::NoSpace { .. }));
+                let answers = batch(&store, steps.iter().map(WorkloadOp::request).collect());
+                let refused = |answer: &WriteResult| matches!(answer, Err(StoreError::NoSpace { .. }));
                 assert!(faults || answers.iter().all(|answer| answer.is_ok() || refused(answer)), "{answers:?}");
-                now().take(&store, &steps, &answers);
-                // Whatever it was before, it is sound now: what is made anew is on disk before anything is answered.
-                now().settled = disk.state().faultless() && answers.iter().all(Result::is_ok);
+                now().record_replies(&store, &steps, &answers);
+                // A rebuilt index is synced before any acknowledgement, so success means that it is durable.
+                now().index_durable = disk.state().faultless() && answers.iter().all(Result::is_ok);
             }
         }
         let seen = now().clone();
@@ -373,83 +380,83 @@ pub(super) fn seeds() -> Vec<u64> {
 
 #[test]
 fn a_power_cut_at_any_step_loses_nothing_that_was_acknowledged() {
-    seeds().into_iter().for_each(|seed| work(seed, false));
+    seeds().into_iter().for_each(|seed| run_workload(seed, false));
 }
 
 #[test]
-fn a_sync_or_a_write_that_fails_acknowledges_nothing_then_or_later() {
-    seeds().into_iter().for_each(|seed| work(seed, true));
+fn failed_sync_or_write_is_never_acknowledged() {
+    seeds().into_iter().for_each(|seed| run_workload(seed, true));
 }
 
 #[test]
-fn a_removed_segment_does_not_come_back_with_what_was_deleted() {
+fn compacted_segment_does_not_resurrect_deleted_chunks() {
     let disk = TestDisk::new();
     let store = reopen(&disk).expect("it opens");
     let put = |seed: u64| {
         let chunk = chunk(seed, 1000);
-        (chunk.cid().hash, Request::Put(chunk))
+        (chunk.cid().hash, WriteRequest::Put(chunk))
     };
-    // The first segment has chunks, the second their deletions and what fills it up, which goes too.
+    // The first segment holds chunks. The second holds their deletions and filler, which is removed too.
     let (gone, puts): (Vec<_>, Vec<_>) = (0..5).map(put).unzip();
     batch(&store, puts);
     batch(&store, vec![put(10).1]);
-    batch(&store, vec![Request::Remove(gone.clone())]);
+    batch(&store, vec![WriteRequest::Remove(gone.clone())]);
     batch(&store, vec![put(11).1, put(12).1, put(13).1]);
     batch(&store, vec![put(20).1]);
-    batch(&store, vec![Request::Remove((10..14).map(|seed| put(seed).0).collect())]);
+    batch(&store, vec![WriteRequest::Remove((10..14).map(|seed| put(seed).0).collect())]);
     compact(&store, &(Arc::new(disk.clone()) as Arc<dyn Disk>), Path::new(ROOT)).expect("it compacts");
-    let segments = disk.names(&Path::new(ROOT).join("segments")).expect("it is there");
+    let segments = disk.list(&Path::new(ROOT).join("segments")).expect("it is there");
     assert!(!segments.iter().any(|name| name == "00000001.seg" || name == "00000002.seg"), "{segments:?}");
-    let mut random = StdRng::seed_from_u64(1);
+    let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..100 {
-        let store = reopen(&without_index(&disk.state().cut(Leaves::Some, &mut random))).expect("it opens");
+        let store = reopen(&without_index(&disk.state().power_cut(Survives::Some, &mut rng))).expect("it opens");
         for hash in &gone {
-            assert_eq!(store.entry(hash).expect("it reads"), None, "it was removed, and compacted away");
+            assert_eq!(store.lookup(hash).expect("it reads"), None, "it was removed, and compacted away");
         }
     }
 }
 
 #[test]
-fn what_a_full_disk_took_back_does_not_come_back() {
+fn rolled_back_append_does_not_reappear() {
     let disk = TestDisk::new();
     let store = reopen(&disk).expect("it opens");
     let hashes: Vec<_> = (1..3).map(|name| named(name).cid().hash).collect();
     for name in 1..3 {
-        block_on(store.put(named(name))).expect("there is room");
+        block_on(store.put(named(name))).expect("enough space");
     }
-    // The first of two deletions gets to the file, the second does not: neither is done.
-    disk.fail(Fault::Write, 0);
+    // Only the first of two deletions reaches the file, so both are rolled back.
+    disk.fail(InjectedFault::Write, 0);
     assert!(matches!(block_on(store.remove(hashes.clone())), Err(StoreError::NoSpace { .. })));
-    assert_eq!(block_on(store.put(named(1))).expect("it is here"), Put::Known);
-    let mut random = StdRng::seed_from_u64(1);
+    assert_eq!(block_on(store.put(named(1))).expect("it is here"), PutOutcome::Existing);
+    let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..100 {
-        let store = reopen(&disk.state().cut(Leaves::Some, &mut random)).expect("it opens");
-        assert!(store.entry(&hashes[0]).expect("it reads").is_some(), "it was acknowledged after the deletion failed");
+        let store = reopen(&disk.state().power_cut(Survives::Some, &mut rng)).expect("it opens");
+        assert!(store.lookup(&hashes[0]).expect("it reads").is_some(), "it was acknowledged after the deletion failed");
     }
 }
 
 #[test]
-fn a_segment_goes_only_when_the_index_on_disk_is_past_it() {
+fn segment_is_deleted_only_after_the_durable_index_has_passed_it() {
     let disk = TestDisk::new();
     let store = reopen(&disk).expect("it opens");
     let gone: Vec<_> = (0..5).map(|seed| chunk(seed, 1000)).collect();
-    batch(&store, gone.iter().map(|chunk| Request::Put(chunk.clone())).collect());
+    batch(&store, gone.iter().map(|chunk| WriteRequest::Put(chunk.clone())).collect());
     let seen = Arc::new(Mutex::new(Vec::new()));
     let states = Arc::clone(&seen);
-    disk.watch(move |state| states.lock().expect("nothing panics under it").push(state.clone()));
-    // Its deletions are in the next segment; the index is behind for a moment, at the end of the first.
+    disk.watch(move |state| states.lock().expect("lock is not poisoned").push(state.clone()));
+    // The deletions land in the next segment while the index briefly still points into the first.
     let hashes = gone.iter().map(|chunk| chunk.cid().hash).collect();
-    batch(&store, vec![Request::Remove(hashes), Request::Put(chunk(9, 1500))]);
-    let states = std::mem::take(&mut *seen.lock().expect("nothing panics under it"));
+    batch(&store, vec![WriteRequest::Remove(hashes), WriteRequest::Put(chunk(9, 1500))]);
+    let states = std::mem::take(&mut *seen.lock().expect("lock is not poisoned"));
     assert!(states.len() > 5, "{}", states.len());
     for state in states {
         let disk = TestDisk::killed(&state);
         let store = reopen(&disk).expect("it opens");
         compact(&store, &(Arc::new(disk.clone()) as Arc<dyn Disk>), Path::new(ROOT)).expect("it compacts");
-        let disk = disk.state().cut(Leaves::Nothing, &mut StdRng::seed_from_u64(1));
+        let disk = disk.state().power_cut(Survives::Nothing, &mut StdRng::seed_from_u64(1));
         let before = disk.index_node(Path::new(ROOT));
         let store = reopen(&disk).expect("it opens");
-        assert_eq!(disk.index_node(Path::new(ROOT)), before, "the index was made anew");
+        assert_eq!(disk.index_node(Path::new(ROOT)), before, "the index was rebuilt");
         assert_eq!(store.damaged(None, 9).expect("it reads"), [], "what was removed is not damaged");
     }
 }

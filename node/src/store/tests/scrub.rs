@@ -1,5 +1,4 @@
-//! A pass over the whole store: it reads every chunk, finds what is damaged, goes on where it was, and is not outrun by
-//! a compaction.
+//! Tests that a scrub pass reads every chunk, finds damage, resumes, and misses nothing during compaction.
 
 use std::{
     collections::BTreeSet,
@@ -13,11 +12,11 @@ use rand::{SeedableRng, rngs::StdRng};
 
 use super::{
     super::*,
-    all, chunk,
-    disk::{Fault, Leaves, TestDisk},
+    all_chunks, chunk,
+    disk::{InjectedFault, Survives, TestDisk},
     power::{self, batch, compact},
 };
-use crate::store::{index::table::Held, record::HEAD_BYTES};
+use crate::store::{index::table::IndexedChunk, record::HEADER_BYTES};
 
 const ROOT: &str = "/store";
 
@@ -25,9 +24,9 @@ fn reopen(disk: &TestDisk) -> Store {
     power::open(&(Arc::new(disk.clone()) as Arc<dyn Disk>), Path::new(ROOT)).expect("it opens")
 }
 
-fn held(store: &Store, chunk: &Chunk) -> Held {
+fn indexed(store: &Store, chunk: &Chunk) -> IndexedChunk {
     let key = Key::from(&chunk.cid().hash);
-    store.with(|table| table.chunk(&key)).expect("it reads").expect("it is here")
+    store.with_index(|table| table.chunk(&key)).expect("it reads").expect("it is here")
 }
 
 fn segment(number: u32, extension: &str) -> PathBuf {
@@ -36,27 +35,27 @@ fn segment(number: u32, extension: &str) -> PathBuf {
 
 /// Changes a byte of a chunk's payload on the disk.
 fn damage(disk: &TestDisk, store: &Store, chunk: &Chunk) {
-    let location = held(store, chunk).location;
-    disk.tamper(&segment(location.segment, "seg"), |bytes| bytes[location.offset as usize + HEAD_BYTES + 7] ^= 1);
+    let location = indexed(store, chunk).location;
+    disk.tamper(&segment(location.segment, "seg"), |bytes| bytes[location.offset as usize + HEADER_BYTES + 7] ^= 1);
 }
 
 fn put(store: &Store, chunks: &[Chunk]) {
-    // Three to a segment.
+    // Each segment holds three chunks.
     for three in chunks.chunks(3) {
-        let puts = three.iter().map(|chunk| Request::Put(chunk.clone())).collect();
+        let puts = three.iter().map(|chunk| WriteRequest::Put(chunk.clone())).collect();
         assert!(batch(store, puts).iter().all(Result::is_ok));
     }
 }
 
-/// A step; the position is kept as bytes between.
-fn step(store: &Store, position: &mut Option<[u8; 24]>, bytes: u64) -> Pass {
-    let from = position.map(|bytes| PassPosition::from_bytes(&bytes).expect("it has its length"));
-    let pass = store.read_pass(from, bytes).now_or_never().expect("it does not wait").expect("it reads");
+/// Runs one step, keeping the cursor in serialised form.
+fn step(store: &Store, position: &mut Option<[u8; 24]>, bytes: u64) -> ScrubStep {
+    let from = position.map(|bytes| ScrubCursor::from_bytes(&bytes).expect("it has its length"));
+    let pass = store.scrub_step(from, bytes).now_or_never().expect("it does not wait").expect("it reads");
     *position = pass.next.map(|next| next.to_bytes());
     pass
 }
 
-/// Steps to the end: how many chunks were read, and which are damaged.
+/// Finishes the pass. Returns the number of chunks read and the damaged CIDs.
 fn finish(store: &Store, position: &mut Option<[u8; 24]>, bytes: u64) -> (u64, BTreeSet<Cid>) {
     let (mut chunks, mut damaged) = (0, BTreeSet::new());
     loop {
@@ -71,28 +70,28 @@ fn finish(store: &Store, position: &mut Option<[u8; 24]>, bytes: u64) -> (u64, B
 }
 
 #[test]
-fn a_pass_reads_every_chunk_once_and_sets_aside_what_is_damaged() {
+fn pass_reads_every_chunk_once_and_quarantines_damage() {
     for bytes in [1, 2500, 1 << 30] {
         let disk = TestDisk::new();
         let mut store = reopen(&disk);
         let chunks: Vec<_> = (0..8).map(|seed| chunk(seed, 1500)).collect();
         put(&store, &chunks);
-        batch(&store, vec![Request::Remove(vec![chunks[0].cid().hash])]);
-        assert_eq!(finish(&store, &mut None, bytes), (7, BTreeSet::new()), "what is not here is not read");
+        batch(&store, vec![WriteRequest::Remove(vec![chunks[0].cid().hash])]);
+        assert_eq!(finish(&store, &mut None, bytes), (7, BTreeSet::new()), "removed chunks are not counted");
         for number in [3, 7] {
             damage(&disk, &store, &chunks[number]);
         }
-        // A header too: its chunk is only known to the index, and its bytes are good.
-        let location = held(&store, &chunks[5]).location;
+        // One header is damaged too. Its payload is intact, but only the index can locate it.
+        let location = indexed(&store, &chunks[5]).location;
         disk.tamper(&segment(location.segment, "seg"), |found| found[location.offset as usize] ^= 1);
         let mut position = None;
         let mut first = step(&store, &mut position, bytes);
         if bytes == 1 {
-            assert_eq!((first.chunks, first.bytes), (0, 0), "what is not here takes a step too");
+            assert_eq!((first.chunks, first.bytes), (0, 0), "a removed chunk takes a step too");
             first = step(&store, &mut position, bytes);
             assert_eq!((first.chunks, first.bytes), (1, 1500), "no more than was asked for");
         }
-        // It goes on after a restart.
+        // The pass resumes after a restart.
         drop(store);
         store = reopen(&disk);
         let (mut read, mut damaged) =
@@ -103,18 +102,18 @@ fn a_pass_reads_every_chunk_once_and_sets_aside_what_is_damaged() {
             damaged.extend(others);
         }
         assert_eq!((read, damaged), (7, [3, 7].map(|number| *chunks[number].cid()).into()));
-        assert_eq!(all(&store).len(), 5, "they are not here any more");
+        assert_eq!(all_chunks(&store).len(), 5, "they are not here any more");
         let marked = store.damaged(None, 9).expect("it reads").into_iter().map(|entry| entry.cid);
         assert_eq!(marked.collect::<BTreeSet<_>>(), [3, 7].map(|number| *chunks[number].cid()).into());
         assert_eq!(finish(&store, &mut None, bytes), (5, BTreeSet::new()), "nor in the next pass");
-        // And come back like any that is missing.
+        // A damaged chunk can be stored again like any missing chunk.
         put(&store, &chunks[7..]);
         assert_eq!(finish(&store, &mut None, bytes), (6, BTreeSet::new()));
     }
 }
 
 #[test]
-fn a_damaged_chunk_that_nobody_needs_is_forgotten_for_good() {
+fn removing_a_damaged_chunk_clears_its_mark_durably() {
     let disk = TestDisk::new();
     let mut store = reopen(&disk);
     let chunks: Vec<_> = (0..5).map(|seed| chunk(seed, 1500)).collect();
@@ -125,12 +124,12 @@ fn a_damaged_chunk_that_nobody_needs_is_forgotten_for_good() {
     finish(&store, &mut None, 1 << 30);
     let marked = |store: &Store| [1, 2, 3].map(|at| store.is_damaged(&chunks[at].cid().hash).expect("it reads"));
     assert_eq!(marked(&store), [true, true, false]);
-    batch(&store, vec![Request::Remove(vec![chunks[1].cid().hash])]);
+    batch(&store, vec![WriteRequest::Remove(vec![chunks[1].cid().hash])]);
     assert_eq!(marked(&store), [false, true, false]);
     for lose in [false, true] {
         drop(store);
         if lose {
-            // The log says it too.
+            // A rebuild from the log gives the same marks.
             disk.remove_directory(&Path::new(ROOT).join("index")).expect("it is there");
         }
         store = reopen(&disk);
@@ -140,7 +139,7 @@ fn a_damaged_chunk_that_nobody_needs_is_forgotten_for_good() {
 }
 
 #[test]
-fn a_segment_without_a_header_is_read_by_the_index() {
+fn segment_without_a_header_is_scrubbed_through_the_index() {
     let disk = TestDisk::new();
     let store = reopen(&disk);
     let chunks: Vec<_> = (0..8).map(|seed| chunk(seed, 1500)).collect();
@@ -152,23 +151,23 @@ fn a_segment_without_a_header_is_read_by_the_index() {
 }
 
 #[test]
-fn what_a_compaction_moves_under_a_pass_is_read_all_the_same() {
+fn chunks_moved_during_a_pass_are_still_verified() {
     let disk = TestDisk::new();
     let store = reopen(&disk);
-    // Of each segment's three chunks the first stays.
+    // Only the first chunk of each sealed segment is kept.
     let chunks: Vec<_> = (0..8).map(|seed| chunk(seed, 1500)).collect();
     put(&store, &chunks);
     let mut position = None;
     assert_eq!(step(&store, &mut position, 1).chunks, 1);
-    // What is ahead of the pass is damaged, and moved behind it or before it; so is what it has read.
+    // Two chunks ahead of the cursor are damaged. Compaction then covers one of them and the chunk already read.
     damage(&disk, &store, &chunks[6]);
-    batch(&store, vec![Request::Remove([1, 2, 4, 5].map(|number| chunks[number].cid().hash).into())]);
+    batch(&store, vec![WriteRequest::Remove([1, 2, 4, 5].map(|number| chunks[number].cid().hash).into())]);
     damage(&disk, &store, &chunks[3]);
-    let before = held(&store, &chunks[0]).location;
+    let before = indexed(&store, &chunks[0]).location;
     compact(&store, &(Arc::new(disk.clone()) as Arc<dyn Disk>), Path::new(ROOT)).expect("it compacts");
-    assert_ne!(held(&store, &chunks[0]).location, before, "it was moved");
+    assert_ne!(indexed(&store, &chunks[0]).location, before, "it was moved");
     let (_, damaged) = finish(&store, &mut position, 1);
-    // The one by the compaction, which read it to move it, the other by the pass.
+    // Compaction finds one damaged chunk, and the pass finds the other.
     assert_eq!(damaged, [*chunks[6].cid()].into());
     let marked = store.damaged(None, 9).expect("it reads").into_iter().map(|entry| entry.cid);
     assert_eq!(marked.collect::<BTreeSet<_>>(), [3, 6].map(|number| *chunks[number].cid()).into());
@@ -179,15 +178,15 @@ fn what_a_compaction_moves_under_a_pass_is_read_all_the_same() {
 }
 
 #[test]
-fn a_position_of_another_length_is_none() {
-    assert_eq!(PassPosition::from_bytes(&[0; 23]), None);
-    assert_eq!(PassPosition::from_bytes(&[0; 25]), None);
-    assert!(PassPosition::from_bytes(&[7; 24]).is_some_and(|position| position.to_bytes() == [7; 24]));
+fn cursor_of_the_wrong_length_is_rejected() {
+    assert_eq!(ScrubCursor::from_bytes(&[0; 23]), None);
+    assert_eq!(ScrubCursor::from_bytes(&[0; 25]), None);
+    assert!(ScrubCursor::from_bytes(&[7; 24]).is_some_and(|position| position.to_bytes() == [7; 24]));
 }
 
-/// Whether any file of the segments has a part of the payload.
+/// Returns whether any segment file contains a sample of the chunk's payload.
 fn has_bytes(disk: &TestDisk, chunk: &Chunk) -> bool {
-    let names = disk.names(&Path::new(ROOT).join("segments")).expect("it is there");
+    let names = disk.list(&Path::new(ROOT).join("segments")).expect("it is there");
     names.iter().any(|name| {
         let mut found = false;
         disk.tamper(&Path::new(ROOT).join("segments").join(name), |bytes| {
@@ -204,9 +203,10 @@ fn a_pass_overwrites_what_was_removed_and_nothing_else() {
         let mut store = reopen(&disk);
         let chunks: Vec<_> = (0..8).map(|seed| chunk(seed, 1500)).collect();
         put(&store, &chunks);
-        // One of a segment that is closed, one of the head; one that is put again, and one that comes after the removal.
+        // The removals cover a sealed segment, the active segment and a chunk that is stored again. A new chunk
+        // follows.
         let [gone, last, again] = [0, 7, 4].map(|number| &chunks[number]);
-        batch(&store, vec![Request::Remove([gone, last, again].map(|chunk| chunk.cid().hash).into())]);
+        batch(&store, vec![WriteRequest::Remove([gone, last, again].map(|chunk| chunk.cid().hash).into())]);
         let late = chunk(8, 1500);
         put(&store, &[again.clone(), late.clone()]);
         assert!(has_bytes(&disk, gone) && has_bytes(&disk, last), "a removal alone leaves them");
@@ -219,10 +219,10 @@ fn a_pass_overwrites_what_was_removed_and_nothing_else() {
                 }
             }
         };
-        assert_eq!(erased(&store), 3 * 1500, "of the one that was put again, where it was before");
+        assert_eq!(erased(&store), 3 * 1500, "includes the old copy of the re-added chunk");
         assert_eq!(erased(&store), 0, "once");
-        let cut = disk.state().cut(Leaves::Nothing, &mut StdRng::seed_from_u64(1));
-        // Through a power cut, and where the index is made again from the log.
+        let cut = disk.state().power_cut(Survives::Nothing, &mut StdRng::seed_from_u64(1));
+        // The erasure survives a power cut and an index rebuild.
         for lose in [false, true] {
             let disk = TestDisk::killed(&cut.state());
             if lose {
@@ -240,13 +240,13 @@ fn a_pass_overwrites_what_was_removed_and_nothing_else() {
 }
 
 #[test]
-fn what_cannot_be_overwritten_ends_no_pass_and_is_tried_again() {
+fn failed_erasure_does_not_end_the_pass_and_is_retried() {
     let disk = TestDisk::new();
     let store = reopen(&disk);
     let chunks: Vec<_> = (0..8).map(|seed| chunk(seed, 1500)).collect();
     put(&store, &chunks);
-    batch(&store, vec![Request::Remove(vec![chunks[0].cid().hash])]);
-    disk.fail(Fault::Write, 0);
+    batch(&store, vec![WriteRequest::Remove(vec![chunks[0].cid().hash])]);
+    disk.fail(InjectedFault::Write, 0);
     assert_eq!(finish(&store, &mut None, 1), (7, BTreeSet::new()));
     assert!(has_bytes(&disk, &chunks[0]));
     assert_eq!(finish(&store, &mut None, 1), (7, BTreeSet::new()));

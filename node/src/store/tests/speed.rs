@@ -1,4 +1,4 @@
-//! How fast it is beside the disk itself, in one run; figures to read, not to assert.
+//! Compares the store's throughput with plain file writes. Prints figures without asserting on them.
 //!
 //! `cargo test --release -p p2p-node --lib store::tests::speed -- --ignored --nocapture`
 
@@ -17,7 +17,7 @@ const SMALL_FILES: u64 = 20_000;
 
 #[test]
 #[ignore = "a measurement: 1 GiB to disk, three times"]
-fn beside_the_disk() {
+fn throughput_compared_with_plain_writes() {
     run(async {
         let directory = directory();
         let bytes: Vec<Chunk> = (0..64).map(|seed| chunk(seed, 1 << 20)).collect();
@@ -26,7 +26,7 @@ fn beside_the_disk() {
             let path = directory.path().join("plain");
             let mut file = File::create(&path).expect("it can be made");
             for number in 0..CHUNKS {
-                file.write_all(bytes[number % 64].bytes()).expect("there is room");
+                file.write_all(bytes[number % 64].bytes()).expect("enough space");
                 if number % 64 == 63 {
                     file.sync_data().expect("it syncs");
                 }
@@ -34,7 +34,7 @@ fn beside_the_disk() {
             let plain = started.elapsed().as_secs_f64();
             fs::remove_file(&path).expect("it is there");
 
-            // Hashed beforehand: the store does not hash what it is given.
+            // Chunks are hashed before the timer starts, because a put does not hash.
             let root = directory.path().join(format!("store-{round}"));
             let store = Store::open(&root, Some(1 << 40)).expect("it opens");
             let chunks: Vec<_> = (0..CHUNKS as u64).map(|seed| chunk(10_000 + seed, 1 << 20)).collect();

@@ -1,44 +1,44 @@
-//! Files: built and walked.
+//! Tests of building and walking files.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Builds a file of these leaves.
-fn build(leaves: &[Vec<u8>], metadata: Metadata, width: usize) -> (Source, Link) {
-    let mut source = Source::default();
-    let mut builder = FileBuilder::with_profile(metadata, Profile::STANDARD.with_width(width));
+/// Builds a file from `leaves`.
+fn build(leaves: &[Vec<u8>], metadata: FileMetadata, width: usize) -> (DagFixture, DagLink) {
+    let mut source = DagFixture::default();
+    let mut builder = FileBuilder::with_profile(metadata, DagProfile::STANDARD.with_width(width));
     let mut out = Vec::new();
     for leaf in leaves {
-        let link = source.raw(leaf);
-        builder.leaf(link, &mut out);
+        let link = source.insert_raw(leaf);
+        builder.add_leaf(link, &mut out);
     }
     let root = builder.finish(&mut out);
     for chunk in out {
-        source.keep(chunk);
+        source.insert(chunk);
     }
     (source, root)
 }
 
-/// Depths of all leaves under a chunk.
-fn depths(source: &Source, cid: &Cid, depth: usize, out: &mut Vec<usize>) {
+/// Collects the depths of all leaves under `cid`.
+fn depths(source: &DagFixture, cid: &Cid, depth: usize, out: &mut Vec<usize>) {
     match links(source.get(cid)).expect("a valid node") {
         below if below.is_empty() => out.push(depth),
         below => below.iter().for_each(|link| depths(source, &link.cid, depth + 1, out)),
     }
 }
 
-fn metadata() -> impl Strategy<Value = Metadata> {
+fn metadata() -> impl Strategy<Value = FileMetadata> {
     let mode = prop::option::of(0_u32..=0o7777);
     let mtime = prop::option::of((any::<i64>(), 0_u32..1_000_000_000));
-    (mode, mtime).prop_map(|(mode, mtime)| Metadata { mode, mtime })
+    (mode, mtime).prop_map(|(mode, mtime)| FileMetadata { mode, mtime })
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn what_is_built_is_walked(
+    fn built_file_reads_back_in_any_range(
         leaves in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..9), 0..150),
         metadata in metadata(),
         width in 2_usize..6,
@@ -57,9 +57,9 @@ proptest! {
     }
 
     #[test]
-    fn all_leaves_are_equally_deep_and_no_deeper_than_they_must(count in 1_usize..200, width in 2_usize..6) {
+    fn leaves_have_equal_and_minimal_depth(count in 1_usize..200, width in 2_usize..6) {
         let leaves: Vec<Vec<u8>> = (0..count).map(|leaf| vec![leaf as u8; 3]).collect();
-        let (source, root) = build(&leaves, Metadata::default(), width);
+        let (source, root) = build(&leaves, FileMetadata::default(), width);
         let mut found = Vec::new();
         depths(&source, &root.cid, 0, &mut found);
         let depth = (0..).find(|depth| width.pow(*depth) >= count).expect("some power is larger");
@@ -72,41 +72,41 @@ proptest! {
 
 #[test]
 fn a_file_of_one_leaf_is_that_leaf_unless_it_carries_metadata() {
-    let (_, plain) = build(&[b"x".to_vec()], Metadata::default(), 1024);
+    let (_, plain) = build(&[b"x".to_vec()], FileMetadata::default(), 1024);
     assert_eq!(plain.cid, Cid::of(Codec::Raw, b"x"));
-    let kept = Metadata { mode: Some(0o644), mtime: None };
-    let (source, root) = build(&[b"x".to_vec()], kept, 1024);
+    let with_mode = FileMetadata { mode: Some(0o644), mtime: None };
+    let (source, root) = build(&[b"x".to_vec()], with_mode, 1024);
     assert_eq!(root.cid.codec, Codec::DagPb);
     assert_eq!(links(source.get(&root.cid)).map(|links| links[0].cid), Ok(plain.cid));
-    let (source, empty) = build(&[], kept, 1024);
+    let (source, empty) = build(&[], with_mode, 1024);
     assert_eq!(source.read(&empty.cid, 0..9), Ok(vec![]));
     assert_eq!(source.0.len(), 1, "nothing but the root");
 }
 
 #[test]
-fn inner_nodes_come_out_while_leaves_go_in() {
-    let mut builder = FileBuilder::with_profile(Metadata::default(), Profile::STANDARD.with_width(2));
-    let leaf = Link::leaf(&Chunk::new(Codec::Raw, &b"leaf"[..]).expect("short"));
+fn inner_nodes_are_emitted_incrementally() {
+    let mut builder = FileBuilder::with_profile(FileMetadata::default(), DagProfile::STANDARD.with_width(2));
+    let leaf = DagLink::leaf(&Chunk::new(Codec::Raw, &b"leaf"[..]).expect("short"));
     let mut out = Vec::new();
-    let made: Vec<usize> = (0..9)
+    let emitted: Vec<usize> = (0..9)
         .map(|_| {
-            builder.leaf(leaf, &mut out);
+            builder.add_leaf(leaf, &mut out);
             std::mem::take(&mut out).len()
         })
         .collect();
-    assert_eq!(made, [0, 0, 1, 0, 1, 0, 2, 0, 1]);
+    assert_eq!(emitted, [0, 0, 1, 0, 1, 0, 2, 0, 1]);
 }
 
 #[test]
-fn inner_nodes_can_be_fetched_ahead() {
+fn inner_nodes_can_be_prefetched() {
     let leaves: Vec<Vec<u8>> = (0..16).map(|leaf| vec![leaf; 2]).collect();
-    let (source, root) = build(&leaves, Metadata::default(), 4);
+    let (source, root) = build(&leaves, FileMetadata::default(), 4);
     let inner: Vec<Cid> = links(source.get(&root.cid)).expect("valid").iter().map(|link| link.cid).collect();
     let mut walker = FileWalker::new(source.get(&root.cid), 9..32).expect("a file");
-    assert_eq!(walker.upcoming_inner(9), inner[1..], "not what is before the range");
+    assert_eq!(walker.upcoming_inner(9), inner[1..], "nodes before the range are skipped");
     assert_eq!(walker.upcoming_inner(2), inner[1..3]);
-    assert_eq!(walker.expand(source.get(&inner[2])), Err(DagError::Unasked(inner[2])), "not in its turn");
+    assert_eq!(walker.expand(source.get(&inner[2])), Err(DagError::Unrequested(inner[2])), "supplied out of order");
     assert_eq!(walker.expand(source.get(&inner[1])), Ok(()));
-    assert!(matches!(walker.next_step(), Some(Step::Leaf { offset: 8, skip: 1, take: 1, length: 2, .. })));
+    assert!(matches!(walker.next_step(), Some(FileStep::Leaf { offset: 8, skip: 1, take: 1, length: 2, .. })));
     assert_eq!(walker.upcoming_inner(9), inner[2..]);
 }

@@ -1,37 +1,37 @@
-//! Layouts that other implementations make and this one only reads.
+//! Tests of reading layouts that only other implementations produce.
 
 use super::{
-    unixfs::{Message, Type},
+    unixfs::{UnixFsData, UnixFsType},
     *,
 };
 use crate::HashCode;
 
-/// The address of a chunk's bytes under SHA2-256, with the chunk verified by it.
+/// Returns a chunk with the same bytes and a SHA2-256 CID.
 fn sha2(codec: Codec, chunk: &Chunk) -> Chunk {
     let cid = Cid { codec, hash: Multihash::of(HashCode::Sha2_256, chunk.bytes()) };
     Chunk::verify(cid, chunk.bytes().clone()).expect("it was just hashed")
 }
 
-fn wrapped(kind: Type, content: &'static [u8]) -> Message {
+fn wrapped(kind: UnixFsType, content: &'static [u8]) -> UnixFsData {
     let data = Some(Bytes::from_static(content));
-    Message { data, file_size: Some(content.len() as u64), ..Message::new(kind) }
+    UnixFsData { data, file_size: Some(content.len() as u64), ..UnixFsData::new(kind) }
 }
 
 #[test]
 fn leaves_wrapped_in_dag_pb_are_read_with_sha2_256_links_and_inline_content() {
-    let mut source = Source::default();
-    let first = source.keep(sha2(Codec::DagPb, &node(&[], &wrapped(Type::Raw, b"one-"))));
-    let second = source.keep(sha2(Codec::DagPb, &node(&[], &wrapped(Type::File, b"two-"))));
-    let third = source.keep(sha2(Codec::Raw, &Chunk::new(Codec::Raw, &b"three"[..]).expect("short")));
-    let message = Message {
+    let mut source = DagFixture::default();
+    let first = source.insert(sha2(Codec::DagPb, &node(&[], &wrapped(UnixFsType::Raw, b"one-"))));
+    let second = source.insert(sha2(Codec::DagPb, &node(&[], &wrapped(UnixFsType::File, b"two-"))));
+    let third = source.insert(sha2(Codec::Raw, &Chunk::new(Codec::Raw, &b"three"[..]).expect("short")));
+    let message = UnixFsData {
         data: Some(Bytes::from_static(b"zero-")),
         file_size: Some(18),
         block_sizes: vec![4, 4, 0, 5],
-        ..Message::new(Type::File)
+        ..UnixFsData::new(UnixFsType::File)
     };
     let nothing = Cid::of(Codec::DagPb, b"never fetched");
     let links = [(first.cid, "", 1), (second.cid, "", 1), (nothing, "", 0), (third.cid, "", 1)];
-    let root = source.keep(node(&links, &message));
+    let root = source.insert(node(&links, &message));
     assert_eq!(source.read(&root.cid, 0..99), Ok(b"zero-one-two-three".to_vec()));
     for start in 0..18 {
         for end in start..=18 {
@@ -44,31 +44,31 @@ fn leaves_wrapped_in_dag_pb_are_read_with_sha2_256_links_and_inline_content() {
 }
 
 #[test]
-fn a_directory_in_any_order_of_names_and_with_data_first_is_read() {
+fn unsorted_directory_with_data_first_is_read() {
     let cid = Cid::of(Codec::Raw, b"x");
     let mut bytes = Vec::new();
-    pb::put_data(&mut bytes, &Message::new(Type::Directory).encode());
+    pb::put_data(&mut bytes, &UnixFsData::new(UnixFsType::Directory).encode());
     pb::put_link(&mut bytes, &cid, &["z"], 1);
     pb::put_link(&mut bytes, &cid, &["a"], 1);
     let chunk = Chunk::new(Codec::DagPb, bytes).expect("short");
-    let entries = ["z", "a"].map(|name| Entry { name: name.to_owned(), cid, tsize: 1 });
-    assert_eq!(decode(&chunk), Ok(Node::Directory { entries: entries.to_vec(), metadata: Metadata::default() }));
+    let entries = ["z", "a"].map(|name| DirectoryEntry { name: name.to_owned(), cid, tsize: 1 });
+    assert_eq!(decode(&chunk), Ok(DagNode::Directory { entries: entries.to_vec(), metadata: FileMetadata::default() }));
 }
 
 #[test]
 fn a_shard_of_another_fanout_is_read() {
     let fanout = hamt::Fanout::new(16).expect("a power of two");
     let cid = Cid::of(Codec::Raw, b"x");
-    let place = fanout.place(hamt::hash("name"), 0);
-    let message = Message {
-        data: Some(fanout.bitfield([place].into_iter()).into()),
+    let slot = fanout.slot(hamt::hash("name"), 0);
+    let message = UnixFsData {
+        data: Some(fanout.bitfield([slot].into_iter()).into()),
         hash_type: Some(unixfs::MURMUR3_X64_64),
         fanout: Some(16),
-        ..Message::new(Type::HamtShard)
+        ..UnixFsData::new(UnixFsType::HamtShard)
     };
-    let mut source = Source::default();
-    let root = source.keep(node(&[(cid, &format!("{place:X}name"), 1)], &message));
-    let entry = Entry { name: "name".to_owned(), cid, tsize: 1 };
+    let mut source = DagFixture::default();
+    let root = source.insert(node(&[(cid, &format!("{slot:X}name"), 1)], &message));
+    let entry = DirectoryEntry { name: "name".to_owned(), cid, tsize: 1 };
     assert_eq!(source.list(&root.cid, false), Ok(vec![entry.clone()]));
     assert_eq!(source.look_up(&root.cid, "name"), Ok(Some(entry)));
 }

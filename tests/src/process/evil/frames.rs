@@ -1,13 +1,13 @@
-//! What such a peer says, frame by frame.
+//! Frame encoding and stream handlers of the malicious peer.
 
 use std::io;
 
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use libp2p::Stream;
 
-use super::{Chunks, POUR_BYTES, Tactic, noise};
+use super::{Chunks, OVERSIZED_BYTES, Tactic, seeded_bytes};
 
-/// A frame: `[kind u8][request u32][length u32][bytes]`.
+/// Encodes a frame: `[kind u8][request u32][length u32][bytes]`.
 pub fn frame(kind: u8, request: u32, bytes: &[u8]) -> Vec<u8> {
     let mut out = vec![kind];
     out.extend_from_slice(&request.to_be_bytes());
@@ -16,15 +16,15 @@ pub fn frame(kind: u8, request: u32, bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The header of a frame that claims the most that a header can.
-pub fn claim(kind: u8, request: u32) -> Vec<u8> {
+/// Encodes a frame header with the largest possible length.
+pub fn oversized_header(kind: u8, request: u32) -> Vec<u8> {
     let mut out = vec![kind];
     out.extend_from_slice(&request.to_be_bytes());
     out.extend_from_slice(&u32::MAX.to_be_bytes());
     out
 }
 
-/// The greeting of a storing peer with a TiB of room.
+/// Encodes the transfer greeting of a storing peer with 1 TiB of free space.
 pub fn greeting() -> Vec<u8> {
     let mut bytes = vec![1, 0, 0, 0, 0, 0, 0, 0, 0, 1];
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
@@ -32,13 +32,13 @@ pub fn greeting() -> Vec<u8> {
     frame(GREETING, 0, &bytes)
 }
 
-/// The greeting of catch-up: version and features.
+/// Encodes the catch-up greeting: version and features.
 pub fn hello() -> Vec<u8> {
     frame(GREETING, 0, &[1, 0, 0, 0, 0, 0, 0, 0, 0])
 }
 
-/// What the acceptor of a stream of any protocol sends first.
-pub(super) const TAKEN: u8 = 1;
+/// First byte that the acceptor of a stream sends, in every protocol.
+pub(super) const STREAM_ACCEPTED: u8 = 1;
 pub(super) const GREETING: u8 = 0x01;
 const GREET: u8 = 0x02;
 const WANT: u8 = 0x10;
@@ -48,10 +48,10 @@ const HAVE: u8 = 0x20;
 const HOLDINGS: u8 = 0x21;
 const OFFER: u8 = 0x30;
 const REFUSED: u8 = 0x35;
-/// Of catch-up.
+/// A frame kind of the catch-up protocol.
 const DIFFERENCE: u8 = 0x11;
 
-/// The next frame that is said: its kind, request and body, of 4 MiB at the most.
+/// Reads a frame and returns its kind, request id and body (at most 4 MiB).
 pub(in crate::process) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, u32, Vec<u8>)> {
     let mut header = [0; 9];
     stream.read_exact(&mut header).await?;
@@ -62,7 +62,7 @@ pub(in crate::process) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)
 }
 
 /// Serves one transfer stream.
-pub(super) async fn answer(mut stream: Stream, tactic: Tactic, chunks: &Chunks) -> io::Result<()> {
+pub(super) async fn serve_transfer(mut stream: Stream, tactic: Tactic, chunks: &Chunks) -> io::Result<()> {
     stream.write_all(&greeting()).await?;
     stream.flush().await?;
     loop {
@@ -71,54 +71,56 @@ pub(super) async fn answer(mut stream: Stream, tactic: Tactic, chunks: &Chunks) 
             GREETING => {}
             GREET => stream.write_all(&greeting()).await?,
             HAVE => {
-                // Everything, or what it has.
+                // Dishonest tactics claim to hold every chunk.
                 let rows = body.as_chunks::<34>().0.iter().flat_map(|hash| match (tactic, chunks.get(hash)) {
-                    (_, Some(bytes)) => held(bytes.len()),
-                    (tactic, None) if tactic.is_true() => [0; 8],
-                    (_, None) => held(1 << 20),
+                    (_, Some(bytes)) => holding_row(bytes.len()),
+                    (tactic, None) if tactic.serves_correctly() => [0; 8],
+                    (_, None) => holding_row(1 << 20),
                 });
                 let rows: Vec<u8> = rows.collect();
                 stream.write_all(&frame(HOLDINGS, request, &rows)).await?;
             }
             WANT => {
-                for (place, hash) in body.as_chunks::<34>().0.iter().enumerate() {
-                    let request = request.wrapping_add(place as u32);
+                for (index, hash) in body.as_chunks::<34>().0.iter().enumerate() {
+                    let request = request.wrapping_add(index as u32);
                     match chunks.get(hash) {
                         Some(bytes) => stream.write_all(&frame(CHUNK, request, bytes)).await?,
-                        None => lie(&mut stream, tactic, request).await?,
+                        None => respond_with_tactic(&mut stream, tactic, request).await?,
                     }
                 }
             }
-            OFFER if tactic.is_true() => {
-                // One answer at least; an offer of several is left waiting for the rest, which is its right to time out.
+            OFFER if tactic.serves_correctly() => {
+                // Only the first offered chunk gets a response. The sender times out on the rest.
                 stream.write_all(&frame(REFUSED, request, b"not here")).await?;
             }
-            _ if tactic.is_true() => stream.write_all(&frame(REFUSED, request, b"not here")).await?,
-            _ => lie(&mut stream, tactic, request).await?,
+            _ if tactic.serves_correctly() => stream.write_all(&frame(REFUSED, request, b"not here")).await?,
+            _ => respond_with_tactic(&mut stream, tactic, request).await?,
         }
         stream.flush().await?;
     }
 }
 
-fn held(length: usize) -> [u8; 8] {
+fn holding_row(length: usize) -> [u8; 8] {
     let [a, b, c, d] = (length as u32).to_be_bytes();
     [1, 0, 0, 0, a, b, c, d]
 }
 
-/// Answers one request in the worst way of the tactic.
-async fn lie(stream: &mut Stream, tactic: Tactic, request: u32) -> io::Result<()> {
+/// Answers one request as `tactic` prescribes.
+async fn respond_with_tactic(stream: &mut Stream, tactic: Tactic, request: u32) -> io::Result<()> {
     match tactic {
-        _ if tactic.is_true() => stream.write_all(&frame(MISSING, request, &[])).await,
-        Tactic::WrongBytes => stream.write_all(&frame(CHUNK, request, &noise(u64::from(request), 1 << 20))).await,
+        _ if tactic.serves_correctly() => stream.write_all(&frame(MISSING, request, &[])).await,
+        Tactic::WrongBytes => {
+            stream.write_all(&frame(CHUNK, request, &seeded_bytes(u64::from(request), 1 << 20))).await
+        }
         Tactic::HugeFrame => {
-            stream.write_all(&claim(CHUNK, request)).await?;
+            stream.write_all(&oversized_header(CHUNK, request)).await?;
             let piece = vec![0; 1 << 16];
-            for _ in 0..POUR_BYTES / piece.len() {
+            for _ in 0..OVERSIZED_BYTES / piece.len() {
                 stream.write_all(&piece).await?;
             }
             Ok(())
         }
-        Tactic::Noise => stream.write_all(&noise(u64::from(request) + 1, 1 << 16)).await,
+        Tactic::Garbage => stream.write_all(&seeded_bytes(u64::from(request) + 1, 1 << 16)).await,
         Tactic::Truncate => {
             let whole = frame(CHUNK, request, &[0; 1000]);
             stream.write_all(&whole[..100]).await?;
@@ -128,8 +130,8 @@ async fn lie(stream: &mut Stream, tactic: Tactic, request: u32) -> io::Result<()
         Tactic::Silence => Ok(()),
         Tactic::Flood => {
             for other in 0..1000 {
-                let unasked = request.wrapping_add(1000 + other);
-                stream.write_all(&frame(CHUNK, unasked, &[7; 1 << 16])).await?;
+                let unsolicited = request.wrapping_add(1000 + other);
+                stream.write_all(&frame(CHUNK, unsolicited, &[7; 1 << 16])).await?;
             }
             Ok(())
         }
@@ -137,23 +139,23 @@ async fn lie(stream: &mut Stream, tactic: Tactic, request: u32) -> io::Result<()
     }
 }
 
-/// Serves one stream of the catalogue's catch-up, and never gives a right answer.
-pub(super) async fn disturb(mut stream: Stream, tactic: Tactic) -> io::Result<()> {
-    // Its greeting, and the header of its first question.
-    let mut asked = [0; 9 + 9 + 9];
-    stream.read_exact(&mut asked).await?;
+/// Serves one catch-up stream, never with a valid response.
+pub(super) async fn serve_catch_up(mut stream: Stream, tactic: Tactic) -> io::Result<()> {
+    // The buffer holds the daemon's greeting and the header of its first request.
+    let mut opening = [0; 9 + 9 + 9];
+    stream.read_exact(&mut opening).await?;
     stream.write_all(&hello()).await?;
     match tactic {
         Tactic::CatalogueSilence => std::future::pending::<()>().await,
         Tactic::CatalogueHuge => {
-            stream.write_all(&claim(DIFFERENCE, 1)).await?;
+            stream.write_all(&oversized_header(DIFFERENCE, 1)).await?;
             let piece = vec![0; 1 << 16];
-            for _ in 0..POUR_BYTES / piece.len() {
+            for _ in 0..OVERSIZED_BYTES / piece.len() {
                 stream.write_all(&piece).await?;
             }
         }
         Tactic::CatalogueTruncate => stream.write_all(&frame(DIFFERENCE, 1, &[1; 256])[..12]).await?,
-        _ => stream.write_all(&frame(DIFFERENCE, 1, &noise(9, 1024))).await?,
+        _ => stream.write_all(&frame(DIFFERENCE, 1, &seeded_bytes(9, 1024))).await?,
     }
     stream.close().await
 }

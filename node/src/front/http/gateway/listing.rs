@@ -1,4 +1,4 @@
-//! The page of a directory that has none of its own.
+//! The HTML listing of a directory without an `index.html`.
 
 use std::fmt::Write as _;
 
@@ -8,38 +8,38 @@ use axum::{
     response::{Html, IntoResponse as _, Response},
 };
 use futures::stream;
-use p2p_protocol::{Cid, dag::Entry};
+use p2p_protocol::{Cid, dag::DirectoryEntry};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::{front::api::wire::VERSION, settings::units::show_size};
+use crate::{front::api::wire::VERSION, settings::units::human_size};
 
-/// Entries that are written at a time.
-const PART: usize = 1024;
-/// What may stand in a path and in a value of a query as it is.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// Number of entries rendered per body piece.
+const BATCH_ENTRIES: usize = 1024;
+/// Characters to percent-encode in a path segment or query value.
+const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;margin:2rem auto;max-width:60rem;padding:0 1rem;color-scheme:light dark}\
                      table{width:100%;border-collapse:collapse}td{padding:.25rem .5rem;border-top:1px solid #8884;word-break:break-word}\
                      td+td{text-align:right;white-space:nowrap}.ipfs-hash{font:12px monospace;opacity:.7}";
 
-/// What stands for it: it is made differently by other versions.
-pub(super) fn tag(cid: &Cid) -> String {
+/// Returns the listing's entity tag. It includes the program's version, because the layout may change.
+pub(super) fn etag(cid: &Cid) -> String {
     format!("\"DirIndex-{VERSION}_CID-{cid}\"")
 }
 
-/// The page of what is at `path`, as it was asked for, and `reference`, the same in plain text.
-pub(super) fn page(path: &str, reference: &str, entries: Vec<Entry>) -> Response {
+/// Renders the listing. `path` is the request path, and `reference` is its decoded form.
+pub(super) fn page(path: &str, reference: &str, entries: Vec<DirectoryEntry>) -> Response {
     let (path, names) = (path.trim_end_matches('/').to_owned(), reference.trim_end_matches('/').split('/'));
     let mut head = format!(
         "<!DOCTYPE html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
          <title>Index of /ipfs/{0}</title><style>{STYLE}</style><h1>Index of</h1><p>/ipfs",
-        escaped(reference)
+        escape_html(reference)
     );
     let mut above = "/ipfs".to_owned();
     let depth = names.clone().count();
     for name in names {
-        let _ = write!(above, "/{}", utf8_percent_encode(name, PLAIN));
-        let _ = write!(head, "/<a href=\"{above}\">{}</a>", escaped(name));
+        let _ = write!(above, "/{}", utf8_percent_encode(name, ENCODE_SET));
+        let _ = write!(head, "/<a href=\"{above}\">{}</a>", escape_html(name));
     }
     head.push_str("</p><table>");
     if depth > 1 {
@@ -47,7 +47,7 @@ pub(super) fn page(path: &str, reference: &str, entries: Vec<Entry>) -> Response
     }
     let mut entries = entries.into_iter();
     let rows = std::iter::from_fn(move || {
-        let part: Vec<Entry> = entries.by_ref().take(PART).collect();
+        let part: Vec<DirectoryEntry> = entries.by_ref().take(BATCH_ENTRIES).collect();
         (!part.is_empty()).then(|| part.iter().map(|entry| row(&path, entry)).collect::<String>())
     });
     let pieces = std::iter::once(head).chain(rows).chain(std::iter::once("</table></html>\n".to_owned()));
@@ -55,20 +55,20 @@ pub(super) fn page(path: &str, reference: &str, entries: Vec<Entry>) -> Response
     ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], Html(body)).into_response()
 }
 
-fn row(path: &str, Entry { name, cid, tsize }: &Entry) -> String {
-    let encoded = utf8_percent_encode(name, PLAIN);
-    let (cid_text, shown) = (cid.to_string(), escaped(name));
+fn row(path: &str, DirectoryEntry { name, cid, tsize }: &DirectoryEntry) -> String {
+    let encoded = utf8_percent_encode(name, ENCODE_SET);
+    let (cid_text, shown) = (cid.to_string(), escape_html(name));
     format!(
         "<tr><td><a href=\"{path}/{encoded}\">{shown}</a><td><a class=\"ipfs-hash\" translate=\"no\" \
          href=\"/ipfs/{cid_text}?filename={encoded}\">{}…{}</a><td>{}",
         &cid_text[..8],
         &cid_text[cid_text.len() - 6..],
-        show_size(*tsize)
+        human_size(*tsize)
     )
 }
 
-/// What cannot be anything but text.
-fn escaped(text: &str) -> String {
+/// Escapes `text` for HTML.
+fn escape_html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {

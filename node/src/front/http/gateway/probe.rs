@@ -7,10 +7,10 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 
-use super::{PATH, ROOTS, asked::Format};
+use super::{PATH, ROOTS, negotiation::GatewayFormat};
 use crate::{
     error::{Error, Result},
-    front::http::content::attached,
+    front::http::content::attachment,
 };
 
 /// The CID that clients ask for.
@@ -19,23 +19,23 @@ pub(super) const CID: &str = "bafkqaaa";
 const CAR: &[u8] = b"\x19\xa2\x65roots\x81\xd8\x2a\x45\x00\x01\x55\x00\x00\x67version\x01";
 
 /// Answers the probe in `format`.
-pub(super) fn answer(format: Format) -> Result<Response> {
+pub(super) fn respond(format: GatewayFormat) -> Result<Response> {
     let body = match format {
-        Format::Content | Format::Raw => &[],
-        Format::Car(_) => CAR,
-        Format::Tar => return Err(Error::usage("The probe has no files").hint("ask for raw or car")),
+        GatewayFormat::Content | GatewayFormat::Raw => &[],
+        GatewayFormat::Car(_) => CAR,
+        GatewayFormat::Tar => return Err(Error::usage("The probe has no files").hint("ask for raw or car")),
     };
     let headers = [
         (header::CONTENT_TYPE, format.content_type().to_owned()),
-        (header::ETAG, format.tag(&CID)),
+        (header::ETAG, format.etag(&CID)),
         (PATH, format!("/ipfs/{CID}")),
         (ROOTS, CID.to_owned()),
     ];
     let mut response = (headers, body).into_response();
-    if format != Format::Content {
+    if format != GatewayFormat::Content {
         let (headers, name) = (response.headers_mut(), format!("{CID}.{}", format.extension()));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.extend(attached(&name).map(|value| (header::CONTENT_DISPOSITION, value)));
+        headers.extend(attachment(&name).map(|value| (header::CONTENT_DISPOSITION, value)));
     }
     Ok(response)
 }

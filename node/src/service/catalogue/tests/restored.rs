@@ -4,25 +4,25 @@ use super::*;
 
 const PUBLISHER: u8 = 1;
 
-fn diary(content: &str) -> Draft {
-    Draft { name: Some("diary".to_owned()), ..draft(content) }
+fn diary(content: &str) -> PublicationDraft {
+    PublicationDraft { name: Some("diary".to_owned()), ..draft(content) }
 }
 
 /// Gives `node` a version that the publisher made long ago.
-async fn knows(node: &Node, content: &str, version: u64, floor: u64) {
+async fn insert_old_version(node: &CatalogueFixture, content: &str, version: u64, floor: u64) {
     let made = diary(content).into_publication(keypair(PUBLISHER).public().to_peer_id());
     let made = Publication { version, floor, time_milliseconds: version, ..made };
-    assert!(node.catalogue.ledger.take(signed(PUBLISHER, NETWORK, made)).await.is_taken());
+    assert!(node.catalogue.ledger.receive(signed(PUBLISHER, NETWORK, made)).await.is_accepted());
 }
 
-/// The contents of the diary, newest first.
-fn contents(node: &Node) -> Vec<String> {
+/// Returns the labels of the diary's versions, newest first.
+fn contents(node: &CatalogueFixture) -> Vec<String> {
     let publisher = keypair(PUBLISHER).public().to_peer_id();
     let history = node.catalogue.history(&publisher, &EntryKey::named(&publisher, "diary"));
     history.into_iter().map(|version| version.label).collect()
 }
 
-async fn has(node: &Node, current: &str, earlier: &str) {
+async fn wait_for_history(node: &CatalogueFixture, current: &str, earlier: &str) {
     eventually(&format!("{current} is current and {earlier} is kept"), || {
         let contents = contents(node);
         contents.first().is_some_and(|first| first == current) && contents.iter().any(|kept| kept == earlier)
@@ -30,41 +30,41 @@ async fn has(node: &Node, current: &str, earlier: &str) {
     .await;
 }
 
-async fn restart(hub: &Fabric, node: Node) -> Node {
+async fn restart(fabric: &SimulatedNetwork, node: CatalogueFixture) -> CatalogueFixture {
     node.catalogue.ledger.flushed().await.expect("it is on disk");
-    node.workers.stop(LONG).await;
-    hub.kill(node.peer);
-    start(hub, node.keypair, node.store).await
+    node.workers.stop(TIMEOUT).await;
+    fabric.kill(node.peer);
+    start(fabric, node.keypair, node.store).await
 }
 
-/// The restored publisher and a peer, which both know version 1 alone, after `added` became version 2 on both.
-async fn add_beside_a_peer_that_is_behind(hub: &Fabric, added: &str) -> (Node, Node) {
-    let (restored, behind) = (node(hub, PUBLISHER).await, node(hub, 2).await);
-    knows(&behind, "backed up", 1, 1).await;
-    hub.connect(restored.peer, behind.peer);
-    assert!(restored.catalogue.ledger.has_compared(LONG).await);
-    let published = restored.catalogue.publish(diary(added)).await.expect("it is kept");
+/// Returns the restored publisher and a peer that knew only version 1, after `added` became version 2 on both.
+async fn add_with_stale_peer(fabric: &SimulatedNetwork, added: &str) -> (CatalogueFixture, CatalogueFixture) {
+    let (restored, behind) = (node(fabric, PUBLISHER).await, node(fabric, 2).await);
+    insert_old_version(&behind, "backed up", 1, 1).await;
+    fabric.connect(restored.peer, behind.peer);
+    assert!(restored.catalogue.ledger.has_compared(TIMEOUT).await);
+    let published = restored.catalogue.publish(diary(added)).await.expect("it is stored");
     assert_eq!(published.version, 2);
-    assert_eq!(restored.sync.confirm(&published, vec![behind.peer], 1).await.copies, 1);
-    (restart(hub, restored).await, behind)
+    assert_eq!(restored.catch_up.confirm(&published, vec![behind.peer], 1).await.copies, 1);
+    (restart(fabric, restored).await, behind)
 }
 
 #[tokio::test]
-async fn two_versions_with_one_number_both_stay_though_they_meet_without_their_publisher() {
-    // The greater root wins the number: each side does once.
+async fn conflicting_versions_both_survive_colliding_on_other_nodes() {
+    // The greater root wins the conflict, so both orders are tested.
     for (before, after) in [("one", "two"), ("two", "one")] {
-        let hub = Fabric::sparse();
-        let (restored, behind) = add_beside_a_peer_that_is_behind(&hub, after).await;
-        let ahead = node(&hub, 3).await;
-        knows(&ahead, before, 2, 1).await;
-        hub.connect(behind.peer, ahead.peer);
-        become_equal(&behind, &ahead, 2).await;
-        let ahead = restart(&hub, ahead).await;
+        let fabric = SimulatedNetwork::sparse();
+        let (restored, behind) = add_with_stale_peer(&fabric, after).await;
+        let ahead = node(&fabric, 3).await;
+        insert_old_version(&ahead, before, 2, 1).await;
+        fabric.connect(behind.peer, ahead.peer);
+        wait_until_equal(&behind, &ahead, 2).await;
+        let ahead = restart(&fabric, ahead).await;
         for peer in [&behind, &ahead] {
-            hub.connect(restored.peer, peer.peer);
+            fabric.connect(restored.peer, peer.peer);
         }
         for node in [&restored, &behind, &ahead] {
-            has(node, after, before).await;
+            wait_for_history(node, after, before).await;
             let saved = || node.store.records(records::CONFLICT, None, 1).expect("they are read");
             eventually("nothing is left to return", || saved().is_empty()).await;
         }
@@ -73,27 +73,27 @@ async fn two_versions_with_one_number_both_stay_though_they_meet_without_their_p
 
 #[tokio::test]
 async fn an_add_after_the_restore_stays_current_when_higher_numbers_turn_up() {
-    // With a floor that removes version 2, and with one that does not.
+    // Floor 21 drops version 2, and floor 1 keeps it.
     for floor in [21, 1] {
-        let hub = Fabric::sparse();
-        let (restored, behind) = add_beside_a_peer_that_is_behind(&hub, "after").await;
-        knows(&behind, "before", 30, floor).await;
-        hub.connect(restored.peer, behind.peer);
-        has(&restored, "after", "before").await;
-        has(&behind, "after", "before").await;
+        let fabric = SimulatedNetwork::sparse();
+        let (restored, behind) = add_with_stale_peer(&fabric, "after").await;
+        insert_old_version(&behind, "before", 30, floor).await;
+        fabric.connect(restored.peer, behind.peer);
+        wait_for_history(&restored, "after", "before").await;
+        wait_for_history(&behind, "after", "before").await;
     }
 }
 
 #[tokio::test]
-async fn unchanged_content_that_is_added_beside_a_peer_that_is_behind_stays() {
-    let hub = Fabric::sparse();
-    let (restored, behind) = (node(&hub, PUBLISHER).await, node(&hub, 2).await);
-    knows(&behind, "backed up", 1, 1).await;
-    hub.connect(restored.peer, behind.peer);
-    assert!(restored.catalogue.ledger.has_compared(LONG).await);
-    assert_eq!(restored.catalogue.publish(diary("backed up")).await.expect("it stands").version, 1);
-    knows(&restored, "meanwhile", 30, 21).await;
-    has(&behind, "backed up", "meanwhile").await;
+async fn unchanged_add_with_stale_peer_stays_current() {
+    let fabric = SimulatedNetwork::sparse();
+    let (restored, behind) = (node(&fabric, PUBLISHER).await, node(&fabric, 2).await);
+    insert_old_version(&behind, "backed up", 1, 1).await;
+    fabric.connect(restored.peer, behind.peer);
+    assert!(restored.catalogue.ledger.has_compared(TIMEOUT).await);
+    assert_eq!(restored.catalogue.publish(diary("backed up")).await.expect("the publication is retained").version, 1);
+    insert_old_version(&restored, "meanwhile", 30, 21).await;
+    wait_for_history(&behind, "backed up", "meanwhile").await;
 }
 
 #[tokio::test]
@@ -103,38 +103,38 @@ async fn content_of_the_backup_comes_back_only_if_it_was_added_again() {
         (&["backed up"], &["backed up", "meanwhile"]),
         (&["backed up", "later"], &["later", "meanwhile"]),
     ] {
-        let hub = Fabric::sparse();
-        let (restored, ahead) = (node(&hub, PUBLISHER).await, node(&hub, 2).await);
-        knows(&restored, "backed up", 1, 1).await;
-        // The second comparison notes that the network has version 1.
+        let fabric = SimulatedNetwork::sparse();
+        let (restored, ahead) = (node(&fabric, PUBLISHER).await, node(&fabric, 2).await);
+        insert_old_version(&restored, "backed up", 1, 1).await;
+        // The second catch-up records that the network has version 1.
         for _ in 0..2 {
-            restored.catalogue.ledger.compared(1).await;
+            restored.catalogue.ledger.on_compared(1).await;
         }
-        knows(&ahead, "meanwhile", 30, 21).await;
-        let restored = restart(&hub, restored).await;
+        insert_old_version(&ahead, "meanwhile", 30, 21).await;
+        let restored = restart(&fabric, restored).await;
         for content in adds {
-            restored.catalogue.publish(diary(content)).await.expect("it is kept");
+            restored.catalogue.publish(diary(content)).await.expect("it is stored");
         }
-        let restored = restart(&hub, restored).await;
-        let mut compared = restored.sync.compared();
-        hub.connect(restored.peer, ahead.peer);
-        timeout(LONG, compared.recv()).await.expect("they compare").expect("the node runs");
+        let restored = restart(&fabric, restored).await;
+        let mut compared = restored.catch_up.subscribe();
+        fabric.connect(restored.peer, ahead.peer);
+        timeout(TIMEOUT, compared.recv()).await.expect("they compare").expect("the node runs");
         assert_eq!(contents(&restored), expected);
     }
 }
 
 #[tokio::test]
-async fn the_first_peer_has_what_was_held_back_when_it_counts_as_caught_up() {
-    // The smaller peer id opens the session: each side does once.
+async fn first_peer_has_held_back_publications_once_caught_up() {
+    // The smaller peer id opens the session, so both orders are tested.
     for (own, other) in [(1, 2), (2, 1)] {
-        let hub = Fabric::sparse();
-        let first = node(&hub, own).await;
-        first.catalogue.publish(diary("added alone")).await.expect("it is kept");
-        // After a restart it is not gossiped.
-        let (first, second) = (restart(&hub, first).await, node(&hub, other).await);
-        let mut compared = second.sync.compared();
-        hub.connect(first.peer, second.peer);
-        timeout(LONG, compared.recv()).await.expect("they compare").expect("the node runs");
+        let fabric = SimulatedNetwork::sparse();
+        let first = node(&fabric, own).await;
+        first.catalogue.publish(diary("added alone")).await.expect("it is stored");
+        // A publication from before a restart is not gossiped.
+        let (first, second) = (restart(&fabric, first).await, node(&fabric, other).await);
+        let mut compared = second.catch_up.subscribe();
+        fabric.connect(first.peer, second.peer);
+        timeout(TIMEOUT, compared.recv()).await.expect("they compare").expect("the node runs");
         assert_eq!(second.catalogue.by_name("diary").len(), 1);
     }
 }

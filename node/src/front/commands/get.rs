@@ -1,0 +1,92 @@
+//! `get`: fetches, verifies and writes content.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::FutureExt as _;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{ApiCommand, CommandContext, ResponseFuture, ls::peer_label, single_item};
+use crate::{
+    front::api::wire::WirePath,
+    node::Node,
+    report::{Got, SkippedFile},
+    service::export::{ExportOutcome, GetOptions, OverwritePolicy},
+};
+
+/// `get`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct GetRequest {
+    /// Reference to the content.
+    pub reference: String,
+    /// Absolute destination; `None` writes into `directory` under the content's label.
+    pub output: Option<WirePath>,
+    /// The caller's current directory.
+    pub directory: WirePath,
+    /// Whether to replace an existing destination.
+    pub force: bool,
+    /// Whether to merge into an existing directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub merge: bool,
+    /// The caller's umask.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub umask: Option<u32>,
+    /// Whether to ask a quorum for the newest version of the name.
+    #[serde(default)]
+    pub fresh: bool,
+}
+
+impl ApiCommand for GetRequest {
+    const PATH: &'static str = "get";
+    const USES_PATHS: bool = true;
+    type Answer = Got;
+
+    fn execute(self, node: Node, call: CommandContext) -> ResponseFuture<Got> {
+        let fresh = self.fresh;
+        let options = GetOptions {
+            reference: self.reference,
+            output: self.output.map(|path| path.0),
+            directory: self.directory.0,
+            existing: overwrite_policy(self.force, self.merge),
+            umask: self.umask,
+        };
+        async move {
+            let began = Instant::now();
+            if fresh {
+                node.rooms().inspect.fresh_read(&options.reference).await?;
+            }
+            let written = node.rooms().export.get(options, &call.progress).await?;
+            let locate = &node.rooms().locate;
+            let labels =
+                written.from.keys().filter_map(|peer| Some((peer.to_base58(), peer_label(locate, peer)?))).collect();
+            Ok(single_item(Got::of(written, began.elapsed(), labels)))
+        }
+        .boxed()
+    }
+}
+
+/// Maps `--force` and `--merge` to the policy for an existing destination.
+pub(in crate::front) fn overwrite_policy(force: bool, merge: bool) -> OverwritePolicy {
+    match (merge, force) {
+        (true, _) => OverwritePolicy::Merge,
+        (false, true) => OverwritePolicy::Replace,
+        (false, false) => OverwritePolicy::Refuse,
+    }
+}
+
+impl Got {
+    /// Builds the report of a finished `get`.
+    pub(in crate::front) fn of(written: ExportOutcome, took: Duration, labels: BTreeMap<String, String>) -> Self {
+        Self {
+            cid: written.root.to_string(),
+            path: written.path.display().to_string(),
+            size: written.size,
+            seconds: took.as_secs_f64(),
+            chunks: written.chunks,
+            from: written.from.into_iter().map(|(peer, bytes)| (peer.to_base58(), bytes)).collect(),
+            labels,
+            skipped: written.skipped.into_iter().map(SkippedFile::of).collect(),
+            aside: written.aside.map(|path| path.display().to_string()),
+        }
+    }
+}

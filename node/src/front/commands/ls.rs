@@ -1,0 +1,110 @@
+//! `ls`: lists the catalogue or a directory.
+
+use futures::{FutureExt as _, StreamExt as _, future::ready};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{ContentKind, Publication},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
+use crate::{
+    node::Node,
+    report::{CatalogueLine, DirectoryLine, EntryKind},
+    service::{inspect::DirectoryItem, locate::LocateService},
+};
+
+/// `ls`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LsRequest {}
+
+impl ApiCommand for LsRequest {
+    const PATH: &'static str = "ls";
+    const READ_ONLY: bool = true;
+    type Answer = CatalogueLine;
+
+    fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<CatalogueLine> {
+        let locate = node.rooms().locate.clone();
+        let lines = node.rooms().catalogue.list().map(move |entry| Ok(catalogue_line(&entry?, &locate)));
+        ready(Ok(lines.boxed())).boxed()
+    }
+}
+
+/// `ls REF`. A file is listed as a single line.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LsInsideRequest {
+    /// Reference to the content.
+    pub reference: String,
+    /// Whether to ask a quorum for the newest version of the name.
+    #[serde(default)]
+    pub fresh: bool,
+}
+
+impl ApiCommand for LsInsideRequest {
+    const PATH: &'static str = "ls-inside";
+    const READ_ONLY: bool = true;
+    type Answer = DirectoryLine;
+
+    fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<DirectoryLine> {
+        async move {
+            if self.fresh {
+                node.rooms().inspect.fresh_read(&self.reference).await?;
+            }
+            Ok(item_stream(node.rooms().inspect.list_path(&self.reference).await?.into_iter().map(directory_line)))
+        }
+        .boxed()
+    }
+}
+
+fn directory_line(line: DirectoryItem) -> DirectoryLine {
+    DirectoryLine { name: line.name, cid: line.cid.to_string(), kind: entry_kind(line.kind), size: line.size }
+}
+
+pub(super) fn catalogue_line(publication: &Publication, locate: &LocateService) -> CatalogueLine {
+    CatalogueLine {
+        name: display_name(publication),
+        cid: publication.root.to_string(),
+        kind: entry_kind(publication.kind),
+        size: publication.size,
+        publisher: publication.publisher.to_string(),
+        publisher_label: peer_label(locate, &publication.publisher),
+        version: publication.version,
+        updated: rfc3339(publication.time_milliseconds),
+        pinned: None,
+    }
+}
+
+/// Returns a peer's label, if known.
+pub(super) fn peer_label(locate: &LocateService, peer: &PeerId) -> Option<String> {
+    locate.label(peer).map(|label| label.to_string())
+}
+
+pub(super) fn entry_kind(kind: ContentKind) -> EntryKind {
+    match kind {
+        ContentKind::File => EntryKind::File,
+        ContentKind::Directory => EntryKind::Directory,
+        ContentKind::Symlink => EntryKind::Symlink,
+        ContentKind::Sealed => EntryKind::Encrypted,
+    }
+}
+
+pub(super) fn display_name(publication: &Publication) -> String {
+    publication.name.clone().unwrap_or_else(|| publication.label.clone())
+}
+
+/// Formats Unix milliseconds as RFC 3339 in UTC. An out-of-range time, which a publisher may claim, becomes the epoch.
+pub(super) fn rfc3339(milliseconds: u64) -> String {
+    let timestamp = i64::try_from(milliseconds).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    timestamp.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_rfc_3339_even_when_out_of_range() {
+        assert_eq!(rfc3339(1_000), "1970-01-01T00:00:01Z");
+        assert_eq!(rfc3339(u64::MAX), "1970-01-01T00:00:00Z");
+    }
+}

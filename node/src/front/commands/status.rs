@@ -1,0 +1,97 @@
+//! `status`: summarises the node's state.
+
+use std::sync::Arc;
+
+use futures::{FutureExt as _, future::ready};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, ls::peer_label, single_item};
+use crate::{
+    front::isolation,
+    node::Node,
+    report::{IdentityFault, ReplicationStatus, StatusReport, TaskReport, TransferTotals},
+    service::worker::{WorkerActivity, WorkerSnapshot},
+};
+
+/// Cap on the count of damaged chunks. More than this means a failing disk anyway.
+const MAX_DAMAGED_COUNT: usize = 10_000;
+
+/// `status`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StatusRequest {}
+
+impl ApiCommand for StatusRequest {
+    const PATH: &'static str = "status";
+    const READ_ONLY: bool = true;
+    type Answer = StatusReport;
+
+    fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<StatusReport> {
+        ready(Ok(single_item(status(&node)))).boxed()
+    }
+}
+
+/// Returns the node's current status.
+pub(in crate::front) fn status(node: &Node) -> StatusReport {
+    let services = node.rooms();
+    let usage = services.store.usage();
+    let (sent_bytes, received_bytes) = services.transfer.transferred();
+    let table = Arc::clone(&services.network.peers().borrow());
+    let health = services.repair.health();
+    let missing = health.missing as u64;
+    StatusReport {
+        peer_id: services.network.local().to_string(),
+        label: peer_label(&services.locate, &services.network.local()),
+        listen: node.ready().listen,
+        network: node.network_name().to_owned(),
+        private: node.join_code().is_some(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        uptime: node.uptime().as_secs_f64(),
+        peers: table.peers.values().filter(|peer| peer.connected).count(),
+        known_peers: services.locate.reachable(),
+        chunks: usage.chunks,
+        bytes: usage.bytes,
+        capacity: usage.capacity_bytes,
+        replication: ReplicationStatus {
+            factor: services.replicas,
+            duty: health.assigned,
+            missing,
+            under_replicated: health.under_replicated,
+            in_flight: services.replicate.in_flight() + health.fetching as u64,
+            eta_seconds: (missing > 0)
+                .then(|| services.repair.fetch_time(missing * usage.bytes / usage.chunks.max(1)).as_secs_f64()),
+            copies: (0..).zip(health.copies).filter(|(_, chunks)| *chunks > 0).collect(),
+        },
+        damaged: services.store.damaged(None, MAX_DAMAGED_COUNT).map_or(0, |damaged| damaged.len() as u64),
+        transfers: TransferTotals { sent_bytes, received_bytes },
+        work: services.workers.list().iter().map(task_report).collect(),
+        draining: services.repair.is_leaving(),
+        cautious: health.cautious,
+        catalogue_full: services.catalogue.has_overflowed(),
+        complete: services.catch_up.is_complete(),
+        strangers: table.foreign_peers,
+        disk: Some(services.store.disk()),
+        identity: identity_fault(node),
+        alone: isolation::isolation_reason(node),
+        wrong_clock: isolation::wrong_clock(node),
+    }
+}
+
+fn identity_fault(node: &Node) -> Option<IdentityFault> {
+    let duplicates = node.copies();
+    match () {
+        () if node.membership().is_excluded(&node.rooms().network.local()) => Some(IdentityFault::ShutOut),
+        () if duplicates.is_stopped() => Some(IdentityFault::Copied),
+        () if duplicates.has_duplicate() => Some(IdentityFault::CopyElsewhere),
+        () => None,
+    }
+}
+
+fn task_report(worker: &WorkerSnapshot) -> TaskReport {
+    let (state, done, total) = match worker.state {
+        WorkerActivity::Idle => ("idle", 0, None),
+        WorkerActivity::Working { done, total } => ("working", done, total),
+        WorkerActivity::Waiting { .. } => ("waiting", 0, None),
+        WorkerActivity::Failed => ("failed", 0, None),
+    };
+    TaskReport { name: worker.name.to_owned(), state: state.to_owned(), done, total, rate: worker.rate() }
+}

@@ -1,0 +1,39 @@
+//! `web`: returns the dashboard's login links.
+
+use futures::{FutureExt as _, future::ready};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+use crate::{
+    error::{Error, Result},
+    front::http,
+    identity::web,
+    node::Node,
+    report::DashboardLink,
+};
+
+/// `web`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LinkRequest {}
+
+impl ApiCommand for LinkRequest {
+    const PATH: &'static str = "web";
+    const READ_ONLY: bool = true;
+    // A script in the page must not learn the token.
+    const LOCAL_ONLY: bool = true;
+    type Answer = DashboardLink;
+
+    fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<DashboardLink> {
+        ready(link(&node).map(single_item)).boxed()
+    }
+}
+
+fn link(node: &Node) -> Result<DashboardLink> {
+    let web = web::load(node.data_dir())?.filter(|web| web.served);
+    let urls = web.and_then(|web| Some(http::links(web.address?, &web))).unwrap_or_default();
+    let url = urls.first().cloned().ok_or_else(|| {
+        Error::failed("The daemon serves no dashboard")
+            .hint("start it without `--http off`, or see its log for the cause")
+    })?;
+    Ok(DashboardLink { url, urls })
+}

@@ -1,0 +1,390 @@
+//! Maps service errors to exit codes and hints.
+//!
+//! The services describe what failed and why. Only this module decides how that is presented to the user.
+
+use p2p_protocol::admission::InvalidRotation;
+
+use crate::{
+    error::{Error, Kind},
+    identity::IdentityError,
+    net::NetError,
+    node::NodeError,
+    service::{
+        blocking::BlockingError,
+        catalogue::{CatalogueStartError, PublishError, ReplayError},
+        export::ExportError,
+        import::ImportError,
+        ingest::AddError,
+        inspect::ReadError,
+        pin::PinError,
+        repair::RepairError,
+        scrub::VerifyError,
+    },
+    store::StoreError,
+};
+
+/// Hint for a machine with a duplicate or excluded identity.
+pub(super) const NEW_IDENTITY: &str = "run `p2p-node network new-identity` on this machine: it keeps all its files";
+/// Hint for a write to a read-only file system.
+const READ_ONLY: &str = "check the system log: a failing disk is often remounted read-only; `p2p-node status` shows when it is \
+     writable again";
+/// Hint for a read that fails because the index is out of space.
+const FREE_SPACE: &str = "free some space on the disk of the data directory to make its content readable again";
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        let message = error.to_string();
+        match error {
+            ReadError::EmptyReference(_) => {
+                Self::usage(message).hint("give a CID, CID/path/inside, NAME, NAME@VERSION or PEER/NAME")
+            }
+            ReadError::BadCid { .. } | ReadError::DotComponent { .. } => Self::usage(message),
+            ReadError::NotCidOrName(_) => Self::usage(message).hint("check that all of it was copied"),
+            ReadError::Sealed(_) => Self::refused(message).hint(
+                "write CID#KEY (or NAME#KEY), as `p2p-node add --encrypt` printed it on the machine that added it",
+            ),
+            ReadError::WrongKey(_) => Self::refused(message).hint("check that all of CID#KEY was copied"),
+            ReadError::OnlyPeer(_) => {
+                Self::usage(message).hint("use PEER/NAME; `p2p-node ls` shows what each machine published")
+            }
+            ReadError::Ambiguous { .. } => Self::usage(message).hint("use one of these"),
+            ReadError::UnknownName(_) => {
+                Self::not_found(message).hint("`p2p-node ls` lists the stored content; a CID works without a name")
+            }
+            ReadError::OnlyLabel { .. } => Self::not_found(message)
+                .hint("use the CID for unnamed content; `p2p-node add --name` publishes under a name"),
+            ReadError::UnknownRoot(_) => Self::not_found(message).hint("`p2p-node ls` lists the stored content"),
+            ReadError::Removal { .. } => {
+                Self::not_found(message).hint("`p2p-node history` shows which versions are kept")
+            }
+            ReadError::FreshRoot(_) => Self::usage(message).hint("leave --fresh out"),
+            ReadError::NotFresh { .. } => Self::not_found(message).hint(
+                "try again when they are back; for PEER/NAME only that machine has to answer; without --fresh the \
+                 newest version known on this machine is used",
+            ),
+            ReadError::NoVersion { .. } => Self::not_found(message).hint("`p2p-node history` shows which are kept"),
+            ReadError::PathNotAllowed(_) => {
+                Self::usage(message).hint("name the whole entry; `p2p-node ls` lists the entries")
+            }
+            ReadError::RemoveOneVersion(_) => Self::usage(message)
+                .hint("drop earlier versions with `p2p-node add --keep`, or remove all with `p2p-node rm NAME`"),
+            ReadError::HistoryOfOneVersion { name, .. } => {
+                Self::usage(message).hint(format!("run `p2p-node history {name}`"))
+            }
+            ReadError::OtherPublisher { .. } => Self::refused(message).hint(
+                "run the same command on that machine; a lost machine's content can be removed once the machine \
+                 is excluded (`p2p-node network rotate --without`)",
+            ),
+            ReadError::OnlyEarlier { .. } => {
+                Self::not_found(message).hint("drop earlier versions with `p2p-node add --keep`")
+            }
+            ReadError::NoEntry { .. } => Self::not_found(message).hint("list the directory with `p2p-node ls`"),
+            ReadError::InFile { .. } | ReadError::ThroughLink { .. } => Self::not_found(message),
+            ReadError::Missing { .. } => Self::not_found(message)
+                .hint("`p2p-node peers` shows the connected machines; try again when a machine with a copy is back"),
+            ReadError::NoSpace { .. } => Self::refused(message).hint(FREE_SPACE),
+            ReadError::Store { .. }
+            | ReadError::Stopped(_)
+            | ReadError::InvalidDag { .. }
+            | ReadError::Scratch { .. }
+            | ReadError::Unfinished(_) => Self::failed(message),
+            ReadError::TooDeep { .. } => Self::refused(message),
+            ReadError::TooWide { .. } => Self::refused(message).hint("name a directory inside"),
+            ReadError::TooManyEntries { .. } => {
+                Self::refused(message).hint("name a directory or a file inside, or `p2p-node get` it")
+            }
+            ReadError::TooManyChunks { .. } => Self::refused(message).hint("use --no-placement"),
+        }
+    }
+}
+
+impl From<ImportError> for Error {
+    fn from(error: ImportError) -> Self {
+        let message = error.to_string();
+        match error {
+            ImportError::Dag(why) => why.into(),
+            ImportError::Damaged { .. } | ImportError::Missing { .. } => {
+                Self::failed(message).hint("nothing was stored: export the complete archive again")
+            }
+            ImportError::NoRoots(_) => Self::failed(message).hint("export the archive again with a root CID"),
+            ImportError::TooMany { .. } => Self::refused(message).hint("split the content into several archives"),
+            ImportError::Full { .. } => Self::refused(message).hint(
+                "free some space: the whole archive is written to temporary storage and verified before it is \
+                 imported",
+            ),
+            ImportError::Read { .. }
+            | ImportError::Refused { .. }
+            | ImportError::Scratch { .. }
+            | ImportError::Blocking(_) => Self::failed(message),
+        }
+    }
+}
+
+impl From<ExportError> for Error {
+    fn from(error: ExportError) -> Self {
+        let message = error.to_string();
+        match error {
+            ExportError::Read(why) => why.into(),
+            ExportError::Incomplete { partial, .. } => Self::not_found(message).hint(format!(
+                "try again when a machine with a copy is back; the partial download is kept in {partial} and will \
+                 be resumed"
+            )),
+            ExportError::AlreadyExists(_) => Self::failed(message).hint(
+                "choose another path with -o, use --merge to write into the directory and keep its other files, \
+                 or use --force to replace it and move its other files aside",
+            ),
+            ExportError::SpecialFile(_) => Self::failed(message).hint("redirect `p2p-node cat` to write to it"),
+            ExportError::ContainsDataDir(_) => {
+                Self::refused(message).hint("use --merge to write into it, or choose another path with -o")
+            }
+            ExportError::NoDirectory(_) => Self::failed(message).hint("create it first"),
+            ExportError::NoName(_) => Self::usage(message),
+            ExportError::Busy(_) => Self::failed(message).hint("wait for it to finish"),
+            ExportError::ForeignPartial { .. } => Self::failed(message).hint("remove it"),
+            ExportError::Full { partial, .. } => Self::refused(message).hint(format!(
+                "free some space and run the same command again: the partial download is kept in {partial} and \
+                 will be resumed"
+            )),
+            ExportError::NoSpace { .. } => {
+                Self::refused(message).hint("free some space, or choose a path on another disk with -o")
+            }
+            ExportError::NoInodes { partial, .. } => Self::refused(message)
+                .hint(format!("remove {partial} or other files, or choose a path on another disk with -o")),
+            ExportError::TooWide { .. } => Self::refused(message).hint("get a directory inside it instead"),
+            ExportError::TooManyEntries { partial, .. } => Self::refused(message)
+                .hint(format!("remove {partial}; if you trust the tree, get the directories inside it one by one")),
+            ExportError::TooDeep { .. } => Self::refused(message),
+            ExportError::IsDirectory(_) => {
+                Self::failed(message).hint("use `p2p-node get`, or name a file inside; `p2p-node ls` lists the files")
+            }
+            ExportError::Sealed(_) => Self::refused(message).hint("use `p2p-node get`, which decrypts it"),
+            ExportError::IsLink(_) => Self::failed(message).hint("use `p2p-node get`"),
+            ExportError::Directory { .. }
+            | ExportError::Io { .. }
+            | ExportError::Scratch(_)
+            | ExportError::Blocking(_) => Self::failed(message),
+        }
+    }
+}
+
+impl From<VerifyError> for Error {
+    fn from(error: VerifyError) -> Self {
+        match error {
+            VerifyError::Store(why) => why.into(),
+            VerifyError::Repair(why) => why.into(),
+            VerifyError::Blocking(why) => why.into(),
+        }
+    }
+}
+
+impl From<AddError> for Error {
+    fn from(error: AddError) -> Self {
+        let message = error.to_string();
+        match error {
+            AddError::BadChunker { .. } => Self::usage(message),
+            AddError::InsideDataDir(_) => {
+                Self::failed(message).hint("add the original files from outside the data directory")
+            }
+            AddError::NoSuchPath(_) => Self::failed(message).hint("check the path"),
+            AddError::Unreadable(faults) if faults.can_skip => {
+                Self::failed(message).hint("--keep-going adds the rest; --exclude skips paths")
+            }
+            AddError::Unreadable(_) => Self::failed(message),
+            AddError::DeadLink { .. } => Self::failed(message).hint("--no-dereference adds the link itself"),
+            AddError::BadPattern { .. } => Self::usage(message).hint("patterns are written as in .gitignore"),
+            AddError::PreviousVersion { .. } => {
+                Self::failed(message).hint("try again when the machines that have it are back")
+            }
+            AddError::Full { .. } => {
+                Self::refused(message).hint("free some space or start the daemon with a larger --capacity")
+            }
+            AddError::Failed { .. } | AddError::Stream(_) | AddError::Scratch(_) | AddError::Blocking(_) => {
+                Self::failed(message)
+            }
+        }
+    }
+}
+
+impl From<PublishError> for Error {
+    fn from(error: PublishError) -> Self {
+        let message = error.to_string();
+        match error {
+            PublishError::QuotaExceeded(_) => Self::refused(message).hint(
+                "remove unneeded content with `p2p-node rm`, keep fewer versions with `add --keep`, or, if all \
+                 members are trusted, start each daemon with more `--catalogue-entries`",
+            ),
+            PublishError::Invalid { .. } => Self::usage(message),
+            PublishError::NotFound => Self::not_found(message).hint("`p2p-node ls` lists the stored content"),
+            PublishError::NotRemoved(_) => Self::usage(message)
+                .hint("NAME@VERSION brings an earlier version back; `p2p-node history` shows which are kept"),
+            PublishError::DuplicateIdentity => Self::refused(message).hint(NEW_IDENTITY),
+            PublishError::Store(why) => why.into(),
+        }
+    }
+}
+
+impl From<ReplayError> for Error {
+    fn from(error: ReplayError) -> Self {
+        let message = error.to_string();
+        match error {
+            ReplayError::Ahead { .. } => Self::usage(message)
+                .hint("positions differ between machines: use one that `p2p-node watch` printed on this machine"),
+            ReplayError::Store(why) => why.into(),
+        }
+    }
+}
+
+impl From<RepairError> for Error {
+    fn from(error: RepairError) -> Self {
+        let message = error.to_string();
+        match error {
+            RepairError::NoTable => Self::failed(message).hint("try again in a moment"),
+            RepairError::NoPeers => Self::failed(message)
+                .hint("connect another machine with `p2p-node connect`; this machine keeps draining"),
+            RepairError::DrainCancelled | RepairError::Unpinnable => Self::failed(message),
+            RepairError::TooManyPins => Self::refused(message)
+                .hint("remove some pins with `p2p-node unpin`; a whole directory counts as one pin"),
+            RepairError::Store(why) => why.into(),
+        }
+    }
+}
+
+impl From<PinError> for Error {
+    fn from(error: PinError) -> Self {
+        let message = error.to_string();
+        match error {
+            PinError::Read(why) => why.into(),
+            PinError::Repair(why) => why.into(),
+            PinError::Blocking(why) => why.into(),
+            PinError::NoSpace { .. } => {
+                Self::refused(message).hint("free some space, or give the daemon a larger --capacity")
+            }
+            PinError::Full { .. } => {
+                Self::refused(message).hint("the rest is fetched when there is space; `p2p-node unpin` cancels the pin")
+            }
+            PinError::Missing { .. } => Self::not_found(message)
+                .hint("the rest is fetched when a machine with a copy is back; `p2p-node unpin` cancels the pin"),
+            PinError::Ended(_) => Self::failed(message),
+            PinError::NotPinned(_) => Self::not_found(message).hint("`p2p-node ls --pinned` lists the pins"),
+            PinError::ByName { .. } => Self::not_found(message).hint("unpin the name"),
+        }
+    }
+}
+
+impl From<NodeError> for Error {
+    fn from(error: NodeError) -> Self {
+        let message = error.to_string();
+        match error {
+            NodeError::Directory { .. } => Self::failed(message).hint("choose another with --data-dir"),
+            NodeError::NotClosed => Self::failed(message)
+                .hint("no confirmed data is lost: it is recovered at the next start"),
+            NodeError::Opening | NodeError::Copies(_) => Self::failed(message),
+            NodeError::NoIdentity(_) => Self::refused(message)
+                .hint("an identity is created at the first start; use --data-dir to choose another directory"),
+            NodeError::Rotation(InvalidRotation::WrongSigner) => {
+                Self::refused(message).hint("give the recovery code that was shown when this network was created")
+            }
+            NodeError::Rotation(_) => Self::refused(message),
+            NodeError::OtherNetwork { path, .. } => Self::refused(message).hint(format!(
+                "to take the content along into a private network, whose machines can then read it, run `p2p-node \
+                 --data-dir {} network join CODE --keep-content` (`network create` has that option too); to leave it \
+                 where it is, give the other network another --data-dir",
+                super::system_service::shell_quote(&path)
+            )),
+            NodeError::Incomplete { .. } => Self::refused(message).hint(
+                "nothing was changed: fetch each with `p2p-node pin REF` while the daemon runs in the old network, leave \
+                 out the entries of other machines with --keep-content=own, or move without the missing parts with \
+                 --allow-incomplete",
+            ),
+            NodeError::NotMoved(_) => Self::failed(message).hint("check the disk and its free space, then try again"),
+            NodeError::Store(why) => why.into(),
+            NodeError::Identity(why) => why.into(),
+            NodeError::Net(why) => why.into(),
+            NodeError::Catalogue(CatalogueStartError::Load(_) | CatalogueStartError::Join { .. }) => Self::failed(message),
+        }
+    }
+}
+
+impl From<IdentityError> for Error {
+    fn from(error: IdentityError) -> Self {
+        let message = error.to_string();
+        match error {
+            IdentityError::WorldReadable { path, .. } => {
+                Self::refused(message).hint(format!("run `chmod 600 {}` if no other user has read it", path.display()))
+            }
+            IdentityError::Damaged(_) => {
+                Self::failed(message).hint("restore it from a backup, or move it away to start as a new peer")
+            }
+            IdentityError::Network { .. } => {
+                Self::failed(message).hint("restore it from a backup, or remove it and start with --join and a code")
+            }
+            IdentityError::Encoding(_) => Self::failed(message),
+            IdentityError::Io { .. } => {
+                Self::failed(message).hint("check that the data directory belongs to you and that its disk is healthy")
+            }
+        }
+    }
+}
+
+impl From<BlockingError> for Error {
+    fn from(error: BlockingError) -> Self {
+        Self::failed(error.to_string())
+    }
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
+        let message = error.to_string();
+        match error {
+            StoreError::NoSpace { .. } => {
+                Self::refused(message).hint("free some space on this disk, or give the daemon a larger --capacity")
+            }
+            StoreError::ReadOnly => Self::failed(message).hint(READ_ONLY),
+            StoreError::Locked(_) => {
+                Self::failed(message).hint("use the running daemon, stop it first, or choose another --data-dir")
+            }
+            StoreError::NoSpaceToConvert { .. } => {
+                Self::refused(message).hint("nothing is lost: free some space on this disk, and start again")
+            }
+            StoreError::TooNew { .. } => Self::failed(message).hint("run the newer version of p2p-node on it"),
+            StoreError::TooOld { .. } => Self::failed(message).hint("move it aside, and add your files again"),
+            StoreError::Io { .. } | StoreError::Index(_) => {
+                Self::failed(message).hint("check the disk and its permissions, then try again")
+            }
+            StoreError::Closed => Self::failed("the daemon is stopping"),
+        }
+    }
+}
+
+impl From<NetError> for Error {
+    fn from(error: NetError) -> Self {
+        let message = error.to_string();
+        match error {
+            NetError::Listen { .. } => Self::failed(message).hint(
+                "stop the program that uses the port, or choose another with --listen (port 0 picks a free port)",
+            ),
+            NetError::Unreachable { .. } | NetError::Timeout { .. } => {
+                Self::new(Kind::Failed, message).hint("check the address, and that a daemon of this network runs there")
+            }
+            NetError::WrongNetwork { .. } => Self::failed(message).hint("start both with the same --network"),
+            NetError::Unsupported { .. } | NetError::Stopped => Self::failed(message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::{fetch::FetchError, inspect::fetch_error};
+
+    #[test]
+    fn out_of_space_read_is_refused_like_a_write() {
+        let full = || StoreError::NoSpace { needed: 0, reason: "the disk is full (the index failed: a test)".into() };
+        let user_error = |why: StoreError| Error::from(fetch_error("notes/today", &FetchError::from(why)));
+        let refused = user_error(full());
+        assert_eq!((refused.kind, Error::from(full()).kind), (Kind::Refused, Kind::Refused));
+        assert_eq!(refused.message, "cannot read notes/today: the disk is full (the index failed: a test)");
+        assert_eq!(refused.hint.as_deref(), Some(FREE_SPACE));
+        assert_eq!(user_error(StoreError::Index("a test".into())).kind, Kind::Failed);
+    }
+}

@@ -1,0 +1,183 @@
+//! Rate-limits dials to hosts at which no member has answered yet.
+//!
+//! Peer addresses are reported by other peers. By advertising a thousand peers at one unrelated host, an attacker could
+//! otherwise make every node dial that host continuously.
+
+use std::{
+    collections::HashMap,
+    io,
+    net::IpAddr,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll},
+    time::Instant,
+};
+
+use futures::{FutureExt as _, future::BoxFuture};
+use libp2p::{
+    Multiaddr,
+    core::transport::{Boxed, DialOpts, ListenerId, Transport, TransportError, TransportEvent},
+};
+use p2p_protocol::token_bucket::TokenBucket;
+
+use super::address;
+
+/// Maximum tracked hosts: several times the connection limit.
+const MAX_HOSTS: usize = 4096;
+/// Burst of dials per host: enough for several machines behind one NAT, with both transports.
+const BURST: u32 = 64;
+/// Seconds per dial after the burst: soon enough to reconnect after an outage.
+const SECONDS_PER_DIAL: u32 = 4;
+
+/// Per-host dial limits. Clones share state.
+#[derive(Clone, Debug, Default)]
+pub struct DialLimiter(Arc<Mutex<HashMap<IpAddr, HostTrust>>>);
+
+#[derive(Debug)]
+enum HostTrust {
+    /// A member answered at this host, or the user configured it.
+    Trusted,
+    /// No member has answered yet. Holds the remaining dial allowance.
+    Unproven(TokenBucket),
+}
+
+/// A host has used up its dial allowance.
+#[derive(Debug, thiserror::Error)]
+#[error("too many failed attempts to connect to {0}; retrying in a few seconds")]
+struct DialRateLimited(IpAddr);
+
+impl DialLimiter {
+    fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, HostTrust>> {
+        // Nothing under this lock panics.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Exempts the address's host from the limit.
+    pub(super) fn trust(&self, address: &Multiaddr) {
+        if let Some(host) = host(address) {
+            let mut hosts = self.lock();
+            if make_space(&mut hosts, host, Instant::now()) {
+                hosts.insert(host, HostTrust::Trusted);
+            }
+        }
+    }
+
+    /// Charges one dial to `host`. Returns `true` if the dial must be refused.
+    fn should_refuse(&self, host: IpAddr, now: Instant) -> bool {
+        let mut hosts = self.lock();
+        if !make_space(&mut hosts, host, now) {
+            return true;
+        }
+        match hosts
+            .entry(host)
+            .or_insert_with(|| HostTrust::Unproven(TokenBucket::new(now, BURST * SECONDS_PER_DIAL, 1)))
+        {
+            HostTrust::Trusted => false,
+            HostTrust::Unproven(bucket) => !bucket.try_take(now, SECONDS_PER_DIAL),
+        }
+    }
+}
+
+/// Returns whether `host` fits in the table. A full table first drops idle and trusted hosts: a peer with thousands of
+/// addresses could fill it with trusted entries, and the next successful dial restores trust.
+fn make_space(hosts: &mut HashMap<IpAddr, HostTrust>, host: IpAddr, now: Instant) -> bool {
+    if hosts.len() >= MAX_HOSTS && !hosts.contains_key(&host) {
+        hosts.retain(|_, other| match other {
+            HostTrust::Trusted => false,
+            HostTrust::Unproven(bucket) => !bucket.is_full(now),
+        });
+    }
+    hosts.len() < MAX_HOSTS || hosts.contains_key(&host)
+}
+
+/// Returns the host key, or `None` for memory and relayed addresses.
+fn host(address: &Multiaddr) -> Option<IpAddr> {
+    address::ip(address).map(address::host_prefix)
+}
+
+/// Transport that refuses dials to rate-limited hosts.
+pub(super) struct DialLimitTransport<T> {
+    pub inner: Boxed<T>,
+    pub limiter: DialLimiter,
+}
+
+impl<T: Send + 'static> Transport for DialLimitTransport<T> {
+    type Output = T;
+    type Error = io::Error;
+    type ListenerUpgrade = <Boxed<T> as Transport>::ListenerUpgrade;
+    type Dial = BoxFuture<'static, io::Result<T>>;
+
+    fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<io::Error>> {
+        self.inner.listen_on(id, address)
+    }
+
+    fn remove_listener(&mut self, id: ListenerId) -> bool {
+        self.inner.remove_listener(id)
+    }
+
+    fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
+        if let Some(host) = host(&address)
+            && self.limiter.should_refuse(host, Instant::now())
+        {
+            return Ok(std::future::ready(Err(io::Error::other(DialRateLimited(host)))).boxed());
+        }
+        let (dial, hosts) = (self.inner.dial(address.clone(), options)?, self.limiter.clone());
+        Ok(async move {
+            let connected = dial.await?;
+            hosts.trust(&address);
+            Ok(connected)
+        }
+        .boxed())
+    }
+
+    fn poll(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
+        Pin::new(&mut self.inner).poll(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn at(host: u32) -> IpAddr {
+        IpAddr::V4((0x0a00_0000 + host).into())
+    }
+
+    #[test]
+    fn only_unproven_hosts_are_rate_limited() {
+        let (hosts, now) = (DialLimiter::default(), Instant::now());
+        let dialled = |host, now| (0..1000).filter(|_| !hosts.should_refuse(host, now)).count();
+        assert_eq!(dialled(at(1), now), BURST as usize);
+        assert_eq!(dialled(at(1), now + Duration::from_secs(60)), 15, "one every four seconds");
+        assert_eq!(dialled(at(2), now), BURST as usize, "hosts have separate limits");
+        hosts.trust(&"/ip4/10.0.0.1/udp/1/quic-v1".parse().expect("a multiaddr"));
+        assert_eq!(dialled(at(1), now), 1000);
+        let v6 = |text: &str| address::host_prefix(text.parse().expect("an address"));
+        assert_eq!(dialled(v6("2001:db8::1"), now), BURST as usize);
+        assert_eq!(dialled(v6("2001:db8::2"), now), 0, "a /64 counts as one host");
+    }
+
+    #[test]
+    fn tracked_hosts_are_bounded() {
+        let (hosts, now) = (DialLimiter::default(), Instant::now());
+        assert!((0..MAX_HOSTS as u32).all(|host| !hosts.should_refuse(at(host), now)));
+        assert!(hosts.should_refuse(at(MAX_HOSTS as u32), now), "all of them were dialled just now");
+        assert!(!hosts.should_refuse(at(MAX_HOSTS as u32), now + Duration::from_secs(SECONDS_PER_DIAL.into())));
+        assert_eq!(hosts.lock().len(), 1, "idle hosts are evicted");
+    }
+
+    #[test]
+    fn many_trusted_hosts_do_not_block_new_dials() {
+        let hosts = DialLimiter::default();
+        for host in 0..2 * MAX_HOSTS as u32 {
+            hosts.trust(&format!("/ip4/{}/tcp/1", at(host)).parse().expect("a multiaddr"));
+        }
+        assert!(hosts.lock().len() <= MAX_HOSTS);
+        assert!(!hosts.should_refuse(at(3 * MAX_HOSTS as u32), Instant::now()));
+    }
+}

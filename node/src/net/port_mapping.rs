@@ -1,0 +1,292 @@
+//! Requests port mappings from the router, by NAT-PMP (RFC 6886) or else UPnP IGD.
+//!
+//! This makes a node behind a home NAT reachable. Only the default gateway is asked, and only if this machine has a
+//! private IPv4 address. Mapped addresses are advertised, and confirmed like any other
+//! ([`p2p_protocol::reachability`]). Mappings are not removed at shutdown: they expire within [`LEASE`], unless the
+//! router only has permanent leases, and a restarted node reuses them.
+
+use std::{
+    future::pending,
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    num::NonZeroU16,
+    time::{Duration, Instant},
+};
+
+use crab_nat::{InternetProtocol, PortMappingOptions, TimeoutConfig, natpmp};
+use igd_next::{AddPortError, PortMappingProtocol, SearchOptions, aio::tokio::search_gateway};
+use libp2p::{Multiaddr, PeerId, multiaddr::Protocol};
+use p2p_protocol::{key::Key, reachability::is_global};
+use tokio::{task::spawn_blocking, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::address;
+
+/// Requested lifetime of a mapping.
+const LEASE: Duration = Duration::from_secs(60 * 60);
+/// Renewal interval: the router may have restarted or changed its address.
+const RENEW_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// Timeout for each mapping protocol.
+const MAPPING_TIMEOUT: Duration = Duration::from_secs(6);
+/// Timeout of a UPnP gateway search.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The mapping's name in the router's interface.
+const DESCRIPTION: &str = "p2p-node";
+/// SSDP multicast address. Unicast searches use the same port (UPnP Device Architecture, 1.3).
+const SSDP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(239, 255, 255, 250)), 1900);
+
+/// The current port mappings. Empty once the lease has expired without renewal.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct PortMappings {
+    /// The router's external addresses that lead to this node.
+    pub addresses: Vec<Multiaddr>,
+    /// The local address that they map to.
+    pub to: IpAddr,
+}
+
+/// Requests and renews port mappings.
+pub(super) struct PortMapper {
+    /// External port to try if another machine behind the router has the first choice.
+    fallback_port: NonZeroU16,
+    /// Whether the gateway search may use multicast.
+    multicast: bool,
+    request: Option<AbortOnDropHandle<PortMappings>>,
+    due: Instant,
+    /// Expiry of the current mappings.
+    expires: Option<Instant>,
+}
+
+impl PortMapper {
+    /// Creates a mapper. `multicast` allows searching the whole LAN for the gateway.
+    pub fn new(local: &PeerId, multicast: bool) -> Self {
+        let [one, two, ..] = Key::from(local).0;
+        // The range excludes privileged and ephemeral ports.
+        let fallback_port = NonZeroU16::MIN.saturating_add(1023 + u16::from_be_bytes([one, two]) % (32768 - 1024));
+        Self { fallback_port, multicast, request: None, due: Instant::now(), expires: None }
+    }
+
+    /// Schedules a new request after an address change, because the router may have changed.
+    pub fn on_network_change(&mut self, now: Instant) {
+        (self.request, self.due) = (None, now);
+    }
+
+    /// Starts a request if one is due.
+    pub fn tick<'a>(&mut self, listen: impl Iterator<Item = &'a Multiaddr>, now: Instant) {
+        if self.due > now {
+            return;
+        }
+        self.due = now + RENEW_INTERVAL;
+        let Some(IpAddr::V4(own)) = address::own_ip().filter(|ip| !is_global(ip) && !ip.is_loopback()) else { return };
+        let mine = |address: &&Multiaddr| address::ip(address) == Some(own.into());
+        let listen: Vec<_> = listen.filter(mine).map(address::without_peer).collect();
+        if !listen.is_empty() {
+            let (fallback_port, multicast) = (self.fallback_port, self.multicast);
+            self.request = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+                PortMappings {
+                    addresses: request_mappings(own, &listen, fallback_port, multicast).await,
+                    to: own.into(),
+                }
+            })));
+        }
+    }
+
+    /// Waits for the router's answer. Cancel-safe.
+    pub async fn next_update(&mut self) -> PortMappings {
+        if let Some(request) = &mut self.request {
+            let answer = request.await;
+            self.request = None;
+            let now = Instant::now();
+            match answer {
+                Ok(forwarded) if !forwarded.addresses.is_empty() => {
+                    self.expires = Some(now + LEASE);
+                    return forwarded;
+                }
+                Ok(empty) if self.expires.take_if(|until| *until <= now).is_some() => return empty,
+                // A reply may have been lost, so the mappings stay until they expire.
+                _ => {}
+            }
+        }
+        pending().await
+    }
+}
+
+/// Requests mappings for the listen addresses on `own`. Returns the public external addresses.
+async fn request_mappings(
+    own: Ipv4Addr,
+    listen: &[Multiaddr],
+    fallback_port: NonZeroU16,
+    multicast: bool,
+) -> Vec<Multiaddr> {
+    let Some(router) = spawn_blocking(router).await.ok().flatten() else { return Vec::new() };
+    let by_nat_pmp = timeout(MAPPING_TIMEOUT, nat_pmp(router, listen)).await.unwrap_or_default();
+    let found = match by_nat_pmp {
+        Some(found) => found,
+        None => timeout(MAPPING_TIMEOUT, upnp(router, own, listen, fallback_port, multicast))
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default(),
+    };
+    let external = |address: &Multiaddr| address::ip(address).is_some_and(|ip| is_global(&ip));
+    if let Some(inside) = found.iter().find(|address| !external(address)) {
+        tracing::debug!(%router, address = %inside, "ignoring a port mapping: the router is behind another NAT");
+    }
+    found.into_iter().filter(external).collect()
+}
+
+/// Returns the default gateway.
+#[cfg(target_os = "linux")]
+fn router() -> Option<Ipv4Addr> {
+    parse_default_gateway(&std::fs::read_to_string("/proc/self/net/route").ok()?)
+}
+
+/// Returns the default gateway.
+#[cfg(not(target_os = "linux"))]
+fn router() -> Option<Ipv4Addr> {
+    netdev::get_default_gateway().ok()?.ipv4.first().copied()
+}
+
+/// Parses Linux's routing table, and returns the default gateway with the lowest metric.
+#[cfg(target_os = "linux")]
+fn parse_default_gateway(routes: &str) -> Option<Ipv4Addr> {
+    // Addresses are printed as native-endian hexadecimal numbers.
+    let number = |field: &str| u32::from_str_radix(field, 16).ok();
+    let gateways = routes.lines().skip(1).filter_map(|line| {
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        let [_, to, gateway, _, _, _, metric, mask, ..] = fields[..] else { return None };
+        let is_default = number(to)? == 0 && number(mask)? == 0;
+        let gateway = Ipv4Addr::from(number(gateway)?.to_ne_bytes());
+        (is_default && !gateway.is_unspecified()).then_some((metric.parse::<u32>().ok()?, gateway))
+    });
+    gateways.min().map(|(_, gateway)| gateway)
+}
+
+/// Returns `address` with the external IP address and port substituted.
+fn external_address(address: &Multiaddr, ip: Ipv4Addr, port: NonZeroU16) -> Multiaddr {
+    let parts = address.iter().map(|part| match part {
+        Protocol::Ip4(_) => Protocol::Ip4(ip),
+        Protocol::Tcp(_) => Protocol::Tcp(port.get()),
+        Protocol::Udp(_) => Protocol::Udp(port.get()),
+        other => other,
+    });
+    parts.collect()
+}
+
+fn port(address: &Multiaddr) -> Option<NonZeroU16> {
+    address::port(address).and_then(NonZeroU16::new)
+}
+
+/// Requests mappings by NAT-PMP. Returns `None` if the router grants none.
+async fn nat_pmp(router: Ipv4Addr, listen: &[Multiaddr]) -> Option<Vec<Multiaddr>> {
+    // The RFC's last six retries are omitted, because the router is nearby.
+    let timeouts =
+        TimeoutConfig { initial_timeout: Duration::from_millis(250), max_retries: 2, max_retry_timeout: None };
+    let ip = natpmp::external_address(router.into(), Some(timeouts)).await.ok()?;
+    let mut found = Vec::new();
+    for address in listen {
+        let Some(port) = port(address) else { continue };
+        let protocol = if address::is_udp(address) { InternetProtocol::Udp } else { InternetProtocol::Tcp };
+        // The router picks another port if this port is in use, and keeps it on renewal.
+        let options = PortMappingOptions {
+            external_port: Some(port),
+            lifetime_seconds: Some(LEASE.as_secs() as u32),
+            timeout_config: Some(timeouts),
+        };
+        match natpmp::port_mapping(router.into(), protocol, port, options).await {
+            Ok(mapping) => found.push(external_address(address, ip, mapping.external_port())),
+            Err(error) => tracing::debug!(%router, %address, "NAT-PMP: {error}"),
+        }
+    }
+    // A router that answers but maps nothing may still support UPnP.
+    Some(found).filter(|found| !found.is_empty())
+}
+
+/// Requests mappings by UPnP. Returns `None` if the router does not support it.
+async fn upnp(
+    router: Ipv4Addr,
+    own: Ipv4Addr,
+    listen: &[Multiaddr],
+    fallback_port: NonZeroU16,
+    multicast: bool,
+) -> Option<Vec<Multiaddr>> {
+    let mut gateway = None;
+    // Many routers answer only unicast or only multicast searches.
+    for to in [SocketAddr::new(router.into(), SSDP.port()), SSDP].into_iter().take(1 + usize::from(multicast)) {
+        let options = SearchOptions {
+            bind_addr: (own, 0).into(),
+            broadcast_address: to,
+            timeout: Some(SEARCH_TIMEOUT),
+            single_search_timeout: Some(SEARCH_TIMEOUT),
+        };
+        gateway = search_gateway(options).await.ok();
+        if gateway.is_some() {
+            break;
+        }
+    }
+    // Any device can answer a multicast search, but only the router can map ports.
+    let gateway = gateway.filter(|gateway| gateway.addr.ip() == IpAddr::V4(router))?;
+    let IpAddr::V4(ip) = gateway.get_external_ip().await.ok()? else { return None };
+    let (mut found, mut lease) = (Vec::new(), LEASE.as_secs() as u32);
+    for address in listen {
+        let Some(port) = port(address) else { continue };
+        let protocol = if address::is_udp(address) { PortMappingProtocol::UDP } else { PortMappingProtocol::TCP };
+        let to = SocketAddr::V4(SocketAddrV4::new(own, port.get()));
+        let mut choices = vec![fallback_port, port];
+        while let Some(external) = choices.pop() {
+            match gateway.add_port(protocol, external.get(), to, lease, DESCRIPTION).await {
+                Ok(()) => {
+                    found.push(external_address(address, ip, external));
+                    break;
+                }
+                // Some routers support only permanent leases.
+                Err(AddPortError::OnlyPermanentLeasesSupported) if lease > 0 => {
+                    lease = 0;
+                    choices.push(external);
+                }
+                Err(error) => tracing::debug!(%router, %address, port = external, "UPnP: {error}"),
+            }
+        }
+    }
+    Some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn external_address_keeps_the_transport() {
+        let seen = |text: &str| {
+            let address: Multiaddr = text.parse().expect("a multiaddr");
+            external_address(&address, Ipv4Addr::new(9, 9, 9, 9), NonZeroU16::MAX).to_string()
+        };
+        assert_eq!(seen("/ip4/192.168.1.2/tcp/4242"), "/ip4/9.9.9.9/tcp/65535");
+        assert_eq!(seen("/ip4/192.168.1.2/udp/4242/quic-v1"), "/ip4/9.9.9.9/udp/65535/quic-v1");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn default_gateway_has_the_lowest_metric() {
+        let number = |ip: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(ip));
+        let route = |to: [u8; 4], gateway: [u8; 4], metric: u32, mask: [u8; 4]| {
+            format!("eth0\t{}\t{}\t0003\t0\t0\t{metric}\t{}\t0\t0\t0\n", number(to), number(gateway), number(mask))
+        };
+        let head = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n".to_owned();
+        let all = [0; 4];
+        let (cheap, dear) = (route(all, [10, 1, 2, 3], 100, all), route(all, [192, 168, 1, 1], 600, all));
+        let (near, half) =
+            (route([10, 1, 2, 0], all, 0, [255, 255, 255, 0]), route(all, [10, 8, 0, 1], 0, [128, 0, 0, 0]));
+        let found = parse_default_gateway(&[&head, &near, &half, &dear, &cheap].map(String::as_str).concat());
+        assert_eq!(found, Some(Ipv4Addr::new(10, 1, 2, 3)));
+        assert_eq!(parse_default_gateway(&[head, near, "x y z".to_owned()].concat()), None);
+        assert_eq!(parse_default_gateway(""), None);
+    }
+
+    #[tokio::test]
+    async fn public_and_loopback_addresses_are_not_mapped() {
+        let mut ports = PortMapper::new(&PeerId::random(), true);
+        let listen = ["/ip4/127.0.0.1/tcp/4242", "/ip4/203.0.113.1/tcp/4242", "/ip6/::1/tcp/4242"];
+        let listen = listen.map(|text| text.parse().expect("a multiaddr"));
+        ports.tick(listen.iter(), Instant::now());
+        assert!(ports.request.is_none());
+    }
+}

@@ -1,0 +1,32 @@
+//! The node's services. Each module covers one subject and owns its state.
+
+pub mod audit;
+pub mod blocking;
+pub mod catalogue;
+pub mod catch_up;
+pub mod clocks;
+pub mod distinct;
+pub mod duplicate_identity;
+pub mod export;
+pub mod fetch;
+#[cfg(test)]
+pub(crate) mod fixture;
+pub mod holders;
+pub mod import;
+pub mod ingest;
+pub mod inspect;
+pub mod key_rotation;
+pub mod locate;
+pub mod migrate;
+pub mod peer_cache;
+pub mod pin;
+pub mod progress;
+pub mod reason;
+pub mod references;
+pub mod repair;
+pub mod replicate;
+pub mod scrub;
+mod sessions;
+pub mod throttle;
+pub mod transfer;
+pub mod worker;

@@ -1,0 +1,84 @@
+//! Counts the entries that a tree walk visited or left out, and summarises them for the user.
+
+use rustix::fs::FileType;
+
+/// Counts of one walk.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct WalkStats {
+    pub(super) files: u64,
+    pub(super) directories: u64,
+    /// Content bytes; counted only in a dry run.
+    pub(super) bytes: u64,
+    pub(super) excluded: u64,
+    pub(super) mounts: u64,
+    pub(super) own_data: bool,
+    pub(super) external_links: u64,
+    sockets: u64,
+    pipes: u64,
+    devices: u64,
+}
+
+impl WalkStats {
+    /// Counts a socket, a named pipe or a device.
+    pub(super) fn count_special(&mut self, kind: FileType) {
+        match kind {
+            FileType::Socket => self.sockets += 1,
+            FileType::Fifo => self.pipes += 1,
+            _ => self.devices += 1,
+        }
+    }
+
+    /// Returns summary lines about omitted entries and links that point outside the tree.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let mut parts: Vec<String> = [
+            (self.sockets, "socket"),
+            (self.pipes, "named pipe"),
+            (self.devices, "device"),
+            (self.mounts, "other file system"),
+        ]
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, what)| pluralise(count, what))
+        .collect();
+        if self.own_data {
+            parts.push("this node's own data directory".to_owned());
+        }
+        if self.excluded > 0 {
+            parts.push(format!("{} excluded by patterns", self.excluded));
+        }
+        let left_out = (!parts.is_empty()).then(|| format!("left out: {}", parts.join(", ")));
+        let links_out = (self.external_links > 0).then(|| {
+            let (links, lead) = (
+                pluralise(self.external_links, "symbolic link"),
+                if self.external_links == 1 { "leads" } else { "lead" },
+            );
+            format!("{links} {lead} out of the tree: the links are added, but not their targets")
+        });
+        left_out.into_iter().chain(links_out).collect()
+    }
+}
+
+fn pluralise(count: u64, what: &str) -> String {
+    if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn omitted_entries_are_summarised_in_one_line() {
+        let mut stats = WalkStats::default();
+        assert!(stats.notes().is_empty());
+        for kind in [FileType::Socket, FileType::Socket, FileType::Fifo, FileType::BlockDevice] {
+            stats.count_special(kind);
+        }
+        (stats.own_data, stats.excluded, stats.external_links) = (true, 7, 1);
+        let notes = stats.notes();
+        assert_eq!(
+            notes[0],
+            "left out: 2 sockets, 1 named pipe, 1 device, this node's own data directory, 7 excluded by patterns"
+        );
+        assert!(notes[1].starts_with("1 symbolic link leads out of the tree"), "{notes:?}");
+    }
+}

@@ -1,0 +1,81 @@
+//! Collects the replies to a batch of chunk requests and answers the caller once all have arrived.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use p2p_protocol::Chunk;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use super::TransferError;
+
+/// Maximum chunk size in a batch of several. Chunks are buffered until the last arrives, and the publisher may have
+/// understated their lengths.
+const MAX_BATCHED_CHUNK_BYTES: u32 = 64 * 1024;
+
+/// Reply channel of a request.
+pub(super) type TransferReplySender<T> = oneshot::Sender<Result<T, TransferError>>;
+
+/// Chunks that were requested from a peer together.
+pub(super) struct WantBatch {
+    state: Mutex<WantBatchState>,
+    max_chunk_bytes: u32,
+    /// The batch's share of the session window.
+    _permit: OwnedSemaphorePermit,
+}
+
+struct WantBatchState {
+    /// Chunks in request order; `None` if missing or not yet received.
+    chunks: Vec<Option<Chunk>>,
+    /// Number of outstanding replies.
+    remaining: usize,
+    answer: Option<TransferReplySender<Vec<Option<Chunk>>>>,
+}
+
+impl WantBatch {
+    /// Creates a batch of `count` chunks, which must be at least one.
+    pub(super) fn new(
+        count: usize,
+        answer: TransferReplySender<Vec<Option<Chunk>>>,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
+        let state = WantBatchState { chunks: vec![None; count], remaining: count, answer: Some(answer) };
+        let max_chunk_bytes = if count == 1 { u32::MAX } else { MAX_BATCHED_CHUNK_BYTES };
+        Self { state: Mutex::new(state), max_chunk_bytes, _permit: permit }
+    }
+
+    /// Returns whether the batch accepts a chunk of `bytes` bytes.
+    pub(super) fn accepts_size(&self, bytes: u32) -> bool {
+        bytes <= self.max_chunk_bytes
+    }
+
+    fn state(&self) -> MutexGuard<'_, WantBatchState> {
+        // Nothing that could panic runs under this lock.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the caller is still waiting.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.state().answer.as_ref().is_some_and(|answer| !answer.is_closed())
+    }
+
+    /// Records the reply for `index`, or `None` if the peer lacks the chunk. Must be called once per index.
+    pub(super) fn record(&self, index: usize, chunk: Option<Chunk>) {
+        let mut state = self.state();
+        if let Some(slot) = state.chunks.get_mut(index) {
+            *slot = chunk;
+        }
+        state.remaining = state.remaining.saturating_sub(1);
+        if state.remaining == 0
+            && let Some(answer) = state.answer.take()
+        {
+            // The caller may have cancelled.
+            let _ = answer.send(Ok(std::mem::take(&mut state.chunks)));
+        }
+    }
+
+    /// Fails the whole batch.
+    pub(super) fn fail(&self, error: TransferError) {
+        if let Some(answer) = self.state().answer.take() {
+            let _ = answer.send(Err(error));
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Formats the settings for display, in the syntax of their options.
+
+use std::fmt::Display;
+
+use p2p_protocol::admission::Admission;
+
+use super::{
+    Settings,
+    units::{write_duration, write_size},
+};
+
+/// An option's name and value; `None` if the node chooses the value.
+pub type DisplayedSetting = (&'static str, Option<String>);
+
+impl Settings {
+    /// Returns all settings except the data directory and the join code.
+    pub fn shown(&self) -> Vec<DisplayedSetting> {
+        fn text(value: impl Display) -> Option<String> {
+            Some(value.to_string())
+        }
+        fn list(values: &[impl Display]) -> Option<String> {
+            let all: Vec<String> = values.iter().map(ToString::to_string).collect();
+            (!all.is_empty()).then(|| all.join(", "))
+        }
+        let open = match &self.network {
+            Some(Admission::Open(name)) => Some(name.clone()),
+            _ => None,
+        };
+        vec![
+            ("listen", list(&self.listen)),
+            ("bootstrap", list(&self.bootstrap)),
+            ("no-mdns", text(!self.mdns)),
+            ("relay", self.relay.and_then(text)),
+            ("replicas", text(self.replicas)),
+            ("keep-going", text(self.keep_going)),
+            ("capacity", self.capacity_bytes.map(write_size)),
+            ("repair-delay", text(write_duration(self.duty.repair_delay))),
+            ("repair-rate", text(write_size(self.duty.repair_bytes_per_second))),
+            ("audit-interval", text(write_duration(self.duty.audit_interval))),
+            ("gc-grace", text(write_duration(self.duty.grace))),
+            ("scrub-period", text(write_duration(self.scrub_period))),
+            ("label", text(&self.label)),
+            ("catalogue-entries", self.catalogue_entries.and_then(text)),
+            ("network", open),
+            ("http", self.http.and_then(text)),
+            ("http-origin", list(&self.http_origin)),
+            ("gateway", text(self.gateway)),
+            ("gateway-timeout", text(write_duration(self.gateway_timeout))),
+            ("metrics", text(self.metrics)),
+            ("log-format", text(self.log_format)),
+            ("group", self.group.clone()),
+            ("mount-check", self.mount_check.as_ref().map(|path| path.display().to_string())),
+        ]
+    }
+}

@@ -1,0 +1,590 @@
+//! The chunk store: an append-only log of segment files, indexed in sled.
+//!
+//! Chunks, deletions and values are log records. The index maps keys to their locations, and is rebuilt from the log if
+//! it is missing or damaged. A single writer commits batches (`writer.rs`), readers verify what they read, and
+//! compaction copies live records out of sparse segments. The store never evicts a chunk: when full, it refuses puts.
+//! The index also holds derived data that is not in the log (`key_table.rs`). For the formats see protocol/SPEC.md, "On
+//! disk".
+
+mod catch_panic;
+mod change_set;
+mod compact;
+mod disk;
+mod erase;
+mod error;
+pub mod format_1;
+mod health;
+mod index;
+mod index_scan;
+mod key_table;
+mod layout;
+mod log;
+mod opening;
+mod prefix_scan;
+mod range_read;
+mod read;
+mod read_only;
+mod record;
+mod recover;
+mod replay;
+mod salvage;
+mod scrub;
+mod segment;
+mod shared;
+mod shutdown_record;
+#[cfg(test)]
+mod tests;
+mod usage;
+mod writer;
+mod writer_thread;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::Path,
+    sync::{
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+        mpsc::{self, Sender},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use p2p_protocol::{Chunk, Key, Multihash};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    task,
+};
+
+use self::{
+    change_set::ChunkCounters,
+    compact::{CompactionStop, Compactor},
+    disk::{Disk, SystemDisk},
+    health::DiskHealth,
+    index::{
+        memory::MemoryIndex,
+        table::{IndexTable, IndexedValue},
+    },
+    layout::StoreLayout,
+    log::{MemoryLog, MemoryPayloads},
+    range_read::OutboardCache,
+    read::{BlockingMode, PayloadSource},
+    record::{MAX_KEY_BYTES, MAX_VALUE_BYTES},
+    shared::{ChunkRead, IndexState, StoreState, ValueRead},
+    writer::{StoreWriter, WriteOp, WriteReply, WriteRequest, WriteResult},
+    writer_thread::WriterThread,
+};
+pub use self::{
+    error::StoreError,
+    health::{DiskState, DiskStatus},
+    index::compact_locations::PUBLICATION_PREFIX,
+    key_table::{
+        KeyTable, MAX_NOTE_BYTES, MAX_NOTE_NAME_BYTES, MAX_TABLE_CHANGES, MAX_TABLE_VALUE_BYTES, MergeFn, TableChange,
+        TableEdit, TableRebuild,
+    },
+    layout::FORMAT,
+    scrub::{ScrubCursor, ScrubStep},
+    shared::StoreTimings,
+    usage::{BoundedRead, PutOutcome, RemovedChunks, StoreUsage, StoredChunk},
+};
+
+/// Segment size: small enough to compact in seconds, large enough to keep the file count low.
+const SEGMENT_BYTES: u64 = 256 * 1024 * 1024;
+/// Disk space that puts leave free for deletions, the index and compaction.
+const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
+/// Maximum bytes of puts in flight: two batches.
+const QUEUE_BYTES: u32 = 32 * 1024 * 1024;
+/// Queue cost of an operation on top of its payload. Limits operations in flight to 32,768.
+const OPERATION_BYTES: u32 = 1024;
+/// Each verification takes a thread and up to 2 MiB. Four should keep a disk busy (not measured).
+const MAX_VERIFICATIONS: usize = 4;
+/// Maximum hashes or records per operation, which leaves space in a batch for other callers.
+const OPERATION_ITEMS: usize = 64;
+/// Operations in flight per bulk removal. They share a sync, and bound the wait of other callers.
+const REMOVALS_IN_FLIGHT: usize = 4;
+/// Operations in flight per bulk record change. Records are small: 16 is twice as fast as 4 (measured).
+const RECORD_OPS_IN_FLIGHT: usize = 16;
+
+/// Default of [`StoreTuning::check_interval`]. Peers should learn of a disk fault within a minute.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Sizes and intervals that tests reduce.
+#[derive(Clone, Copy, Debug)]
+struct StoreTuning {
+    segment_bytes: u64,
+    reserve_bytes: u64,
+    /// Time between disk checks. An idle disk can still fail, recover or change size.
+    check_interval: Duration,
+}
+
+impl Default for StoreTuning {
+    fn default() -> Self {
+        Self { segment_bytes: SEGMENT_BYTES, reserve_bytes: RESERVE_BYTES, check_interval: DISK_CHECK_INTERVAL }
+    }
+}
+
+/// Cloneable store handle. Dropping the last one closes the store in the background; [`Store::close`] waits.
+#[derive(Clone)]
+pub struct Store {
+    inner: Arc<StoreInner>,
+}
+
+struct StoreInner {
+    shared: Arc<StoreState>,
+    writer: WriterAccess,
+}
+
+/// How requests reach the writer.
+enum WriterAccess {
+    /// The writer runs on its own thread.
+    Thread { sender: Sender<WriteOp>, queue: Arc<Semaphore>, verifying: Arc<Semaphore> },
+    /// The writer runs on the caller's thread.
+    Inline(Box<Mutex<Option<StoreWriter>>>),
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Store").field("usage", &self.usage()).finish_non_exhaustive()
+    }
+}
+
+impl Drop for StoreInner {
+    fn drop(&mut self) {
+        if let WriterAccess::Thread { sender, .. } = &self.writer {
+            let (reply, _) = oneshot::channel();
+            // The send fails only if the store is already closed.
+            let _ = sender.send(WriteOp { request: WriteRequest::Close, reply, permit: None });
+        }
+    }
+}
+
+impl Store {
+    /// Opens or creates the store in `dir`, locks it, and rebuilds the index if needed. Blocks. An unwritable disk is
+    /// opened read-only. `capacity_bytes` limits the space for chunks; `None` tracks 80 % of the disk's free space plus
+    /// the store's own size.
+    pub fn open(dir: &Path, capacity_bytes: Option<u64>) -> Result<Self, StoreError> {
+        Self::open_on(Arc::new(SystemDisk), dir, capacity_bytes, StoreTuning::default())
+    }
+
+    /// Opens the store on `disk`. The lock and format files always use the real file system.
+    fn open_on(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        capacity_bytes: Option<u64>,
+        tuning: StoreTuning,
+    ) -> Result<Self, StoreError> {
+        let layout = StoreLayout::open(dir)?;
+        if layout.is_format_1 {
+            format_1::convert(&*disk, &layout, tuning.reserve_bytes)?;
+        }
+        let writer = writer::open(&disk, dir, capacity_bytes, tuning)?;
+        let shared = Arc::clone(&writer.shared);
+        let (sender, receiver) = mpsc::channel();
+        // The next segment is chosen only after the previous job has finished.
+        let (jobs, job_queue) = mpsc::sync_channel(1);
+        let stop = Arc::new(CompactionStop::default());
+        let requests = sender.clone();
+        let ask = move |request| {
+            let (reply, answer) = oneshot::channel();
+            requests.send(WriteOp { request, reply, permit: None }).map_err(|_| StoreError::Closed)?;
+            answer.blocking_recv().map_err(|_| StoreError::Closed)?.map(drop)
+        };
+        let (state, directory) = (Arc::clone(&shared), layout.segments.clone());
+        let compaction = Compactor { shared: state, disk, directory, submit: Box::new(ask), stop: Arc::clone(&stop) };
+        let spawning = |source| StoreError::Io { doing: "starting a thread".into(), source: Arc::new(source) };
+        let builder = thread::Builder::new().name("store-compaction".into());
+        let compaction = builder.spawn(move || compaction.run(&job_queue)).map_err(spawning)?;
+        let thread = WriterThread {
+            check_interval: tuning.check_interval,
+            writer,
+            receiver,
+            jobs,
+            compacting: false,
+            stuck: BTreeSet::new(),
+            stop,
+            compaction,
+            layout,
+        };
+        thread::Builder::new().name("store-writer".into()).spawn(move || thread.run()).map_err(spawning)?;
+        let queue = Arc::new(Semaphore::new(QUEUE_BYTES as usize));
+        let verifying = Arc::new(Semaphore::new(MAX_VERIFICATIONS));
+        Ok(Self { inner: Arc::new(StoreInner { shared, writer: WriterAccess::Thread { sender, queue, verifying } }) })
+    }
+
+    /// Creates an in-memory store for simulations. It behaves the same, without threads or blocking.
+    pub fn in_memory(capacity_bytes: u64) -> Self {
+        let payloads = MemoryPayloads::default();
+        let table = IndexTable::new(Arc::new(MemoryIndex::default())).expect("an in-memory index cannot fail");
+        let shared = Arc::new(StoreState {
+            index: RwLock::new(IndexState::Open(table)),
+            source: PayloadSource::Memory(Arc::clone(&payloads)),
+            outboards: OutboardCache::default(),
+            counters: Mutex::new(ChunkCounters::default()),
+            recovering: AtomicBool::new(false),
+            batches: AtomicU64::new(0),
+            timings: StoreTimings::default(),
+            capacity_bytes: AtomicU64::new(capacity_bytes),
+            health: Mutex::new(DiskHealth::new(Instant::now(), 0)),
+            full: AtomicBool::new(false),
+            volume: None,
+        });
+        let writer = StoreWriter {
+            shared: Arc::clone(&shared),
+            log: Box::new(MemoryLog::new(payloads)),
+            live: BTreeMap::new(),
+            deletions: BTreeMap::new(),
+            backend: None,
+        };
+        Self {
+            inner: Arc::new(StoreInner { shared, writer: WriterAccess::Inline(Box::new(Mutex::new(Some(writer)))) }),
+        }
+    }
+
+    /// Stores a chunk durably. An existing copy is verified, and rewritten as [`PutOutcome::New`] if damaged.
+    /// Concurrent puts complete in any order. Waits while the queue is full. A cancelled put may still store the chunk.
+    /// [`StoreError::NoSpace`] does not affect other puts.
+    pub async fn put(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        self.put_checked(chunk, None).await.map(|(put, _)| put)
+    }
+
+    async fn put_checked(&self, chunk: Chunk, change: Option<TableChange>) -> Result<(PutOutcome, bool), StoreError> {
+        // A chunk's constructors bound its length.
+        let bytes = chunk.len() as u32;
+        let hash = chunk.cid().hash;
+        match self.verify(&hash).await {
+            Ok(_) => {}
+            // The writer rebuilds the index first, if the disk has space for it.
+            Err(StoreError::Index(_) | StoreError::NoSpace { .. }) => {
+                self.submit(WriteRequest::Recover, 0).await?;
+                self.verify(&hash).await?;
+            }
+            // The stored copy is unreadable, so it cannot be acknowledged as intact.
+            Err(error) => return Err(error),
+        }
+        let request = match change {
+            None => WriteRequest::Put(chunk),
+            Some(change) => WriteRequest::PutWith(chunk, change),
+        };
+        match self.submit(request, bytes).await? {
+            WriteReply::Put(put) => Ok((put, false)),
+            WriteReply::PutWith(put, changed) => Ok((put, changed)),
+            // `StoreWriter::plan` never returns these replies for a put.
+            WriteReply::Done | WriteReply::Removed(_) | WriteReply::Table(_) => {
+                unreachable!("unexpected reply to a put")
+            }
+        }
+    }
+
+    /// Looks a chunk up in the index without reading it.
+    pub fn lookup(&self, hash: &Multihash) -> Result<Option<StoredChunk>, StoreError> {
+        self.handle_error(self.inner.shared.lookup(hash))
+    }
+
+    /// Reads and verifies a chunk. A damaged chunk is quarantined, logged and reported as `None`.
+    pub async fn get(&self, hash: &Multihash) -> Result<Option<Chunk>, StoreError> {
+        self.read(*hash, StoreState::read).await
+    }
+
+    /// Like [`get`](Self::get), but returns only the length of a chunk over `max_bytes`. Saves a second lookup of small
+    /// chunks for callers that reserve memory before reading.
+    pub async fn get_bounded(&self, hash: &Multihash, max_bytes: u32) -> Result<Option<BoundedRead>, StoreError> {
+        let within = move |shared: &StoreState, hash: &Multihash, wait: BlockingMode| {
+            shared.read_with(hash, |indexed| match indexed.entry.length {
+                length if length > max_bytes => Ok(Some(BoundedRead::TooLarge(length))),
+                _ => Ok(shared.read_verified(indexed, wait)?.map(BoundedRead::Chunk)),
+            })
+        };
+        self.read(*hash, within).await
+    }
+
+    /// Tries `read` without blocking, then on a blocking thread. Quarantines a damaged chunk and returns `None`.
+    async fn read<T: Send + 'static>(
+        &self,
+        hash: Multihash,
+        read: impl Fn(&StoreState, &Multihash, BlockingMode) -> Result<ChunkRead<T>, StoreError> + Send + 'static,
+    ) -> Result<Option<T>, StoreError> {
+        if let WriterAccess::Thread { .. } = &self.inner.writer {
+            // A run of cached reads never waits, so it has to yield to other tasks.
+            task::coop::consume_budget().await;
+        }
+        match read(&self.inner.shared, &hash, BlockingMode::NonBlocking) {
+            Ok(ChunkRead::Found(found)) => return Ok(Some(found)),
+            Ok(ChunkRead::Missing) => return Ok(None),
+            // The blocking read below meets the same problem and handles it.
+            Ok(ChunkRead::Damaged(_)) | Err(_) => {}
+        }
+        let shared = Arc::clone(&self.inner.shared);
+        let read = move || {
+            let read = read(&shared, &hash, BlockingMode::Blocking);
+            if let Ok(ChunkRead::Damaged(indexed)) = &read {
+                shared.quarantine(indexed);
+            }
+            read
+        };
+        let read = match &self.inner.writer {
+            WriterAccess::Inline(_) => read(),
+            WriterAccess::Thread { .. } => task::spawn_blocking(read).await.map_err(|_| StoreError::Closed)?,
+        };
+        match self.handle_error(read)? {
+            ChunkRead::Found(found) => Ok(Some(found)),
+            ChunkRead::Missing => Ok(None),
+            ChunkRead::Damaged(indexed) => {
+                self.submit(WriteRequest::Damaged(hash, indexed.location), 0).await?;
+                Ok(None)
+            }
+        }
+    }
+
+    /// Reads and verifies a chunk, so that it can be confirmed to peers, and returns its CID and length. A damaged
+    /// chunk is quarantined, logged and reported as `None`. Concurrency is limited.
+    pub async fn verify(&self, hash: &Multihash) -> Result<Option<StoredChunk>, StoreError> {
+        // Most puts are new chunks, which need no read.
+        if self.lookup(hash)?.is_none() {
+            return Ok(None);
+        }
+        let found = match &self.inner.writer {
+            WriterAccess::Inline(_) => self.get(hash).await?,
+            WriterAccess::Thread { verifying, .. } => {
+                let (store, verifying, hash) = (self.clone(), Arc::clone(verifying), *hash);
+                // A task keeps the semaphore's queue moving even if the caller stops polling.
+                let read = task::spawn(async move {
+                    let _permit = verifying.acquire_owned().await;
+                    store.get(&hash).await
+                });
+                read.await.map_err(|_| StoreError::Closed)??
+            }
+        };
+        if found.is_some() { self.lookup(hash) } else { Ok(None) }
+    }
+
+    /// Removes chunks durably and returns what was freed. Also clears their [damage marks](Self::damaged). Other
+    /// requests are served during a large removal. A cancelled call may be partly applied.
+    pub async fn remove(&self, hashes: Vec<Multihash>) -> Result<RemovedChunks, StoreError> {
+        self.submit_split(&hashes, REMOVALS_IN_FLIGHT, |part| (WriteRequest::Remove(part), 0)).await
+    }
+
+    /// Returns which of the ascending `keys` have a stored chunk. Beats single lookups if most do.
+    pub fn present(&self, keys: &[Key]) -> Result<Vec<bool>, StoreError> {
+        self.with_index(|table| table.present(keys))
+    }
+
+    /// Returns up to `limit` chunks in key order, strictly after `after`.
+    pub fn scan(&self, after: Option<Key>, limit: usize) -> Result<Vec<StoredChunk>, StoreError> {
+        let found = self.with_index(|table| table.chunks(after, limit));
+        Ok(found?.into_iter().map(|(_, indexed)| indexed.entry).collect())
+    }
+
+    /// Returns up to `limit` damaged chunks not yet replaced, in key order, strictly after `after`.
+    pub fn damaged(&self, after: Option<Key>, limit: usize) -> Result<Vec<StoredChunk>, StoreError> {
+        self.with_index(|table| table.all_damaged(after, limit))
+    }
+
+    /// Fails if the index is unavailable. Cheap.
+    pub fn check(&self) -> Result<(), StoreError> {
+        self.with_index(|_| Ok(()))
+    }
+
+    /// Returns the commit and sync latencies.
+    pub fn timings(&self) -> &StoreTimings {
+        &self.inner.shared.timings
+    }
+
+    /// Returns the current disk status. Cheap.
+    pub fn disk(&self) -> DiskStatus {
+        self.inner.shared.disk()
+    }
+
+    /// Fails if the disk is not writable, with the error that a write would return.
+    pub fn check_writable(&self) -> Result<(), StoreError> {
+        self.disk();
+        self.inner.shared.health().fault().map_or(Ok(()), |blocked| Err(blocked.to_error(0)))
+    }
+
+    /// Returns the current space usage. Cheap.
+    pub fn usage(&self) -> StoreUsage {
+        self.inner.shared.usage()
+    }
+
+    /// Durably stores a value that cannot be derived, such as a publication. The last write of `key` wins. Keys are
+    /// limited to 512 bytes, values to 64 KiB.
+    pub async fn put_record(&self, key: Bytes, value: Bytes) -> Result<(), StoreError> {
+        self.change_records(vec![(key, Some(value))]).await
+    }
+
+    /// Removes a record durably, if it exists.
+    pub async fn remove_record(&self, key: Bytes) -> Result<(), StoreError> {
+        self.change_records(vec![(key, None)]).await
+    }
+
+    /// Sets (`Some`) or removes (`None`) records durably, sharing syncs. Keys must be distinct. Not atomic: an error, a
+    /// crash or cancellation may leave any subset applied.
+    pub async fn change_records(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), StoreError> {
+        let long = |(key, value): &(Bytes, Option<Bytes>)| {
+            key.len() > MAX_KEY_BYTES || value.as_ref().is_some_and(|value| value.len() > MAX_VALUE_BYTES)
+        };
+        if changes.iter().any(long) {
+            let source = std::io::Error::new(std::io::ErrorKind::InvalidInput, "the key or the value is too long");
+            return Err(StoreError::Io { doing: "storing a record".into(), source: Arc::new(source) });
+        }
+        let request = |part: Vec<(Bytes, Option<Bytes>)>| {
+            let bytes = part.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum::<usize>();
+            // The cast is safe: at most 64 records of 65 KiB.
+            (WriteRequest::Values(part), bytes as u32)
+        };
+        self.submit_split(&changes, RECORD_OPS_IN_FLIGHT, request).await.map(drop)
+    }
+
+    /// Like `change_records`, but does nothing on an unwritable disk. For changes that the next start repeats.
+    pub async fn tidy_records(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), StoreError> {
+        match self.change_records(changes).await {
+            Err(_) if self.check_writable().is_err() => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    /// Reads a record's value from the log. A damaged record is `None` from then on. Blocks on disk I/O.
+    pub fn record(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        match self.with_index(|table| table.value(key))? {
+            Some(indexed) => self.read_value(key, indexed),
+            None => Ok(None),
+        }
+    }
+
+    /// Reads the value of `key` at its indexed location, and drops the record if it is damaged.
+    fn read_value(&self, key: &[u8], indexed: IndexedValue) -> Result<Option<Bytes>, StoreError> {
+        match self.handle_error(self.inner.shared.read_value(key, indexed))? {
+            ValueRead::Value(value) => Ok(Some(value)),
+            ValueRead::Missing => Ok(None),
+            ValueRead::Damaged(IndexedValue { location, .. }) => {
+                tracing::warn!(
+                    segment = location.segment,
+                    offset = location.offset,
+                    "discarding a damaged record in the data directory"
+                );
+                if let WriterAccess::Thread { sender, .. } = &self.inner.writer {
+                    let (reply, _) = oneshot::channel();
+                    let request = WriteRequest::DamagedValue(Bytes::copy_from_slice(key), location);
+                    // If the store is closed, the next read finds the damage again.
+                    let _ = sender.send(WriteOp { request, reply, permit: None });
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    /// Stores small derivable metadata in the index only, so a rebuild loses it. `tree` names a key space and has at
+    /// most 255 bytes. Durable within about a second, or with the next put.
+    pub fn set_meta(&self, tree: &str, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        self.with_index(|table| table.set_meta(tree, key, Some(value)))
+    }
+
+    /// Removes a metadata entry.
+    pub fn remove_meta(&self, tree: &str, key: &[u8]) -> Result<(), StoreError> {
+        self.with_index(|table| table.set_meta(tree, key, None))
+    }
+
+    /// Returns all metadata of `tree` in key order.
+    pub fn meta(&self, tree: &str) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        self.with_index(|table| table.meta(tree))
+    }
+
+    /// Finishes pending requests, flushes and releases the lock, so the store can be reopened on return. Later requests
+    /// fail with [`StoreError::Closed`].
+    pub async fn close(&self) -> Result<(), StoreError> {
+        match &self.inner.writer {
+            WriterAccess::Thread { .. } => match self.submit(WriteRequest::Close, 0).await {
+                Ok(_) | Err(StoreError::Closed) => Ok(()),
+                Err(error) => Err(error),
+            },
+            WriterAccess::Inline(writer) => {
+                if let Some(mut writer) = writer.lock().unwrap_or_else(PoisonError::into_inner).take() {
+                    writer.close();
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Splits `items` into operations, submits `in_flight` at a time, and sums what they removed. `request` builds each
+    /// request and returns its payload size.
+    async fn submit_split<T: Clone>(
+        &self,
+        items: &[T],
+        in_flight: usize,
+        request: impl Fn(Vec<T>) -> (WriteRequest, u32),
+    ) -> Result<RemovedChunks, StoreError> {
+        let mut total = RemovedChunks::default();
+        let mut pending = FuturesUnordered::new();
+        let mut parts = items.chunks(OPERATION_ITEMS);
+        loop {
+            while pending.len() < in_flight
+                && let Some(part) = parts.next()
+            {
+                let (request, bytes) = request(part.to_vec());
+                pending.push(self.submit(request, bytes));
+            }
+            match pending.next().await {
+                Some(Ok(WriteReply::Removed(removed))) => {
+                    total.chunks += removed.chunks;
+                    total.bytes += removed.bytes;
+                }
+                Some(Ok(_)) => {}
+                Some(Err(error)) => return Err(error),
+                None => return Ok(total),
+            }
+        }
+    }
+
+    async fn submit(&self, request: WriteRequest, payload_bytes: u32) -> WriteResult {
+        let (reply, answer) = oneshot::channel();
+        match &self.inner.writer {
+            WriterAccess::Inline(writer) => {
+                let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
+                let Some(writer) = writer.as_mut() else { return Err(StoreError::Closed) };
+                writer.commit(vec![WriteOp { request, reply, permit: None }]);
+            }
+            WriterAccess::Thread { sender, queue, .. } => {
+                let share = payload_bytes.saturating_add(OPERATION_BYTES).min(QUEUE_BYTES);
+                let permit = Arc::clone(queue).acquire_many_owned(share).await.map_err(|_| StoreError::Closed)?;
+                let operation = WriteOp { request, reply, permit: Some(permit) };
+                sender.send(operation).map_err(|_| StoreError::Closed)?;
+            }
+        }
+        answer.await.map_err(|_| StoreError::Closed)?
+    }
+
+    /// Runs `work` on the index.
+    fn with_index<T>(&self, work: impl FnOnce(&IndexTable) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        self.handle_error(self.inner.shared.with_index(work))
+    }
+
+    /// Deletes stale key table generations, in the background if the store has threads.
+    fn sweep(&self) {
+        match &self.inner.writer {
+            WriterAccess::Thread { sender, .. } => {
+                let (reply, _) = oneshot::channel();
+                // Even an empty commit makes the writer schedule jobs. A closed store sweeps at its next start.
+                let _ = sender.send(WriteOp { request: WriteRequest::Recover, reply, permit: None });
+            }
+            // The next sweep retries after an error.
+            WriterAccess::Inline(_) => {
+                while let Ok(true) = self.with_index(|table| table.keys().sweep(OPERATION_ITEMS)) {}
+            }
+        }
+    }
+
+    /// Requests an index rebuild after an index error, and attributes the error to the disk if that is the cause.
+    fn handle_error<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
+        if let (Err(StoreError::Index(_)), WriterAccess::Thread { sender, .. }) = (&outcome, &self.inner.writer)
+            && !self.inner.shared.recovering.swap(true, Ordering::SeqCst)
+        {
+            let (reply, _) = oneshot::channel();
+            // A closed store needs no rebuild.
+            let _ = sender.send(WriteOp { request: WriteRequest::Recover, reply, permit: None });
+        }
+        outcome.map_err(|error| self.inner.shared.map_disk_error(error, 0))
+    }
+}

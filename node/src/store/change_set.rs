@@ -1,0 +1,260 @@
+//! Pending index changes of one batch. Used by the writer and by log replay.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use p2p_protocol::Key;
+
+use super::{
+    StoreError, StoredChunk,
+    index::{
+        IndexWrite, MAX_BATCH,
+        table::{self, IndexTable, IndexedChunk, IndexedValue, LogPosition, ValueInfo},
+    },
+    record::HEADER_BYTES,
+    segment::LogLocation,
+};
+
+/// Reference to a record in the log or in the current batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RecordRef {
+    /// The record is already in the log.
+    Log(LogLocation),
+    /// Index of a record in the batch, which is not appended yet.
+    Batch(usize),
+}
+
+#[derive(Clone, Copy)]
+struct ChunkChange {
+    before: Option<IndexedChunk>,
+    after: Option<(StoredChunk, RecordRef)>,
+    /// Damage mark to store, if the chunk was dropped as damaged.
+    damaged: Option<StoredChunk>,
+}
+
+struct ValueChange {
+    /// The record before this batch.
+    before: Option<IndexedValue>,
+    /// The record after this batch, or `None` if removed.
+    after: Option<(RecordRef, ValueInfo)>,
+}
+
+/// Running totals of the stored chunks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct ChunkCounters {
+    /// Number of chunks.
+    pub(super) chunks: u64,
+    /// Total payload bytes.
+    pub(super) payload_bytes: u64,
+}
+
+impl ChunkCounters {
+    /// Returns the bytes that count against the capacity: payloads and record headers.
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.payload_bytes + self.chunks * HEADER_BYTES as u64
+    }
+
+    /// Adds a chunk to the totals.
+    pub(super) fn add(&mut self, entry: &StoredChunk) {
+        self.chunks += 1;
+        self.payload_bytes += u64::from(entry.length);
+    }
+
+    /// Subtracts a chunk from the totals.
+    pub(super) fn subtract(&mut self, entry: &StoredChunk) {
+        self.chunks -= 1;
+        self.payload_bytes -= u64::from(entry.length);
+    }
+}
+
+/// Returns the bytes of capacity that a chunk uses.
+pub(super) fn stored_bytes(entry: &StoredChunk) -> u64 {
+    u64::from(entry.length) + HEADER_BYTES as u64
+}
+
+/// Uncommitted changes, layered over the index.
+pub(super) struct IndexChangeSet<'a> {
+    table: &'a IndexTable,
+    chunks: HashMap<Key, ChunkChange>,
+    values: HashMap<Bytes, ValueChange>,
+    /// Counters after the changes. `None` during replay, which is followed by a recount.
+    counters: Option<ChunkCounters>,
+}
+
+/// A record that became live or dead, for per-segment accounting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct LiveDelta {
+    pub(super) location: LogLocation,
+    pub(super) bytes: u64,
+    pub(super) live: bool,
+}
+
+impl<'a> IndexChangeSet<'a> {
+    /// Creates an empty change set that updates `counters`.
+    pub(super) fn new(table: &'a IndexTable, counters: ChunkCounters) -> Self {
+        Self { counters: Some(counters), ..Self::replay(table) }
+    }
+
+    /// Creates an empty change set that keeps no counters.
+    pub(super) fn replay(table: &'a IndexTable) -> Self {
+        Self { table, chunks: HashMap::new(), values: HashMap::new(), counters: None }
+    }
+
+    /// Returns the counters after the changes.
+    pub(super) fn counters(&self) -> ChunkCounters {
+        self.counters.unwrap_or_default()
+    }
+
+    /// Returns the number of changed keys.
+    pub(super) fn len(&self) -> usize {
+        self.chunks.len() + self.values.len()
+    }
+
+    /// Looks a chunk up, taking pending changes into account.
+    pub(super) fn chunk(&mut self, key: &Key) -> Result<Option<(StoredChunk, RecordRef)>, StoreError> {
+        if let Some(change) = self.chunks.get(key) {
+            return Ok(change.after);
+        }
+        Ok(self.table.chunk(key)?.map(|indexed| (indexed.entry, RecordRef::Log(indexed.location))))
+    }
+
+    /// Adds or moves a chunk.
+    pub(super) fn put_chunk(&mut self, key: Key, entry: StoredChunk, at: RecordRef) -> Result<(), StoreError> {
+        self.set(key, Some((entry, at)), None)
+    }
+
+    /// Removes a chunk. `damaged` marks it for fetching again.
+    pub(super) fn drop_chunk(&mut self, key: Key, damaged: Option<StoredChunk>) -> Result<(), StoreError> {
+        self.set(key, None, damaged)
+    }
+
+    /// Returns the chunk's damage mark, taking pending changes into account.
+    pub(super) fn damaged(&self, key: &Key) -> Result<Option<StoredChunk>, StoreError> {
+        match self.chunks.get(key) {
+            Some(change) => Ok(change.damaged),
+            None => self.table.damaged(key),
+        }
+    }
+
+    fn set(
+        &mut self,
+        key: Key,
+        after: Option<(StoredChunk, RecordRef)>,
+        damaged: Option<StoredChunk>,
+    ) -> Result<(), StoreError> {
+        let before = match self.chunks.get(&key) {
+            Some(change) => change.before,
+            None => self.table.chunk(&key)?,
+        };
+        let current = match self.chunks.get(&key) {
+            Some(change) => change.after.map(|(entry, _)| entry),
+            None => before.map(|indexed| indexed.entry),
+        };
+        if let Some(counters) = &mut self.counters {
+            if let Some(entry) = current {
+                counters.subtract(&entry);
+            }
+            if let Some((entry, _)) = &after {
+                counters.add(entry);
+            }
+        }
+        self.chunks.insert(key, ChunkChange { before, after, damaged });
+        Ok(())
+    }
+
+    /// Locates the current record of a value.
+    pub(super) fn value(&self, key: &Bytes) -> Result<Option<RecordRef>, StoreError> {
+        match self.values.get(key) {
+            Some(change) => Ok(change.after.map(|(at, _)| at)),
+            None => Ok(self.table.value(key)?.map(|indexed| RecordRef::Log(indexed.location))),
+        }
+    }
+
+    /// Sets the value of `key`.
+    pub(super) fn put_value(&mut self, key: Bytes, content: ValueInfo, at: RecordRef) -> Result<(), StoreError> {
+        self.set_value(key, Some((at, content)))
+    }
+
+    /// Removes the value of `key`.
+    pub(super) fn drop_value(&mut self, key: Bytes) -> Result<(), StoreError> {
+        self.set_value(key, None)
+    }
+
+    fn set_value(&mut self, key: Bytes, after: Option<(RecordRef, ValueInfo)>) -> Result<(), StoreError> {
+        let before = match self.values.get(&key) {
+            Some(change) => change.before,
+            None => self.table.value(&key)?,
+        };
+        self.values.insert(key, ValueChange { before, after });
+        Ok(())
+    }
+
+    /// Returns the index batches to apply in order, and the records that became live or dead. `locations` has one
+    /// element per appended record. The last batch stores `position`. A key's writes never span two batches.
+    pub(super) fn finish(
+        self,
+        locations: &[LogLocation],
+        position: &LogPosition,
+    ) -> Result<(Vec<Vec<IndexWrite>>, Vec<LiveDelta>), StoreError> {
+        let resolve = |at: RecordRef| match at {
+            RecordRef::Log(location) => location,
+            RecordRef::Batch(number) => locations[number],
+        };
+        let mut sum = self.table.sum()?;
+        let mut batches = Vec::new();
+        let mut deltas = Vec::new();
+        for (key, change) in self.chunks {
+            let after = change.after.map(|(entry, at)| IndexedChunk { entry, location: resolve(at) });
+            let mut writes = Vec::new();
+            if after != change.before {
+                writes.push((table::chunk_key(&key), after.as_ref().map(table::encode_chunk)));
+            }
+            if let Some(entry) = change.damaged {
+                // A damage mark has no readable record, so its location is a dummy.
+                let indexed = IndexedChunk { entry, location: LogLocation { segment: 0, offset: 0 } };
+                writes.push((table::damaged_key(&key), Some(table::encode_chunk(&indexed))));
+            } else if change.before.is_none() && self.table.damaged(&key)?.is_some() {
+                writes.push((table::damaged_key(&key), None));
+            }
+            for indexed in [change.before, after].into_iter().flatten() {
+                sum ^= table::chunk_fingerprint(&key, &indexed);
+            }
+            push(&mut batches, writes, sum);
+            let locations = (change.before.map(|indexed| indexed.location), after.map(|indexed| indexed.location));
+            if locations.0 != locations.1 {
+                for (indexed, live) in [(change.before, false), (after, true)] {
+                    deltas.extend(indexed.map(|h| LiveDelta {
+                        location: h.location,
+                        bytes: stored_bytes(&h.entry),
+                        live,
+                    }));
+                }
+            }
+        }
+        for (key, ValueChange { before, after }) in self.values {
+            let after = after.map(|(at, content)| IndexedValue { location: resolve(at), content });
+            if before.is_none() && after.is_none() {
+                continue;
+            }
+            for (indexed, live) in [(before, false), (after, true)] {
+                let Some(IndexedValue { location, content }) = indexed else { continue };
+                deltas.push(LiveDelta { location, bytes: content.record_bytes(&key), live });
+                sum ^= table::value_fingerprint(&key, location);
+            }
+            push(&mut batches, vec![table::value_write(&key, after)], sum);
+        }
+        push(&mut batches, vec![table::position_write(position)], sum);
+        Ok((batches, deltas))
+    }
+}
+
+/// Appends `writes`, which bring the index checksum to `sum`. Each batch's first write holds its final checksum.
+fn push(batches: &mut Vec<Vec<IndexWrite>>, writes: Vec<IndexWrite>, sum: u64) {
+    match batches.last_mut() {
+        Some(last) if last.len() + writes.len() <= MAX_BATCH => {
+            last[0] = table::sum_write(sum);
+            last.extend(writes);
+        }
+        _ => batches.push([vec![table::sum_write(sum)], writes].concat()),
+    }
+}

@@ -1,0 +1,73 @@
+//! The index: an ordered byte map behind a small trait, so that the backend can be replaced.
+//!
+//! `table.rs` defines the keys and values. The index can be discarded and rebuilt from the segments.
+
+pub(super) mod change_tracker;
+pub(super) mod compact_locations;
+pub(super) mod key_table_index;
+pub(super) mod memory;
+pub(super) mod merge_tree;
+mod recent_writes;
+pub(super) mod sled;
+pub(super) mod table;
+
+use bytes::Bytes;
+
+use super::StoreError;
+
+/// Maximum writes per batch. Each batch costs sled three file writes, but it keeps several copies of a batch in memory:
+/// batches of 10,000 peaked at 3.2 GiB without the merge tree.
+pub(super) const MAX_BATCH: usize = 256;
+
+/// A key and its new value, or `None` to remove it.
+pub(super) type IndexWrite = (Vec<u8>, Option<Vec<u8>>);
+
+/// A key and its value.
+pub(super) type IndexPair = (Bytes, Bytes);
+
+/// Callback for each pair of a walk. An error ends the walk.
+pub(super) type IndexVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), StoreError> + 'a;
+
+/// Pairs per page in the default implementation of `Index::walk`.
+const PAGE: usize = 1024;
+
+/// An ordered map of bytes.
+pub(super) trait Index: Send + Sync {
+    /// Returns the value of `key`.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
+    /// Returns up to `limit` pairs of `start..end` in key order.
+    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<IndexPair>, StoreError>;
+    /// Calls `visit` with each borrowed pair of `start..end` in key order. A panic in `visit` may be reported as an
+    /// index failure.
+    fn walk(&self, start: &[u8], end: &[u8], visit: &mut IndexVisitor<'_>) -> Result<(), StoreError> {
+        walk_pages(self, start, end, visit)
+    }
+    /// Applies up to [`MAX_BATCH`] writes plus one head write atomically. Readers see them on return.
+    fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError>;
+    /// Makes all applied writes durable.
+    fn sync(&self) -> Result<(), StoreError>;
+}
+
+/// An index with predecessor lookup.
+pub(super) trait PredecessorIndex: Index {
+    /// Returns the last pair of `start..=key`.
+    fn last_in(&self, start: &[u8], key: &[u8]) -> Result<Option<IndexPair>, StoreError>;
+}
+
+/// Implements a walk by paging through [`Index::range`].
+fn walk_pages(
+    index: &(impl Index + ?Sized),
+    start: &[u8],
+    end: &[u8],
+    visit: &mut IndexVisitor<'_>,
+) -> Result<(), StoreError> {
+    let mut start = start.to_vec();
+    loop {
+        let page = index.range(&start, end, PAGE)?;
+        page.iter().try_for_each(|(key, value)| visit(key, value))?;
+        match page.last() {
+            Some((last, _)) if page.len() == PAGE => start = [&last[..], &[0]].concat(),
+            _ => return Ok(()),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Verified reads of a byte range of a chunk. The first read verifies the whole chunk and caches its [`Outboard`], so
+//! that later random reads cost only about the bytes requested.
+
+use std::{
+    collections::HashMap,
+    mem,
+    ops::Range,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use bytes::Bytes;
+use p2p_protocol::{Multihash, outboard::Outboard};
+
+use super::{
+    Store, StoreError,
+    read::BlockingMode,
+    shared::{ChunkRead, StoreState},
+};
+
+/// Outboards in each of the two cache generations. Together they cover 2 to 4 GiB of data in 4 to 8 MiB.
+const GENERATION_SIZE: usize = 2048;
+
+/// Outboards of the chunks of recent range reads.
+#[derive(Default)]
+pub(super) struct OutboardCache(Mutex<OutboardGenerations>);
+
+#[derive(Default)]
+struct OutboardGenerations {
+    young: HashMap<Multihash, Arc<Outboard>>,
+    /// Dropped when `young` is full. A hit moves the entry back to `young`.
+    old: HashMap<Multihash, Arc<Outboard>>,
+}
+
+impl OutboardCache {
+    fn get(&self, hash: &Multihash) -> Option<Arc<Outboard>> {
+        let mut generations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(found) = generations.young.get(hash) {
+            return Some(Arc::clone(found));
+        }
+        let found = generations.old.remove(hash)?;
+        generations.insert(*hash, Arc::clone(&found));
+        Some(found)
+    }
+
+    fn insert(&self, hash: Multihash, outboard: Outboard) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(hash, Arc::new(outboard));
+    }
+}
+
+impl OutboardGenerations {
+    fn insert(&mut self, hash: Multihash, outboard: Arc<Outboard>) {
+        if self.young.len() >= GENERATION_SIZE {
+            self.old = mem::take(&mut self.young);
+        }
+        self.young.insert(hash, outboard);
+    }
+}
+
+impl Store {
+    /// Reads and verifies `range` of a chunk of `length` bytes. Returns `None` if the chunk is missing, is damaged (see
+    /// [`get`](Self::get)), has another length, or can only be verified whole.
+    pub async fn get_range(
+        &self,
+        hash: &Multihash,
+        length: u64,
+        range: Range<usize>,
+    ) -> Result<Option<Bytes>, StoreError> {
+        if !Outboard::is_supported(hash, length) || range.start > range.end || range.end as u64 > length {
+            return Ok(None);
+        }
+        let found = self.read(*hash, move |shared, hash, mode| shared.read_range(hash, length, &range, mode)).await?;
+        Ok(found.flatten())
+    }
+}
+
+impl StoreState {
+    fn read_range(
+        &self,
+        hash: &Multihash,
+        length: u64,
+        range: &Range<usize>,
+        mode: BlockingMode,
+    ) -> Result<ChunkRead<Option<Bytes>>, StoreError> {
+        let cached = self.outboards.get(hash);
+        self.read_with(hash, |indexed| {
+            if u64::from(indexed.entry.length) != length {
+                return Ok(Some(None));
+            }
+            if let Some(outboard) = &cached {
+                let around = outboard.align_range(range);
+                let bytes = self.source.payload(indexed.location, around.clone(), mode)?;
+                let part = range.start - around.start..range.end - around.start;
+                return Ok(outboard.matches(around.start, &bytes).then(|| Some(bytes.slice(part))));
+            }
+            let bytes = self.source.payload(indexed.location, 0..indexed.entry.length as usize, mode)?;
+            let Some(outboard) = Outboard::verify(hash, &bytes) else { return Ok(None) };
+            self.outboards.insert(*hash, outboard);
+            Ok(Some(Some(bytes.slice(range.clone()))))
+        })
+    }
+}

@@ -1,0 +1,140 @@
+//! The writer thread, which groups operations into batches and schedules compaction.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        mpsc::{Receiver, RecvTimeoutError, SyncSender},
+    },
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use super::{
+    compact::{CompactionJob, CompactionStop, LIVE_PERCENT},
+    layout::StoreLayout,
+    writer::{StoreWriter, WriteOp, WriteReply, WriteRequest},
+};
+
+/// Maximum operations per batch. With 64, adding small chunks waits a third longer for the disk.
+const BATCH_OPERATIONS: usize = 256;
+/// Payload bytes per batch: half of the queue, so that the other half fills during the sync.
+pub(super) const BATCH_BYTES: u64 = 16 * 1024 * 1024;
+/// How long a batch waits for the callers of the previous batch. Shorter than a sync.
+const LINGER: Duration = Duration::from_millis(2);
+
+/// State of the writer thread.
+pub(super) struct WriterThread {
+    /// Time between disk checks.
+    pub(super) check_interval: Duration,
+    pub(super) writer: StoreWriter,
+    pub(super) receiver: Receiver<WriteOp>,
+    pub(super) jobs: SyncSender<CompactionJob>,
+    /// Whether the compactor is running a job.
+    pub(super) compacting: bool,
+    /// Segments whose compaction failed. They are retried after a restart.
+    pub(super) stuck: BTreeSet<u32>,
+    pub(super) stop: Arc<CompactionStop>,
+    pub(super) compaction: JoinHandle<()>,
+    /// Holds the data directory's lock.
+    pub(super) layout: StoreLayout,
+}
+
+impl WriterThread {
+    /// Commits batches until the store is closed or all handles are dropped.
+    pub(super) fn run(mut self) {
+        let mut last = 0;
+        let mut last_check = Instant::now();
+        self.schedule_compaction();
+        let close = loop {
+            if last_check.elapsed() >= self.check_interval {
+                self.writer.check_disk();
+                last_check = Instant::now();
+            }
+            let first = match self.receiver.recv_timeout(self.check_interval.saturating_sub(last_check.elapsed())) {
+                Ok(first) => first,
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => break None,
+            };
+            let (batch, barrier) = self.gather(first, last);
+            last = batch.len();
+            self.writer.commit(batch);
+            match barrier {
+                Some(operation) if matches!(operation.request, WriteRequest::Close) => break Some(operation),
+                Some(WriteOp { request: WriteRequest::Retire(number), reply, .. }) => {
+                    let _ = reply.send(self.writer.retire(number));
+                }
+                Some(WriteOp { request: WriteRequest::Compacted { stuck }, reply, .. }) => {
+                    self.compacting = false;
+                    self.stuck.extend(stuck);
+                    let _ = reply.send(Ok(WriteReply::Done));
+                }
+                _ => {}
+            }
+            self.schedule_compaction();
+        };
+        let Self { mut writer, receiver, jobs, stop, compaction, layout, .. } = self;
+        // Dropping the channels fails all waiting requests with `Closed`, including the compactor's.
+        drop(receiver);
+        drop(jobs);
+        stop.stop();
+        if compaction.join().is_err() {
+            tracing::warn!("the thread that reclaims disk space has crashed");
+        }
+        writer.close();
+        drop(writer);
+        drop(layout);
+        if let Some(operation) = close {
+            let _ = operation.reply.send(Ok(WriteReply::Done));
+        }
+    }
+
+    /// Collects a batch starting with `first`. Also returns any barrier operation, which must run after the batch.
+    fn gather(&self, first: WriteOp, last: usize) -> (Vec<WriteOp>, Option<WriteOp>) {
+        let mut batch = Vec::with_capacity(BATCH_OPERATIONS);
+        let mut bytes = 0;
+        let mut next = Some(first);
+        let deadline = Instant::now() + LINGER;
+        loop {
+            if let Some(operation) = next.take() {
+                bytes += match &operation.request {
+                    WriteRequest::Retire(_) | WriteRequest::Compacted { .. } | WriteRequest::Close => {
+                        return (batch, Some(operation));
+                    }
+                    // A relocation is large and paced. It ends the batch, so that no request waits behind two.
+                    WriteRequest::Relocate(_) => BATCH_BYTES,
+                    WriteRequest::Put(chunk) | WriteRequest::PutWith(chunk, _) => chunk.len() as u64,
+                    _ => 0,
+                };
+                batch.push(operation);
+            }
+            if batch.len() >= BATCH_OPERATIONS || bytes >= BATCH_BYTES {
+                return (batch, None);
+            }
+            match self.receiver.try_recv() {
+                Ok(operation) => next = Some(operation),
+                // The previous batch's callers have just got their replies and are likely to send more.
+                Err(_) if batch.len() < last => {
+                    let left = deadline.saturating_duration_since(Instant::now());
+                    match self.receiver.recv_timeout(left) {
+                        Ok(operation) => next = Some(operation),
+                        Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => return (batch, None),
+                    }
+                }
+                Err(_) => return (batch, None),
+            }
+        }
+    }
+
+    /// Gives an idle compactor its next job: a sparse segment, or else a key table sweep.
+    fn schedule_compaction(&mut self) {
+        if self.compacting {
+            return;
+        }
+        let segment = self.writer.next_to_compact(LIVE_PERCENT, &self.stuck);
+        let job = segment.map(|(number, sealed)| CompactionJob::Segment(number, sealed));
+        if let Some(job) = job.or_else(|| self.writer.has_garbage().then_some(CompactionJob::Sweep)) {
+            self.compacting = self.jobs.try_send(job).is_ok();
+        }
+    }
+}

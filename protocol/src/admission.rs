@@ -1,0 +1,178 @@
+//! Network membership: the network key, the handshake that proves it, and join codes (`SPEC.md`, "Admission").
+//!
+//! No network name, protocol or peer is revealed before both proofs are verified.
+
+mod code;
+mod handshake;
+mod recovery;
+mod rotation;
+
+use std::fmt;
+
+use zeroize::Zeroizing;
+
+pub use self::{
+    code::{InvalidCode, JoinCode, JoinEndpoint, MAX_CODE_CHARS, MAX_NAME_BYTES, is_network_name},
+    handshake::{
+        ANSWER_BYTES, EXCHANGE, HELLO_BYTES, HandshakeAcceptor, HandshakeError, HandshakeOpener, HandshakeParties,
+        NONCE_BYTES, Nonce, PROOF_BYTES, VERSION,
+    },
+    recovery::{RECOVERY_BYTES, RecoveryCode},
+    rotation::{InvalidRotation, MAX_ROTATIONS_BYTES},
+};
+
+/// Bytes of a private network's secret.
+pub const SECRET_BYTES: usize = 16;
+/// Prefix of a private network's id. It is invalid in the name of an open network.
+pub const PRIVATE_PREFIX: char = '~';
+/// Characters after the prefix: 60 bits, so that ids do not collide by accident.
+const ID_CHARS: usize = 12;
+
+const ID_CONTEXT: &str = "p2p-node 2026 network id";
+const PRIVATE_CONTEXT: &str = "p2p-node 2026 admission to a private network";
+const OPEN_CONTEXT: &str = "p2p-node 2026 admission to an open network";
+
+/// The shared secret of a private network. Zeroed on drop and hidden from `Debug`.
+#[derive(Clone)]
+pub struct Secret(Zeroizing<[u8; SECRET_BYTES]>);
+
+impl Secret {
+    /// Wraps random bytes, or the bytes from a code.
+    pub fn new(bytes: [u8; SECRET_BYTES]) -> Self {
+        Self(Zeroizing::new(bytes))
+    }
+
+    fn bytes(&self) -> &[u8; SECRET_BYTES] {
+        &self.0
+    }
+}
+
+/// Compares in constant time, because an attacker may supply one side.
+impl PartialEq for Secret {
+    fn eq(&self, other: &Self) -> bool {
+        blake3::hash(self.bytes()) == blake3::hash(other.bytes())
+    }
+}
+
+impl Eq for Secret {}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+/// The key for admission proofs. Zeroed on drop and hidden from `Debug`.
+#[derive(Clone)]
+pub struct AdmissionKey(Zeroizing<[u8; blake3::KEY_LEN]>);
+
+impl AdmissionKey {
+    fn derive(context: &str, material: &[u8]) -> Self {
+        Self(Zeroizing::new(blake3::derive_key(context, material)))
+    }
+
+    fn private(secret: &Secret) -> Self {
+        Self::derive(PRIVATE_CONTEXT, secret.bytes())
+    }
+}
+
+impl fmt::Debug for AdmissionKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AdmissionKey")
+    }
+}
+
+/// A member's view of a network: its id and keys.
+#[derive(Clone, Debug)]
+pub struct Membership {
+    id: String,
+    key: AdmissionKey,
+    /// Key history; `None` for an open network.
+    history: Option<rotation::KeyHistory>,
+}
+
+impl Membership {
+    /// Returns the membership of the open network `name`. The key derives from the name alone.
+    pub fn open(name: &str) -> Self {
+        Self { id: name.to_owned(), key: AdmissionKey::derive(OPEN_CONTEXT, name.as_bytes()), history: None }
+    }
+
+    /// Returns the membership of the private network with this first secret. The id and key reveal neither the secret
+    /// nor each other.
+    pub fn private(secret: &Secret) -> Self {
+        let hash = blake3::derive_key(ID_CONTEXT, secret.bytes());
+        let digits = hash.iter().take(ID_CHARS).map(|byte| char::from(BASE32[usize::from(byte % 32)]));
+        Self::with_secret(std::iter::once(PRIVATE_PREFIX).chain(digits).collect(), secret)
+    }
+
+    /// Returns the id used in protocol names and signed data; for an open network, its name. Only members see it.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns the current admission key.
+    pub fn key(&self) -> &AdmissionKey {
+        &self.key
+    }
+
+    /// Returns whether joining requires a join code.
+    pub fn is_private(&self) -> bool {
+        self.id.starts_with(PRIVATE_PREFIX)
+    }
+}
+
+/// How a node joins a network.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Admission {
+    /// An open network, by name.
+    Open(String),
+    /// A private network, by join code.
+    Invited(JoinCode),
+}
+
+impl Admission {
+    /// Returns the network's display name.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Open(name) => name,
+            Self::Invited(code) => code.name(),
+        }
+    }
+
+    /// Returns the membership that this grants.
+    pub fn membership(&self) -> Membership {
+        match self {
+            Self::Open(name) => Membership::open(name),
+            Self::Invited(code) => code.membership(),
+        }
+    }
+}
+
+/// Digits of RFC 4648, section 6, in lower case.
+const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_and_key_derive_from_the_secret_or_name() {
+        let (one, two) = (Secret::new([1; 16]), Secret::new([2; 16]));
+        let private = Membership::private(&one);
+        // Test vector from SPEC.md.
+        assert_eq!(private.id(), "~heyc55prporx");
+        assert!(private.is_private() && !Membership::open("home").is_private());
+        assert_ne!(private.id(), Membership::private(&two).id());
+        assert_eq!(Membership::open("home").id(), "home");
+        assert_ne!(*private.key().0, *Membership::private(&two).key().0);
+        assert_ne!(*Membership::open("a").key().0, *Membership::open("b").key().0);
+        assert!(one == one.clone() && one != two);
+    }
+
+    #[test]
+    fn secrets_are_never_shown() {
+        let secret = Secret::new(*b"0123456789abcdef");
+        let shown = format!("{secret:?} {:?}", Membership::private(&secret));
+        assert!(!shown.contains("48") && !shown.contains("0123"), "{shown}");
+    }
+}

@@ -1,0 +1,204 @@
+//! The catalogue: signed publications, and the retained versions of each entry.
+//!
+//! A [`Publication`] is a publisher's statement about a root. [`SignedPublication`] is its wire and disk form, and
+//! proves that its signature was verified for this network. [`EntryVersions`] decides which versions of an entry are
+//! retained. [`CatalogueMap`] holds all entries and converges on every node regardless of arrival order. The formats
+//! are in `SPEC.md`, "Publications".
+
+mod body;
+mod error;
+pub mod format_1;
+mod handles;
+mod map;
+mod name;
+mod quotas;
+mod republish;
+mod signed;
+mod table;
+mod versions;
+
+#[cfg(test)]
+mod limits_tests;
+#[cfg(test)]
+mod map_tests;
+
+pub(crate) use body::public_key_bytes;
+pub use body::{FORMAT_VERSION, MAX_CHUNKS, MAX_EXTENSION_BYTES, MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS};
+pub use error::InvalidPublication;
+pub use map::{CatalogueMap, DroppedPublication, MergeOutcome, MergeReport, SignedBytesSource};
+pub use name::{MAX_NAME_BYTES, NameError, check_label, check_name, label_from};
+pub use quotas::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES, PublisherClass};
+pub use republish::{DisplacedPublication, RepublishOrder, floor_of, republish};
+pub(crate) use signed::decode_ignoring_signature;
+pub use signed::{MAX_ENTRY_BYTES, MAX_NETWORK_BYTES, MAX_SIGNED_BYTES, PublicationId, SignedPublication};
+pub use versions::{EntryVersions, MAX_VERSIONS, RetainedVersion, VersionOutcome};
+
+use crate::{Cid, HashCode, Multihash, PeerId, manifest::ChunkListing, seal::WrappedKey};
+
+/// The fewest copies that a publication may ask for.
+pub const MIN_REPLICAS: u8 = 1;
+/// The most copies that a publication may ask for.
+pub const MAX_REPLICAS: u8 = 16;
+
+/// The kind of content that a root represents.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
+pub enum ContentKind {
+    /// A file.
+    File,
+    /// A directory.
+    Directory,
+    /// A symbolic link.
+    Symlink,
+    /// Encrypted content, whose kind is hidden.
+    Sealed,
+}
+
+impl ContentKind {
+    /// Returns the kind's byte in the wire format.
+    pub const fn code(self) -> u8 {
+        match self {
+            Self::File => 0,
+            Self::Directory => 1,
+            Self::Symlink => 2,
+            Self::Sealed => 3,
+        }
+    }
+
+    /// Decodes a kind from its byte in the wire format.
+    pub const fn from_code(code: u8) -> Option<Self> {
+        match code {
+            0 => Some(Self::File),
+            1 => Some(Self::Directory),
+            2 => Some(Self::Symlink),
+            3 => Some(Self::Sealed),
+            _ => None,
+        }
+    }
+}
+
+/// One version of an entry, without its signature.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Publication {
+    /// The peer that published this version.
+    pub publisher: PeerId,
+    /// The entry's name. An unnamed entry is keyed by its root.
+    pub name: Option<String>,
+    /// The file name, for display only. A single valid path component of at most 255 bytes.
+    pub label: String,
+    /// Root of the DAG.
+    pub root: Cid,
+    /// Kind of the root.
+    pub kind: ContentKind,
+    /// Content size in bytes.
+    pub size: u64,
+    /// Number of wanted copies, 1 to 16. Other values of this redundancy byte are reserved.
+    pub replicas: u8,
+    /// Distinct chunks of the root's DAG, 1 to [`MAX_CHUNKS`].
+    pub chunks: u64,
+    /// The chunk list: inline for a few chunks, otherwise a manifest.
+    pub listing: ChunkListing,
+    /// From 1, one more than the highest seen for the same key.
+    pub version: u64,
+    /// The lowest version to keep, from 1 to `version`. Equals `version` for a removal.
+    pub floor: u64,
+    /// Milliseconds since the Unix epoch. For display; the merge never orders by it.
+    pub time_milliseconds: u64,
+    /// Whether this is a removal. A removal describes the removed content so it can be restored, but references no
+    /// chunks.
+    pub removed: bool,
+    /// The content key wrapped for the network's members, if the content is encrypted and shared with them.
+    pub wrapped_key: Option<WrappedKey>,
+}
+
+impl Publication {
+    /// Returns the key of this publication's entry.
+    pub fn key(&self) -> EntryKey {
+        match &self.name {
+            Some(name) => EntryKey::named(&self.publisher, name),
+            None => EntryKey::unnamed(&self.publisher, &self.root),
+        }
+    }
+
+    /// Returns whether two publications of one entry are equal apart from version, floor, time and wrapped key.
+    pub fn has_same_content(&self, other: &Self) -> bool {
+        let content = |of: &Self| (of.root, of.kind, of.size, of.replicas, of.chunks, of.removed);
+        content(self) == content(other) && self.listing == other.listing && self.label == other.label
+    }
+
+    /// Encodes the body without a signature, for a node's own records.
+    ///
+    /// # Errors
+    /// Fails if the publication is invalid.
+    pub fn to_unsigned_bytes(&self) -> Result<Vec<u8>, InvalidPublication> {
+        body::check(self)?;
+        body::encode(self, &[], 0)
+    }
+
+    /// Decodes the output of [`to_unsigned_bytes`](Self::to_unsigned_bytes). The result is not authenticated.
+    ///
+    /// # Errors
+    /// Fails if the bytes are not a valid body.
+    pub fn from_unsigned_bytes(bytes: &[u8]) -> Result<Self, InvalidPublication> {
+        body::check_known(bytes)?;
+        let (publication, _) = body::decode(bytes)?;
+        body::check(&publication)?;
+        Ok(publication)
+    }
+
+    /// Returns the key under which the signed bytes are stored.
+    pub fn version_key(&self) -> VersionKey {
+        VersionKey { entry: self.key().prefix(), version: self.version }
+    }
+}
+
+/// The key of an entry: the hash of its publisher and its name, or its root if it has no name.
+///
+/// BLAKE3 in key-derivation mode over the peer id, a tag byte (1 for a name, 0 for a root), and the name or CID.
+/// Hashing gives every key the same size in memory and on disk.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
+pub struct EntryKey(pub [u8; 32]);
+
+/// The key of one version of an entry.
+///
+/// A 16-byte prefix identifies the entry, to save memory. A publisher that finds a collision (2^64 hashes) can only
+/// merge two of its own entries.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
+pub struct VersionKey {
+    /// See [`EntryKey::prefix`].
+    pub entry: [u8; 16],
+    /// The version number.
+    pub version: u64,
+}
+
+impl EntryKey {
+    const CONTEXT: &'static str = "p2p-node 2026 catalogue entry key";
+
+    /// Returns the first 16 bytes.
+    pub fn prefix(&self) -> [u8; 16] {
+        let mut prefix = [0; 16];
+        prefix.copy_from_slice(&self.0[..16]);
+        prefix
+    }
+
+    /// Returns the key as a pseudo chunk address. Every node stores the entry, but the replica set of this address is
+    /// responsible for confirming it.
+    pub fn address(&self) -> Multihash {
+        Multihash { code: HashCode::Blake3, digest: self.0 }
+    }
+
+    /// Returns the key of a named entry.
+    pub fn named(publisher: &PeerId, name: &str) -> Self {
+        Self::derive(publisher, 1, name.as_bytes())
+    }
+
+    /// Returns the key of an unnamed entry.
+    pub fn unnamed(publisher: &PeerId, root: &Cid) -> Self {
+        Self::derive(publisher, 0, &root.to_bytes())
+    }
+
+    fn derive(publisher: &PeerId, tag: u8, slot: &[u8]) -> Self {
+        let mut hasher = blake3::Hasher::new_derive_key(Self::CONTEXT);
+        hasher.update(&publisher.to_bytes()).update(&[tag]).update(slot);
+        Self(*hasher.finalize().as_bytes())
+    }
+}

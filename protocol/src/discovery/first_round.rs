@@ -1,0 +1,32 @@
+//! Decides when the first discovery round is over: all peers reachable at startup have been found.
+
+use std::time::{Duration, Instant};
+
+use super::Discovery;
+
+/// After a first connection, the round ends once no peer has connected for this long, or for twice the time that the
+/// last took. This avoids waiting for dials of offline peers to time out. A guess, far above a slow link's round trips.
+pub(super) const QUIET_PERIOD: Duration = Duration::from_secs(3);
+
+impl<A: Clone + Eq> Discovery<A> {
+    pub(super) fn first_round_is_over(&self, now: Instant) -> bool {
+        let since = now.duration_since(self.started);
+        if since >= self.config.first_round {
+            return true;
+        }
+        let mdns_done = self.config.mdns_wait.is_none_or(|first| since >= first);
+        let bootstraps = self
+            .bootstraps
+            .iter()
+            .all(|b| b.tried || b.is_self || b.peer.is_some_and(|peer| self.banned.contains(&peer)));
+        let known = self.nearest().all(|known| known.tried);
+        let alone = self.known.iter().all(|known| !known.connected);
+        let quiet = !alone && self.quiet_deadline().is_some_and(|at| now >= at);
+        mdns_done && (quiet || bootstraps && known && (alone || self.first_lookup_done))
+    }
+
+    /// Returns when the round ends if no further peer connects.
+    pub(super) fn quiet_deadline(&self) -> Option<Instant> {
+        self.last_connected.map(|at| at + QUIET_PERIOD.max(2 * at.duration_since(self.started)))
+    }
+}

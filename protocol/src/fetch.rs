@@ -1,0 +1,418 @@
+//! Schedules chunk requests across peers: rounds of candidates, a window per peer, and hedging of late requests.
+//!
+//! A *want* is a reader's demand for one chunk. Each ends exactly once, in [`FetchOutput::Found`] or
+//! [`FetchOutput::NotFound`], whatever the order of responses, because every wait has a deadline. Candidates are tried
+//! in rounds (the k nearest, k + 4, then doubling), then publishers and providers ([`FetchOutput::Widen`]), and finally
+//! peers whose session failed are retried once.
+//!
+//! Windows use additive increase, multiplicative decrease (Jacobson, 1988; RFC 5681); hedging follows Dean and Barroso,
+//! "The Tail at Scale" (2013). A want is assigned to, or waits for, the peer expected to respond first. Requests to a
+//! stalled peer are hedged at once, and idle peers take over from slow peers.
+
+#[cfg(test)]
+mod link_tests;
+mod peer;
+#[cfg(test)]
+mod tests;
+mod want;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use self::{
+    peer::FetchPeer,
+    want::{FetchAttempt, WantAction, WantState},
+};
+use crate::{PeerId, state_machine::StateMachine};
+
+/// Maximum number of concurrent requests per want: the first and two hedges.
+const MAX_REQUESTS_PER_WANT: usize = 3;
+/// One in this many in-flight requests may be a hedge (two are always allowed), so that hedging does not double the
+/// load on a slow shared link.
+const REQUESTS_PER_HEDGE: usize = 8;
+/// Time after which a request counts as failed. Longer than any session's own timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time to wait for candidates before assuming there are none. Longer than a lookup takes.
+const CANDIDATES_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Identifier of a want, chosen by the driver and never reused.
+pub type WantId = u64;
+
+/// An event for the fetch scheduler.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FetchInput {
+    /// A reader needs a chunk. An estimated size is enough, because it only affects the windows.
+    Want {
+        /// Id of the new want.
+        want: WantId,
+        /// Expected payload bytes.
+        bytes: u32,
+    },
+    /// The chunk is no longer needed. The want ends without a result.
+    Cancel {
+        /// Id of the want.
+        want: WantId,
+    },
+    /// Response to [`FetchOutput::Locate`]: the requested number of storing peers, excluding this node, or fewer if no
+    /// more are known.
+    Candidates {
+        /// Id of the want.
+        want: WantId,
+        /// Candidates, nearest first.
+        peers: Vec<PeerId>,
+    },
+    /// Response to [`FetchOutput::Widen`]: other peers that may have the chunk.
+    Providers {
+        /// Id of the want.
+        want: WantId,
+        /// Publishers and providers, in the order to try.
+        peers: Vec<PeerId>,
+    },
+    /// A peer delivered the chunk, and it was verified.
+    Delivered {
+        /// Id of the want.
+        want: WantId,
+        /// The sender.
+        peer: PeerId,
+        /// Payload size in bytes.
+        bytes: u32,
+    },
+    /// A peer does not have the chunk.
+    Missing {
+        /// Id of the want.
+        want: WantId,
+        /// The responding peer.
+        peer: PeerId,
+    },
+    /// The session broke, could not be opened, or timed out.
+    Failed {
+        /// Id of the want.
+        want: WantId,
+        /// The session's peer.
+        peer: PeerId,
+    },
+    /// A peer sent wrong bytes or violated the protocol. It gets no further requests.
+    Misbehaved {
+        /// Id of the want.
+        want: WantId,
+        /// The offending peer.
+        peer: PeerId,
+    },
+}
+
+/// An action for the driver of the fetch scheduler.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FetchOutput {
+    /// Rank the nearest storing peers and respond with [`FetchInput::Candidates`]. Repeated with a higher limit when
+    /// the candidates are exhausted.
+    Locate {
+        /// Id of the want.
+        want: WantId,
+        /// Maximum number of peers to return.
+        limit: usize,
+    },
+    /// The ranked peers are exhausted: find publishers and providers, and respond with [`FetchInput::Providers`].
+    Widen {
+        /// Id of the want.
+        want: WantId,
+    },
+    /// Request the chunk from a peer.
+    Request {
+        /// Id of the want.
+        want: WantId,
+        /// Recipient of the request.
+        peer: PeerId,
+    },
+    /// Stop waiting for the response to a request.
+    Abandon {
+        /// Id of the want.
+        want: WantId,
+        /// Recipient of the request.
+        peer: PeerId,
+    },
+    /// The want ended with the chunk delivered.
+    Found {
+        /// Id of the want.
+        want: WantId,
+        /// The peer that delivered the chunk.
+        peer: PeerId,
+    },
+    /// The want ended without any peer delivering the chunk.
+    NotFound {
+        /// Id of the want.
+        want: WantId,
+        /// Number of peers asked.
+        asked: usize,
+    },
+}
+
+/// State machine that schedules one reader's requests. Its memory grows with the open wants, which the driver bounds,
+/// and with the peers that were ever candidates.
+#[derive(Debug)]
+pub struct FetchScheduler {
+    replicas: usize,
+    wants: BTreeMap<WantId, WantState>,
+    peers: BTreeMap<PeerId, FetchPeer>,
+    outputs: VecDeque<FetchOutput>,
+    /// Number of requests in flight, including the `hedges`.
+    in_flight: usize,
+    hedges: usize,
+}
+
+impl FetchScheduler {
+    /// Creates a scheduler whose first round tries the `replicas` nearest peers.
+    pub fn new(replicas: u8) -> Self {
+        Self {
+            replicas: usize::from(replicas.max(1)),
+            wants: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            outputs: VecDeque::new(),
+            in_flight: 0,
+            hedges: 0,
+        }
+    }
+
+    /// Returns the number of open wants.
+    pub fn open_wants(&self) -> usize {
+        self.wants.len()
+    }
+
+    /// Returns the number of requests that `peer` may have in flight.
+    pub fn window(&self, peer: &PeerId) -> usize {
+        self.peers.get(peer).map_or(peer::INITIAL_WINDOW, FetchPeer::window)
+    }
+
+    /// Removes the in-flight request for `want` to `peer`. Returns `None` if it has already ended.
+    fn take_request(&mut self, want: WantId, peer: &PeerId) -> Option<FetchAttempt> {
+        let attempt = self.wants.get_mut(&want)?.take_attempt(peer)?;
+        self.on_request_ended(peer, &attempt);
+        Some(attempt)
+    }
+
+    fn on_request_ended(&mut self, peer: &PeerId, attempt: &FetchAttempt) {
+        self.in_flight -= 1;
+        self.hedges -= usize::from(attempt.hedge);
+        if let Some(state) = self.peers.get_mut(peer) {
+            state.on_request_ended(attempt.bytes);
+        }
+    }
+
+    /// Ends a want and abandons its requests.
+    fn end_want(&mut self, want: WantId) -> Option<WantState> {
+        let mut ended = self.wants.remove(&want)?;
+        for (peer, attempt) in ended.take_attempts() {
+            self.on_request_ended(&peer, &attempt);
+            self.outputs.push_back(FetchOutput::Abandon { want, peer });
+        }
+        Some(ended)
+    }
+
+    /// Assigns wants, oldest first, to peers with free capacity.
+    fn assign(&mut self, now: Instant) {
+        self.peers.values_mut().for_each(|peer| peer.expire_backoff(now));
+        let open: Vec<WantId> = self.wants.iter().filter(|(_, want)| want.needs_request()).map(|(id, _)| *id).collect();
+        for id in open {
+            self.advance(now, id);
+        }
+        self.hedge_stragglers(now);
+    }
+
+    /// Advances a want: sends a request, starts the next round, or ends it.
+    fn advance(&mut self, now: Instant, id: WantId) {
+        loop {
+            let Some(want) = self.wants.get_mut(&id) else { return };
+            if !want.needs_request() {
+                return;
+            }
+            match want.next_action(now, &self.peers, self.replicas) {
+                WantAction::Request(peer) => {
+                    self.send_request(now, id, peer, false);
+                    return;
+                }
+                WantAction::Wait => return,
+                WantAction::Widen => self.outputs.push_back(FetchOutput::Widen { want: id }),
+                WantAction::Locate { limit } => self.outputs.push_back(FetchOutput::Locate { want: id, limit }),
+                WantAction::StageChanged => {}
+                WantAction::NotFound { asked } => {
+                    self.end_want(id);
+                    self.outputs.push_back(FetchOutput::NotFound { want: id, asked });
+                    return;
+                }
+            }
+        }
+    }
+
+    fn send_request(&mut self, now: Instant, id: WantId, peer: PeerId, hedge: bool) {
+        let Some(want) = self.wants.get_mut(&id) else { return };
+        let state = self.peers.entry(peer).or_default();
+        let (due_at, late_at) =
+            (now + state.expected_latency(now, want.bytes()), now + state.hedge_delay(now, want.bytes()));
+        let attempt = FetchAttempt { sent_at: now, due_at, late_at, late: false, hedge, bytes: want.bytes() };
+        state.on_request_sent(now, want.bytes());
+        want.add_attempt(peer, attempt);
+        self.in_flight += 1;
+        self.hedges += usize::from(hedge);
+        self.outputs.push_back(FetchOutput::Request { want: id, peer });
+    }
+
+    /// Marks late requests, hedges them within the budget, and fails requests that timed out.
+    fn check_requests(&mut self, now: Instant) {
+        let mut late = Vec::new();
+        let mut timed_out = Vec::new();
+        for (id, want) in &mut self.wants {
+            for (peer, attempt) in want.attempts_mut() {
+                if now >= attempt.sent_at + REQUEST_TIMEOUT {
+                    timed_out.push((*id, *peer));
+                } else if now >= attempt.next_check(self.peers.get(peer)) {
+                    late.push((*id, *peer));
+                }
+            }
+        }
+        for (id, peer) in timed_out {
+            self.outputs.push_back(FetchOutput::Abandon { want: id, peer });
+            self.fail(now, id, peer);
+        }
+        for (id, peer) in late {
+            let Some(want) = self.wants.get_mut(&id) else { continue };
+            let Some(attempt) = want.attempt_mut(&peer) else { continue };
+            // The request is checked again when its age has doubled, because a peer may have capacity by then.
+            attempt.late_at = now + (now - attempt.sent_at).max(Duration::from_millis(50));
+            if !attempt.late {
+                attempt.late = true;
+                if let Some(state) = self.peers.get_mut(&peer) {
+                    state.on_late();
+                }
+            }
+            let is_stalled = |peer| self.peers.get(peer).is_some_and(|state: &FetchPeer| state.is_stalled(now));
+            let stalled = want.in_flight() == 1 && is_stalled(&peer);
+            if want.in_flight() < MAX_REQUESTS_PER_WANT
+                && (stalled || self.hedges < max_hedges(self.in_flight))
+                && let Some((backup, _)) = want.hedge_peer(now, &self.peers, stalled)
+                && !(stalled && is_stalled(&backup))
+            {
+                self.send_request(now, id, backup, true);
+            }
+        }
+    }
+
+    /// Once every want is in flight, hedges slow requests on faster peers, because the last chunk determines when a
+    /// file is complete.
+    fn hedge_stragglers(&mut self, now: Instant) {
+        if self.wants.values().any(|want| want.in_flight() == 0) {
+            return;
+        }
+        let unhedged: Vec<WantId> =
+            self.wants.iter().filter(|(_, want)| want.in_flight() == 1).map(|(id, _)| *id).collect();
+        for id in unhedged {
+            if self.hedges >= max_hedges(self.in_flight) {
+                return;
+            }
+            let Some(want) = self.wants.get_mut(&id) else { continue };
+            let Some((peer, due_at)) = want.first_due() else { continue };
+            let silence = self.peers.get(&peer).map_or(Duration::ZERO, |peer| peer.silence(now));
+            let remaining = due_at.saturating_duration_since(now).max(silence);
+            if remaining > peer::MIN_HEDGE_DELAY
+                && let Some((backup, expected)) = want.hedge_peer(now, &self.peers, false)
+                && remaining - peer::MIN_HEDGE_DELAY > expected * 2
+            {
+                self.send_request(now, id, backup, true);
+            }
+        }
+    }
+
+    fn fail(&mut self, now: Instant, want: WantId, peer: PeerId) {
+        if self.take_request(want, &peer).is_some() {
+            if let Some(state) = self.peers.get_mut(&peer) {
+                state.on_failure(now);
+            }
+            if let Some(want) = self.wants.get_mut(&want) {
+                want.on_failure(peer);
+            }
+        }
+    }
+}
+
+/// Returns the hedge budget for `in_flight` requests. Hedges for stalled peers may exceed it.
+fn max_hedges(in_flight: usize) -> usize {
+    (in_flight / REQUESTS_PER_HEDGE).max(2)
+}
+
+impl StateMachine for FetchScheduler {
+    type Input = FetchInput;
+    type Output = FetchOutput;
+
+    fn handle(&mut self, now: Instant, input: FetchInput) {
+        match input {
+            FetchInput::Want { want, bytes } => {
+                if self.wants.contains_key(&want) {
+                    return;
+                }
+                let open = WantState::new(bytes, self.replicas, now + CANDIDATES_TIMEOUT);
+                self.outputs.push_back(FetchOutput::Locate { want, limit: open.candidate_limit() });
+                self.wants.insert(want, open);
+            }
+            FetchInput::Cancel { want } => drop(self.end_want(want)),
+            FetchInput::Candidates { want, peers } => {
+                if let Some(open) = self.wants.get_mut(&want) {
+                    open.on_candidates(peers);
+                }
+            }
+            FetchInput::Providers { want, peers } => {
+                if let Some(open) = self.wants.get_mut(&want) {
+                    open.on_providers(peers);
+                }
+            }
+            FetchInput::Delivered { want, peer, bytes } => {
+                if let Some(attempt) = self.take_request(want, &peer) {
+                    if let Some(state) = self.peers.get_mut(&peer) {
+                        state.on_delivery(now, attempt.sent_at, bytes, attempt.late);
+                    }
+                    self.end_want(want);
+                    self.outputs.push_back(FetchOutput::Found { want, peer });
+                }
+            }
+            FetchInput::Missing { want, peer } => {
+                if self.take_request(want, &peer).is_some()
+                    && let Some(state) = self.peers.get_mut(&peer)
+                {
+                    state.on_response();
+                }
+            }
+            FetchInput::Failed { want, peer } => self.fail(now, want, peer),
+            FetchInput::Misbehaved { want, peer } => {
+                // The peer is banned even if its request has already ended.
+                self.peers.entry(peer).or_default().ban();
+                self.take_request(want, &peer);
+            }
+        }
+        self.assign(now);
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        for want in self.wants.values_mut() {
+            want.handle_timeout(now);
+        }
+        self.check_requests(now);
+        self.assign(now);
+    }
+
+    fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
+        let waits = self.wants.values().filter_map(|want| want.deadline().map(|at| (at, "candidates")));
+        let in_flight = self.wants.values().flat_map(WantState::attempts).map(|(peer, attempt)| {
+            let late_at = attempt.next_check(self.peers.get(peer));
+            (late_at.min(attempt.sent_at + REQUEST_TIMEOUT), "late ask")
+        });
+        let backoffs = self
+            .wants
+            .values()
+            .filter(|want| want.needs_request())
+            .filter_map(|want| want.backoff_until(&self.peers).map(|at| (at, "put-off peer")));
+        waits.chain(in_flight).chain(backoffs).min_by_key(|(at, _)| *at)
+    }
+
+    fn poll_output(&mut self) -> Option<FetchOutput> {
+        self.outputs.pop_front()
+    }
+}

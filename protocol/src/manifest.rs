@@ -1,0 +1,96 @@
+//! Manifests: the distinct chunks of a DAG, in Kademlia key order (`SPEC.md`, "Manifests").
+//!
+//! A publication lists the chunks of a small DAG inline, and those of a larger DAG in a manifest. The same DAG always
+//! yields the same manifest CID. [`ManifestWriter`] writes a manifest, [`ManifestReader`] reads a key range, and
+//! [`ManifestWalker`] lists the manifest's own chunks. Both readers derive the exact [`ManifestShape`] from the entry
+//! count, so a hostile manifest cannot have an arbitrary file layout.
+
+mod entry;
+mod leaf;
+mod read;
+mod search;
+mod shape;
+#[cfg(test)]
+mod tests;
+mod walk;
+mod write;
+
+pub use entry::{ChunkRef, ENTRY_BYTES};
+pub use leaf::ManifestLeaf;
+pub use read::ManifestReader;
+pub use shape::{LEAF_BYTES, LEAF_ENTRIES, MAX_ENTRIES, ManifestLink, ManifestShape, TreePosition};
+pub use walk::ManifestWalker;
+pub use write::{ManifestWriteError, ManifestWriter};
+
+use crate::{Chunk, Cid, Key};
+
+/// Maximum number of entries inlined in a publication. A larger DAG has a manifest.
+pub const MAX_INLINE_ENTRIES: usize = 8;
+
+/// Number of malformed nodes after which a reader abandons the manifest (a guess). A hostile manifest that reuses a few
+/// chunks could otherwise cause work proportional to its claimed entry count.
+const MAX_MALFORMED: u32 = 64;
+
+/// A publication's list of chunks.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum ChunkListing {
+    /// Up to [`MAX_INLINE_ENTRIES`] chunks, in key order.
+    Inline(Vec<ChunkRef>),
+    /// The root of the manifest's file.
+    Manifest(Cid),
+}
+
+impl ChunkListing {
+    /// Builds the listing for `entries`, which must be in strictly ascending key order. Appends all manifest chunks, if
+    /// any, to `out`: 40 bytes per entry plus inner nodes. [`ManifestWriter`] does the same incrementally.
+    pub fn build(
+        entries: impl IntoIterator<Item = ChunkRef>,
+        out: &mut Vec<Chunk>,
+    ) -> Result<Self, ManifestWriteError> {
+        let mut writer = ManifestWriter::new();
+        for entry in entries {
+            writer.push(entry, out)?;
+        }
+        Ok(writer.finish_listing(out))
+    }
+
+    /// Creates an inline listing. Returns `None` if `entries` exceed [`MAX_INLINE_ENTRIES`] or are not in strictly
+    /// ascending key order.
+    pub fn inline(entries: Vec<ChunkRef>) -> Option<Self> {
+        let ascending = entries.is_sorted_by(|a, b| a.key() < b.key());
+        (entries.len() <= MAX_INLINE_ENTRIES && ascending).then_some(Self::Inline(entries))
+    }
+}
+
+/// A reference to a manifest. The entry count determines the exact shape of its tree.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct ManifestRef {
+    /// Root of the manifest's file.
+    pub root: Cid,
+    /// Number of listed chunks, 1 to [`MAX_ENTRIES`].
+    pub entries: u64,
+}
+
+/// A manifest node is invalid or misplaced. A malformed leaf lists nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("malformed manifest: {0}")]
+pub struct MalformedManifest(pub(crate) &'static str);
+
+/// A reader was supplied with a chunk that it did not request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0} was not requested")]
+pub struct UnrequestedChunk(pub Cid);
+
+/// The next step of a manifest reader.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ManifestStep {
+    /// Fetch this chunk and pass it to `supply`. Repeats until then. A chunk with a different `length` is invalid.
+    Need(ChunkRef),
+    /// A non-empty batch of entries in the range, with their keys, ascending.
+    Entries(Vec<(Key, ChunkRef)>),
+    /// The node at this position is malformed, so its subtree lists nothing. The root's position means that the rest of
+    /// the manifest is abandoned.
+    Malformed(TreePosition),
+    /// The whole range has been read.
+    Done,
+}

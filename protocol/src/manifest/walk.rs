@@ -1,0 +1,107 @@
+//! Lists the chunks that make up a manifest, from the links in its inner nodes.
+
+use super::{
+    ChunkRef, MAX_MALFORMED, MalformedManifest, ManifestLink, ManifestRef, ManifestShape, ManifestStep, TreePosition,
+    UnrequestedChunk,
+};
+use crate::{Chunk, Key};
+
+/// Lists a manifest's own chunks in a key range. They are stored and placed like any chunk, but no manifest lists them.
+/// Reads all inner nodes and no leaves. Used like [`ManifestReader`](super::ManifestReader), except that entries ascend
+/// only within a step.
+#[derive(Debug)]
+pub struct ManifestWalker {
+    shape: ManifestShape,
+    from: Key,
+    to: Option<Key>,
+    /// Stack of inner nodes to read: at most three levels of 1,024.
+    pending: Vec<ManifestLink>,
+    found: Vec<(Key, ChunkRef)>,
+    malformed_to_report: Option<TreePosition>,
+    malformed: u32,
+    bytes_read: u64,
+}
+
+impl ManifestWalker {
+    /// Creates a walker for keys in `from..to`. `None` means the end of the keyspace.
+    ///
+    /// # Errors
+    ///
+    /// The entry count or root CID is invalid for a manifest.
+    pub fn new(manifest: &ManifestRef, from: Key, to: Option<Key>) -> Result<Self, MalformedManifest> {
+        let shape = ManifestShape::new(manifest.entries)?;
+        let root = shape.root_link(manifest)?;
+        let pending = if root.position.level > 0 { vec![root] } else { Vec::new() };
+        let mut walker = Self {
+            shape,
+            from,
+            to,
+            pending,
+            found: Vec::new(),
+            malformed_to_report: None,
+            malformed: 0,
+            bytes_read: 0,
+        };
+        walker.collect_in_range(&[root]);
+        Ok(walker)
+    }
+
+    /// Returns the next step. [`ManifestStep::Need`] repeats until it is answered.
+    pub fn next_step(&mut self) -> ManifestStep {
+        if !self.found.is_empty() {
+            return ManifestStep::Entries(std::mem::take(&mut self.found));
+        }
+        if let Some(position) = self.malformed_to_report.take() {
+            return ManifestStep::Malformed(position);
+        }
+        self.pending.last().map_or(ManifestStep::Done, |node| ManifestStep::Need(node.entry))
+    }
+
+    /// Supplies the chunk for [`ManifestStep::Need`].
+    ///
+    /// # Errors
+    ///
+    /// The chunk was not requested. The walker is unchanged.
+    pub fn supply(&mut self, chunk: &Chunk) -> Result<(), UnrequestedChunk> {
+        let node = self.pending.pop_if(|node| node.entry.cid == *chunk.cid()).ok_or(UnrequestedChunk(*chunk.cid()))?;
+        self.bytes_read += chunk.len() as u64;
+        match self.shape.children(node.position, chunk) {
+            Ok(children) => {
+                self.collect_in_range(&children);
+                if node.position.level > 1 {
+                    self.pending.extend(children.into_iter().rev());
+                }
+            }
+            Err(MalformedManifest(_)) => {
+                self.malformed += 1;
+                self.malformed_to_report = Some(node.position);
+                if self.malformed >= MAX_MALFORMED {
+                    self.malformed_to_report = Some(self.shape.root());
+                    self.pending.clear();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers [`ManifestStep::Need`] for an unavailable chunk by skipping its subtree.
+    pub fn skip_missing(&mut self) {
+        self.pending.pop();
+    }
+
+    /// Returns up to `limit` nodes that are needed after the current node, for prefetching.
+    pub fn upcoming(&self, limit: usize) -> Vec<ChunkRef> {
+        self.pending.iter().rev().skip(1).take(limit).map(|node| node.entry).collect()
+    }
+
+    /// Returns the total bytes of the chunks supplied so far.
+    pub fn bytes_read(&self) -> u64 {
+        self.bytes_read
+    }
+
+    fn collect_in_range(&mut self, children: &[ManifestLink]) {
+        let keyed = children.iter().map(|child| (child.entry.key(), child.entry));
+        self.found.extend(keyed.filter(|(key, _)| *key >= self.from && self.to.is_none_or(|to| *key < to)));
+        self.found.sort_unstable_by_key(|(key, _)| *key);
+    }
+}

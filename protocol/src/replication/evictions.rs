@@ -1,0 +1,205 @@
+//! Evicts cached copies once their replica sets have proved possession.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
+
+use libp2p_identity::PeerId;
+
+use super::REQUEST_KEYS;
+use crate::{key::Key, manifest::ChunkRef};
+
+/// Maximum number of copies awaiting proofs: one request's worth per peer.
+const MAX_PROVING: usize = REQUEST_KEYS;
+
+#[derive(Debug)]
+struct PendingEviction {
+    entry: ChunkRef,
+    /// Peers whose proof is outstanding.
+    awaited: BTreeSet<PeerId>,
+}
+
+/// Cached copies that await proofs before eviction.
+#[derive(Debug, Default)]
+pub(super) struct Evictions {
+    proving: BTreeMap<Key, PendingEviction>,
+    unsent: BTreeMap<PeerId, Vec<Key>>,
+    requests: BTreeMap<u64, (PeerId, Vec<Key>)>,
+    busy: BTreeSet<PeerId>,
+    /// When more copies may become evictable.
+    retry_at: Option<Instant>,
+    /// End of the backoff for each peer that did not answer. Bounded by the view.
+    backoff: BTreeMap<PeerId, Instant>,
+}
+
+impl Evictions {
+    pub(super) fn has_capacity(&self) -> bool {
+        self.proving.len() < MAX_PROVING
+    }
+
+    /// Schedules another eviction scan at `at`, or after the current batch if that ends later.
+    pub(super) fn schedule(&mut self, at: Instant) {
+        self.retry_at = Some(self.retry_at.map_or(at, |before| before.min(at)));
+    }
+
+    /// Returns the time of the next eviction scan, or `None` if none is scheduled or a batch is in progress.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.retry_at.filter(|_| self.proving.is_empty())
+    }
+
+    /// Returns whether an eviction scan is due, and clears the schedule if so.
+    pub(super) fn take_due(&mut self, now: Instant) -> bool {
+        self.proving.is_empty() && self.retry_at.take_if(|at| *at <= now).is_some()
+    }
+
+    /// Suspends requests to a peer that did not answer.
+    pub(super) fn back_off(&mut self, peer: PeerId, until: Instant) {
+        self.backoff.insert(peer, until);
+        self.schedule(until);
+    }
+
+    /// Returns the end of a peer's backoff, if it has one.
+    pub(super) fn backoff_until(&self, peer: &PeerId) -> Option<Instant> {
+        self.backoff.get(peer).copied()
+    }
+
+    /// Queues a copy for eviction once all `members` have proved it. Does nothing if there are no members.
+    pub(super) fn add(&mut self, key: Key, entry: ChunkRef, members: &[PeerId]) {
+        if members.is_empty() || self.proving.contains_key(&key) {
+            return;
+        }
+        for peer in members {
+            self.unsent.entry(*peer).or_default().push(key);
+        }
+        self.proving.insert(key, PendingEviction { entry, awaited: members.iter().copied().collect() });
+    }
+
+    /// Returns the next proof request to send, if any.
+    pub(super) fn next_request(&mut self, request: u64) -> Option<(PeerId, Vec<ChunkRef>)> {
+        let peer = *self.unsent.keys().find(|peer| !self.busy.contains(peer))?;
+        let mut keys = self.unsent.remove(&peer)?;
+        keys.retain(|key| self.proving.contains_key(key));
+        let entries: Vec<_> = keys.iter().filter_map(|key| self.proving.get(key)).map(|one| one.entry).collect();
+        if entries.is_empty() {
+            return self.next_request(request);
+        }
+        self.busy.insert(peer);
+        self.requests.insert(request, (peer, keys));
+        Some((peer, entries))
+    }
+
+    /// Handles a response, or its absence. Returns the peer, the evictable copies and the keys that it failed to prove.
+    pub(super) fn on_response(
+        &mut self,
+        request: u64,
+        proved: Option<&[bool]>,
+    ) -> Option<(PeerId, Vec<ChunkRef>, Vec<Key>)> {
+        let (peer, keys) = self.requests.remove(&request)?;
+        self.busy.remove(&peer);
+        let (mut evictable, mut failed) = (Vec::new(), Vec::new());
+        for (at, key) in keys.into_iter().enumerate() {
+            let Some(proving) = self.proving.get_mut(&key) else { continue };
+            match proved.map(|proved| proved.get(at).copied().unwrap_or(false)) {
+                Some(true) => {
+                    proving.awaited.remove(&peer);
+                    if proving.awaited.is_empty()
+                        && let Some(proving) = self.proving.remove(&key)
+                    {
+                        evictable.push(proving.entry);
+                    }
+                }
+                Some(false) => {
+                    self.proving.remove(&key);
+                    failed.push(key);
+                }
+                None => {
+                    self.proving.remove(&key);
+                }
+            }
+        }
+        Some((peer, evictable, failed))
+    }
+
+    /// Discards all proofs, because replica sets may have changed.
+    pub(super) fn reset(&mut self, now: Instant) {
+        self.backoff.retain(|_, until| *until > now);
+        if !self.proving.is_empty() {
+            self.schedule(now);
+        }
+        self.proving.clear();
+        self.unsent.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use libp2p_identity::Keypair;
+
+    use super::*;
+    use crate::{Cid, Codec};
+
+    /// Distinct peers; any 32 bytes are an ed25519 secret key.
+    fn peer(seed: u8) -> PeerId {
+        Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes").public().to_peer_id()
+    }
+
+    fn chunk(name: &str) -> (Key, ChunkRef) {
+        let entry = ChunkRef { cid: Cid::of(Codec::Raw, name.as_bytes()), length: 1 };
+        (entry.key(), entry)
+    }
+
+    /// Queues two chunks and sends their proof requests to two peers.
+    fn requested() -> (Evictions, [(Key, ChunkRef); 2]) {
+        let (mut evictions, chunks) = (Evictions::default(), [chunk("one"), chunk("two")]);
+        for (key, entry) in chunks {
+            evictions.add(key, entry, &[peer(1), peer(2)]);
+            evictions.add(key, entry, &[peer(1), peer(2)]);
+        }
+        for request in 1..=2 {
+            let (_, entries) = evictions.next_request(request).expect("two peers");
+            assert_eq!(entries, chunks.map(|(_, entry)| entry));
+        }
+        assert!(evictions.next_request(3).is_none(), "one request per peer");
+        (evictions, chunks)
+    }
+
+    #[test]
+    fn copy_is_evicted_only_if_every_holder_proves_it() {
+        let (mut evictions, [one, two]) = requested();
+        let (_, evictable, failed) = evictions.on_response(1, Some(&[true, true])).expect("a known request");
+        assert!(evictable.is_empty() && failed.is_empty());
+        let (_, evictable, failed) = evictions.on_response(2, Some(&[true, false])).expect("a known request");
+        assert_eq!((evictable, failed), (vec![one.1], vec![two.0]));
+        assert!(evictions.proving.is_empty() && evictions.on_response(2, Some(&[true, true])).is_none());
+    }
+
+    #[test]
+    fn missing_or_short_response_or_view_change_evicts_nothing() {
+        let (mut evictions, _) = requested();
+        evictions.on_response(1, None).expect("a known request");
+        let (_, evictable, failed) = evictions.on_response(2, Some(&[true, true])).expect("a known request");
+        assert!(evictable.is_empty() && failed.is_empty());
+        let (mut evictions, [_, two]) = requested();
+        evictions.on_response(1, Some(&[true, true])).expect("a known request");
+        assert_eq!(evictions.on_response(2, Some(&[])).expect("a known request").1, []);
+        let (mut evictions, _) = requested();
+        evictions.on_response(1, Some(&[true, true])).expect("a known request");
+        evictions.reset(Instant::now());
+        assert_eq!(evictions.on_response(2, Some(&[true, true])).expect("a known request").1, []);
+        evictions.add(two.0, two.1, &[]);
+        assert!(evictions.proving.is_empty(), "there would be no holder");
+    }
+
+    #[test]
+    fn pending_evictions_are_bounded() {
+        let mut evictions = Evictions::default();
+        for at in 0..MAX_PROVING {
+            assert!(evictions.has_capacity());
+            let (key, entry) = chunk(&at.to_string());
+            evictions.add(key, entry, &[peer(1)]);
+        }
+        assert!(!evictions.has_capacity());
+        assert_eq!(evictions.next_request(1).map(|(_, entries)| entries.len()), Some(REQUEST_KEYS));
+    }
+}

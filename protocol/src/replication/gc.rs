@@ -1,0 +1,391 @@
+//! Decides when unreferenced chunks may be deleted.
+//!
+//! The row's grace period must have expired ([`ReferenceRow::grace_ends`]), and it must have become unreferenced before
+//! the *barrier*. Every storing peer seen within [`GC_WAIT_GRACES`] grace periods has completed a catch-up that began
+//! at or after the barrier, so this node knows any publication from the other side of a partition. A peer that never
+//! catches up is awaited no longer than a departed peer. An unreadable manifest pauses all deletion.
+//!
+//! No rows are kept here. A full scan finds the expired rows and records when the next scan is worthwhile: at the next
+//! end of a grace period, or when the barrier may have passed a blocked row.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use libp2p_identity::PeerId;
+
+use super::{GC_WAIT_GRACES, LocalTime, PeerView, ReferenceRow, view::MAX_PEERS};
+
+/// Minimum interval between full scans, capped by the grace period. A million rows take seconds of CPU time.
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between barrier checks when nothing has changed. Departed peers expire with time alone.
+const IDLE_INTERVAL: Duration = Duration::from_secs(600);
+/// Interval between catch-up requests to one peer, capped by the grace period.
+const CATCH_UP_RETRY: Duration = Duration::from_secs(60);
+/// Lower bound on the intervals, however short the grace period.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The next step of garbage collection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum GcAction {
+    /// Scan every row, because some may have expired.
+    Scan,
+    /// Catch up with these connected peers.
+    CatchUp(Vec<PeerId>),
+}
+
+/// Tracks the barrier and schedules garbage collection.
+#[derive(Debug)]
+pub(super) struct GcSchedule {
+    grace: Duration,
+    /// When this node started, on the driver's clock and on the local clock.
+    started: (Instant, LocalTime),
+    /// Start of the last completed catch-up with each peer. Bounded to seven grace periods and the size of a view.
+    caught_up: BTreeMap<PeerId, LocalTime>,
+    /// Catch-up requests made within [`CATCH_UP_RETRY`], with their times.
+    requested: BTreeMap<PeerId, Instant>,
+    /// Earliest end of a grace period among stored chunks.
+    grace_ends: Option<LocalTime>,
+    /// Earliest time at which an expired row that waits for the barrier became unreferenced.
+    blocked: Option<LocalTime>,
+    /// When the next action was last computed.
+    last_check: Option<Instant>,
+    /// Whether a catch-up completed or peers changed since the last check, or a connected peer is awaited.
+    dirty: bool,
+    /// End of the pause caused by unindexed publications.
+    paused_until: Option<Instant>,
+}
+
+impl GcSchedule {
+    /// Creates the schedule for a node that starts `now`, at local time `time`.
+    pub(super) fn new(grace: Duration, now: Instant, time: LocalTime) -> Self {
+        Self {
+            grace,
+            started: (now, time),
+            caught_up: BTreeMap::new(),
+            requested: BTreeMap::new(),
+            grace_ends: None,
+            blocked: None,
+            last_check: None,
+            dirty: false,
+            paused_until: None,
+        }
+    }
+
+    /// Converts `now` to this node's local time.
+    pub(super) fn local_time(&self, now: Instant) -> LocalTime {
+        let (started, time) = self.started;
+        LocalTime(time.0 + now.saturating_duration_since(started).as_secs())
+    }
+
+    /// Records that the peers changed, which may move the barrier.
+    pub(super) fn mark_dirty(&mut self) {
+        self.dirty = true;
+    }
+
+    /// Records a completed catch-up that started at `begun`.
+    pub(super) fn on_caught_up(&mut self, peer: PeerId, begun: Instant) {
+        let begun = self.local_time(begun);
+        let known = self.caught_up.entry(peer).or_default();
+        *known = (*known).max(begun);
+        self.dirty = true;
+        // Older catch-ups are irrelevant, because no peer is awaited for longer.
+        let longest = (self.grace * GC_WAIT_GRACES).as_secs();
+        self.caught_up.retain(|_, known| known.0.saturating_add(longest) >= begun.0);
+        while self.caught_up.len() > MAX_PEERS
+            && let Some(oldest) = self.caught_up.iter().min_by_key(|(_, known)| **known).map(|(peer, _)| *peer)
+        {
+            self.caught_up.remove(&oldest);
+        }
+    }
+
+    /// Records that a stored chunk became unreferenced or arrived without a reference.
+    pub(super) fn on_unreferenced(&mut self, now: Instant) {
+        self.record_expiry(self.local_time(now).plus(self.grace));
+    }
+
+    /// Pauses deletion because of unindexed publications. `None` resumes it.
+    pub(super) fn set_pause(&mut self, until: Option<Instant>) {
+        self.paused_until = until;
+        self.dirty = true;
+    }
+
+    /// Returns the end of the current pause.
+    pub(super) fn paused_until(&self) -> Option<Instant> {
+        self.paused_until
+    }
+
+    /// Ends the pause if it has expired.
+    pub(super) fn update(&mut self, now: Instant) {
+        if self.paused_until.is_some_and(|until| until <= now) {
+            self.set_pause(None);
+        }
+    }
+
+    /// Returns the barrier, or `None` while deletion is paused.
+    pub(super) fn freeable_before(&self, now: Instant, view: &PeerView) -> Option<LocalTime> {
+        self.paused_until.is_none().then(|| self.barrier(now, view))
+    }
+
+    /// Returns the time since which every recently seen storing peer has caught up, but at most seven grace periods
+    /// ago. Cost: O(peers).
+    pub(super) fn barrier(&self, now: Instant, view: &PeerView) -> LocalTime {
+        let longest = self.grace * GC_WAIT_GRACES;
+        let seen = view.seen_within(now, longest);
+        let known = seen.map(|peer| self.caught_up.get(&peer).copied().unwrap_or_default()).min();
+        known.unwrap_or(LocalTime(u64::MAX)).max(LocalTime(self.local_time(now).0.saturating_sub(longest.as_secs())))
+    }
+
+    /// Returns whether a stored chunk may be deleted at `time`. If not, records when to scan again.
+    pub(super) fn may_free(&mut self, row: &ReferenceRow, time: LocalTime, barrier: LocalTime) -> bool {
+        let (Some(unreferenced), Some(ends)) = (row.unreferenced_at(), row.grace_ends(self.grace)) else {
+            return false;
+        };
+        if ends > time {
+            self.record_expiry(ends);
+            return false;
+        }
+        if unreferenced >= barrier || self.paused_until.is_some() {
+            self.dirty |= self.blocked.is_none();
+            self.blocked = Some(self.blocked.map_or(unreferenced, |first| first.min(unreferenced)));
+            return false;
+        }
+        true
+    }
+
+    /// Returns the action that is due, if any. `Scan` clears the deadlines, and the scan records them again.
+    pub(super) fn take_due(&mut self, now: Instant, view: &PeerView) -> Option<GcAction> {
+        if self.deadline().is_none_or(|at| at > now) {
+            return None;
+        }
+        (self.last_check, self.dirty) = (Some(now), false);
+        let expired = self.grace_ends.is_some_and(|ends| ends <= self.local_time(now));
+        let unblocked = self.blocked.is_some_and(|unreferenced| unreferenced < self.barrier(now, view))
+            && self.paused_until.is_none();
+        if expired || unblocked {
+            (self.grace_ends, self.blocked) = (None, None);
+            return Some(GcAction::Scan);
+        }
+        let unreferenced = self.blocked?;
+        Some(GcAction::CatchUp(self.request_catch_ups(now, unreferenced, view)))
+    }
+
+    /// Selects the connected peers that have not caught up since `unreferenced` and were not asked recently.
+    fn request_catch_ups(&mut self, now: Instant, unreferenced: LocalTime, view: &PeerView) -> Vec<PeerId> {
+        let interval = self.cap_to_grace(CATCH_UP_RETRY);
+        let known = |peer: &PeerId| self.caught_up.get(peer).is_some_and(|begun| *begun > unreferenced);
+        let seen = view.seen_within(now, self.grace * GC_WAIT_GRACES);
+        let mut waited_for: Vec<PeerId> = seen.filter(|peer| !known(peer) && view.is_connected(peer)).collect();
+        self.dirty |= !waited_for.is_empty();
+        self.requested.retain(|_, at| now.saturating_duration_since(*at) < interval);
+        waited_for.retain(|peer| !self.requested.contains_key(peer));
+        self.requested.extend(waited_for.iter().map(|peer| (*peer, now)));
+        waited_for
+    }
+
+    /// Returns when to call [`take_due`](Self::take_due) next.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let (started, first) = self.started;
+        let ends = self.grace_ends.map(|ends| started + Duration::from_secs(ends.0.saturating_sub(first.0)));
+        let after = |wait: Duration| self.last_check.map_or(started, |at| at + wait);
+        let interval = self.cap_to_grace(SCAN_INTERVAL);
+        let blocked = self.blocked.map(|_| after(if self.dirty { interval } else { IDLE_INTERVAL }));
+        let ends = ends.map(|ends| ends.max(after(interval)));
+        ends.into_iter().chain(blocked).min()
+    }
+
+    /// Records the end of a stored chunk's grace period.
+    fn record_expiry(&mut self, ends: LocalTime) {
+        self.grace_ends = Some(self.grace_ends.map_or(ends, |first| first.min(ends)));
+    }
+
+    /// Caps `wait` so that it does not prolong a short grace period.
+    fn cap_to_grace(&self, wait: Duration) -> Duration {
+        wait.min(self.grace.max(MIN_INTERVAL))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use libp2p_identity::Keypair;
+
+    use super::*;
+    use crate::{Cid, Codec, manifest::ChunkRef, replication::PeerFlags};
+
+    const GRACE: Duration = Duration::from_secs(1000);
+    const SECOND: Duration = Duration::from_secs(1);
+    /// The node's local time at its start.
+    const FIRST: LocalTime = LocalTime(50_000);
+
+    /// Distinct peers; any 32 bytes are an ed25519 secret key.
+    fn peer(seed: u8) -> PeerId {
+        Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes").public().to_peer_id()
+    }
+
+    /// Creates a node that knows two storing peers and one non-storing peer.
+    fn node(start: Instant) -> (GcSchedule, PeerView) {
+        let mut view = PeerView::new(peer(0), true, GRACE);
+        for (other, storing) in [(1, true), (2, true), (3, false)] {
+            view.on_seen(start, peer(other), true);
+            view.set_flags(start, peer(other), PeerFlags { storing, full: false, leaving: false });
+        }
+        (GcSchedule::new(GRACE, start, FIRST), view)
+    }
+
+    fn row(unreferenced: LocalTime) -> ReferenceRow {
+        ReferenceRow::new(ChunkRef { cid: Cid::of(Codec::Raw, b"a chunk"), length: 1 }, unreferenced)
+    }
+
+    /// Returns whether a row that became unreferenced at the given time may be deleted `now`.
+    fn may_free(gc: &mut GcSchedule, now: Instant, view: &PeerView, unreferenced: LocalTime) -> bool {
+        let (time, barrier) = (gc.local_time(now), gc.barrier(now, view));
+        gc.may_free(&row(unreferenced), time, barrier)
+    }
+
+    #[test]
+    fn barrier_is_the_oldest_catch_up_within_seven_grace_periods() {
+        let start = Instant::now();
+        let at = |seconds| start + SECOND * seconds;
+        let (mut gc, mut view) = node(start);
+        let barrier = |gc: &GcSchedule, seconds, view: &PeerView| gc.barrier(at(seconds), view).0;
+        assert_eq!(barrier(&gc, 100, &view), FIRST.0 + 100 - 7000, "no peer has caught up");
+        gc.on_caught_up(peer(1), at(90));
+        assert_eq!(barrier(&gc, 100, &view), FIRST.0 + 100 - 7000, "only one peer has caught up");
+        gc.on_caught_up(peer(2), at(70));
+        assert_eq!(barrier(&gc, 100, &view), FIRST.0 + 70);
+        // Catch-ups may finish out of order.
+        gc.on_caught_up(peer(1), at(60));
+        gc.on_caught_up(peer(2), at(95));
+        assert_eq!(barrier(&gc, 100, &view), FIRST.0 + 90);
+        // A departed peer counts for seven grace periods after it was last seen.
+        view.on_left(at(100), &peer(1), at(100));
+        assert_eq!(barrier(&gc, 7099, &view), FIRST.0 + 99, "capped at seven grace periods");
+        assert_eq!(barrier(&gc, 7094, &view), FIRST.0 + 94);
+        gc.on_caught_up(peer(2), at(7050));
+        assert_eq!(barrier(&gc, 7099, &view), FIRST.0 + 99);
+        assert_eq!(barrier(&gc, 7100, &view), FIRST.0 + 7050);
+        view.on_left(at(7100), &peer(2), at(7100));
+        assert_eq!(gc.barrier(at(14_100), &view), LocalTime(u64::MAX), "no peers remain");
+    }
+
+    #[test]
+    fn row_is_freed_after_grace_before_the_barrier_unless_paused() {
+        let start = Instant::now();
+        let (mut gc, view) = node(start);
+        let now = start + 2 * GRACE;
+        [1, 2].into_iter().for_each(|other| gc.on_caught_up(peer(other), start + GRACE / 2));
+        let below = LocalTime(FIRST.0 + 499);
+        assert!(may_free(&mut gc, now, &view, below));
+        assert!(!may_free(&mut gc, now, &view, LocalTime(FIRST.0 + 500)), "exactly at the barrier");
+        assert!(!may_free(&mut gc, start + GRACE, &view, below), "within the grace period");
+        assert_eq!(gc.freeable_before(now, &view), Some(LocalTime(FIRST.0 + 500)));
+        gc.set_pause(Some(now + SECOND));
+        assert!(!may_free(&mut gc, now, &view, below) && gc.freeable_before(now, &view).is_none());
+        gc.update(now);
+        assert_eq!(gc.paused_until(), Some(now + SECOND));
+        gc.update(now + SECOND);
+        assert!(may_free(&mut gc, now + SECOND, &view, below));
+    }
+
+    #[test]
+    fn scans_when_grace_ends_and_again_after_all_catch_ups() {
+        let start = Instant::now();
+        let (mut gc, view) = node(start);
+        assert!(gc.deadline().is_none() && gc.take_due(start, &view).is_none());
+        gc.on_unreferenced(start);
+        let now = start + GRACE;
+        assert_eq!(gc.deadline(), Some(now));
+        assert_eq!(gc.take_due(now, &view), Some(GcAction::Scan));
+        assert!(!may_free(&mut gc, now, &view, FIRST), "the barrier");
+        // A newly blocked row is checked soon, and connected storing peers are asked at intervals.
+        let now = now + SCAN_INTERVAL;
+        assert_eq!(gc.deadline(), Some(now));
+        assert_eq!(gc.take_due(now, &view), Some(GcAction::CatchUp(vec_sorted([1, 2]))));
+        gc.on_caught_up(peer(1), now);
+        assert_eq!(
+            gc.take_due(now + SCAN_INTERVAL, &view),
+            Some(GcAction::CatchUp(vec![])),
+            "the other was asked just now"
+        );
+        assert_eq!(gc.take_due(now + CATCH_UP_RETRY, &view), Some(GcAction::CatchUp(vec![peer(2)])));
+        gc.on_caught_up(peer(2), now + CATCH_UP_RETRY);
+        assert_eq!(gc.take_due(now + CATCH_UP_RETRY + SCAN_INTERVAL, &view), Some(GcAction::Scan));
+        assert!(may_free(&mut gc, now + CATCH_UP_RETRY + SCAN_INTERVAL, &view, FIRST));
+        assert!(gc.deadline().is_none(), "nothing waits any more");
+    }
+
+    #[test]
+    fn waiting_for_departed_peers_needs_only_two_scans() {
+        let start = Instant::now();
+        let (mut gc, mut view) = node(start);
+        [1, 2].into_iter().for_each(|other| drop(view.on_left(start, &peer(other), start)));
+        gc.on_unreferenced(start);
+        let mut now = start + GRACE;
+        let mut scans = 0;
+        loop {
+            if gc.take_due(now, &view) == Some(GcAction::Scan) {
+                scans += 1;
+                if may_free(&mut gc, now, &view, FIRST) {
+                    break;
+                }
+            }
+            now = gc.deadline().expect("a deadline");
+        }
+        assert_eq!(scans, 2, "when the grace period ends and when the peers expire");
+        assert!(now >= start + 7 * GRACE && now < start + 7 * GRACE + IDLE_INTERVAL + SECOND, "{:?}", now - start);
+    }
+
+    /// Returns a distinct peer for each number. Any 32 bytes form a valid SHA-256 peer id.
+    fn numbered_peer(number: u64) -> PeerId {
+        PeerId::from_bytes(&[[0x12, 32].as_slice(), &[0; 24], &number.to_be_bytes()].concat()).expect("a hash")
+    }
+
+    #[test]
+    fn pruning_old_catch_ups_does_not_change_the_barrier() {
+        let start = Instant::now();
+        let (mut gc, mut view) = node(start);
+        // The model keeps every catch-up.
+        let (mut all, mut asked) = (BTreeMap::new(), 0);
+        for number in 0..200_u32 {
+            let now = start + GRACE / 10 * number;
+            let other = numbered_peer(number.into());
+            view.on_seen(now, other, true);
+            view.set_flags(now, other, PeerFlags { storing: true, full: false, leaving: false });
+            gc.on_caught_up(other, now);
+            all.insert(other, gc.local_time(now));
+            view.on_left(now, &other, now);
+            // The two connected peers have not caught up, so they are asked.
+            asked += gc.request_catch_ups(now, gc.local_time(now), &view).len();
+            let seen: Vec<PeerId> = view.seen_within(now, GRACE * GC_WAIT_GRACES).collect();
+            assert!(gc.caught_up.len() <= seen.len() + 1, "{} of {}", gc.caught_up.len(), seen.len());
+            let longest = LocalTime(gc.local_time(now).0.saturating_sub(7000));
+            let slowest = seen.iter().map(|peer| all.get(peer).copied().unwrap_or_default()).min();
+            assert_eq!(gc.barrier(now, &view), slowest.unwrap_or_default().max(longest));
+        }
+        assert!(gc.caught_up.len() >= 70, "{}", gc.caught_up.len());
+        assert_eq!((asked, gc.requested.len()), (400, 2));
+        // Requests to departed peers are forgotten.
+        let now = start + GRACE * 20;
+        [1, 2].into_iter().for_each(|other| drop(view.on_left(now, &peer(other), now)));
+        assert!(gc.request_catch_ups(now, gc.local_time(now), &view).is_empty() && gc.requested.is_empty());
+    }
+
+    #[test]
+    fn catch_up_records_are_bounded() {
+        let start = Instant::now();
+        let (mut gc, _) = node(start);
+        for number in 0..MAX_PEERS as u64 + 10 {
+            gc.on_caught_up(numbered_peer(number), start + SECOND * (number / 100) as u32);
+        }
+        assert_eq!(gc.caught_up.len(), MAX_PEERS);
+        let last = numbered_peer(MAX_PEERS as u64 + 9);
+        assert!(gc.caught_up.contains_key(&last) && !gc.caught_up.contains_key(&numbered_peer(0)));
+    }
+
+    fn vec_sorted<const N: usize>(seeds: [u8; N]) -> Vec<PeerId> {
+        let mut peers = seeds.map(peer).to_vec();
+        peers.sort_unstable();
+        peers
+    }
+}

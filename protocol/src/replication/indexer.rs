@@ -1,0 +1,542 @@
+//! Manifest indexer: decides which manifests to read over which key ranges, so that the reference table matches the
+//! catalogue.
+//!
+//! A publication *covers* the ranges over which it was indexed. It should cover the [assigned
+//! ranges](super::assigned_ranges), which change with the peers. Rows record each reference by id, so indexing is
+//! idempotent.
+//!
+//! A pin is indexed like a publication with [`PIN`] copies, always over the whole keyspace.
+//!
+//! Listings are kept only while work is pending. The listing of a [settled](super::settled) publication is requested
+//! again by a *replay* of all live publications ([`IndexerOutput::Replay`]).
+//!
+//! No coverage is saved for inline listings. Instead, an earlier run leaves a [`PublicationDigest`], and publications
+//! that differ from it are re-indexed ([`IndexerInput::Checkpoint`]).
+
+mod events;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+pub use self::events::{IndexSource, IndexerInput, IndexerOutput};
+use super::{
+    GC_WAIT_GRACES, KeyRangeSet, PIN, PublicationDigest,
+    assigned_ranges::{AssignedRanges, RangeChange},
+    peer_rank::PeerRank,
+    settled::{IndexCoverage, SettledPublications},
+};
+use crate::{manifest::ChunkListing, state_machine::StateMachine};
+
+/// Initial backoff after a failed manifest read. It doubles up to `MAX_BACKOFF`.
+const MIN_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_secs(3600);
+/// Maximum number of concurrent manifest reads and purges.
+const MAX_SLOW_READS: usize = 4;
+/// Maximum number of publications indexed concurrently, including inline listings: one disk batch.
+const MAX_IN_FLIGHT: usize = 256;
+/// Maximum number of [pending](ManifestIndexer::pending) publications, at about 300 bytes each. The rest are parked
+/// with the settled publications until a replay.
+pub const MAX_PENDING: usize = 4096;
+/// Maximum number of publications purged in one full scan.
+const PURGE_BATCH: usize = 4096;
+
+#[derive(Debug)]
+struct IndexTask {
+    source: IndexSource,
+    /// Indexed ranges that are still assigned.
+    covered: Arc<KeyRangeSet>,
+    /// Ranges that may contain the publication's references.
+    touched: Arc<KeyRangeSet>,
+    /// Whether the publication has ended, so that its references must be removed.
+    gone: bool,
+    /// Replay round in which the publication was last reported.
+    round: u16,
+    first_seen: Instant,
+    reading: Option<IndexRead>,
+    tries: u32,
+    /// Time of the next attempt after a failed read.
+    retry_at: Option<Instant>,
+}
+
+impl IndexTask {
+    /// Creates the task for a live publication.
+    fn new(source: IndexSource, covered: Arc<KeyRangeSet>, touched: Arc<KeyRangeSet>, first_seen: Instant) -> Self {
+        Self { source, covered, touched, gone: false, round: 0, first_seen, reading: None, tries: 0, retry_at: None }
+    }
+}
+
+/// A read or purge in flight.
+#[derive(Debug)]
+struct IndexRead {
+    add: bool,
+    covers: Arc<KeyRangeSet>,
+    /// Whether it fetches a manifest or scans every row.
+    slow: bool,
+}
+
+/// State machine that schedules the indexing of publications and pins.
+#[derive(Debug)]
+pub struct ManifestIndexer {
+    grace: Duration,
+    ranges: AssignedRanges,
+    /// Publications with unfinished work, and pins.
+    tasks: BTreeMap<u64, IndexTask>,
+    /// All other live publications.
+    settled: SettledPublications,
+    /// Settled publications whose rows must be verified.
+    verifying: BTreeSet<u64>,
+    /// Number of replays started, wrapping.
+    round: u16,
+    /// Whether settled publications need a replay. `replaying` is set once it is requested.
+    needs_replay: bool,
+    replaying: bool,
+    /// Time of the first input, from which settled publications count their seconds.
+    began: Option<Instant>,
+    /// Tasks that can start now. Tasks in backoff are in `waiting`; tasks in flight are in neither.
+    ready: BTreeSet<u64>,
+    waiting: BTreeSet<(Instant, u64)>,
+    reading: usize,
+    /// Number of reads in flight that fetch a manifest or scan every row.
+    slow_reads: usize,
+    /// Live publications that are not fully indexed, by time first seen.
+    unindexed: BTreeSet<(Instant, u64)>,
+    gc_pause: Option<Instant>,
+    /// Digest of all live publications.
+    digest: PublicationDigest,
+    outputs: VecDeque<IndexerOutput>,
+}
+
+impl ManifestIndexer {
+    /// Creates an empty indexer. `ranges` are the assigned ranges saved by an earlier run, by wanted copies.
+    pub fn new(grace: Duration, ranges: BTreeMap<u8, Arc<KeyRangeSet>>) -> Self {
+        Self {
+            grace,
+            ranges: AssignedRanges::new(ranges),
+            tasks: BTreeMap::new(),
+            settled: SettledPublications::default(),
+            verifying: BTreeSet::new(),
+            round: 0,
+            needs_replay: false,
+            replaying: false,
+            began: None,
+            ready: BTreeSet::new(),
+            waiting: BTreeSet::new(),
+            reading: 0,
+            slow_reads: 0,
+            unindexed: BTreeSet::new(),
+            gc_pause: None,
+            digest: PublicationDigest::new(0),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Sets the salt of the [`digest`](Self::digest), which must match the salt of an earlier run's checkpoint.
+    #[must_use]
+    pub fn with_salt(self, salt: u64) -> Self {
+        Self { digest: PublicationDigest::new(salt), ..self }
+    }
+
+    /// Returns the digest of the live publications and pins.
+    pub fn digest(&self) -> &PublicationDigest {
+        &self.digest
+    }
+
+    /// Returns the highest number of copies that a live publication wants.
+    pub fn max_copies(&self) -> u8 {
+        self.ranges().keys().copied().max().unwrap_or(1)
+    }
+
+    /// Returns the key ranges for which rows are kept, by wanted copies.
+    pub fn ranges(&self) -> &BTreeMap<u8, Arc<KeyRangeSet>> {
+        self.ranges.by_copies()
+    }
+
+    /// Returns whether all live publications are indexed.
+    pub fn is_idle(&self) -> bool {
+        let replayed = !self.needs_replay && !self.replaying && self.settled.newest_incomplete().is_none();
+        self.reading == 0 && self.ready.is_empty() && self.waiting.is_empty() && replayed
+    }
+
+    /// Returns the number of ready and in-flight reads. The driver uses it for backpressure.
+    pub fn pending(&self) -> usize {
+        self.reading + self.ready.len()
+    }
+
+    fn on_rank_change(&mut self, rank: PeerRank) {
+        let first = !self.ranges.has_rank();
+        let moved = self.ranges.set_rank(rank);
+        for RangeChange { copies, ranges: assigned, narrowed } in &moved {
+            if *narrowed {
+                self.outputs.push_back(IndexerOutput::Narrowed { copies: *copies, ranges: assigned.clone() });
+            }
+            self.needs_replay |= self.settled.set_ranges(*copies, assigned);
+        }
+        let mut opened: Vec<u64> = if first { self.tasks.keys().copied().collect() } else { Vec::new() };
+        // Most publications share their coverage, so each distinct coverage is computed once.
+        let mut cache: BTreeMap<(u8, *const KeyRangeSet), (Arc<KeyRangeSet>, bool)> = BTreeMap::new();
+        for (id, task) in &mut self.tasks {
+            let copies = task.source.copies;
+            let Some(RangeChange { ranges: assigned, .. }) = moved.iter().find(|moved| moved.copies == copies) else {
+                continue;
+            };
+            let cache_key = (copies, Arc::as_ptr(&task.covered));
+            let (covered, complete) = cache
+                .entry(cache_key)
+                .or_insert_with(|| {
+                    let covered = task.covered.intersection(assigned);
+                    let complete = assigned.difference(&covered).is_empty();
+                    (Arc::new(covered), complete)
+                })
+                .clone();
+            task.covered = covered;
+            if !complete {
+                opened.push(*id);
+            }
+        }
+        opened.into_iter().for_each(|id| self.schedule(id));
+    }
+
+    /// Marks a publication as needing work.
+    fn schedule(&mut self, id: u64) {
+        let Some(task) = self.tasks.get(&id) else { return };
+        let since = (task.first_seen, id);
+        if task.gone {
+            self.unindexed.remove(&since);
+        } else {
+            self.unindexed.insert(since);
+        }
+        // A task in flight or in backoff is reconsidered when that ends.
+        if task.reading.is_none() && task.retry_at.is_none() {
+            self.ready.insert(id);
+        }
+    }
+
+    /// Marks a publication as done and settles it if possible.
+    fn finish(&mut self, id: u64) {
+        self.ready.remove(&id);
+        let Some(task) = self.tasks.get(&id) else { return };
+        self.unindexed.remove(&(task.first_seen, id));
+        // Pins stay in `tasks`: they are few and are not replayed.
+        let stays = task.source.copies == PIN;
+        if !stays && !task.gone && task.reading.is_none() && task.retry_at.is_none() {
+            let seen = self.seconds(task.first_seen);
+            let (covered, touched) = (task.covered.clone(), task.touched.clone());
+            let cover =
+                IndexCoverage { copies: task.source.copies, covered, touched, complete: true, unverified: false };
+            if self.settled.put(id, cover, seen, task.round) {
+                self.tasks.remove(&id);
+            }
+        }
+    }
+
+    /// Converts a time to seconds since the first input.
+    fn seconds(&self, at: Instant) -> u32 {
+        let seconds = self.began.map_or(0, |began| at.saturating_duration_since(began).as_secs());
+        u32::try_from(seconds).unwrap_or(u32::MAX)
+    }
+
+    /// Inverts [`seconds`](Self::seconds). The result is up to a second early.
+    fn instant(&self, now: Instant, seconds: u32) -> Instant {
+        self.began.map_or(now, |began| began + Duration::from_secs(u64::from(seconds)))
+    }
+
+    /// Handles a new or replayed live publication.
+    fn on_live(&mut self, now: Instant, source: IndexSource, covered: Arc<KeyRangeSet>, unverified: bool) {
+        let (id, copies) = (source.publication, source.copies);
+        let verify = self.verifying.remove(&id);
+        self.settled.mark_replayed(id, self.round);
+        if self.settled.get(id).is_some_and(|cover| cover.complete && !verify) {
+            return;
+        }
+        let full = self.pending() >= MAX_PENDING;
+        if full && self.settled.get(id).is_some() {
+            self.needs_replay = true;
+            if verify {
+                self.verifying.insert(id);
+            }
+            return;
+        }
+        if let Some((cover, seen)) = self.settled.take(id) {
+            // Rows stay valid during verification, so garbage collection is not paused.
+            let covered = if cover.complete { Arc::default() } else { cover.covered };
+            let task = IndexTask::new(source, covered, cover.touched, self.instant(now, seen));
+            self.tasks.insert(id, IndexTask { round: self.round, ..task });
+            if cover.complete {
+                self.ready.insert(id);
+            } else {
+                self.schedule(id);
+            }
+            return;
+        }
+        if let Some(task) = self.tasks.get_mut(&id) {
+            task.round = self.round;
+            // The publication was restored before its references were removed. The task may lack its listing.
+            if std::mem::take(&mut task.gone) {
+                self.digest.toggle(id);
+                task.source = source;
+                self.schedule(id);
+            }
+            return;
+        }
+        self.digest.toggle(id);
+        let assigned = self.ranges.for_copies(copies);
+        let touched = covered.clone();
+        let covered = if *covered == *assigned { assigned.clone() } else { Arc::new(covered.intersection(&assigned)) };
+        // An earlier run may have indexed all assigned ranges.
+        let complete = !covered.is_empty() && assigned.difference(&covered).is_empty();
+        if (full && !complete || unverified && complete) && copies != PIN {
+            let cover =
+                IndexCoverage { copies, covered: covered.clone(), touched: touched.clone(), complete, unverified };
+            if self.settled.put(id, cover, self.seconds(now), self.round) {
+                self.needs_replay |= !complete;
+                return;
+            }
+        }
+        let (covered, complete) = if unverified { (Arc::default(), false) } else { (covered, complete) };
+        let task = IndexTask::new(source, covered, touched, now);
+        self.tasks.insert(id, IndexTask { round: self.round, ..task });
+        if complete { self.finish(id) } else { self.schedule(id) }
+    }
+
+    /// Handles a publication that is no longer live.
+    fn on_gone(&mut self, now: Instant, id: u64, source: Option<IndexSource>) {
+        self.verifying.remove(&id);
+        if let Some((cover, seen)) = self.settled.take(id) {
+            // Without the listing, the references are purged by a full scan.
+            let tries = u32::from(source.is_none());
+            let source = source.unwrap_or_else(|| IndexSource::unknown(id, cover.copies));
+            let task = IndexTask::new(source, cover.covered, cover.touched, self.instant(now, seen));
+            self.tasks.insert(id, IndexTask { tries, ..task });
+        }
+        if let Some(task) = self.tasks.get_mut(&id) {
+            if !std::mem::replace(&mut task.gone, true) {
+                self.digest.toggle(id);
+            }
+            if let Some(retry_at) = task.retry_at.take() {
+                self.waiting.remove(&(retry_at, id));
+            }
+            self.schedule(id);
+        }
+    }
+
+    /// Handles an id found in rows. If it is not live and its ranges are unknown, schedules a purge.
+    fn on_stale(&mut self, now: Instant, id: u64) {
+        if self.settled.get(id).is_some() {
+            return;
+        }
+        if let Some(task) = self.tasks.get_mut(&id) {
+            if task.gone && task.touched.is_empty() {
+                (task.touched, task.tries) = (Arc::new(KeyRangeSet::all()), 1);
+            }
+            return;
+        }
+        let source = IndexSource::unknown(id, self.max_copies());
+        let task = IndexTask::new(source, Arc::default(), Arc::new(KeyRangeSet::all()), now);
+        // `tries: 1` selects a purge, as after a failed manifest read.
+        self.tasks.insert(id, IndexTask { gone: true, tries: 1, ..task });
+        self.schedule(id);
+    }
+
+    /// Re-indexes a publication from scratch. Its rows stay valid, so garbage collection is not paused.
+    fn verify(&mut self, id: u64) {
+        if self.settled.get(id).is_some_and(|cover| !cover.covered.is_empty()) {
+            self.verifying.insert(id);
+            self.needs_replay = true;
+            return;
+        }
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        if task.gone || task.reading.is_some() || task.retry_at.is_some() || task.covered.is_empty() {
+            return;
+        }
+        task.covered = Arc::default();
+        self.ready.insert(id);
+    }
+
+    /// Ends a replay and treats the publications that it omitted as gone.
+    fn on_replay_end(&mut self, now: Instant) {
+        self.replaying = false;
+        // Publications still awaiting verification were not replayed, so they are no longer live.
+        if !self.needs_replay {
+            self.verifying.clear();
+        }
+        let stale = |task: &IndexTask| !task.gone && task.round != self.round && task.source.copies != PIN;
+        let open = self.tasks.iter().filter(|(_, task)| stale(task)).map(|(id, _)| *id);
+        for id in open.chain(self.settled.not_replayed(self.round)).collect::<Vec<_>>() {
+            self.on_gone(now, id, None);
+        }
+    }
+
+    fn advance(&mut self, now: Instant) {
+        while let Some(&(retry_at, id)) = self.waiting.first()
+            && retry_at <= now
+        {
+            self.waiting.pop_first();
+            if let Some(task) = self.tasks.get_mut(&id) {
+                task.retry_at = None;
+                self.ready.insert(id);
+            }
+        }
+        while self.ranges.has_rank()
+            && self.reading < MAX_IN_FLIGHT
+            && self.slow_reads < MAX_SLOW_READS
+            && let Some(id) = self.ready.pop_first()
+        {
+            self.start_read(id);
+        }
+        let last = self.unindexed.last().map(|(seen, _)| *seen);
+        // The seconds were rounded down.
+        let lacking = self.settled.newest_incomplete().map(|seconds| self.instant(now, seconds.saturating_add(1)));
+        let until = last.max(lacking).map(|seen| seen + self.grace * GC_WAIT_GRACES).filter(|until| *until > now);
+        if until != self.gc_pause {
+            self.gc_pause = until;
+            self.outputs.push_back(IndexerOutput::PauseGc(until));
+        }
+        if self.ranges.has_rank() && self.needs_replay && !self.replaying {
+            (self.needs_replay, self.replaying) = (false, true);
+            self.outputs.push_back(IndexerOutput::Replay);
+        }
+    }
+
+    fn start_read(&mut self, id: u64) {
+        let Some(copies) = self.tasks.get(&id).map(|task| task.source.copies) else { return };
+        let assigned = self.ranges.for_copies(copies);
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        if task.gone && task.touched.is_empty() {
+            self.finish(id);
+            self.tasks.remove(&id);
+            return;
+        }
+        // An earlier run indexed all assigned ranges.
+        if !task.gone && !task.covered.is_empty() && assigned.difference(&task.covered).is_empty() {
+            self.finish(id);
+            return;
+        }
+        let (add, source) = (!task.gone, task.source.clone());
+        let covers = if add { assigned } else { Arc::default() };
+        let purged = !add && task.tries > 0;
+        let slow = purged || matches!(source.listing, ChunkListing::Manifest(_));
+        task.reading = Some(IndexRead { add, covers: covers.clone(), slow });
+        self.reading += 1;
+        self.slow_reads += usize::from(slow);
+        if purged {
+            self.purge(id);
+            return;
+        }
+        let ranges = if add { Arc::new(covers.difference(&task.covered)) } else { task.touched.clone() };
+        if add {
+            task.touched = Arc::new(task.touched.iter().chain(ranges.iter()).collect());
+        }
+        self.outputs.push_back(IndexerOutput::Read { source, ranges, add, covers });
+    }
+
+    /// Requests a full scan that removes the references of `id` and of other publications awaiting a purge.
+    fn purge(&mut self, id: u64) {
+        let purged = |task: &IndexTask| task.gone && task.tries > 0 && !task.touched.is_empty();
+        let others = self.ready.iter().filter(|id| self.tasks.get(id).is_some_and(purged));
+        let others: Vec<u64> = others.take(PURGE_BATCH - 1).copied().collect();
+        for other in &others {
+            self.ready.remove(other);
+            if let Some(task) = self.tasks.get_mut(other) {
+                task.reading = Some(IndexRead { add: false, covers: Arc::default(), slow: true });
+                self.reading += 1;
+                self.slow_reads += 1;
+            }
+        }
+        self.outputs.push_back(IndexerOutput::Purge([vec![id], others].concat()));
+    }
+
+    fn on_done(&mut self, now: Instant, id: u64, complete: bool) {
+        let assigned = self.tasks.get(&id).map(|task| task.source.copies).map(|copies| self.ranges.for_copies(copies));
+        let (Some(task), Some(assigned)) = (self.tasks.get_mut(&id), assigned) else { return };
+        let Some(IndexRead { add, covers, slow }) = task.reading.take() else { return };
+        self.reading -= 1;
+        self.slow_reads -= usize::from(slow);
+        if !complete {
+            let wait = MIN_BACKOFF.saturating_mul(1 << task.tries.min(16)).min(MAX_BACKOFF);
+            task.tries += 1;
+            if task.gone {
+                // An ended publication is purged instead of retried.
+                self.schedule(id);
+            } else {
+                task.retry_at = Some(now + wait);
+                self.waiting.insert((now + wait, id));
+            }
+            return;
+        }
+        task.tries = 0;
+        if add {
+            task.covered =
+                if Arc::ptr_eq(&covers, &assigned) { covers } else { Arc::new(covers.intersection(&assigned)) };
+            if !task.gone && assigned.difference(&task.covered).is_empty() {
+                self.finish(id);
+            } else {
+                self.schedule(id);
+            }
+        } else if task.gone {
+            self.finish(id);
+            self.tasks.remove(&id);
+        } else {
+            // The publication was restored during the removal, so it is indexed again.
+            (task.covered, task.touched) = Default::default();
+            self.schedule(id);
+        }
+    }
+}
+
+impl StateMachine for ManifestIndexer {
+    type Input = IndexerInput;
+    type Output = IndexerOutput;
+
+    fn handle(&mut self, now: Instant, input: IndexerInput) {
+        self.began.get_or_insert(now);
+        match input {
+            IndexerInput::Live { source, covered, unverified } => self.on_live(now, source, covered, unverified),
+            IndexerInput::Gone { publication, source } => self.on_gone(now, publication, source),
+            // Two rounds collide only if the 65,535 between them were aborted.
+            IndexerInput::ReplayStart => self.round = self.round.wrapping_add(1),
+            IndexerInput::ReplayEnd => self.on_replay_end(now),
+            IndexerInput::ListLive => {
+                let live = self.tasks.iter().filter(|(_, task)| !task.gone).map(|(id, _)| *id);
+                // A million ids take 8 MiB, or three times that if the vector grows by doubling.
+                let mut all = Vec::with_capacity(self.tasks.len() + self.settled.len());
+                all.extend(live.chain(self.settled.ids()));
+                all.sort_unstable();
+                self.outputs.push_back(IndexerOutput::Live(all));
+            }
+            IndexerInput::Completed(ids) => ids.into_iter().for_each(|id| self.on_done(now, id, true)),
+            IndexerInput::Failed(ids) => ids.into_iter().for_each(|id| self.on_done(now, id, false)),
+            IndexerInput::Stale(ids) => ids.into_iter().for_each(|id| self.on_stale(now, id)),
+            IndexerInput::Verify(ids) => ids.into_iter().for_each(|id| self.verify(id)),
+            IndexerInput::Checkpoint(digest) => {
+                let differing = self.digest.differing(&digest);
+                self.needs_replay |= self.settled.apply_checkpoint(differing);
+                if differing != 0 {
+                    self.outputs.push_back(IndexerOutput::Drifted);
+                }
+            }
+            IndexerInput::RankChanged(rank) => self.on_rank_change(rank),
+            IndexerInput::Done { publication, complete } => self.on_done(now, publication, complete),
+        }
+        self.advance(now);
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        self.advance(now);
+    }
+
+    fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
+        let retry_at = self.waiting.first().map(|(at, _)| (*at, "manifest retry due"));
+        let gc_pause = self.gc_pause.map(|at| (at, "garbage collection pause expired"));
+        retry_at.into_iter().chain(gc_pause).min_by_key(|(at, _)| *at)
+    }
+
+    fn poll_output(&mut self) -> Option<IndexerOutput> {
+        self.outputs.pop_front()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,114 @@
+//! Inputs and outputs of the manifest indexer.
+
+use std::{sync::Arc, time::Instant};
+
+use super::PublicationDigest;
+use crate::{
+    PeerId,
+    manifest::ChunkListing,
+    replication::{KeyRangeSet, peer_rank::PeerRank},
+};
+
+/// A publication or pin to index.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IndexSource {
+    /// Its eight-byte id in the reference table.
+    pub publication: u64,
+    /// Its inline entries or manifest root.
+    pub listing: ChunkListing,
+    /// Number of distinct chunks in its DAG.
+    pub chunks: u64,
+    /// Wanted copies, or [`PIN`](crate::replication::PIN) for a pin.
+    pub copies: u8,
+    /// The publisher, if known, which can be asked for the manifest.
+    pub publisher: Option<PeerId>,
+}
+
+impl IndexSource {
+    /// Creates a placeholder for a publication whose listing is no longer known.
+    pub(super) fn unknown(publication: u64, copies: u8) -> Self {
+        Self { publication, listing: ChunkListing::Inline(Vec::new()), chunks: 0, copies, publisher: None }
+    }
+}
+
+/// An event for the manifest indexer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum IndexerInput {
+    /// A publication became live or is replayed.
+    Live {
+        /// The publication or pin.
+        source: IndexSource,
+        /// Ranges indexed in an earlier run.
+        covered: Arc<KeyRangeSet>,
+        /// Whether `covered` is only assumed until [`Checkpoint`](Self::Checkpoint) confirms it.
+        unverified: bool,
+    },
+    /// A publication is not live any more.
+    Gone {
+        /// Id of the publication.
+        publication: u64,
+        /// Its listing, if known.
+        source: Option<IndexSource>,
+    },
+    /// A replay of all live publications starts.
+    ReplayStart,
+    /// The replay is complete. Publications not reported since [`ReplayStart`](Self::ReplayStart) are no longer live.
+    ReplayEnd,
+    /// Requests the ids of all live publications.
+    ListLive,
+    /// Rows contain these ids. Any that are not live must be purged.
+    Stale(Vec<u64>),
+    /// Requests that the rows of these publications be checked against their listings.
+    Verify(Vec<u64>),
+    /// The digest saved by an earlier run. Unverified publications in differing buckets are re-indexed. Sent once,
+    /// after [`ReplayEnd`](Self::ReplayEnd).
+    Checkpoint(Box<PublicationDigest>),
+    /// This node's rank among the peers in view changed.
+    RankChanged(PeerRank),
+    /// [`IndexerOutput::Purge`] or [`IndexerOutput::Read`] succeeded for these publications.
+    Completed(Vec<u64>),
+    /// [`IndexerOutput::Read`] failed for these publications.
+    Failed(Vec<u64>),
+    /// [`IndexerOutput::Read`] ended for one publication.
+    Done {
+        /// Id of the publication.
+        publication: u64,
+        /// Whether the whole listing was read and its rows written.
+        complete: bool,
+    },
+}
+
+/// An action that the manifest indexer requests from its driver.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum IndexerOutput {
+    /// Add or remove references for a listing and its manifest's own chunks, within `ranges` and for stored chunks
+    /// outside them. Then save the coverage.
+    Read {
+        /// The publication or pin.
+        source: IndexSource,
+        /// The key ranges to read.
+        ranges: Arc<KeyRangeSet>,
+        /// Whether references are added or removed.
+        add: bool,
+        /// The coverage after the read.
+        covers: Arc<KeyRangeSet>,
+    },
+    /// Remove these publications' references by a full scan, because their manifests are unavailable.
+    Purge(Vec<u64>),
+    /// Report every live publication again, between [`IndexerInput::ReplayStart`] and [`IndexerInput::ReplayEnd`],
+    /// because some listings are needed.
+    Replay,
+    /// The sorted ids of all live publications and pins.
+    Live(Vec<u64>),
+    /// Rows may have stale references and should be checked against the live ids.
+    Drifted,
+    /// The assigned ranges shrank. Rows outside them are needed only for stored chunks.
+    Narrowed {
+        /// The wanted copies to which the ranges apply.
+        copies: u8,
+        /// The remaining ranges.
+        ranges: Arc<KeyRangeSet>,
+    },
+    /// Pause garbage collection until the given time because of unindexed publications. `None` resumes it.
+    PauseGc(Option<Instant>),
+}

@@ -1,0 +1,158 @@
+//! Counts assigned chunks by key prefix and wanted copies as their rows are scanned.
+//!
+//! Scans are aligned to prefixes of [`PREFIX_BITS`] bits (`range_scan`), so a change recounts only its own prefix and
+//! need not wait for a full scan.
+
+use std::collections::BTreeMap;
+
+use super::key_range::{KeyRange, before};
+use crate::{key::Key, placement::MAX_REPLICAS};
+
+/// Chunk counts, indexed by number of copies.
+pub type CopyHistogram = [u64; MAX_REPLICAS as usize + 1];
+
+/// Length of a key prefix. There are at most 65,536 groups, of about fifteen rows each per million.
+pub(super) const PREFIX_BITS: u32 = 16;
+
+/// Returns the first `PREFIX_BITS` bits of a key.
+fn prefix(key: &Key) -> u16 {
+    u16::from_be_bytes([key.0[0], key.0[1]])
+}
+
+/// Returns the lowest key with the same prefix as `key`.
+pub(super) fn first_of_prefix(key: &Key) -> Key {
+    let mut first = [0; 32];
+    first[..2].copy_from_slice(&key.0[..2]);
+    Key(first)
+}
+
+/// Chunk counts by key prefix and wanted copies, with their totals.
+#[derive(Debug, Default)]
+pub(super) struct PrefixCounts {
+    total: CopyHistogram,
+    /// Non-zero counts by prefix and wanted copies.
+    by_prefix: BTreeMap<(u16, u8), u32>,
+}
+
+impl PrefixCounts {
+    /// Returns the totals by wanted copies, as of each range's last scan.
+    pub(super) fn total(&self) -> &CopyHistogram {
+        &self.total
+    }
+
+    /// Yields each group's lowest key, wanted copies and chunk count, in key order.
+    pub(super) fn groups(&self) -> impl Iterator<Item = (Key, u8, u64)> + '_ {
+        self.by_prefix.iter().map(|((prefix, copies), count)| {
+            let mut first = [0; 32];
+            first[..2].copy_from_slice(&prefix.to_be_bytes());
+            (Key(first), *copies, u64::from(*count))
+        })
+    }
+
+    /// Returns the most common number of wanted copies under the prefix of `key`. It is nearly always the only number.
+    pub(super) fn wanted_copies(&self, key: &Key) -> Option<u8> {
+        let alike = self.by_prefix.range((prefix(key), 0)..=(prefix(key), u8::MAX));
+        alike.max_by_key(|(_, count)| **count).map(|((_, copies), _)| *copies)
+    }
+
+    /// Replaces the counts of a range with the scanned keys and their wanted copies. A scan that starts inside a prefix
+    /// adds to the previous scan's count for it.
+    pub(super) fn record_scan(&mut self, range: &KeyRange, found: impl IntoIterator<Item = (Key, u8)>) {
+        let continues = range.from != first_of_prefix(&range.from);
+        let first = u32::from(prefix(&range.from)) + u32::from(continues);
+        // A range is never empty, so its end has a predecessor.
+        let last = range.to.as_ref().and_then(before).map_or(u32::from(u16::MAX), |last| u32::from(prefix(&last)));
+        if first <= last {
+            // Both values are at most 65,535 here.
+            let all = (first as u16, 0)..=(last as u16, u8::MAX);
+            let before: Vec<_> = self.by_prefix.range(all).map(|(group, count)| (*group, *count)).collect();
+            for (group, count) in before {
+                self.by_prefix.remove(&group);
+                self.total[usize::from(group.1)] -= u64::from(count);
+            }
+        }
+        for (key, copies) in found {
+            let copies = copies.min(MAX_REPLICAS);
+            *self.by_prefix.entry((prefix(&key), copies)).or_default() += 1;
+            self.total[usize::from(copies)] += 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+    use crate::replication::{key_range::after, range_scan::RangeScanner};
+
+    /// Generates keys that often share a prefix.
+    fn key() -> impl Strategy<Value = Key> {
+        (prop::sample::select(vec![0_u16, 1, 7, 8, 0xffff]), any::<u8>()).prop_map(|(prefix, rest)| {
+            let mut key = [0; 32];
+            key[..2].copy_from_slice(&prefix.to_be_bytes());
+            key[31] = rest;
+            Key(key)
+        })
+    }
+
+    fn copies(key: &Key) -> u8 {
+        key.0[31] % 4
+    }
+
+    /// Simulates a store scan of at most `limit` rows.
+    fn rows(all: &BTreeSet<Key>, range: &KeyRange, limit: usize) -> (Vec<Key>, bool) {
+        let found: Vec<Key> = all.iter().filter(|key| range.contains(key)).copied().collect();
+        (found.iter().take(limit).copied().collect(), found.len() <= limit)
+    }
+
+    proptest! {
+        /// The final counts are exact for any interleaving of changes and scans, and any page size.
+        #[test]
+        fn each_scanned_row_is_counted_once(
+            changes in vec((key(), any::<bool>(), 0..3_usize), 60), limit in 1..6_usize,
+        ) {
+            let (mut scanner, mut counts) = (RangeScanner::new(std::time::Instant::now()), PrefixCounts::default());
+            let mut all = BTreeSet::new();
+            let scan_once = |scanner: &mut RangeScanner, counts: &mut PrefixCounts, all: &BTreeSet<Key>| {
+                let Some((scan, range)) = scanner.begin() else { return false };
+                let (found, ended) = rows(all, &range, limit);
+                let scanned = scanner.finish(scan, found.last().copied(), ended).expect("a scan in flight");
+                let found = found.into_iter().filter(|key| scanned.contains(key));
+                counts.record_scan(&scanned, found.map(|key| (key, copies(&key))));
+                true
+            };
+            for (key, insert, scans) in changes {
+                if insert { all.insert(key); } else { all.remove(&key); }
+                scanner.mark(KeyRange::single(key));
+                for _ in 0..scans {
+                    scan_once(&mut scanner, &mut counts, &all);
+                }
+            }
+            let mut scans = 0;
+            while scan_once(&mut scanner, &mut counts, &all) {
+                scans += 1;
+                prop_assert!(scans < 2000, "the scans do not terminate");
+            }
+            let mut expected = CopyHistogram::default();
+            all.iter().for_each(|key| expected[usize::from(copies(key))] += 1);
+            prop_assert_eq!(counts.total(), &expected);
+            for key in all {
+                prop_assert!(counts.wanted_copies(&key).is_some());
+            }
+        }
+    }
+
+    #[test]
+    fn the_last_keys_are_counted_too() {
+        let mut counts = PrefixCounts::default();
+        let last = Key([0xff; 32]);
+        assert_eq!(after(&last), None);
+        counts.record_scan(&KeyRange::ALL, [(Key([0; 32]), 3), (last, 3)]);
+        counts.record_scan(&KeyRange { from: first_of_prefix(&last), to: None }, [(last, 2)]);
+        assert_eq!(counts.total()[..4], [0, 0, 1, 1]);
+        assert_eq!([Key([0; 32]), last, Key([1; 32])].map(|key| counts.wanted_copies(&key)), [Some(3), Some(2), None]);
+    }
+}

@@ -1,0 +1,534 @@
+//! The repair loop: scans changed ranges, fetches missing chunks and deletes expired chunks.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use libp2p_identity::PeerId;
+
+use super::{
+    AuditOutcome, EXTRA, KeyRange, LocalTime, MAX_AUDIT_INTERVAL, PeerView, PullOutcome, ReferenceRow, RepairConfig,
+    RepairInput, RepairOutput, ScannedRow,
+    audit_schedule::AuditSchedule,
+    copy_counts::{CopyCounter, CopyCounts},
+    evictions::Evictions,
+    gc::{GcAction, GcSchedule},
+    holdings::{HoldingChange, PeerHoldings},
+    prefix_counts::{CopyHistogram, PrefixCounts},
+    range_scan::RangeScanner,
+    repair_queue::{HoldingsResult, RepairQueue},
+};
+use crate::{key::Key, rng::SeededRng, state_machine::StateMachine};
+
+/// Usage fraction at which the store stops accepting chunks, until it drops to [`RESUME_THRESHOLD`].
+pub const FULL_THRESHOLD: f64 = 0.95;
+const RESUME_THRESHOLD: f64 = 0.85;
+/// Usage fraction from which cached copies are evicted.
+const EVICT_THRESHOLD: f64 = 0.90;
+/// Backoff after the disk refuses a chunk, and after a peer ignores a proof request.
+const REFUSAL_BACKOFF: Duration = Duration::from_secs(600);
+/// Number of audited neighbours, as a multiple of the peers that may share a chunk.
+const NEIGHBOUR_FACTOR: usize = 2;
+
+/// The role of a chunk on this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChunkRole {
+    /// This node should hold the chunk: it is among the nearest, or the chunk is pinned here.
+    Assigned,
+    /// The chunk is referenced but assigned to other peers.
+    Cached,
+    /// No publication or pin references the chunk.
+    Unreferenced,
+}
+
+/// The repair state machine. The [module](super) describes its rules.
+#[derive(Debug)]
+pub struct RepairLoop {
+    settings: RepairConfig,
+    view: PeerView,
+    holdings: PeerHoldings,
+    rng: SeededRng,
+    max_copies: u8,
+    used: f64,
+    full: bool,
+    /// End of the backoff after the disk refused a chunk, and the peak usage since. The store counts as full until
+    /// then, or until usage drops.
+    refused: Option<(Instant, f64)>,
+    leaving: bool,
+    scanner: RangeScanner,
+    queue: RepairQueue,
+    audits: AuditSchedule,
+    evictions: Evictions,
+    requests: u64,
+    gc: GcSchedule,
+    counts: PrefixCounts,
+    outputs: VecDeque<RepairOutput>,
+}
+
+impl RepairLoop {
+    /// Creates the loop for a node that starts `now`, at local time `time`. `storing` is whether it accepts chunks.
+    pub fn new(
+        local: PeerId,
+        storing: bool,
+        settings: RepairConfig,
+        now: Instant,
+        time: LocalTime,
+        rng: SeededRng,
+    ) -> Self {
+        Self {
+            settings,
+            view: PeerView::new(local, storing, settings.repair_delay),
+            holdings: PeerHoldings::default(),
+            rng,
+            max_copies: 1,
+            used: 0.0,
+            full: false,
+            refused: None,
+            leaving: false,
+            scanner: RangeScanner::new(now),
+            queue: RepairQueue::new(now, settings.repair_bytes_per_second),
+            audits: AuditSchedule::new(settings.audit_interval, settings.repair_delay),
+            evictions: Evictions::default(),
+            requests: 0,
+            gc: GcSchedule::new(settings.grace, now, time),
+            counts: PrefixCounts::default(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Converts `now` to this node's local time.
+    pub fn local_time(&self, now: Instant) -> LocalTime {
+        self.gc.local_time(now)
+    }
+
+    /// Returns the view of the peers that could hold chunks.
+    pub fn view(&self) -> &PeerView {
+        &self.view
+    }
+
+    /// Returns whether the local store is full, as announced in greetings.
+    pub fn is_full(&self) -> bool {
+        self.full
+    }
+
+    /// Returns the number of assigned chunks, stored or not, as of each range's last scan.
+    pub fn assigned(&self) -> u64 {
+        self.counts.total().iter().sum()
+    }
+
+    /// Returns the assigned chunks by number of copies. A peer is assumed to hold its chunks until found to lack them.
+    pub fn copies(&self) -> CopyHistogram {
+        self.copy_counts().by_copies
+    }
+
+    /// Like `copies`, but also counts the under-replicated chunks.
+    pub fn copy_counts(&self) -> CopyCounts {
+        let Self { view, holdings, queue, counts, .. } = self;
+        CopyCounter { view, holdings, queue, counts }.count()
+    }
+
+    /// Returns the barrier: expired chunks unreferenced before it may be deleted. `None` while deletion is paused.
+    pub fn freeable_before(&self, now: Instant) -> Option<LocalTime> {
+        self.gc.freeable_before(now, &self.view)
+    }
+
+    /// Returns the highest number of copies that any live publication wants.
+    pub fn max_copies(&self) -> u8 {
+        self.max_copies
+    }
+
+    /// Returns the numbers of chunks that are queued for repair, being fetched, and missing on peers.
+    pub fn backlog(&self) -> (usize, usize, usize) {
+        (self.queue.len(), self.queue.in_flight(), self.holdings.lacked_count())
+    }
+
+    /// Returns whether only timers remain, with no pending outputs, scans or repairs.
+    pub fn is_idle(&self) -> bool {
+        self.outputs.is_empty() && self.scanner.is_idle() && self.queue.len() == 0
+    }
+
+    /// Returns the current role of a chunk on this node.
+    pub fn role(&self, now: Instant, key: &Key, row: &ReferenceRow) -> ChunkRole {
+        match row.copies() {
+            // A pin applies regardless of other holders, even on a non-storing node.
+            _ if row.is_pinned() => ChunkRole::Assigned,
+            0 => ChunkRole::Unreferenced,
+            copies if self.is_assigned(now, key, copies) => ChunkRole::Assigned,
+            _ => ChunkRole::Cached,
+        }
+    }
+
+    fn is_assigned(&self, now: Instant, key: &Key, copies: u8) -> bool {
+        let k = usize::from(copies);
+        let nearer = self.view.nearer(key);
+        if !self.view.is_storing() || self.leaving || nearer >= k + EXTRA {
+            return false;
+        }
+        // The rank nearly always decides. Nearer peers are examined only if this node may have to replace one.
+        if nearer < k || !(self.view.has_unreliable() || self.holdings.contains(key)) {
+            return nearer < k;
+        }
+        let local = self.view.local();
+        let nearest = self.view.ranking().nearest(key, k + EXTRA);
+        let nearer = nearest.iter().take_while(|peer| **peer != local);
+        nearer.filter(|peer| self.is_credible(now, key, peer)).count() < k
+    }
+
+    fn is_credible(&self, now: Instant, key: &Key, peer: &PeerId) -> bool {
+        if self.view.is_liar(peer) {
+            return false;
+        }
+        self.holdings.is_held(key, peer)
+            || !(self.view.is_full(peer) || self.holdings.is_lacking(now, key, peer, self.settings.repair_delay))
+    }
+
+    /// Rescans the ranges near the `changed` peers and updates the audit schedule.
+    fn on_view_change(&mut self, now: Instant, changed: &[Key]) {
+        if changed.is_empty() {
+            return;
+        }
+        self.gc.mark_dirty();
+        let count = usize::from(self.max_copies) + EXTRA + 1;
+        let mine = self.view.rank().within(count);
+        let mut near = false;
+        for key in changed {
+            let common = mine.intersection(&self.view.rank_of(*key).within(count));
+            near |= !common.is_empty();
+            self.scanner.mark_all(&common);
+        }
+        self.evictions.reset(now);
+        let neighbours = self.view.neighbours(NEIGHBOUR_FACTOR * count);
+        self.audits.set_neighbours(now, &neighbours, &mut self.rng);
+        self.holdings.retain_neighbours(&neighbours);
+        if near {
+            self.audits.reset(now, &mut self.rng);
+        }
+    }
+
+    fn on_rows(&mut self, now: Instant, scan: u64, rows: &[ScannedRow], ended: bool) {
+        let last = rows.last().map(|row| row.key);
+        let Some(covered) = self.scanner.finish(scan, last, ended) else { return };
+        let (mut free, mut assigned) = (Vec::new(), Vec::new());
+        let time = self.local_time(now);
+        // The barrier costs O(peers), and most scans do not need it.
+        let barrier =
+            rows.iter().any(|chunk| chunk.held && !chunk.row.is_referenced()).then(|| self.gc.barrier(now, &self.view));
+        for scanned in rows.iter().filter(|scanned| covered.contains(&scanned.key)) {
+            let ScannedRow { key, row, held } = scanned;
+            let role = self.role(now, key, row);
+            if role == ChunkRole::Assigned {
+                // A chunk that is pinned but not published counts as one wanted copy.
+                assigned.push((*key, row.copies().max(1)));
+            }
+            if *held || role != ChunkRole::Assigned {
+                self.queue.remove(key);
+            }
+            match (role, held) {
+                (ChunkRole::Assigned, false) => self.queue_repair(key, row),
+                (ChunkRole::Cached, true) if self.needs_space() => self.queue_eviction(now, key, row),
+                (ChunkRole::Unreferenced, true) if self.gc.may_free(row, time, barrier.unwrap_or_default()) => {
+                    free.push(row.entry)
+                }
+                _ => {}
+            }
+        }
+        self.counts.record_scan(&covered, assigned);
+        self.queue.on_scanned(&covered);
+        if !free.is_empty() {
+            self.outputs.push_back(RepairOutput::Free(free));
+        }
+    }
+
+    /// Queues a missing assigned chunk for repair.
+    fn queue_repair(&mut self, key: &Key, row: &ReferenceRow) {
+        if self.full {
+            return;
+        }
+        if !self.queue.has_capacity() {
+            self.scanner.mark(KeyRange::single(*key));
+            return;
+        }
+        let local = self.view.local();
+        let mut members = self.view.ranking().nearest(key, usize::from(row.copies()) + EXTRA);
+        members.retain(|peer| *peer != local && self.view.is_connected(peer));
+        self.queue.add(*key, row.entry, (row.copies(), row.is_pinned()), &members);
+    }
+
+    /// Queues a cached copy for eviction, which waits for proofs from its replica set.
+    fn queue_eviction(&mut self, now: Instant, key: &Key, row: &ReferenceRow) {
+        let k = usize::from(row.copies());
+        let members = self.view.ranking().nearest(key, k);
+        let eligible = |peer: &PeerId| {
+            *peer != self.view.local()
+                && self.view.is_connected(peer)
+                && !self.view.is_liar(peer)
+                && !self.holdings.is_lacking(now, key, peer, Duration::ZERO)
+        };
+        if members.len() < k || !members.iter().all(eligible) {
+            return;
+        }
+        // Every holder must be past its probation and any backoff.
+        let ready = members.iter().filter_map(|peer| {
+            let settled = self.view.since(peer)? + self.settings.probation;
+            Some(settled.max(self.evictions.backoff_until(peer).unwrap_or(settled)))
+        });
+        match ready.max() {
+            Some(at) if at > now => self.evictions.schedule(at),
+            // The current batch must finish first.
+            Some(_) if !self.evictions.has_capacity() => self.evictions.schedule(now),
+            Some(_) => self.evictions.add(*key, row.entry, &members),
+            None => {}
+        }
+    }
+
+    /// Starts the full scan or the catch-ups that garbage collection needs.
+    fn poll_gc(&mut self, now: Instant) {
+        match self.gc.take_due(now, &self.view) {
+            Some(GcAction::Scan) => self.scanner.start_full_scan(now),
+            Some(GcAction::CatchUp(peers)) => self.outputs.extend(peers.into_iter().map(RepairOutput::CatchUp)),
+            None => {}
+        }
+    }
+
+    fn on_holdings(&mut self, now: Instant, request: u64, has: Option<&[bool]>) {
+        let Some(HoldingsResult { peer, reported, located }) = self.queue.on_response(request, has) else { return };
+        for (key, has) in reported {
+            match has {
+                Some(true) => self.holdings.set_held(key, peer),
+                Some(false) => self.on_peer_lacks(now, key, peer),
+                None => {}
+            }
+        }
+        for chunk in located {
+            if chunk.pinned || self.is_assigned(now, &chunk.key, chunk.copies) {
+                self.queue.mark_ready(chunk.key);
+            } else {
+                self.queue.remove(&chunk.key);
+            }
+        }
+    }
+
+    /// Records that a queried peer lacks a chunk.
+    fn on_peer_lacks(&mut self, now: Instant, key: Key, peer: PeerId) {
+        self.holdings.set_missing(now, key, peer);
+        // The peer may be fetching the chunk, and only an audit shows that it has arrived.
+        self.audits.expedite(now, &peer, &mut self.rng);
+    }
+
+    fn on_audit(&mut self, now: Instant, peer: PeerId, outcome: AuditOutcome) {
+        let clean = outcome == AuditOutcome::Equal;
+        self.audits.on_finished(now, &peer, clean, &mut self.rng);
+        if !matches!(outcome, AuditOutcome::Incomparable | AuditOutcome::Failed) {
+            self.audits.mark_conclusive(&peer);
+        }
+        match outcome {
+            AuditOutcome::Equal => {
+                self.view.mark_complete(&peer);
+                self.holdings.forget_peer(&peer);
+            }
+            AuditOutcome::Lacks { keys, filling } => {
+                self.holdings.on_audit(now, peer, keys, filling, self.settings.repair_delay)
+            }
+            AuditOutcome::Lied(keys) => self.on_lie(now, peer, keys),
+            AuditOutcome::Incomparable | AuditOutcome::Failed => {}
+        }
+    }
+
+    fn on_lie(&mut self, now: Instant, peer: PeerId, keys: Vec<Key>) {
+        keys.into_iter().for_each(|key| self.holdings.set_missing(now, key, peer));
+        let changed = self.view.distrust(now, &peer, self.settings.probation);
+        self.on_view_change(now, &changed);
+    }
+
+    fn on_space(&mut self, now: Instant, used: u64, capacity: u64) {
+        let needed = self.needs_space();
+        self.used = if capacity == 0 { 1.0 } else { used as f64 / capacity as f64 };
+        if let Some((_, at)) = &mut self.refused {
+            // Usage may have grown further, so freed space is measured from the peak.
+            *at = at.max(self.used);
+        }
+        self.update_full(now);
+        if self.needs_space() && !needed {
+            self.scanner.start_full_scan(now);
+        }
+    }
+
+    /// Returns whether cached copies should be evicted.
+    fn needs_space(&self) -> bool {
+        self.used >= EVICT_THRESHOLD || self.full
+    }
+
+    /// Updates `full` from the usage and from recent refusals by the disk.
+    fn update_full(&mut self, now: Instant) {
+        self.refused.take_if(|(until, at)| *until <= now || self.used <= *at * (RESUME_THRESHOLD / FULL_THRESHOLD));
+        let before = self.full;
+        self.full = self.refused.is_some()
+            || if self.full { self.used > RESUME_THRESHOLD } else { self.used >= FULL_THRESHOLD };
+        match (before, self.full) {
+            (false, true) => self.queue.clear(),
+            (true, false) => {
+                self.queue.retry_now(now);
+                self.scanner.start_full_scan(now);
+            }
+            _ => {}
+        }
+    }
+
+    /// Forgets departed peers once all rows are scanned and all neighbours have been audited since, because missing
+    /// copies are then known per chunk. Neighbours that never answer are not awaited indefinitely.
+    fn prune_departed(&mut self, now: Instant) {
+        if self.view.departed().is_empty() || !self.scanner.is_idle() {
+            return;
+        }
+        let found = self.audits.all_audited_since(now, |peer| self.view.is_connected(peer));
+        if let Some(time) = found.max(now.checked_sub(MAX_AUDIT_INTERVAL)) {
+            self.view.prune_departed(time);
+        }
+    }
+
+    /// Emits all outputs that are due after an input or a timeout.
+    fn advance(&mut self, now: Instant) {
+        let delay = self.settings.repair_delay;
+        for key in self.holdings.take_overdue(now, delay) {
+            self.scanner.mark(KeyRange::single(key));
+        }
+        for HoldingChange { key, peer, had } in self.holdings.take_changes() {
+            if !had || self.view.is_full(&peer) {
+                self.scanner.mark(KeyRange::single(key));
+            }
+        }
+        for key in self.queue.take_due(now) {
+            self.scanner.mark(KeyRange::single(key));
+        }
+        if self.scanner.next_full_scan() <= now || (self.needs_space() && self.evictions.take_due(now)) {
+            self.scanner.start_full_scan(now);
+        }
+        self.poll_gc(now);
+        for peer in self.audits.take_due(now, |peer| self.view.is_connected(peer)) {
+            self.outputs.push_back(RepairOutput::Audit(peer));
+        }
+        while let Some((peer, entries)) = self.queue.next_request(self.requests + 1) {
+            self.requests += 1;
+            self.outputs.push_back(RepairOutput::Query { request: self.requests, peer, entries });
+        }
+        while let Some((peer, entries)) = self.evictions.next_request(self.requests + 1) {
+            self.requests += 1;
+            self.outputs.push_back(RepairOutput::Prove { request: self.requests, peer, entries });
+        }
+        while let Some((entry, from)) = self.queue.next_pull(now) {
+            self.outputs.push_back(RepairOutput::Pull { entry, from });
+        }
+        if self.queue.has_capacity()
+            && let Some((scan, range)) = self.scanner.begin()
+        {
+            self.outputs.push_back(RepairOutput::Scan { scan, range });
+        }
+        self.prune_departed(now);
+    }
+}
+
+impl StateMachine for RepairLoop {
+    type Input = RepairInput;
+    type Output = RepairOutput;
+
+    fn handle(&mut self, now: Instant, input: RepairInput) {
+        match input {
+            RepairInput::Seen(peer) => {
+                let connected = !self.view.is_connected(&peer);
+                let changed = self.view.on_seen(now, peer, true);
+                self.on_view_change(now, &changed);
+                if connected {
+                    self.queue.retry_now(now);
+                }
+            }
+            RepairInput::Remembered(peer) => {
+                let changed = self.view.on_seen(now, peer, false);
+                self.on_view_change(now, &changed);
+            }
+            RepairInput::Flags(peer, reported) => {
+                if self.view.is_full(&peer) && !reported.full {
+                    // The peer has space again and refills itself, so its delays restart.
+                    self.holdings.forget_peer(&peer);
+                }
+                let changed = self.view.set_flags(now, peer, reported);
+                self.on_view_change(now, &changed);
+            }
+            RepairInput::Left(peer, last_seen) => {
+                let changed = self.view.on_left(now, &peer, last_seen);
+                self.on_view_change(now, &changed);
+            }
+            RepairInput::Space { used, capacity } => self.on_space(now, used, capacity),
+            RepairInput::MaxCopies(copies) => {
+                if copies > self.max_copies {
+                    self.scanner.start_full_scan(now);
+                }
+                self.max_copies = copies;
+            }
+            RepairInput::Rows { scan, rows, ended } => self.on_rows(now, scan, &rows, ended),
+            RepairInput::Holdings { request, has } => self.on_holdings(now, request, has.as_deref()),
+            RepairInput::Pulled(key, outcome) => {
+                self.queue.on_pulled(now, &key, outcome == PullOutcome::Stored, &mut self.rng);
+                if outcome == PullOutcome::NoSpace {
+                    let needed = self.needs_space();
+                    self.refused = Some((now + REFUSAL_BACKOFF, self.used));
+                    self.update_full(now);
+                    if !needed {
+                        self.scanner.start_full_scan(now);
+                    }
+                }
+            }
+            RepairInput::Proved { request, proved } => {
+                if let Some((peer, evictable, failed)) = self.evictions.on_response(request, proved.as_deref()) {
+                    failed.iter().for_each(|key| self.on_peer_lacks(now, *key, peer));
+                    if proved.is_none() {
+                        self.evictions.back_off(peer, now + REFUSAL_BACKOFF);
+                    }
+                    if !evictable.is_empty() {
+                        self.outputs.push_back(RepairOutput::Evict(evictable));
+                    }
+                }
+            }
+            RepairInput::Audited(peer, outcome) => self.on_audit(now, peer, outcome),
+            RepairInput::CaughtUp(peer, begun) => self.gc.on_caught_up(peer, begun),
+            RepairInput::Changed(range) => self.scanner.mark(range),
+            RepairInput::Unreferenced => self.gc.on_unreferenced(now),
+            RepairInput::PauseGc(until) => self.gc.set_pause(until),
+            RepairInput::Leaving(leaving) => {
+                self.leaving = leaving;
+                self.queue.clear();
+                self.scanner.start_full_scan(now);
+            }
+        }
+        self.advance(now);
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        let changed = self.view.update(now);
+        self.on_view_change(now, &changed);
+        self.gc.update(now);
+        if self.refused.is_some_and(|(until, _)| until <= now) {
+            self.update_full(now);
+        }
+        self.advance(now);
+    }
+
+    fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
+        let times = [
+            (self.view.deadline(), "peer absence or distrust expired"),
+            (self.holdings.deadline(self.settings.repair_delay), "chunk overdue on a peer"),
+            (self.queue.deadline(), "next fetch due"),
+            (self.audits.deadline(), "audit due"),
+            (Some(self.scanner.next_full_scan()), "full scan due"),
+            (self.gc.deadline(), "grace period expired"),
+            (self.refused.map(|(until, _)| until), "full-disk backoff expired"),
+            (self.needs_space().then(|| self.evictions.deadline()).flatten(), "eviction due"),
+            (self.gc.paused_until(), "garbage collection pause expired"),
+        ];
+        times.into_iter().filter_map(|(at, why)| Some((at?, why))).min_by_key(|(at, _)| *at)
+    }
+
+    fn poll_output(&mut self) -> Option<RepairOutput> {
+        self.outputs.pop_front()
+    }
+}

@@ -1,0 +1,57 @@
+//! Timing helpers for manually run benchmarks. No test asserts these times.
+
+use std::{fs, time::Instant};
+
+use super::{Daemon, ScratchDir, text, tree, utf8};
+
+/// Returns the median of `times`.
+///
+/// # Panics
+/// If `times` is empty.
+pub fn median(mut times: Vec<f64>) -> f64 {
+    times.sort_by(f64::total_cmp);
+    times[times.len() / 2]
+}
+
+/// Returns the median seconds to add and to get a file of `bytes`, most of whose chunks belong on peers. Runs at least
+/// three rounds and continues until `is_done`. Each round increments `seed` to get a new file.
+#[track_caller]
+pub fn time_add_and_get(
+    node: &Daemon,
+    work: &ScratchDir,
+    bytes: u64,
+    seed: &mut u64,
+    is_done: impl Fn() -> bool,
+) -> [f64; 2] {
+    let (file, copy) = (work.join("file"), work.join("copy"));
+    let (mut adds, mut gets) = (Vec::new(), Vec::new());
+    while adds.len() < 3 || !is_done() {
+        *seed += 1;
+        tree::write_random(&file, *seed, bytes);
+        let started = Instant::now();
+        let output = node.run_json(["add", "--replicas", "1", utf8(&file)]);
+        adds.push(started.elapsed().as_secs_f64());
+        // Exit code 5 is possible, because a copy may be assigned to a malicious peer.
+        assert!(matches!(output.code, 0 | 5), "{output}");
+        let lines = output.json_lines();
+        let root = text(&lines.iter().find(|line| line.get("cid").is_some()).expect("a line with the CID")["cid"]);
+        let started = Instant::now();
+        node.get(&root, &copy);
+        gets.push(started.elapsed().as_secs_f64());
+        tree::assert_same(&file, &copy);
+        fs::remove_file(&copy).expect("remove file");
+    }
+
+    [adds, gets].map(median)
+}
+
+/// Returns the CPU time that a daemon has used, in seconds.
+///
+/// # Panics
+/// If it is not running.
+pub fn cpu_seconds(node: &Daemon) -> f64 {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", node.pid())).expect("read");
+    // The fields follow the process name, which may contain any character. A tick is 10 ms.
+    let fields = stat.rsplit(')').next().expect("stat fields").split_whitespace();
+    fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().expect("a number") / 100.0).sum()
+}

@@ -1,0 +1,98 @@
+//! Forged offers cannot change a chunk's number of copies, which depends only on the publications.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use p2p_tests::process::{
+    Cluster, Daemon, ScratchDir,
+    evil::{self, EvilPeer, Tactic},
+    forge::Chunks,
+    placement, text, tree,
+    wait::check,
+    wait_until,
+};
+
+use super::NODE;
+
+const K: usize = 3;
+const LONG_TIMEOUT: Duration = Duration::from_secs(400);
+const OFFER: u8 = 0x30;
+
+fn fast_cluster(count: usize) -> Cluster {
+    Cluster::start_with(NODE, count, |_, options| options.arguments(["--repair-delay", "3s", "--gc-grace", "4s"]))
+}
+
+fn chunks_by_node(nodes: &[Daemon]) -> Vec<BTreeSet<String>> {
+    nodes.iter().map(|node| placement::local_chunks(node).into_keys().collect()).collect()
+}
+
+/// Encodes well-formed offers of 1 MiB chunks.
+fn offers(chunks: &[String]) -> Vec<u8> {
+    let offer = |cid: &String| [placement::decode_base32(cid), (1_u32 << 20).to_be_bytes().to_vec()].concat();
+    frames(chunks, offer)
+}
+
+/// Encodes offers with extra fields: a number of copies, a flag that demands them, and optionally a root.
+fn offers_with_copy_count(chunks: &[String], copies: u8, flags: u8) -> Vec<u8> {
+    let root = placement::decode_base32(&chunks[0]);
+    let offer = |cid: &String| {
+        let length = (1_u32 << 20).to_be_bytes();
+        let root = if flags & 2 == 0 { &[][..] } else { &root };
+        [&placement::decode_base32(cid)[..], &length, &[copies, flags], root].concat()
+    };
+    frames(chunks, offer)
+}
+
+fn frames(chunks: &[String], offer: impl Fn(&String) -> Vec<u8>) -> Vec<u8> {
+    let mut out = evil::greeting();
+    for (index, part) in chunks.chunks(200).enumerate() {
+        let body: Vec<u8> = part.iter().flat_map(&offer).collect();
+        out.extend(evil::frame(OFFER, 1 + 200 * index as u32, &body));
+    }
+    out
+}
+
+/// Adds and removes a file and waits until every node has freed it. By then each node has completed a range scan, and
+/// its grace period and delays have expired.
+#[track_caller]
+fn wait_for_full_scan(cluster: &Cluster, work: &ScratchDir, name: &str) {
+    let file = work.join(name);
+    tree::write_random(&file, 95, 2 << 20);
+    let output = cluster[0].run_json(["add".as_ref(), file.as_os_str()]);
+    // Exit code 5 is possible, because a copy may be assigned to a malicious peer.
+    assert!(matches!(output.code, 0 | 5), "{output}");
+    let lines = output.json_lines();
+    let removed = text(&lines.iter().find(|line| line.get("cid").is_some()).expect("a line with the CID")["cid"]);
+    let removed_chunks = placement::chunks(&cluster[0], &removed);
+    cluster[0].run(["rm", &removed]).ok();
+    wait_until("the removed file is freed", LONG_TIMEOUT, || {
+        let held = chunks_by_node(&cluster.nodes);
+        check(removed_chunks.iter().all(|chunk| held.iter().all(|held| !held.contains(chunk))), "still stored")
+    });
+}
+
+#[test]
+fn offers_cannot_raise_the_number_of_copies() {
+    let cluster = fast_cluster(8);
+    let work = ScratchDir::new("raised");
+    let file = work.join("file");
+    let root = cluster[0].add_random(&file, 93, 12 << 20);
+    let chunks = placement::chunks(&cluster[1], &root);
+    let honest: Vec<_> = cluster.nodes.iter().collect();
+    for flags in [None, Some(1), Some(3)] {
+        // Each round needs a new peer, because a malformed frame gets its sender banned.
+        let attacker = EvilPeer::start("main", &honest, Tactic::Serve, Chunks::new());
+        attacker.wait_until_known_by(&cluster[0], 7);
+        for node in &cluster.nodes {
+            let requests = flags.map_or_else(|| offers(&chunks), |flags| offers_with_copy_count(&chunks, 16, flags));
+            attacker.send_raw(node, "transfer", requests, Duration::from_secs(1));
+        }
+    }
+    wait_for_full_scan(&cluster, &work, "decoy");
+    let held = chunks_by_node(&cluster.nodes);
+    for chunk in &chunks {
+        let copies = held.iter().filter(|held| held.contains(chunk)).count();
+        // The bound covers the k nearest nodes, the adding node, and one substitute for each attacker that refused its
+        // copy.
+        assert!((K..=K + 4).contains(&copies) && copies < 8, "{copies} copies of {chunk}");
+    }
+}

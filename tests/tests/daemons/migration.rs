@@ -1,0 +1,195 @@
+//! Moving a machine with content to another network: the refusal, and `--keep-content`.
+
+use std::fs;
+
+use p2p_node::{
+    identity::{self, network},
+    report::KeepContent,
+    service::migrate,
+    store::Store,
+};
+use p2p_tests::process::{
+    CommandOutput, Daemon, DaemonOptions, ScratchDir, TIMEOUT, fixture::FormatFixture, text, utf8, wait::check,
+    wait_until,
+};
+
+use super::NODE;
+
+/// Returns options for a machine that creates its own network.
+fn machine(label: &str) -> DaemonOptions {
+    NODE.daemon().environment("P2P_NODE_JOIN", "").arguments(["--label", label])
+}
+
+fn code(node: &Daemon) -> String {
+    text(&node.json(["network", "code"])["code"])
+}
+
+fn add(node: &Daemon, options: &[&str], content: &str) -> String {
+    let command = node.command([&["add", "-"], options].concat());
+    CommandOutput::run_with_input(command, Some(content.into())).ok().text().trim().to_owned()
+}
+
+#[track_caller]
+fn wait_for_content(node: &Daemon, reference: &str, content: &str) {
+    wait_until(reference, TIMEOUT, || {
+        let output = node.run(["cat", reference]);
+        check(output.stdout == content.as_bytes(), &output)
+    });
+}
+
+fn names(node: &Daemon, command: &[&str]) -> Vec<String> {
+    let mut names: Vec<_> = node.json_lines(command).iter().map(|line| text(&line["name"])).collect();
+    names.sort();
+    names
+}
+
+/// Starts a network of two machines, "laptop" and "nas".
+fn pair() -> (Daemon, Daemon) {
+    let laptop = machine("laptop").start();
+    let nas = machine("nas").arguments(["--join", &code(&laptop)]).start();
+    laptop.wait_for_peers(1);
+    nas.wait_for_peers(1);
+    (laptop, nas)
+}
+
+#[test]
+fn refusal_distinguishes_same_named_networks_and_keep_content_works() {
+    let (home, mut laptop) = (machine("server").start(), machine("laptop").start());
+    add(&laptop, &["--name", "notes"], "one");
+    add(&laptop, &["--name", "notes"], "two");
+    add(&laptop, &["--name", "secret", "--encrypt"], "under the first key");
+    laptop.json(["network", "rotate", "--recovery-file", utf8(&laptop.data_dir().join("recovery.txt"))]);
+    add(&laptop, &["--name", "secret", "--encrypt"], "under the second key");
+    let unnamed = add(&laptop, &["--chunker", "size-1024"], &format!("{:?}", Vec::from_iter(0..5000)));
+    add(&laptop, &["--name", "gone"], "removed");
+    for command in [["rm", "gone"], ["pin", "notes"], ["pin", &unnamed]] {
+        laptop.run(command).ok();
+    }
+    let queries = [&["ls"][..], &["history", "notes"], &["ls", "--pinned"]];
+    let before = queries.map(|command| laptop.json_lines(command));
+    laptop.terminate();
+
+    let code = code(&home);
+    let refused = laptop.run(["network", "join", &code]).failure(6, "refused");
+    let theirs = format!("a different one called \"home\" (with the machine at 127.0.0.1:{})", home.tcp_port());
+    for expected in ["\"home\" that this machine made", &theirs, "network join CODE --keep-content"] {
+        assert!(refused.contains(expected) && !refused.contains(&code), "{refused}");
+    }
+    let moved = laptop.run(["network", "join", &code, "--keep-content"]).ok();
+    assert!(moved.stderr.contains("3 entries with 5 versions"), "{moved}");
+    assert_eq!(laptop.json(["network", "join", &code, "--keep-content"]).get("content"), None);
+    laptop.restart();
+    assert_eq!(queries.map(|command| laptop.json_lines(command)), before);
+    laptop.wait_for_peers(1);
+    laptop.run(["restore", "gone"]).ok();
+    wait_until("the new network has its copies", TIMEOUT, || {
+        check(home.status()["chunks"] == laptop.status()["chunks"], home.status())
+    });
+    laptop.kill();
+    wait_for_content(&home, "notes@1", "one");
+    wait_for_content(&home, "notes", "two");
+    wait_for_content(&home, "secret@1", "under the first key");
+    wait_for_content(&home, "secret", "under the second key");
+    wait_for_content(&home, "gone", "removed");
+    home.run(["cat", &unnamed]).ok();
+}
+
+#[test]
+fn running_daemon_migrates_entries_of_other_machines() {
+    let (home, (laptop, nas)) = (machine("server").start(), pair());
+    add(&laptop, &["--name", "notes"], "of the laptop");
+    add(&nas, &["--name", "notes"], "of the nas");
+    add(&nas, &["--name", "secret", "--encrypt"], "hidden");
+    assert_eq!(add(&nas, &[], "both"), add(&laptop, &[], "both"));
+    laptop.run(["pin", "nas/notes"]).ok();
+
+    laptop.json(["network", "join", &code(&home), "--keep-content"]);
+    wait_for_content(&home, "notes", "of the laptop");
+    wait_for_content(&home, "notes-from-nas", "of the nas");
+    wait_for_content(&home, "secret", "hidden");
+    assert_eq!(laptop.json_lines(["ls"]).len(), 4);
+    assert_eq!(names(&laptop, &["ls", "--pinned"]), ["notes-from-nas"]);
+    // The old network loses nothing.
+    wait_for_content(&nas, &format!("{}/notes", laptop.peer_id()), "of the laptop");
+}
+
+#[test]
+fn keep_content_own_migrates_only_own_and_pinned_entries() {
+    let (mut laptop, nas) = pair();
+    add(&laptop, &["--name", "mine"], "mine");
+    add(&nas, &["--name", "pinned"], "pinned");
+    add(&nas, &["--name", "theirs"], "theirs");
+    laptop.run(["pin", "pinned"]).ok();
+    laptop.terminate();
+    let refused = laptop.run(["network", "create"]).failure(6, "refused");
+    assert!(refused.contains("(with nas)") && refused.contains("a new network \"home\""), "{refused}");
+    let content = &laptop.json(["network", "create", "--keep-content=own"])["content"];
+    assert_eq!([&content["entries"], &content["adopted"], &content["left"]], [2, 1, 1]);
+    *laptop.options() = machine("laptop").arguments(["--gc-grace", "1s"]);
+    laptop.restart();
+    assert_eq!(names(&laptop, &["ls"]), ["mine", "pinned"]);
+    wait_until("the content that was not migrated is freed", TIMEOUT, || {
+        let collected = laptop.run(["gc"]);
+        check(laptop.status()["chunks"] == 2, collected)
+    });
+    wait_for_content(&laptop, "mine", "mine");
+    wait_for_content(&laptop, "pinned", "pinned");
+}
+
+#[test]
+fn incomplete_content_is_reported_before_migration() {
+    let laptop = machine("laptop").capacity("0").start();
+    let nas = machine("nas").arguments(["--join", &code(&laptop)]).start();
+    add(&nas, &["--name", "film"], "only on the nas");
+    wait_for_content(&laptop, "film", "only on the nas");
+    let refused = laptop.run(["network", "create", "lab", "--keep-content"]).failure(6, "refused");
+    assert!(refused.contains("film@1") && refused.contains("--allow-incomplete"), "{refused}");
+    assert_eq!(laptop.status()["network"], "home");
+    let moved = laptop.run(["network", "create", "lab", "--keep-content", "--allow-incomplete"]).ok();
+    assert!(moved.stderr.contains("film@1"), "{moved}");
+    assert_eq!(laptop.status()["network"], "lab");
+}
+
+#[test]
+fn content_migrates_right_after_new_identity() {
+    let mut laptop = machine("laptop").start();
+    add(&laptop, &["--name", "secret", "--encrypt"], "hidden");
+    laptop.terminate();
+    laptop.json(["network", "new-identity"]);
+    assert_eq!(laptop.json(["network", "create", "--keep-content=own"])["content"]["entries"], 1);
+    laptop.restart();
+    wait_for_content(&laptop, "secret", "hidden");
+}
+
+#[tokio::test]
+async fn next_start_finishes_an_interrupted_migration() {
+    for steps in 0..=5 {
+        let work = ScratchDir::new("interrupted-move");
+        let directory = FormatFixture(2).unpack(work.path());
+        let (next, _) = network::SavedNetwork::create("lab").expect("a valid name");
+        let from = network::load(&directory).expect("load network").expect("a network").admission.membership();
+        let (to, keypair) = (next.admission.membership(), identity::load_or_create(&directory).expect("load identity"));
+        let store = Store::open(&directory, None).expect("open");
+        network::save_next(&directory, &next, false).expect("written");
+        if steps > 0 {
+            migrate::network::stage(&store, &keypair, (&from, &to), KeepContent::All).await.expect("staged");
+        }
+        match steps {
+            1 => store.remove_records(b"move/staged").await.expect("remove records"),
+            3 => store.remove_records(b"publication/").await.expect("remove records"),
+            4.. => migrate::network::apply(&store).await.expect("applied"),
+            _ => {}
+        }
+        if steps == 5 {
+            network::promote_next(&directory).expect("renamed");
+        }
+        store.close().await.expect("close");
+
+        let node = machine("fixture").data_dir(&directory).start();
+        assert_eq!(node.status()["network"], "lab");
+        assert_eq!(names(&node, &["ls"]), ["big.bin", "hello", "secret", "tree"], "after {steps} steps");
+        assert_eq!(names(&node, &["ls", "--pinned"]), ["tree"]);
+        node.run(["cat", "secret"]).ok();
+        assert!(!fs::exists(directory.join(network::NEXT_FILE)).expect("check path"));
+    }
+}

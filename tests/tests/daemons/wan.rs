@@ -1,0 +1,207 @@
+//! Peers connected by emulated WAN links.
+
+use std::{
+    io::{BufRead as _, BufReader},
+    process::{Child, Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use p2p_tests::process::{
+    Cluster, Daemon, ScratchDir, TIMEOUT, link::WanLink, text, tree, utf8, wait::check, wait_until,
+};
+
+use super::NODE;
+
+/// A fast home uplink: 100 Mbit/s.
+const BYTES_PER_SECOND: u64 = 12_500_000;
+
+#[test]
+fn first_reported_latency_includes_the_link_delay() {
+    const DELAY: Duration = Duration::from_millis(40);
+    let near = NODE.daemon().start();
+    let link = WanLink::new(DELAY, 100 << 20);
+    let far =
+        NODE.daemon().bootstrap_address(format!("/ip4/127.0.0.1/tcp/{}", link.proxy_tcp(near.tcp_port()))).start();
+    for node in [&near, &far] {
+        let latency = wait_until("the peer's latency is reported", TIMEOUT, || {
+            let peers = node.json_lines(["peers"]);
+            peers.iter().find_map(|peer| peer["latency"].as_f64()).ok_or(format!("{peers:?}"))
+        });
+        assert!(latency >= 2.0 * DELAY.as_secs_f64(), "{latency} s over a link of twice {DELAY:?}");
+    }
+}
+
+#[test]
+fn add_sends_content_over_a_narrow_link_only_once() {
+    const BYTES: u64 = 32 << 20;
+    let others = Cluster::start(NODE.for_benchmark(), 4);
+    let uplink = WanLink::new(Duration::from_millis(10), BYTES_PER_SECOND);
+    let addresses = others.nodes.iter().map(|node| format!("/ip4/127.0.0.1/tcp/{}", uplink.proxy_tcp(node.tcp_port())));
+    let options = NODE.for_benchmark().daemon();
+    let adder = addresses.fold(options, |options, address| options.bootstrap_address(address)).start();
+    wait_until("the latency of every peer is measured", TIMEOUT, || {
+        let peers = adder.json_lines(["peers"]);
+        let far = peers.iter().filter(|peer| peer["latency"].as_f64().is_some_and(|latency| latency >= 0.02)).count();
+        check(far == 4, format!("{peers:?}"))
+    });
+    let work = ScratchDir::new("uplink");
+    let file = work.join("file");
+    tree::write_random(&file, 1, BYTES);
+    let (before, started) = (uplink.bytes_up(), Instant::now());
+    let added = adder.json(["add", utf8(&file)]);
+    let (seconds, sent) = (started.elapsed().as_secs_f64(), uplink.bytes_up() - before);
+    assert_eq!(added["replicas"]["min"], 3, "{added}");
+    let ratio = sent as f64 / BYTES as f64;
+    println!("sent_of_file={ratio:.3} seconds={seconds:.2} of_the_links_time={:.2}", {
+        seconds * BYTES_PER_SECOND as f64 / BYTES as f64
+    });
+    assert!((0.98..1.1).contains(&ratio), "{sent} bytes were uploaded for a file of {BYTES}");
+    others[3].assert_serves(added["cid"].as_str().expect("a root"), &file);
+}
+
+/// Reads a file from holders that are each behind their own link. Returns the fraction of the file received over each
+/// link, and the speed relative to the fastest link.
+fn read_over_links<const HOLDERS: usize>(bytes_per_second: [u64; HOLDERS]) -> ([f64; HOLDERS], f64) {
+    const BYTES: u64 = 48 << 20;
+    let holders = Cluster::start(NODE.for_benchmark(), HOLDERS);
+    let work = ScratchDir::new("holders");
+    let file = work.join("file");
+    tree::write_random(&file, 2, BYTES);
+    let root = text(&holders[0].add(&file)["cid"]);
+    let links = bytes_per_second.map(|speed| WanLink::new(Duration::from_millis(10), speed));
+    let addresses = links.iter().zip(&holders.nodes);
+    let addresses = addresses.map(|(link, node)| format!("/ip4/127.0.0.1/tcp/{}", link.proxy_tcp(node.tcp_port())));
+    let options = NODE.for_benchmark().daemon().capacity("0");
+    let reader = addresses.fold(options, |options, address| options.bootstrap_address(address)).start();
+    wait_until("the latency of every peer is measured", TIMEOUT, || {
+        let peers = reader.json_lines(["peers"]);
+        let far = peers.iter().filter(|peer| peer["latency"].as_f64().is_some_and(|latency| latency >= 0.02)).count();
+        check(far == HOLDERS, format!("{peers:?}"))
+    });
+    let before = links.each_ref().map(WanLink::bytes_down);
+    let (started, copy) = (Instant::now(), work.join("copy"));
+    reader.get(&root, &copy);
+    let seconds = started.elapsed().as_secs_f64();
+    tree::assert_same(&file, &copy);
+    let mut shares = links.each_ref().map(WanLink::bytes_down);
+    for (share, before) in shares.iter_mut().zip(before) {
+        *share -= before;
+    }
+    let fastest = bytes_per_second.into_iter().max().expect("not empty") as f64;
+    let shares = shares.map(|share| share as f64 / BYTES as f64);
+    assert!(shares.iter().sum::<f64>() < 1.5, "chunks were fetched twice: {shares:?}");
+    (shares, BYTES as f64 / fastest / seconds)
+}
+
+#[test]
+fn a_file_is_read_from_all_its_holders_at_once() {
+    const SLOW: u64 = 2_500_000;
+    let (shares, speed) = read_over_links([SLOW; 3]);
+    println!("three equal holders: shares={shares:.3?} of_one_links_speed={speed:.2}");
+    // On a busy machine any holder may stall and lose its share to the others. The protocol's `link_tests` check exact
+    // bounds.
+    assert!(shares.iter().all(|share| (0.15..0.6).contains(share)), "{shares:?}");
+
+    let (_, alone) = read_over_links([SLOW * 4; 2]);
+    let (shares, speed) = read_over_links([SLOW * 4, SLOW * 4, SLOW / 4]);
+    println!("a slow one among fast ones: shares={shares:.3?} of_a_fast_links_speed={speed:.2}, without it {alone:.2}");
+}
+
+/// Regression test: datagrams dropped by a full router queue must not exceed QUIC's limit on gaps and fail the add.
+#[test]
+fn quic_transfer_survives_queue_drops_on_a_high_latency_link() {
+    let link = WanLink::new(Duration::from_millis(50), BYTES_PER_SECOND);
+    time_get_and_add("/ip4/127.0.0.1/udp/0/quic-v1", 64 << 20, |holder| {
+        format!("/ip4/127.0.0.1/udp/{}/quic-v1", link.proxy_udp(holder.udp_port(), 0))
+    });
+}
+
+/// Returns the seconds that a bare TLS stream takes to send `bytes` over the link.
+fn time_tls_stream(link: &WanLink, bytes: u64) -> f64 {
+    let reference = || Command::new(env!("CARGO_BIN_EXE_bench-reference"));
+    let sender = reference().args(["serve", "tls", &bytes.to_string()]).stdout(Stdio::piped()).spawn();
+    let mut sender = KillOnDrop(sender.expect("spawn"));
+    let mut address = String::new();
+    BufReader::new(sender.0.stdout.take().expect("piped stdio")).read_line(&mut address).expect("read");
+    let port = address.trim().rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    let near = format!("127.0.0.1:{}", link.proxy_tcp(port));
+    let received = reference().args(["receive", "tls", &near]).output().expect("run command");
+    String::from_utf8_lossy(&received.stdout).trim().parse().expect("seconds")
+}
+
+/// A child process that is killed on drop.
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // The process may already have exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Run manually: `P2P_NODE=$PWD/target/release/p2p-node cargo test -p p2p-tests --test daemons wan:: -- --ignored
+/// --nocapture`. `LINK="100 1000"` selects a link by round trip and download rate.
+#[test]
+#[ignore = "benchmark; takes eight minutes"]
+fn bench_wan_speed() {
+    let only = std::env::var("LINK").ok();
+    // The columns are round trip in ms, download and upload rate in Mbit/s, and file size in MiB.
+    for (round_trip, down, up, mebibytes) in [
+        (20, 1000, 1000, 512),
+        (20, 100, 100, 64),
+        (20, 100, 20, 64),
+        (100, 1000, 1000, 512),
+        (100, 100, 100, 64),
+        (250, 100, 100, 64),
+        (250, 10, 10, 16),
+    ] {
+        if only.as_ref().is_some_and(|only| *only != format!("{round_trip} {down}")) {
+            continue;
+        }
+        let link = WanLink::asymmetric(Duration::from_millis(round_trip / 2), up * 125_000, down * 125_000);
+        let stream = time_tls_stream(&link, mebibytes << 20);
+        println!("{round_trip} ms, {down} and {up} Mbit/s, {mebibytes} MiB: a TLS stream {stream:.2} s");
+        let report = |what: &str, (get, add): (f64, f64)| {
+            let add = stream * down as f64 / up as f64 / add;
+            println!("  {what}: get {:.2} of its speed, add {add:.2}", stream / get);
+        };
+        let tcp = |holder: &Daemon| format!("/ip4/127.0.0.1/tcp/{}", link.proxy_tcp(holder.tcp_port()));
+        report("TCP", time_get_and_add("/ip4/127.0.0.1/tcp/0", mebibytes << 20, tcp));
+        // On two cores, the emulated link cannot forward datagrams at higher rates.
+        for lost in if down <= 100 { &[0, 2][..] } else { &[] } {
+            let quic =
+                |holder: &Daemon| format!("/ip4/127.0.0.1/udp/{}/quic-v1", link.proxy_udp(holder.udp_port(), *lost));
+            report(
+                &format!("QUIC, {lost} % lost"),
+                time_get_and_add("/ip4/127.0.0.1/udp/0/quic-v1", mebibytes << 20, quic),
+            );
+        }
+    }
+}
+
+/// Returns the seconds for a get and an add of `bytes`, with a peer that listens on `listen` and is dialled at
+/// `address`.
+fn time_get_and_add(listen: &str, bytes: u64, address: impl Fn(&Daemon) -> String) -> (f64, f64) {
+    // The add uses a second, empty peer, so that the adding node has nothing to fetch meanwhile.
+    let [holder, empty] = [(), ()].map(|()| NODE.for_benchmark().daemon().listen([listen]).start());
+    let far = |from| NODE.for_benchmark().daemon().listen([listen]).bootstrap_address(address(from));
+    let work = ScratchDir::new("far");
+    let files = ["read", "added", "small"].map(|name| work.join(name));
+    (1..).zip(&files).for_each(|(seed, file)| tree::write_random(file, seed, if seed == 3 { 1000 } else { bytes }));
+    let root = text(&holder.add(&files[0])["cid"]);
+    let timed = |work: &dyn Fn()| {
+        let started = Instant::now();
+        work();
+        started.elapsed().as_secs_f64()
+    };
+    let reader = far(&holder).capacity("0").start();
+    wait_until("the holder is known", TIMEOUT, || check(reader.known_peers() == 1, "no peers"));
+    let get = timed(&|| drop(reader.get(&root, &work.join("copy"))));
+    drop(reader);
+    let adder = far(&empty).start();
+    wait_until("the holder is known", TIMEOUT, || check(adder.known_peers() == 1, "no peers"));
+    // This small add absorbs the wait for the first discovery round.
+    adder.add(&files[2]);
+    (get, timed(&|| drop(adder.add(&files[1]))))
+}

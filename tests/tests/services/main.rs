@@ -1,0 +1,14 @@
+//! In-process tests of a node's services, over simulated and real networks.
+//!
+//! To run one module: `cargo test --test services simulation::`.
+
+mod audit_budgets;
+mod audits;
+mod contract;
+mod drift;
+mod fresh_history;
+mod introductions;
+mod retention;
+mod simulation;
+mod swarm;
+mod versions;
