@@ -20,31 +20,26 @@
 //! `front → node → service → {store, net} → p2p_protocol`.
 
 #[cfg_attr(docsrs, doc(hidden))]
-pub mod buffers;
-#[cfg_attr(docsrs, doc(hidden))]
 pub mod error;
 #[cfg_attr(docsrs, doc(hidden))]
 pub mod front;
 #[cfg_attr(docsrs, doc(hidden))]
 pub mod identity;
 #[cfg_attr(docsrs, doc(hidden))]
-pub mod net;
-#[cfg_attr(docsrs, doc(hidden))]
 pub mod node;
-#[cfg_attr(docsrs, doc(hidden))]
-pub mod plain_text;
 #[cfg_attr(docsrs, doc(hidden))]
 pub mod report;
 #[cfg_attr(docsrs, doc(hidden))]
-pub mod runner;
-#[cfg_attr(docsrs, doc(hidden))]
-pub mod service;
-#[cfg_attr(docsrs, doc(hidden))]
 pub mod settings;
+
 #[cfg_attr(docsrs, doc(hidden))]
-pub mod store;
+pub use p2p_node_net as net;
 #[cfg_attr(docsrs, doc(hidden))]
-pub mod timing;
+pub use p2p_node_service as service;
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_store as store;
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_util::{buffers, plain_text, runner, timing};
 
 pub use self::{
     error::{Error, Kind},

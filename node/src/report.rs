@@ -10,11 +10,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::network::{
-    DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
-    NetworkMember, NetworkReport, NewIdentity, RotatedKey,
+pub use self::{
+    network::{
+        DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
+        NetworkMember, NetworkReport, NewIdentity, RotatedKey,
+    },
+    status::{ReplicationStatus, StatusReport, TaskReport, TransferTotals},
 };
-pub use self::status::{ReplicationStatus, StatusReport, TaskReport, TransferTotals};
 
 /// The type of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -24,7 +24,6 @@ use p2p_protocol::{
     label::MAX_LABEL_BYTES,
     replication,
 };
-
 use zeroize::Zeroizing;
 
 pub use self::{display::DisplayedSetting, environment::DATA_DIR_VARIABLE, file::CONFIG_FILE, origin::HttpOrigin};

@@ -17,11 +17,10 @@ mod walk_chunks;
 mod walk_directory;
 mod walk_file;
 
-use bytes::Bytes;
-
 pub use build_directory::{DirectoryBuilder, MAX_ENTRIES, MAX_TARGET_BYTES, symlink, symlink_with_profile};
 pub use build_file::FileBuilder;
 pub(crate) use build_file::node_bytes;
+use bytes::Bytes;
 pub use error::DagError;
 pub use lookup::{NameLookup, NameLookupState};
 pub use name::{MAX_NAME_BYTES, check_name};

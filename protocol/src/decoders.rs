@@ -22,10 +22,9 @@ use crate::{
         MAX_SHARD_REQUESTS, NameLookup, NameLookupState, check_leaf,
     },
     manifest::{
-        ENTRY_BYTES, LEAF_BYTES, MAX_ENTRIES, ManifestLeaf, ManifestReader, ManifestRef, ManifestShape, ManifestWalker,
-        TreePosition,
+        ENTRY_BYTES, LEAF_BYTES, MAX_ENTRIES, ManifestLeaf, ManifestReader, ManifestRef, ManifestShape, ManifestStep,
+        ManifestWalker, TreePosition, UnrequestedChunk,
     },
-    manifest::{ManifestStep, UnrequestedChunk},
     reconcile::{IdSet, Initiator, MIN_MESSAGE_BYTES, ReconcileLimits, ReconcileStep, respond},
     wire::{announce, audit as auditing, frame, session, sync, transfer},
 };

@@ -92,7 +92,6 @@ mod read_quorum;
 use std::time::Duration;
 
 use libp2p_identity::PeerId;
-
 pub use members::{ChangedMembers, LogOrigin, MemberRecord, QuorumMembers, WriteQuorum};
 pub use read_quorum::{QuorumStatus, ReadQuorum};
 

@@ -24,12 +24,12 @@ mod message;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
+
 pub use fingerprint::{Fingerprint, IdSum};
 pub use idset::{IdMap, IdSet};
 pub use initiator::{Initiator, ReconcileLimits, ReconcileStep, respond};
 pub use message::{MIN_MESSAGE_BYTES, ReconcileError};
-
-use std::ops::Range;
 
 /// An element of a reconciled set. Ids are hashes, so they are evenly spread.
 pub type ItemId = [u8; 32];

@@ -74,11 +74,10 @@ mod rules_tests;
 
 use std::time::{Duration, Instant};
 
-use libp2p_identity::PeerId;
-
 pub use copy_counts::CopyCounts;
 pub use digest::PublicationDigest;
 pub use key_range::{KeyRange, KeyRangeSet};
+use libp2p_identity::PeerId;
 pub use prefix_counts::CopyHistogram;
 pub use references::{LocalTime, PIN, ReferenceRow, Referrer, UploaderId};
 pub use repair_loop::RepairLoop;

@@ -1,29 +1,29 @@
 //! The simulated network: nodes, links and the event queue.
 
+mod event;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap},
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use libp2p_identity::PeerId;
 use p2p_protocol::{
-    Key,
-    manifest::ChunkRef,
     placement::{KeyedPeer, REGION_TTL},
     ranking::Ranking,
     replication::{
-        self, KeyRangeSet, PeerFlags, RepairConfig, RepairInput,
+        self, PeerFlags, RepairConfig, RepairInput,
         indexer::{self, IndexSource},
     },
     rng::SeededRng,
     state_machine::StateMachine as _,
 };
 
+pub(crate) use self::event::Event;
+use self::event::QueuedEvent;
 use crate::{
     catalogue::{PublicationKey, Version},
-    client::AddStep,
     content::Root,
     model::Model,
     node::{Disk, Node, NodeId},
@@ -66,116 +66,6 @@ impl Publication {
     /// Yields the roots of all versions.
     pub(crate) fn roots(&self) -> impl Iterator<Item = usize> + '_ {
         self.later.values().copied().chain([self.root])
-    }
-}
-
-/// An event in the simulation queue.
-#[derive(Debug)]
-pub(crate) enum Event {
-    Timer {
-        node: NodeId,
-        starts: u32,
-    },
-    Discovered {
-        node: NodeId,
-        starts: u32,
-    },
-    Link {
-        a: NodeId,
-        b: NodeId,
-    },
-    Input {
-        node: NodeId,
-        starts: u32,
-        input: RepairInput,
-    },
-    Query {
-        node: NodeId,
-        starts: u32,
-        peer: NodeId,
-        request: u64,
-        keys: Vec<Key>,
-    },
-    Prove {
-        node: NodeId,
-        starts: u32,
-        peer: NodeId,
-        request: u64,
-        keys: Vec<Key>,
-    },
-    Pulled {
-        node: NodeId,
-        starts: u32,
-        key: Key,
-        entry: ChunkRef,
-        source: Option<(NodeId, u32)>,
-    },
-    Free {
-        node: NodeId,
-        starts: u32,
-        entries: Vec<ChunkRef>,
-    },
-    Audit {
-        node: NodeId,
-        starts: u32,
-        peer: NodeId,
-    },
-    CatchUp {
-        node: NodeId,
-        starts: u32,
-        peer: NodeId,
-        begun: Instant,
-    },
-    Read {
-        node: NodeId,
-        starts: u32,
-        source: IndexSource,
-        ranges: Arc<KeyRangeSet>,
-        add: bool,
-        covers: Arc<KeyRangeSet>,
-    },
-    Purge {
-        node: NodeId,
-        starts: u32,
-        publications: Vec<u64>,
-    },
-    Replay {
-        node: NodeId,
-        starts: u32,
-    },
-    Gossip {
-        node: NodeId,
-        key: PublicationKey,
-        version: Version,
-    },
-    Client(AddStep),
-    Trace(TraceEvent),
-}
-
-#[derive(Debug)]
-struct QueuedEvent {
-    at: Duration,
-    order: u64,
-    event: Event,
-}
-
-impl PartialEq for QueuedEvent {
-    fn eq(&self, other: &Self) -> bool {
-        (self.at, self.order) == (other.at, other.order)
-    }
-}
-
-impl Eq for QueuedEvent {}
-
-impl PartialOrd for QueuedEvent {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for QueuedEvent {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.order).cmp(&(other.at, other.order))
     }
 }
 

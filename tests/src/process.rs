@@ -32,11 +32,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use p2p_protocol::admission::{JoinCode, Membership, Secret};
-
 pub use cluster::Cluster;
 pub use daemon::{Daemon, DaemonOptions};
 pub use output::{CommandOutput, text, utf8};
+use p2p_protocol::admission::{JoinCode, Membership, Secret};
 pub use reaper::ScratchDir;
 pub use wait::{TIMEOUT, wait_until};
 pub use watcher::Watcher;

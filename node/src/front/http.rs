@@ -27,17 +27,16 @@ use self::{
     gateway::{Audience, Gateway},
     guard::DashboardGuard,
 };
-use super::api::{
-    routes::ApiState,
-    server::{ServerShutdown, accept_loop},
-};
-use crate::{identity::web::DashboardAccess, net::address::own_ip, node::Node, store::DiskStatus};
-
 pub use self::{
     guard::DashboardNames,
     listen::{BoundHttpListener, HttpBinding, listen, listen_at},
     machine::MachineInfo,
 };
+use super::api::{
+    routes::ApiState,
+    server::{ServerShutdown, accept_loop},
+};
+use crate::{identity::web::DashboardAccess, net::address::own_ip, node::Node, store::DiskStatus};
 
 /// How long the dashboard waits for the first bytes of content from peers.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);

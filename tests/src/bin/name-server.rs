@@ -1,7 +1,10 @@
 //! A DNS server (RFC 1035) on 127.0.0.1 that mimics dynamic DNS. It answers every A query with the address currently in
 //! a file.
 
-use std::{env, fs, io, net::Ipv4Addr, net::UdpSocket};
+use std::{
+    env, fs, io,
+    net::{Ipv4Addr, UdpSocket},
+};
 
 fn main() -> io::Result<()> {
     let file = env::args().nth(1).expect("name-server FILE");

@@ -12,6 +12,9 @@ use std::{
     time::Duration,
 };
 
+pub(super) use frames::read_frame;
+use frames::{GREETING, STREAM_ACCEPTED, serve_catch_up, serve_transfer};
+pub use frames::{frame, greeting, hello, oversized_header};
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _};
 use libp2p::{
     Multiaddr, PeerId, StreamProtocol, Swarm,
@@ -33,10 +36,6 @@ use super::{
     tree::seeded_bytes,
     wait_until,
 };
-
-pub(super) use frames::read_frame;
-use frames::{GREETING, STREAM_ACCEPTED, serve_catch_up, serve_transfer};
-pub use frames::{frame, greeting, hello, oversized_header};
 
 /// How the malicious peer responds to requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,7 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, ValueEnum, builder::PossibleValue};
+use clap::{
+    Args,
+    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
+};
 use p2p_protocol::admission::{Admission, JoinCode};
 
 use super::{
@@ -32,23 +35,19 @@ pub struct ContentArgs {
     /// Take the content along, with its names, versions and pins; all machines of the new network can then read it;
     /// works while the daemon runs [without a value: all]
     #[arg(long, value_name = "WHOSE", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
+    #[arg(value_parser = keep_content_parser())]
     pub keep_content: Option<KeepContent>,
     /// Move even if parts of the content are only on other machines of the old network
     #[arg(long, requires = "keep_content")]
     pub allow_incomplete: bool,
 }
 
-impl ValueEnum for KeepContent {
-    fn value_variants<'a>() -> &'a [Self] {
-        &[Self::All, Self::Own]
-    }
-
-    fn to_possible_value(&self) -> Option<PossibleValue> {
-        Some(match self {
-            Self::All => PossibleValue::new("all").help("All content of the old network"),
-            Self::Own => PossibleValue::new("own").help("Content that this machine added or pinned"),
-        })
-    }
+fn keep_content_parser() -> impl TypedValueParser<Value = KeepContent> {
+    PossibleValuesParser::new([
+        PossibleValue::new("all").help("All content of the old network"),
+        PossibleValue::new("own").help("Content that this machine added or pinned"),
+    ])
+    .map(|value| if value == "own" { KeepContent::Own } else { KeepContent::All })
 }
 
 impl ContentArgs {

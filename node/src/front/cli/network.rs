@@ -8,12 +8,11 @@ use std::{
 
 use clap::{Args, Subcommand};
 use p2p_protocol::admission::{Admission, RecoveryCode};
+use qrcode::{EcLevel, QrCode, render::unicode::Dense1x2};
 use rustix::{
     fs::FileType,
     termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr},
 };
-
-use qrcode::{EcLevel, QrCode, render::unicode::Dense1x2};
 use serde::Serialize;
 use zeroize::Zeroizing;
 

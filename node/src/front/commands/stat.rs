@@ -14,8 +14,10 @@ use crate::{
     error::Error,
     node::Node,
     report::{LocalChunk, PlacementLine, StatCopies, StatReport},
-    service::inspect::{ChunkCopies, DagStat},
-    service::repair::{CopyKind, RepairService},
+    service::{
+        inspect::{ChunkCopies, DagStat},
+        repair::{CopyKind, RepairService},
+    },
     store::{Store, StoredChunk},
 };
 

@@ -1,0 +1,478 @@
+//! The swarm's event loop. It only routes events; the components hold all pending state.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+
+use futures::StreamExt as _;
+use libp2p::{
+    Multiaddr, PeerId, Swarm,
+    connection_limits::ConnectionLimits,
+    core::transport::ListenerId,
+    dcutr, identify, kad, mdns, relay,
+    swarm::{StreamUpgradeError, SwarmEvent},
+};
+use p2p_protocol::{discovery::DiscoveryInput, reachability::CLOCK_SLACK, rng::SeededRng};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::JoinHandle,
+    time::{MissedTickBehavior, interval, sleep_until, timeout},
+};
+
+use super::{
+    COMMAND_QUEUE_LEN, NetCommand, NetConfig, NetError, NetTuning, Network, PeerSource, PeerTable, address,
+    bans::{BAN_DURATION, BANNED_REASON, Bans},
+    behaviour::{Behaviour, BehaviourEvent},
+    dht::Dht,
+    dial_limit::DialLimiter,
+    dialler::Dialler,
+    discovery::DiscoveryDriver,
+    gossip::{Gossip, ValidatedMessage},
+    listen,
+    liveness::LivenessTracker,
+    peers::{IdentifyOutcome, PeerTracker, PingConfig},
+    pending_dials::{self, DialReply, PendingDials},
+    port_mapping::PortMapper,
+    reachability::ReachabilityDriver,
+    streams::StreamManager,
+    suspend::SuspendDetector,
+    transport,
+};
+
+/// Tick interval for components without a timer. The peer table needs regular ticks to distinguish a local suspend from
+/// silent peers; bans and dial timeouts need no finer resolution.
+const TICK: Duration = Duration::from_secs(1);
+/// How long a peer may take to identify itself.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for closing connections at shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Joins the network. Returns once the table's `listen` contains the bound addresses.
+///
+/// # Errors
+/// [`NetError::Listen`] if an address of [`super::Listen::Exact`] cannot be bound.
+pub async fn start(config: NetConfig) -> Result<(Network, NetDriver), NetError> {
+    start_tuned(config, NetTuning::default()).await
+}
+
+/// Like [`start`], with custom timing for tests.
+///
+/// # Errors
+/// Same as [`start`].
+pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Network, NetDriver), NetError> {
+    let local = config.keypair.public().to_peer_id();
+    let plan = listen::plan(&config.listen, config.transport)?;
+    let (relayed, client) = relay::client::new(local);
+    let membership = config.keyring.current();
+    let behaviour = Behaviour::new(&config.keypair, membership.id(), config.mdns, client, &tuning)?;
+    let control = behaviour.streams.new_control();
+    let (tracker, dial_limiter) = (LivenessTracker::default(), DialLimiter::default());
+    config.bootstrap.iter().for_each(|address| dial_limiter.trust(address));
+    let swarm = transport::build_swarm(&config, behaviour, relayed, &tuning, &tracker, &dial_limiter)?;
+    let (commands, command_rx) = mpsc::channel(COMMAND_QUEUE_LEN);
+    let (table, table_rx) = watch::channel(Arc::new(PeerTable::default()));
+    let now = Instant::now();
+    let dial_timeout = tuning.handshake_timeout + IDENTIFY_TIMEOUT;
+    let mut driver = SwarmLoop {
+        local,
+        swarm,
+        dials: PendingDials::new(dial_timeout),
+        dial_limiter,
+        peers: PeerTracker::new(membership.id(), PingConfig::from(&tuning), tracker, table),
+        discovery: DiscoveryDriver::new(local, &config, &tuning, SeededRng::new(rand::random()), now),
+        reachability: ReachabilityDriver::new(&local, config.relays),
+        port_mapper: PortMapper::new(&local, config.mdns),
+        dht: Dht::new(local),
+        gossip: Gossip::default(),
+        streams: StreamManager::new(control),
+        bans: Bans::default(),
+        listeners: Vec::new(),
+        suspend: SuspendDetector::new(),
+        tuning,
+    };
+    let opened = listen::open(&mut driver.swarm, plan).await?;
+    opened.events.into_iter().for_each(|event| driver.on_event(event));
+    driver.listeners = opened.listeners;
+    driver.publish();
+    let (stop, stopping) = oneshot::channel();
+    let task = tokio::spawn(driver.run(command_rx, stopping));
+    Ok((Network::new(local, commands, table_rx), NetDriver { stop: Some(stop), task }))
+}
+
+/// Owner of the task behind a [`Network`]. Dropping it aborts the task without closing connections gracefully.
+#[derive(Debug)]
+pub struct NetDriver {
+    stop: Option<oneshot::Sender<()>>,
+    task: JoinHandle<()>,
+}
+
+impl NetDriver {
+    /// Closes the connections and stops within 2.5 s. Later commands fail with [`NetError::Stopped`].
+    pub async fn stop(mut self) {
+        if let Some(stop) = self.stop.take() {
+            // The loop may have ended already.
+            let _ = stop.send(());
+        }
+        if timeout(CLOSE_TIMEOUT + TICK, &mut self.task).await.is_err() {
+            tracing::debug!("connections did not close in time");
+        }
+    }
+}
+
+impl Drop for NetDriver {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct SwarmLoop {
+    local: PeerId,
+    swarm: Swarm<Behaviour>,
+    dials: PendingDials,
+    dial_limiter: DialLimiter,
+    peers: PeerTracker,
+    discovery: DiscoveryDriver,
+    reachability: ReachabilityDriver,
+    port_mapper: PortMapper,
+    dht: Dht,
+    gossip: Gossip,
+    streams: StreamManager,
+    bans: Bans,
+    listeners: Vec<ListenerId>,
+    suspend: SuspendDetector,
+    tuning: NetTuning,
+}
+
+impl SwarmLoop {
+    async fn run(mut self, mut command_rx: mpsc::Receiver<NetCommand>, mut stopping: oneshot::Receiver<()>) {
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut has_handles = true;
+        loop {
+            let publish_at = self.gossip.next_deadline();
+            tokio::select! {
+                event = self.swarm.select_next_some() => self.on_event(event),
+                command = command_rx.recv(), if has_handles => match command {
+                    Some(command) => self.on_command(command),
+                    // All handles were dropped, but the node keeps serving until it is stopped.
+                    None => has_handles = false,
+                },
+                validated = self.gossip.next_validated() => self.on_validated(&validated),
+                () = wait_until(publish_at) => self.gossip.publish_queued(&mut self.swarm.behaviour_mut().gossipsub, Instant::now()),
+                () = self.discovery.due() => {}
+                () = self.reachability.due() => {}
+                forwarded = self.port_mapper.next_update() => self.reachability.on_ports_mapped(forwarded),
+                _ = tick.tick() => self.on_tick(),
+                _ = &mut stopping => break,
+            }
+            self.discovery.execute_outputs(&mut self.swarm, &mut self.dht);
+            self.reachability.execute_outputs(&mut self.swarm, &mut self.peers);
+            self.publish();
+        }
+        drop(command_rx);
+        self.close().await;
+    }
+
+    fn on_command(&mut self, command: NetCommand) {
+        let now = Instant::now();
+        let behaviour = self.swarm.behaviour_mut();
+        match command {
+            NetCommand::Dial { address, source, reply } => {
+                self.dial_limiter.trust(&address);
+                self.dialler().dial_address(address, source, DialReply::Peer(reply));
+            }
+            NetCommand::DialPeer { peer, reply } => self.dialler().dial_peer(peer, DialReply::Done(reply)),
+            NetCommand::ClosestPeers { preimage, reply } => {
+                let all_peers = self.is_complete().then(|| self.peers.connected().copied().collect());
+                self.dht.closest(&mut self.swarm.behaviour_mut().kad, preimage, all_peers, reply);
+            }
+            NetCommand::Provide { key, reply } => self.dht.provide(&mut behaviour.kad, &key, reply),
+            NetCommand::Providers { key, reply } => self.dht.providers(&mut behaviour.kad, &key, reply),
+            NetCommand::OpenStream { peer, protocol, reply } => {
+                let (connected, connected_rx) = oneshot::channel();
+                self.dialler().dial_peer(peer, DialReply::Done(connected));
+                self.streams.open(peer, protocol, connected_rx, self.peers.liveness(&peer), reply);
+            }
+            // Send errors are ignored here and below: the caller has stopped waiting.
+            NetCommand::AcceptStreams { protocol, streams, reply } => {
+                let _ = reply.send(self.streams.accept(protocol, streams));
+            }
+            NetCommand::Subscribe { topic, messages, reply } => {
+                let _ = reply.send(self.gossip.subscribe(&mut behaviour.gossipsub, &topic, messages));
+            }
+            NetCommand::Publish { topic, data, reply } => {
+                let _ = reply.send(self.gossip.publish(&mut behaviour.gossipsub, &topic, data, now));
+            }
+            NetCommand::Ban { peer, duration, reason } => self.ban(peer, duration, &reason),
+            NetCommand::Rejoin => {
+                self.discovery.handle(DiscoveryInput::RestartLookups);
+                let peers: Vec<PeerId> = self.peers.connected().copied().collect();
+                self.swarm.behaviour_mut().identify.push(peers);
+            }
+        }
+    }
+
+    fn on_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
+        let now = Instant::now();
+        match event {
+            SwarmEvent::Behaviour(event) => self.on_behaviour_event(event, now),
+            SwarmEvent::ConnectionEstablished { peer_id: peer, connection_id: id, endpoint, .. } => {
+                tracing::debug!(%peer, %id, dialled = endpoint.is_dialer(), "connection established");
+                self.peers.on_established(peer, id, &endpoint, now);
+                self.discovery.on_established(id, peer);
+                if let Some(attempt) = self.dials.on_established(id, peer) {
+                    self.discovery.learn(peer, vec![attempt.address], attempt.source);
+                }
+                if self.peers.is_connected(&peer) {
+                    self.dials.on_identified(peer);
+                }
+            }
+            SwarmEvent::ConnectionClosed { peer_id: peer, connection_id: id, cause, .. } => {
+                tracing::debug!(%peer, %id, ?cause, "connection closed");
+                if self.peers.on_closed(peer, id, now) {
+                    self.discovery.handle(DiscoveryInput::Lost { peer });
+                    self.dials.on_lost(peer, "it closed the connection");
+                }
+                if !self.peers.is_direct(&peer) {
+                    self.reachability.on_disconnected(peer);
+                }
+            }
+            SwarmEvent::OutgoingConnectionError { peer_id, connection_id, error, .. } => {
+                tracing::debug!(peer = ?peer_id, "a dial failed: {error}");
+                if let Some(peer) = peer_id
+                    && pending_dials::foreign_reason(&error).is_some()
+                    && self.discovery.machine().source(&peer) == Some(PeerSource::Mdns)
+                {
+                    self.peers.on_foreign(peer);
+                } else if let Some(address) = pending_dials::refused_at(&error) {
+                    self.peers.on_refused(address);
+                }
+                self.discovery.on_failed(connection_id, peer_id, &error);
+                let open = peer_id.is_some_and(|peer| self.peers.is_open(&peer));
+                self.dials.on_failed(connection_id, peer_id, open, &error);
+            }
+            SwarmEvent::NewListenAddr { address, .. } => {
+                self.peers.on_listen(&address, true);
+                self.reachability.on_listen(&address);
+                // The addresses bound at startup are not a network change.
+                if address::ip(&address).is_some() && !self.listeners.is_empty() {
+                    self.port_mapper.on_network_change(now);
+                    self.discovery.handle(DiscoveryInput::NetworkChanged);
+                }
+            }
+            SwarmEvent::ExpiredListenAddr { address, .. } => {
+                self.peers.on_listen(&address, false);
+                self.reachability.on_expired(&address);
+                if address::ip(&address).is_some() {
+                    self.on_network_change(now);
+                }
+            }
+            SwarmEvent::ListenerClosed { listener_id, addresses, reason } => {
+                let relayed = self.reachability.on_closed(listener_id);
+                for address in addresses {
+                    match &reason {
+                        // Losing a relay is routine, so only other listeners are reported.
+                        Err(error) if !relayed => tracing::error!(%address, "no longer listening: {error}"),
+                        _ => {}
+                    }
+                    self.peers.on_listen(&address, false);
+                }
+            }
+            SwarmEvent::ListenerError { error, .. } => tracing::debug!("transient listener error: {error}"),
+            SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
+                tracing::debug!(from = %send_back_addr, "an incoming connection failed: {error}");
+            }
+            _ => {}
+        }
+    }
+
+    fn on_behaviour_event(&mut self, event: BehaviourEvent, now: Instant) {
+        match event {
+            BehaviourEvent::Identify(event) => self.on_identify(event, now),
+            BehaviourEvent::Ping(pong) => self.peers.on_pong(pong, now),
+            BehaviourEvent::Kad(event) => self.on_kad(event),
+            BehaviourEvent::Gossipsub(event) => {
+                self.gossip.on_event(&mut self.swarm.behaviour_mut().gossipsub, event);
+            }
+            BehaviourEvent::Mdns4(event) | BehaviourEvent::Mdns6(event) => self.on_mdns(event),
+            BehaviourEvent::AddressLimit(never)
+            | BehaviourEvent::Limits(never)
+            | BehaviourEvent::Blocked(never)
+            | BehaviourEvent::Unsolicited(never) => match never {},
+            BehaviourEvent::Relayed(event) => self.reachability.on_relay(&event),
+            BehaviourEvent::RelayServer(event) => tracing::debug!(?event, "relay server event"),
+            BehaviourEvent::HolePunch(dcutr::Event { remote_peer_id: peer, result }) => {
+                tracing::debug!(%peer, ?result, "hole punching finished");
+            }
+            BehaviourEvent::Streams(()) => {}
+        }
+    }
+
+    fn on_identify(&mut self, event: identify::Event, now: Instant) {
+        match event {
+            identify::Event::Received { connection_id, peer_id: peer, info } => {
+                let source = self.discovery.machine().source(&peer);
+                match self.peers.on_identify(peer, &info, source, now) {
+                    Some(IdentifyOutcome::Member { addresses, first }) => {
+                        self.reachability.on_identify(&mut self.swarm, &self.peers, connection_id, peer, &info);
+                        Dht::insert(&mut self.swarm.behaviour_mut().kad, peer, &addresses);
+                        if first {
+                            let source = source.unwrap_or(PeerSource::Incoming);
+                            self.discovery.handle(DiscoveryInput::Connected { peer, addresses, source });
+                            self.dials.on_identified(peer);
+                        } else {
+                            self.discovery.handle(DiscoveryInput::Announced { peer, addresses });
+                        }
+                    }
+                    Some(IdentifyOutcome::Foreign { speaks }) => {
+                        tracing::debug!(%peer, %speaks, "not a node of this network");
+                        self.swarm.behaviour_mut().kad.remove_peer(&peer);
+                        self.discovery.on_foreign(peer);
+                        self.dials.on_foreign(peer, &format!("it uses the protocol {speaks:?}"));
+                    }
+                    None => {}
+                }
+            }
+            identify::Event::Error { peer_id: peer, connection_id, error: StreamUpgradeError::NegotiationFailed }
+                if !self.peers.is_connected(&peer) =>
+            {
+                tracing::debug!(%peer, %connection_id, "peer does not support identify");
+                self.peers.on_unidentifiable(peer, now);
+                self.discovery.on_foreign(peer);
+                self.dials.on_foreign(peer, "it does not identify itself");
+            }
+            _ => {}
+        }
+    }
+
+    fn on_kad(&mut self, event: kad::Event) {
+        let found = self.dht.on_event(&mut self.swarm.behaviour_mut().kad, event);
+        for (peer, addresses) in found.peers {
+            self.discovery.learn(peer, addresses, PeerSource::Kademlia);
+        }
+        if found.discovery_done {
+            self.discovery.handle(DiscoveryInput::LookupDone);
+        }
+    }
+
+    fn on_mdns(&mut self, event: mdns::Event) {
+        if let mdns::Event::Discovered(found) = event {
+            let mut peers: BTreeMap<PeerId, Vec<Multiaddr>> = BTreeMap::new();
+            found.into_iter().for_each(|(peer, address)| peers.entry(peer).or_default().push(address));
+            for (peer, addresses) in peers {
+                self.discovery.learn(peer, addresses, PeerSource::Mdns);
+                self.peers.update_source(&peer, PeerSource::Mdns);
+            }
+        }
+    }
+
+    fn on_validated(&mut self, validated: &ValidatedMessage) {
+        if self.gossip.on_validated(&mut self.swarm.behaviour_mut().gossipsub, validated) {
+            self.ban(validated.from, BAN_DURATION, "it forwarded an invalid message");
+        }
+    }
+
+    /// Handles an address change or a resume, which may have broken existing connections.
+    fn on_network_change(&mut self, now: Instant) {
+        self.peers.mark_all_suspect();
+        self.port_mapper.on_network_change(now);
+        self.discovery.handle(DiscoveryInput::NetworkChanged);
+        self.check_connections(now);
+    }
+
+    fn on_tick(&mut self) {
+        let now = Instant::now();
+        if let Some(slept) = self.suspend.suspended_for(SystemTime::now(), now) {
+            tracing::debug!("resumed from suspend, pinging all peers");
+            self.on_network_change(now);
+            if slept > CLOCK_SLACK {
+                self.reachability.on_clock_jump();
+            }
+        }
+        self.check_connections(now);
+        self.peers.forget_old(now);
+        self.bans.tick(&mut self.swarm.behaviour_mut().blocked, now);
+        self.dials.tick(now);
+        self.port_mapper.tick(self.swarm.listeners(), now);
+        p2p_node_util::buffers::trim();
+    }
+
+    /// Closes dead and surplus connections, and pings suspect ones.
+    fn check_connections(&mut self, now: Instant) {
+        let overdue = self.peers.check_connections(IDENTIFY_TIMEOUT, now);
+        for id in overdue.close {
+            self.swarm.close_connection(id);
+        }
+        for (peer, id) in overdue.ping {
+            self.swarm.behaviour_mut().ping.ping(peer, id);
+        }
+        if self.peers.has_surplus() {
+            let near = self.discovery.machine().mesh_peers().chain(self.reachability.relays()).collect();
+            for id in self.peers.surplus(&near, now) {
+                self.swarm.close_connection(id);
+            }
+        }
+    }
+
+    fn dialler(&mut self) -> Dialler<'_> {
+        let Self { swarm, dials, peers, discovery, bans, .. } = self;
+        Dialler { swarm, dials, peers, discovery, bans }
+    }
+
+    fn ban(&mut self, peer: PeerId, duration: Duration, reason: &str) {
+        if peer == self.local {
+            return;
+        }
+        tracing::warn!(%peer, ?duration, "banned a machine: {reason}");
+        self.bans.ban(&mut self.swarm.behaviour_mut().blocked, peer, duration, Instant::now());
+        self.swarm.behaviour_mut().kad.remove_peer(&peer);
+        self.discovery.handle(DiscoveryInput::Banned { peer, duration });
+        self.peers.forget(&peer);
+        self.dials.on_lost(peer, BANNED_REASON);
+    }
+
+    /// Returns whether the peer table can hold the whole network.
+    fn is_complete(&mut self) -> bool {
+        let max = self.tuning.full_mesh;
+        self.peers.len() <= max
+            && self.discovery.machine().known_count() <= max
+            && Dht::has_capacity(&mut self.swarm.behaviour_mut().kad, max.max(20))
+    }
+
+    fn publish(&mut self) {
+        let complete = self.is_complete();
+        self.peers.publish(self.discovery.machine().discovered(), complete);
+    }
+
+    /// Closes all connections, dropping any that do not close in time.
+    async fn close(mut self) {
+        // New connections are refused, because the node would no longer serve them.
+        *self.swarm.behaviour_mut().limits.limits_mut() =
+            ConnectionLimits::default().with_max_established(Some(0)).with_max_pending_incoming(Some(0));
+        for listener in std::mem::take(&mut self.listeners) {
+            self.swarm.remove_listener(listener);
+        }
+        let peers: Vec<_> = self.peers.open().copied().collect();
+        for peer in peers {
+            // An error means that the peer is already disconnected.
+            let _ = self.swarm.disconnect_peer_id(peer);
+        }
+        let closed = async {
+            while self.swarm.network_info().num_peers() > 0 {
+                self.swarm.next().await;
+            }
+        };
+        // Remaining connections are dropped with the swarm.
+        let _ = timeout(CLOSE_TIMEOUT, closed).await;
+    }
+}
+
+/// Sleeps until `at`, or forever if it is `None`. Cancel-safe.
+async fn wait_until(at: Option<Instant>) {
+    match at {
+        Some(at) => sleep_until(at.into()).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,492 @@
+//! The services' interface to the network: a command handle and a watch on the peer table.
+//!
+//! The driver hands out streams, so their data never passes through it. This module knows nothing of chunks, names or
+//! replicas. [`driver`] only routes events; each component (`pending_dials`, `peers`, `discovery`, `dht`, `gossip`,
+//! `streams`, `bans`) tracks its own pending work.
+
+pub mod address;
+mod address_limit;
+mod admission;
+mod bans;
+mod behaviour;
+mod bounded_identify;
+mod coalesce;
+mod dht;
+mod dial_limit;
+mod dialler;
+mod discovery;
+pub mod driver;
+mod gossip;
+mod handshake_limit;
+mod listen;
+pub mod liveness;
+mod muxer;
+mod peers;
+mod pending_dials;
+mod ping;
+mod port_mapping;
+mod providers;
+mod quic;
+mod rate_limit;
+mod reachability;
+#[cfg(any(test, feature = "simulated"))]
+pub mod simulated;
+mod streams;
+mod suspend;
+pub mod tls;
+mod transport;
+mod unsolicited;
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    task::Poll,
+    time::{Duration, Instant},
+};
+
+pub use admission::Keyring;
+pub use bans::BAN_DURATION;
+use bytes::Bytes;
+pub use dial_limit::DialLimiter;
+pub use driver::{NetDriver, start, start_tuned};
+use futures::{AsyncRead, AsyncWrite};
+use libp2p::{Multiaddr, PeerId, identity::Keypair};
+pub use liveness::{Liveness, LivenessTracker};
+use p2p_node_util::timing::DurationHistogram;
+use p2p_protocol::wire::version::{ProtocolNames, ProtocolSupport};
+pub use p2p_protocol::{discovery::PeerSource, wire::version::protocol_name};
+use tokio::sync::{mpsc, oneshot, watch};
+pub use transport::{AdmittedTransport, build_transport};
+
+/// Configuration for joining the network.
+#[derive(Clone, Debug)]
+pub struct NetConfig {
+    /// This node's identity.
+    pub keypair: Keypair,
+    /// The network's id, which is part of every protocol name, and its key, which every connection must prove.
+    pub keyring: Keyring,
+    /// Addresses to listen on.
+    pub listen: Listen,
+    /// Bootstrap addresses, optionally ending in `/p2p/ID`. They are retried for as long as the node runs.
+    pub bootstrap: Vec<Multiaddr>,
+    /// Peers of an earlier run, tried at the start.
+    pub known: Vec<(PeerId, Vec<Multiaddr>)>,
+    /// Whether to look for peers on the local network.
+    pub mdns: bool,
+    /// Sockets, or channels within the process.
+    pub transport: TransportKind,
+    /// Whether to relay for peers that cannot reach each other. `None`: once this node has been reached from outside.
+    pub relays: Option<bool>,
+}
+
+/// Where a node listens.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Listen {
+    /// Exactly these addresses; an address in use is an error. Port 0 picks a free port.
+    Exact(Vec<Multiaddr>),
+    /// TCP and QUIC on all IPv4 and IPv6 interfaces. Falls back to another port if `port` is in use.
+    Default {
+        /// The port that is tried first.
+        port: u16,
+    },
+}
+
+/// The transports to use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransportKind {
+    /// TCP and QUIC.
+    Real,
+    /// Channels within the process (`/memory/N`), for tests.
+    Memory,
+}
+
+/// Times and sizes that only tests change.
+#[derive(Clone, Debug)]
+pub struct NetTuning {
+    /// Timeout for establishing a connection, including upgrades.
+    pub handshake_timeout: Duration,
+    /// A peer is pinged after sending nothing for this long.
+    pub ping_after_idle: Duration,
+    /// A peer is pinged after leaving sent data unanswered for this long.
+    pub ping_after_unanswered: Duration,
+    /// A connection is closed if nothing arrives this long after a ping.
+    pub ping_timeout: Duration,
+    /// Number of nearest known peers to stay connected to. Smaller networks form a full mesh.
+    pub full_mesh: usize,
+    /// Time allowed for the initial mDNS query.
+    pub mdns_wait: Duration,
+    /// Timeout of the first discovery round.
+    pub first_round: Duration,
+    /// Initial delay before redialling a lost peer. It doubles up to `redial_max`.
+    pub redial_min: Duration,
+    /// Maximum delay between dials of a peer.
+    pub redial_max: Duration,
+}
+
+impl Default for NetTuning {
+    fn default() -> Self {
+        Self {
+            // Three round trips and a key exchange: long even for a satellite link (a guess).
+            handshake_timeout: Duration::from_secs(10),
+            // TCP and QUIC keep-alives detect a dead peer sooner (`transport.rs`, `quic.rs`), so only a relayed peer
+            // takes this long. More frequent pings cost traffic and battery on every connection.
+            ping_after_idle: Duration::from_secs(600),
+            // A dead peer that is in use is detected within 20 s. Both values suit a busy link, because any received
+            // byte counts as a reply.
+            ping_after_unanswered: Duration::from_secs(8),
+            ping_timeout: Duration::from_secs(10),
+            // 64 idle connections take a few MiB, and the target networks are smaller.
+            full_mesh: 64,
+            mdns_wait: Duration::from_millis(1500),
+            first_round: Duration::from_secs(10),
+            redial_min: Duration::from_secs(1),
+            redial_max: Duration::from_secs(60),
+        }
+    }
+}
+
+/// A byte stream to a peer: a libp2p substream, or a pipe of the simulated network.
+pub trait StreamIo: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> StreamIo for T {}
+/// A boxed [`StreamIo`].
+pub type Stream = Box<dyn StreamIo>;
+
+/// Capacity of the driver's command queue: enough that a burst does not block the services (a guess).
+pub const COMMAND_QUEUE_LEN: usize = 256;
+
+/// An identified peer of this network that is or recently was connected.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PeerInfo {
+    /// Whether the peer is connected and has completed identify.
+    pub connected: bool,
+    /// Whether all its connections are relayed.
+    pub relayed: bool,
+    /// Dialable addresses, without `/p2p/…`.
+    pub addresses: Vec<Multiaddr>,
+    /// Protocols reported by identify.
+    pub protocols: Vec<String>,
+    /// Agent version reported by identify.
+    pub agent: Option<String>,
+    /// How the peer was discovered.
+    pub source: PeerSource,
+    /// Reconnection counter. A change means that streams to the peer must be reopened.
+    pub epoch: u64,
+    /// Last-seen time and round-trip time. They update without the table being republished.
+    pub liveness: Liveness,
+}
+
+/// Snapshot of the driver's state, published on every change. Clones share the rows.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PeerTable {
+    /// Every identified peer of this network; disconnected ones stay for an hour.
+    pub peers: BTreeMap<PeerId, Arc<PeerInfo>>,
+    /// This node's listen addresses, with the bound ports and without `/p2p/…`.
+    pub listen: Vec<Multiaddr>,
+    /// Whether the first discovery round is over (bootstrap and remembered peers, mDNS, self-lookup).
+    pub discovered: bool,
+    /// Whether `peers` can hold the whole network, because no Kademlia bucket is full.
+    pub complete: bool,
+    /// Number of dialled peers on the LAN that belong to another network.
+    pub foreign_peers: usize,
+    /// Whether any peer of this network has connected since the start.
+    pub ever_connected: bool,
+    /// The first configured or remembered address that refused this node's network key.
+    pub refused_by: Option<Multiaddr>,
+}
+
+/// A subscriber's validation result for a gossip message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GossipVerdict {
+    /// Valid: forward it.
+    Accept,
+    /// Stale or already known: drop it without penalty.
+    Ignore,
+    /// Invalid: its sender is at fault.
+    Reject,
+}
+
+/// A received gossip message, forwarded only after validation.
+#[derive(Debug)]
+pub struct GossipMessage {
+    /// The payload.
+    pub data: Bytes,
+    /// The forwarding peer, which need not be the author.
+    pub from: PeerId,
+    /// Channel for the verdict. Dropping it ignores the message.
+    pub verdict: oneshot::Sender<GossipVerdict>,
+}
+
+/// An inbound stream and the peer that opened it.
+pub type InboundStream = (PeerId, Stream);
+
+/// A request to the driver or the simulated network.
+pub enum NetCommand {
+    /// Dials an address. Replies once the peer is identified as a member.
+    #[allow(missing_docs)]
+    Dial { address: Multiaddr, source: PeerSource, reply: oneshot::Sender<Result<PeerId, NetError>> },
+    /// Dials a known peer. Replies like `Dial`, or immediately if it is connected.
+    #[allow(missing_docs)]
+    DialPeer { peer: PeerId, reply: oneshot::Sender<Result<(), NetError>> },
+    /// Looks up at most 20 peers nearest to SHA-256(`preimage`), excluding this node.
+    #[allow(missing_docs)]
+    ClosestPeers { preimage: Vec<u8>, reply: oneshot::Sender<Result<Vec<PeerId>, NetError>> },
+    /// Announces this node as a provider of a root (a Kademlia provider record).
+    #[allow(missing_docs)]
+    Provide { key: Vec<u8>, reply: oneshot::Sender<Result<(), NetError>> },
+    /// Looks up the providers of a root.
+    #[allow(missing_docs)]
+    Providers { key: Vec<u8>, reply: oneshot::Sender<Result<Vec<PeerId>, NetError>> },
+    /// Opens a stream to a peer, dialling it if necessary.
+    #[allow(missing_docs)]
+    OpenStream { peer: PeerId, protocol: String, reply: oneshot::Sender<Result<Stream, NetError>> },
+    /// Delivers a protocol's inbound streams to `streams`. Each protocol has one acceptor.
+    #[allow(missing_docs)]
+    AcceptStreams {
+        protocol: String,
+        streams: mpsc::Sender<InboundStream>,
+        reply: oneshot::Sender<Result<(), NetError>>,
+    },
+    /// Subscribes to a gossip topic. Each topic has one subscriber.
+    #[allow(missing_docs)]
+    Subscribe { topic: String, messages: mpsc::Sender<GossipMessage>, reply: oneshot::Sender<Result<(), NetError>> },
+    /// Publishes on a topic. Having no subscribers is not an error.
+    #[allow(missing_docs)]
+    Publish { topic: String, data: Bytes, reply: oneshot::Sender<Result<(), NetError>> },
+    /// Disconnects a misbehaving peer and refuses it for `duration`.
+    #[allow(missing_docs)]
+    Ban { peer: PeerId, duration: Duration, reason: String },
+    /// Resends this node's addresses to all connected peers and restarts discovery.
+    Rejoin,
+}
+
+/// Failure of a network operation.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NetError {
+    /// The peer could not be reached.
+    #[error("cannot reach {subject}: {reason}")]
+    Unreachable {
+        /// The peer or address.
+        subject: String,
+        /// What was tried and how it failed.
+        reason: String,
+    },
+    /// The peer belongs to another network or is not a p2p-node.
+    #[error("{subject} is not a node of this network: {reason}")]
+    WrongNetwork {
+        /// The peer or address.
+        subject: String,
+        /// How the mismatch was detected.
+        reason: String,
+    },
+    /// The peer does not support the protocol.
+    #[error("{peer} does not support {protocol}")]
+    Unsupported {
+        /// The peer.
+        peer: PeerId,
+        /// The protocol.
+        protocol: String,
+    },
+    /// A listen address could not be bound.
+    #[error("cannot listen on {address}: {reason}")]
+    Listen {
+        /// The address.
+        address: Multiaddr,
+        /// The cause.
+        reason: String,
+    },
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopped,
+    /// The operation timed out.
+    #[error("{subject} did not answer in time")]
+    Timeout {
+        /// The peer, address or operation.
+        subject: String,
+    },
+}
+
+/// Cloneable handle to the driver or the simulated network.
+#[derive(Clone, Debug)]
+pub struct Network {
+    local: PeerId,
+    commands: mpsc::Sender<NetCommand>,
+    peers: watch::Receiver<Arc<PeerTable>>,
+    support: ProtocolSupport,
+    lookups: DurationHistogram,
+}
+
+impl Network {
+    /// Creates a handle from a command channel and a watch on the peer table.
+    pub fn new(local: PeerId, commands: mpsc::Sender<NetCommand>, peers: watch::Receiver<Arc<PeerTable>>) -> Self {
+        Self { local, commands, peers, support: ProtocolSupport::default(), lookups: DurationHistogram::default() }
+    }
+
+    /// Sets the protocol versions that the services use. Tests use this to imitate a newer node.
+    pub fn with_protocol_support(self, support: ProtocolSupport) -> Self {
+        Self { support, ..self }
+    }
+
+    /// Returns the protocol versions that the services use.
+    pub fn protocol_support(&self) -> ProtocolSupport {
+        self.support
+    }
+
+    /// Returns this node's peer id.
+    pub fn local(&self) -> PeerId {
+        self.local
+    }
+
+    /// Returns a watch on the peer table.
+    pub fn peers(&self) -> watch::Receiver<Arc<PeerTable>> {
+        self.peers.clone()
+    }
+
+    /// Dials an address and waits until the peer is identified as a member.
+    pub async fn dial(&self, address: Multiaddr, source: PeerSource) -> Result<PeerId, NetError> {
+        self.request(|reply| NetCommand::Dial { address, source, reply }).await
+    }
+
+    /// Dials a known peer. Returns immediately if it is connected.
+    pub async fn dial_peer(&self, peer: PeerId) -> Result<(), NetError> {
+        self.request(|reply| NetCommand::DialPeer { peer, reply }).await
+    }
+
+    /// Returns at most 20 peers nearest to SHA-256(`preimage`), nearest first, excluding this node.
+    pub async fn closest_peers(&self, preimage: Vec<u8>) -> Result<Vec<PeerId>, NetError> {
+        self.timed_request(|reply| NetCommand::ClosestPeers { preimage, reply }).await
+    }
+
+    /// Announces this node as provider of a root.
+    pub async fn provide(&self, key: Vec<u8>) -> Result<(), NetError> {
+        self.timed_request(|reply| NetCommand::Provide { key, reply }).await
+    }
+
+    /// Returns the announced providers of a root.
+    pub async fn providers(&self, key: Vec<u8>) -> Result<Vec<PeerId>, NetError> {
+        self.timed_request(|reply| NetCommand::Providers { key, reply }).await
+    }
+
+    /// Returns the durations of lookups made through this handle and its clones.
+    pub fn lookups(&self) -> &DurationHistogram {
+        &self.lookups
+    }
+
+    async fn timed_request<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<T, NetError>>) -> NetCommand,
+    ) -> Result<T, NetError> {
+        let started = Instant::now();
+        let answer = self.request(command).await;
+        self.lookups.record_since(started);
+        answer
+    }
+
+    /// Opens a stream.
+    pub async fn open_stream(&self, peer: PeerId, protocol: impl Into<String>) -> Result<Stream, NetError> {
+        let protocol = protocol.into();
+        self.request(|reply| NetCommand::OpenStream { peer, protocol, reply }).await
+    }
+
+    /// Accepts a protocol's inbound streams, queueing at most `capacity`.
+    pub async fn accept_streams(
+        &self,
+        protocol: impl Into<String>,
+        capacity: usize,
+    ) -> Result<mpsc::Receiver<InboundStream>, NetError> {
+        let (streams, inbound) = mpsc::channel(capacity);
+        let protocol = protocol.into();
+        self.request(|reply| NetCommand::AcceptStreams { protocol, streams, reply }).await?;
+        Ok(inbound)
+    }
+
+    /// Opens a stream with the newest protocol version that the peer supports, and returns that version too.
+    ///
+    /// # Errors
+    /// [`NetError::Unsupported`] if there is no common version.
+    pub async fn open_versioned(&self, peer: PeerId, names: &ProtocolNames) -> Result<(u8, Stream), NetError> {
+        let advertised = self.peers.borrow().peers.get(&peer).map(|row| row.protocols.clone()).unwrap_or_default();
+        let mut refused = NetError::Unsupported { peer, protocol: String::new() };
+        for (version, name) in names.to_try(&advertised) {
+            match self.open_stream(peer, name).await {
+                Ok(stream) => return Ok((version, stream)),
+                Err(error @ NetError::Unsupported { .. }) => refused = error,
+                Err(error) => return Err(error),
+            }
+        }
+        Err(refused)
+    }
+
+    /// Accepts a protocol's inbound streams in all supported versions, queueing at most `capacity` per version.
+    pub async fn accept_versioned(&self, names: &ProtocolNames, capacity: usize) -> Result<StreamAcceptor, NetError> {
+        let mut inbound = Vec::with_capacity(2);
+        for (version, name) in names.names() {
+            inbound.push((version, self.accept_streams(name, capacity).await?));
+        }
+        Ok(StreamAcceptor { inbound })
+    }
+
+    /// Subscribes to a gossip topic. At most `capacity` messages are queued; more are dropped.
+    pub async fn subscribe(
+        &self,
+        topic: impl Into<String>,
+        capacity: usize,
+    ) -> Result<mpsc::Receiver<GossipMessage>, NetError> {
+        let (messages, receiver) = mpsc::channel(capacity);
+        let topic = topic.into();
+        self.request(|reply| NetCommand::Subscribe { topic, messages, reply }).await?;
+        Ok(receiver)
+    }
+
+    /// Publishes `data` on a gossip topic.
+    pub async fn publish(&self, topic: impl Into<String>, data: Bytes) -> Result<(), NetError> {
+        let topic = topic.into();
+        self.request(|reply| NetCommand::Publish { topic, data, reply }).await
+    }
+
+    /// Resends this node's addresses to all connected peers and restarts discovery. Needed after a duplicate identity:
+    /// peers have mixed up the two machines' addresses, and neither machine remembers the other.
+    pub async fn rejoin(&self) {
+        // A stopped driver has nothing to announce.
+        let _ = self.commands.send(NetCommand::Rejoin).await;
+    }
+
+    /// Disconnects a misbehaving peer and refuses it for `duration`.
+    pub async fn ban(&self, peer: PeerId, duration: Duration, reason: impl Into<String>) {
+        let reason = reason.into();
+        // A stopped driver has no connection to close.
+        let _ = self.commands.send(NetCommand::Ban { peer, duration, reason }).await;
+    }
+
+    async fn request<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<T, NetError>>) -> NetCommand,
+    ) -> Result<T, NetError> {
+        let (reply, answer) = oneshot::channel();
+        self.commands.send(command(reply)).await.map_err(|_| NetError::Stopped)?;
+        answer.await.map_err(|_| NetError::Stopped)?
+    }
+}
+
+/// The inbound streams of one protocol, in all supported versions.
+#[derive(Debug)]
+pub struct StreamAcceptor {
+    inbound: Vec<(u8, mpsc::Receiver<InboundStream>)>,
+}
+
+impl StreamAcceptor {
+    /// Returns the next stream with its version and peer, or `None` once the network has stopped. Cancel-safe.
+    pub async fn recv(&mut self) -> Option<(u8, PeerId, Stream)> {
+        std::future::poll_fn(|context| {
+            let mut open = false;
+            for (version, streams) in &mut self.inbound {
+                match streams.poll_recv(context) {
+                    Poll::Ready(Some((peer, stream))) => return Poll::Ready(Some((*version, peer, stream))),
+                    Poll::Ready(None) => {}
+                    Poll::Pending => open = true,
+                }
+            }
+            if open { Poll::Pending } else { Poll::Ready(None) }
+        })
+        .await
+    }
+}

@@ -1,0 +1,281 @@
+//! Builds the transports: TCP (TLS 1.3 or else Noise, with Yamux) and QUIC, both with DNS; or in-memory channels.
+//!
+//! Every connection passes [`admission`](super::admission) before the swarm sees it.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures::{AsyncRead, AsyncWrite, FutureExt as _, future::BoxFuture, io::BufReader};
+use libp2p::{
+    Multiaddr, PeerId, Swarm,
+    core::{
+        Transport,
+        muxing::{StreamMuxer, StreamMuxerBox},
+        transport::{
+            Boxed, DialOpts, ListenerId, MemoryTransport, OrTransport, PortUse, TransportError, TransportEvent,
+            dummy::DummyTransport, timeout::TransportTimeout,
+        },
+        upgrade::{SelectUpgrade, Version},
+    },
+    dns,
+    identity::Keypair,
+    noise, relay, swarm, tcp,
+};
+use rustix::net::sockopt;
+
+use super::{
+    NetConfig, NetError, NetTuning, TransportKind, address,
+    admission::{Keyring, admit},
+    behaviour::{Behaviour, NEVER},
+    dial_limit::{DialLimitTransport, DialLimiter},
+    handshake_limit::{HandshakeLimitTransport, HandshakeLimiter},
+    liveness::{LivenessTracker, TrackedMuxer, TrackingUpgrade},
+    muxer::Yamux,
+    quic::QuicTransport,
+    tls::Tls,
+};
+
+/// Delay of QUIC dials on a LAN, so that TCP, which is faster there, wins.
+const QUIC_LAN_DELAY: Duration = Duration::from_millis(250);
+/// Delay of relayed dials, so that a direct connection wins if possible.
+const RELAY_DELAY: Duration = Duration::from_millis(500);
+/// Delay of TCP hole punching. QUIC succeeds more often, and both sides must choose the same connection.
+const TCP_PUNCH_DELAY: Duration = Duration::from_millis(1500);
+
+/// Read buffer held by each connection. Without it, TLS makes a system call per record.
+const READ_BUFFER_BYTES: usize = 128 * 1024;
+
+/// TCP keep-alive: idle time, then number and interval of probes. It detects a dead machine within a minute, with empty
+/// packets that wake no process.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(40);
+const KEEPALIVE_PROBES: (u32, Duration) = (3, Duration::from_secs(5));
+
+/// A transport whose connections have passed admission.
+pub type AdmittedTransport = Boxed<(PeerId, StreamMuxerBox)>;
+
+/// Builds a swarm without listeners. `relayed` is the relay client's transport.
+pub(super) fn build_swarm(
+    config: &NetConfig,
+    behaviour: Behaviour,
+    relayed: relay::client::Transport,
+    tuning: &NetTuning,
+    tracker: &LivenessTracker,
+    limiter: &DialLimiter,
+) -> Result<Swarm<Behaviour>, NetError> {
+    let direct = build_transport(&config.keypair, &config.keyring, config.transport, tuning, tracker, limiter)?;
+    let admission = AdmissionLayer {
+        local: config.keypair.public().to_peer_id(),
+        keyring: config.keyring.clone(),
+        limiter: Arc::default(),
+    };
+    let relayed = DelayedTransport { inner: relayed, delay: |_, _| RELAY_DELAY };
+    let relayed =
+        TransportTimeout::new(admission.wrap(secure(relayed, &config.keypair, tracker)?), tuning.handshake_timeout);
+    let transport = OrTransport::new(relayed, direct).map(|either, _| either.into_inner()).boxed();
+    // Idle mesh connections stay open; the driver detects dead connections.
+    let settings = swarm::Config::with_tokio_executor().with_idle_connection_timeout(NEVER);
+    Ok(Swarm::new(transport, behaviour, config.keypair.public().to_peer_id(), settings))
+}
+
+/// Builds the direct transports for `keypair` in the network of `keyring`. `tracker` records traffic, and `limiter`
+/// limits dials.
+///
+/// # Errors
+/// [`NetError::Unreachable`] if the certificate or DNS resolver cannot be created.
+pub fn build_transport(
+    keypair: &Keypair,
+    keyring: &Keyring,
+    kind: TransportKind,
+    tuning: &NetTuning,
+    tracker: &LivenessTracker,
+    limiter: &DialLimiter,
+) -> Result<AdmittedTransport, NetError> {
+    let admission =
+        AdmissionLayer { local: keypair.public().to_peer_id(), keyring: keyring.clone(), limiter: Arc::default() };
+    let transport = match kind {
+        TransportKind::Real => {
+            let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
+            let tcp = DelayedTransport { inner: tcp, delay: tcp_delay }.map(|socket, _| with_keepalive(socket));
+            let tcp = admission.wrap(secure(tcp, keypair, tracker)?);
+            let track = {
+                let tracker = tracker.clone();
+                move |(peer, inner): (PeerId, _), _| {
+                    (peer, TrackedMuxer { inner, liveness: tracker.on_handshake(&peer) })
+                }
+            };
+            let quic = admission.wrap(
+                DelayedTransport { inner: QuicTransport::new(keypair).map_err(setup_error)?, delay: quic_delay }
+                    .map(track),
+            );
+            let inner = OrTransport::new(tcp, quic).map(|either, _| either.into_inner()).boxed();
+            // The limit applies below the resolver, because a name can resolve to any host.
+            with_dns(DialLimitTransport { inner, limiter: limiter.clone() }.boxed())?
+        }
+        TransportKind::Memory => admission.wrap(secure(MemoryTransport::new(), keypair, tracker)?),
+    };
+    Ok(TransportTimeout::new(transport, tuning.handshake_timeout).boxed())
+}
+
+/// Enables TCP keep-alive.
+fn with_keepalive(socket: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
+    let (probes, interval) = KEEPALIVE_PROBES;
+    let set = sockopt::set_tcp_keepidle(&socket.0, KEEPALIVE_IDLE)
+        .and_then(|()| sockopt::set_tcp_keepintvl(&socket.0, interval))
+        .and_then(|()| sockopt::set_tcp_keepcnt(&socket.0, probes))
+        .and_then(|()| sockopt::set_socket_keepalive(&socket.0, true));
+    if let Err(error) = set {
+        // The driver still pings after ten minutes of silence.
+        tracing::debug!(%error, "cannot enable TCP keep-alive");
+    }
+    socket
+}
+
+/// Adds admission and the handshake limit to transports.
+struct AdmissionLayer {
+    local: PeerId,
+    keyring: Keyring,
+    limiter: Arc<HandshakeLimiter>,
+}
+
+impl AdmissionLayer {
+    /// Wraps `transport` so that it yields only connections to members.
+    fn wrap<T, M>(&self, transport: T) -> AdmittedTransport
+    where
+        T: Transport<Output = (PeerId, M), Error: Send + Sync, Dial: Send, ListenerUpgrade: Send>
+            + Send
+            + Unpin
+            + 'static,
+        M: StreamMuxer<Substream: Unpin + Send, Error: Send + Sync> + Unpin + Send + 'static,
+    {
+        let (local, keyring) = (self.local, self.keyring.clone());
+        let inner = transport
+            .and_then(move |connected, point| admit(connected, point, local, keyring))
+            .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
+            .boxed();
+        HandshakeLimitTransport { inner, limiter: Arc::clone(&self.limiter) }.boxed()
+    }
+}
+
+/// Adds authentication, liveness tracking and multiplexing to a byte-stream transport.
+fn secure<T>(
+    transport: T,
+    keypair: &Keypair,
+    tracker: &LivenessTracker,
+) -> Result<
+    impl Transport<
+        Output = (PeerId, impl StreamMuxer<Substream: Unpin + Send, Error: Send + Sync> + Unpin + Send + 'static),
+        Error: Send + Sync,
+        Dial: Send,
+        ListenerUpgrade: Send,
+    > + Send
+    + Unpin
+    + 'static,
+    NetError,
+>
+where
+    T: Transport<
+            Output: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+            Error: Send + Sync,
+            Dial: Send,
+            ListenerUpgrade: Send,
+        > + Send
+        + Unpin
+        + 'static,
+{
+    let transport = transport.map(|socket, _| BufReader::with_capacity(READ_BUFFER_BYTES, socket));
+    // The dialler uses the first protocol that the peer supports.
+    let upgrade =
+        SelectUpgrade::new(Tls::new(keypair).map_err(setup_error)?, noise::Config::new(keypair).map_err(setup_error)?);
+    Ok(transport
+        .upgrade(Version::V1Lazy)
+        .authenticate(TrackingUpgrade { upgrade, tracker: tracker.clone() })
+        .multiplex(Yamux))
+}
+
+/// Adds DNS resolution to a transport.
+fn with_dns(transport: AdmittedTransport) -> Result<AdmittedTransport, NetError> {
+    // A missing /etc/resolv.conf must break only name resolution, not the node.
+    if let Err(error) = dns::tokio::Transport::system(DummyTransport::<()>::new()) {
+        tracing::warn!("cannot resolve host names: {error}");
+        let (servers, options) = (dns::ResolverConfig::default(), dns::ResolverOpts::default());
+        return Ok(dns::tokio::Transport::custom(transport, servers, options).boxed());
+    }
+    Ok(dns::tokio::Transport::system(transport).map_err(setup_error)?.boxed())
+}
+
+fn setup_error(error: impl std::fmt::Display) -> NetError {
+    NetError::Unreachable { subject: "the network".to_owned(), reason: error.to_string() }
+}
+
+/// Delays QUIC dials to LAN addresses in favour of TCP. A QUIC-only peer takes 250 ms longer to connect.
+fn quic_delay(address: &Multiaddr, _: &DialOpts) -> Duration {
+    if address::is_private(address) { QUIC_LAN_DELAY } else { Duration::ZERO }
+}
+
+/// Delays TCP hole punching in favour of QUIC. Only hole punching dials from the listen port.
+fn tcp_delay(_: &Multiaddr, options: &DialOpts) -> Duration {
+    if options.port_use == PortUse::Reuse { TCP_PUNCH_DELAY } else { Duration::ZERO }
+}
+
+/// Delays dials to favour other transports, because the swarm dials all addresses of a peer at once.
+struct DelayedTransport<T> {
+    inner: T,
+    /// Computes the delay of a dial.
+    delay: fn(&Multiaddr, &DialOpts) -> Duration,
+}
+
+impl<T> Transport for DelayedTransport<T>
+where
+    T: Transport + Unpin,
+    T::Dial: Send + 'static,
+    T::Output: 'static,
+    T::Error: 'static,
+{
+    type Output = T::Output;
+    type Error = T::Error;
+    type ListenerUpgrade = T::ListenerUpgrade;
+    type Dial = BoxFuture<'static, Result<T::Output, T::Error>>;
+
+    fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<T::Error>> {
+        self.inner.listen_on(id, address)
+    }
+
+    fn remove_listener(&mut self, id: ListenerId) -> bool {
+        self.inner.remove_listener(id)
+    }
+
+    fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<T::Error>> {
+        let delay = (self.delay)(&address, &options);
+        let dial = self.inner.dial(address, options)?;
+        if delay.is_zero() {
+            return Ok(dial.boxed());
+        }
+        Ok(async move {
+            tokio::time::sleep(delay).await;
+            dial.await
+        }
+        .boxed())
+    }
+
+    fn poll(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<TransportEvent<Self::ListenerUpgrade, Self::Error>> {
+        Pin::new(&mut self.inner).poll(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_machine_without_name_servers_builds_a_transport() {
+        let (servers, options) = (dns::ResolverConfig::default(), dns::ResolverOpts::default());
+        let _ = dns::tokio::Transport::custom(DummyTransport::<()>::new(), servers, options);
+    }
+}

@@ -1,0 +1,181 @@
+//! A stream of catalogue changes, starting now or at an earlier position.
+//!
+//! Every change that this node accepts gets the next position, which is saved in the publication's record. Past changes
+//! are replayed from the log in order of arrival, omitting publications that have since been superseded.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use p2p_node_store::StoreError;
+use p2p_protocol::catalogue::{Publication, SignedPublication};
+use tokio::sync::broadcast;
+
+use super::{
+    Catalogue,
+    ledger::{Ledger, PAGE_RECORDS},
+    records::{self, PublicationRecord},
+};
+
+/// The kind of a catalogue change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChangeKind {
+    /// The entry did not exist or had been removed.
+    Added,
+    /// An existing entry has a new version.
+    Updated,
+    /// The entry was removed.
+    Removed,
+}
+
+/// A change of the catalogue.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CatalogueChange {
+    /// Sequence number of the change on this node, increasing from 1.
+    pub position: u64,
+    /// The kind of change.
+    pub event: ChangeKind,
+    /// The entry's new current version.
+    pub publication: Publication,
+}
+
+/// A change in the set of live publications: the retained versions other than removals, whose chunks are referenced.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LiveChange {
+    /// The publication became live.
+    Added(Publication),
+    /// The publication is no longer live.
+    Dropped(Publication),
+}
+
+/// An error from replaying changes since a position.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplayError {
+    /// The position is beyond this node's last position.
+    #[error("there is no position {asked}: this node's last is {last}")]
+    Ahead {
+        /// The requested position.
+        asked: u64,
+        /// This node's last position.
+        last: u64,
+    },
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// A stream of the requested past changes, followed by new changes as they happen.
+#[derive(Debug)]
+pub struct ChangeStream {
+    /// Positions and record keys of the past changes still to deliver, ascending.
+    past: VecDeque<(u64, Bytes)>,
+    ledger: std::sync::Arc<Ledger>,
+    /// Highest position delivered or queued in `past`. Live changes up to it are skipped.
+    cursor: u64,
+    live: broadcast::Receiver<CatalogueChange>,
+    /// Whether the receiver lagged, so that the changes after `cursor` must be read from the log.
+    lagged: bool,
+}
+
+impl Catalogue {
+    /// Subscribes to changes from now, or after position `since`. No version that becomes current after this returns is
+    /// missed.
+    pub async fn changes(&self, since: Option<u64>) -> Result<ChangeStream, ReplayError> {
+        let last = self.ledger.position();
+        // The subscription precedes the replay, so that concurrent changes are not missed.
+        let live = self.ledger.changes();
+        let cursor = since.unwrap_or(last);
+        let mut changes =
+            ChangeStream { past: VecDeque::new(), ledger: self.ledger.clone(), cursor, live, lagged: false };
+        if cursor > last {
+            return Err(ReplayError::Ahead { asked: cursor, last });
+        }
+        if since.is_some() {
+            changes.replay().await?;
+        }
+        Ok(changes)
+    }
+}
+
+impl Catalogue {
+    /// Subscribes to changes in the set of live publications, each delivered in order once it is on disk. A lagging
+    /// receiver loses the oldest changes, gets an error, and must then rescan [`live_pages`](Self::live_pages).
+    pub fn subscribe_live(&self) -> broadcast::Receiver<LiveChange> {
+        self.ledger.subscribe_live()
+    }
+}
+
+impl ChangeStream {
+    /// Queues the changes after `cursor` from the log.
+    async fn replay(&mut self) -> Result<(), StoreError> {
+        let last = self.ledger.position();
+        // The flush puts every position up to `last` in the log. Later changes arrive through the channel.
+        self.ledger.flushed().await?;
+        self.past = read_positions(&self.ledger, self.cursor, last).await?.into();
+        self.cursor = last;
+        self.lagged = false;
+        Ok(())
+    }
+
+    /// Waits for the next change, or returns `None` once the catalogue is dropped. A slow consumer is served from the
+    /// log, which omits superseded changes. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store fails.
+    pub async fn next(&mut self) -> Option<Result<CatalogueChange, StoreError>> {
+        loop {
+            while let Some((position, record)) = self.past.pop_front() {
+                // A change superseded since it was queued is skipped, because its successor will be delivered.
+                if let Some(change) = read(&self.ledger, position, &record) {
+                    return Some(Ok(change));
+                }
+            }
+            if self.lagged {
+                if let Err(why) = self.replay().await {
+                    return Some(Err(why));
+                }
+                continue;
+            }
+            match self.live.recv().await {
+                Ok(change) if change.position <= self.cursor => {}
+                Ok(change) => {
+                    self.cursor = change.position;
+                    return Some(Ok(change));
+                }
+                Err(broadcast::error::RecvError::Lagged(_)) => self.lagged = true,
+                Err(broadcast::error::RecvError::Closed) => return None,
+            }
+        }
+    }
+}
+
+/// Returns the positions in `(since, last]` with their record keys: about 100 bytes each, 6 MiB for a full catalogue.
+async fn read_positions(ledger: &Ledger, since: u64, last: u64) -> Result<Vec<(u64, Bytes)>, StoreError> {
+    let mut past = Vec::new();
+    let mut after: Option<Bytes> = None;
+    loop {
+        let page = ledger.store().records(records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
+        let Some((end, _)) = page.last() else { break };
+        after = Some(end.clone());
+        tokio::task::yield_now().await;
+        for (key, value) in page {
+            if let Some(PublicationRecord { position, event: Some(_), network, .. }) = PublicationRecord::decode(&value)
+                && network == ledger.network_tag()
+                && since < position
+                && position <= last
+            {
+                // The key is copied, because a slice would keep the whole page alive.
+                past.push((position, Bytes::copy_from_slice(&key)));
+            }
+        }
+    }
+    past.sort_unstable();
+    Ok(past)
+}
+
+fn read(ledger: &Ledger, position: u64, record: &[u8]) -> Option<CatalogueChange> {
+    let value = PublicationRecord::decode(&ledger.store().record(record).ok()??)?;
+    let event = value.event.filter(|_| value.position == position)?;
+    let signed = SignedPublication::decode_trusted(&value.signed_bytes).ok()?;
+    Some(CatalogueChange { position, event, publication: signed.into_parts().0 })
+}

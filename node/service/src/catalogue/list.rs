@@ -1,0 +1,115 @@
+//! Lists the retained publications page by page from the log, because a catalogue may not fit in memory.
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use p2p_node_store::StoreError;
+use p2p_protocol::{
+    catalogue::{Publication, SignedPublication},
+    reconcile::Fingerprint,
+};
+
+use super::{
+    Catalogue,
+    ledger::{Ledger, PAGE_RECORDS},
+    records::{self, PublicationRecord},
+};
+
+/// Size of the largest catalogue that is listed in sorted order: about 3 MiB, sorted without noticeable delay.
+const MAX_SORTED: usize = 4096;
+
+/// A retained publication, and whether it is the current version.
+type PagedPublication = (Publication, bool);
+
+impl Catalogue {
+    /// Returns the number of retained publications, including removals, and their fingerprint.
+    pub fn count_and_fingerprint(&self) -> (usize, Fingerprint) {
+        // Both calls take the lock, so the guard must be dropped in between.
+        let count = self.ledger.map().len();
+        (count, self.fingerprint())
+    }
+
+    /// Streams all current versions except removals. Up to 4,096 retained publications the order is by name (or label),
+    /// root and publisher; beyond that by key hash. Concurrent changes may or may not appear.
+    pub fn list(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
+        let all = pages(self.ledger.clone()).map(|page| {
+            page.map(|page| {
+                let current = page.into_iter().filter(|(entry, current)| *current && !entry.removed);
+                current.map(|(entry, _)| entry).collect::<Vec<_>>()
+            })
+        });
+        if self.ledger.map().len() > MAX_SORTED {
+            return all.flat_map(|page| stream::iter(flatten_page(page))).boxed();
+        }
+        let sorted = async move {
+            let pages: Vec<_> = all.collect().await;
+            let entries: Result<Vec<_>, _> = pages.into_iter().collect();
+            let mut entries = entries.map(|pages| pages.concat());
+            if let Ok(entries) = &mut entries {
+                entries.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
+            }
+            stream::iter(flatten_page(entries))
+        };
+        stream::once(sorted).flatten().boxed()
+    }
+
+    /// Streams all live publications in pages, in no order. A publication that becomes live after
+    /// [`subscribe_live`](Self::subscribe_live) was called may appear in both.
+    pub fn live_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
+        let live = |page: Vec<PagedPublication>| {
+            page.into_iter().map(|(entry, _)| entry).filter(|entry| !entry.removed).collect()
+        };
+        pages(self.ledger.clone()).map(move |page| page.map(live)).boxed()
+    }
+}
+
+fn flatten_page<T>(page: Result<Vec<T>, StoreError>) -> Vec<Result<T, StoreError>> {
+    match page {
+        Ok(page) => page.into_iter().map(Ok).collect(),
+        Err(error) => vec![Err(error)],
+    }
+}
+
+fn sort_key(entry: &Publication) -> (&str, [u8; 36], Vec<u8>) {
+    (entry.name.as_deref().unwrap_or(&entry.label), entry.root.to_bytes(), entry.publisher.to_bytes())
+}
+
+/// Streams the publications retained both at the call and when their page is read. The last item may be an error.
+fn pages(
+    ledger: std::sync::Arc<Ledger>,
+) -> impl futures::Stream<Item = Result<Vec<PagedPublication>, StoreError>> + Send {
+    enum PageCursor {
+        Start,
+        After(Bytes),
+        End,
+    }
+    stream::unfold((ledger, PageCursor::Start), |(ledger, cursor)| async move {
+        let after = match cursor {
+            // The flush puts all merged publications in the log. If it fails, the log is listed as it is.
+            PageCursor::Start => ledger.flushed().await.map(|()| None).unwrap_or_default(),
+            PageCursor::After(after) => Some(after),
+            PageCursor::End => return None,
+        };
+        tokio::task::yield_now().await;
+        match read_page(&ledger, after.as_deref()) {
+            Ok((page, Some(next))) => Some((Ok(page), (ledger, PageCursor::After(next)))),
+            Ok((_, None)) => None,
+            Err(error) => Some((Err(error), (ledger, PageCursor::End))),
+        }
+    })
+}
+
+/// Reads a page of the log and returns it with the cursor for the next page, which is `None` past the end.
+fn read_page(ledger: &Ledger, after: Option<&[u8]>) -> Result<(Vec<PagedPublication>, Option<Bytes>), StoreError> {
+    let page = ledger.store().records(records::PREFIX, after, PAGE_RECORDS)?;
+    let next = page.last().map(|(key, _)| key.clone());
+    let values = page.into_iter().filter_map(|(_, value)| PublicationRecord::decode(&value));
+    let values = values.filter(|value| value.network == ledger.network_tag());
+    let read = values.filter_map(|value| SignedPublication::decode_trusted(&value.signed_bytes).ok());
+    let read: Vec<_> = read.map(|signed| (signed.id(), signed.into_parts().0)).collect();
+    let map = ledger.map();
+    let retained = read.into_iter().filter(|(id, _)| map.ids().contains(id)).map(|(_, entry)| {
+        let current = map.current(&entry.publisher, &entry.key()) == Some(entry.version);
+        (entry, current)
+    });
+    Ok((retained.collect(), next))
+}

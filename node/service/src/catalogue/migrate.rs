@@ -1,0 +1,142 @@
+//! Catalogue support for migrating publications from another format or network. They are signed again and keep their
+//! version numbers and timestamps.
+
+use bytes::Bytes;
+use libp2p::identity::Keypair;
+use p2p_node_store::{Store, StoreError};
+use p2p_protocol::catalogue::{DisplacedPublication, EntryKey, MergeOutcome, Publication, SignedPublication};
+
+use super::{
+    Catalogue, ChangeKind, PublishError,
+    records::{self, NetworkTag, PublicationRecord},
+};
+
+/// Key prefixes of the records that belong to one network.
+pub const NETWORK_RECORDS: [&[u8]; 3] = [records::PREFIX, records::DISPLACED, records::CONFLICT];
+
+impl Catalogue {
+    /// Signs a publication of this node unchanged and merges it. [`flush_migrated`](Self::flush_migrated) makes it
+    /// durable.
+    ///
+    /// # Errors
+    /// Fails if it cannot be signed, the catalogue is full, or a duplicate identity has disabled publishing.
+    pub async fn publish_migrated(&self, keypair: &Keypair, publication: &Publication) -> Result<(), PublishError> {
+        if self.ledger.is_publishing_disabled() {
+            return Err(PublishError::DuplicateIdentity);
+        }
+        match self.ledger.receive(sign(keypair, self.ledger.network_name(), publication)?).await {
+            MergeOutcome::Refused => Err(PublishError::QuotaExceeded(self.ledger.map().limits().entries_per_publisher)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until the migrated publications are on disk, and schedules a catch-up to spread them.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn flush_migrated(&self) -> Result<(), StoreError> {
+        self.ledger.flushed().await?;
+        self.ledger.notify_new();
+        Ok(())
+    }
+}
+
+fn sign(keypair: &Keypair, network: &str, publication: &Publication) -> Result<SignedPublication, PublishError> {
+    SignedPublication::sign(keypair, network, publication.clone())
+        .map_err(|why| PublishError::invalid(publication, why.to_string()))
+}
+
+/// Reads the stored entries of `network`, each as its retained versions, oldest first. Blocks.
+pub fn stored_entries<'a>(
+    store: &'a Store,
+    network: &str,
+) -> impl Iterator<Item = Result<Vec<Publication>, StoreError>> + use<'a> {
+    let network = records::network_tag(network);
+    let decode = move |(_, value): (Bytes, Bytes)| {
+        let value = PublicationRecord::decode(&value).filter(|value| value.network == network)?;
+        Some(SignedPublication::decode_trusted(&value.signed_bytes).ok()?.into_parts().0)
+    };
+    let mut all =
+        store.each_record(records::PREFIX).filter_map(move |record| record.map(decode).transpose()).peekable();
+    std::iter::from_fn(move || {
+        Some(all.next()?.map(|first| {
+            let (key, mut floor) = (first.key(), first.floor);
+            let mut versions = vec![first];
+            while let Some(Ok(next)) = all.next_if(|next| next.as_ref().is_ok_and(|next| next.key() == key)) {
+                floor = floor.max(next.floor);
+                versions.push(next);
+            }
+            versions.retain(|publication| publication.version >= floor);
+            versions
+        }))
+    })
+}
+
+/// Reads the displaced publications that this node acknowledged in `network` and has yet to republish. Blocks.
+pub fn stored_displaced<'a>(
+    store: &'a Store,
+    network: &str,
+) -> impl Iterator<Item = Result<DisplacedPublication, StoreError>> + use<'a> {
+    let network = records::network_tag(network);
+    let decode = move |(_, value): (Bytes, Bytes)| records::decode_displaced(network, &value);
+    store.each_record(records::DISPLACED).filter_map(move |record| record.map(decode).transpose())
+}
+
+/// Returns the key prefix shared by the records of an entry's versions.
+pub fn entry_prefix(key: &EntryKey) -> Vec<u8> {
+    [records::PREFIX, &key.prefix()].concat()
+}
+
+/// Returns whether a publication record holds a removal.
+pub fn is_removal(value: &Bytes) -> bool {
+    let signed =
+        PublicationRecord::decode(value).and_then(|value| SignedPublication::decode_trusted(&value.signed_bytes).ok());
+    signed.is_some_and(|signed| signed.publication().removed)
+}
+
+/// Builds the initial key-value records of a catalogue in another network.
+#[derive(Debug)]
+pub struct RecordSigner<'a> {
+    keypair: &'a Keypair,
+    network: &'a str,
+    tag: NetworkTag,
+    /// The last assigned position. Positions are never reused, even across networks.
+    position: u64,
+}
+
+impl<'a> RecordSigner<'a> {
+    /// Creates a signer that continues after the last position in `store`. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub fn new(store: &Store, keypair: &'a Keypair, network: &'a str) -> Result<Self, StoreError> {
+        let noted = store.record(records::POSITION)?.and_then(|value| value[..].try_into().ok());
+        let mut position = noted.map_or(0, u64::from_be_bytes);
+        for record in store.each_record(records::PREFIX) {
+            position = position.max(PublicationRecord::decode(&record?.1).map_or(0, |value| value.position));
+        }
+        Ok(Self { keypair, network, tag: records::network_tag(network), position })
+    }
+
+    /// Signs one version and returns its record. Only the current version is reported to watchers.
+    ///
+    /// # Errors
+    /// Fails if the publication cannot be signed.
+    pub fn publication(&mut self, publication: &Publication, current: bool) -> Result<(Bytes, Bytes), PublishError> {
+        let signed_bytes = sign(self.keypair, self.network, publication)?.into_parts().1.into();
+        self.position += 1;
+        let event = (current && !publication.removed).then_some(ChangeKind::Added);
+        let value = PublicationRecord { position: self.position, event, network: self.tag, signed_bytes };
+        Ok((records::key(&publication.version_key()), value.encode()))
+    }
+
+    /// Returns the record for a publication that has yet to be republished.
+    pub fn displaced(&self, displaced: &DisplacedPublication) -> Option<(Bytes, Bytes)> {
+        records::encode_displaced(self.tag, displaced)
+    }
+
+    /// Returns the final records. They mark all publications as confirmed, so none is held back from the first peer.
+    pub fn finish(self) -> [(Bytes, Bytes); 2] {
+        [records::POSITION, records::CONFIRMED].map(|key| (key.into(), self.position.to_be_bytes().to_vec().into()))
+    }
+}

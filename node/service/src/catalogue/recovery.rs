@@ -1,0 +1,505 @@
+//! Recovers this node's own publications after its data directory was restored from a backup or copied.
+//!
+//! Such a directory does not know which versions were published elsewhere, and would reuse their numbers. So until the
+//! first catch-up after startup, new publications are *held back*: retained here but sent to no peer. If the network
+//! turns out to be ahead, they are retracted and republished after its versions. A number is still reused if that peer
+//! is out of date too, or if two duplicates run at once. Peers then return both publications
+//! ([`conflicts`](super::conflicts)), and this node republishes the *displaced* publication ([`republish`]).
+//!
+//! A displaced publication is saved to disk before the catalogue changes, and stays there until it is republished.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use p2p_node_store::{Store, StoreError};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{
+        DisplacedPublication, EntryKey, MergeOutcome, Publication, RepublishOrder, SignedBytesSource as _,
+        SignedPublication, VersionKey, republish,
+    },
+};
+use tokio::{
+    sync::{Mutex, watch},
+    time::timeout,
+};
+
+use super::{
+    LiveChange, gossip_payload,
+    ledger::{Ledger, PAGE_RECORDS},
+    publish::{name_or_label, now_milliseconds},
+    records::{self, PublicationRecord},
+    writer::{AfterWrite, QueuedChange},
+};
+
+/// Maximum number of held-back publications gossiped on release. Catch-up spreads the rest.
+const MAX_GOSSIPED: usize = 64;
+
+/// State of this node's own publications.
+#[derive(Debug)]
+pub(super) struct OwnPublications {
+    /// Held during a publish, from reading the current version until the merge.
+    pub(super) publishing: Mutex<UnconfirmedPublications>,
+    /// Whether catalogues were compared with any peer since the start.
+    compared: watch::Sender<bool>,
+    /// Position up to which the network has all of this node's publications.
+    confirmed: AtomicU64,
+    /// The last position assigned before this start.
+    loaded: u64,
+    /// The last position of a publication of this node.
+    last: AtomicU64,
+    /// Whether publishing is disabled because another machine continues with this node's identity.
+    disabled: AtomicBool,
+}
+
+/// Publications that other copies of the data directory may not know of.
+#[derive(Debug, Default)]
+pub(super) struct UnconfirmedPublications {
+    /// Entries published since startup. Named entries stay; unnamed entries are dropped at the next catch-up.
+    recent: HashMap<EntryKey, RecentEntry>,
+    /// Per entry, the latest add since startup that changed nothing: the matching version and the add's time.
+    repeated: HashMap<EntryKey, (u64, u64)>,
+    /// Positions of the publications that no peer is known to have.
+    positions: BTreeSet<u64>,
+    /// Publications to republish after the next catch-up.
+    displaced: BTreeMap<EntryKey, Vec<DisplacedPublication>>,
+}
+
+#[derive(Debug)]
+struct RecentEntry {
+    /// The first version published since startup.
+    first: u64,
+    /// How many versions the last add keeps.
+    keep: u64,
+    /// Position of the latest version.
+    position: u64,
+    /// Whether the entry has a name. All versions of an unnamed root have the same content, so none can be displaced.
+    named: bool,
+}
+
+impl UnconfirmedPublications {
+    /// Records a new publication of this node.
+    pub(super) fn record(&mut self, publication: &Publication, keep: u64, position: u64) {
+        let (first, named) = (publication.version, publication.name.is_some());
+        let recent = self.recent.entry(publication.key()).or_insert(RecentEntry { first, keep, position, named });
+        (recent.keep, recent.position) = (keep, position);
+        self.positions.insert(position);
+    }
+
+    fn add_displaced(&mut self, displaced: impl IntoIterator<Item = DisplacedPublication>) {
+        for displaced in displaced {
+            let of_entry = self.displaced.entry(displaced.publication.key()).or_default();
+            if !of_entry.contains(&displaced) {
+                of_entry.push(displaced);
+            }
+        }
+    }
+}
+
+impl OwnPublications {
+    /// Loads the saved state. `loaded` is the last assigned position, and `last` that of this node's latest
+    /// publication.
+    pub(super) async fn load(
+        store: &Store,
+        network: records::NetworkTag,
+        (loaded, last): (u64, u64),
+    ) -> Result<Self, StoreError> {
+        let confirmed = match store.record(records::CONFIRMED)?.and_then(|value| value[..].try_into().ok()) {
+            Some(confirmed) => u64::from_be_bytes(confirmed),
+            None => {
+                // The log is new, or from an older release that never held publications back.
+                store
+                    .tidy_records(vec![(Bytes::from_static(records::CONFIRMED), Some(encode_position(loaded)))])
+                    .await?;
+                loaded
+            }
+        };
+        let (mut unconfirmed, mut after) = (UnconfirmedPublications::default(), None::<Bytes>);
+        loop {
+            let page = store.records(records::DISPLACED, after.as_deref(), PAGE_RECORDS)?;
+            let Some((end, _)) = page.last() else { break };
+            after = Some(end.clone());
+            unconfirmed.add_displaced(page.iter().filter_map(|(_, value)| records::decode_displaced(network, value)));
+        }
+        Ok(Self {
+            publishing: Mutex::new(unconfirmed),
+            compared: watch::Sender::new(false),
+            confirmed: AtomicU64::new(confirmed),
+            loaded,
+            last: AtomicU64::new(last),
+            disabled: AtomicBool::new(false),
+        })
+    }
+
+    /// Records that a publication of this node was assigned `position`.
+    pub(super) fn record_position(&self, position: u64) {
+        self.last.fetch_max(position, Ordering::Relaxed);
+    }
+
+    /// Returns whether a catch-up with any peer has completed since startup.
+    pub(super) fn has_compared(&self) -> bool {
+        *self.compared.borrow()
+    }
+
+    /// Returns whether this node's publication at `position` is from an earlier run and may be unknown to all peers.
+    fn is_unconfirmed(&self, position: u64) -> bool {
+        self.confirmed.load(Ordering::Relaxed) < position && position <= self.loaded
+    }
+}
+
+/// The versions that conflict with an own publication received from the network.
+#[derive(Default)]
+struct Divergence {
+    /// Held-back versions to retract before the merge.
+    retracted: Vec<u64>,
+    /// Publications that the merge may displace.
+    displaced: Vec<DisplacedPublication>,
+}
+
+impl Ledger {
+    /// Disables publishing, because another machine continues with this node's identity.
+    pub(crate) fn disable_publishing(&self) {
+        self.own.disabled.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether a duplicate identity has disabled publishing.
+    pub(crate) fn is_publishing_disabled(&self) -> bool {
+        self.own.disabled.load(Ordering::Relaxed)
+    }
+
+    /// Waits up to `within` for the first catch-up since startup, and returns whether it has completed.
+    pub(crate) async fn has_compared(&self, within: Duration) -> bool {
+        let mut compared = self.own.compared.subscribe();
+        self.own.has_compared() || timeout(within, compared.wait_for(|compared| *compared)).await.is_ok()
+    }
+
+    /// Returns whether any publication [is held back](Self::is_held_back).
+    pub(crate) fn holds_back(&self) -> bool {
+        !self.own.has_compared() && self.own.confirmed.load(Ordering::Relaxed) < self.own.last.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a version is a publication of this node that must not be sent to peers yet.
+    pub(crate) fn is_held_back(&self, key: &VersionKey) -> bool {
+        if self.own.has_compared() {
+            return false;
+        }
+        let confirmed = self.own.confirmed.load(Ordering::Relaxed);
+        let value =
+            self.store().record(&records::key(key)).ok().flatten().and_then(|value| PublicationRecord::decode(&value));
+        value.filter(|value| value.position > confirmed).is_some_and(|value| {
+            SignedPublication::decode_trusted(&value.signed_bytes)
+                .is_ok_and(|signed| signed.publication().publisher == self.local())
+        })
+    }
+
+    /// Merges an own publication received from the network. This happens if the log was lost or a copy of the data
+    /// directory published it.
+    pub(super) async fn receive_own(&self, signed: SignedPublication) -> MergeOutcome {
+        let mut unconfirmed = self.own.publishing.lock().await;
+        let key = signed.publication().key();
+        let Divergence { retracted, displaced } = self.find_divergence(&unconfirmed, signed.publication());
+        if !displaced.is_empty() {
+            let notes =
+                displaced.iter().filter_map(|displaced| records::encode_displaced(self.network_tag(), displaced));
+            let notes = notes.map(|(key, value)| (key, Some(value))).collect();
+            if let Err(error) = self.store().change_records(notes).await {
+                tracing::warn!(%error, "cannot save this machine's conflicting versions, so a version from the network was skipped");
+                // A peer returns a publication only once.
+                unconfirmed.add_displaced(
+                    displaced.into_iter().filter(|displaced| displaced.publication == *signed.publication()),
+                );
+                return MergeOutcome::Refused;
+            }
+            self.retract(&key, &retracted);
+        }
+        if !retracted.is_empty() {
+            unconfirmed.recent.remove(&key);
+        }
+        let outcome = self.merge(signed).0;
+        if outcome.is_accepted() {
+            self.own.record_position(self.position());
+        }
+        if !displaced.is_empty() {
+            unconfirmed.add_displaced(displaced);
+            // The displaced publications are republished after the next catch-up.
+            self.notify_new();
+        }
+        outcome
+    }
+
+    fn find_divergence(&self, unconfirmed: &UnconfirmedPublications, theirs: &Publication) -> Divergence {
+        let (local, key) = (self.local(), theirs.key());
+        let recent = unconfirmed.recent.get(&key);
+        let made_now = |version: &u64| recent.is_some_and(|recent| recent.first <= *version);
+        let position = |version: u64| {
+            let record = self.store().record(&records::key(&VersionKey { entry: key.prefix(), version }));
+            record.ok().flatten().and_then(|value| PublicationRecord::decode(&value)).map(|value| value.position)
+        };
+        let made_here =
+            |version: &u64| made_now(version) || position(*version).is_some_and(|at| self.own.is_unconfirmed(at));
+        let versions = self.map().version_numbers(&local, &key);
+        let same = self.with_map(|map, stored| map.version(&local, &key, theirs.version, stored));
+        let same = same.filter(|ours| !ours.has_same_content(theirs));
+        let replaced = |version: &u64| *version < theirs.floor || (same.is_some() && *version == theirs.version);
+        let mut first = versions.iter().copied().find(|version| replaced(version) && made_here(version));
+        let held_back = !self.own.has_compared();
+        if held_back && let Some(RecentEntry { first: least, .. }) = recent {
+            // The local version was published before any catch-up, and the network is ahead.
+            first = first.or((theirs.version >= *least).then_some(*least));
+        }
+        let is_displaced = |version: &u64| {
+            first.is_some_and(|first| first <= *version) && (held_back || replaced(version)) && made_here(version)
+        };
+        let displaced_versions: Vec<u64> = versions.iter().copied().filter(is_displaced).collect();
+        let mut divergence = Divergence::default();
+        for version in &displaced_versions {
+            let ours = self.with_map(|map, stored| map.version(&local, &key, *version, stored));
+            let order = match recent {
+                Some(recent) if held_back && made_now(version) => RepublishOrder::Newest(recent.keep),
+                _ => RepublishOrder::ByTime,
+            };
+            divergence.displaced.extend(ours.map(|publication| DisplacedPublication { publication, order }));
+        }
+        // Within one history, higher versions have later timestamps. A lower version with a later timestamp than
+        // `theirs` was added after a restore, next to an out-of-date peer. Future timestamps indicate a wrong clock.
+        let later = theirs.time_milliseconds + 1..=now_milliseconds();
+        let overtaken =
+            versions.iter().rev().filter(|version| **version < theirs.version && !displaced_versions.contains(version));
+        let repeated_at =
+            |version: u64| unconfirmed.repeated.get(&key).filter(|(of, _)| *of == version).map(|(_, at)| *at);
+        let was_loaded = |version: u64| position(version).is_some_and(|at| at <= self.own.loaded);
+        let overtaken = overtaken
+            .filter(|version| made_now(version) || was_loaded(**version) || repeated_at(**version).is_some())
+            .filter_map(|version| self.with_map(|map, stored| map.version(&local, &key, *version, stored)))
+            .map(|ours| Publication {
+                time_milliseconds: repeated_at(ours.version).unwrap_or(ours.time_milliseconds),
+                ..ours
+            })
+            .take_while(|ours| later.contains(&ours.time_milliseconds));
+        divergence
+            .displaced
+            .extend(overtaken.map(|publication| DisplacedPublication { publication, order: RepublishOrder::ByTime }));
+        if held_back {
+            divergence.retracted = displaced_versions;
+        }
+        if let Some(ours) = same.filter(|ours| !divergence.retracted.contains(&ours.version)) {
+            // The merge decides which of the two is retained, so both are recorded.
+            divergence.displaced.retain(|displaced| displaced.publication != ours);
+            divergence.displaced.extend(
+                [ours, theirs.clone()]
+                    .map(|publication| DisplacedPublication { publication, order: RepublishOrder::ByTime }),
+            );
+        }
+        divergence
+    }
+
+    /// Records an add that created no version because `current` has the same content. If the network has later versions
+    /// or a removal, the content is republished.
+    pub(super) async fn record_repeated_add(
+        &self,
+        unconfirmed: &mut UnconfirmedPublications,
+        current: &Publication,
+        keep: u64,
+    ) {
+        unconfirmed.repeated.insert(current.key(), (current.version, now_milliseconds()));
+        if self.own.has_compared() || unconfirmed.recent.contains_key(&current.key()) {
+            return;
+        }
+        let repeated = DisplacedPublication { publication: current.clone(), order: RepublishOrder::Newest(keep) };
+        if let Some((key, value)) = records::encode_displaced(self.network_tag(), &repeated)
+            && let Err(error) = self.store().put_record(key, value).await
+        {
+            tracing::debug!(%error, "cannot save a repeated add; keeping it in memory only");
+        }
+        unconfirmed.add_displaced([repeated]);
+    }
+
+    /// Cancels the republishing of `current`, which is about to be superseded and would otherwise overtake its
+    /// successor.
+    pub(super) async fn forget_repeated_add(
+        &self,
+        unconfirmed: &mut UnconfirmedPublications,
+        current: &Publication,
+    ) -> Result<(), StoreError> {
+        let Some(of_entry) = unconfirmed.displaced.get_mut(&current.key()) else { return Ok(()) };
+        let notes = of_entry.iter().filter(|displaced| displaced.publication == *current);
+        self.delete_displaced_records(notes).await?;
+        of_entry.retain(|displaced| displaced.publication != *current);
+        Ok(())
+    }
+
+    fn delete_displaced_records<'a>(
+        &self,
+        notes: impl Iterator<Item = &'a DisplacedPublication>,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        let removals = notes
+            .filter_map(|displaced| records::encode_displaced(self.network_tag(), displaced))
+            .map(|(key, _)| (key, None));
+        Box::pin(self.store().change_records(removals.collect()))
+    }
+
+    /// Removes versions of this node as if they had never been published.
+    fn retract(&self, key: &EntryKey, versions: &[u64]) {
+        let mut state = self.state();
+        let deleted: Vec<_> =
+            versions.iter().map(|version| VersionKey { entry: key.prefix(), version: *version }).collect();
+        let publications = versions.iter().filter_map(|version| self.forget(&mut state, key, *version));
+        let live: Vec<_> = publications.filter(|publication| !publication.removed).map(LiveChange::Dropped).collect();
+        if !deleted.is_empty() {
+            let position = state.last_position();
+            state.queue.push(QueuedChange { write: None, deleted, position, live, after_write: AfterWrite::Nothing });
+            drop(state);
+            self.wake_writer();
+        }
+    }
+
+    /// Republishes displaced publications and stops holding back. Called once this node has all its own publications
+    /// that a peer knows. Returns `true` on the first call.
+    pub(crate) async fn release_held_back(&self) -> bool {
+        let mut unconfirmed = self.own.publishing.lock().await;
+        let first = !self.own.compared.send_replace(true);
+        self.republish_displaced(&mut unconfirmed).await;
+        if first && !unconfirmed.recent.is_empty() {
+            self.gossip_recent(&unconfirmed).await;
+        }
+        first
+    }
+
+    /// Handles a completed catch-up that began when this node's last position was `start_position`.
+    pub(crate) async fn on_compared(&self, start_position: u64) {
+        if self.release_held_back().await {
+            // The peer did not receive the held-back publications, so the next catch-up confirms them.
+            return;
+        }
+        let mut unconfirmed = self.own.publishing.lock().await;
+        unconfirmed.recent.retain(|_, recent| recent.named || recent.position > start_position);
+        unconfirmed.positions = unconfirmed.positions.split_off(&(start_position + 1));
+        self.advance_confirmed(&unconfirmed).await;
+    }
+
+    /// Records that a peer has a publication of this node on disk.
+    pub(crate) async fn on_confirmed(&self, publication: &Publication) {
+        let mut unconfirmed = self.own.publishing.lock().await;
+        let recent = unconfirmed.recent.get(&publication.key());
+        if let Some(position) = recent.filter(|_| self.own.has_compared()).map(|recent| recent.position)
+            && unconfirmed.positions.remove(&position)
+        {
+            self.advance_confirmed(&unconfirmed).await;
+        }
+    }
+
+    /// Saves the position up to which the network has this node's publications.
+    async fn advance_confirmed(&self, unconfirmed: &UnconfirmedPublications) {
+        let last = self.own.last.load(Ordering::Relaxed);
+        if unconfirmed.positions.is_empty() && self.own.confirmed.load(Ordering::Relaxed) < last {
+            let position = self.position();
+            self.own.confirmed.store(position, Ordering::Relaxed);
+            let value = encode_position(position);
+            if let Err(error) = self.store().put_record(Bytes::from_static(records::CONFIRMED), value).await {
+                tracing::debug!(%error, "cannot save the confirmed catalogue position");
+            }
+        }
+    }
+
+    async fn gossip_recent(&self, unconfirmed: &UnconfirmedPublications) {
+        for key in unconfirmed.recent.keys().take(MAX_GOSSIPED) {
+            let current = self.with_map(|map, stored| {
+                let current = map.current(&self.local(), key)?;
+                stored.signed_bytes(&VersionKey { entry: key.prefix(), version: current })
+            });
+            if let Some(signed) = current.and_then(|bytes| SignedPublication::decode_trusted(&bytes).ok()) {
+                self.gossip(gossip_payload(&signed)).await;
+            }
+        }
+        self.notify_new();
+    }
+
+    async fn republish_displaced(&self, unconfirmed: &mut UnconfirmedPublications) {
+        if unconfirmed.displaced.is_empty() {
+            return;
+        }
+        let local = self.local();
+        let mut entries: BTreeMap<EntryKey, Vec<DisplacedPublication>> = BTreeMap::new();
+        for DisplacedPublication { publication, order } in unconfirmed.displaced.values().flatten().cloned() {
+            // A publication of this node's former identity is republished only if the catch-up displaced it.
+            let elsewhere = publication.publisher != local
+                && self
+                    .with_map(|map, stored| map.history(&publication.publisher, &publication.key(), stored))
+                    .iter()
+                    .any(|retained| retained.has_same_content(&publication));
+            if !elsewhere {
+                let order = if order == RepublishOrder::ByTime && self.is_publishing_disabled() {
+                    RepublishOrder::Unordered
+                } else {
+                    order
+                };
+                let publication = Publication { publisher: local, ..publication };
+                entries.entry(publication.key()).or_default().push(DisplacedPublication { publication, order });
+            }
+        }
+        for (key, displaced) in entries {
+            let (retained, floor) =
+                self.with_map(|map, stored| (map.history(&local, &key, stored), map.floor(&local, &key)));
+            for publication in republish(&retained, floor, displaced) {
+                let (shown, version) = (name_or_label(&publication), publication.version);
+                match self.sign_and_commit(publication).await {
+                    Ok(publication) => unconfirmed.record(&publication, 0, self.position()),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot republish {shown:?}; retrying later");
+                        return;
+                    }
+                }
+                tracing::info!(
+                    "{shown:?} is version {version} now: another copy of this data directory used its previous number"
+                );
+            }
+        }
+        if let Err(error) = self.delete_displaced_records(unconfirmed.displaced.values().flatten()).await {
+            // Leftover records are harmless, because retained content is not republished.
+            tracing::debug!(%error, "cannot delete the records of republished versions");
+        }
+        unconfirmed.displaced.clear();
+    }
+}
+
+/// Records the publications of the former identity `publisher` that peers may lack. They are sent unchanged, and the
+/// next identity republishes any that its first catch-up displaces. No node may be running on `store`.
+///
+/// # Errors
+/// Fails if the store fails.
+pub async fn retire_identity(store: &Store, publisher: &PeerId) -> Result<(), StoreError> {
+    let confirmed = store.record(records::CONFIRMED)?.and_then(|value| value[..].try_into().ok());
+    let confirmed = confirmed.map_or(u64::MAX, u64::from_be_bytes);
+    let mut after: Option<Bytes> = None;
+    loop {
+        let page = store.records(records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
+        let Some((end, _)) = page.last() else { return Ok(()) };
+        after = Some(end.clone());
+        let mut notes = Vec::new();
+        for (_, value) in page {
+            let Some(value) = PublicationRecord::decode(&value).filter(|value| value.position > confirmed) else {
+                continue;
+            };
+            let Ok(signed) = SignedPublication::decode_trusted(&value.signed_bytes) else { continue };
+            let publication = signed.into_parts().0;
+            if publication.publisher == *publisher {
+                let displaced = DisplacedPublication { publication, order: RepublishOrder::ByTime };
+                notes.extend(
+                    records::encode_displaced(value.network, &displaced).map(|(key, value)| (key, Some(value))),
+                );
+            }
+        }
+        if !notes.is_empty() {
+            store.change_records(notes).await?;
+        }
+    }
+}
+
+fn encode_position(position: u64) -> Bytes {
+    Bytes::copy_from_slice(&position.to_be_bytes())
+}

@@ -1,0 +1,105 @@
+//! Cache of decoded DAG nodes from the local store. Every range read starts at the file's root, and reading, hashing
+//! and decoding a thousand links takes longer than reading the range.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use p2p_node_store::Store;
+use p2p_protocol::{
+    Chunk, Cid,
+    dag::{DagNode, decode},
+};
+
+use super::DecodedChunk;
+
+/// Total size of cached chunks: about twenty roots of 1 GiB files. The decoded nodes add two to three times as much.
+const MAX_BYTES: usize = 1 << 20;
+
+/// LRU cache of decoded nodes, most recently used first.
+#[derive(Debug, Default)]
+pub(super) struct NodeCache(Mutex<VecDeque<DecodedChunk>>);
+
+impl NodeCache {
+    /// Returns the cached node if `store` still has its chunk, so that deleted content is not readable.
+    pub(super) fn get(&self, cid: &Cid, store: &Store) -> Option<DecodedChunk> {
+        let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = nodes.iter().position(|cached| cached.chunk.cid() == cid)?;
+        let found = nodes.remove(index)?;
+        let is_stored = matches!(store.lookup(&cid.hash), Ok(Some(_)));
+        if is_stored {
+            nodes.push_front(found.clone());
+        }
+        is_stored.then_some(found)
+    }
+
+    /// Caches a node that has links. Other nodes are as fast to read from the store.
+    pub(super) fn insert(&self, decoded: &DecodedChunk) {
+        let DecodedChunk { chunk, from, node } = decoded;
+        if matches!(**node, DagNode::Leaf(_) | DagNode::Symlink { .. }) || chunk.len() > MAX_BYTES / 4 {
+            return;
+        }
+        // The bytes are copied, because the original may be a pooled buffer or a small slice of a large one.
+        let Ok(chunk) = Chunk::verify(*chunk.cid(), chunk.bytes().to_vec()) else { return };
+        let Ok(node) = decode(&chunk) else { return };
+        let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        nodes.retain(|cached| cached.chunk.cid() != chunk.cid());
+        nodes.push_front(DecodedChunk { chunk, from: *from, node: Arc::new(node) });
+        let mut bytes = 0;
+        nodes.retain(|cached| {
+            bytes += cached.chunk.len();
+            bytes <= MAX_BYTES
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_protocol::{
+        Codec,
+        dag::{DagLink, FileBuilder, FileMetadata},
+    };
+
+    use super::*;
+    use crate::fixture::{AMPLE_CAPACITY, peer};
+
+    /// Builds the root of a file with `leaves` chunks of `seed` bytes each.
+    fn root(seed: u8, leaves: usize) -> DecodedChunk {
+        let leaf = DagLink::leaf(&Chunk::new(Codec::Raw, vec![seed; usize::from(seed)]).expect("it is short"));
+        let (mut file, mut nodes) = (FileBuilder::new(FileMetadata::default()), Vec::new());
+        (0..leaves).for_each(|_| file.add_leaf(leaf, &mut nodes));
+        file.finish(&mut nodes);
+        let chunk = nodes.pop().expect("a file of several chunks has a root");
+        DecodedChunk { node: Arc::new(decode(&chunk).expect("a node")), chunk, from: peer(1) }
+    }
+
+    #[tokio::test]
+    async fn cache_is_bounded_and_forgets_deleted_nodes() {
+        let (store, cached) = (Store::in_memory(AMPLE_CAPACITY), NodeCache::default());
+        let roots: Vec<DecodedChunk> = (1..100).map(|seed| root(seed, 1000)).collect();
+        for root in &roots {
+            store.put(root.chunk.clone()).await.expect("enough space");
+        }
+        let found = |root: &DecodedChunk| cached.get(root.chunk.cid(), &store).map(|found| found.node);
+        for root in &roots {
+            assert_eq!(found(root), None);
+            cached.insert(root);
+            // Repeated use keeps the first root cached.
+            assert_eq!(found(&roots[0]).as_ref(), Some(&roots[0].node));
+        }
+        let kept = roots.iter().filter(|root| found(root).is_some()).count();
+        assert_eq!(kept, MAX_BYTES / roots[0].chunk.len());
+        assert_eq!(found(&roots[98]).as_ref(), Some(&roots[98].node));
+        store.remove(vec![roots[98].chunk.cid().hash]).await.expect("it is removed");
+        assert_eq!(found(&roots[98]), None, "it was freed");
+    }
+
+    #[test]
+    fn leaves_are_not_cached() {
+        let cached = NodeCache::default();
+        let leaf = Chunk::new(Codec::Raw, b"a file".to_vec()).expect("it is short");
+        cached.insert(&DecodedChunk { node: Arc::new(decode(&leaf).expect("a node")), chunk: leaf, from: peer(1) });
+        assert!(cached.0.lock().expect("nothing panicked").is_empty());
+    }
+}

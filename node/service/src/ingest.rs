@@ -1,0 +1,532 @@
+//! Splits files, trees and streams into chunks and submits them for storage and replication.
+//!
+//! A blocking step reads, splits, hashes and links the next batch ([`tree`], [`stream`]) while earlier batches are
+//! stored and replicated ([`ReplicationJob::submit`]). Chunks may complete in any order, because the reader builds the
+//! DAG. At the end the distinct chunks, sorted on disk, become its listing ([`listing`]). Blocking steps never wait for
+//! async tasks, so the service also runs on a paused clock. [`IN_FLIGHT_BYTES`] bounds the bytes in flight.
+
+mod chunk_set;
+mod dag;
+mod error;
+mod forwarded;
+mod leaves;
+mod listing;
+mod open_file;
+mod patterns;
+mod previous_version;
+mod read_failures;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod walk_stats;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use futures::{
+    StreamExt as _,
+    future::{BoxFuture, OptionFuture},
+    stream::FuturesUnordered,
+};
+use p2p_node_store::{PutOutcome, StoreError};
+use p2p_protocol::{
+    Chunk, Cid,
+    catalogue::ContentKind,
+    chunker::ChunkerKind,
+    dag::{DagLink, DagProfile},
+    manifest::ChunkListing,
+    seal::ContentKey,
+};
+use tokio::{io::AsyncRead, sync::watch};
+
+use self::{
+    chunk_set::{IngestChunkSet, IngestMarker},
+    dag::DagReader,
+    forwarded::ForwardedReader,
+    previous_version::FallbackReader,
+    stream::StreamReader,
+    tree::TreeReader,
+};
+pub use self::{
+    dag::{BlockSource, CompleteDag},
+    error::AddError,
+    forwarded::{archive, forward_path},
+    previous_version::{NoPreviousVersion, PreviousVersion},
+};
+use super::{
+    blocking::BlockingPool,
+    distinct::DistinctChunks,
+    progress::JobProgress,
+    reason::{SkippedEntry, reason},
+    replicate::{ReplicateService, ReplicationJob, ReplicationOptions, ReplicationReport},
+};
+
+/// Chunk bytes in flight from the reader to the store: enough to keep a disk busy while the next batch is read.
+const IN_FLIGHT_BYTES: usize = 24 << 20;
+/// Chunks in flight. Small files arrive by the hundred, and the store commits up to 256 at once.
+const IN_FLIGHT_CHUNKS: usize = 512;
+/// Bytes per batch. One batch plus a full window is at most 32 MiB.
+const BATCH_BYTES: usize = 8 << 20;
+/// Chunks per batch.
+const BATCH_CHUNKS: usize = 256;
+
+/// How content is read.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ReadOptions {
+    /// The chunking algorithm.
+    pub chunker: ChunkerKind,
+    /// Keep modes and modification times.
+    pub preserve: bool,
+    /// Key for encrypting the chunks, if any.
+    pub key: Option<ContentKey>,
+    /// The parts of a tree to add.
+    pub selection: TreeSelection,
+}
+
+/// Selects the parts of a tree to add.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TreeSelection {
+    /// Exclude patterns in `.gitignore` syntax.
+    pub exclude: Vec<String>,
+    /// Skip other file systems mounted inside the tree.
+    pub one_file_system: bool,
+    /// If the given path is a symbolic link, add the link instead of its target.
+    pub no_dereference: bool,
+    /// Add the rest if some entries cannot be read.
+    pub keep_going: bool,
+    /// List the files without reading them.
+    pub dry_run: bool,
+}
+
+impl ReadOptions {
+    fn profile(&self) -> DagProfile {
+        let sealed = self.key.clone().map(|key| DagProfile::STANDARD.with_key(key));
+        sealed.unwrap_or(DagProfile::STANDARD)
+    }
+}
+
+type Result<T, E = AddError> = std::result::Result<T, E>;
+
+/// Result of an add.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IngestOutcome {
+    /// The root CID. For encrypted content, the CID that a link to it would have.
+    pub root: Cid,
+    /// Whether the content is a file, directory or symbolic link.
+    pub kind: ContentKind,
+    /// Content bytes.
+    pub size: u64,
+    /// Distinct chunks of the DAG, excluding the manifest's own chunks.
+    pub chunks: u64,
+    /// Number of chunks that were new to this node.
+    pub chunks_new: u64,
+    /// The list of chunks. A manifest has been stored and replicated like the DAG.
+    pub listing: ChunkListing,
+    /// Result of the replication.
+    pub report: ReplicationReport,
+    /// Unreadable entries, which were omitted or taken from the previous version.
+    pub skipped: Vec<SkippedEntry>,
+    /// Lines for the user about entries that were left out automatically.
+    pub notes: Vec<String>,
+}
+
+/// Destination of newly created chunks.
+pub trait ChunkSink: Sync {
+    /// Stores a chunk and returns whether it was new to this node. Waits while too much is in flight. Cancel-safe.
+    fn submit(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send;
+    /// Copies that other peers acknowledged so far.
+    fn copies(&self) -> u64;
+}
+
+impl ChunkSink for ReplicationJob {
+    fn submit(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send {
+        self.submit(chunk)
+    }
+
+    fn copies(&self) -> u64 {
+        self.copies()
+    }
+}
+
+/// Adds content to the store and replicates it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct IngestService {
+    replicate: ReplicateService,
+    data_dir: Option<Arc<Path>>,
+    blocking: BlockingPool,
+}
+
+impl IngestService {
+    /// Creates the service. `data_dir` is never added, and its `tmp` holds data that does not fit in memory. Without it
+    /// the system's temporary directory is used.
+    pub fn new(replicate: ReplicateService, data_dir: Option<PathBuf>, blocking: BlockingPool) -> Self {
+        Self { replicate, data_dir: data_dir.map(Into::into), blocking }
+    }
+
+    /// Adds a file or a whole tree, including dotfiles, empty directories and symbolic links. `path` is absolute and is
+    /// followed if it is a link; `shown` is the path as the user typed it. Sockets, named pipes, devices and the data
+    /// directory are left out. If the [`TreeSelection`] has `keep_going`, unreadable entries are taken from the
+    /// `previous` version.
+    ///
+    /// Returns once the requested copies exist or cannot be made. Dropping the future cancels the work; stored chunks
+    /// remain.
+    ///
+    /// # Errors
+    ///
+    /// The path is missing or inside the data directory, or the store is full. Without `keep_going`: an entry is
+    /// unreadable, keeps changing or has a non-UTF-8 name. The rest of the tree is still read, and the first twenty
+    /// failures are reported.
+    pub async fn add_path(
+        &self,
+        path: &Path,
+        shown: &str,
+        replication: ReplicationOptions,
+        options: ReadOptions,
+        previous: Arc<dyn PreviousVersion>,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        let (path, owned_name, data_dir) = (path.to_owned(), shown.to_owned(), self.data_dir.clone());
+        let open = move || TreeReader::open(&path, &owned_name, options, data_dir.as_deref());
+        let reader = FallbackReader::new(self.blocking.run(open).await??, previous.clone());
+        self.add(reader, shown, replication, &*previous, progress).await
+    }
+
+    /// Computes the root of a file or tree without storing anything.
+    ///
+    /// # Errors
+    /// As [`add_path`](Self::add_path).
+    pub async fn root_of(&self, path: &Path, shown: &str, options: ReadOptions) -> Result<Cid> {
+        let (path, shown, data_dir) = (path.to_owned(), shown.to_owned(), self.data_dir.clone());
+        self.blocking.run(move || hash_only(&path, &shown, options, data_dir.as_deref())).await?
+    }
+
+    /// Adds all bytes of `reader` as one file. Otherwise as [`add_path`](Self::add_path).
+    pub async fn add_stream(
+        &self,
+        reader: Box<dyn AsyncRead + Send + Unpin>,
+        replication: ReplicationOptions,
+        options: ReadOptions,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        let reader = StreamReader::new(reader, options)?;
+        self.add(reader, "-", replication, &NoPreviousVersion, progress).await
+    }
+
+    /// Adds an existing DAG from local blocks, unchanged. Otherwise as [`add_path`](Self::add_path).
+    pub async fn add_dag(
+        &self,
+        blocks: Arc<impl BlockSource>,
+        whole: CompleteDag,
+        replication: ReplicationOptions,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        let shown = whole.shown.clone();
+        self.add(DagReader::new(blocks, whole), &shown, replication, &NoPreviousVersion, progress).await
+    }
+
+    /// Adds the output of [`forward_path`] from another process, which took unreadable entries from `previous`.
+    /// Otherwise as [`add_path`](Self::add_path).
+    pub async fn add_forwarded(
+        &self,
+        content: Box<dyn AsyncRead + Send + Unpin>,
+        shown: &str,
+        replication: ReplicationOptions,
+        previous: &dyn PreviousVersion,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        self.add(ForwardedReader::new(content, shown), shown, replication, previous, progress).await
+    }
+
+    async fn add(
+        &self,
+        reader: impl BatchReader,
+        shown: &str,
+        replication: ReplicationOptions,
+        previous: &dyn PreviousVersion,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        self.replicate.check_disk().map_err(|why| store_error(shown, &why))?;
+        let job = self.replicate.begin(replication).await;
+        let scratch = scratch(self.data_dir.as_deref());
+        let read = submit_all(reader, &job, DistinctChunks::new(&scratch), (shown, previous), progress, &self.blocking)
+            .await?;
+        let report = finish(job, shown, progress).await?;
+        let SubmittedDag { outcome, chunks, chunks_new, listing } = read;
+        let ReaderOutcome { link, kind, skipped, notes } = outcome;
+        Ok(IngestOutcome { root: link.cid, kind, size: link.size, chunks, chunks_new, listing, report, skipped, notes })
+    }
+}
+
+/// Subdirectory of the data directory for data that does not fit in memory. Emptied at startup.
+const SCRATCH: &str = "tmp";
+
+/// Returns the scratch directory of a node with this data directory.
+pub fn scratch(data_dir: Option<&Path>) -> PathBuf {
+    data_dir.map_or_else(std::env::temp_dir, |data| data.join(SCRATCH))
+}
+
+/// Reports the copies made so far, then waits for replication to finish.
+async fn finish(job: ReplicationJob, shown: &str, progress: &watch::Sender<JobProgress>) -> Result<ReplicationReport> {
+    progress.send_modify(|progress| {
+        progress.copies = job.copies();
+        progress.current = None;
+    });
+    job.finish().await.map_err(|why| store_error(shown, &why))
+}
+
+/// Computes the root of a file or tree without a store or daemon, for `add --only-hash`. The data directory `own_data`
+/// is left out, as in an add. Blocks.
+///
+/// # Errors
+///
+/// As [`IngestService::add_path`], except for store errors.
+pub fn hash_only(path: &Path, shown: &str, options: ReadOptions, own_data: Option<&Path>) -> Result<Cid> {
+    // The chunks are dropped, because only the links are needed.
+    read_all(TreeReader::open(path, shown, options, own_data)?, drop)
+}
+
+/// Summary of a dry run of an add.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct DryRunSummary {
+    /// Number of files.
+    pub files: u64,
+    /// Number of directories.
+    pub directories: u64,
+    /// Content bytes.
+    pub bytes: u64,
+    /// Unreadable entries.
+    pub skipped: Vec<SkippedEntry>,
+    /// Lines for the user about entries that would be left out automatically.
+    pub notes: Vec<String>,
+}
+
+/// Walks `path` without reading files and calls `on_file` for each file that an add would include. Blocks.
+///
+/// # Errors
+/// As [`hash_only`].
+pub fn dry_run_add(
+    path: &Path,
+    shown: &str,
+    mut options: ReadOptions,
+    own_data: Option<&Path>,
+    mut on_file: impl FnMut(String),
+) -> Result<DryRunSummary> {
+    options.selection.dry_run = true;
+    let mut reader = TreeReader::open(path, shown, options, own_data)?;
+    while !reader.done() {
+        let mut batch = IngestBatch::default();
+        reader.read(&mut batch);
+        reader.supply(None, &mut batch);
+        reader.take_names().into_iter().for_each(&mut on_file);
+    }
+    let stats = reader.stats();
+    let (files, directories, bytes) = (stats.files, stats.directories, stats.bytes);
+    // A single file has no root, because it was not read.
+    let outcome = if files == 1 && directories == 0 { None } else { Some(reader.outcome()?) };
+    let (skipped, notes) = outcome.map(|outcome| (outcome.skipped, outcome.notes)).unwrap_or_default();
+    Ok(DryRunSummary { files, directories, bytes, skipped, notes })
+}
+
+/// Passes every chunk of a file, tree or link to `on_chunk`, including duplicates. Returns the root.
+#[cfg(test)]
+pub(crate) fn chunks_of(path: &Path, mut options: ReadOptions, on_chunk: impl FnMut(Chunk)) -> Result<Cid> {
+    options.selection.no_dereference = true;
+    read_all(TreeReader::open(path, "it", options, None)?, on_chunk)
+}
+
+fn read_all(mut reader: TreeReader, mut on_chunk: impl FnMut(Chunk)) -> Result<Cid> {
+    while !reader.done() {
+        let mut batch = IngestBatch::default();
+        reader.read(&mut batch);
+        reader.supply(None, &mut batch);
+        batch.chunks.into_iter().for_each(&mut on_chunk);
+    }
+    reader.outcome().map(|outcome| outcome.link.cid)
+}
+
+/// Computes the root of a file that has all bytes of `reader`. Blocks.
+pub fn hash_only_stream(reader: &mut dyn io::Read, options: ReadOptions) -> Result<Cid> {
+    stream::hash_only(reader, options)
+}
+
+/// Chunks produced by one read step.
+#[derive(Debug, Default)]
+struct IngestBatch {
+    chunks: Vec<Chunk>,
+    /// Payload bytes of `chunks`.
+    chunk_bytes: usize,
+    /// CID and length of every chunk produced, including discarded chunks.
+    seen: Vec<(Cid, u32)>,
+    /// Markers, each with its position in `seen`.
+    marks: Vec<(usize, IngestMarker)>,
+    /// Content bytes read for this batch.
+    bytes: u64,
+}
+
+impl IngestBatch {
+    fn push(&mut self, chunk: Chunk) {
+        self.chunk_bytes += chunk.len();
+        // A chunk is at most 2 MiB, so the cast is lossless.
+        self.seen.push((*chunk.cid(), chunk.len() as u32));
+        self.chunks.push(chunk);
+    }
+
+    /// Inserts a marker after the chunks pushed so far.
+    fn mark(&mut self, mark: IngestMarker) {
+        self.marks.push((self.seen.len(), mark));
+    }
+
+    /// Appends the chunks and markers of `other`.
+    fn append(&mut self, other: Self) {
+        let before = self.seen.len();
+        self.chunk_bytes += other.chunk_bytes;
+        self.bytes += other.bytes;
+        self.chunks.extend(other.chunks);
+        self.seen.extend(other.seen);
+        self.marks.extend(other.marks.into_iter().map(|(at, mark)| (before + at, mark)));
+    }
+
+    /// Returns whether the batch is full, counting the given leaves and bytes that are not hashed yet.
+    fn is_full(&self, (leaves, bytes): (usize, usize)) -> bool {
+        self.chunk_bytes + bytes >= BATCH_BYTES || self.chunks.len() + leaves >= BATCH_CHUNKS
+    }
+
+    /// Drops the chunks: the add has failed already.
+    fn discard(&mut self) {
+        self.chunks.clear();
+        self.chunk_bytes = 0;
+    }
+}
+
+/// Produces the batches of an add.
+trait BatchReader: Send + Sized + 'static {
+    /// Reads the next batch without blocking the runtime.
+    fn next(self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>>;
+    fn done(&self) -> bool;
+    fn current(&self) -> Option<String>;
+    fn total_bytes(&self) -> Option<u64>;
+    fn outcome(self) -> Result<ReaderOutcome>;
+}
+
+/// Result of a reader that has finished.
+#[derive(Debug)]
+struct ReaderOutcome {
+    link: DagLink,
+    kind: ContentKind,
+    skipped: Vec<SkippedEntry>,
+    notes: Vec<String>,
+}
+
+impl ReaderOutcome {
+    /// Creates an outcome with nothing skipped.
+    fn complete(link: DagLink, kind: ContentKind) -> Self {
+        Self { link, kind, skipped: Vec::new(), notes: Vec::new() }
+    }
+}
+
+/// A fully read DAG whose chunks and manifest have been submitted.
+#[derive(Debug)]
+struct SubmittedDag {
+    outcome: ReaderOutcome,
+    chunks: u64,
+    chunks_new: u64,
+    listing: ChunkListing,
+}
+
+/// Reads all batches and submits their chunks to `sink`, followed by the manifest.
+async fn submit_all<R: BatchReader, S: ChunkSink>(
+    reader: R,
+    sink: &S,
+    distinct: DistinctChunks,
+    (shown, previous): (&str, &dyn PreviousVersion),
+    progress: &watch::Sender<JobProgress>,
+    blocking: &BlockingPool,
+) -> Result<SubmittedDag> {
+    let mut in_flight = FuturesUnordered::new();
+    let mut in_flight_bytes = 0;
+    let mut chunks_new = 0;
+    // The reader and the chunk set are `None` while a running step owns them.
+    let mut idle = Some(reader);
+    let mut counting = Some(IngestChunkSet::new(distinct));
+    let mut reading = None;
+    loop {
+        let has_space = in_flight_bytes < IN_FLIGHT_BYTES && in_flight.len() < IN_FLIGHT_CHUNKS;
+        if has_space
+            && let Some(reader) = idle.take_if(|reader| !reader.done())
+            && let Some(chunk_set) = counting.take()
+        {
+            reading = Some(Box::pin(read_batch(reader, chunk_set, blocking)));
+        }
+        if reading.is_none() && in_flight.is_empty() {
+            break;
+        }
+        tokio::select! {
+            Some(read) = OptionFuture::from(reading.as_mut()), if reading.is_some() => {
+                reading = None;
+                let (reader, batch, chunk_set) = read?;
+                counting = Some(chunk_set);
+                progress.send_modify(|progress| {
+                    progress.bytes += batch.bytes;
+                    progress.total_bytes = progress.total_bytes.or(reader.total_bytes());
+                    progress.current = reader.current().or(progress.current.take());
+                });
+                idle = Some(reader);
+                for chunk in batch.chunks {
+                    let bytes = chunk.len();
+                    in_flight_bytes += bytes;
+                    in_flight.push(async move { (bytes, sink.submit(chunk).await) });
+                }
+            }
+            Some((bytes, put)) = in_flight.next(), if !in_flight.is_empty() => {
+                in_flight_bytes -= bytes;
+                chunks_new += u64::from(put.map_err(|why| store_error(shown, &why))? == PutOutcome::New);
+                progress.send_modify(|progress| {
+                    progress.chunks += 1;
+                    progress.copies = sink.copies();
+                });
+            }
+        }
+    }
+    let lost = || AddError::Failed { shown: shown.to_owned(), why: "reading it was interrupted".to_owned() };
+    let outcome = idle.ok_or_else(lost)?.outcome()?;
+    let mut chunk_set = counting.ok_or_else(lost)?;
+    let roots = std::mem::take(&mut chunk_set.previous_roots);
+    let mut distinct = chunk_set.into_distinct();
+    for root in roots {
+        distinct =
+            previous.list(root, distinct).await.map_err(|why| AddError::Failed { shown: shown.to_owned(), why })?;
+    }
+    let (listing, chunks) = listing::list(distinct, sink, shown, blocking).await?;
+    Ok(SubmittedDag { outcome, chunks, chunks_new, listing })
+}
+
+/// Reads one batch and records its chunks in the set.
+async fn read_batch<R: BatchReader>(
+    reader: R,
+    mut chunk_set: IngestChunkSet,
+    blocking: &BlockingPool,
+) -> Result<(R, IngestBatch, IngestChunkSet)> {
+    let (reader, batch) = reader.next(blocking.clone()).await?;
+    blocking
+        .run(move || {
+            chunk_set.record(&batch).map_err(|why| scratch_error(&why))?;
+            Ok((reader, batch, chunk_set))
+        })
+        .await?
+}
+
+fn scratch_error(why: &io::Error) -> AddError {
+    AddError::Scratch(reason(why))
+}
+
+fn store_error(shown: &str, why: &StoreError) -> AddError {
+    let (shown, text) = (shown.to_owned(), why.to_string());
+    match why {
+        StoreError::NoSpace { .. } => AddError::Full { shown, why: text },
+        _ => AddError::Failed { shown, why: text },
+    }
+}

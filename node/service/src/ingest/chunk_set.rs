@@ -1,0 +1,148 @@
+//! Collects the distinct chunks of an add. A large file's chunks are emitted before it is fully read, and count only if
+//! the read succeeds.
+
+use std::io;
+
+use bytes::Bytes;
+use p2p_protocol::{Chunk, Cid, Codec, cid::CID_BYTES};
+
+use super::IngestBatch;
+use crate::distinct::DistinctChunks;
+
+/// A marker in the chunk stream that controls which chunks enter the manifest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum IngestMarker {
+    /// The following chunks belong to a file that is not fully read yet.
+    Begin,
+    /// The file was fully read, so its chunks count.
+    Keep,
+    /// The read failed or restarts, so its chunks do not count.
+    Drop,
+    /// The tree also contains this DAG from the previous version.
+    Previous(Cid),
+}
+
+/// First byte of an encoded marker. No valid DAG node starts with it.
+const MARKER_TAG: u8 = 0xff;
+
+impl IngestMarker {
+    /// Encodes the marker as a block, for a chunk stream forwarded by another local process.
+    pub(super) fn to_block(self) -> Option<Chunk> {
+        let mut bytes = vec![MARKER_TAG];
+        match self {
+            Self::Begin => bytes.push(0),
+            Self::Keep => bytes.push(1),
+            Self::Drop => bytes.push(2),
+            Self::Previous(root) => {
+                bytes.push(3);
+                bytes.extend_from_slice(&root.to_bytes());
+            }
+        }
+        Chunk::new(Codec::DagPb, Bytes::from(bytes)).ok()
+    }
+
+    /// Decodes a marker. Returns `None` for an ordinary chunk.
+    pub(super) fn from_block(block: &Chunk) -> Option<Self> {
+        if block.cid().codec != Codec::DagPb || block.len() > 2 + CID_BYTES {
+            return None;
+        }
+        match **block.bytes() {
+            [MARKER_TAG, 0] => Some(Self::Begin),
+            [MARKER_TAG, 1] => Some(Self::Keep),
+            [MARKER_TAG, 2] => Some(Self::Drop),
+            [MARKER_TAG, 3, ref root @ ..] => Cid::from_bytes(root).ok().map(Self::Previous),
+            _ => None,
+        }
+    }
+}
+
+/// The chunks of an add so far. Blocks when it spills to disk.
+#[derive(Debug)]
+pub(super) struct IngestChunkSet {
+    all: DistinctChunks,
+    unfinished: Option<DistinctChunks>,
+    /// Roots of entries taken from the previous version.
+    pub(super) previous_roots: Vec<Cid>,
+}
+
+impl IngestChunkSet {
+    pub(super) fn new(all: DistinctChunks) -> Self {
+        Self { all, unfinished: None, previous_roots: Vec::new() }
+    }
+
+    /// Records the chunks and markers of a batch.
+    pub(super) fn record(&mut self, batch: &IngestBatch) -> io::Result<()> {
+        let mut marks = batch.marks.iter().peekable();
+        for (at, (cid, bytes)) in batch.seen.iter().enumerate() {
+            while let Some((_, mark)) = marks.next_if(|(before, _)| *before <= at) {
+                self.mark(*mark)?;
+            }
+            self.unfinished.as_mut().unwrap_or(&mut self.all).push(cid, *bytes)?;
+        }
+        marks.try_for_each(|(_, mark)| self.mark(*mark))
+    }
+
+    fn mark(&mut self, mark: IngestMarker) -> io::Result<()> {
+        match mark {
+            IngestMarker::Begin => self.unfinished = Some(self.all.empty_clone()),
+            IngestMarker::Drop => self.unfinished = None,
+            IngestMarker::Keep => {
+                if let Some(file) = self.unfinished.take() {
+                    self.all.append(file)?;
+                }
+            }
+            IngestMarker::Previous(root) => self.previous_roots.push(root),
+        }
+        Ok(())
+    }
+
+    /// Returns all chunks except those of an unfinished file.
+    pub(super) fn into_distinct(self) -> DistinctChunks {
+        self.all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fully_read_files_count() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let chunk = |byte: u8| Chunk::new(Codec::Raw, Bytes::from(vec![byte])).expect("it is short");
+        let mut chunk_set = IngestChunkSet::new(DistinctChunks::new(directory.path()));
+        let mut batch = IngestBatch::default();
+        batch.push(chunk(1));
+        batch.mark(IngestMarker::Begin);
+        batch.push(chunk(2));
+        batch.mark(IngestMarker::Drop);
+        batch.mark(IngestMarker::Begin);
+        batch.push(chunk(3));
+        chunk_set.record(&batch).expect("it is in memory");
+        let mut batch = IngestBatch::default();
+        batch.push(chunk(4));
+        batch.mark(IngestMarker::Keep);
+        batch.push(chunk(5));
+        batch.mark(IngestMarker::Previous(*chunk(9).cid()));
+        batch.mark(IngestMarker::Begin);
+        batch.push(chunk(6));
+        chunk_set.record(&batch).expect("it is in memory");
+        assert_eq!(chunk_set.previous_roots, [*chunk(9).cid()]);
+        let mut sorted = chunk_set.into_distinct().sorted().expect("it is in memory");
+        let mut found: Vec<Cid> = sorted.take(9).expect("read").iter().map(|entry| entry.cid).collect();
+        let mut expected: Vec<Cid> = [1, 3, 4, 5].map(|byte| *chunk(byte).cid()).into();
+        found.sort();
+        expected.sort();
+        assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn markers_round_trip_as_blocks() {
+        let root = Cid::of(Codec::Raw, b"earlier");
+        for mark in [IngestMarker::Begin, IngestMarker::Keep, IngestMarker::Drop, IngestMarker::Previous(root)] {
+            assert_eq!(mark.to_block().as_ref().and_then(IngestMarker::from_block), Some(mark));
+        }
+        let file = Chunk::new(Codec::Raw, Bytes::from_static(&[MARKER_TAG, 1])).expect("it is short");
+        assert_eq!(IngestMarker::from_block(&file), None, "a file may hold these bytes");
+    }
+}

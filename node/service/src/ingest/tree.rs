@@ -1,0 +1,556 @@
+//! Reads a file or tree incrementally. Each step blocks and produces a bounded batch of chunks.
+//!
+//! The walk has an explicit stack and opens entries relative to their directory without following symbolic links. It is
+//! therefore safe against deep trees, loops and directories that are swapped for links. At most [`OPEN_DIRECTORIES`] +
+//! 3 files are open: deeper directories are closed and reopened as `..` of their child.
+
+use std::{
+    ffi::{CString, OsStr},
+    fs::File,
+    io::Read as _,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::ffi::OsStrExt as _,
+    },
+    path::{Component, Path, PathBuf},
+    vec,
+};
+
+use p2p_node_util::plain_text;
+use p2p_protocol::{
+    catalogue::ContentKind,
+    chunker::Chunker,
+    dag::{self, DagLink, DagProfile, DirectoryBuilder, FileMetadata},
+};
+use rustix::{
+    fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat},
+    io::Errno,
+};
+
+use super::{
+    AddError, IngestBatch, ReadOptions, ReaderOutcome, Result, SCRATCH,
+    chunk_set::IngestMarker,
+    open_file::{FileReadStep, FileStamp, InodeId, OpenFile},
+    patterns::{ExcludePatterns, PATTERN_FILE},
+    read_failures::ReadFailures,
+    walk_stats::WalkStats,
+};
+use crate::reason::reason;
+
+/// Ancestor directories kept open; far below the usual limit of 1024 files per process.
+const OPEN_DIRECTORIES: usize = 64;
+/// Maximum directory depth, because each level holds its entries in memory. A deeper tree indicates a mount loop.
+const MAX_DEPTH: usize = 16 * 1024;
+
+/// Maximum size of a pattern file.
+const MAX_PATTERN_BYTES: u64 = 1 << 20;
+/// File names per step of a dry run.
+const DRY_RUN_BATCH: usize = 1024;
+
+/// A tree walk. Call [`read`](Self::read) until [`done`](Self::done).
+#[derive(Debug)]
+pub(super) struct TreeReader {
+    chunker: Chunker,
+    options: ReadOptions,
+    profile: DagProfile,
+    /// The path as the user wrote it.
+    shown: String,
+    own_data: Option<InodeId>,
+    /// The top-level path, until the walk starts.
+    start: Option<(CString, FileType)>,
+    /// Canonical form of the top-level path.
+    top: PathBuf,
+    frames: Vec<ReadFrame>,
+    file: Option<OpenFile>,
+    patterns: ExcludePatterns,
+    stats: WalkStats,
+    failures: ReadFailures,
+    /// Unreadable entries of the current directory, to be looked up in the previous version.
+    unreadable: Vec<UnreadableEntry>,
+    /// File names that a dry run has found but not yet reported.
+    names: Vec<String>,
+    root: Option<(DagLink, ContentKind)>,
+}
+
+/// An entry that cannot be read.
+#[derive(Debug)]
+struct UnreadableEntry {
+    name: String,
+    why: String,
+}
+
+/// A directory that is being read.
+#[derive(Debug)]
+struct ReadFrame {
+    name: String,
+    /// `None` while closed to save descriptors for deeper directories.
+    directory: Option<OwnedFd>,
+    identity: InodeId,
+    entries: vec::IntoIter<(CString, FileType)>,
+    builder: DirectoryBuilder,
+}
+
+impl TreeReader {
+    /// Starts a walk of `path`, which messages call `shown`. Refuses a path inside the data directory `own_data`.
+    pub(super) fn open(path: &Path, shown: &str, options: ReadOptions, own_data: Option<&Path>) -> Result<Self> {
+        let failed = |why: String| AddError::Failed { shown: shown.to_owned(), why };
+        let chunker = Chunker::new(options.chunker)
+            .map_err(|why| AddError::BadChunker { shown: shown.to_owned(), why: why.to_string() })?;
+        if let Some(data) = own_data
+            && let (Ok(data), Ok(path)) = (data.canonicalize(), path.canonicalize())
+            && path.starts_with(&data)
+            // Uploads are staged in the scratch directory, so it is allowed.
+            && !path.starts_with(data.join(SCRATCH))
+        {
+            return Err(AddError::InsideDataDir(shown.to_owned()));
+        }
+        // A top-level symbolic link is followed by default.
+        let stat_result =
+            if options.selection.no_dereference { rustix::fs::lstat(path) } else { rustix::fs::stat(path) };
+        let stat = stat_result.map_err(|why| match (why, rustix::fs::readlink(path, Vec::new())) {
+            (Errno::NOENT, Ok(target)) => {
+                AddError::DeadLink { shown: shown.to_owned(), target: target.to_string_lossy().into_owned() }
+            }
+            (Errno::NOENT, _) => AddError::NoSuchPath(shown.to_owned()),
+            (why, _) => failed(errno_text(why)),
+        })?;
+        let patterns = ExcludePatterns::new(&options.selection.exclude)
+            .map_err(|why| AddError::BadPattern { shown: shown.to_owned(), why })?;
+        let name =
+            CString::new(path.as_os_str().as_bytes()).map_err(|_| failed("the path contains a NUL byte".to_owned()))?;
+        Ok(Self {
+            chunker,
+            profile: options.profile(),
+            options,
+            shown: shown.to_owned(),
+            own_data: own_data.and_then(|data| rustix::fs::stat(data).ok()).map(|stat| identity(&stat)),
+            start: Some((name, FileType::from_raw_mode(stat.st_mode))),
+            top: path.canonicalize().unwrap_or_else(|_| path.to_owned()),
+            frames: Vec::new(),
+            file: None,
+            patterns,
+            stats: WalkStats::default(),
+            failures: ReadFailures::default(),
+            unreadable: Vec::new(),
+            names: Vec::new(),
+            root: None,
+        })
+    }
+
+    /// Whether everything was read.
+    pub(super) fn done(&self) -> bool {
+        self.start.is_none() && self.frames.is_empty() && self.file.is_none() && self.unreadable.is_empty()
+    }
+
+    /// Returns the result once the walk is [`done`](Self::done).
+    pub(super) fn outcome(self) -> Result<ReaderOutcome> {
+        let whole = self.failures.is_empty();
+        match self.root {
+            Some((link, kind)) if whole || self.options.selection.keep_going => {
+                Ok(ReaderOutcome { link, kind, skipped: self.failures.into_skipped(), notes: self.stats.notes() })
+            }
+            root if !whole => Err(AddError::Unreadable(self.failures.with_context(self.shown, root.is_some()))),
+            _ => Err(AddError::Failed { shown: self.shown, why: "it was not read to its end".to_owned() }),
+        }
+    }
+
+    /// Returns the path components of the next unreadable entry. The caller must [supply](Self::supply) its previous
+    /// version before the walk continues.
+    pub(super) fn next_unreadable(&self) -> Option<Vec<String>> {
+        let last = self.unreadable.last()?;
+        Some(self.path(&last.name).into_iter().map(str::to_owned).collect())
+    }
+
+    /// Replaces the [unreadable](Self::next_unreadable) entry with its previous version, if any, and records the
+    /// failure.
+    pub(super) fn supply(&mut self, previous: Option<(DagLink, ContentKind)>, batch: &mut IngestBatch) {
+        let Some(UnreadableEntry { name, why }) = self.unreadable.pop() else { return };
+        let display_path = self.display_path(&name);
+        match previous {
+            None => self.failures.add(&display_path, why),
+            Some((link, kind)) => {
+                self.failures.add(&display_path, format!("{why}; its previous version is kept"));
+                batch.mark(IngestMarker::Previous(link.cid));
+                self.finish_entry(name, link, kind);
+            }
+        }
+    }
+
+    /// Returns the file names that a dry run has found since the last call.
+    pub(super) fn take_names(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.names)
+    }
+
+    /// Returns the counts of entries visited and left out so far.
+    pub(super) fn stats(&self) -> &WalkStats {
+        &self.stats
+    }
+
+    /// Returns the path of the current file, for progress output.
+    pub(super) fn current(&self) -> Option<String> {
+        self.file.as_ref().map(|file| self.display_path(&file.name))
+    }
+
+    /// Returns the total content size if a single file is being added.
+    pub(super) fn total_bytes(&self) -> Option<u64> {
+        self.file.as_ref().filter(|_| self.frames.is_empty()).map(OpenFile::size)
+    }
+
+    /// Reads until `batch` is full, an entry is [unreadable](Self::next_unreadable) or the walk ends. After a fatal
+    /// failure, chunks are discarded and the walk continues only to find further failures.
+    pub(super) fn read(&mut self, batch: &mut IngestBatch) {
+        while !self.done()
+            && self.unreadable.is_empty()
+            && self.names.len() < DRY_RUN_BATCH
+            && !batch.is_full(self.file.as_ref().map_or((0, 0), OpenFile::pending))
+        {
+            if self.has_failed() {
+                batch.discard();
+            }
+            if let Some((name, kind)) = self.start.take() {
+                self.begin(name, kind, batch);
+            } else if self.file.is_some() {
+                self.read_file(batch);
+            } else {
+                self.next_entry(batch);
+            }
+        }
+        if let Some(file) = &mut self.file {
+            file.flush(batch);
+        }
+        if self.has_failed() {
+            batch.discard();
+        }
+    }
+
+    /// Returns whether the add is certain to fail.
+    fn has_failed(&self) -> bool {
+        !self.failures.is_empty() && !self.options.selection.keep_going
+    }
+
+    /// Returns the user-facing path of `name` in the current directory.
+    fn display_path(&self, name: &str) -> String {
+        let mut path = self.shown.trim_end_matches('/').to_owned();
+        if path.is_empty() {
+            path.push('/');
+        }
+        for name in self.path(name) {
+            if !path.ends_with('/') {
+                path.push('/');
+            }
+            path.push_str(name);
+        }
+        path
+    }
+
+    /// Returns the path components from the root of the tree to `name` in the current directory.
+    fn path<'a>(&'a self, name: &'a str) -> Vec<&'a str> {
+        let below = self.frames.iter().skip(1).map(|frame| frame.name.as_str()).chain([name]);
+        below.filter(|name| !name.is_empty()).collect()
+    }
+
+    fn record_failure(&mut self, name: &str, why: impl std::fmt::Display) {
+        if self.options.selection.keep_going && !self.frames.is_empty() && dag::check_name(name.as_bytes()).is_ok() {
+            return self.unreadable.push(UnreadableEntry { name: name.to_owned(), why: why.to_string() });
+        }
+        let display_path = self.display_path(name);
+        self.failures.add(&display_path, why);
+    }
+
+    fn next_entry(&mut self, batch: &mut IngestBatch) {
+        let Some(frame) = self.frames.last_mut() else { return };
+        match frame.entries.next() {
+            Some((name, kind)) => self.begin(name, kind, batch),
+            None => self.leave(batch),
+        }
+    }
+
+    /// Starts reading an entry of the current directory, or the top-level path.
+    fn begin(&mut self, raw: CString, kind: FileType, batch: &mut IngestBatch) {
+        let is_top = self.frames.is_empty();
+        let name = if is_top {
+            // The file name becomes the publication's label, so it must be UTF-8.
+            if Path::new(OsStr::from_bytes(raw.to_bytes())).file_name().is_some_and(|name| name.to_str().is_none()) {
+                self.record_failure("", NOT_UTF8);
+                // A directory is still read, to find further failures.
+                if kind != FileType::Directory {
+                    return;
+                }
+            }
+            String::new()
+        } else {
+            raw.to_string_lossy().into_owned()
+        };
+        if !is_top
+            && kind != FileType::Unknown
+            && self.patterns.is_excluded(&self.path(&name), kind == FileType::Directory)
+        {
+            self.stats.excluded += 1;
+            return;
+        }
+        let started = match kind {
+            FileType::RegularFile | FileType::Directory | FileType::Symlink if !is_top && raw.to_str().is_err() => {
+                return self.failures.add(&self.display_path(&name), NOT_UTF8);
+            }
+            FileType::RegularFile => self.begin_file(&raw, name.clone()),
+            FileType::Directory => self.enter(&raw, name.clone()),
+            FileType::Symlink => self.read_link(&raw, name.clone(), batch),
+            FileType::Fifo if is_top => Err("it is a named pipe; add its content through standard input".into()),
+            FileType::Socket if is_top => Err("it is a socket, which has no content".into()),
+            FileType::CharacterDevice | FileType::BlockDevice if is_top => {
+                Err("it is a device; add its content through standard input".into())
+            }
+            FileType::Fifo | FileType::Socket | FileType::CharacterDevice | FileType::BlockDevice => {
+                self.stats.count_special(kind);
+                return;
+            }
+            FileType::Unknown => {
+                match self.at(|directory| rustix::fs::statat(directory, &*raw, AtFlags::SYMLINK_NOFOLLOW)) {
+                    Ok(stat) => match FileType::from_raw_mode(stat.st_mode) {
+                        FileType::Unknown => Err("its file type is not supported".into()),
+                        known => return self.begin(raw, known, batch),
+                    },
+                    Err(_) if self.patterns.is_excluded(&self.path(&name), true) => Ok(()),
+                    Err(why) => Err(errno_text(why)),
+                }
+            }
+        };
+        if let Err(why) = started {
+            self.record_failure(&name, why);
+        }
+    }
+
+    /// Calls `act` with the descriptor of the directory being read, or of the working directory for the top-level path.
+    fn at<T>(&self, act: impl FnOnce(rustix::fd::BorrowedFd<'_>) -> rustix::io::Result<T>) -> rustix::io::Result<T> {
+        match self.frames.last() {
+            None => act(rustix::fs::CWD),
+            // The current directory is always open; only ancestors are closed.
+            Some(frame) => frame.directory.as_ref().map_or(Err(Errno::BADF), |directory| act(directory.as_fd())),
+        }
+    }
+
+    fn open_at(&self, name: &CString, flags: OFlags) -> rustix::io::Result<OwnedFd> {
+        // The top-level path was already checked and may be a link that must be followed.
+        let follow = if self.frames.is_empty() { OFlags::empty() } else { OFlags::NOFOLLOW };
+        self.at(|directory| rustix::fs::openat(directory, &**name, flags | follow | OFlags::CLOEXEC, Mode::empty()))
+    }
+
+    fn begin_file(&mut self, raw: &CString, name: String) -> Result<(), String> {
+        // `NONBLOCK` avoids a hang if the file was replaced by a pipe since it was listed.
+        let file = self.open_at(raw, OFlags::RDONLY | OFlags::NONBLOCK).map_err(errno_text)?;
+        let stat = rustix::fs::fstat(&file).map_err(errno_text)?;
+        if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
+            return Err(CHANGED.into());
+        }
+        self.stats.files += 1;
+        if self.options.selection.dry_run {
+            self.stats.bytes += u64::try_from(stat.st_size).unwrap_or(0);
+            let display_path = self.display_path(&name);
+            self.names.push(display_path);
+            return Ok(());
+        }
+        self.file =
+            Some(OpenFile::new(name, File::from(file), &stat, self.metadata(&stat, true), self.profile.clone()));
+        Ok(())
+    }
+
+    fn read_file(&mut self, batch: &mut IngestBatch) {
+        let Some(mut open) = self.file.take() else { return };
+        match open.step(&mut self.chunker, batch) {
+            FileReadStep::More => self.file = Some(open),
+            FileReadStep::Done(link) => self.finish_entry(open.name, link, ContentKind::File),
+            FileReadStep::Failed(why) => self.record_failure(&open.name, why),
+        }
+    }
+
+    fn read_link(&mut self, raw: &CString, name: String, batch: &mut IngestBatch) -> Result<(), String> {
+        let target = self.at(|directory| rustix::fs::readlinkat(directory, &**raw, Vec::new())).map_err(errno_text)?;
+        self.stats.external_links += u64::from(self.points_outside(target.as_bytes()));
+        let metadata = if self.options.preserve {
+            let stat = self.at(|directory| rustix::fs::statat(directory, &**raw, AtFlags::SYMLINK_NOFOLLOW));
+            self.metadata(&stat.map_err(errno_text)?, false)
+        } else {
+            FileMetadata::default()
+        };
+        let (chunk, link) =
+            dag::symlink_with_profile(target.as_bytes(), metadata, &self.profile).map_err(|why| why.to_string())?;
+        batch.push(chunk);
+        self.finish_entry(name, link, ContentKind::Symlink);
+        Ok(())
+    }
+
+    /// Returns whether a link in the current directory points outside the tree, judging by its target text alone.
+    fn points_outside(&self, target: &[u8]) -> bool {
+        let target = Path::new(OsStr::from_bytes(target));
+        if target.is_absolute() {
+            let climbs = target.components().any(|part| part == Component::ParentDir);
+            return !self.frames.is_empty() && (climbs || !target.starts_with(&self.top));
+        }
+        let Some(mut depth) = self.frames.len().checked_sub(1) else { return false };
+        for part in target.components() {
+            match part {
+                Component::ParentDir if depth == 0 => return true,
+                Component::ParentDir => depth -= 1,
+                Component::Normal(_) => depth += 1,
+                _ => {}
+            }
+        }
+        false
+    }
+
+    fn enter(&mut self, raw: &CString, name: String) -> Result<(), String> {
+        // The data directory of another user's node, or a mount point, is left out even if it cannot be opened.
+        let directory = self.open_at(raw, OFlags::RDONLY | OFlags::DIRECTORY);
+        let stat = match &directory {
+            Ok(directory) => rustix::fs::fstat(directory),
+            Err(_) => self.at(|parent| rustix::fs::statat(parent, &**raw, AtFlags::SYMLINK_NOFOLLOW)),
+        };
+        let stat = stat.map_err(errno_text)?;
+        let identity = identity(&stat);
+        if self.own_data == Some(identity) {
+            self.stats.own_data = true;
+            return Ok(());
+        }
+        if self.frames.len() >= MAX_DEPTH || self.frames.iter().any(|frame| frame.identity == identity) {
+            return Err("it contains itself, or is nested too deep; the file system may be damaged".into());
+        }
+        // A mount point is added as an empty directory.
+        let mounted = self.options.selection.one_file_system
+            && self.frames.first().is_some_and(|top| top.identity.device != identity.device);
+        self.stats.mounts += u64::from(mounted);
+        let directory = match directory {
+            Err(_) if mounted => return Ok(()),
+            directory => directory.map_err(errno_text)?,
+        };
+        let entries = if mounted { Vec::new() } else { list(&directory).map_err(errno_text)? };
+        if entries.len() > dag::MAX_ENTRIES {
+            return Err(format!("it has {} entries, and a directory has at most {}", entries.len(), dag::MAX_ENTRIES));
+        }
+        if entries.iter().any(|(name, _)| name.to_bytes() == PATTERN_FILE.as_bytes()) {
+            let read = read_patterns(&directory).and_then(|text| self.patterns.enter(self.frames.len(), &text));
+            // Without its patterns, the directory could expose files that must not leave this machine.
+            read.map_err(|why| format!("{PATTERN_FILE} in it cannot be used: {why}"))?;
+        }
+        self.stats.directories += 1;
+        let builder = DirectoryBuilder::with_profile(self.metadata(&stat, true), self.profile.clone());
+        if self.frames.len() >= OPEN_DIRECTORIES
+            && let Some(parent) = self.frames.last_mut()
+        {
+            parent.directory = None;
+        }
+        let entries = entries.into_iter();
+        self.frames.push(ReadFrame { name, directory: Some(directory), identity, entries, builder });
+        Ok(())
+    }
+
+    /// Finishes the current directory and returns to its parent.
+    fn leave(&mut self, batch: &mut IngestBatch) {
+        let Some(frame) = self.frames.pop() else { return };
+        self.patterns.leave(self.frames.len());
+        if let Err(why) = self.reopen(&frame) {
+            // The parent's remaining entries can no longer be read.
+            let left = self.frames.last_mut().map(|parent| std::mem::take(&mut parent.entries));
+            for (name, _) in left.into_iter().flatten() {
+                self.record_failure(&name.to_string_lossy(), &why);
+            }
+            self.failures.add(&self.display_path(""), why);
+        }
+        match frame.builder.finish(&mut |chunk| batch.push(chunk)) {
+            Ok(link) => self.finish_entry(frame.name, link, ContentKind::Directory),
+            Err(why) => self.record_failure(&frame.name, why),
+        }
+    }
+
+    /// Reopens the parent of `frame` if it was closed.
+    fn reopen(&mut self, frame: &ReadFrame) -> Result<(), String> {
+        let (Some(parent), Some(below)) = (self.frames.last_mut(), &frame.directory) else { return Ok(()) };
+        if parent.directory.is_none() {
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            let directory = rustix::fs::openat(below, "..", flags, Mode::empty()).map_err(errno_text)?;
+            parent.directory = Some(directory);
+            let directory = parent.directory.as_ref().map(rustix::fs::fstat);
+            if !directory.is_some_and(|stat| stat.is_ok_and(|stat| identity(&stat) == parent.identity)) {
+                return Err(CHANGED.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a finished entry to its parent directory, or makes it the root.
+    fn finish_entry(&mut self, name: String, link: DagLink, kind: ContentKind) {
+        let Some(frame) = self.frames.last_mut() else {
+            self.root = Some((link, kind));
+            return;
+        };
+        if let Err(why) = frame.builder.add_entry(name.clone(), link) {
+            self.record_failure(&name, why);
+        }
+    }
+
+    fn metadata(&self, stat: &Stat, mode: bool) -> FileMetadata {
+        if !self.options.preserve {
+            return FileMetadata::default();
+        }
+        // A symbolic link's own mode means nothing and differs between systems.
+        let mode = mode.then_some(permissions(stat));
+        FileMetadata { mode, mtime: Some(mtime(stat)) }
+    }
+}
+
+const CHANGED: &str = "it changed while it was read";
+const NOT_UTF8: &str = "its name is not UTF-8; rename it";
+
+fn errno_text(why: Errno) -> String {
+    reason(&why.into())
+}
+
+/// Returns a directory's entries sorted by name, without `.` and `..`.
+fn list(directory: &OwnedFd) -> rustix::io::Result<Vec<(CString, FileType)>> {
+    let mut entries = Vec::new();
+    for entry in Dir::read_from(directory)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if !matches!(name.to_bytes(), b"." | b"..") {
+            entries.push((name.to_owned(), entry.file_type()));
+        }
+        if entries.len() > dag::MAX_ENTRIES {
+            break;
+        }
+    }
+    entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    Ok(entries)
+}
+
+/// Reads a directory's pattern file.
+fn read_patterns(directory: &OwnedFd) -> Result<String, String> {
+    // `NONBLOCK` avoids a hang if the file is a pipe.
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = rustix::fs::openat(directory, PATTERN_FILE, flags, Mode::empty()).map_err(errno_text)?;
+    let mut bytes = Vec::new();
+    File::from(file).take(MAX_PATTERN_BYTES + 1).read_to_end(&mut bytes).map_err(|why| reason(&why))?;
+    if bytes.len() as u64 > MAX_PATTERN_BYTES {
+        return Err("it is over 1 MiB long".into());
+    }
+    plain_text::decode(&bytes).ok_or_else(|| "it is not UTF-8 or UTF-16 text".into())
+}
+
+// The widths of these fields differ between systems.
+#[allow(clippy::unnecessary_cast, clippy::cast_lossless, clippy::useless_conversion)]
+fn identity(stat: &Stat) -> InodeId {
+    InodeId { device: stat.st_dev as u64, inode: stat.st_ino as u64 }
+}
+
+#[allow(clippy::unnecessary_cast, clippy::cast_lossless, clippy::useless_conversion)]
+fn mtime(stat: &Stat) -> (i64, u32) {
+    (stat.st_mtime as i64, stat.st_mtime_nsec as u32)
+}
+
+/// Returns the attributes that reveal whether a file has changed.
+pub(super) fn stamp(stat: &Stat) -> FileStamp {
+    FileStamp { identity: identity(stat), size: u64::try_from(stat.st_size).unwrap_or(0), mtime: mtime(stat) }
+}
+
+#[allow(clippy::unnecessary_cast, clippy::cast_lossless, clippy::useless_conversion)]
+fn permissions(stat: &Stat) -> u32 {
+    stat.st_mode as u32 & 0o7777
+}

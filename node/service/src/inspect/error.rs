@@ -1,0 +1,131 @@
+//! Errors from resolving and reading references.
+
+use p2p_protocol::{Cid, dag::DagError};
+
+use crate::{blocking::BlockingError, fetch::FetchError};
+
+/// An error from reading a reference. `reference` fields hold the text as the user wrote it.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs)] // The messages document the variants.
+pub enum ReadError {
+    #[error("{0:?} is not a valid reference: it has no name or CID")]
+    EmptyReference(String),
+    #[error("{text} cannot be read: {why}")]
+    BadCid { text: String, why: String },
+    #[error("{0} is not a valid CID, and nothing has that name")]
+    NotCidOrName(String),
+    #[error("{0} is a machine's id: a name must follow it")]
+    OnlyPeer(String),
+    #[error("{reference} is not a valid reference: a path cannot contain {part:?}")]
+    DotComponent { reference: String, part: String },
+    #[error("{} machines use the name {name}: {}", choices.len(), choices.join(", "))]
+    Ambiguous { name: String, choices: Vec<String> },
+    #[error("nothing is published under the name {0}")]
+    UnknownName(String),
+    #[error("nothing is published under the name {name}: it is only the label of {}", format_roots(roots, *more))]
+    OnlyLabel { name: String, roots: Vec<Cid>, more: usize },
+    #[error("nothing is published with the CID {0}")]
+    UnknownRoot(Cid),
+    #[error("version {version} of {name} is its removal, and has no content")]
+    Removal { name: String, version: u64 },
+    #[error("{name} has no version {version}: {} kept", kept_versions(kept))]
+    NoVersion { name: String, version: u64, kept: Vec<u64> },
+    #[error("{0} is a CID, whose content never changes: only a name has a newest version")]
+    FreshRoot(String),
+    #[error("cannot determine the newest version of {name}: {}", describe_missing_quorum(*answered, *needed, silent))]
+    NotFresh { name: String, answered: usize, needed: usize, silent: Vec<String> },
+    #[error("{0} is a path inside an added folder, which can only be removed or restored as a whole")]
+    PathNotAllowed(String),
+    #[error("{0} names one version, but a name can only be removed as a whole")]
+    RemoveOneVersion(String),
+    #[error("{reference} names one version, but a history covers all versions of a name")]
+    HistoryOfOneVersion { reference: String, name: String },
+    #[error("{reference} was added on {}, and can be changed only there", publishers.join(", "))]
+    OtherPublisher { reference: String, publishers: Vec<String> },
+    #[error("{reference} is not a current version on this machine: it exists only as {}", earlier.join(", "))]
+    OnlyEarlier { reference: String, earlier: Vec<String> },
+    #[error("there is no {name} in {above}")]
+    NoEntry { name: String, above: String },
+    #[error("there is no {name} in {above}: that is a file")]
+    InFile { name: String, above: String },
+    #[error("there is no {name} in {above}: that is a symbolic link, and paths do not go through links")]
+    ThroughLink { name: String, above: String },
+    #[error("cannot read {reference}: no reachable machine has its chunk {cid} ({asked} asked)")]
+    Missing { reference: String, cid: Cid, asked: usize },
+    #[error("cannot read {reference}: this machine's store failed: {why}")]
+    Store { reference: String, why: String },
+    #[error("cannot read {reference}: {why}")]
+    NoSpace { reference: String, why: String },
+    #[error("{0} is encrypted")]
+    Sealed(String),
+    #[error("cannot read {0}: this key does not decrypt it")]
+    WrongKey(String),
+    #[error("cannot read {0}: the node is stopping")]
+    Stopped(String),
+    #[error("cannot read {reference}: its structure is invalid or unsupported: {why}")]
+    InvalidDag { reference: String, why: DagError },
+    #[error("cannot read {reference}: it is over {most} levels deep")]
+    TooDeep { reference: String, most: usize },
+    #[error("cannot read {reference} as a whole: one level has over {most} folders or large files")]
+    TooWide { reference: String, most: usize },
+    #[error("{reference} has over {most} entries, too many to list")]
+    TooManyEntries { reference: String, most: usize },
+    #[error("{reference} has over {most} chunks, too many to list each")]
+    TooManyChunks { reference: String, most: usize },
+    #[error("cannot count chunks in {directory}: {why}")]
+    Scratch { directory: String, why: String },
+    #[error(transparent)]
+    Unfinished(#[from] BlockingError),
+}
+
+/// Maximum number of unresponsive peers named in a message.
+const MAX_NAMED_PEERS: usize = 16;
+
+/// Describes how many of the required peers answered, and which peers did not.
+fn describe_missing_quorum(answered: usize, needed: usize, silent: &[String]) -> String {
+    let peers = if needed == 1 {
+        "1 required machine answered".to_owned()
+    } else {
+        format!("{needed} required machines answered")
+    };
+    let named = silent.iter().take(MAX_NAMED_PEERS).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let more = silent.len().saturating_sub(MAX_NAMED_PEERS);
+    match (silent.len(), more) {
+        (0, _) => format!("{answered} of {peers}"),
+        (_, 0) => format!("{answered} of {peers}; no usable answer from {named}"),
+        _ => format!("{answered} of {peers}; no usable answer from {named} and {more} more"),
+    }
+}
+
+/// Formats a list of roots, followed by the number omitted.
+fn format_roots(roots: &[Cid], more: usize) -> String {
+    let named = roots.iter().map(Cid::to_string).collect::<Vec<_>>().join(", ");
+    if more == 0 { named } else { format!("{named} and {more} more") }
+}
+
+/// Formats the kept versions as the start of a sentence, such as "2 to 5 are".
+fn kept_versions(kept: &[u64]) -> String {
+    match kept {
+        [] => "none is".to_owned(),
+        [one] => format!("{one} is"),
+        [first, .., last] if last - first == kept.len() as u64 - 1 => format!("{first} to {last} are"),
+        [first, .., last] => format!("{} between {first} and {last} are", kept.len()),
+    }
+}
+
+/// Converts a failure to fetch a chunk of `reference`.
+pub fn fetch_error(reference: &str, why: &FetchError) -> ReadError {
+    let reference = reference.to_owned();
+    match why {
+        FetchError::NotFound { cid, asked } => ReadError::Missing { reference, cid: *cid, asked: *asked },
+        FetchError::Store(why) => ReadError::Store { reference, why: why.clone() },
+        FetchError::NoSpace(why) => ReadError::NoSpace { reference, why: why.clone() },
+        FetchError::WrongKey(_) => ReadError::WrongKey(reference),
+        FetchError::Stopped => ReadError::Stopped(reference),
+    }
+}
+
+/// Converts a failure to decode the DAG of `reference`.
+pub(crate) fn dag_error(reference: &str, why: DagError) -> ReadError {
+    ReadError::InvalidDag { reference: reference.to_owned(), why }
+}

@@ -1,0 +1,93 @@
+//! Labels in references: a machine's label resolves to its id, and an unnamed entry's label yields an error with its
+//! CID.
+
+use futures::StreamExt as _;
+use p2p_node_util::plain_text;
+use p2p_protocol::{Cid, PeerId};
+
+use super::{
+    Inspect, ReadError, Result,
+    resolve::{ParsedReference, ReferenceBase, parse, split_version},
+};
+
+/// Maximum number of entries scanned for a label, as labels have no index. This is the default catalogue size, and
+/// takes a few tenths of a second.
+const MAX_SCANNED: usize = 65_536;
+/// Maximum number of roots shown for one label. The rest are only counted.
+const MAX_SHOWN: usize = 4;
+/// Maximum number of distinct roots counted for one label.
+const MAX_COUNTED: usize = 256;
+
+impl Inspect {
+    /// Parses a reference, resolving a leading machine label to its id unless that text is a published name. Labels are
+    /// not resolved in an open network, where any peer can claim any label.
+    ///
+    /// # Errors
+    /// Fails if the reference is malformed, or if several machines with that label have published the name.
+    pub(super) fn parse_labelled(&self, reference: &str) -> Result<ParsedReference> {
+        let mut parsed = parse(reference)?;
+        let (ReferenceBase::Name { peer: None, text }, Some(name)) = (&parsed.base, parsed.path.first()) else {
+            return Ok(parsed);
+        };
+        let mut machines = self.machines_with_label(text);
+        if machines.len() > 1 {
+            let name = self.published_spelling(None, name).unwrap_or_else(|| name.clone());
+            let plain = split_version(&name).map_or(name.as_str(), |(name, _)| name);
+            let entries = [name.as_str(), plain].map(|name| self.catalogue.current_with_name(name)).concat();
+            machines.retain(|peer| entries.iter().any(|entry| entry.publisher == *peer));
+        }
+        match machines[..] {
+            [] => {}
+            [peer] => parsed.base = ReferenceBase::Name { peer: Some(peer), text: parsed.path.remove(0) },
+            _ => {
+                let choices = machines.iter().map(|peer| format!("{peer}/{name}")).collect();
+                return Err(ReadError::Ambiguous { name: reference.to_owned(), choices });
+            }
+        }
+        Ok(parsed)
+    }
+
+    /// Returns the machines that `label` denotes at the start of a reference.
+    fn machines_with_label(&self, label: &str) -> Vec<PeerId> {
+        let private = self.keyring.as_ref().is_some_and(|keyring| keyring.current().secret().is_some());
+        let forms = plain_text::unicode_forms(label);
+        if !private || forms.iter().any(|form| !self.catalogue.by_name(form).is_empty()) {
+            return Vec::new();
+        }
+        forms.iter().flat_map(|form| self.locate.peers_with_label(form)).collect()
+    }
+
+    /// Returns the text that denotes `peer` in a reference: its label if unambiguous, otherwise its id.
+    pub(super) fn machine_in_reference(&self, peer: &PeerId) -> String {
+        let label = self.locate.label(peer).map(|label| label.to_string());
+        let usable = label.filter(|label| !label.contains('/') && self.machines_with_label(label) == [*peer]);
+        usable.unwrap_or_else(|| peer.to_string())
+    }
+
+    /// Adds the matching CIDs to an unknown-name error if the name is the label of unnamed entries. Returns any other
+    /// error unchanged. Cancel-safe.
+    pub async fn suggest_by_label(&self, reference: &str, why: ReadError) -> ReadError {
+        let ReadError::UnknownName(name) = &why else { return why };
+        let Ok(ReferenceBase::Name { peer, text }) = self.parse(reference).map(|parsed| parsed.base) else {
+            return why;
+        };
+        let mut roots: Vec<Cid> = Vec::new();
+        let mut listed = self.catalogue.list().take(MAX_SCANNED);
+        // A read error ends the scan, since the suggestion is optional.
+        while let Some(Ok(entry)) = listed.next().await {
+            let labelled = entry.name.is_none() && entry.label == text;
+            if labelled && peer.is_none_or(|peer| entry.publisher == peer) && !roots.contains(&entry.root) {
+                roots.push(entry.root);
+                if roots.len() == MAX_COUNTED {
+                    break;
+                }
+            }
+        }
+        if roots.is_empty() {
+            return why;
+        }
+        let more = roots.len().saturating_sub(MAX_SHOWN);
+        roots.truncate(MAX_SHOWN);
+        ReadError::OnlyLabel { name: name.clone(), roots, more }
+    }
+}

@@ -1,0 +1,576 @@
+//! Parses and resolves references: a CID or a published name, an optional version, and a path.
+
+use std::{borrow::Cow, sync::Arc};
+
+use p2p_node_util::plain_text;
+use p2p_protocol::{
+    Chunk, Cid, CidError, Codec, PeerId,
+    catalogue::{ContentKind, Publication},
+    dag::{DagError, DagNode, DirectoryEntry, NameLookup, NameLookupState, decode},
+    seal::{RootKey, WrappedKey},
+};
+
+use super::{Inspect, ReadError, Result, dag_error, fetch_error, measure::NODE_BYTES};
+use crate::fetch::{ChunkSource, DecodedChunk, FetchJob};
+
+/// Minimum length of text treated as a CID or peer id. A 32-byte digest is always longer, whereas "11" would decode to
+/// an empty peer id.
+const MIN_ADDRESS_BYTES: usize = 40;
+
+/// The DAG node that a reference resolves to.
+#[derive(Clone, Debug)]
+pub struct ResolvedNode<S = FetchJob> {
+    /// The node's chunk.
+    pub chunk: Chunk,
+    /// The peer that supplied `chunk`.
+    pub from: PeerId,
+    /// A valid file name for the node: the last path component, the publication's name or label, or the CID.
+    pub label: String,
+    /// Content size stated by the publisher, if the reference has no path. Used only for progress.
+    pub stated_bytes: Option<u64>,
+    /// Number of copies that the publisher wanted.
+    pub wanted: Option<u8>,
+    /// Source of the remaining chunks.
+    pub source: S,
+    /// CIDs of the reference's root and of each path component, ending with this node.
+    pub roots: Vec<Cid>,
+    /// The chunks read to resolve the path, excluding this node.
+    pub path_chunks: Vec<Cid>,
+    /// For a directory entry, the total size of its chunks as stated by the directory.
+    pub entry_tsize: Option<u64>,
+    node: Arc<DagNode>,
+}
+
+impl<S> ResolvedNode<S> {
+    /// Wraps a chunk that another process has resolved and labelled.
+    ///
+    /// # Errors
+    /// Fails if the chunk cannot be decoded.
+    pub fn new(
+        chunk: Chunk,
+        from: PeerId,
+        label: String,
+        stated_bytes: Option<u64>,
+        source: S,
+    ) -> Result<Self, DagError> {
+        let (node, roots) = (Arc::new(decode(&chunk)?), vec![*chunk.cid()]);
+        Ok(Self {
+            chunk,
+            from,
+            label,
+            stated_bytes,
+            wanted: None,
+            source,
+            roots,
+            path_chunks: Vec::new(),
+            entry_tsize: None,
+            node,
+        })
+    }
+
+    /// Returns the decoded chunk.
+    pub fn node(&self) -> &DagNode {
+        &self.node
+    }
+}
+
+/// The catalogue's information about a reference, before any chunk is fetched.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct ReferenceTarget {
+    pub(super) root: Cid,
+    pub(super) publishers: Vec<PeerId>,
+    pub(super) wanted: Option<u8>,
+    /// Whether the content was published encrypted.
+    pub(super) sealed: bool,
+    /// The content key, wrapped for the network's members.
+    pub(super) wrapped_key: Option<WrappedKey>,
+    label: String,
+    stated_bytes: Option<u64>,
+    path: Vec<String>,
+}
+
+impl ReferenceTarget {
+    /// Replaces the root's codec with the plaintext codec given by a decryption key.
+    pub(super) fn with_codec(self, codec: Codec) -> Self {
+        // The published size is that of the encrypted chunks, so it does not apply.
+        Self { root: Cid { codec, ..self.root }, stated_bytes: None, ..self }
+    }
+}
+
+/// Splits the `#KEY` off a reference. Only text that parses as a key counts, because names may contain `#`.
+pub(super) fn split_key(reference: &str) -> (Cow<'_, str>, Option<RootKey>) {
+    for (at, _) in reference.match_indices('#') {
+        let suffix = &reference[at + 1..];
+        let end = suffix.find('/').unwrap_or(suffix.len());
+        if let Ok(key) = suffix[..end].parse() {
+            return (Cow::Owned([&reference[..at], &suffix[end..]].concat()), Some(key));
+        }
+    }
+    (Cow::Borrowed(reference), None)
+}
+
+/// The catalogue queries needed to resolve a reference.
+pub(super) trait CatalogueQueries {
+    /// Returns the live publications of a root.
+    fn by_root(&self, root: &Cid) -> Vec<Publication>;
+    /// Returns each publisher's current version of a name, except removals.
+    fn by_name(&self, name: &str) -> Vec<Publication>;
+    /// Returns all retained versions of the entry of `current`, newest first, including removals.
+    fn versions(&self, current: &Publication) -> Vec<Publication>;
+    /// Returns the text that denotes a publisher in `MACHINE_ID_PATH/NAME`.
+    fn machine(&self, publisher: &PeerId) -> String;
+}
+
+impl CatalogueQueries for Inspect {
+    fn by_root(&self, root: &Cid) -> Vec<Publication> {
+        self.catalogue.by_root(root)
+    }
+
+    fn by_name(&self, name: &str) -> Vec<Publication> {
+        self.catalogue.by_name(name)
+    }
+
+    fn versions(&self, current: &Publication) -> Vec<Publication> {
+        self.catalogue.history(&current.publisher, &current.key())
+    }
+
+    fn machine(&self, publisher: &PeerId) -> String {
+        self.machine_in_reference(publisher)
+    }
+}
+
+/// A parsed reference.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct ParsedReference {
+    pub(super) base: ReferenceBase,
+    /// Path components below the base.
+    pub(super) path: Vec<String>,
+}
+
+/// The part of a reference before its path.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum ReferenceBase {
+    /// A CID.
+    Root(Cid),
+    /// `NAME` or `PEER/NAME`, perhaps `NAME@VERSION`.
+    Name {
+        /// The publisher, if given.
+        peer: Option<PeerId>,
+        /// The name as written, including any version suffix.
+        text: String,
+    },
+}
+
+/// Splits `NAME@3` or `NAME@v3` into name and version.
+pub(super) fn split_version(text: &str) -> Option<(&str, u64)> {
+    let (name, version) = text.rsplit_once('@')?;
+    let version = version.strip_prefix(['v', 'V']).unwrap_or(version);
+    let digits = !version.is_empty() && version.bytes().all(|byte| byte.is_ascii_digit());
+    if name.is_empty() || !digits { None } else { Some((name, version.parse().ok()?)) }
+}
+
+/// Parses a reference.
+pub(super) fn parse(reference: &str) -> Result<ParsedReference> {
+    let text = reference.strip_prefix("ipfs://").or_else(|| reference.strip_prefix("/ipfs/")).unwrap_or(reference);
+    let mut parts = text.split('/');
+    let first = parts.next().unwrap_or_default();
+    if first.is_empty() {
+        return Err(ReadError::EmptyReference(reference.to_owned()));
+    }
+    let mut path: Vec<String> = parts.filter(|part| !part.is_empty()).map(str::to_owned).collect();
+    let address = first.len() >= MIN_ADDRESS_BYTES;
+    let base = match first.parse::<Cid>() {
+        Ok(root) => ReferenceBase::Root(root),
+        Err(why) if !matches!(why, CidError::Malformed) => {
+            return Err(ReadError::BadCid { text: first.to_owned(), why: why.to_string() });
+        }
+        Err(_) => match first.parse::<PeerId>() {
+            Ok(_) if address && path.is_empty() => return Err(ReadError::OnlyPeer(first.to_owned())),
+            Ok(peer) if address => ReferenceBase::Name { peer: Some(peer), text: path.remove(0) },
+            _ => ReferenceBase::Name { peer: None, text: first.to_owned() },
+        },
+    };
+    if let Some(dots) = path.iter().find(|part| matches!(part.as_str(), "." | "..")) {
+        return Err(ReadError::DotComponent { reference: reference.to_owned(), part: dots.clone() });
+    }
+    Ok(ParsedReference { base, path })
+}
+
+/// Looks a parsed reference up in the catalogue.
+pub(super) fn find_target(
+    ParsedReference { base, path }: ParsedReference,
+    names: &impl CatalogueQueries,
+) -> Result<ReferenceTarget> {
+    let target = match base {
+        ReferenceBase::Root(root) => target_of_root(root, names),
+        ReferenceBase::Name { peer, text } => target_of_publication(&find_by_name(peer, &text, names)?, names),
+    };
+    Ok(ReferenceTarget { path, ..target })
+}
+
+/// Finds the publication for a name. An exact match takes precedence over reading the text as `NAME@VERSION`.
+pub(super) fn find_by_name(peer: Option<PeerId>, text: &str, names: &impl CatalogueQueries) -> Result<Publication> {
+    let published = |name: &str| -> Vec<Publication> {
+        let is_of_peer = |entry: &Publication| peer.is_none_or(|peer| entry.publisher == peer);
+        names.by_name(name).into_iter().filter(is_of_peer).collect()
+    };
+    let exact = published(text);
+    let (Some((name, version)), true) = (split_version(text), exact.is_empty()) else {
+        return select_unique(peer, text, None, exact, names);
+    };
+    let current = published(name);
+    let retained: Vec<Publication> = current.iter().flat_map(|current| names.versions(current)).collect();
+    let (removals, kept): (Vec<_>, Vec<_>) = retained.into_iter().partition(|entry| entry.removed);
+    let versions: Vec<Publication> = kept.iter().filter(|entry| entry.version == version).cloned().collect();
+    if versions.is_empty() && removals.iter().any(|entry| entry.version == version) {
+        return Err(ReadError::Removal { name: name.to_owned(), version });
+    }
+    if versions.is_empty() && !current.is_empty() {
+        let mut kept: Vec<u64> = kept.iter().map(|entry| entry.version).collect();
+        kept.sort_unstable();
+        kept.dedup();
+        return Err(ReadError::NoVersion { name: name.to_owned(), version, kept });
+    }
+    select_unique(peer, name, Some(version), versions, names)
+}
+
+/// Returns the single matching publication, or an error if the name is unknown or ambiguous.
+fn select_unique(
+    peer: Option<PeerId>,
+    name: &str,
+    version: Option<u64>,
+    published: Vec<Publication>,
+    names: &impl CatalogueQueries,
+) -> Result<Publication> {
+    let suffix = version.map_or_else(String::new, |version| format!("@{version}"));
+    let full = |publisher: &PeerId| format!("{}/{name}{suffix}", names.machine(publisher));
+    match published.as_slice() {
+        [] if peer.is_none() && looks_like_cid(name) => Err(ReadError::NotCidOrName(name.to_owned())),
+        [] => Err(ReadError::UnknownName(peer.map_or_else(|| format!("{name}{suffix}"), |peer| full(&peer)))),
+        // Publications with the same root are not ambiguous.
+        [first, rest @ ..] if rest.iter().all(|other| other.root == first.root) => Ok(first.clone()),
+        several => Err(ReadError::Ambiguous {
+            name: name.to_owned(),
+            choices: several.iter().map(|publication| full(&publication.publisher)).collect(),
+        }),
+    }
+}
+
+fn target_of_root(root: Cid, names: &impl CatalogueQueries) -> ReferenceTarget {
+    let publications = names.by_root(&root);
+    let first = publications.first();
+    ReferenceTarget {
+        root,
+        publishers: publications.iter().map(|publication| publication.publisher).collect(),
+        wanted: publications.iter().map(|publication| publication.replicas).max(),
+        sealed: first.is_some_and(|publication| publication.kind == ContentKind::Sealed),
+        // A CID alone grants no access: its key must be supplied with it.
+        wrapped_key: None,
+        label: first.map_or_else(|| root.to_string(), |publication| publication.label.clone()),
+        stated_bytes: first.map(|publication| publication.size),
+        path: Vec::new(),
+    }
+}
+
+fn target_of_publication(publication: &Publication, names: &impl CatalogueQueries) -> ReferenceTarget {
+    let label = publication.name.clone().unwrap_or_else(|| publication.label.clone());
+    // Other publishers of the same root are sources too.
+    let mut target = ReferenceTarget { label, ..target_of_root(publication.root, names) };
+    if !target.publishers.contains(&publication.publisher) {
+        target.publishers.insert(0, publication.publisher);
+    }
+    target.wanted = target.wanted.max(Some(publication.replicas));
+    target.stated_bytes = Some(publication.size);
+    target.sealed = publication.kind == ContentKind::Sealed;
+    target.wrapped_key = publication.wrapped_key;
+    target
+}
+
+/// Returns whether `text` was probably meant as a CID: it starts like a base32 CIDv1 or a CIDv0.
+fn looks_like_cid(text: &str) -> bool {
+    let alphanumeric = text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    alphanumeric && (text.starts_with("baf") || (text.starts_with("Qm") && text.len() >= MIN_ADDRESS_BYTES))
+}
+
+/// Resolves a root and path without a catalogue, for tests.
+#[cfg(test)]
+pub(crate) async fn resolve_root<S: ChunkSource>(
+    root: Cid,
+    path: &[&str],
+    label: &str,
+    source: S,
+) -> Result<ResolvedNode<S>> {
+    let path = path.iter().map(|&name| name.to_owned()).collect();
+    let target = ReferenceTarget {
+        root,
+        publishers: Vec::new(),
+        wanted: None,
+        sealed: false,
+        wrapped_key: None,
+        label: label.to_owned(),
+        stated_bytes: None,
+        path,
+    };
+    follow_path("it", target, source).await
+}
+
+/// Follows a target's path from its root.
+pub(super) async fn follow_path<S: ChunkSource>(
+    reference: &str,
+    target: ReferenceTarget,
+    source: S,
+) -> Result<ResolvedNode<S>> {
+    let ReferenceTarget { root, wanted, mut label, mut stated_bytes, path, .. } = target;
+    let mut at = fetch_node(reference, root, &source).await?;
+    let (mut roots, mut path_chunks, mut entry_tsize) = (vec![root], Vec::new(), None);
+    for (depth, name) in path.iter().enumerate() {
+        let here = || if depth == 0 { label.clone() } else { path[..depth].join("/") };
+        match *at.node {
+            DagNode::Leaf(_) | DagNode::File { .. } => {
+                return Err(ReadError::InFile { name: name.clone(), above: here() });
+            }
+            DagNode::Symlink { .. } => return Err(ReadError::ThroughLink { name: name.clone(), above: here() }),
+            DagNode::Directory { .. } | DagNode::Shard { .. } => {}
+        }
+        path_chunks.push(*at.chunk.cid());
+        let mut found = None;
+        // Trailing whitespace was most likely pasted by accident.
+        let trimmed =
+            Some(name.trim_end()).filter(|trimmed| depth + 1 == path.len() && trimmed != name && !trimmed.is_empty());
+        for form in [name.as_str()].into_iter().chain(trimmed).flat_map(plain_text::unicode_forms) {
+            found = look_up(reference, &at.chunk, &form, &source, &mut path_chunks).await?;
+            if found.is_some() {
+                break;
+            }
+        }
+        let entry = found.ok_or_else(|| ReadError::NoEntry { name: name.clone(), above: here() })?;
+        at = fetch_node(reference, entry.cid, &source).await?;
+        roots.push(entry.cid);
+        entry_tsize = Some(entry.tsize);
+        label = entry.name;
+        stated_bytes = None;
+    }
+    let DecodedChunk { chunk, from, node } = at;
+    Ok(ResolvedNode { chunk, from, label, stated_bytes, wanted, source, roots, path_chunks, entry_tsize, node })
+}
+
+/// Finds the directory entry with exactly this name. Appends the shards that it reads to `path_chunks`.
+async fn look_up<S: ChunkSource>(
+    reference: &str,
+    directory: &Chunk,
+    name: &str,
+    source: &S,
+    path_chunks: &mut Vec<Cid>,
+) -> Result<Option<DirectoryEntry>> {
+    let mut lookup = NameLookup::new(directory, name).map_err(|why| dag_error(reference, why))?;
+    loop {
+        match lookup.state() {
+            NameLookupState::NeedShard(cid) => {
+                path_chunks.push(*cid);
+                let (shard, _) = fetch_chunk(reference, *cid, source).await?;
+                lookup.supply(&shard).map_err(|why| dag_error(reference, why))?;
+            }
+            NameLookupState::Found(entry) => return Ok(Some(entry.clone())),
+            NameLookupState::Absent => return Ok(None),
+        }
+    }
+}
+
+async fn fetch_chunk<S: ChunkSource>(reference: &str, cid: Cid, source: &S) -> Result<(Chunk, PeerId)> {
+    source.chunk(cid, NODE_BYTES).await.map_err(|why| fetch_error(reference, &why))
+}
+
+async fn fetch_node<S: ChunkSource>(reference: &str, cid: Cid, source: &S) -> Result<DecodedChunk> {
+    if let Some(cached) = source.cached_node(&cid) {
+        return Ok(cached);
+    }
+    let (chunk, from) = fetch_chunk(reference, cid, source).await?;
+    let node = Arc::new(decode(&chunk).map_err(|why| dag_error(reference, why))?);
+    let decoded = DecodedChunk { chunk, from, node };
+    source.cache_node(&decoded);
+    Ok(decoded)
+}
+
+/// Resolves one entry of a resolved directory.
+pub(super) async fn resolve_child(
+    parent: &ResolvedNode,
+    entry: DirectoryEntry,
+    reference: &str,
+) -> Result<ResolvedNode> {
+    let source = parent.source.clone();
+    let DecodedChunk { chunk, from, node } = fetch_node(reference, entry.cid, &source).await?;
+    Ok(ResolvedNode {
+        chunk,
+        from,
+        label: entry.name,
+        stated_bytes: None,
+        wanted: parent.wanted,
+        source,
+        roots: vec![entry.cid],
+        path_chunks: Vec::new(),
+        entry_tsize: Some(entry.tsize),
+        node,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use libp2p::identity::Keypair;
+    use p2p_protocol::{
+        Codec,
+        catalogue::ContentKind,
+        manifest::{ChunkListing, ChunkRef},
+    };
+
+    use super::*;
+
+    /// A catalogue stub with current and earlier versions.
+    struct StubCatalogue(Vec<Publication>);
+
+    fn read(reference: &str, names: &impl CatalogueQueries) -> Result<ReferenceTarget> {
+        find_target(parse(reference)?, names)
+    }
+
+    impl CatalogueQueries for StubCatalogue {
+        fn machine(&self, publisher: &PeerId) -> String {
+            publisher.to_string()
+        }
+
+        fn by_root(&self, root: &Cid) -> Vec<Publication> {
+            self.0.iter().filter(|publication| publication.root == *root).cloned().collect()
+        }
+
+        fn by_name(&self, name: &str) -> Vec<Publication> {
+            let named = self.0.iter().filter(|publication| publication.name.as_deref() == Some(name));
+            named.filter(|publication| self.versions(publication)[0] == **publication).cloned().collect()
+        }
+
+        fn versions(&self, current: &Publication) -> Vec<Publication> {
+            let mut versions: Vec<_> = self.0.iter().filter(|other| other.key() == current.key()).cloned().collect();
+            versions.sort_by_key(|version| std::cmp::Reverse(version.version));
+            versions
+        }
+    }
+
+    fn peer(seed: u8) -> PeerId {
+        Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes are a key").public().to_peer_id()
+    }
+
+    fn publication(seed: u8, name: Option<&str>, content: &[u8]) -> Publication {
+        Publication {
+            publisher: peer(seed),
+            name: name.map(str::to_owned),
+            label: "label".to_owned(),
+            root: Cid::of(Codec::Raw, content),
+            kind: ContentKind::File,
+            size: content.len() as u64,
+            replicas: 3,
+            chunks: 1,
+            listing: ChunkListing::Inline(vec![ChunkRef {
+                cid: Cid::of(Codec::Raw, content),
+                length: content.len() as u32,
+            }]),
+            version: 1,
+            floor: 1,
+            time_milliseconds: 0,
+            removed: false,
+            wrapped_key: None,
+        }
+    }
+
+    #[test]
+    fn cids_names_and_paths_resolve() {
+        let names = StubCatalogue(vec![
+            publication(1, Some("photos"), b"one"),
+            publication(2, Some("photos"), b"two"),
+            publication(3, Some("film"), b"three"),
+            publication(1, None, b"four"),
+        ]);
+        let root = Cid::of(Codec::Raw, b"four");
+        let target = read(&format!("{root}/a//b/"), &names).expect("a CID with a path");
+        assert_eq!((target.root, target.path.len(), target.label.as_str()), (root, 2, "label"));
+        assert_eq!(target.publishers, [peer(1)]);
+        assert_eq!(read(&format!("/ipfs/{root}"), &names).expect("a path of IPFS").root, root);
+        let other = Cid::of(Codec::Raw, b"unpublished");
+        let target = read(&other.to_string(), &names).expect("any CID will do");
+        assert_eq!((target.label, target.wanted), (other.to_string(), None));
+        let target = read("film/inside", &names).expect("a name");
+        assert_eq!((target.label.as_str(), target.path.as_slice()), ("film", &["inside".to_owned()][..]));
+        let target = read(&format!("{}/photos/x", peer(2)), &names).expect("a peer's name");
+        assert_eq!((target.root, target.path.len()), (Cid::of(Codec::Raw, b"two"), 1));
+    }
+
+    #[test]
+    fn version_suffix_selects_a_version() {
+        let version = |seed, name: &str, content: &[u8], version| Publication {
+            version,
+            ..publication(seed, Some(name), content)
+        };
+        let names = StubCatalogue(vec![
+            version(1, "site", b"one", 1),
+            version(1, "site", b"two", 2),
+            version(1, "site@2", b"three", 1),
+            version(1, "notes", b"four", 4),
+            version(1, "notes", b"five", 5),
+            version(2, "notes", b"six", 5),
+            version(2, "notes", b"seven", 6),
+        ]);
+        let root = |reference: &str| read(reference, &names).map(|target| target.root);
+        let of = |content: &[u8]| Cid::of(Codec::Raw, content);
+        assert_eq!(root("site"), Ok(of(b"two")));
+        assert_eq!(root("site@1"), Ok(of(b"one")));
+        assert_eq!(root("site@v1"), Ok(of(b"one")));
+        assert_eq!(read("site@1/inside", &names).expect("it is stored").path, ["inside".to_owned()]);
+        assert_eq!(root(&format!("{}/site@1", peer(1))), Ok(of(b"one")));
+        assert_eq!(root("site@2"), Ok(of(b"three")), "an exact name takes precedence");
+        assert_eq!(root("site@2@1"), Ok(of(b"three")));
+        assert_eq!(root("notes@4"), Ok(of(b"four")), "only one publisher has it");
+        assert!(
+            matches!(root("notes@5"), Err(ReadError::Ambiguous { choices, .. }) if choices[0].ends_with("/notes@5"))
+        );
+        let mut names = names;
+        names.0.push(Publication { removed: true, ..version(1, "back", b"eight", 2) });
+        names.0.push(version(1, "back", b"nine", 3));
+        let root = |reference: &str| read(reference, &names).map(|target| target.root);
+        assert_eq!(root("back@3"), Ok(of(b"nine")));
+        assert_eq!(root("back@2"), Err(ReadError::Removal { name: "back".to_owned(), version: 2 }));
+        let only_nine = ReadError::NoVersion { name: "back".to_owned(), version: 1, kept: vec![3] };
+        assert_eq!(root("back@1"), Err(only_nine), "a removal is not listed as a kept version");
+        let missing = ReadError::NoVersion { name: "site".to_owned(), version: 3, kept: vec![1, 2] };
+        assert_eq!(root("site@3"), Err(missing));
+        for unknown in ["site@", "site@x", "other@1", "site@99999999999999999999", "@1"] {
+            assert!(matches!(root(unknown), Err(ReadError::UnknownName(_))), "{unknown}");
+        }
+    }
+
+    #[test]
+    fn bad_references_fail_with_the_right_kind() {
+        let names = StubCatalogue(vec![publication(1, Some("photos"), b"one"), publication(2, Some("photos"), b"two")]);
+        let error_of = |reference: &str| read(reference, &names).expect_err("the reference is invalid");
+        let error = error_of("photos");
+        assert!(matches!(error, ReadError::Ambiguous { .. }), "{error:?}");
+        assert!(error.to_string().contains(&format!("{}/photos", peer(1))), "{error}");
+        assert!(error.to_string().contains(&format!("{}/photos", peer(2))), "{error}");
+        let good = Cid::of(Codec::Raw, b"x").to_string();
+        let error = error_of("");
+        assert!(matches!(error, ReadError::EmptyReference(_)), "{error:?}");
+        let error = error_of("/");
+        assert!(matches!(error, ReadError::EmptyReference(_)), "{error:?}");
+        let error = error_of(&good[..good.len() - 3]);
+        assert!(matches!(error, ReadError::NotCidOrName(_)), "{error:?}");
+        let error = error_of("bafynotacid");
+        assert!(matches!(error, ReadError::NotCidOrName(_)), "{error:?}");
+        let error = error_of("bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy");
+        assert!(matches!(error, ReadError::BadCid { .. }), "{error:?}");
+        let error = error_of(&format!("{good}/../x"));
+        assert!(matches!(error, ReadError::DotComponent { .. }), "{error:?}");
+        let error = error_of(&peer(1).to_string());
+        assert!(matches!(error, ReadError::OnlyPeer(_)), "{error:?}");
+        let error = error_of("holidays");
+        assert!(matches!(error, ReadError::UnknownName(_)), "{error:?}");
+        let error = error_of("11");
+        assert!(matches!(error, ReadError::UnknownName(_)), "{error:?}");
+        let error = error_of(&format!("{}/film", peer(1)));
+        assert!(matches!(error, ReadError::UnknownName(_)), "{error:?}");
+    }
+}

@@ -1,0 +1,372 @@
+//! Upload quotas, which stop a peer from filling the store with chunks that are never published.
+//!
+//! Chunks are unreferenced until their add finishes, and until then they are charged to their uploader. A quota is a
+//! fraction of the free space plus all charged bytes. An add that exceeds it is refused as if the store were full, and
+//! the next nearest peer takes the copy. After publication, each node fetches its assigned chunks without a quota.
+//!
+//! Identities cost nothing, so all new peers share one quota. Each established peer has its own, which an attacker with
+//! many identities cannot use up.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, StoreError};
+use p2p_node_util::runner::now;
+use p2p_protocol::{
+    Chunk, Key, MAX_CHUNK_BYTES, Multihash, PeerId,
+    manifest::ChunkRef,
+    replication::{KeyRange, ReferenceRow, SCAN_ROWS, UploaderId, key_range, references::RowChange},
+};
+
+use super::{ReferenceTable, edit};
+
+/// Quota of an established peer, in quarters (a guess: its adds should reach it only when the disks are nearly full).
+const ESTABLISHED_QUARTERS: u64 = 3;
+/// Quota shared by all new peers, in quarters. In a new network it covers all running adds.
+const NEWCOMER_QUARTERS: u64 = 2;
+/// Log and index overhead charged per chunk, so that small chunks are not free.
+const OVERHEAD_BYTES: u64 = 256;
+/// Maximum number of tracked uploaders (about 100 KiB). Beyond it, only established peers are added.
+const MAX_UPLOADERS: usize = 4096;
+/// Maximum number of established peers, from this run and from earlier runs each. Matches the table of storing peers.
+const MAX_ESTABLISHED: usize = 8192;
+/// Usage drifts (damaged chunks stay charged, a rebuilt table has no uploaders), so it is recounted when a quota is
+/// reached. Recounts are at least this far apart, and at least `RECOUNT_FACTOR` times the last one's duration.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(60);
+const RECOUNT_FACTOR: u32 = 20;
+
+/// Tracks unpublished bytes per uploader.
+#[derive(Debug, Default)]
+pub(super) struct UploadQuotas {
+    usage: Mutex<QuotaUsage>,
+    /// End time and duration of the last recount. Locked during a recount.
+    recount: tokio::sync::Mutex<Option<(Instant, Duration)>>,
+}
+
+#[derive(Debug, Default)]
+struct QuotaUsage {
+    /// Bytes charged to each uploader. No value is zero.
+    bytes: HashMap<UploaderId, u64>,
+    /// Charged bytes in flight, which may not occupy store space yet.
+    in_flight: u64,
+    /// Time from which each storing peer counts as established.
+    established_at: HashMap<UploaderId, Instant>,
+    /// Peers that were established in an earlier run.
+    restored: HashSet<UploaderId>,
+}
+
+impl QuotaUsage {
+    fn add(&mut self, uploader: UploaderId, bytes: u64) {
+        *self.bytes.entry(uploader).or_default() += bytes;
+    }
+
+    fn subtract(&mut self, uploader: UploaderId, bytes: u64) {
+        if let Some(used) = self.bytes.get_mut(&uploader) {
+            *used = used.saturating_sub(bytes);
+            if *used == 0 {
+                self.bytes.remove(&uploader);
+            }
+        }
+    }
+
+    fn is_established(&self, uploader: &UploaderId, at: Instant) -> bool {
+        self.restored.contains(uploader) || self.established_at.get(uploader).is_some_and(|from| *from <= at)
+    }
+
+    /// Returns how many more bytes `uploader` may upload, given `free` bytes in the store.
+    fn remaining(&self, uploader: &UploaderId, free: u64, at: Instant) -> u64 {
+        let used = self.bytes.get(uploader).copied().unwrap_or(0);
+        let space =
+            self.bytes.values().fold(free, |sum, bytes| sum.saturating_add(*bytes)).saturating_sub(self.in_flight);
+        let quarters = |count: u64| space / 4 * count;
+        let left = if self.is_established(uploader, at) {
+            quarters(ESTABLISHED_QUARTERS).saturating_sub(used)
+        } else if used == 0 && self.bytes.len() >= MAX_UPLOADERS {
+            0
+        } else {
+            let newcomers = self.bytes.iter().filter(|(other, _)| !self.is_established(other, at));
+            quarters(NEWCOMER_QUARTERS).saturating_sub(newcomers.map(|(_, bytes)| *bytes).sum())
+        };
+        left.min(free)
+    }
+}
+
+/// Whether an unreferenced chunk is already stored, and which peer is charged for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ChargeState {
+    /// The chunk is not stored.
+    Absent,
+    /// The chunk is stored but not charged to any peer.
+    Uncharged,
+    /// The chunk is stored and charged to this peer.
+    ChargedTo(UploaderId),
+}
+
+/// Quota reserved for a chunk in flight. Released on drop unless committed.
+pub(super) struct QuotaCharge<'a> {
+    quotas: &'a UploadQuotas,
+    taken: Option<(UploaderId, u64)>,
+    /// The previous uploader's charge, released on commit.
+    before: Option<(UploaderId, u64)>,
+}
+
+impl QuotaCharge<'_> {
+    /// Makes the charge permanent once the chunk is stored.
+    pub(super) fn commit(mut self) {
+        let mut usage = self.quotas.usage();
+        if let Some((_, bytes)) = self.taken.take() {
+            usage.in_flight -= bytes;
+        }
+        if let Some((uploader, bytes)) = self.before {
+            usage.subtract(uploader, bytes);
+        }
+    }
+}
+
+impl Drop for QuotaCharge<'_> {
+    fn drop(&mut self) {
+        if let Some((uploader, bytes)) = self.taken {
+            let mut usage = self.quotas.usage();
+            usage.in_flight -= bytes;
+            usage.subtract(uploader, bytes);
+        }
+    }
+}
+
+/// Returns the bytes charged for a chunk of `length` bytes.
+fn cost(length: u32) -> u64 {
+    u64::from(length) + OVERHEAD_BYTES
+}
+
+impl UploadQuotas {
+    fn usage(&self) -> MutexGuard<'_, QuotaUsage> {
+        // Nothing under this lock panics.
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Releases the uploader's charge for a chunk that is deleted or becomes referenced.
+    pub(super) fn release(&self, row: &ReferenceRow) {
+        if let Some(uploader) = row.uploader() {
+            self.usage().subtract(uploader, cost(row.entry.length));
+        }
+    }
+
+    /// Returns whether no bytes are charged.
+    pub(super) fn is_empty(&self) -> bool {
+        self.usage().bytes.is_empty()
+    }
+
+    fn try_charge(&self, uploader: UploaderId, length: u32, stored: ChargeState, free: u64) -> Option<QuotaCharge<'_>> {
+        let bytes = cost(length);
+        let (free, before) = match stored {
+            ChargeState::ChargedTo(before) if before == uploader => {
+                return Some(QuotaCharge { quotas: self, taken: None, before: None });
+            }
+            // A chunk that is already stored needs no more space.
+            ChargeState::ChargedTo(before) => (free.saturating_add(bytes), Some(before)),
+            ChargeState::Uncharged => (free.saturating_add(bytes), None),
+            ChargeState::Absent => (free, None),
+        };
+        let mut usage = self.usage();
+        if usage.remaining(&uploader, free, now()) < bytes {
+            return None;
+        }
+        usage.add(uploader, bytes);
+        usage.in_flight += bytes;
+        Some(QuotaCharge { quotas: self, taken: Some((uploader, bytes)), before: before.map(|before| (before, bytes)) })
+    }
+}
+
+impl ReferenceTable {
+    /// Like [`put`](Self::put), but charges an unreferenced chunk to the quota of `peer`.
+    ///
+    /// # Errors
+    /// Fails if the quota or the store is full, or the store fails.
+    pub async fn put_from(&self, peer: &PeerId, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        let _guard = self.inner.gc_lock.read().await;
+        if !self.is_built() {
+            return self.inner.store.put(chunk).await;
+        }
+        let uploader = UploaderId::from(peer);
+        // A chunk has 2 MiB at the most.
+        let entry = ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 };
+        let (row, stored) = (self.row(&entry.key())?, self.inner.store.lookup(&entry.cid.hash)?.is_some());
+        let (change, charge) = if row.as_ref().is_some_and(ReferenceRow::is_referenced) {
+            (RowChange::Renew(entry, self.local_time()), None)
+        } else {
+            let stored = match row.and_then(|row| row.uploader()) {
+                _ if !stored => ChargeState::Absent,
+                Some(before) => ChargeState::ChargedTo(before),
+                None => ChargeState::Uncharged,
+            };
+            (
+                RowChange::Upload(entry, uploader, self.local_time()),
+                Some(self.charge(uploader, entry.length, stored).await?),
+            )
+        };
+        let (change, clock) = self.build_change(vec![edit(&entry, change)], Vec::new());
+        let (put, made) = self.inner.store.put_with(chunk, change).await?;
+        self.after_change(clock, made);
+        // If a concurrent put stored the chunk first, that put accounts for it.
+        if let Some(charge) = charge.filter(|_| put == PutOutcome::New || stored) {
+            charge.commit();
+        }
+        if put == PutOutcome::New {
+            self.inner.new_chunks.store(true, Ordering::Relaxed);
+        }
+        Ok(put)
+    }
+
+    /// Like [`renew`](Self::renew), at a peer's request. Refuses chunks removed more than a grace period ago and
+    /// unpublished chunks beyond the peer's quota. The peer must upload those again.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub async fn renew_for(&self, peer: &PeerId, hashes: &[Multihash]) -> Result<Vec<bool>, StoreError> {
+        let _guard = self.inner.gc_lock.read().await;
+        let (uploader, made) = (UploaderId::from(peer), self.is_built());
+        let (mut renewed, mut edits, mut charges) = (Vec::with_capacity(hashes.len()), Vec::new(), Vec::new());
+        for hash in hashes {
+            let Some(held) = self.inner.store.lookup(hash)? else {
+                renewed.push(false);
+                continue;
+            };
+            let (entry, now) = (ChunkRef { cid: held.cid, length: held.length }, self.local_time());
+            let row = self.row(&entry.key())?;
+            if !row.as_ref().is_none_or(|row| row.is_renewable(now, self.inner.grace)) {
+                renewed.push(false);
+                continue;
+            }
+            // Chunks that are or were referenced are not charged.
+            if made && !row.as_ref().is_some_and(ReferenceRow::was_referenced) {
+                let stored = row.and_then(|row| row.uploader()).map_or(ChargeState::Uncharged, ChargeState::ChargedTo);
+                match self.charge(uploader, entry.length, stored).await {
+                    Ok(charge) => charges.push(charge),
+                    Err(StoreError::NoSpace { .. }) => {
+                        renewed.push(false);
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            edits.push(edit(&entry, RowChange::RenewFor(entry, uploader, now)));
+            renewed.push(true);
+        }
+        if made {
+            for batch in edits.chunks(MAX_TABLE_CHANGES - 1) {
+                let (change, clock) = self.build_change(batch.to_vec(), Vec::new());
+                self.after_change(clock, self.inner.keys.commit(change).await?);
+            }
+        }
+        charges.into_iter().for_each(QuotaCharge::commit);
+        Ok(renewed)
+    }
+
+    /// Sets the time from which each storing peer counts as established. Peers restored from earlier runs are
+    /// unaffected.
+    pub fn set_established(&self, peers: impl IntoIterator<Item = (UploaderId, Instant)>) {
+        self.inner.quotas.usage().established_at = peers.into_iter().take(MAX_ESTABLISHED).collect();
+    }
+
+    /// Marks long-standing storing peers from an earlier run as established.
+    pub fn restore_established(&self, peers: impl IntoIterator<Item = PeerId>) {
+        self.inner.quotas.usage().restored =
+            peers.into_iter().take(MAX_ESTABLISHED).map(|peer| UploaderId::from(&peer)).collect();
+    }
+
+    /// Returns whether `peer` is a long-standing storing peer.
+    pub fn is_established(&self, peer: &PeerId) -> bool {
+        self.inner.quotas.usage().is_established(&UploaderId::from(peer), now())
+    }
+
+    /// Returns how many bytes `peer` may upload now, including chunk `hash`. A referenced chunk is limited only by free
+    /// space.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub async fn space_for(&self, peer: &PeerId, hash: &Multihash) -> Result<u64, StoreError> {
+        let free = || self.inner.store.usage().free_bytes;
+        if !self.is_built() || self.row(&Key::from(hash))?.is_some_and(|row| row.is_referenced()) {
+            return Ok(free());
+        }
+        let uploader = UploaderId::from(peer);
+        self.recount_usage(None).await?;
+        let left = || self.inner.quotas.usage().remaining(&uploader, free(), now());
+        if left() <= MAX_CHUNK_BYTES as u64 {
+            self.recount_usage(Some(RECOUNT_INTERVAL)).await?;
+        }
+        Ok(left())
+    }
+
+    /// Charges an unreferenced chunk to a peer. Fails if its quota is exhausted.
+    pub(super) async fn charge(
+        &self,
+        uploader: UploaderId,
+        length: u32,
+        stored: ChargeState,
+    ) -> Result<QuotaCharge<'_>, StoreError> {
+        self.recount_usage(None).await?;
+        let charge = || self.inner.quotas.try_charge(uploader, length, stored, self.inner.store.usage().free_bytes);
+        let mut charged = charge();
+        if charged.is_none() && self.recount_usage(Some(RECOUNT_INTERVAL)).await? {
+            charged = charge();
+        }
+        charged.ok_or_else(|| StoreError::NoSpace {
+            needed: u64::from(length),
+            reason: "the sending machine has used up its quota for unpublished data".to_owned(),
+        })
+    }
+
+    /// Counts the usage if it was never counted, or if `interval` has passed since. Returns whether it counted.
+    async fn recount_usage(&self, interval: Option<Duration>) -> Result<bool, StoreError> {
+        let mut last = self.inner.quotas.recount.lock().await;
+        let due = match (*last, interval) {
+            (None, _) => true,
+            (Some(_), None) => false,
+            (Some((at, took)), Some(interval)) => {
+                now().saturating_duration_since(at) >= interval.max(took * RECOUNT_FACTOR)
+            }
+        };
+        if !due {
+            return Ok(false);
+        }
+        let (began, keys) = (now(), self.inner.keys.clone());
+        // Charges made during the scan are kept, and may count twice until the next recount.
+        let before = self.inner.quotas.usage().bytes.clone();
+        // A thread is refused only while the runtime shuts down.
+        let scanned = tokio::task::spawn_blocking(move || scan_usage(&keys)).await.map_err(|_| StoreError::Closed)?;
+        let found = scanned?;
+        let mut usage = self.inner.quotas.usage();
+        let during: Vec<_> = usage
+            .bytes
+            .iter()
+            .map(|(uploader, bytes)| (*uploader, bytes.saturating_sub(before.get(uploader).copied().unwrap_or(0))))
+            .filter(|(_, bytes)| *bytes > 0)
+            .collect();
+        usage.bytes = found;
+        during.into_iter().for_each(|(uploader, bytes)| usage.add(uploader, bytes));
+        *last = Some((now(), now().saturating_duration_since(began)));
+        Ok(true)
+    }
+}
+
+/// Sums the charged bytes per uploader by scanning every row. Blocks.
+fn scan_usage(keys: &KeyTable) -> Result<HashMap<UploaderId, u64>, StoreError> {
+    let (mut found, mut range) = (QuotaUsage::default(), KeyRange::ALL);
+    loop {
+        let rows: Vec<(Key, Bytes)> = keys.range(range.from.., SCAN_ROWS)?;
+        for row in rows.iter().filter_map(|(_, bytes)| ReferenceRow::from_bytes(bytes)) {
+            if let Some(uploader) = row.uploader() {
+                found.add(uploader, cost(row.entry.length));
+            }
+        }
+        match rows.last().and_then(|(last, _)| key_range::after(last)) {
+            Some(from) if rows.len() == SCAN_ROWS => range.from = from,
+            _ => return Ok(found.bytes),
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Cached key sums, bucketed by the first 16 key bits, so that audits compare sets without reading every row.
+//!
+//! For each number of copies, a bucket holds the sum of the published keys and of the stored keys among them. A changed
+//! bucket is rescanned when it is next needed. A key range costs its whole buckets plus a scan at each end. Memory:
+//! 65,536 buckets of 24 bytes, plus 88 per number of copies in a non-empty bucket; at most 8 MiB if all publications
+//! want the same number.
+
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::atomic::Ordering};
+
+use p2p_node_store::StoreError;
+use p2p_protocol::{
+    Key,
+    audit::CommonRange,
+    manifest::ChunkRef,
+    reconcile::{self, Fingerprint, IdBound, IdRanges, IdSum, ItemId},
+    replication::{KeyRange, ReferenceRow, SCAN_ROWS, key_range},
+};
+
+use super::ReferenceTable;
+
+/// Buckets whose rows are cached during one request. Each has a few hundred rows.
+const MAX_CACHED_BUCKETS: usize = 64;
+/// A seek costs about as much as reading this many rows, so a scan reads through shorter runs of fresh rows.
+const SEEK_COST_ROWS: u64 = 8;
+/// Number of following buckets checked for staleness before a scan.
+const LOOKAHEAD_BUCKETS: u16 = 4096;
+
+/// Selects the rows of a range that belong to a set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RowFilter {
+    /// Rows that a publication references.
+    Published,
+    /// Published rows whose chunk is stored locally.
+    Held,
+}
+
+/// One bucket's sums for one number of wanted copies.
+#[derive(Clone, Copy, Default, Debug)]
+struct BucketSum {
+    copies: u8,
+    published: IdSum,
+    held: IdSum,
+}
+
+/// Summary of a row that a publication references.
+#[derive(Clone, Copy, Debug)]
+struct PublishedRow {
+    key: Key,
+    copies: u8,
+    held: bool,
+}
+
+/// The sums of all buckets.
+#[derive(Debug)]
+pub(super) struct SumCache {
+    buckets: Vec<Vec<BucketSum>>,
+    stale: Vec<bool>,
+}
+
+impl Default for SumCache {
+    fn default() -> Self {
+        let count = 1 << 16;
+        Self { buckets: vec![Vec::new(); count], stale: vec![true; count] }
+    }
+}
+
+impl ReferenceTable {
+    /// Returns the chunks of a range as a set for reconciliation. Queries on the set block.
+    pub fn in_range<'a>(&'a self, common: &'a CommonRange, filter: RowFilter) -> RowSet<'a> {
+        RowSet { table: self, common, filter, rows: RefCell::default(), failed: RefCell::default() }
+    }
+
+    /// Returns the number of bucket scans since the start.
+    pub fn scan_count(&self) -> u64 {
+        self.inner.scans.load(Ordering::Relaxed)
+    }
+
+    /// Returns the sorted rows from bucket `first` towards `last`, and the last bucket read completely. Reads all of
+    /// `first`, and further buckets as far as the page reaches.
+    fn scan_buckets(&self, first: u16, last: u16) -> Result<(Vec<PublishedRow>, u16), StoreError> {
+        self.inner.scans.fetch_add(1, Ordering::Relaxed);
+        let KeyRange { mut from, to } = KeyRange { to: bucket_range(last).to, ..bucket_range(first) };
+        let mut found = Vec::new();
+        loop {
+            let page = match to {
+                Some(to) => self.inner.keys.range(from..to, SCAN_ROWS)?,
+                None => self.inner.keys.range(from.., SCAN_ROWS)?,
+            };
+            let keys: Vec<Key> = page.iter().map(|(key, _)| *key).collect();
+            let present = self.inner.store.present(&keys)?;
+            for ((key, bytes), held) in page.into_iter().zip(present) {
+                let Some(row) = ReferenceRow::from_bytes(&bytes).filter(ReferenceRow::is_published) else { continue };
+                found.push(PublishedRow { key, copies: row.copies(), held });
+            }
+            let Some(ended) = keys.last().filter(|_| keys.len() == SCAN_ROWS) else { return Ok((found, last)) };
+            // The bucket in which the page ended may have more rows.
+            let within = bucket_of(ended);
+            if within > first {
+                found.truncate(found.partition_point(|row| bucket_of(&row.key) < within));
+                return Ok((found, within - 1));
+            }
+            match key_range::after(ended) {
+                Some(next) => from = next,
+                None => return Ok((found, last)),
+            }
+        }
+    }
+
+    /// Recomputes `bucket` if it is stale, along with the stale buckets up to `last` that the same scan reaches.
+    fn refresh_sums(&self, sums: &mut SumCache, bucket: u16, last: u16) -> Result<(), StoreError> {
+        if !sums.stale[usize::from(bucket)] {
+            return Ok(());
+        }
+        let (mut upto, mut between) = (bucket, 0);
+        for next in bucket..=last.min(bucket.saturating_add(LOOKAHEAD_BUCKETS)) {
+            if sums.stale[usize::from(next)] {
+                (upto, between) = (next, 0);
+            } else {
+                between += sums.buckets[usize::from(next)].iter().map(|part| part.published.count()).sum::<u64>();
+                if between >= SEEK_COST_ROWS {
+                    break;
+                }
+            }
+        }
+        let (rows, upto) = self.scan_buckets(bucket, upto)?;
+        let mut rows = &rows[..];
+        for next in bucket..=upto {
+            let (here, after) = rows.split_at(rows.partition_point(|row| bucket_of(&row.key) <= next));
+            sums.buckets[usize::from(next)] = sum_rows(here);
+            sums.stale[usize::from(next)] = false;
+            rows = after;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the key range of a bucket.
+fn bucket_range(bucket: u16) -> KeyRange {
+    let mut start = Key([0; 32]);
+    start.0[..2].copy_from_slice(&bucket.to_be_bytes());
+    KeyRange::from_prefix(start, 16)
+}
+
+fn bucket_of(key: &Key) -> u16 {
+    u16::from_be_bytes([key.0[0], key.0[1]])
+}
+
+/// The rows of a common range as a set. Each query sees the current table.
+#[derive(Debug)]
+pub struct RowSet<'a> {
+    table: &'a ReferenceTable,
+    common: &'a CommonRange,
+    filter: RowFilter,
+    rows: RefCell<BTreeMap<u16, Rc<Vec<PublishedRow>>>>,
+    /// The first read error. All results after it are invalid.
+    failed: RefCell<Option<StoreError>>,
+}
+
+impl RowSet<'_> {
+    /// Checks that all queries on the set succeeded.
+    ///
+    /// # Errors
+    /// Returns the first index error since the set was created.
+    pub fn check(self) -> Result<(), StoreError> {
+        self.failed.into_inner().map_or(Ok(()), Err)
+    }
+
+    /// Returns the chunk at position `skip` in key order.
+    pub fn pick(&self, skip: usize) -> Option<ChunkRef> {
+        let id = self.nth(&(IdBound::START..IdBound::End), skip)?;
+        self.table.row(&Key(id)).ok().flatten().map(|row| row.entry)
+    }
+
+    /// Returns whether `key` is published and in the common range.
+    pub fn contains(&self, key: &Key) -> bool {
+        let row = self.table.row(key).ok().flatten();
+        row.is_some_and(|row| row.is_published() && self.common.contains(key, row.copies()))
+    }
+
+    fn matches(&self, asked: &KeyRange, found: &PublishedRow) -> bool {
+        let here = self.filter == RowFilter::Published || found.held;
+        here && asked.contains(&found.key) && self.common.contains(&found.key, found.copies)
+    }
+
+    fn rows(&self, bucket: u16) -> Result<Rc<Vec<PublishedRow>>, StoreError> {
+        let mut rows = self.rows.borrow_mut();
+        if let Some(known) = rows.get(&bucket) {
+            return Ok(Rc::clone(known));
+        }
+        if rows.len() >= MAX_CACHED_BUCKETS {
+            rows.clear();
+        }
+        let found = Rc::new(self.table.scan_buckets(bucket, bucket)?.0);
+        rows.insert(bucket, Rc::clone(&found));
+        Ok(found)
+    }
+
+    /// Returns the sum of a bucket's matching keys.
+    fn sum(&self, sums: &SumCache, bucket: u16, asked: &KeyRange) -> Result<IdSum, StoreError> {
+        let parts = &sums.buckets[usize::from(bucket)];
+        if parts.is_empty() {
+            return Ok(IdSum::default());
+        }
+        let span = bucket_range(bucket);
+        let ends_inside = asked.to.is_none_or(|end| span.to.is_some_and(|to| to <= end));
+        let inside = asked.from <= span.from && ends_inside;
+        let covers = |part: &BucketSum| self.common.for_copies(part.copies).and_then(|spans| spans.covers(&span));
+        let mut sum = IdSum::default();
+        if inside && parts.iter().all(|part| covers(part) != Some(false)) {
+            for part in parts.iter().filter(|part| covers(part) == Some(true)) {
+                sum.join(if self.filter == RowFilter::Published { &part.published } else { &part.held });
+            }
+        } else {
+            let rows = self.rows(bucket)?;
+            rows.iter().filter(|found| self.matches(asked, found)).for_each(|found| sum.add(&found.key.0));
+        }
+        Ok(sum)
+    }
+
+    /// Visits the non-empty buckets of a range until `visit` returns `false`.
+    fn walk(
+        &self,
+        asked: &reconcile::IdRange,
+        mut visit: impl FnMut(u16, &KeyRange, &IdSum) -> Result<bool, StoreError>,
+    ) {
+        let IdBound::At(from) = asked.start else { return };
+        let (to, last) = match asked.end {
+            IdBound::End => (None, u16::MAX),
+            IdBound::At(to) => match key_range::before(&Key(to)) {
+                Some(last) if last.0 >= from => (Some(Key(to)), bucket_of(&last)),
+                _ => return,
+            },
+        };
+        let asked = KeyRange { from: Key(from), to };
+        let mut through = || {
+            let mut sums = self.table.sums();
+            for prefix in self.table.inner.keys.take_changed()? {
+                sums.stale[usize::from(prefix)] = true;
+            }
+            for bucket in bucket_of(&asked.from)..=last {
+                self.table.refresh_sums(&mut sums, bucket, last)?;
+                let sum = self.sum(&sums, bucket, &asked)?;
+                if sum.count() > 0 && !visit(bucket, &asked, &sum)? {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        if let Err(error) = through() {
+            self.failed.borrow_mut().get_or_insert(error);
+        }
+    }
+}
+
+fn sum_rows(rows: &[PublishedRow]) -> Vec<BucketSum> {
+    let mut parts: Vec<BucketSum> = Vec::new();
+    for found in rows {
+        let at = parts.iter().position(|part| part.copies == found.copies).unwrap_or_else(|| {
+            parts.push(BucketSum { copies: found.copies, ..BucketSum::default() });
+            parts.len() - 1
+        });
+        parts[at].published.add(&found.key.0);
+        if found.held {
+            parts[at].held.add(&found.key.0);
+        }
+    }
+    parts
+}
+
+impl IdRanges for RowSet<'_> {
+    fn count(&self, span: &reconcile::IdRange) -> usize {
+        let mut count = 0;
+        self.walk(span, |_, _, sum| {
+            count += sum.count();
+            Ok(true)
+        });
+        // A node's chunk count fits in `usize`.
+        count as usize
+    }
+
+    fn fingerprint(&self, span: &reconcile::IdRange) -> Fingerprint {
+        let mut all = IdSum::default();
+        self.walk(span, |_, _, sum| {
+            all.join(sum);
+            Ok(true)
+        });
+        all.fingerprint()
+    }
+
+    fn ids(&self, span: &reconcile::IdRange, limit: usize) -> Vec<ItemId> {
+        let mut ids = Vec::new();
+        self.walk(span, |bucket, asked, _| {
+            let rows = self.rows(bucket)?;
+            let remaining = limit - ids.len();
+            ids.extend(rows.iter().filter(|found| self.matches(asked, found)).take(remaining).map(|found| found.key.0));
+            Ok(ids.len() < limit)
+        });
+        ids
+    }
+
+    fn nth(&self, span: &reconcile::IdRange, skip: usize) -> Option<ItemId> {
+        let (mut left, mut id) = (skip, None);
+        self.walk(span, |bucket, asked, sum| {
+            // A node's chunk count fits in `usize`.
+            let here = sum.count() as usize;
+            if left >= here {
+                left -= here;
+                return Ok(true);
+            }
+            let rows = self.rows(bucket)?;
+            id = rows.iter().filter(|found| self.matches(asked, found)).nth(left).map(|found| found.key.0);
+            Ok(false)
+        });
+        id
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,106 @@
+//! Queries to the repair loop: the role of a chunk on this node, and the garbage collection barrier.
+//!
+//! Only the repair loop knows which peers are near, full or missing chunks. It answers between two inputs.
+
+use std::time::Duration;
+
+use p2p_node_store::StoreError;
+use p2p_node_util::runner::now;
+use p2p_protocol::{
+    Key, Multihash,
+    replication::{LocalTime, ReferenceRow, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
+};
+use tokio::{sync::oneshot, time::timeout};
+
+use super::{RepairError, RepairService};
+
+/// The repair loop answers once the first discovery round (at most ten seconds) is over. A timeout means that there is
+/// no table.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why this node stores a chunk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CopyKind {
+    /// The chunk is assigned to this node or pinned here.
+    Replica,
+    /// The chunk is referenced but assigned to other peers.
+    Cache,
+    /// The chunk is not referenced yet, or not any more.
+    Pending,
+}
+
+impl From<ChunkRole> for CopyKind {
+    fn from(role: ChunkRole) -> Self {
+        match role {
+            ChunkRole::Assigned => Self::Replica,
+            ChunkRole::Cached => Self::Cache,
+            ChunkRole::Unreferenced => Self::Pending,
+        }
+    }
+}
+
+/// A query to the repair loop, with its reply channel.
+#[derive(Debug)]
+pub(super) enum RepairQuery {
+    /// Asks for the barrier: chunks unreferenced before it may be deleted. `None` while collection is paused.
+    GcBarrier(oneshot::Sender<Option<LocalTime>>),
+    /// Asks for the role of each row, in order.
+    Roles(Vec<ReferenceRow>, oneshot::Sender<Vec<ChunkRole>>),
+}
+
+impl RepairQuery {
+    /// Sends the reply, ignoring a closed channel.
+    pub(super) fn answer(self, repair_loop: &RepairLoop) {
+        let now = now();
+        match self {
+            Self::GcBarrier(answer) => drop(answer.send(repair_loop.freeable_before(now))),
+            Self::Roles(rows, answer) => {
+                let role = |row: &ReferenceRow| repair_loop.role(now, &row.entry.key(), row);
+                drop(answer.send(rows.iter().map(role).collect()));
+            }
+        }
+    }
+}
+
+impl RepairService {
+    /// Returns the kind and the wanted copies (0 if unreferenced) of each chunk.
+    ///
+    /// # Errors
+    /// Fails if the store fails or the table is being rebuilt.
+    pub async fn copy_kinds(&self, hashes: Vec<Multihash>) -> Result<Vec<(CopyKind, u8)>, RepairError> {
+        let references = self.deps.references.clone();
+        let step = move || hashes.iter().map(|hash| references.row(&Key::from(hash))).collect::<Result<Vec<_>, _>>();
+        let rows = self.deps.blocking.run(step).await.map_err(StoreError::from)??;
+        let referenced: Vec<ReferenceRow> = rows.iter().flatten().filter(|row| row.is_referenced()).cloned().collect();
+        let mut roles = self.roles(referenced).await?.into_iter();
+        let kind = |row: Option<ReferenceRow>| match row {
+            Some(row) if row.is_referenced() => (roles.next().map_or(CopyKind::Pending, CopyKind::from), row.copies()),
+            _ => (CopyKind::Pending, 0),
+        };
+        Ok(rows.into_iter().map(kind).collect())
+    }
+
+    /// Returns the role of each row, in order.
+    pub(super) async fn roles(&self, rows: Vec<ReferenceRow>) -> Result<Vec<ChunkRole>, RepairError> {
+        let (mut roles, mut rows) = (Vec::with_capacity(rows.len()), rows.into_iter().peekable());
+        while rows.peek().is_some() {
+            // Paging avoids blocking the repair loop for long.
+            let page = rows.by_ref().take(SCAN_ROWS).collect();
+            roles.extend(self.query(|answer| RepairQuery::Roles(page, answer)).await?);
+        }
+        Ok(roles)
+    }
+
+    /// Sends a query to the repair loop and waits for the reply. Cancel-safe.
+    pub(super) async fn query<T>(
+        &self,
+        query: impl FnOnce(oneshot::Sender<T>) -> RepairQuery,
+    ) -> Result<T, RepairError> {
+        let (reply_tx, answer) = oneshot::channel();
+        let asked = async {
+            self.queries.send(query(reply_tx)).await.ok()?;
+            answer.await.ok()
+        };
+        timeout(QUERY_TIMEOUT, asked).await.ok().flatten().ok_or(RepairError::NoTable)
+    }
+}

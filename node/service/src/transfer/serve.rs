@@ -1,0 +1,535 @@
+//! The serving side of a session: sends requested chunks with read-ahead, and verifies, stores and acknowledges
+//! uploads.
+//!
+//! Buffered bytes and requests are bounded per session and per node; a peer that exceeds them gets backpressure.
+//! Protocol violations cause a ban. Unknown requests are answered with `Unsupported`.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, StreamExt as _, stream::FuturesUnordered};
+use p2p_node_net::Stream;
+use p2p_node_store::{BoundedRead, StoreError};
+use p2p_node_util::runner::now;
+use p2p_protocol::{
+    Chunk, ChunkError, Cid, MAX_CHUNK_BYTES, Multihash, PeerId,
+    token_bucket::TokenBucket,
+    wire::transfer::{HeldChunk, Offer, TransferMessage, WireError, carries_chunk, is_request, limit},
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    TransferInner, TransferService, lock,
+    reservations::SpaceReservations,
+    session::{INLINE_HASH_BYTES, OPEN_TIMEOUT},
+    stream::{FrameReader, FrameStreamError, FrameWriter, STALL_TIMEOUT, StreamActivity, greet},
+};
+
+/// Bytes per budget permit. Even an empty chunk costs one permit.
+const UNIT_BYTES: u64 = 1024;
+/// Permits for buffered chunks per session and direction. Eight chunks of 1 MiB keep disk, hashing and network busy.
+const SESSION_UNITS: usize = 8 * 1024;
+/// Permits across all sessions, per direction. With the node's own work a daemon stays under 256 MiB.
+const NODE_UNITS: usize = 32 * 1024;
+/// Share of `NODE_UNITS` for all strangers: peers that this node has not known for long. An attacker that stalls
+/// sessions under many identities delays only other strangers.
+const STRANGERS_UNITS: usize = NODE_UNITS / 2;
+/// Capacity of the want queue: four full windows of the smallest chunks. The stream is not read while it is full.
+const WANT_QUEUE: usize = 1024;
+/// Chunks of one session that are read from the store at once.
+const CONCURRENT_READS: usize = 8;
+/// Bytes reserved for the first attempt to read a chunk, which reveals its length.
+const SMALL_BYTES: u32 = 16 * 1024;
+/// Capacity of the reply queue. Replies with a payload are also bounded by the byte budgets.
+const REPLY_QUEUE: usize = 256;
+/// Maximum unanswered puts, takes, offers and renewals per session.
+const MAX_OPEN_REQUESTS: usize = 1024;
+/// Request rate limit per peer, and for all strangers together. It exceeds the 75,000 small chunks a second that two
+/// cores serve, and takes at most one core at 10 µs per request.
+const REQUESTS_PER_SECOND: u32 = 100_000;
+const REQUESTS_BURST: u32 = 10_000;
+/// Idle timeout for the source of a `Take`. After it the requester must upload the chunk itself.
+const TAKE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Index lookups after which other tasks get a turn.
+const LOOKUPS_PER_YIELD: usize = 64;
+
+/// Creates a token bucket for the request rate limit.
+pub(super) fn request_limiter() -> TokenBucket {
+    TokenBucket::new(now(), REQUESTS_BURST, REQUESTS_PER_SECOND)
+}
+
+/// Limits the chunk bytes in flight in one direction, across all sessions.
+pub(super) struct TransferBudget {
+    all: Arc<Semaphore>,
+    strangers: Arc<Semaphore>,
+}
+
+impl Default for TransferBudget {
+    fn default() -> Self {
+        let units = |count| Arc::new(Semaphore::new(count));
+        Self { all: units(NODE_UNITS), strangers: units(STRANGERS_UNITS) }
+    }
+}
+
+/// Permits from the session, stranger and node budgets.
+type TransferPermits = [Option<OwnedSemaphorePermit>; 3];
+
+/// Reason why an inbound session ended abnormally.
+#[derive(Debug)]
+enum InboundSessionError {
+    /// The stream failed.
+    Stream(FrameStreamError),
+    /// The peer violated the protocol.
+    Violation(String),
+}
+
+impl From<FrameStreamError> for InboundSessionError {
+    fn from(error: FrameStreamError) -> Self {
+        Self::Stream(error)
+    }
+}
+
+/// Lets a spawned task report a protocol violation to its session.
+#[derive(Default)]
+struct ViolationSignal {
+    reason: OnceLock<String>,
+    seen: CancellationToken,
+}
+
+/// A queued reply and the permits that it holds until it is written.
+struct QueuedReply {
+    request: u32,
+    message: TransferMessage,
+    _permits: Option<TransferPermits>,
+}
+
+impl QueuedReply {
+    fn new(request: u32, message: TransferMessage) -> Self {
+        Self { request, message, _permits: None }
+    }
+}
+
+/// Serves one inbound stream until it ends, breaks, breaks a rule or is cancelled.
+pub(super) async fn serve(shared: Arc<TransferInner>, peer: PeerId, stream: Stream, cancelled: CancellationToken) {
+    let served = tokio::select! {
+        () = cancelled.cancelled() => Ok(()),
+        served = run(&shared, peer, stream) => served,
+    };
+    match served {
+        Ok(()) => tracing::debug!(%peer, "an inbound transfer session ended"),
+        Err(InboundSessionError::Violation(reason)) => drop(shared.ban(peer, reason).await),
+        Err(InboundSessionError::Stream(FrameStreamError::Wire(error))) => {
+            drop(shared.ban(peer, error.to_string()).await)
+        }
+        Err(InboundSessionError::Stream(error)) => tracing::debug!(%peer, ?error, "an inbound transfer session broke"),
+    }
+}
+
+async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Result<(), InboundSessionError> {
+    let (read, write) = stream.split();
+    let activity = StreamActivity::new(shared.traffic_with(&peer));
+    let mut reader = FrameReader::new(read, activity.clone());
+    let mut writer = FrameWriter::new(write, activity);
+    let greeting = timeout(OPEN_TIMEOUT, greet(shared.own_greeting(), &mut reader, &mut writer)).await;
+    let Some(greeting) = greeting.unwrap_or(Err(FrameStreamError::Stalled))? else {
+        return Err(InboundSessionError::Violation("it did not begin with a greeting".into()));
+    };
+    shared.on_greeting(peer, greeting).await;
+
+    let (replies, reply_rx) = mpsc::channel(REPLY_QUEUE);
+    let (wants, want_rx) = mpsc::channel(WANT_QUEUE);
+    let violation = Arc::new(ViolationSignal::default());
+    let reading = read_requests(shared, peer, reader, wants, replies.clone(), violation.clone());
+    let ahead = read_ahead(shared, peer, want_rx, replies);
+    let writing = write_replies(writer, reply_rx);
+    // The reader ends with the stream. The other futures end when their queues close, after the last reply is written.
+    tokio::select! {
+        () = violation.seen.cancelled() => Err(InboundSessionError::Violation(violation.reason.get().cloned().unwrap_or_default())),
+        done = async { tokio::try_join!(reading, async { ahead.await; Ok(()) }, writing) } => done.map(|_| ()),
+    }
+}
+
+async fn read_requests<R: AsyncRead + Unpin>(
+    shared: &Arc<TransferInner>,
+    peer: PeerId,
+    mut reader: FrameReader<R>,
+    wants: mpsc::Sender<(u32, Multihash)>,
+    replies: mpsc::Sender<QueuedReply>,
+    violation: Arc<ViolationSignal>,
+) -> Result<(), InboundSessionError> {
+    let receive_budget = Arc::new(Semaphore::new(SESSION_UNITS));
+    let open = Arc::new(Semaphore::new(MAX_OPEN_REQUESTS));
+    let reservations = Arc::new(SpaceReservations::default());
+    let mut limiter = request_limiter();
+    while reader.ready().await? {
+        let header = reader.header().await?;
+        let request = header.request;
+        if limit(header.kind).is_none() {
+            reader.skip(header.length).await?;
+            rate_limit(shared, &peer, &mut limiter, 1).await;
+            send(&replies, QueuedReply::new(request, TransferMessage::Unsupported)).await;
+            continue;
+        }
+        if !is_request(header.kind) {
+            return Err(InboundSessionError::Violation(format!("frame kind 0x{:02x} is not a request", header.kind)));
+        }
+        let permits = if carries_chunk(header.kind) {
+            Some(permits(shared, &peer, (&receive_budget, &shared.receive_budget), u64::from(header.length)).await)
+        } else {
+            None
+        };
+        let body = reader.body(header.length).await?;
+        let message = match TransferMessage::decode(header.kind, body) {
+            Ok(message) => message,
+            Err(WireError::Unsupported { .. }) => TransferMessage::Unsupported,
+            Err(error) => return Err(FrameStreamError::Wire(error).into()),
+        };
+        rate_limit(shared, &peer, &mut limiter, cost(&message)).await;
+        if matches!(message, TransferMessage::Want(_) | TransferMessage::Put(..) | TransferMessage::Take(..)) {
+            shared.throttle.record_activity();
+        }
+        match message {
+            TransferMessage::Unsupported => {
+                send(&replies, QueuedReply::new(request, TransferMessage::Unsupported)).await
+            }
+            TransferMessage::Greeting(greeting) => shared.on_greeting(peer, greeting).await,
+            TransferMessage::Greet => {
+                send(&replies, QueuedReply::new(request, TransferMessage::Greeting(shared.own_greeting()))).await;
+            }
+            TransferMessage::Want(hashes) => {
+                for (at, hash) in (0_u32..).zip(hashes) {
+                    // The receiver is dropped only with the whole session.
+                    let _ = wants.send((request.wrapping_add(at), hash)).await;
+                }
+            }
+            TransferMessage::Have(hashes) => {
+                let held = holdings(shared, &hashes).await;
+                send(&replies, QueuedReply::new(request, TransferMessage::Holdings(held))).await;
+            }
+            TransferMessage::Renew(hashes) => {
+                let slot = permit(&open, 1).await;
+                let (inner, replies) = (shared.clone(), replies.clone());
+                drop(shared.workers.task(async move {
+                    let renewed = handle_renew(&inner, &peer, &hashes).await;
+                    send(&replies, QueuedReply::new(request, renewed)).await;
+                    drop(slot);
+                }));
+            }
+            TransferMessage::Offer(offers) => {
+                let slot = permit(&open, 1).await;
+                let (inner, replies, reservations) = (shared.clone(), replies.clone(), reservations.clone());
+                drop(shared.workers.task(async move {
+                    handle_offers(&inner, &peer, request, offers, &reservations, &replies).await;
+                    drop(slot);
+                }));
+            }
+            TransferMessage::Put(cid, bytes) => {
+                let slot = permit(&open, 1).await;
+                let (inner, replies, violation) = (shared.clone(), replies.clone(), violation.clone());
+                let reservations = reservations.clone();
+                drop(shared.workers.task(async move {
+                    let answer = handle_put(&inner, &peer, cid, bytes, &violation).await;
+                    reservations.release(&cid.hash);
+                    drop(permits);
+                    if let Some(answer) = answer {
+                        send(&replies, QueuedReply::new(request, answer)).await;
+                    }
+                    drop(slot);
+                }));
+            }
+            TransferMessage::Take(source, offer) => {
+                let slot = permit(&open, 1).await;
+                let (inner, replies, receive_budget) = (shared.clone(), replies.clone(), receive_budget.clone());
+                let reservations = reservations.clone();
+                drop(shared.workers.task(async move {
+                    let answer = handle_take(&inner, &peer, (source, offer), &reservations, &receive_budget).await;
+                    reservations.release(&offer.cid.hash);
+                    send(&replies, QueuedReply::new(request, answer)).await;
+                    drop(slot);
+                }));
+            }
+            // `is_request` has already rejected all other kinds.
+            _ => return Err(InboundSessionError::Violation("it sent an answer on a stream that it opened".into())),
+        }
+    }
+    Ok(())
+}
+
+/// Waits for `count` tokens. Skips a zero-length sleep, which would still take a timer tick of a millisecond.
+async fn rate_limit(shared: &TransferInner, peer: &PeerId, limiter: &mut TokenBucket, count: u32) {
+    let mut wait = limiter.take(now(), count);
+    if !shared.references.is_established(peer) {
+        wait = wait.max(lock(&shared.strangers_requests).take(now(), count));
+    }
+    if !wait.is_zero() {
+        sleep(wait).await;
+    }
+}
+
+/// Returns a message's cost in rate-limit tokens. An index lookup is cheaper than a read.
+fn cost(message: &TransferMessage) -> u32 {
+    let count = match message {
+        TransferMessage::Want(hashes) => hashes.len(),
+        TransferMessage::Offer(offers) => offers.len(),
+        TransferMessage::Renew(hashes) => hashes.len(),
+        TransferMessage::Have(hashes) => hashes.len().div_ceil(8),
+        _ => 1,
+    };
+    u32::try_from(count).unwrap_or(REQUESTS_BURST)
+}
+
+async fn send(replies: &mpsc::Sender<QueuedReply>, reply: QueuedReply) {
+    // Sending fails only if the session has ended.
+    let _ = replies.send(reply).await;
+}
+
+/// Acquires `units` permits from a semaphore that is never closed.
+async fn permit(budget: &Arc<Semaphore>, units: u32) -> Option<OwnedSemaphorePermit> {
+    budget.clone().acquire_many_owned(units).await.ok()
+}
+
+/// Acquires the session budget first, then the stranger budget if it applies, then the node budget. A greedy peer or
+/// group thus queues on its own share and does not delay others.
+async fn permits(
+    shared: &TransferInner,
+    peer: &PeerId,
+    (session, node): (&Arc<Semaphore>, &TransferBudget),
+    bytes: u64,
+) -> TransferPermits {
+    // A chunk with its CID takes at most about a quarter of a session's budget.
+    let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX).clamp(1, SESSION_UNITS as u32);
+    let session = permit(session, units).await;
+    let stranger = if shared.references.is_established(peer) { None } else { permit(&node.strangers, units).await };
+    [session, stranger, permit(&node.all, units).await]
+}
+
+async fn holdings(shared: &TransferInner, hashes: &[Multihash]) -> Vec<Option<HeldChunk>> {
+    let mut held = Vec::with_capacity(hashes.len());
+    for (at, hash) in hashes.iter().enumerate() {
+        if at % LOOKUPS_PER_YIELD == LOOKUPS_PER_YIELD - 1 {
+            tokio::task::yield_now().await;
+        }
+        let entry = shared.store.lookup(hash).unwrap_or_else(|error| {
+            tracing::warn!(%error, "the index cannot be read");
+            None
+        });
+        held.push(entry.map(|entry| HeldChunk { length: entry.length }));
+    }
+    held
+}
+
+/// Answers a batch of offers. Intact local chunks are acknowledged as if they had been put again.
+async fn handle_offers(
+    shared: &TransferInner,
+    peer: &PeerId,
+    first: u32,
+    offers: Vec<Offer>,
+    reservations: &SpaceReservations,
+    replies: &mpsc::Sender<QueuedReply>,
+) {
+    let mut kept = Vec::new();
+    for (at, offer) in (0_u32..).zip(&offers) {
+        let request = first.wrapping_add(at);
+        let answer = if !shared.storing {
+            TransferMessage::Refused("it does not store copies".into())
+        } else {
+            // The chunk is read and hashed, because `Kept` guarantees that it is intact.
+            match shared.store.verify(&offer.cid.hash).await {
+                Err(error) => refusal(&error),
+                Ok(None) => reserve_space(shared, peer, offer, reservations).await,
+                Ok(Some(_)) => {
+                    kept.push((request, *offer));
+                    continue;
+                }
+            }
+        };
+        send(replies, QueuedReply::new(request, answer)).await;
+    }
+    let hashes: Vec<_> = kept.iter().map(|(_, offer)| offer.cid.hash).collect();
+    let renewed = shared.references.renew_for(peer, &hashes).await;
+    for (at, (request, offer)) in kept.into_iter().enumerate() {
+        let message = match &renewed {
+            Ok(renewed) if renewed[at] => TransferMessage::Kept,
+            // The chunk was deleted since the check, or cannot be renewed without another upload.
+            Ok(_) => reserve_space(shared, peer, &offer, reservations).await,
+            Err(error) => refusal(error),
+        };
+        send(replies, QueuedReply::new(request, message)).await;
+    }
+}
+
+/// Answers `Send` and reserves space if the store and the peer's quota allow the chunk.
+async fn reserve_space(
+    shared: &TransferInner,
+    peer: &PeerId,
+    offer: &Offer,
+    reservations: &SpaceReservations,
+) -> TransferMessage {
+    match shared.references.space_for(peer, &offer.cid.hash).await {
+        Ok(space) if reservations.try_reserve(offer.cid.hash, offer.length, space, now()) => TransferMessage::Send,
+        Ok(_) => TransferMessage::NoSpace,
+        Err(error) => refusal(&error),
+    }
+}
+
+/// Renews the acknowledgement of the chunks that are stored here.
+async fn handle_renew(shared: &TransferInner, peer: &PeerId, hashes: &[Multihash]) -> TransferMessage {
+    if !shared.storing {
+        return TransferMessage::Renewed(vec![false; hashes.len()]);
+    }
+    match shared.references.renew_for(peer, hashes).await {
+        Ok(renewed) => TransferMessage::Renewed(renewed),
+        Err(error) => {
+            tracing::warn!(%error, "cannot renew copies for another machine");
+            TransferMessage::Renewed(vec![false; hashes.len()])
+        }
+    }
+}
+
+/// Verifies and stores a chunk, and returns the reply once it is synced. Returns `None` and ends the session if the
+/// hash is wrong.
+async fn handle_put(
+    shared: &TransferInner,
+    peer: &PeerId,
+    cid: Cid,
+    bytes: Bytes,
+    violation: &ViolationSignal,
+) -> Option<TransferMessage> {
+    if !shared.storing {
+        return Some(TransferMessage::Refused("it does not store copies".into()));
+    }
+    match verify_chunk(cid, bytes).await {
+        Err(error) => {
+            // The first reason is kept.
+            let _ = violation.reason.set(error.to_string());
+            violation.seen.cancel();
+            None
+        }
+        Ok(None) => Some(TransferMessage::Refused("it is stopping".into())),
+        Ok(Some(chunk)) => Some(match shared.references.put_from(peer, chunk).await {
+            Ok(_) => TransferMessage::Kept,
+            Err(error) => refusal(&error),
+        }),
+    }
+}
+
+/// Fetches a chunk from `source` and stores it as if `peer` had sent it. Gives up on a slow source, because `peer` can
+/// upload the chunk.
+async fn handle_take(
+    shared: &Arc<TransferInner>,
+    peer: &PeerId,
+    (source, offer): (PeerId, Offer),
+    reservations: &SpaceReservations,
+    receive_budget: &Arc<Semaphore>,
+) -> TransferMessage {
+    // Permits are acquired first, so that only a few concurrent requests fetch the same chunk and the rest find it
+    // stored. The stated length is not trusted.
+    let _permits = permits(shared, peer, (receive_budget, &shared.receive_budget), MAX_CHUNK_BYTES as u64).await;
+    // The request is treated as an offer, so a chunk that is stored or does not fit is never fetched.
+    let (replies, mut answers) = mpsc::channel(1);
+    handle_offers(shared, peer, 0, vec![offer], reservations, &replies).await;
+    match answers.recv().await {
+        Some(QueuedReply { message: TransferMessage::Send, .. }) => {}
+        answer => return answer.map_or(TransferMessage::Missing, |answer| answer.message),
+    }
+    // A peer must not be able to make this node dial another.
+    if shared.epoch(source).is_none() {
+        return TransferMessage::Missing;
+    }
+    let transfer = TransferService { shared: shared.clone() };
+    let fetched = tokio::select! {
+        fetched = transfer.fetch(source, offer.cid) => fetched,
+        () = transfer.wait_until_idle(source, TAKE_TIMEOUT) => return TransferMessage::Missing,
+    };
+    let Ok(Some(chunk)) = fetched else { return TransferMessage::Missing };
+    shared.references.put_from(peer, chunk).await.map_or_else(|error| refusal(&error), |_| TransferMessage::Kept)
+}
+
+async fn verify_chunk(cid: Cid, bytes: Bytes) -> Result<Option<Chunk>, ChunkError> {
+    if bytes.len() <= INLINE_HASH_BYTES {
+        return Chunk::verify(cid, bytes).map(Some);
+    }
+    // Spawning fails only during runtime shutdown.
+    tokio::task::spawn_blocking(move || Chunk::verify(cid, bytes)).await.ok().transpose()
+}
+
+/// Converts a store error to a reply without revealing local paths.
+fn refusal(error: &StoreError) -> TransferMessage {
+    match error {
+        // In both cases the peer should choose another holder.
+        StoreError::NoSpace { .. } | StoreError::ReadOnly => TransferMessage::NoSpace,
+        StoreError::Closed => TransferMessage::Refused("it is stopping".into()),
+        error => {
+            tracing::warn!(%error, "cannot store data from another machine");
+            TransferMessage::Refused("its store failed".into())
+        }
+    }
+}
+
+/// Reads wanted chunks from the store, several at once, within the budgets.
+async fn read_ahead(
+    shared: &Arc<TransferInner>,
+    peer: PeerId,
+    mut want_rx: mpsc::Receiver<(u32, Multihash)>,
+    replies: mpsc::Sender<QueuedReply>,
+) {
+    let reading = Arc::new(Semaphore::new(SESSION_UNITS));
+    let mut reads = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            want = want_rx.recv(), if reads.len() < CONCURRENT_READS => match want {
+                Some((request, hash)) => reads.push(read_one(shared, &peer, &reading, request, hash, &replies)),
+                None => break,
+            },
+            Some(()) = reads.next() => {}
+        }
+    }
+    while reads.next().await.is_some() {}
+}
+
+async fn read_one(
+    shared: &TransferInner,
+    peer: &PeerId,
+    budget: &Arc<Semaphore>,
+    request: u32,
+    hash: Multihash,
+    replies: &mpsc::Sender<QueuedReply>,
+) {
+    let mut bytes = SMALL_BYTES;
+    let (message, permits) = loop {
+        let permits = permits(shared, peer, (budget, &shared.send_budget), u64::from(bytes)).await;
+        match shared.store.get_bounded(&hash, bytes).await {
+            Ok(Some(BoundedRead::Chunk(chunk))) => break (TransferMessage::Chunk(chunk.into_bytes()), Some(permits)),
+            // The read is retried with enough permits for the chunk.
+            Ok(Some(BoundedRead::TooLarge(length))) => bytes = length,
+            Ok(None) => break (TransferMessage::Missing, None),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read data that another machine requested");
+                break (TransferMessage::Missing, None);
+            }
+        }
+    };
+    send(replies, QueuedReply { request, message, _permits: permits }).await;
+}
+
+async fn write_replies<W: AsyncWrite + Unpin>(
+    mut writer: FrameWriter<W>,
+    mut replies: mpsc::Receiver<QueuedReply>,
+) -> Result<(), InboundSessionError> {
+    while let Some(reply) = replies.recv().await {
+        writer.push(reply.request, &reply.message).await?;
+        if replies.is_empty() {
+            writer.flush().await?;
+        }
+    }
+    // Errors are ignored, because a peer that closed first may already have disconnected.
+    let _ = timeout(STALL_TIMEOUT, writer.close()).await;
+    Ok(())
+}

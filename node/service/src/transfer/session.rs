@@ -1,0 +1,509 @@
+//! The requesting side of a session: a writer batches requests, and a reader matches replies to them
+//! ([`pending`](super::pending)).
+//!
+//! One task polls both halves; large chunks are hashed on other threads. A session error fails every pending request.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{AsyncReadExt as _, AsyncWrite};
+use p2p_protocol::{
+    Chunk, Cid, Multihash, PeerId,
+    wire::transfer::{
+        Greeting, HeldChunk, MAX_OFFERS, MAX_WANTS, Offer, TransferMessage, carries_chunk, is_response, limit,
+    },
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use super::{
+    TransferError, TransferInner, is_offered_first,
+    pending::{MIN_UNITS, PendingTransfer, TransferSessionState, WINDOW_UNITS, units},
+    session_error,
+    stream::{FrameReader, FrameStreamError, FrameWriter, STALL_TIMEOUT, StreamActivity, greet},
+    throughput::ThroughputMeter,
+    want_batch::{TransferReplySender, WantBatch},
+};
+
+/// Timeout for opening and greeting: a dial, a handshake and a round trip on a bad link.
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time without traffic, while requests are pending, after which the peer counts as dead.
+const SILENCE_TIMEOUT: Duration = STALL_TIMEOUT;
+/// Timeout of one request on an otherwise active session: a whole window over a very slow link.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// Idle time after which a session shrinks its read buffer (a guess).
+const SHRINK_AFTER: Duration = Duration::from_secs(10);
+
+/// Round-trip time that the base window covers. Beyond it the window grows in proportion, to keep the link full.
+const WINDOW_ROUND_TRIP: Duration = Duration::from_millis(10);
+/// Maximum window multiplier (64 chunks). At 20 ms it is 25 % faster than the base window.
+const MAX_WINDOW_SCALE: u32 = 4;
+/// Capacity of the writer's queue; more than a window of the smallest chunks.
+const QUEUE: usize = 1024;
+/// Requests that the writer dequeues at once.
+const WRITE_BATCH: usize = 256;
+/// Chunks up to this size are hashed inline (about 30 µs), larger chunks on a blocking thread.
+pub(super) const INLINE_HASH_BYTES: usize = 32 * 1024;
+
+/// The answer to an offer that was not refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OfferReply {
+    /// The peer already has the chunk, which now counts as a replica.
+    Kept,
+    /// The peer lacks the chunk and has space for it.
+    Send,
+}
+
+/// A request queued for the writer.
+enum TransferRequest {
+    Want(Vec<Cid>, Arc<WantBatch>),
+    Offer { offer: Offer, answer: TransferReplySender<OfferReply>, permit: OwnedSemaphorePermit },
+    Put { cid: Cid, bytes: Bytes, answer: TransferReplySender<()>, permit: OwnedSemaphorePermit },
+    Take { source: PeerId, offer: Offer, answer: TransferReplySender<bool>, permit: OwnedSemaphorePermit },
+    Have { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<Option<HeldChunk>>> },
+    Renew { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<bool>> },
+    Greet { answer: TransferReplySender<Greeting> },
+    Announce(Box<Greeting>),
+}
+
+/// An outbound session with one peer. When it is dropped, pending requests complete before the stream closes.
+pub(super) struct TransferSession {
+    state: Arc<TransferSessionState>,
+    queue: mpsc::Sender<TransferRequest>,
+    /// The peer's connection epoch at opening, or the first epoch seen afterwards.
+    epoch: Mutex<Option<u64>>,
+    /// Current window size as a multiple of [`WINDOW_UNITS`].
+    window_scale: Mutex<u32>,
+    throughput: ThroughputMeter,
+}
+
+impl TransferSession {
+    /// Opens a stream, exchanges greetings and starts the task.
+    pub(super) async fn open(shared: &Arc<TransferInner>, peer: PeerId) -> Result<Arc<Self>, TransferError> {
+        let opening = async {
+            // An overloaded acceptor resets the stream, so opening is retried once.
+            match Self::try_open(shared, peer).await {
+                Err(TransferError::Net(p2p_node_net::NetError::Unreachable { .. })) => {
+                    Self::try_open(shared, peer).await
+                }
+                other => other,
+            }
+        };
+        timeout(OPEN_TIMEOUT, opening).await.unwrap_or(Err(TransferError::Timeout { peer }))
+    }
+
+    async fn try_open(shared: &Arc<TransferInner>, peer: PeerId) -> Result<Arc<Self>, TransferError> {
+        let (version, stream) = shared.network.open_versioned(peer, &shared.protocol).await?;
+        let (read, write) = stream.split();
+        let activity = StreamActivity::new(shared.traffic_with(&peer));
+        let mut reader = FrameReader::new(read, activity.clone());
+        let mut writer = FrameWriter::new(write, activity.clone());
+        let greeting = match greet(shared.own_greeting(), &mut reader, &mut writer).await {
+            Ok(Some(greeting)) => greeting,
+            Ok(None) => return Err(shared.ban(peer, "it did not begin with a greeting").await),
+            Err(FrameStreamError::Wire(error)) => return Err(shared.ban(peer, error.to_string()).await),
+            Err(FrameStreamError::Stalled) => return Err(TransferError::Timeout { peer }),
+            Err(FrameStreamError::Io(error)) => return Err(session_error(peer, error)),
+        };
+        tracing::debug!(%peer, version, hello = ?greeting.hello, "a transfer session is open");
+        let state = Arc::new(TransferSessionState::new(peer, activity, greeting));
+        let (queue, calls) = mpsc::channel(QUEUE);
+        drop(shared.workers.task(run(shared.clone(), state.clone(), reader, writer, calls)));
+        let epoch = Mutex::new(shared.epoch(peer));
+        Ok(Arc::new(Self { state, queue, epoch, window_scale: Mutex::new(1), throughput: ThroughputMeter::default() }))
+    }
+
+    /// Returns whether the session is alive and matches the peer's current `epoch`.
+    pub(super) fn is_usable(&self, epoch: Option<u64>) -> bool {
+        if self.state.dead.is_cancelled() {
+            return false;
+        }
+        let mut own = self.epoch.lock().unwrap_or_else(PoisonError::into_inner);
+        if own.is_none() {
+            *own = epoch;
+        }
+        epoch.is_none() || *own == epoch
+    }
+
+    /// Lets the windows grow with the measured round trip; they never shrink.
+    pub(super) fn scale_windows(&self, round_trip: Duration) {
+        // The ratio is rounded down, so that delay from a busy machine on a LAN does not grow the window.
+        let scale = round_trip.as_micros() / WINDOW_ROUND_TRIP.as_micros();
+        let scale = u32::try_from(scale).unwrap_or(MAX_WINDOW_SCALE).clamp(1, MAX_WINDOW_SCALE);
+        let mut windows = self.window_scale.lock().unwrap_or_else(PoisonError::into_inner);
+        if scale > *windows {
+            let more = ((scale - *windows) * WINDOW_UNITS) as usize;
+            self.state.gets.add_permits(more);
+            self.state.puts.add_permits(more);
+            *windows = scale;
+        }
+    }
+
+    /// Returns when bytes last moved, or when an idle session last got a request.
+    pub(super) fn last_activity(&self) -> Instant {
+        self.state.activity.last()
+    }
+
+    /// Returns the peer's latest greeting.
+    pub(super) fn greeting(&self) -> Greeting {
+        self.state.greeting.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Sends this node's current greeting. There is no reply.
+    pub(super) async fn announce(&self, own: Greeting) {
+        // A closed session needs no announcement.
+        let _ = self.queue.send(TransferRequest::Announce(Box::new(own))).await;
+    }
+
+    pub(super) async fn refresh(&self) -> Result<Greeting, TransferError> {
+        self.call(|answer| TransferRequest::Greet { answer }).await
+    }
+
+    /// Fetches chunks and returns them in order once all have arrived. A batch of several must contain only small
+    /// chunks.
+    pub(super) async fn want(&self, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, TransferError> {
+        let units = match u32::try_from(cids.len()) {
+            Ok(0) => return Ok(Vec::new()),
+            Ok(1) => self.state.average_units.load(Ordering::Relaxed),
+            count => count.unwrap_or(u32::MAX).saturating_mul(MIN_UNITS).min(WINDOW_UNITS),
+        };
+        let permit = self.permit(&self.state.gets, units).await?;
+        self.call(|answer| {
+            let batch = WantBatch::new(cids.len(), answer, permit);
+            TransferRequest::Want(cids, Arc::new(batch))
+        })
+        .await
+    }
+
+    pub(super) async fn offer(&self, offer: Offer) -> Result<OfferReply, TransferError> {
+        let permit = self.permit(&self.state.puts, MIN_UNITS).await?;
+        self.call(|answer| TransferRequest::Offer { offer, answer, permit }).await
+    }
+
+    pub(super) async fn put(&self, chunk: Chunk) -> Result<(), TransferError> {
+        let permit = self.permit(&self.state.puts, units(chunk.len())).await?;
+        let (cid, length, is_large) = (*chunk.cid(), chunk.len(), is_offered_first(&chunk));
+        // Small chunks are not measured, because the disk limits them and not the link.
+        let upload = is_large.then(|| self.throughput.start_upload());
+        let kept = self.call(|answer| TransferRequest::Put { cid, bytes: chunk.into_bytes(), answer, permit }).await;
+        if let Some(upload) = upload.filter(|_| kept.is_ok()) {
+            upload.complete(length);
+        }
+        kept
+    }
+
+    /// Returns the upload rate in chunk bytes per second, if measured.
+    pub(super) fn throughput(&self) -> Option<u64> {
+        self.throughput.last()
+    }
+
+    /// Asks the peer to fetch a chunk from `source`. Returns whether it stored the chunk.
+    pub(super) async fn take(&self, source: PeerId, offer: Offer) -> Result<bool, TransferError> {
+        let permit = self.permit(&self.state.puts, units(offer.length as usize)).await?;
+        self.call(|answer| TransferRequest::Take { source, offer, answer, permit }).await
+    }
+
+    pub(super) async fn have(&self, hashes: Vec<Multihash>) -> Result<Vec<Option<HeldChunk>>, TransferError> {
+        self.call(|answer| TransferRequest::Have { hashes, answer }).await
+    }
+
+    pub(super) async fn renew(&self, hashes: Vec<Multihash>) -> Result<Vec<bool>, TransferError> {
+        self.call(|answer| TransferRequest::Renew { hashes, answer }).await
+    }
+
+    async fn permit(&self, window: &Arc<Semaphore>, units: u32) -> Result<OwnedSemaphorePermit, TransferError> {
+        window.clone().acquire_many_owned(units).await.map_err(|_| self.state.error())
+    }
+
+    async fn call<T>(&self, call: impl FnOnce(TransferReplySender<T>) -> TransferRequest) -> Result<T, TransferError> {
+        let (answer, answered) = oneshot::channel();
+        let asked = async {
+            self.queue.send(call(answer)).await.map_err(|_| self.state.error())?;
+            answered.await.map_err(|_| self.state.error())?
+        };
+        timeout(REQUEST_TIMEOUT, asked).await.unwrap_or(Err(TransferError::Timeout { peer: self.state.peer }))
+    }
+}
+
+async fn run<R, W>(
+    shared: Arc<TransferInner>,
+    state: Arc<TransferSessionState>,
+    mut reader: FrameReader<R>,
+    mut writer: FrameWriter<W>,
+    mut calls: mpsc::Receiver<TransferRequest>,
+) where
+    R: futures::AsyncRead + Unpin,
+    W: AsyncWrite + Unpin,
+{
+    {
+        let reading = read(&state, &mut reader);
+        let writing = write(&state, &mut writer, &mut calls);
+        tokio::pin!(reading, writing);
+        let error = tokio::select! {
+            () = state.dead.cancelled() => state.error(),
+            error = &mut reading => error,
+            written = &mut writing => match written {
+                Err(error) => stream_error(&state, error),
+                // All handles are dropped. The session reads the outstanding replies and then ends.
+                Ok(()) => reading.await,
+            },
+        };
+        state.fail(error);
+    }
+    if let TransferError::Violation { reason, .. } = state.error() {
+        shared.ban(state.peer, reason).await;
+    }
+    tracing::debug!(peer = %state.peer, reason = %state.error(), "a transfer session ended");
+}
+
+fn stream_error(state: &TransferSessionState, error: FrameStreamError) -> TransferError {
+    match error {
+        FrameStreamError::Io(error) => session_error(state.peer, error),
+        FrameStreamError::Wire(error) => state.violation(error.to_string()),
+        FrameStreamError::Stalled => TransferError::Timeout { peer: state.peer },
+    }
+}
+
+async fn write<W: AsyncWrite + Unpin>(
+    state: &TransferSessionState,
+    writer: &mut FrameWriter<W>,
+    calls: &mut mpsc::Receiver<TransferRequest>,
+) -> Result<(), FrameStreamError> {
+    let mut next = 1_u32;
+    let mut dequeued = Vec::with_capacity(16);
+    while calls.recv_many(&mut dequeued, WRITE_BATCH).await > 0 {
+        let (mut wants, mut offers) = (Vec::new(), Vec::new());
+        for call in dequeued.drain(..) {
+            let (pending, message) = match call {
+                TransferRequest::Want(cids, batch) if batch.is_awaited() => {
+                    let asked = cids.into_iter().enumerate();
+                    wants.extend(asked.map(|(index, cid)| (cid, index, batch.clone())));
+                    continue;
+                }
+                TransferRequest::Offer { offer, answer, permit } if !answer.is_closed() => {
+                    offers.push((offer, answer, permit));
+                    continue;
+                }
+                TransferRequest::Put { cid, bytes, answer, permit } if !answer.is_closed() => {
+                    (PendingTransfer::Kept { answer, _permit: permit }, TransferMessage::Put(cid, bytes))
+                }
+                TransferRequest::Take { source, offer, answer, permit } if !answer.is_closed() => {
+                    (PendingTransfer::Taken { answer, _permit: permit }, TransferMessage::Take(source, offer))
+                }
+                TransferRequest::Have { hashes, answer } if !answer.is_closed() => {
+                    (PendingTransfer::Holdings(hashes.len(), answer), TransferMessage::Have(hashes))
+                }
+                TransferRequest::Renew { hashes, answer } if !answer.is_closed() => {
+                    (PendingTransfer::Renewed(hashes.len(), answer), TransferMessage::Renew(hashes))
+                }
+                TransferRequest::Greet { answer } if !answer.is_closed() => {
+                    (PendingTransfer::Greeting(answer), TransferMessage::Greet)
+                }
+                TransferRequest::Announce(own) => {
+                    writer.push(0, &TransferMessage::Greeting(*own)).await?;
+                    continue;
+                }
+                // The caller has cancelled.
+                _ => continue,
+            };
+            let first = next;
+            next = state.register(first, [pending]);
+            writer.push(first, &message).await?;
+        }
+        while !wants.is_empty() {
+            let frame: Vec<_> = wants.drain(..wants.len().min(MAX_WANTS)).collect();
+            let hashes = frame.iter().map(|(cid, ..)| cid.hash).collect();
+            let first = next;
+            let asked = frame.into_iter().map(|(cid, index, batch)| PendingTransfer::Chunk(cid, index, batch));
+            next = state.register(first, asked);
+            writer.push(first, &TransferMessage::Want(hashes)).await?;
+        }
+        const { assert!(WRITE_BATCH <= MAX_OFFERS, "a batch of offers must fit in one frame") };
+        if !offers.is_empty() {
+            let offered = offers.iter().map(|(offer, ..)| *offer).collect();
+            let first = next;
+            let asked =
+                offers.into_iter().map(|(_, answer, permit)| PendingTransfer::Offered { answer, _permit: permit });
+            next = state.register(first, asked);
+            writer.push(first, &TransferMessage::Offer(offered)).await?;
+        }
+        if calls.is_empty() {
+            writer.flush().await?;
+        }
+    }
+    writer.close().await
+}
+
+async fn read<R: futures::AsyncRead + Unpin>(
+    state: &Arc<TransferSessionState>,
+    reader: &mut FrameReader<R>,
+) -> TransferError {
+    loop {
+        if !reader.is_ready()
+            && let Err(error) = wait_for_reply(state, reader).await
+        {
+            return error;
+        }
+        match read_reply(state, reader).await {
+            Ok(Ok(())) => {}
+            Ok(Err(violation)) => return violation,
+            Err(error) => return stream_error(state, error),
+        }
+    }
+}
+
+/// Waits for the first byte of the next answer; silence while requests are open is an error.
+async fn wait_for_reply<R: futures::AsyncRead + Unpin>(
+    state: &TransferSessionState,
+    reader: &mut FrameReader<R>,
+) -> Result<(), TransferError> {
+    let mut shrunk = false;
+    loop {
+        let open = !state.table().pending.is_empty();
+        let deadline = state.activity.last() + SILENCE_TIMEOUT;
+        if open && Instant::now() >= deadline {
+            return Err(TransferError::Timeout { peer: state.peer });
+        }
+        tokio::select! {
+            biased;
+            ready = reader.ready() => return match ready {
+                Ok(true) => Ok(()),
+                Ok(false) => Err(session_error(state.peer, "it closed the session")),
+                Err(error) => Err(stream_error(state, error)),
+            },
+            () = state.armed.notified() => {}
+            () = sleep_until(deadline), if open => {}
+            () = sleep(SHRINK_AFTER), if !open && !shrunk => {
+                reader.shrink();
+                shrunk = true;
+            }
+        }
+    }
+}
+
+/// Reads one reply. The inner error is a protocol violation.
+async fn read_reply<R: futures::AsyncRead + Unpin>(
+    state: &Arc<TransferSessionState>,
+    reader: &mut FrameReader<R>,
+) -> Result<Result<(), TransferError>, FrameStreamError> {
+    let header = reader.header().await?;
+    let known = limit(header.kind).is_some();
+    if known && !is_response(header.kind) {
+        return Ok(Err(state.violation(format!("frame kind 0x{:02x} is not a reply", header.kind))));
+    }
+    // The request is looked up before the body is read, so an unsolicited frame causes no allocation.
+    let Some((first, pending)) = state.table().pending.remove(&header.request) else {
+        return Ok(Err(state.violation(format!("request {} was never made", header.request))));
+    };
+    if !known {
+        pending.fail(TransferError::Unsupported { peer: state.peer });
+        reader.skip(header.length).await?;
+        return Ok(Ok(()));
+    }
+    if carries_chunk(header.kind) && !matches!(pending, PendingTransfer::Chunk(..)) {
+        let error = state.violation("it sent a chunk that was not requested");
+        pending.fail(error.clone());
+        return Ok(Err(error));
+    }
+    if let PendingTransfer::Chunk(_, index, batch) = &pending
+        && !batch.accepts_size(header.length)
+    {
+        reader.skip(header.length).await?;
+        batch.record(*index, None);
+        return Ok(Ok(()));
+    }
+    let message = match reader.body(header.length).await {
+        Ok(body) => TransferMessage::decode(header.kind, body).map_err(FrameStreamError::Wire),
+        Err(error) => Err(error),
+    };
+    let message = match message {
+        Ok(message) => message,
+        Err(error) => {
+            pending.fail(stream_error(
+                state,
+                match &error {
+                    FrameStreamError::Wire(wire) => FrameStreamError::Wire(wire.clone()),
+                    FrameStreamError::Stalled => FrameStreamError::Stalled,
+                    FrameStreamError::Io(io) => FrameStreamError::Io(io.kind().into()),
+                },
+            ));
+            return Err(error);
+        }
+    };
+    if message == TransferMessage::Unsupported {
+        pending.fail(TransferError::Unsupported { peer: state.peer });
+        state.fail_unsupported(first);
+        return Ok(Ok(()));
+    }
+    Ok(complete_request(state, pending, message))
+}
+
+fn complete_request(
+    state: &Arc<TransferSessionState>,
+    pending: PendingTransfer,
+    message: TransferMessage,
+) -> Result<(), TransferError> {
+    let peer = state.peer;
+    match (pending, message) {
+        (PendingTransfer::Chunk(cid, index, batch), TransferMessage::Chunk(bytes)) => {
+            state.record_size(bytes.len());
+            if bytes.len() <= INLINE_HASH_BYTES {
+                verify(state, cid, bytes, index, &batch);
+            } else {
+                let state = state.clone();
+                // The window bounds these jobs, because the batch holds its permit. Only the caller waits for the
+                // thread.
+                tokio::task::spawn_blocking(move || verify(&state, cid, bytes, index, &batch));
+            }
+        }
+        (PendingTransfer::Chunk(_, index, batch), TransferMessage::Missing) => batch.record(index, None),
+        (PendingTransfer::Offered { answer, .. }, TransferMessage::Kept) => drop(answer.send(Ok(OfferReply::Kept))),
+        (PendingTransfer::Offered { answer, .. }, TransferMessage::Send) => drop(answer.send(Ok(OfferReply::Send))),
+        (PendingTransfer::Kept { answer, .. }, TransferMessage::Kept) => drop(answer.send(Ok(()))),
+        (PendingTransfer::Taken { answer, .. }, TransferMessage::Kept) => drop(answer.send(Ok(true))),
+        (PendingTransfer::Taken { answer, .. }, TransferMessage::Missing) => drop(answer.send(Ok(false))),
+        (
+            pending @ (PendingTransfer::Offered { .. } | PendingTransfer::Kept { .. } | PendingTransfer::Taken { .. }),
+            TransferMessage::NoSpace,
+        ) => {
+            pending.fail(TransferError::NoSpace { peer });
+        }
+        (
+            pending @ (PendingTransfer::Offered { .. } | PendingTransfer::Kept { .. } | PendingTransfer::Taken { .. }),
+            TransferMessage::Refused(reason),
+        ) => pending.fail(TransferError::Refused { peer, reason }),
+        (PendingTransfer::Holdings(count, answer), TransferMessage::Holdings(held)) if held.len() == count => {
+            drop(answer.send(Ok(held)));
+        }
+        (PendingTransfer::Renewed(count, answer), TransferMessage::Renewed(renewed)) if renewed.len() == count => {
+            drop(answer.send(Ok(renewed)));
+        }
+        (PendingTransfer::Greeting(answer), TransferMessage::Greeting(greeting)) => {
+            *state.greeting.lock().unwrap_or_else(PoisonError::into_inner) = greeting.clone();
+            drop(answer.send(Ok(greeting)));
+        }
+        (pending, message) => {
+            let error = state.violation(format!("a reply of kind 0x{:02x} does not match its request", message.kind()));
+            pending.fail(error.clone());
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+fn verify(state: &TransferSessionState, cid: Cid, bytes: Bytes, index: usize, batch: &WantBatch) {
+    match Chunk::verify(cid, bytes) {
+        Ok(chunk) => batch.record(index, Some(chunk)),
+        Err(error) => {
+            let error = state.violation(error.to_string());
+            // The session's task bans the peer when it ends.
+            state.fail(error.clone());
+            batch.fail(error);
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Index backend on sled 0.34.
+//!
+//! sled's `flush` is not durable: it lost acknowledged entries in every simulated power cut. Its `db` file is therefore
+//! synced as well. sled panics on a damaged file, so every call catches panics.
+
+use std::{
+    fs::{File, OpenOptions},
+    path::Path,
+    sync::atomic::{AtomicUsize, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+use super::{Index, IndexPair, IndexVisitor, IndexWrite, PredecessorIndex, StoreError};
+use crate::catch_panic::catch_panic;
+
+/// Size of sled's page cache in on-disk bytes; it takes four times as much memory. Enough for the inner nodes of
+/// millions of entries. Leaves are read from the system's cache.
+const CACHE_BYTES: u64 = 4 * 1024 * 1024;
+/// Interval of sled's background thread, which flushes unsynced writes and is the only cleaner of its file.
+const FLUSH_MILLISECONDS: u64 = 1000;
+
+/// Changes after which `apply` waits for a flush. With many 512 KiB buffers pending, sled's I/O threads can deadlock on
+/// a queued file truncation (spacejam/sled#1269). The limit also bounds memory.
+const MAX_UNFLUSHED: usize = 128;
+
+/// How long to wait for a just-closed instance to release its file lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An open sled database.
+pub(crate) struct SledIndex {
+    // The `Option` lets `drop` catch the panic of a damaged database.
+    tree: Option<sled::Db>,
+    file: File,
+    /// Changes since the last flush.
+    unflushed: AtomicUsize,
+}
+
+impl SledIndex {
+    /// Opens or creates the index in `directory`.
+    pub(crate) fn open(directory: &Path) -> Result<Self, StoreError> {
+        let config = sled::Config::new()
+            .path(directory)
+            .cache_capacity(CACHE_BYTES)
+            .mode(sled::Mode::LowSpace)
+            .flush_every_ms(Some(FLUSH_MILLISECONDS));
+        // sled's threads release the file shortly after the database is dropped.
+        let started = Instant::now();
+        let tree = loop {
+            match call_sled(|| config.open()) {
+                // sled has no error variant for a held lock.
+                Err(StoreError::Index(reason))
+                    if reason.contains("acquire lock") && started.elapsed() < LOCK_TIMEOUT =>
+                {
+                    thread::sleep(LOCK_TIMEOUT / 100);
+                }
+                opened => break opened?,
+            }
+        };
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(directory.join("db"))
+            .map_err(|error| StoreError::Index(format!("its file cannot be opened: {error}")))?;
+        Ok(Self { tree: Some(tree), file, unflushed: AtomicUsize::new(0) })
+    }
+
+    fn tree(&self) -> Result<&sled::Db, StoreError> {
+        self.tree.as_ref().ok_or(StoreError::Closed)
+    }
+
+    /// Waits for sled to write its buffers. This does not make them durable.
+    fn flush(&self) -> Result<(), StoreError> {
+        let tree = self.tree()?;
+        self.unflushed.store(0, Ordering::Relaxed);
+        call_sled(|| tree.flush()).map(drop)
+    }
+}
+
+impl Drop for SledIndex {
+    fn drop(&mut self) {
+        let tree = self.tree.take();
+        // A damaged sled may panic in its final flush. The index can be rebuilt from the segments.
+        if let Err(panic) = catch_panic(move || drop(tree)) {
+            tracing::debug!(%panic, "the index failed while closing");
+        }
+    }
+}
+
+impl Index for SledIndex {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let tree = self.tree()?;
+        call_sled(|| tree.get(key)).map(|found| found.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<IndexPair>, StoreError> {
+        let tree = self.tree()?;
+        if start >= end {
+            return Ok(Vec::new());
+        }
+        call_sled(|| {
+            tree.range(start..end)
+                .take(limit)
+                .map(|pair| pair.map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
+                .collect()
+        })
+    }
+
+    fn walk(&self, start: &[u8], end: &[u8], visit: &mut IndexVisitor<'_>) -> Result<(), StoreError> {
+        let tree = self.tree()?;
+        if start >= end {
+            return Ok(());
+        }
+        let mut seen = Ok(());
+        call_sled(|| {
+            for pair in tree.range(start..end) {
+                let (key, value) = pair?;
+                seen = visit(&key, &value);
+                if seen.is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        })?;
+        seen
+    }
+
+    fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
+        let tree = self.tree()?;
+        let unflushed = self.unflushed.fetch_add(writes.len(), Ordering::Relaxed) + writes.len();
+        call_sled(|| {
+            let mut batch = sled::Batch::default();
+            for (key, value) in writes {
+                match value {
+                    Some(value) => batch.insert(key, value),
+                    None => batch.remove(key),
+                }
+            }
+            tree.apply_batch(batch)
+        })?;
+        if unflushed >= MAX_UNFLUSHED { self.flush() } else { Ok(()) }
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.flush()?;
+        self.file.sync_data().map_err(|error| StoreError::Index(format!("its file cannot be synced: {error}")))
+    }
+}
+
+impl PredecessorIndex for SledIndex {
+    fn last_in(&self, start: &[u8], key: &[u8]) -> Result<Option<IndexPair>, StoreError> {
+        let tree = self.tree()?;
+        let found = call_sled(|| tree.range(start..=key).next_back().transpose())?;
+        Ok(found.map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
+    }
+}
+
+fn call_sled<T>(work: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {
+    match catch_panic(work) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) => Err(StoreError::Index(error.to_string())),
+        Err(panic) => Err(StoreError::Index(panic)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::index::memory::MemoryIndex;
+
+    #[test]
+    fn walk_matches_range_and_stops_on_error() {
+        let directory = tempfile::tempdir().expect("enough space");
+        let indexes: [Box<dyn Index>; 2] =
+            [Box::new(SledIndex::open(directory.path()).expect("it opens")), Box::new(MemoryIndex::default())];
+        for index in indexes {
+            // The keys span several pages of the default `walk`.
+            for part in (0..3000_u32).collect::<Vec<_>>().chunks(60) {
+                let writes = part.iter().map(|number| (number.to_be_bytes().to_vec(), Some(vec![1; 40]))).collect();
+                index.apply(writes).expect("it writes");
+            }
+            for (start, end, limit) in
+                [(0_u32, 3000_u32, 9999), (5, 2053, 9999), (7, 7, 9999), (9, 4, 9999), (5, 2053, 1500)]
+            {
+                let mut seen = Vec::new();
+                let walked = index.walk(&start.to_be_bytes(), &end.to_be_bytes(), &mut |key, value| {
+                    seen.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                    if seen.len() < limit { Ok(()) } else { Err(StoreError::Closed) }
+                });
+                let found = index.range(&start.to_be_bytes(), &end.to_be_bytes(), limit).expect("it reads");
+                assert_eq!(walked.is_err(), found.len() == limit, "{start} {end} {limit}");
+                assert!(seen == found, "{start} {end} {limit}: {} and {}", seen.len(), found.len());
+            }
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Runs simulated networks through scripted and seeded histories.
+
+mod churn;
+mod pins;
+mod scenarios;
+mod small;
+mod steps;
