@@ -116,7 +116,7 @@ impl ChunkWalker {
     }
 
     fn can_skip(&self, pending: &PendingVisit) -> bool {
-        !self.duplicates && self.visited.contains(&digest_prefix(&pending.cid))
+        !self.duplicates && self.visited.contains(&visit_id(&pending.cid))
     }
 
     /// Supplies the next chunk.
@@ -164,7 +164,7 @@ impl ChunkWalker {
         self.pending[before..].reverse();
         if !self.duplicates {
             if whole && self.visited.len() < MAX_VISITED {
-                self.visited.insert(digest_prefix(&cid));
+                self.visited.insert(visit_id(&cid));
             } else if !whole {
                 self.partly_visited.insert(cid.hash);
             }
@@ -215,10 +215,11 @@ impl ChunkWalker {
     }
 }
 
-fn digest_prefix(cid: &Cid) -> u128 {
+/// Returns half of the digest, mixed with the codec: a file may contain the very bytes of a node, without its children.
+fn visit_id(cid: &Cid) -> u128 {
     let mut half = [0; 16];
     half.copy_from_slice(&cid.hash.digest[..16]);
-    u128::from_le_bytes(half)
+    u128::from_le_bytes(half) ^ u128::from(cid.codec == Codec::Raw)
 }
 
 #[cfg(test)]

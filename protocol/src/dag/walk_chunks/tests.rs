@@ -130,3 +130,15 @@ fn path_is_visited_first_without_hiding_its_subtrees() {
     assert_eq!(seen[..3], [(inner, false), (file.cid, false), (inner, true)]);
     assert_eq!(seen.iter().filter(|(_, revisit)| !revisit).count(), chunks.len());
 }
+
+#[test]
+fn file_with_the_bytes_of_a_node_does_not_hide_that_node() {
+    let (file, mut chunks) = file(&[1, 2], 2);
+    let twin = Chunk::new(Codec::Raw, chunks[&file.cid].bytes().to_vec()).expect("the node is short");
+    let mut builder = DirectoryBuilder::with_profile(FileMetadata::default(), DagProfile::STANDARD);
+    builder.add_entry("a".to_owned(), DagLink::leaf(&twin)).expect("the entry is valid");
+    builder.add_entry("b".to_owned(), file).expect("the entry is valid");
+    chunks.insert(*twin.cid(), twin);
+    let root = builder.finish(&mut |chunk| drop(chunks.insert(*chunk.cid(), chunk))).expect("the names are distinct");
+    assert_eq!(walk(root.cid, DagScope::All, false, &chunks).len(), chunks.len());
+}
