@@ -24,6 +24,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
     while !rest.is_empty() {
         let (number, behind) = split_number(rest);
+        refuse_ambiguous(number)?;
         let end = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
         let (unit, after) = behind.split_at(end);
         let known = TIME_UNITS.iter().find(|(names, _)| names.contains(&&*unit.to_lowercase()));
@@ -50,6 +51,16 @@ fn split_number(text: &str) -> (&str, &str) {
     (number, rest.trim_start())
 }
 
+/// Refuses a number such as `1,000`, which means one to some readers and a thousand to others.
+fn refuse_ambiguous(number: &str) -> Result<(), String> {
+    match number.split_once(',') {
+        Some((whole, rest)) if rest.len() == 3 && whole != "0" => {
+            Err(format!("the comma in {number} is ambiguous; write {whole}{rest} or {whole}.{rest}"))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Multiplies a decimal number by `unit`, rounding down. Returns `None` on overflow.
 fn scale(number: &str, unit: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once(['.', ',']).unwrap_or((number, ""));
@@ -74,6 +85,7 @@ const SIZE_UNITS: [(&str, u32); 4] = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("T
 /// Parses a size in bytes, with an optional unit. `GiB` and `G` are powers of 1024, `GB` of 1000.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let (number, unit) = split_number(text.trim());
+    refuse_ambiguous(number)?;
     let lower = unit.to_lowercase();
     let bytes = match &*lower {
         "" | "b" | "byte" | "bytes" => Some(1),
@@ -186,6 +198,13 @@ mod tests {
             let refused = parse_size(text);
             assert!(refused.is_err_and(|why| !why.contains('\u{1b}')), "{text}");
         }
+    }
+
+    #[test]
+    fn thousands_separator_is_not_read_as_a_decimal_comma() {
+        assert!(parse_size("1,000MiB").is_err_and(|why| why.contains("write 1000 or 1.000")));
+        assert!(parse_duration("3,600s").is_err_and(|why| why.contains("write 3600")));
+        assert_eq!(parse_size("0,125KiB"), Ok(128));
     }
 
     #[test]
