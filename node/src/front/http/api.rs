@@ -14,7 +14,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::{get, post},
 };
-use futures::{StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, future::ready, stream};
 use serde::Serialize;
 use tokio::sync::{mpsc, watch};
 
@@ -85,18 +85,28 @@ pub(super) async fn stream_response<T: ResponseItem>(
     if let Some(Err(error)) = &first {
         return error_response(error);
     }
-    let (pieces, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let (cancelled, items) = (api.stop.cancelled.clone(), stream::iter(first).chain(items));
     // A separate task keeps a stalled client from blocking shared resources.
-    drop(api.tasks().task(async move {
+    let producer = api.tasks().task(async move {
         tokio::select! {
-            () = pump(items.boxed(), &pieces) => {}
-            () = pieces.closed() => {}
-            () = cancelled.cancelled() => {}
+            () = pump(items.boxed(), &pieces) => true,
+            () = pieces.closed() => false,
+            () = cancelled.cancelled() => false,
         }
-    }));
-    let body = stream::poll_fn(move |context| receiver.poll_recv(context));
+    });
+    let body = response_body(receiver, async move { endless || matches!(producer.await, Ok(Some(true))) });
     ([(header::CONTENT_TYPE, T::CONTENT_TYPE)], Body::from_stream(body)).into_response()
+}
+
+/// Yields the pieces, then an error unless `complete`. A body that ends without an error looks whole to the client.
+fn response_body(
+    mut pieces: mpsc::Receiver<io::Result<Bytes>>,
+    complete: impl Future<Output = bool>,
+) -> impl Stream<Item = io::Result<Bytes>> {
+    let end = stream::once(complete)
+        .filter_map(|complete| ready((!complete).then(|| Err(io::Error::other("the node is stopping")))));
+    stream::poll_fn(move |context| pieces.poll_recv(context)).chain(end)
 }
 
 async fn pump<T: ResponseItem>(mut items: ResponseStream<T>, pieces: &mpsc::Sender<io::Result<Bytes>>) {
@@ -138,4 +148,20 @@ pub(super) fn error_response(error: &Error) -> Response {
         Kind::Failed | Kind::UnderReplicated | Kind::Incomplete => StatusCode::INTERNAL_SERVER_ERROR,
     };
     (status, [(header::CONTENT_TYPE, "application/json")], error_line(error)).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn body_cut_short_by_a_stop_ends_with_an_error() {
+        for (complete, expected) in [(true, &[true][..]), (false, &[true, false])] {
+            let (pieces, receiver) = mpsc::channel(1);
+            pieces.send(Ok(Bytes::from_static(b"half an archive"))).await.expect("the receiver is open");
+            drop(pieces);
+            let succeeded: Vec<_> = response_body(receiver, ready(complete)).map(|piece| piece.is_ok()).collect().await;
+            assert_eq!(succeeded, expected);
+        }
+    }
 }
