@@ -283,7 +283,7 @@ impl ChunkSource for FetchJob {
     async fn sealed(&self, cid: Cid, bytes: u64) -> Result<(MaybeSealedChunk, PeerId), FetchError> {
         let key = self.key.as_ref().map(|(key, _)| key.clone());
         let overhead = if self.decrypts() { OVERHEAD_BYTES as u64 } else { 0 };
-        let (chunk, from) = self.sized_chunk(self.stored_cid(cid), bytes + overhead).await?;
+        let (chunk, from) = self.sized_chunk(self.stored_cid(cid), bytes.saturating_add(overhead)).await?;
         Ok((MaybeSealedChunk { cid, chunk, key }, from))
     }
 

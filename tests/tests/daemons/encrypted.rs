@@ -42,6 +42,21 @@ fn add(node: &Daemon, path: &Path, option: &str) -> (Value, String) {
 }
 
 #[test]
+fn pinned_part_of_encrypted_content_is_readable_offline() {
+    let mut cluster = Cluster::start(NODE, 2);
+    let work = ScratchDir::new("encrypted-pin");
+    let source = work.join("tree");
+    write_marked_tree(&source);
+    let added = cluster[0].json(["add", "--encrypt", "--replicas", "1", "--chunker", "size-65536", utf8(&source)]);
+    let key = text(&added["key"]);
+    let pinned = cluster[1].json(["pin", &format!("{}/b/c#{key}", text(&added["cid"]))]);
+    cluster.nodes[0].kill();
+    let copy = work.join("copy");
+    cluster[1].get(&format!("{}#{key}", text(&pinned["cid"])), &copy);
+    tree::assert_same(&source.join("b/c"), &copy);
+}
+
+#[test]
 fn encrypted_content_is_readable_only_with_its_key() {
     let cluster = Cluster::start(NODE, 4);
     let work = ScratchDir::new("encrypted");

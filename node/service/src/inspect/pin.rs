@@ -6,6 +6,7 @@ use p2p_protocol::{
     Cid, PeerId,
     catalogue::{MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS, MIN_REPLICAS, Publication},
     manifest::ChunkListing,
+    seal::OVERHEAD_BYTES,
 };
 
 use super::{
@@ -15,6 +16,7 @@ use super::{
 };
 use crate::{
     distinct::{DistinctChunks, SortedChunks},
+    fetch::ChunkSource as _,
     reason::reason,
 };
 
@@ -115,9 +117,13 @@ impl Inspect {
         };
         let root = *found.chunk.cid();
         let mut distinct = DistinctChunks::new(&self.scratch);
+        // A stored encrypted chunk is longer than its plaintext.
+        let overhead = if found.source.decrypts() { OVERHEAD_BYTES as u64 } else { 0 };
         let size = walk(&found.source, root, reference, true, |cid, bytes| {
             // This call writes to disk only once per 65,536 chunks.
-            distinct.push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(scratch_error)
+            distinct
+                .push(&cid, u32::try_from(bytes.saturating_add(overhead)).unwrap_or(u32::MAX))
+                .map_err(scratch_error)
         })
         .await?;
         let sorted = self.blocking.run(move || distinct.sorted()).await?.map_err(scratch_error)?;

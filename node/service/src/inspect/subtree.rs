@@ -41,7 +41,7 @@ impl Inspect {
         // A stored encrypted chunk is longer than its plaintext.
         let overhead = if found.source.decrypts() { OVERHEAD_BYTES as u64 } else { 0 };
         let visit = |cid, bytes: u64| {
-            let bytes = u32::try_from(bytes + overhead).unwrap_or(u32::MAX);
+            let bytes = u32::try_from(bytes.saturating_add(overhead)).unwrap_or(u32::MAX);
             distinct.push(&cid, bytes).map_err(|why| scratch_error(self, &why))
         };
         measure_dag(&found.source, root, reference, visit).await?;
