@@ -31,6 +31,9 @@ pub enum IdentityError {
     /// The file contains no valid key.
     #[error("the identity key {} is damaged", .0.display())]
     Damaged(PathBuf),
+    /// The dashboard's file is invalid.
+    #[error("the dashboard's access file {} is damaged", .0.display())]
+    DamagedDashboard(PathBuf),
     /// The network file is invalid.
     #[error("{} is not a valid network file: {why}", path.display())]
     Network {
@@ -40,7 +43,7 @@ pub enum IdentityError {
         why: String,
     },
     /// A key or secret file cannot be serialised.
-    #[error("the new identity key cannot be encoded: {0}")]
+    #[error("a secret file cannot be encoded: {0}")]
     Encoding(String),
     /// A file operation failed.
     #[error("cannot {doing} {}: {why}", path.display())]
@@ -102,7 +105,7 @@ fn restrict_permissions(directory: &Path) {
     if modes & 0o007 != 0 {
         tracing::warn!(
             "every user of this machine could read the secrets in {place} ({files}); only their owner can now. \
-             If somebody else uses this machine, give the network a new key: p2p-node network rotate"
+             If other people use this machine, give the network a new key: p2p-node network rotate"
         );
     } else if modes != 0 {
         tracing::warn!("the group of {place} could read the secrets in it ({files}); only their owner can now");

@@ -315,6 +315,8 @@ impl From<IdentityError> for Error {
             IdentityError::Damaged(_) => {
                 Self::failed(message).hint("restore it from a backup, or move it away to start as a new peer")
             }
+            IdentityError::DamagedDashboard(_) => Self::failed(message)
+                .hint("remove it and start the daemon again; `p2p-node web` then prints a new link"),
             IdentityError::Network { .. } => {
                 Self::failed(message).hint("restore it from a backup, or remove it and start with --join and a code")
             }

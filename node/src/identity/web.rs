@@ -37,7 +37,7 @@ impl fmt::Debug for DashboardAccess {
 pub fn load(directory: &Path) -> Result<Option<DashboardAccess>> {
     let path = directory.join(FILE);
     let Some(bytes) = read_secret(&path)? else { return Ok(None) };
-    serde_json::from_slice(&bytes).map(Some).map_err(|_| IdentityError::Damaged(path))
+    serde_json::from_slice(&bytes).map(Some).map_err(|_| IdentityError::DamagedDashboard(path))
 }
 
 /// Saves the dashboard's address, keeping the existing token or generating one. A failed write is only logged.
@@ -81,7 +81,7 @@ mod tests {
         let off = save(directory.path(), None, Vec::new()).expect("it writes");
         assert_eq!((&off.token, off.address, off.served), (&first.token, Some(address), false));
         fs::write(&path, "{}").expect("it is ours");
-        assert!(matches!(load(directory.path()), Err(IdentityError::Damaged(_))));
+        assert!(matches!(load(directory.path()), Err(IdentityError::DamagedDashboard(_))));
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("it is ours");
         assert!(matches!(save(directory.path(), None, Vec::new()), Err(IdentityError::WorldReadable { .. })));
     }
