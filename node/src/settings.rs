@@ -173,15 +173,15 @@ pub struct PartialSettings {
     pub replicas: Option<u8>,
     /// As [`Settings::keep_going`].
     pub keep_going: Option<bool>,
-    /// As [`duty::Settings::repair_delay`].
+    /// As [`replication::RepairConfig::repair_delay`].
     pub repair_delay: Option<Duration>,
-    /// As [`duty::Settings::repair_bytes_per_second`].
+    /// As [`replication::RepairConfig::repair_bytes_per_second`].
     pub repair_rate: Option<u64>,
-    /// As [`duty::Settings::audit_interval`].
+    /// As [`replication::RepairConfig::audit_interval`].
     pub audit_interval: Option<Duration>,
-    /// As [`duty::Settings::grace`].
+    /// As [`replication::RepairConfig::grace`].
     pub gc_grace: Option<Duration>,
-    /// As [`duty::Settings::probation`].
+    /// As [`replication::RepairConfig::probation`].
     pub probation: Option<Duration>,
     /// As [`Settings::scrub_period`].
     pub scrub_period: Option<Duration>,

@@ -108,7 +108,7 @@ struct ReplicateInner {
     /// Peers that have stored a chunk for this node since startup.
     proven: Mutex<HashSet<PeerId>>,
     workers: TaskGroup,
-    /// As [`p2p_protocol::duty::Settings::grace`].
+    /// As [`p2p_protocol::replication::RepairConfig::grace`].
     grace: Duration,
     /// Directory for data that does not fit in memory.
     scratch: PathBuf,

@@ -4,7 +4,7 @@
 //! repair loop fetches them again. After each pass the reference table is checked against the store and the catalogue.
 //! [`ScrubService::verify`] does the same at full speed (`verify.rs`).
 //!
-//! Times are the node's running time ([`LocalTime`](p2p_protocol::duty::LocalTime)).
+//! Times are the node's running time ([`LocalTime`](p2p_protocol::replication::LocalTime)).
 
 mod pass;
 mod verify;

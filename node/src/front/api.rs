@@ -1,6 +1,6 @@
 //! The local API, through which the command line and other local programs talk to the daemon.
 //!
-//! It is HTTP/1.1 over a Unix socket that by default only its owner can open. Every [command](super::verbs) is `POST
+//! It is HTTP/1.1 over a Unix socket that by default only its owner can open. Every [command](super::commands) is `POST
 //! /v1/<command>` with a small JSON body. The response is a stream of JSON lines ([`wire::ApiEvent`]) that finishes
 //! with `end` or `error`, so that truncation is detected. `cat` responds in [`frames`] for the same reason. Dropping
 //! the connection cancels the command.

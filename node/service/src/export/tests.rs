@@ -189,7 +189,8 @@ async fn resume_reuses_intact_data_and_refetches_damaged_data() {
     assert!(matches!(error, ExportError::Incomplete { .. }), "{error:?}");
     let [partial] = &fixture.names()[..] else { panic!("the partial is all there is: {:?}", fixture.names()) };
     assert!(partial.starts_with(".file.") && partial.ends_with(".p2p-partial"), "{partial}");
-    assert!(error.to_string().contains(partial), "the hint names it: {error}");
+    let ExportError::Incomplete { partial: named, .. } = &error else { panic!("{error:?}") };
+    assert!(named.contains(partial), "the error names it: {error}");
     fixture.memory.clear_faults();
     fixture.memory.take_requested();
     fixture.get(root, "file").await.expect("the rest came");
@@ -257,7 +258,7 @@ async fn unavailable_content_leaves_no_partial() {
     fixture.memory.clear_faults();
     fixture.memory.cids().into_iter().filter(|cid| *cid != root).for_each(|cid| fixture.memory.lose(cid));
     let error = fixture.get(root, "x").await.expect_err("no leaf is there");
-    assert!(matches!(error, ExportError::Read(ReadError::Missing { .. })), "{error:?}");
+    assert!(matches!(error, ExportError::Incomplete { .. }), "{error:?}");
     assert!(fixture.names().is_empty(), "an empty partial does not stay: {:?}", fixture.names());
     fs::create_dir(fixture.path("tree")).expect("a directory");
     fs::write(fixture.path("tree/a"), b"a").expect("a file");
@@ -376,7 +377,7 @@ async fn nothing_is_written_outside_of_the_partial() {
     fs::create_dir(&partial).expect("a directory");
     symlink(fixture.path("outside"), partial.join("a")).expect("a link");
     let error = fixture.get(root, "copy").await.expect_err("a link is where a directory is to be");
-    assert!(matches!(error, ExportError::Read(ReadError::InvalidDag { .. })), "{error:?}");
+    assert!(matches!(error, ExportError::Io { .. }), "{error:?}");
     fs::remove_file(partial.join("a")).expect("it is ours");
     // Entries are fetched concurrently, so `b` may have been written before `a` failed.
     let _ = fs::remove_file(partial.join("b"));
@@ -390,7 +391,7 @@ async fn nothing_is_written_outside_of_the_partial() {
     symlink(fixture.path("outside/victim"), &partial).expect("a link");
     fs::remove_dir_all(fixture.out().join("copy")).expect("it is ours");
     let error = fixture.get(root, "copy").await.expect_err("it is no directory");
-    assert!(matches!(error, ExportError::Read(ReadError::InvalidDag { .. })), "{error:?}");
+    assert!(matches!(error, ExportError::ForeignPartial { .. }), "{error:?}");
 }
 
 #[tokio::test]

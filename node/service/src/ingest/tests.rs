@@ -251,7 +251,7 @@ async fn patterns_exclude_entries() {
 async fn missing_path_and_data_dir_are_refused() {
     let tree = IngestFixture::new();
     let error = tree.add().await.expect_err("nothing is there");
-    assert!(matches!(error, AddError::Failed { .. }), "{error:?}");
+    assert!(matches!(error, AddError::NoSuchPath(_)), "{error:?}");
     assert!(error.to_string().contains("there is no such file"), "{error}");
     tree.write("data/segments/0", b"chunks");
     let error = tree.add_at(&tree.data().join("segments"), ReadOptions::default()).await.expect_err("it is the store");

@@ -15,7 +15,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Header that carries the sender's version.
 pub const VERSION_HEADER: &str = "p2p-node-version";
 /// Header that carries the request as ASCII JSON when the body is
-/// [content](crate::front::verbs::ApiCommand::SENDS_CONTENT).
+/// [content](crate::front::commands::ApiCommand::SENDS_CONTENT).
 pub const OPTIONS_HEADER: &str = "p2p-node-options";
 /// Prefix of every command's path. It changes when clients and daemons of different versions become incompatible.
 pub const PREFIX: &str = "/v1/";
