@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Real daemons that are killed, wiped, cut off, filled up and damaged at random, while others add, read and remove:
+# Chaos test: kills, wipes, disconnects, fills and corrupts real daemons at random during adds, reads and removals.
 #
-#   never more than k - 1 copies' worth are destroyed within one repair; at the end every acknowledged root that was not
-#   removed is read whole from every machine, what was removed is on no disk, all catalogues are equal, and replicas are
-#   on exactly the k closest.
+# At most k - 1 copies are destroyed per repair. At the end, every acknowledged root that was not removed must be
+# readable from every machine, removed content must be on no disk, all catalogues must be equal, and replicas must be on
+# exactly the k nearest peers.
 #
-# Prints what it did and found, a name=value a line. With root (and iproute2) each machine has a cable that is pulled
-# and one has a small disk that is really full; without, it says what stands in for them. Nothing is left behind.
-# Exit codes: 0 the promise was kept, 1 it was not (the seed and all events are on standard error), 2 usage.
+# Prints name=value lines and cleans up. With root and iproute2 it cuts real links and fills a real small disk;
+# otherwise it reports the substitutes that it uses.
+# Exit codes: 0 passed, 1 failed (the seed and all events are on standard error), 2 usage.
 
 set -euo pipefail
 
@@ -15,25 +15,25 @@ usage() {
     cat <<'TEXT'
 Usage: scripts/chaos.sh [--minutes M] [--seed S] [-n N] [--sabotage] [--aloud] [--logs DIR] [--release]
 
-  --minutes M   for how long harm is done (default 1); the end takes up to six minutes more
-  --seed S      of all chance: the same seed decides the same, as far as processes allow (default 1)
-  -n N          how many machines, 5 to 50 (default 6)
-  --sabotage    a copy is destroyed behind the machines' backs on all of them: it must exit 1
-  --logs DIR    what the machines logged is kept there, a file each (P2P_TEST_LOG=debug: more of it)
-  --aloud       events are told as they come, not only where something was found
-  --release     the release build; without, the one that is there, or else a debug build
-  --no-build    uses the programs that are built already
+  --minutes M   duration of fault injection (default 1); the final checks take up to six more minutes
+  --seed S      random seed; it reproduces a run as far as process timing allows (default 1)
+  -n N          number of machines, 5 to 50 (default 6)
+  --sabotage    destroy a copy on every machine to test the checks; the run must exit 1
+  --logs DIR    keep each machine's log in DIR (P2P_TEST_LOG=debug logs more)
+  --aloud       print events as they happen, not only after a failure
+  --release     use the release build (default: the existing build, or else a debug build)
+  --no-build    use the programs that are already built
 TEXT
 }
 
-builds=true
-words=() profile=
+should_build=true
+args=() profile=
 while (($# > 0)); do
     case $1 in
     -h | --help) usage && exit 0 ;;
     --release) profile=release ;;
-    --no-build) builds=false ;;
-    *) words+=("$1") ;;
+    --no-build) should_build=false ;;
+    *) args+=("$1") ;;
     esac
     shift
 done
@@ -46,5 +46,5 @@ if [[ -z $profile ]]; then
 fi
 build=(cargo build --quiet --locked -p p2p-tests --bin chaos --bin p2p-node-tested)
 if [[ $profile == release ]]; then build+=(--release); fi
-if $builds; then "${build[@]}"; fi
-exec nice -n 5 "$target/$profile/chaos" "${words[@]}"
+if $should_build; then "${build[@]}"; fi
+exec nice -n 5 "$target/$profile/chaos" "${args[@]}"

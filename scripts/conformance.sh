@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# What the IPFS project's own suite says of the gateway: a line for each group, with how many of its tests pass.
-# The suite is written in Go, which nothing else here needs:
+# Runs the IPFS gateway conformance suite and prints the number of passed tests in each group.
+# Build the suite first, with Go:
 #   git clone https://github.com/ipfs/gateway-conformance && cd gateway-conformance
 #   go build -o ~/bin/gateway-conformance ./cmd/gateway-conformance
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 if [[ ${1-} == -h || ${1-} == --help ]]; then
-  echo "Usage: scripts/conformance.sh   (P2P_NODE: the program to ask; gateway-conformance is to be in the PATH)"
+  echo "Usage: scripts/conformance.sh   (P2P_NODE: the program to test; gateway-conformance must be in PATH)"
   exit 0
 fi
 command -v gateway-conformance >/dev/null || {
-  echo "gateway-conformance is not in the PATH: the head of this script says how it is built" >&2
+  echo "gateway-conformance is not in PATH; the top of this script shows how to build it" >&2
   exit 2
 }
 node=${P2P_NODE-}
@@ -33,12 +33,15 @@ url=$(sed 's/.*"gateway":"\([^"]*\)".*/\1/' "$work/ready")
 
 gateway-conformance extract-fixtures --directory "$work/fixtures" >/dev/null
 while read -r archive; do
-  "$node" import "$archive" >/dev/null 2>"$work/refused" || sed "s|$work/fixtures/||g; s/^error: /not taken: /" "$work/refused"
+  "$node" import "$archive" >/dev/null 2>"$work/refused" ||
+    sed "s|$work/fixtures/||g; s/^error: /not imported: /" "$work/refused"
 done < <(find "$work/fixtures" -name '*.car' | sort)
 
 specs=trustless-block-gateway,trustless-car-gateway,trustless-car-gateway-optional
 specs+=,path-unixfs-gateway,path-tar-gateway,path-raw-gateway,path-range-gateway
-gateway-conformance test --gateway-url "$url" --json "$work/report" --specs "$specs" -- -timeout 5m >"$work/suite" 2>&1 || true
-# Tests are GROUP/TEST; what is below one are its checks.
+gateway-conformance test --gateway-url "$url" --json "$work/report" --specs "$specs" -- -timeout 5m \
+  >"$work/suite" 2>&1 || true
+# Tests are named GROUP/TEST; deeper names are their individual checks.
 sed -n 's/.*"Action":"\(pass\|fail\)".*"Test":"\([^"\/]*\)\/[^"\/]*".*/\2 \1/p' "$work/report" | sort | uniq -c |
-  awk '{ all[$2] += $1; if ($3 == "pass") passed[$2] = $1 } END { for (one in all) print one, passed[one] + 0 "/" all[one] }' | sort
+  awk '{ all[$2] += $1; if ($3 == "pass") passed[$2] = $1 } END { for (g in all) print g, passed[g] + 0 "/" all[g] }' |
+    sort

@@ -3,8 +3,8 @@
 #
 #   scripts/cross-check.sh [--all-targets]    libraries and programs; --all-targets: tests and benchmarks too
 #
-# Rust for the target comes from rustup, or else from conda-forge (micromamba, mamba or conda). Zig compiles the C parts:
-# the one in PATH, or else the Python package ziglang. Tools and results stay in target/cross-check for the next run.
+# Rust for the target comes from rustup, or else conda-forge (micromamba, mamba or conda). Zig, from PATH or else the
+# Python package ziglang, compiles the C code. Tools and results are cached in target/cross-check.
 # Exit codes: 0 it compiles, 1 it does not, 2 usage, 3 a tool is missing.
 
 set -euo pipefail
@@ -37,11 +37,11 @@ find_rust() {
         rustup target add "$triple" 2>"$work/rustup.log" && has_target && return
         local conda oldest
         conda=$(type -P micromamba || type -P mamba || type -P conda) ||
-            missing "rustup cannot add $triple (see $work/rustup.log); install micromamba, which gets it from conda-forge"
+            missing "rustup cannot add $triple (see $work/rustup.log); install micromamba to get it from conda-forge"
         oldest=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
         echo "rustup cannot add $triple; installing Rust from conda-forge"
         rm -rf "$work/rust"
-        # The package of the standard library demands the compiler of its own version.
+        # The standard library's package requires the compiler of the same version.
         "$conda" create --quiet --yes --prefix "$work/rust" --channel conda-forge "rust>=$oldest" "rust-std-$triple" ||
             missing "Rust for $triple cannot be installed from conda-forge"
         touch "$work/rust/complete"
@@ -49,7 +49,7 @@ find_rust() {
     PATH=$work/rust/bin:$PATH
 }
 
-# Sets ZIG to the program.
+# Sets ZIG to the path of the Zig compiler.
 find_zig() {
     ZIG=$(type -P zig) && return
     ZIG=$work/python/ziglang/zig
@@ -70,7 +70,7 @@ echo 'int CCRandomGenerateBytes(void *bytes, unsigned long count);' >"$work/incl
 
 cat >"$work/cc" <<'SCRIPT'
 #!/usr/bin/env bash
-# Replaces the options that name the target for Apple's compiler by Zig's.
+# Translates the target options of Apple's compiler to Zig's.
 options=()
 while (($# > 0)); do
     case $1 in

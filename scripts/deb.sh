@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A Debian package of what lay-out.sh has laid out.
+# Builds a Debian package from the output of lay-out.sh.
 #   scripts/deb.sh DIRECTORY VERSION OUT
 
 set -euo pipefail
@@ -31,7 +31,8 @@ done
 put 644 packaging/debian/copyright usr/share/doc/p2p-node/copyright
 
 mkdir "$root/DEBIAN"
-libc=$(objdump -T "$from/p2p-node" 2>/dev/null | grep -o 'GLIBC_[0-9.]*' | sed 's/GLIBC_//' | sort -uV | tail -n 1 || true)
+libc=$(objdump -T "$from/p2p-node" 2>/dev/null | grep -o 'GLIBC_[0-9.]*' | sed 's/GLIBC_//' |
+    sort -uV | tail -n 1 || true)
 sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" -e "s/@LIBC@/${libc:-2.36}/" \
     -e "s/@SIZE@/$(du -sk "$root/usr" | cut -f1)/" packaging/debian/control >"$root/DEBIAN/control"
 install -m 755 packaging/debian/postinst packaging/debian/prerm packaging/debian/postrm "$root/DEBIAN"

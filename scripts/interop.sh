@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Has a peer that is built on go-libp2p, and on protocol/SPEC.md alone, meet a node: over TCP with TLS and Yamux, and over
-# QUIC. It proves that it knows the network, and pings.
+# Connects a go-libp2p peer, written from protocol/SPEC.md alone, to a node over TCP (TLS and Yamux) and over QUIC. The
+# peer passes admission and sends a ping.
 #
-# Needs Go. Exit codes: 0 both times it was answered, 1 it was not.
+# Needs Go. Exit codes: 0 both pings were answered, 1 otherwise.
 
 set -euo pipefail
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
@@ -12,7 +12,7 @@ target=${CARGO_TARGET_DIR:-target}
 program=${P2P_NODE:-$target/debug/p2p-node}
 [[ -n ${P2P_NODE-} ]] || cargo build --quiet --locked -p p2p-node
 
-# Kept, so that a second run begins at once.
+# This directory caches the build for later runs.
 peer=$target/interop
 mkdir -p "$peer"
 cat >"$peer/main.go" <<'GO'
@@ -45,31 +45,31 @@ import (
 )
 
 func main() {
-	within, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	for _, address := range os.Args[2:] {
-		met, err := meet(within, os.Args[1], address)
+		result, err := connect(ctx, os.Args[1], address)
 		if err != nil {
 			fmt.Fprintln(os.Stderr, address, err)
 			os.Exit(1)
 		}
-		fmt.Println(met)
+		fmt.Println(result)
 	}
 }
 
-// Both transports, with nothing above them: the first stream is for the proof.
-func transports(own crypto.PrivKey) ([]transport.Transport, error) {
-	nobody := &network.NullResourceManager{}
+// Returns bare transports without a host, because admission needs the first stream.
+func transports(identity crypto.PrivKey) ([]transport.Transport, error) {
+	resources := &network.NullResourceManager{}
 	muxers := []upgrader.StreamMuxer{{ID: yamux.ID, Muxer: yamux.DefaultTransport}}
-	secure, err := libp2ptls.New(libp2ptls.ID, own, muxers)
+	secure, err := libp2ptls.New(libp2ptls.ID, identity, muxers)
 	if err != nil {
 		return nil, err
 	}
-	upgrade, err := upgrader.New([]sec.SecureTransport{secure}, muxers, nil, nobody, nil)
+	upgrade, err := upgrader.New([]sec.SecureTransport{secure}, muxers, nil, resources, nil)
 	if err != nil {
 		return nil, err
 	}
-	overTCP, err := tcp.NewTCPTransport(upgrade, nobody, nil)
+	overTCP, err := tcp.NewTCPTransport(upgrade, resources, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -77,56 +77,57 @@ func transports(own crypto.PrivKey) ([]transport.Transport, error) {
 	if err != nil {
 		return nil, err
 	}
-	overQUIC, err := libp2pquic.NewTransport(own, sockets, nil, nil, nobody)
+	overQUIC, err := libp2pquic.NewTransport(identity, sockets, nil, nil, resources)
 	return []transport.Transport{overTCP, overQUIC}, err
 }
 
-func meet(within context.Context, name, address string) (string, error) {
+func connect(ctx context.Context, name, address string) (string, error) {
 	info, err := peer.AddrInfoFromString(address)
 	if err != nil {
 		return "", err
 	}
-	own, _, err := crypto.GenerateEd25519Key(rand.Reader)
+	identity, _, err := crypto.GenerateEd25519Key(rand.Reader)
 	if err != nil {
 		return "", err
 	}
-	ways, err := transports(own)
+	candidates, err := transports(identity)
 	if err != nil {
 		return "", err
 	}
-	for _, way := range ways {
-		if !way.CanDial(info.Addrs[0]) {
+	for _, candidate := range candidates {
+		if !candidate.CanDial(info.Addrs[0]) {
 			continue
 		}
-		link, err := way.Dial(within, info.Addrs[0], info.ID)
+		conn, err := candidate.Dial(ctx, info.Addrs[0], info.ID)
 		if err != nil {
 			return "", err
 		}
-		defer link.Close()
-		if err := prove(within, link, name); err != nil {
+		defer conn.Close()
+		if err := prove(ctx, conn, name); err != nil {
 			return "", fmt.Errorf("admission: %w", err)
 		}
-		took, err := ping(within, link)
-		state := link.ConnState()
-		return fmt.Sprint("pinged over ", state.Transport, " ", state.Security, " ", state.StreamMultiplexer, " in ", took), err
+		took, err := ping(ctx, conn)
+		state := conn.ConnState()
+		return fmt.Sprint("pinged over ", state.Transport, " ", state.Security, " ", state.StreamMultiplexer,
+			" in ", took), err
 	}
-	return "", errors.New("no transport for it")
+	return "", errors.New("no transport for this address")
 }
 
-// "Admission" of protocol/SPEC.md.
-func prove(within context.Context, link transport.CapableConn, name string) error {
+// Runs the admission handshake (protocol/SPEC.md, "Admission").
+func prove(ctx context.Context, conn transport.CapableConn, name string) error {
 	key := make([]byte, 32)
 	blake3.DeriveKey(key, "p2p-node 2026 admission to an open network", []byte(name))
-	keyed := func(role byte, said ...[]byte) []byte {
+	keyed := func(role byte, parts ...[]byte) []byte {
 		hash := blake3.New(32, key)
 		hash.Write([]byte{role})
-		for _, id := range []peer.ID{link.LocalPeer(), link.RemotePeer()} {
+		for _, id := range []peer.ID{conn.LocalPeer(), conn.RemotePeer()} {
 			hash.Write(append([]byte{byte(len(id))}, id...))
 		}
-		hash.Write(bytes.Join(said, nil))
+		hash.Write(bytes.Join(parts, nil))
 		return hash.Sum(nil)
 	}
-	stream, err := link.OpenStream(within)
+	stream, err := conn.OpenStream(ctx)
 	if err != nil {
 		return err
 	}
@@ -142,7 +143,7 @@ func prove(within context.Context, link transport.CapableConn, name string) erro
 		return err
 	}
 	if !bytes.Equal(answer[17:], keyed(1, hello, answer[:17])) {
-		return errors.New("the node does not know the network")
+		return errors.New("the node's proof is wrong")
 	}
 	if _, err := stream.Write(keyed(2, hello, answer)); err != nil {
 		return err
@@ -150,25 +151,25 @@ func prove(within context.Context, link transport.CapableConn, name string) erro
 	return stream.CloseWrite()
 }
 
-func ping(within context.Context, link transport.CapableConn) (time.Duration, error) {
+func ping(ctx context.Context, conn transport.CapableConn) (time.Duration, error) {
 	began := time.Now()
-	stream, err := link.OpenStream(within)
+	stream, err := conn.OpenStream(ctx)
 	if err != nil {
 		return 0, err
 	}
 	if err := multistream.SelectProtoOrFail("/ipfs/ping/1.0.0", stream); err != nil {
 		return 0, err
 	}
-	said, heard := make([]byte, 32), make([]byte, 32)
-	rand.Read(said)
-	if _, err := stream.Write(said); err != nil {
+	sent, received := make([]byte, 32), make([]byte, 32)
+	rand.Read(sent)
+	if _, err := stream.Write(sent); err != nil {
 		return 0, err
 	}
-	if _, err := io.ReadFull(stream, heard); err != nil {
+	if _, err := io.ReadFull(stream, received); err != nil {
 		return 0, err
 	}
-	if !bytes.Equal(said, heard) {
-		return 0, errors.New("another answer than what was said")
+	if !bytes.Equal(sent, received) {
+		return 0, errors.New("the reply differs from the ping")
 	}
 	return time.Since(began), nil
 }
@@ -180,8 +181,8 @@ go 1.25.0
 
 require github.com/libp2p/go-libp2p v0.52.0
 MOD
-# It says a line for each module that it brings, and why where it cannot.
-(cd "$peer" && go mod tidy 2>said && go build -o interop .) || { tail -n 5 "$peer/said" >&2; exit 1; }
+# `go mod tidy` logs every download, so its output is shown only on failure.
+(cd "$peer" && go mod tidy 2>tidy.log && go build -o interop .) || { tail -n 5 "$peer/tidy.log" >&2; exit 1; }
 
 base=$(mktemp -d)
 trap 'kill "${daemon-}" 2>/dev/null || true; wait; rm -rf "$base"' EXIT

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lays out what is given away of a version: the program, its documentation, completions, manual pages and units.
+# Lays out the files of a release: the program, its documentation, completions, manual pages and units.
 #   scripts/lay-out.sh PROGRAM DIRECTORY
 
 set -euo pipefail

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# A network of equal peers on this machine, from nothing to the proof that it keeps what it was given:
+# Runs a network on this machine and shows that files survive the loss of the node that added them.
 #
-#   N daemons meet, a real tree is added on one of them and spread over the others, that one is killed
-#   and its disk removed, and the tree comes back from another, byte for byte.
+# Starts N daemons, adds a folder on one, kills that daemon and deletes its data, then gets the folder from another
+# daemon and compares it byte for byte.
 #
-# Needs bash, coreutils, diffutils and Rust. Nothing is left behind unless --keep asks for it.
-# Exit codes: 0 all of it is so, 1 something is not (the reason is the last line), 2 usage.
+# Needs bash, coreutils, diffutils and Rust. Cleans up unless --keep is given.
+# Exit codes: 0 passed, 1 failed (the last line gives the reason), 2 usage.
 
 set -euo pipefail
 
@@ -13,14 +13,14 @@ usage() {
     cat <<'TEXT'
 Usage: scripts/local-network.sh [-n N] [--keep] [PATH]
 
-Builds p2p-node, starts N daemons on the loopback, adds PATH on one, kills that one with its disk, gets PATH back
-from another, and compares.
+Builds p2p-node, starts N daemons on loopback and adds PATH on one. Then kills that daemon, deletes its data,
+gets PATH from another daemon, and compares.
 
-  -n N      how many daemons, 2 to 50 (default 5)
-  --keep    leave the network running afterwards, and say how to talk to it and how to stop it
+  -n N      number of daemons, 2 to 50 (default 5)
+  --keep    leave the network running afterwards, and print how to use and stop it
   PATH      a file or directory (default: a part of the Rust toolchain, over 100 MB)
 
-With P2P_NODE in the environment that program is run, a whole path, and none is built.
+Set P2P_NODE to the absolute path of an existing program to skip the build.
 TEXT
 }
 
@@ -65,7 +65,7 @@ if ! [[ $count =~ ^[0-9]+$ ]] || ((10#$count < 2 || 10#$count > 50)); then
 fi
 count=$((10#$count))
 if [[ -n $source && ! -e $source && ! -L $source ]]; then
-    echo "local-network: there is no $source" >&2
+    echo "local-network: $source does not exist" >&2
     exit 2
 fi
 
@@ -80,16 +80,16 @@ fail() {
     exit 1
 }
 
-# Stops every daemon and removes everything, unless the network is to be kept.
+# Stops all daemons and removes their data, unless --keep is given.
 clean_up() {
     local code=$? pid
     trap - EXIT
     if $keep && ((${#pids[@]} > 0)); then
-        tell_how
+        print_instructions
         exit "$code"
     fi
     for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
-    # They may take ten seconds to stop; then they are made to.
+    # Daemons get ten seconds to stop before they are killed.
     local tries=0
     for pid in "${pids[@]}"; do
         while kill -0 "$pid" 2>/dev/null; do
@@ -104,25 +104,25 @@ trap clean_up EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM HUP
 
-tell_how() {
-    local place
+print_instructions() {
+    local index
     say
-    say "The network is still running. Talk to it with"
-    for place in "${!pids[@]}"; do say "  $program --data-dir $base/node$place status"; done
+    say "The network is still running. Use it with"
+    for index in "${!pids[@]}"; do say "  $program --data-dir $base/node$index status"; done
     say "add another peer with"
-    say "  $program --data-dir DIR daemon --join CODE      (what \`network code\` prints on one of them)"
+    say "  $program --data-dir DIR daemon --join CODE      (\`network code\` on any node prints CODE)"
     say "and stop it with"
     say "  kill ${pids[*]}; rm -rf $base"
 }
 
-# Seconds since an $EPOCHREALTIME, with a decimal.
+# Prints the seconds since an $EPOCHREALTIME, to one decimal place.
 since() {
     local now=${EPOCHREALTIME/[.,]/} then=${1/[.,]/}
     local tenths=$(((now - then) / 100000))
     printf '%d.%d' $((tenths / 10)) $((tenths % 10))
 }
 
-# One number of a line of JSON: field LINE NAME.
+# field LINE NAME: prints a numeric field of a JSON line.
 field() {
     [[ $1 =~ \"$2\":([0-9]+) ]] && printf '%s' "${BASH_REMATCH[1]}"
 }
@@ -130,12 +130,12 @@ field() {
 human() { numfmt --to=iec-i --suffix=B --format=%.1f -- "$1"; }
 
 node() {
-    local place=$1
+    local index=$1
     shift
-    "$program" --data-dir "$base/node$place" "$@"
+    "$program" --data-dir "$base/node$index" "$@"
 }
 
-# Tries a command every 0.1 s for a minute: wait_for WHAT COMMAND…
+# wait_for DESCRIPTION COMMAND...: retries COMMAND every 0.1 s for a minute.
 wait_for() {
     local what=$1 tries
     shift
@@ -143,11 +143,11 @@ wait_for() {
         if "$@"; then return 0; fi
         sleep 0.1
     done
-    fail "$what did not happen within a minute"
+    fail "timed out after a minute waiting for $what"
 }
 
 is_ready() {
-    kill -0 "${pids[$1]}" 2>/dev/null || fail "node $1 ended by itself: $(tail -n 3 -- "$base/node$1.log")"
+    kill -0 "${pids[$1]}" 2>/dev/null || fail "node $1 exited unexpectedly: $(tail -n 3 -- "$base/node$1.log")"
     grep -qs '^ready ' -- "$base/node$1.out"
 }
 
@@ -161,10 +161,10 @@ has_entry() {
     lines=$(node "$1" ls --json) && [[ $lines == *"\"$cid\""* ]]
 }
 
-# A part of the toolchain that is large enough, of many files if the documentation is installed.
+# Prints a toolchain directory of at least 100 MB. Prefers the documentation, which has many files.
 toolchain_part() {
     local sysroot part kilobytes
-    sysroot=$(cd -- "$root" && rustc --print sysroot) || fail "rustc does not say where its toolchain is; name a PATH"
+    sysroot=$(cd -- "$root" && rustc --print sysroot) || fail "cannot find the Rust toolchain; give a PATH"
     for part in share/doc/rust/html/std share/doc/rust/html/core lib/rustlib lib .; do
         [[ -d $sysroot/$part ]] || continue
         kilobytes=$(du -sk -- "$sysroot/$part" | cut -f1)
@@ -173,13 +173,13 @@ toolchain_part() {
             return
         fi
     done
-    fail "the toolchain in $sysroot is under 100 MB; name a PATH"
+    fail "the toolchain in $sysroot is under 100 MB; give a PATH"
 }
 
 program=${P2P_NODE-}
 if [[ -z $program ]]; then
     say "Building p2p-node (release)"
-    (cd -- "$root" && cargo build --release --locked -p p2p-node) || fail "it does not build"
+    (cd -- "$root" && cargo build --release --locked -p p2p-node) || fail "the build failed"
     target=${CARGO_TARGET_DIR:-target}
     program=$(cd -- "$root" && cd -- "$target/release" && pwd)/p2p-node
 fi
@@ -189,22 +189,22 @@ source=${source:-$(toolchain_part)}
 files=$(find "$source" ! -type d | wc -l)
 
 base=$(mktemp -d -- "${TMPDIR:-/tmp}/p2p-network.XXXXXX")
-say "Starting $count daemons on the loopback: the first makes a private network, the others join it by its code"
+say "Starting $count daemons on loopback: the first creates a private network, the others join with its code"
 unset P2P_NODE_JOIN P2P_NODE_NETWORK
-for ((place = 0; place < count; place++)); do
-    nohup "$program" --data-dir "$base/node$place" daemon --listen /ip4/127.0.0.1/tcp/0 --no-mdns \
-        >"$base/node$place.out" 2>"$base/node$place.log" </dev/null &
-    pids[place]=$!
+for ((index = 0; index < count; index++)); do
+    nohup "$program" --data-dir "$base/node$index" daemon --listen /ip4/127.0.0.1/tcp/0 --no-mdns \
+        >"$base/node$index.out" 2>"$base/node$index.log" </dev/null &
+    pids[index]=$!
     disown
-    wait_for "the start of node $place" is_ready "$place"
-    if ((place == 0)); then
-        # Not an argument, which others can read in the list of processes.
+    wait_for "node $index to start" is_ready "$index"
+    if ((index == 0)); then
+        # An argument would expose the code in the process list.
         P2P_NODE_JOIN=$(node 0 network code) || fail "node 0 has no join code"
         export P2P_NODE_JOIN
     fi
 done
-for place in "${!pids[@]}"; do
-    wait_for "that node $place knows the others" knows_all "$place" $((count - 1))
+for index in "${!pids[@]}"; do
+    wait_for "node $index to find the others" knows_all "$index" $((count - 1))
 done
 
 say "Adding $source ($files files) on node 0"
@@ -222,39 +222,40 @@ say "  $(human "$size") in $chunks chunks, each safe on $copies peers, after $ad
 say
 stat=$(node 0 stat "$cid" --no-placement --json) || fail "stat: exit code $?: $stat"
 printf '%-6s %-54s %10s %12s %12s\n' node peer replicas 'in store' bytes
-for place in "${!pids[@]}"; do
-    status=$(node "$place" status --json)
-    [[ $status =~ \"peer_id\":\"([A-Za-z0-9]+)\" ]] || fail "status of node $place has no peer_id: $status"
+for index in "${!pids[@]}"; do
+    status=$(node "$index" status --json)
+    [[ $status =~ \"peer_id\":\"([A-Za-z0-9]+)\" ]] || fail "status of node $index has no peer_id: $status"
     peer=${BASH_REMATCH[1]}
     held=$(field "$stat" "$peer" || printf 0)
     printf '%-6s %-54s %10s %12s %12s\n' \
-        "$place" "$peer" "$held" "$(field "$status" chunks)" "$(human "$(field "$status" bytes)")"
+        "$index" "$peer" "$held" "$(field "$status" chunks)" "$(human "$(field "$status" bytes)")"
 done
 say
 
-say "Killing node 0, which added it, with kill -9, and removing its disk"
+say "Killing node 0 with kill -9 and deleting its data"
 kill -9 "${pids[0]}"
 while kill -0 "${pids[0]}" 2>/dev/null; do sleep 0.1; done
 unset 'pids[0]'
 rm -rf -- "$base/node0"
 
 reader=$((count - 1))
-say "Getting it from node $reader"
+say "Getting the files from node $reader"
 start=$EPOCHREALTIME
 got=$(node "$reader" get "$cid" -o "$base/copy" --json) || fail "get: exit code $?: $got"
 get_seconds=$(since "$start")
 differences=$(diff -r --no-dereference -- "$source" "$base/copy" 2>&1 | head -n 5) || true
-[[ -z $differences ]] || fail "what came back differs: $differences"
+[[ -z $differences ]] || fail "the fetched data differs: $differences"
 copied=$(find "$base/copy" ! -type d | wc -l)
-((copied == files)) || fail "$copied of $files files came back"
-say "  the same, byte for byte, after $get_seconds s"
+((copied == files)) || fail "fetched $copied of $files files"
+say "  identical, byte for byte, after $get_seconds s"
 
-for place in "${!pids[@]}"; do
-    wait_for "that the catalogue of node $place has it" has_entry "$place"
-    say "Catalogue of node $place: has it"
+for index in "${!pids[@]}"; do
+    wait_for "node $index to list the entry" has_entry "$index"
+    say "Node $index lists the entry"
 done
 rm -rf -- "$base/copy"
 
 say
 say "ok: $count peers, $files files, $(human "$size"): added in $add_seconds s on $copies peers each," \
-    "the adder killed with its disk, got back from another in $get_seconds s, identical; all $((count - 1)) catalogues have it"
+    "the adder killed with its disk, got back from another in $get_seconds s, identical;" \
+    "all $((count - 1)) catalogues have it"

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# What is given away of a version: an archive, a Debian package, what it is made of (CycloneDX), and checksums.
+# Builds the release files: an archive, a Debian package, a bill of materials (CycloneDX) and checksums.
 #
-#   scripts/release.sh [--quick]    into target/release-files; --quick: without optimisation across crates
+#   scripts/release.sh [--quick]    writes to target/release-files; --quick skips link-time optimisation
 #
-# Needs Rust and a C compiler. Where there is no dpkg-deb it says so and makes no Debian package.
+# Needs Rust and a C compiler. Skips the Debian package if dpkg-deb is missing.
 
 set -euo pipefail
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
@@ -20,7 +20,8 @@ case ${1-} in
 esac
 
 target=${CARGO_TARGET_DIR:-target}
-version=$(cargo metadata --locked --no-deps --format-version 1 | grep -o '"name":"p2p-node","version":"[^"]*"' | cut -d'"' -f8)
+version=$(cargo metadata --locked --no-deps --format-version 1 |
+    grep -o '"name":"p2p-node","version":"[^"]*"' | cut -d'"' -f8)
 host=$(rustc -vV | sed -n 's/^host: //p')
 # The same commit gives the same archive.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
@@ -44,16 +45,16 @@ tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH
 if command -v dpkg-deb >/dev/null; then
     scripts/deb.sh "$stage/$name" "$version" "$out"
 else
-    echo "no dpkg-deb: no Debian package is made"
+    echo "dpkg-deb is missing: skipping the Debian package"
 fi
 
-# Kept beside what is built, so that it is made once.
+# The tool is cached in the target directory.
 if ! command -v cargo-cyclonedx >/dev/null; then
     cargo install --quiet --locked --root "$target/tools" cargo-cyclonedx
     PATH=$PWD/$target/tools/bin:$target/tools/bin:$PATH
 fi
 cargo cyclonedx --quiet --manifest-path node/Cargo.toml --format json --override-filename p2p-node.cdx
-# One is written beside each package of the workspace that it depends on.
+# cargo-cyclonedx writes a file into each workspace package; only the program's is needed.
 mv node/p2p-node.cdx.json "$out/p2p-node-$version.cdx.json"
 find . -path "./$target" -prune -o -name p2p-node.cdx.json -exec rm {} +
 

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Runs what ships as it ships: makes the Debian package, installs it in a Debian that is booted with systemd, and goes from
-# the first start to the purge. Prints a line for each check; nothing is left behind but a Debian in the target directory,
-# which the next run starts from.
+# Tests the Debian package from installation to purge, in a Debian container booted with systemd. Prints a line for each
+# check. Leaves only the Debian image, which is cached in the target directory.
 
 set -euo pipefail
 
@@ -9,27 +8,27 @@ usage() {
     cat <<'TEXT'
 Usage: scripts/service.sh
 
-P2P_NODE names the program to package; without it, a release build is made. DEBIAN_MIRROR names where Debian comes from;
-without it, the mirror that apt uses here.
+P2P_NODE       the program to package (default: a new release build)
+DEBIAN_MIRROR  the Debian mirror (default: the mirror that apt uses)
 
-Exit codes: 0 all of it holds, or it was skipped, with the reason; 1 something does not hold; 2 usage.
+Exit codes: 0 passed or skipped (the reason is printed), 1 a check failed, 2 usage.
 TEXT
 }
 
 path=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
-# Programs that are built on a Debian run on the same one.
+# The container uses the host's Debian release, so that a program built here runs in it.
 # shellcheck source=/dev/null
 suite=$(. /etc/os-release 2>/dev/null && [[ ${ID-} == debian ]] && echo "${VERSION_CODENAME-}") || true
 suite=${suite:-stable}
 
-# prepare: what is done with the machine's own mounts, network and processes
+# prepare: runs the steps that need the host's namespaces, then the checks in new namespaces
 prepare() {
     local tool groups=() code=0 hierarchy
-    [[ $(id -u) == 0 ]] || skip "it needs root, to boot a Debian"
+    [[ $(id -u) == 0 ]] || skip "booting Debian needs root"
     for tool in mmdebstrap systemd-nspawn unshare nsenter ip dpkg-deb; do
-        command -v "$tool" >/dev/null || skip "it needs $tool"
+        command -v "$tool" >/dev/null || skip "$tool is not installed"
     done
-    unshare --mount --net --pid --fork --mount-proc true 2>/dev/null || skip "this system gives no namespaces"
+    unshare --mount --net --pid --fork --mount-proc true 2>/dev/null || skip "cannot create namespaces"
 
     program=${P2P_NODE-}
     target=$(realpath -m -- "${CARGO_TARGET_DIR:-target}")
@@ -39,11 +38,13 @@ prepare() {
     fi
     mkdir -p "$target/service"
     [[ -d $target/debian-$suite ]] || unshare --mount scripts/service.sh fetch "$target"
-    # The booted system makes control groups of its own below these.
+    # The container creates its control groups below these.
     for hierarchy in /sys/fs/cgroup{,/systemd,/unified}; do
-        if [[ -e $hierarchy/cgroup.procs ]] && mkdir "$hierarchy/p2p-service-$$"; then groups+=("$hierarchy/p2p-service-$$"); fi
+        if [[ -e $hierarchy/cgroup.procs ]] && mkdir "$hierarchy/p2p-service-$$"; then
+            groups+=("$hierarchy/p2p-service-$$")
+        fi
     done
-    # Mounts, interfaces and processes end with the first process in there.
+    # All mounts, interfaces and processes in the namespaces end with their first process.
     unshare --mount --net --pid --fork --kill-child --mount-proc \
         scripts/service.sh inside "$program" "$target" "${groups[@]}" &
     trap 'kill -9 $! 2>/dev/null || true' EXIT
@@ -55,12 +56,13 @@ prepare() {
 }
 skip() { echo "skipped: $*" && exit 0; }
 
-# fetch TARGET: gets the Debian that each run begins with. In memory first: dpkg waits for the disk after each file.
+# fetch TARGET: builds the cached Debian image. Uses a tmpfs, because dpkg syncs after each file.
 fetch() {
     local work=$1/service debian=$1/debian-$suite mirror=${DEBIAN_MIRROR-}
-    echo "Getting Debian $suite"
+    echo "Downloading Debian $suite"
     if [[ -z $mirror ]] && command -v apt-get >/dev/null; then
-        mirror=$(apt-get indextargets --format "\$(SITE)" "Created-By: Packages" "Codename: $suite" "Component: main" | sed -n 1p)
+        mirror=$(apt-get indextargets --format "\$(SITE)" \
+            "Created-By: Packages" "Codename: $suite" "Component: main" | sed -n 1p)
     fi
     mount -t tmpfs none "$work"
     mmdebstrap --quiet --variant=minbase --include=systemd,systemd-sysv,dbus,adduser,libpam-systemd \
@@ -70,9 +72,9 @@ fetch() {
     mv "$debian.new" "$debian"
 }
 
-# package VERSION: makes its .deb in $root/root
+# package VERSION: builds a .deb in $root/root
 package() {
-    # Compression takes longer than all else.
+    # The default compression would dominate the run time.
     DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 scripts/deb.sh "$work/files" "$1" "$root/root"
 }
 
@@ -88,7 +90,7 @@ boot() {
     eventually "Debian boots" is_up
 }
 is_up() {
-    # "degraded": a service has failed, which may be meant.
+    # "degraded" means that a service has failed, which some checks intend.
     leader=$(pgrep -P "$nspawn") && [[ $(nas systemctl is-system-running) =~ running|degraded ]]
 }
 shut_down() {
@@ -96,16 +98,16 @@ shut_down() {
     wait "$nspawn"
 }
 
-# nas COMMAND...: runs it as root on the booted machine
+# nas COMMAND...: runs COMMAND as root in the container
 nas() { nsenter --all --target "$leader" env -i PATH="$path" LC_ALL=C.UTF-8 HOME=/root "$@"; }
-# as USER COMMAND...: as a user there, in the user's home
+# as USER COMMAND...: runs COMMAND as USER in the container, in the user's home directory
 as() { nas runuser -u "$1" -- env -C "/home/$1" HOME="/home/$1" "${@:2}"; }
-# laptop VERB...: the program on another machine of the same network
+# laptop COMMAND...: runs a p2p-node command on a second machine of the network
 laptop() { HOME=$work/laptop "$program" --data-dir "$work/laptop/data" "$@"; }
 
 fail() {
     echo "FAILED: $*"
-    sed 's/^/    /' "$work/said"
+    sed 's/^/    /' "$work/output"
     if [[ -n ${leader-} ]]; then
         nas systemctl status --no-pager --lines 0 p2p-node | sed 's/^/    /' || true
         nas journalctl --no-pager --output short-precise --lines 40 -u p2p-node | sed 's/^/    /' || true
@@ -114,37 +116,37 @@ fail() {
 }
 # check TEXT COMMAND...: COMMAND succeeds
 check() {
-    "${@:2}" >"$work/said" 2>&1 || fail "$1 (exit code $?)"
+    "${@:2}" >"$work/output" 2>&1 || fail "$1 (exit code $?)"
     echo "ok: $1"
 }
 # eventually TEXT COMMAND...: COMMAND succeeds within two minutes
 eventually() {
     local end=$((SECONDS + 120))
-    until "${@:2}" >"$work/said" 2>&1; do
+    until "${@:2}" >"$work/output" 2>&1; do
         ((SECONDS < end)) || fail "$1"
         sleep 0.2
     done
     echo "ok: $1"
 }
-# refuses CODE PATTERN COMMAND...: COMMAND ends with exit code CODE and says PATTERN
-refuses() {
-    local code=0 said
-    said=$("${@:3}" 2>&1) || code=$?
-    echo "$said (exit code $code)"
-    [[ $code == "$1" ]] && grep -q -- "$2" <<<"$said"
+# exits_with CODE PATTERN COMMAND...: COMMAND exits with CODE and prints PATTERN
+exits_with() {
+    local code=0 output
+    output=$("${@:3}" 2>&1) || code=$?
+    echo "$output (exit code $code)"
+    [[ $code == "$1" ]] && grep -q -- "$2" <<<"$output"
 }
-# says PATTERN COMMAND...: COMMAND succeeds and says PATTERN
-says() { refuses 0 "$@"; }
+# prints PATTERN COMMAND...: COMMAND succeeds and prints PATTERN
+prints() { exits_with 0 "$@"; }
 
 property() { nas systemctl show --property "$1" --value p2p-node; }
-# is PROPERTY VALUE: the service's
-is() {
+# property_is PROPERTY VALUE: the service's PROPERTY equals VALUE
+property_is() {
     local now
     now=$(property "$1")
     echo "$1 is $now"
     [[ $now == "$2" ]]
 }
-is_another_process() { [[ $(property MainPID) != "$1" && $(property MainPID) != 0 ]] && is ActiveState active; }
+has_restarted() { [[ $(property MainPID) != "$1" && $(property MainPID) != 0 ]] && property_is ActiveState active; }
 has_letter() { [[ $("$@" cat letters/letter.txt) == "Dear all" ]]; }
 
 inside() {
@@ -152,7 +154,7 @@ inside() {
     work=$target/service debian=$target/debian-$suite root=$work/root
     mount -t tmpfs -o mode=755 none "$work"
     trap 'exit 1' INT TERM
-    : >"$work/said"
+    : >"$work/output"
     mkdir -p "$work"/{changes,scratch,disk,laptop,root}
     mount -t overlay -o "lowerdir=$debian,upperdir=$work/changes,workdir=$work/scratch" none "$root"
     mount -t tmpfs -o size=300m none "$work/disk"
@@ -180,46 +182,48 @@ inside() {
     missing_disk
     new_identity
     purge
-    echo "all of it holds"
+    echo "all checks passed"
 }
 
 installation() {
     nas adduser --quiet --disabled-password --gecos '' ann
     nas adduser --quiet --disabled-password --gecos '' bob
-    # A disk of its own for the data.
+    # The data directory is on a separate disk.
     nas mkdir /var/lib/p2p-node
     nas mount --bind /mnt/disk/data /var/lib/p2p-node
     check "the package is installed" nas sh -c 'dpkg -i /root/p2p-node_1_*.deb'
-    check "its units are valid" silent nas systemd-analyze verify --man=no p2p-node.service /usr/lib/systemd/user/p2p-node.service
+    check "its units are valid" \
+        silent nas systemd-analyze verify --man=no p2p-node.service /usr/lib/systemd/user/p2p-node.service
     check "its service is confined" nas systemd-analyze security --no-pager --threshold=20 p2p-node.service
     check "the service starts" nas systemctl enable --now p2p-node
     nas adduser --quiet ann p2p-node
-    check "a member of the group uses it" says 'home' as ann p2p-node status
-    check "and opens its dashboard" says '^http://.*token=' as ann p2p-node web
-    check "another user is told how to become one" refuses 6 'adduser' as bob p2p-node status
-    check "a user's own service starts" start_bobs
+    check "a member of the group uses it" prints 'home' as ann p2p-node status
+    check "and opens its dashboard" prints '^http://.*token=' as ann p2p-node web
+    check "another user is told how to join the group" exits_with 6 'adduser' as bob p2p-node status
+    check "a user's own service starts" start_user_service
 }
 silent() {
-    local said
-    said=$("$@" 2>&1) && [[ -z $said ]] && return
-    echo "$said"
+    local output
+    output=$("$@" 2>&1) && [[ -z $output ]] && return
+    echo "$output"
     return 1
 }
 
-# bobs COMMAND...: systemctl for a user's own services, which run without a login
-bobs() { as bob env XDG_RUNTIME_DIR="/run/user/$(nas id -u bob)" systemctl --user "$@"; }
-start_bobs() {
+# bob_systemctl ARGUMENT...: runs systemctl for bob's user services, without a login
+bob_systemctl() { as bob env XDG_RUNTIME_DIR="/run/user/$(nas id -u bob)" systemctl --user "$@"; }
+start_user_service() {
     nas loginctl enable-linger bob
-    until bobs is-system-running --wait; do sleep 0.2; done
-    bobs enable --now p2p-node
+    until bob_systemctl is-system-running --wait; do sleep 0.2; done
+    bob_systemctl enable --now p2p-node
 }
 
 network() {
-    P2P_NODE_JOIN=$(as ann p2p-node network code 2>"$work/said") laptop daemon --http off --capacity 200MiB >"$work/laptop/ready" 2>"$work/laptop/log" &
+    P2P_NODE_JOIN=$(as ann p2p-node network code 2>"$work/output") \
+        laptop daemon --http off --capacity 200MiB >"$work/laptop/ready" 2>"$work/laptop/log" &
     eventually "a second machine joins with the network's code" grep -q '^ready' "$work/laptop/ready"
     as ann mkdir letters
-    echo "Dear all" | as ann tee letters/letter.txt >"$work/said"
-    eventually "the machines meet" says '"known_peers":1' as ann p2p-node --json status
+    echo "Dear all" | as ann tee letters/letter.txt >"$work/output"
+    eventually "the machines connect" prints '"known_peers":1' as ann p2p-node --json status
     check "a folder is added" as ann p2p-node add --name letters letters
     eventually "the second machine gets it" has_letter laptop
 }
@@ -228,80 +232,83 @@ interruptions() {
     local before
     before=$(property MainPID)
     nas sh -c "kill -9 $before"
-    eventually "the service comes back after kill -9" is_another_process "$before"
+    eventually "the service restarts after kill -9" has_restarted "$before"
     check "and has its files" has_letter as ann p2p-node
 }
 
 mistakes() {
     nas systemctl stop p2p-node
     echo 'capactiy = "2TiB"' >"$work/disk/data/config.toml"
-    check "a mistake in the settings ends the start" refuses 1 '' nas systemctl start p2p-node
-    check "for good, and the status says which" says 'capactiy' status
+    check "an invalid setting fails the start" exits_with 1 '' nas systemctl start p2p-node
+    check "without retries, and the status names the setting" prints 'capactiy' failed_status
     rm "$work/disk/data/config.toml"
-    check "root is kept from running the service's node" refuses 6 'systemctl' nas timeout 20 p2p-node daemon --data-dir /var/lib/p2p-node
+    check "root cannot run the service's node" \
+        exits_with 6 'systemctl' nas timeout 20 p2p-node daemon --data-dir /var/lib/p2p-node
     check "the service starts again" nas systemctl start p2p-node
 }
-# status: of a service that failed, and is not tried again
-status() {
-    is ActiveState failed && { nas systemctl status --no-pager p2p-node || [[ $? == 3 ]]; }
+# failed_status: prints the status of the service, which must have failed with no retry pending
+failed_status() {
+    property_is ActiveState failed && { nas systemctl status --no-pager p2p-node || [[ $? == 3 ]]; }
 }
 
 full_disk() {
     head -c 1G /dev/zero >"$work/disk/ballast" 2>/dev/null || true
     as ann sh -c 'head -c 20M /dev/urandom >film'
-    check "a full disk refuses files" refuses 6 '' as ann p2p-node add --replicas 1 film
+    check "a full disk refuses files" exits_with 6 '' as ann p2p-node add --replicas 1 film
     check "the service starts on a full disk" nas systemctl restart p2p-node
-    check "and gives its files" has_letter as ann p2p-node
+    check "and serves its files" has_letter as ann p2p-node
     rm "$work/disk/ballast"
-    eventually "it takes files when there is room again" as ann p2p-node add film
+    eventually "it accepts files when there is space again" as ann p2p-node add film
 }
 
 packages() {
     local before
     before=$(property MainPID)
-    check "the package is upgraded while services run" says 'systemctl --user restart' nas sh -c 'dpkg -i /root/p2p-node_2_*.deb'
-    check "a user's service goes on with the new program" bobs restart p2p-node
-    check "the service goes on with the new program" is_another_process "$before"
+    check "the package is upgraded while services run" \
+        prints 'systemctl --user restart' nas sh -c 'dpkg -i /root/p2p-node_2_*.deb'
+    check "a user's service restarts with the new program" bob_systemctl restart p2p-node
+    check "the service restarts with the new program" has_restarted "$before"
     check "and has its files" has_letter as ann p2p-node
     check "the package is removed" nas dpkg --remove p2p-node
-    check "the service has ended" is ActiveState inactive
+    check "the service has stopped" property_is ActiveState inactive
     check "and its data stays" nas test -e /var/lib/p2p-node/network.toml
     check "the package is installed again" nas sh -c 'dpkg -i /root/p2p-node_2_*.deb'
-    check "the service is enabled and runs, as before" says enabled nas systemctl is-enabled p2p-node
+    check "the service is enabled and runs, as before" prints enabled nas systemctl is-enabled p2p-node
     eventually "and has its files" has_letter as ann p2p-node
 }
 
 missing_disk() {
     shut_down
     boot
-    eventually "without its disk the service fails" is ActiveState failed
-    check "and says why" says 'not mounted' status
-    check "no other network is made" nas test ! -e /var/lib/p2p-node/network.toml
+    eventually "without its disk the service fails" property_is ActiveState failed
+    check "and reports why" prints 'not mounted' failed_status
+    check "no other network is created" nas test ! -e /var/lib/p2p-node/network.toml
     nas mount --bind /mnt/disk/data /var/lib/p2p-node
     check "with the disk it starts" nas systemctl start p2p-node
     eventually "and has its files" has_letter as ann p2p-node
 }
 
 new_identity() {
-    check "the running service gets a new identity" says '^12D3' nas p2p-node network new-identity
+    check "the running service gets a new identity" prints '^12D3' nas p2p-node network new-identity
     check "and has its files" has_letter as ann p2p-node
 }
 
 purge() {
-    check "a purge succeeds" says 'keeps its data' nas dpkg --purge p2p-node
+    check "a purge succeeds" prints 'keeps its data' nas dpkg --purge p2p-node
     check "and leaves the disk alone" test -e "$work/disk/data/network.toml"
     nas umount /var/lib/p2p-node
-    # As a machine that joins before its first start.
-    check "the package is installed anew" nas sh -c 'dpkg -i /root/p2p-node_2_*.deb'
-    check "its service is not enabled" refuses 1 disabled nas systemctl is-enabled p2p-node
-    laptop network code 2>"$work/said" | check "root takes it into a network" nas p2p-node network join -
+    # This time the machine joins a network before its first start.
+    check "the package is installed after the purge" nas sh -c 'dpkg -i /root/p2p-node_2_*.deb'
+    check "its service is not enabled" exits_with 1 disabled nas systemctl is-enabled p2p-node
+    laptop network code 2>"$work/output" | check "root joins it to a network" nas p2p-node network join -
     check "it starts as another machine of the network" nas systemctl start p2p-node
     eventually "and has its files" has_letter as ann p2p-node
     check "a purge succeeds" nas dpkg --purge p2p-node
-    check "and leaves nothing" nas sh -c '[ -z "$(find / -xdev -name "*p2p-node*" ! -path "/root/*" ! -path "/home/*")" ]'
+    check "and leaves nothing" \
+        nas sh -c '[ -z "$(find / -xdev -name "*p2p-node*" ! -path "/root/*" ! -path "/home/*")" ]'
 }
 
-# Named from where the caller stands.
+# A relative path refers to the caller's working directory.
 [[ -z ${P2P_NODE-} ]] || P2P_NODE=$(realpath -- "$P2P_NODE")
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
 case ${1-} in

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# A network of an earlier version is upgraded to this one, a machine at a time, while it is used.
+# Tests a rolling upgrade from an earlier version to this version, while the network is in use.
 #
-# Builds the earlier version beside this one, unless it is given. Exit codes: 0 nothing was lost, 1 something was, 2 usage.
+# Builds the earlier version unless it is given. Exit codes: 0 passed, 1 data was lost, 2 usage.
 
 set -euo pipefail
 
@@ -11,7 +11,7 @@ Usage: scripts/upgrade.sh [REVISION]
 
   REVISION    the earlier version (default: the last tag before this commit, else the commit of a week ago)
 
-P2P_NODE_BEFORE names its program where there is one already; then nothing earlier is built.
+Set P2P_NODE_BEFORE to an existing program of the earlier version to skip its build.
 TEXT
 }
 
@@ -26,17 +26,17 @@ case ${1-} in
     ;;
 esac
 
-# Named from where the caller stands.
+# A relative path refers to the caller's working directory.
 [[ -z ${P2P_NODE_BEFORE-} ]] || P2P_NODE_BEFORE=$(realpath -- "$P2P_NODE_BEFORE")
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
 if [[ -z ${P2P_NODE_BEFORE-} ]]; then
     revision=${1-$(git describe --tags --abbrev=0 HEAD^ 2>/dev/null || git rev-list -1 --before='7 days ago' HEAD)}
     if [[ -z $revision ]] || ! revision=$(git rev-parse --verify --quiet "$revision^{commit}"); then
-        echo "upgrade: there is no such version; name a commit" >&2
+        echo "upgrade: revision not found; give a commit" >&2
         exit 2
     fi
 
-    # In the target directory, so that a second run has less to build.
+    # The build is cached in the target directory.
     target=$PWD/${CARGO_TARGET_DIR:-target}
     [[ ${CARGO_TARGET_DIR-} == /* ]] && target=$CARGO_TARGET_DIR
     source=$(mktemp -d)

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Reads from the gateway with @helia/verified-fetch, a client that others wrote and that believes no gateway: a file and an
-# entry of a directory under BLAKE3, and one under SHA-256 that another program made.
+# Reads from the gateway with @helia/verified-fetch, an independent client that verifies every block. Fetches a file and
+# a directory entry with BLAKE3 addresses, and a SHA-256 entry created by another program.
 #
-# Needs Node.js with npm. Exit codes: 0 it got the same bytes, 1 it did not.
+# Needs Node.js with npm. Exit codes: 0 the bytes match, 1 they do not.
 
 set -euo pipefail
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
@@ -12,7 +12,7 @@ target=${CARGO_TARGET_DIR:-target}
 program=${P2P_NODE:-$target/debug/p2p-node}
 [[ -n ${P2P_NODE-} ]] || cargo build --quiet --locked -p p2p-node
 
-# Kept, so that a second run begins at once. Versions that Node.js 20 runs; nothing native is built.
+# The client is cached for later runs. These versions run on Node.js 20 and need no native build.
 client=$target/verified-fetch
 mkdir -p "$client"
 cat >"$client/package.json" <<'JSON'
@@ -22,7 +22,8 @@ cat >"$client/package.json" <<'JSON'
   "dependencies": { "@helia/verified-fetch": "3.2.3", "@helia/http": "2.2.1", "@noble/hashes": "^2.0.0" }
 }
 JSON
-[[ -d $client/node_modules/@helia/http ]] || (cd "$client" && npm install --silent --no-audit --no-fund --ignore-scripts)
+[[ -d $client/node_modules/@helia/http ]] ||
+    (cd "$client" && npm install --silent --no-audit --no-fund --ignore-scripts)
 cat >"$client/older-node.js" <<'JS'
 Promise.withResolvers ??= function () {
   let resolve, reject;
@@ -30,7 +31,7 @@ Promise.withResolvers ??= function () {
   return { promise, resolve, reject };
 };
 JS
-# The client loads a module for WebRTC that would have to be compiled; it only speaks HTTP here.
+# A stub replaces the native WebRTC module, because only HTTP is used here.
 unused=$client/node_modules/@ipshipyard/node-datachannel/dist/esm/lib/node-datachannel.mjs
 [[ ! -e $unused ]] || printf 'export default new Proxy({}, { get: () => class {} });\n' >"$unused"
 cat >"$client/read.js" <<'JS'
@@ -44,7 +45,7 @@ import { writeFileSync } from 'node:fs';
 
 const [gateway, url, path] = process.argv.slice(2);
 const helia = await createHeliaHTTP({
-  // Of those that it knows BLAKE3 is none by itself.
+  // Helia has no built-in BLAKE3.
   hashers: [from({ name: 'blake3', code: 0x1e, encode: (bytes) => blake3(bytes) })],
   blockBrokers: [trustlessGateway({ allowInsecure: true, allowLocal: true })],
   routers: [httpGatewayRouting({ gateways: [gateway] })],
@@ -58,7 +59,8 @@ JS
 base=$(mktemp -d)
 trap 'kill "${daemon-}" 2>/dev/null || true; wait; rm -rf "$base"' EXIT
 node() { "$program" --data-dir "$base/node" "$@"; }
-"$program" --data-dir "$base/node" --json daemon --no-mdns --http off --gateway 127.0.0.1:0 --listen /ip4/127.0.0.1/tcp/0 \
+"$program" --data-dir "$base/node" --json daemon --no-mdns --http off --gateway 127.0.0.1:0 \
+    --listen /ip4/127.0.0.1/tcp/0 \
     >"$base/ready" 2>"$base/log" &
 daemon=$!
 until grep -q '"event":"ready"' "$base/ready"; do
@@ -72,8 +74,8 @@ head -c 3000000 /dev/urandom >"$base/tree/film.bin"
 echo "hello" >"$base/tree/letter.txt"
 tree=$(node add -q "$base/tree" 2>/dev/null)
 file=$(node add -q "$base/tree/film.bin" 2>/dev/null)
-made=$(node import -q tests/vectors/cars/js.car 2>/dev/null)
-node cat "$made/hello.txt" >"$base/hello"
+imported=$(node import -q tests/vectors/cars/js.car 2>/dev/null)
+node cat "$imported/hello.txt" >"$base/hello"
 
 check() {
     command node --import "$client/older-node.js" "$client/read.js" "$gateway" "ipfs://$1" "$base/got"
@@ -82,4 +84,4 @@ check() {
 }
 check "$file" "$base/tree/film.bin"
 check "$tree/letter.txt" "$base/tree/letter.txt"
-check "$made/hello.txt" "$base/hello"
+check "$imported/hello.txt" "$base/hello"

@@ -7,7 +7,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     cargo build --locked --release -p p2p-node && install -D target/release/p2p-node /out/p2p-node \
     && install -d -o 65532 -g 65532 -m 700 /out/data
 
-# Nothing but the C library and the program, and nobody is root.
+# The image has only the C runtime and the program, and runs as a non-root user.
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /out/p2p-node /usr/bin/p2p-node
 COPY --from=build --chown=65532:65532 /out/data /data

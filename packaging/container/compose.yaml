@@ -1,8 +1,8 @@
 # Five nodes of one private network on one host: docker compose -f packaging/container/compose.yaml up --build
-# The first makes the network; what it prints is made a secret for the others, once:
+# Before the first start, create the network on the first node:
 #   docker compose -f packaging/container/compose.yaml run --rm one network create home
-# The first line goes into a file `code` beside the README, which the containers' user must be able to read; keep the second
-# away from here.
+# Save the first output line (the join code) in a file `code` beside the README, readable by the containers' user. Keep
+# the second line (the recovery code) on another machine.
 name: p2p-node
 x-node: &node
   build:
@@ -18,7 +18,7 @@ x-node: &node
 x-joins: &joins
   <<: *node
   command: [daemon, --join-file, /run/secrets/code]
-  # A code that is made before there is a daemon names no address.
+  # A join code created before the daemon's first start contains no address.
   environment: {P2P_NODE_BOOTSTRAP: /dns4/one/tcp/4242}
   secrets: [code]
   depends_on: [one]

@@ -1,5 +1,5 @@
-# Five nodes of one private network. Its code is made once, on any machine, and is a secret here:
-#   p2p-node --data-dir new network create cluster     (the first line is the code; keep the second, and remove `new`)
+# Five nodes of one private network. Create the network once, on any machine, and store its join code as a secret:
+#   p2p-node --data-dir new network create cluster   (prints CODE, then a recovery code to keep; delete `new`)
 #   kubectl create secret generic p2p-node --from-literal=code=CODE
 #   kubectl apply -f packaging/kubernetes/p2p-node.yaml
 apiVersion: v1
@@ -8,7 +8,7 @@ metadata:
   name: p2p-node
   labels: {app: p2p-node}
 spec:
-  # Each has a name of its own, and is found before it is ready: they wait for each other.
+  # Each pod has its own DNS name, which resolves before it is ready, because the pods wait for each other.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app: p2p-node}
@@ -22,7 +22,7 @@ kind: PodDisruptionBudget
 metadata:
   name: p2p-node
 spec:
-  # Three copies: two may be away, and one is taken away on purpose.
+  # Three copies tolerate two absent pods: one planned disruption and one failure.
   maxUnavailable: 1
   selector:
     matchLabels: {app: p2p-node}
@@ -46,11 +46,11 @@ spec:
         runAsNonRoot: true
         runAsUser: 65532
         fsGroup: 65532
-        # Once, and not at each mount: it makes every file readable for the group, and a large volume slow to start.
+        # Changing ownership at every mount would make all files group-readable and a large volume slow to start.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
-        # Two copies on one host are one.
+        # Copies on the same host fail together.
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -65,7 +65,7 @@ spec:
           env:
             - {name: P2P_NODE_JOIN_FILE, value: /secret/code}
             - {name: P2P_NODE_METRICS, value: "0.0.0.0:9242"}
-            # The dashboard wants its token; health does not.
+            # The dashboard requires its token; the health endpoints do not.
             - {name: P2P_NODE_HTTP, value: "0.0.0.0:4280"}
             - name: P2P_NODE_LABEL
               valueFrom:
@@ -77,7 +77,7 @@ spec:
             - {name: quic, containerPort: 4242, protocol: UDP}
             - {name: metrics, containerPort: 9242}
             - {name: http, containerPort: 4280}
-          # A pod whose disk is full or read-only is not ready, and still serves what it has.
+          # A pod with a full or read-only disk is not ready, but still serves its chunks.
           startupProbe:
             httpGet: {path: /health/live, port: http}
             periodSeconds: 2

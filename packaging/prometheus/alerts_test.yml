@@ -1,8 +1,8 @@
-# When each rule of alerts.yml fires, and that it ends: `promtool test rules alerts_test.yml`. A sample a minute.
+# Tests when each rule of alerts.yml fires and resolves: `promtool test rules alerts_test.yml`. One sample per minute.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
-  - name: a machine goes and comes back after two hours; a laptop sleeps; a printer is off
+  - name: a machine is down for two hours; a laptop sleeps; a printer is off
     interval: 1m
     input_series:
       - {series: 'up{job="p2p-node", instance="nas"}', values: "1x9 0x119 1x60"}
@@ -16,9 +16,9 @@ tests:
           - exp_labels: {severity: warning, instance: nas, job: p2p-node}
             exp_annotations:
               summary: "nas does not answer"
-              description: "Its share is made again elsewhere by itself; lose no second machine before that is done."
+              description: "Its copies are replaced automatically. Keep the other machines running until that is done."
       - {alertname: P2pNodeDown, eval_time: 131m}
-  - name: one of four machines goes for good, and its copies are made again after three hours
+  - name: one of four machines is lost, and its copies are replaced after three hours
     interval: 1m
     input_series:
       - {series: 'p2p_node_under_replicated_chunks{instance="nas"}', values: "0x9 750x179 0x60"}
@@ -32,7 +32,7 @@ tests:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
               summary: "nas has had files with too few copies for two hours"
-              description: "Look at `p2p-node status` there, and whether the other machines are on and have room."
+              description: "Run `p2p-node status` there, and check that the other machines are on and have space."
       - {alertname: P2pNodeCopiesMissing, eval_time: 191m}
   - name: two machines, and three copies are wanted
     interval: 1m
@@ -42,11 +42,12 @@ tests:
       - {series: 'p2p_node_wanted_copies{instance="nas"}', values: "3x300"}
     alert_rule_test:
       - {alertname: P2pNodeCopiesMissing, eval_time: 300m}
-  - name: copies are missing and nothing comes for some hours
+  - name: copies are missing and repair stalls for some hours
     interval: 1m
     input_series:
       - {series: 'p2p_node_missing_chunks{instance="nas"}', values: "4096x250 4000-100x40 0x60"}
-      - {series: 'p2p_node_repaired_bytes_total{instance="nas"}', values: "0+1000000x60 60000000x190 60000000+1000000x100"}
+      - series: 'p2p_node_repaired_bytes_total{instance="nas"}'
+        values: "0+1000000x60 60000000x190 60000000+1000000x100"
     alert_rule_test:
       - {alertname: P2pNodeBehind, eval_time: 235m}
       - alertname: P2pNodeBehind
@@ -54,8 +55,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
-              summary: "nas does not get the copies that it should hold"
-              description: "The machines that have them are away or cannot be reached; `p2p-node peers` there says which are connected."
+              summary: "nas cannot fetch the copies that it should hold"
+              description: "The machines that have them are unreachable. Run `p2p-node peers` there for details."
       - {alertname: P2pNodeBehind, eval_time: 255m}
   - name: a disk turns read-only for ten minutes
     interval: 1m
@@ -69,9 +70,9 @@ tests:
           - exp_labels: {severity: critical, instance: nas}
             exp_annotations:
               summary: "nas cannot write to its disk"
-              description: "It is read-only, failing or full; `p2p-node status` there says which (docs/disk-dies.md)."
+              description: "The disk is read-only, failing or full. Run `p2p-node status` there (docs/disk-dies.md)."
       - {alertname: P2pNodeDiskNotWritable, eval_time: 21m}
-  - name: a disk gives an I/O error
+  - name: a disk reports an I/O error
     interval: 1m
     input_series:
       - {series: 'p2p_node_disk_errors_total{instance="nas"}', values: "0x9 1x120"}
@@ -82,10 +83,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: nas}
             exp_annotations:
-              summary: "The disk of nas gives I/O errors"
-              description: "Other machines have copies of what it holds; replace it soon (docs/disk-dies.md)."
+              summary: "The disk of nas reports I/O errors"
+              description: "Other machines have copies of its files. Replace the disk soon (docs/disk-dies.md)."
       - {alertname: P2pNodeDiskErrors, eval_time: 75m}
-  - name: others fill a disk and make room again
+  - name: other programs fill a disk and free the space again
     interval: 1m
     input_series:
       - {series: 'p2p_node_disk_free_bytes{instance="nas"}', values: "10x9 4x29 10x20"}
@@ -97,10 +98,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
-              summary: "nas has less than a twentieth of its disk free"
-              description: "Remove what fills it, or move the data directory to a larger disk; the capacity follows."
+              summary: "nas has less than 5% of its disk free"
+              description: "Free some space, or move the data directory to a larger disk. The capacity adjusts itself."
       - {alertname: P2pNodeDiskFilling, eval_time: 41m}
-  - name: a damaged chunk does not come again for half an hour
+  - name: a damaged chunk is not repaired for half an hour
     interval: 1m
     input_series:
       - {series: 'p2p_node_damaged_chunks{instance="nas"}', values: "0x9 1x29 0x60"}
@@ -111,10 +112,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: nas}
             exp_annotations:
-              summary: "The disk of nas has damaged chunks that did not come again"
-              description: "Run `p2p-node verify` there; a disk that does this twice is to be replaced (docs/disk-dies.md)."
+              summary: "The disk of nas has damaged chunks that were not repaired"
+              description: "Run `p2p-node verify` there. Replace the disk if this happens again (docs/disk-dies.md)."
       - {alertname: P2pNodeDiskDamages, eval_time: 41m}
-  - name: a disk fills up, and then something is removed
+  - name: a disk fills up, and then files are removed
     interval: 1m
     input_series:
       - {series: 'p2p_node_chunks_bytes{instance="nas"}', values: "80x9 95x89 80x60"}
@@ -126,8 +127,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
-              summary: "nas has used nine tenths of its capacity"
-              description: "Give it more with --capacity, add a machine, or remove what nobody needs."
+              summary: "nas has used 90% of its capacity"
+              description: "Raise --capacity, add a machine, or remove files that are no longer needed."
       - {alertname: P2pNodeNearlyFull, eval_time: 101m}
   - name: the other machines are away for two hours
     interval: 1m
@@ -141,10 +142,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
-              summary: "nas sees no other machine that stores"
-              description: "What is added there has no copy elsewhere."
+              summary: "nas sees no other machine that stores files"
+              description: "Files added there have no copy elsewhere."
       - {alertname: P2pNodeAlone, eval_time: 131m}
-  - name: a worker panics, and the daemon is started again
+  - name: a worker panics, and the daemon is restarted
     interval: 1m
     input_series:
       - {series: 'p2p_node_work_failed{instance="nas", work="scrub"}', values: "0x9 1x29 0x60"}
@@ -156,10 +157,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: nas, work: scrub}
             exp_annotations:
-              summary: "nas: the background work \"scrub\" has ended by a bug"
-              description: "Start the daemon again, and report what its log says."
+              summary: "nas: the background task \"scrub\" has crashed"
+              description: "Restart the daemon, and report the bug with its log."
       - {alertname: P2pNodeWorkFailed, eval_time: 41m}
-  - name: the catalogue is full until it may have more entries
+  - name: the catalogue is full until its limit is raised
     interval: 1m
     input_series:
       - {series: 'p2p_node_catalogue_full{instance="nas"}', values: "0x9 1x89 0x60"}
@@ -170,6 +171,6 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
-              summary: "The catalogue of nas has no room for all that is published"
-              description: "Start every machine again with a higher number for --catalogue-entries."
+              summary: "The catalogue of nas is full"
+              description: "Restart every daemon with a higher value for --catalogue-entries."
       - {alertname: P2pNodeCatalogueFull, eval_time: 101m}
