@@ -1,8 +1,8 @@
 //! Sybil peers, which place themselves next to chosen chunks. They acknowledge puts and renewals, claim to hold
 //! everything and report every set as equal, but store nothing.
 //!
-//! A peer's position depends only on its key (`SPEC.md`, "Placement"), and keys are cheap, so keys are generated until
-//! one is near enough.
+//! A peer's position depends only on its key (`SPEC.md`, "Placement and lookups"), and keys are cheap, so keys are
+//! generated until one is near enough.
 
 use std::{
     collections::BTreeMap,
