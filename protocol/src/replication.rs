@@ -40,7 +40,7 @@
 //! | an acknowledgement restarts the grace period | `grace_runs_…` in `references.rs`; `add_longer_…` and `chunks_added_again_…` in the simulator |
 //! | catch-ups are awaited, for at most seven grace periods | `unreferenced_chunk_is_freed_…`; `long_partition_…` in the simulator |
 //! | a departed peer counts for seven grace periods; a catch-up counts from its start | `catch_up_counts_from_…` |
-//! | an unreadable manifest pauses deletion, also by `gc`, for seven grace periods | `unreferenced_chunk_is_freed_…`; `unreadable_manifest_…` in `indexer_tests.rs` |
+//! | an unreadable manifest pauses deletion, also by `gc`, for seven grace periods | `unreferenced_chunk_is_freed_…`; `unreadable_manifest_…` in `indexer/tests.rs` |
 //! | a row is checked again before deletion | `chunks_added_again_…` in the simulator |
 //! | a pinned chunk is always assigned | `pinned_chunk_is_…` (three tests) |
 //! | a root's publications are re-indexed when its pin ends | `unpinned_published_chunks_…` in the simulator |

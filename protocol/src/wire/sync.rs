@@ -48,7 +48,7 @@ pub enum CatchUpFrame {
     },
     /// Signed publications that the receiver lacks, unverified.
     Push(Vec<Bytes>),
-    /// Number of publications in a PUSH that were new.
+    /// Number of publications in a PUSH that the receiver retains and has on disk.
     Taken(u16),
     /// Requests the receiver's versions of a name and its known storing peers.
     Ask(FreshRequest),
