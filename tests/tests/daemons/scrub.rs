@@ -200,7 +200,7 @@ fn background_scrub_finds_and_repairs_damage() {
         });
         let log = cluster[1].log();
         let passes = log.lines().filter(|line| line.contains("finished checking all stored data"));
-        passes.filter_map(|line| log_field(line, "every", "damaged")).sum::<u64>() > 0
+        passes.filter_map(|line| log_field(line, "finished", "damaged")).sum::<u64>() > 0
     });
     assert!(by_pass.is_some(), "no scrub pass found damage: {}", cluster[1].log());
     cluster[0].kill();
