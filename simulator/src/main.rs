@@ -1,7 +1,11 @@
 //! `simulate`: runs a large network through days of churn and prints the cost.
 
 use clap::Parser;
-use p2p_simulator::churn::{ChurnPlan, run};
+use p2p_simulator::{
+    churn::{ChurnPlan, run},
+    trace::Trace,
+    world::quick_settings,
+};
 
 /// Runs the repair loop of a large network through days of churn, on simulated time, and prints what it cost.
 #[derive(Parser)]
@@ -45,10 +49,25 @@ struct Options {
     /// Files added per day; half as many are removed [default: 10% of the nodes, at most 100]
     #[arg(long)]
     adds_a_day: Option<f64>,
+    /// Runs this many small random networks instead, from --seed on, and prints a line for each
+    #[arg(long, value_name = "SEEDS")]
+    survey: Option<u64>,
+}
+
+/// Runs the test suite's small traces without stopping at a violation.
+fn survey(seeds: impl Iterator<Item = u64>) {
+    for seed in seeds {
+        let trace = Trace::small(seed, &quick_settings());
+        let result = trace.run(quick_settings(), false).violation.unwrap_or_else(|| "ok".to_owned());
+        println!("seed={seed} nodes={} events={} {result}", trace.nodes, trace.events.len());
+    }
 }
 
 fn main() {
     let options = Options::parse();
+    if let Some(count) = options.survey {
+        return survey(options.seed..options.seed.saturating_add(count));
+    }
     let usual = ChurnPlan::new(options.nodes.max(1));
     let plan = ChurnPlan {
         days: options.days.max(1),

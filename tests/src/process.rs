@@ -4,6 +4,7 @@
 //! calls [`Program::daemon`], [`Program::cluster`] or [`Program::run`]. Tests can run in parallel: directories are
 //! fresh and the OS assigns the ports. A run is cleaned up even if it is killed ([`reaper`]).
 
+pub mod attacks;
 pub mod cluster;
 mod commands;
 pub mod daemon;
@@ -14,6 +15,7 @@ pub mod link;
 pub mod mounts;
 pub mod namespace;
 pub mod output;
+pub mod outsider;
 pub mod placement;
 pub mod prometheus;
 pub mod reaper;

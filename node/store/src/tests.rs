@@ -16,7 +16,6 @@ mod recovery;
 mod scrub;
 mod shutdown_record;
 mod sled_power_cuts;
-mod speed;
 
 use std::{
     path::{Path, PathBuf},

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use p2p_simulator::{trace::Trace, world::quick_settings};
 
-/// Reads the seed for a single run: `P2P_TEST_SEED=… cargo test -p p2p-simulator small::first`.
+/// Reads the seed for a single run: `P2P_TEST_SEED=… cargo test --workspace --test simulation first_fifty`.
 fn seed_from_env() -> Option<u64> {
     std::env::var("P2P_TEST_SEED").ok().and_then(|seed| seed.parse().ok())
 }
@@ -48,16 +48,4 @@ fn the_third_fifty_seeds() {
 #[test]
 fn the_fourth_fifty_seeds() {
     run(150..200);
-}
-
-#[test]
-#[ignore = "prints the result of each seed; run manually"]
-fn survey() {
-    for seed in seed_from_env().map_or(0..200, |seed| seed..seed + 1) {
-        let settings = quick_settings();
-        let trace = Trace::small(seed, &settings);
-        let started = std::time::Instant::now();
-        let outcome = trace.run(settings, false);
-        println!("{seed} {:?} {}", started.elapsed(), outcome.violation.unwrap_or_default());
-    }
 }

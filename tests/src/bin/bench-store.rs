@@ -10,9 +10,11 @@
 //! bench-store table DIR ENTRIES         builds a key table twice, changes it and scans it
 //! bench-store records DIR RECORDS       stores, reads and removes records of 600 bytes
 //! bench-store pass DIR                  scrubs every chunk
+//! bench-store speed DIR CHUNKS BYTES    compares puts with plain writes, then reads and rebuilds the
+//!                                       index; DIR must be new, and the chunks must fit in memory
 //! ```
 
-use std::{error::Error, fs, path::Path, process::ExitCode, time::Instant};
+use std::{error::Error, fs, io::Write as _, path::Path, process::ExitCode, time::Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -61,7 +63,8 @@ async fn run(args: &[String]) -> BenchResult {
         ["table", directory, entries] => table(Path::new(directory), entries.parse()?).await,
         ["records", directory, count] => records(Path::new(directory), count.parse()?).await,
         ["pass", directory] => pass(Path::new(directory)).await,
-        _ => Err("usage: bench-store fill|again|open|remove|table|records|pass DIR …".into()),
+        ["speed", directory, chunks, bytes] => speed(Path::new(directory), chunks.parse()?, bytes.parse()?).await,
+        _ => Err("usage: bench-store fill|again|open|remove|table|records|pass|speed DIR …".into()),
     }
 }
 
@@ -94,6 +97,41 @@ async fn fill(directory: &Path, chunks: u64, bytes: usize, expected: PutOutcome)
     print("close_s", started.elapsed().as_secs_f64());
     print("index_mib", size(&directory.join("index"))?);
     Ok(())
+}
+
+async fn speed(directory: &Path, chunks: u64, bytes: usize) -> BenchResult {
+    // The plain file is synced after as many chunks as the store has in flight: 64 MiB at most.
+    let batch = ((64 << 20) / bytes.max(1)).clamp(1, IN_FLIGHT);
+    // Chunks are hashed before the timers start, because a put does not hash.
+    let chunks = (0..chunks).map(|number| chunk(number, bytes)).collect::<BenchResult<Vec<_>>>()?;
+    fs::create_dir(directory)?;
+    let (mut file, started) = (tempfile::tempfile_in(directory)?, Instant::now());
+    for part in chunks.chunks(batch) {
+        part.iter().try_for_each(|chunk| file.write_all(chunk.bytes()))?;
+        file.sync_data()?;
+    }
+    let plain = started.elapsed().as_secs_f64();
+    drop(file);
+
+    let (store, started) = (Store::open(directory, CAPACITY)?, Instant::now());
+    let mut puts = futures::stream::iter(&chunks).map(|chunk| store.put(chunk.clone())).buffer_unordered(batch);
+    while puts.next().await.transpose()?.is_some() {}
+    let put = started.elapsed().as_secs_f64();
+    print("plain_s", plain);
+    print("put_s", put);
+    print("put_time_of_plain", put / plain);
+    let started = Instant::now();
+    for chunk in &chunks {
+        store.get(&chunk.cid().hash).await?.ok_or("a chunk is missing")?;
+    }
+    print("get_s", started.elapsed().as_secs_f64());
+    store.close().await?;
+
+    fs::remove_dir_all(directory.join("index"))?;
+    let started = Instant::now();
+    let rebuilt = Store::open(directory, CAPACITY)?;
+    print("rebuild_s", started.elapsed().as_secs_f64());
+    Ok(rebuilt.close().await?)
 }
 
 async fn open(directory: &Path) -> BenchResult {

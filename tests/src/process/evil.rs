@@ -4,6 +4,7 @@
 //! from the byte layouts in `SPEC.md`, so it can send frames that the product's encoders refuse to produce.
 
 mod frames;
+mod push;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,8 @@
-//! Timing helpers for manually run benchmarks. No test asserts these times.
+//! Timed workloads that benchmarks and tests share. No test asserts these times.
 
 use std::{fs, time::Instant};
 
-use super::{Daemon, ScratchDir, text, tree, utf8};
+use super::{Daemon, Program, ScratchDir, TIMEOUT, text, tree, utf8, wait::check, wait_until};
 
 /// Returns the median of `times`.
 ///
@@ -54,4 +54,30 @@ pub fn cpu_seconds(node: &Daemon) -> f64 {
     // The fields follow the process name, which may contain any character. A tick is 10 ms.
     let fields = stat.rsplit(')').next().expect("stat fields").split_whitespace();
     fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().expect("a number") / 100.0).sum()
+}
+
+/// Returns the seconds for a get and an add of `bytes`, with a peer that listens on `listen` and is dialled at
+/// `address`.
+pub fn time_over_link(program: Program, listen: &str, bytes: u64, address: impl Fn(&Daemon) -> String) -> (f64, f64) {
+    // The add uses a second, empty peer, so that the adding node has nothing to fetch meanwhile.
+    let [holder, empty] = [(), ()].map(|()| program.daemon().listen([listen]).start());
+    let far = |from| program.daemon().listen([listen]).bootstrap_address(address(from));
+    let work = ScratchDir::new("far");
+    let files = ["read", "added", "small"].map(|name| work.join(name));
+    (1..).zip(&files).for_each(|(seed, file)| tree::write_random(file, seed, if seed == 3 { 1000 } else { bytes }));
+    let root = text(&holder.add(&files[0])["cid"]);
+    let timed = |work: &dyn Fn()| {
+        let started = Instant::now();
+        work();
+        started.elapsed().as_secs_f64()
+    };
+    let reader = far(&holder).capacity("0").start();
+    wait_until("the holder is known", TIMEOUT, || check(reader.known_peers() == 1, "no peers"));
+    let get = timed(&|| drop(reader.get(&root, &work.join("copy"))));
+    drop(reader);
+    let adder = far(&empty).start();
+    wait_until("the holder is known", TIMEOUT, || check(adder.known_peers() == 1, "no peers"));
+    // This small add absorbs the wait for the first discovery round.
+    adder.add(&files[2]);
+    (get, timed(&|| drop(adder.add(&files[1]))))
 }

@@ -1,10 +1,8 @@
 //! `add --encrypt`: holders cannot read the content, and with the key it behaves like any other content.
 
-use std::{fs, path::Path, process::Stdio, time::Instant};
+use std::{fs, path::Path, process::Stdio};
 
-use p2p_tests::process::{
-    Cluster, Daemon, ScratchDir, TIMEOUT, text, timing::median, tree, utf8, wait::check, wait_until,
-};
+use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, text, tree, utf8, wait::check, wait_until};
 use serde_json::Value;
 
 use super::NODE;
@@ -120,30 +118,4 @@ fn only_convergent_encryption_deduplicates() {
     let mut piped = NODE.command(["--data-dir", utf8(cluster[0].data_dir()), "add", "-", "--encrypt=convergent"]);
     let refused = piped.stdin(Stdio::null()).output().expect("run command");
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
-}
-
-/// Run manually: `P2P_NODE=$PWD/target/release/p2p-node cargo test -p p2p-tests --test daemons speed -- --ignored
-/// --nocapture`.
-#[test]
-#[ignore = "benchmark"]
-fn bench_encrypted_read_speed() {
-    // With one copy on two nodes, half of the chunks belong on the peer.
-    let cluster = Cluster::start(NODE.for_benchmark(), 2);
-    let work = ScratchDir::new("speed");
-    let (file, copy) = (work.join("file"), work.join("copy"));
-    tree::write_random(&file, 9, 256 << 20);
-    let plain = text(&cluster[0].json(["add", "--replicas", "1", utf8(&file)])["cid"]);
-    let added = cluster[0].json(["add", "--replicas", "1", "--encrypt", utf8(&file)]);
-    let sealed = format!("{}#{}", text(&added["cid"]), text(&added["key"]));
-    let mut times = [Vec::new(), Vec::new()];
-    for _ in 0..7 {
-        for (times, reference) in times.iter_mut().zip([&plain, &sealed]) {
-            let started = Instant::now();
-            cluster[0].get(reference, &copy);
-            times.push(started.elapsed().as_secs_f64());
-            fs::remove_file(&copy).expect("remove file");
-        }
-    }
-    let [plain, sealed] = times.map(median);
-    println!("plain_s={plain:.3} encrypted_s={sealed:.3} encrypted_speed_of_plain={:.3}", plain / sealed);
 }

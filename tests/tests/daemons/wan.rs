@@ -1,13 +1,9 @@
 //! Peers connected by emulated WAN links.
 
-use std::{
-    io::{BufRead as _, BufReader},
-    process::{Child, Command, Stdio},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use p2p_tests::process::{
-    Cluster, Daemon, ScratchDir, TIMEOUT, link::WanLink, text, tree, utf8, wait::check, wait_until,
+    Cluster, ScratchDir, TIMEOUT, link::WanLink, text, timing::time_over_link, tree, utf8, wait::check, wait_until,
 };
 
 use super::NODE;
@@ -111,97 +107,7 @@ fn a_file_is_read_from_all_its_holders_at_once() {
 #[test]
 fn quic_transfer_survives_queue_drops_on_a_high_latency_link() {
     let link = WanLink::new(Duration::from_millis(50), BYTES_PER_SECOND);
-    time_get_and_add("/ip4/127.0.0.1/udp/0/quic-v1", 64 << 20, |holder| {
+    time_over_link(NODE.for_benchmark(), "/ip4/127.0.0.1/udp/0/quic-v1", 64 << 20, |holder| {
         format!("/ip4/127.0.0.1/udp/{}/quic-v1", link.proxy_udp(holder.udp_port(), 0))
     });
-}
-
-/// Returns the seconds that a bare TLS stream takes to send `bytes` over the link.
-fn time_tls_stream(link: &WanLink, bytes: u64) -> f64 {
-    let reference = || Command::new(env!("CARGO_BIN_EXE_bench-reference"));
-    let sender = reference().args(["serve", "tls", &bytes.to_string()]).stdout(Stdio::piped()).spawn();
-    let mut sender = KillOnDrop(sender.expect("spawn"));
-    let mut address = String::new();
-    BufReader::new(sender.0.stdout.take().expect("piped stdio")).read_line(&mut address).expect("read");
-    let port = address.trim().rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
-    let near = format!("127.0.0.1:{}", link.proxy_tcp(port));
-    let received = reference().args(["receive", "tls", &near]).output().expect("run command");
-    String::from_utf8_lossy(&received.stdout).trim().parse().expect("seconds")
-}
-
-/// A child process that is killed on drop.
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Run manually: `P2P_NODE=$PWD/target/release/p2p-node cargo test -p p2p-tests --test daemons wan:: -- --ignored
-/// --nocapture`. `LINK="100 1000"` selects a link by round trip and download rate.
-#[test]
-#[ignore = "benchmark; takes eight minutes"]
-fn bench_wan_speed() {
-    let only = std::env::var("LINK").ok();
-    // The columns are round trip in ms, download and upload rate in Mbit/s, and file size in MiB.
-    for (round_trip, down, up, mebibytes) in [
-        (20, 1000, 1000, 512),
-        (20, 100, 100, 64),
-        (20, 100, 20, 64),
-        (100, 1000, 1000, 512),
-        (100, 100, 100, 64),
-        (250, 100, 100, 64),
-        (250, 10, 10, 16),
-    ] {
-        if only.as_ref().is_some_and(|only| *only != format!("{round_trip} {down}")) {
-            continue;
-        }
-        let link = WanLink::asymmetric(Duration::from_millis(round_trip / 2), up * 125_000, down * 125_000);
-        let stream = time_tls_stream(&link, mebibytes << 20);
-        println!("{round_trip} ms, {down} and {up} Mbit/s, {mebibytes} MiB: a TLS stream {stream:.2} s");
-        let report = |what: &str, (get, add): (f64, f64)| {
-            let add = stream * down as f64 / up as f64 / add;
-            println!("  {what}: get {:.2} of its speed, add {add:.2}", stream / get);
-        };
-        let tcp = |holder: &Daemon| format!("/ip4/127.0.0.1/tcp/{}", link.proxy_tcp(holder.tcp_port()));
-        report("TCP", time_get_and_add("/ip4/127.0.0.1/tcp/0", mebibytes << 20, tcp));
-        // On two cores, the emulated link cannot forward datagrams at higher rates.
-        for lost in if down <= 100 { &[0, 2][..] } else { &[] } {
-            let quic =
-                |holder: &Daemon| format!("/ip4/127.0.0.1/udp/{}/quic-v1", link.proxy_udp(holder.udp_port(), *lost));
-            report(
-                &format!("QUIC, {lost} % lost"),
-                time_get_and_add("/ip4/127.0.0.1/udp/0/quic-v1", mebibytes << 20, quic),
-            );
-        }
-    }
-}
-
-/// Returns the seconds for a get and an add of `bytes`, with a peer that listens on `listen` and is dialled at
-/// `address`.
-fn time_get_and_add(listen: &str, bytes: u64, address: impl Fn(&Daemon) -> String) -> (f64, f64) {
-    // The add uses a second, empty peer, so that the adding node has nothing to fetch meanwhile.
-    let [holder, empty] = [(), ()].map(|()| NODE.for_benchmark().daemon().listen([listen]).start());
-    let far = |from| NODE.for_benchmark().daemon().listen([listen]).bootstrap_address(address(from));
-    let work = ScratchDir::new("far");
-    let files = ["read", "added", "small"].map(|name| work.join(name));
-    (1..).zip(&files).for_each(|(seed, file)| tree::write_random(file, seed, if seed == 3 { 1000 } else { bytes }));
-    let root = text(&holder.add(&files[0])["cid"]);
-    let timed = |work: &dyn Fn()| {
-        let started = Instant::now();
-        work();
-        started.elapsed().as_secs_f64()
-    };
-    let reader = far(&holder).capacity("0").start();
-    wait_until("the holder is known", TIMEOUT, || check(reader.known_peers() == 1, "no peers"));
-    let get = timed(&|| drop(reader.get(&root, &work.join("copy"))));
-    drop(reader);
-    let adder = far(&empty).start();
-    wait_until("the holder is known", TIMEOUT, || check(adder.known_peers() == 1, "no peers"));
-    // This small add absorbs the wait for the first discovery round.
-    adder.add(&files[2]);
-    (get, timed(&|| drop(adder.add(&files[1]))))
 }

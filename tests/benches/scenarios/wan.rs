@@ -1,0 +1,71 @@
+//! Speed over emulated WAN links, relative to a bare TLS stream.
+
+use std::{
+    io::{BufRead as _, BufReader},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use p2p_tests::process::{Daemon, link::WanLink, timing::time_over_link};
+
+use super::NODE;
+
+/// Returns the seconds that a bare TLS stream takes to send `bytes` over the link.
+fn time_tls_stream(link: &WanLink, bytes: u64) -> f64 {
+    let reference = || Command::new(env!("CARGO_BIN_EXE_bench-reference"));
+    let sender = reference().args(["serve", "tls", &bytes.to_string()]).stdout(Stdio::piped()).spawn();
+    let mut sender = KillOnDrop(sender.expect("spawn"));
+    let mut address = String::new();
+    BufReader::new(sender.0.stdout.take().expect("piped stdio")).read_line(&mut address).expect("read");
+    let port = address.trim().rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    let near = format!("127.0.0.1:{}", link.proxy_tcp(port));
+    let received = reference().args(["receive", "tls", &near]).output().expect("run command");
+    String::from_utf8_lossy(&received.stdout).trim().parse().expect("seconds")
+}
+
+/// A child process that is killed on drop.
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // The process may already have exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+pub fn wan_speed() {
+    let only = std::env::var("LINK").ok();
+    // The columns are round trip in ms, download and upload rate in Mbit/s, and file size in MiB.
+    for (round_trip, down, up, mebibytes) in [
+        (20, 1000, 1000, 512),
+        (20, 100, 100, 64),
+        (20, 100, 20, 64),
+        (100, 1000, 1000, 512),
+        (100, 100, 100, 64),
+        (250, 100, 100, 64),
+        (250, 10, 10, 16),
+    ] {
+        if only.as_ref().is_some_and(|only| *only != format!("{round_trip} {down}")) {
+            continue;
+        }
+        let link = WanLink::asymmetric(Duration::from_millis(round_trip / 2), up * 125_000, down * 125_000);
+        let stream = time_tls_stream(&link, mebibytes << 20);
+        println!("{round_trip} ms, {down} and {up} Mbit/s, {mebibytes} MiB: a TLS stream {stream:.2} s");
+        let report = |what: &str, (get, add): (f64, f64)| {
+            let add = stream * down as f64 / up as f64 / add;
+            println!("  {what}: get {:.2} of its speed, add {add:.2}", stream / get);
+        };
+        let tcp = |holder: &Daemon| format!("/ip4/127.0.0.1/tcp/{}", link.proxy_tcp(holder.tcp_port()));
+        report("TCP", time_over_link(NODE.for_benchmark(), "/ip4/127.0.0.1/tcp/0", mebibytes << 20, tcp));
+        // On two cores, the emulated link cannot forward datagrams at higher rates.
+        for lost in if down <= 100 { &[0, 2][..] } else { &[] } {
+            let quic =
+                |holder: &Daemon| format!("/ip4/127.0.0.1/udp/{}/quic-v1", link.proxy_udp(holder.udp_port(), *lost));
+            report(
+                &format!("QUIC, {lost} % lost"),
+                time_over_link(NODE.for_benchmark(), "/ip4/127.0.0.1/udp/0/quic-v1", mebibytes << 20, quic),
+            );
+        }
+    }
+}
