@@ -22,6 +22,7 @@ pub mod reaper;
 pub mod routers;
 #[cfg(target_os = "linux")]
 pub mod seccomp;
+pub mod segments;
 pub mod sybil;
 pub mod timing;
 pub mod tree;
@@ -60,6 +61,11 @@ impl Program {
     /// Starts a cluster of `nodes` connected daemons.
     pub fn cluster(self, nodes: usize) -> Cluster {
         Cluster::start(self, nodes)
+    }
+
+    /// Starts a cluster with [`DaemonOptions::fast_repair`].
+    pub fn fast_cluster(self, nodes: usize, grace: &str) -> Cluster {
+        Cluster::start_with(self, nodes, |_, options| options.fast_repair(grace))
     }
 
     /// Builds the command `args` in an isolated environment, without a data directory.

@@ -10,14 +10,20 @@
 //! Exit codes: 0 within the limits, 1 outside them, 2 usage error.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs,
     path::Path,
     process::ExitCode,
     time::{Duration, Instant},
 };
 
-use p2p_tests::process::{Cluster, Daemon, Program, ScratchDir, placement, text, tree, wait::check, wait_until};
+use p2p_tests::process::{
+    Cluster, Daemon, Program, ScratchDir,
+    placement::{self, chunks_by_node},
+    text, tree,
+    wait::check,
+    wait_until,
+};
 
 const K: usize = 3;
 const DELAY: Duration = Duration::from_secs(10);
@@ -83,10 +89,8 @@ fn measure_repair(program: Program, nodes: usize, bytes: u64, rate: u64) -> bool
         let wrong = placement::misplaced(&cluster.nodes, &chunks, K);
         check(wrong.is_empty(), wrong.len())
     });
-    let held = |nodes: &[Daemon]| -> Vec<BTreeSet<String>> {
-        nodes.iter().map(|node| placement::local_chunks(node).into_keys().collect()).collect()
-    };
-    let (before, then): (Vec<_>, Vec<u64>) = (held(&cluster.nodes), cluster.nodes.iter().map(received).collect());
+    let (before, then): (Vec<_>, Vec<u64>) =
+        (chunks_by_node(&cluster.nodes), cluster.nodes.iter().map(received).collect());
     let ids = cluster.peer_ids();
     let victim = nodes - 1;
     let lost_bytes: u64 = chunks.iter().filter(|cid| before[victim].contains(*cid)).map(|cid| sizes[cid]).sum();
@@ -102,7 +106,7 @@ fn measure_repair(program: Program, nodes: usize, bytes: u64, rate: u64) -> bool
     let began = Instant::now();
     cluster.destroy(victim);
     wait_until("every chunk is on its k closest", TIMEOUT, || {
-        let stores = held(&cluster.nodes);
+        let stores = chunks_by_node(&cluster.nodes);
         let lacking = chunks.iter().find(|cid| {
             let nearest = placement::closest(cid, rest.iter().copied(), K);
             (0..victim).any(|index| nearest.contains(&rest[index]) && !stores[index].contains(*cid))
@@ -123,11 +127,12 @@ fn measure_repair(program: Program, nodes: usize, bytes: u64, rate: u64) -> bool
 }
 
 /// Adds and gets files one at a time until `done`. Returns each round's add and get time in seconds.
-fn load(cluster: &Cluster, work: &ScratchDir, first: u64, mut done: impl FnMut() -> bool) -> Vec<(f64, f64)> {
-    let mut rounds = Vec::new();
+/// `done` receives the bytes of all copies added so far.
+fn load(cluster: &Cluster, work: &ScratchDir, first: u64, mut done: impl FnMut(u64) -> bool) -> Vec<(f64, f64)> {
+    let (mut rounds, mut stored) = (Vec::new(), 0);
     let (file, copy) = (work.join("load"), work.join("load-copy"));
     for number in first.. {
-        if done() {
+        if done(stored) {
             break;
         }
         tree::write_random(&file, number, LOAD_BYTES);
@@ -139,6 +144,10 @@ fn load(cluster: &Cluster, work: &ScratchDir, first: u64, mut done: impl FnMut()
         let got = began.elapsed().as_secs_f64();
         remove_file(&copy);
         rounds.push((added, got));
+        for row in cluster[0].json(["stat", &root])["placement"].as_array().into_iter().flatten() {
+            let count = |role: &str| row[role].as_array().map_or(0, Vec::len) as u64;
+            stored += row["size"].as_u64().unwrap_or_default() * (count("holders") + count("cached"));
+        }
     }
     rounds
 }
@@ -157,7 +166,7 @@ fn measure_removal(program: Program, nodes: usize, bytes: u64, grace: Duration) 
     let cluster =
         Cluster::start_with(program, nodes, |_, options| options.capacity("40GiB").arguments(settings.clone()));
     let work = ScratchDir::new("removed");
-    let (directory, mut number) = (work.join("tree"), 0);
+    let directory = work.join("tree");
     let piece = (16 * MIB).min(bytes);
     for index in 0..bytes.div_ceil(piece) {
         fs::create_dir_all(&directory).expect("a fresh directory takes another");
@@ -169,16 +178,21 @@ fn measure_removal(program: Program, nodes: usize, bytes: u64, grace: Duration) 
     let full = disks();
 
     let began = Instant::now();
-    let baseline = load(&cluster, &work, 20_000, || began.elapsed() >= BASELINE);
+    let mut baseline_bytes = 0;
+    let baseline = load(&cluster, &work, 20_000, |stored| {
+        baseline_bytes = stored;
+        began.elapsed() >= BASELINE
+    });
     let with_load = disks();
+    // Record headers make a chunk slightly larger on disk.
+    let disk_per_byte = with_load.saturating_sub(full) as f64 / baseline_bytes as f64;
     cluster[2].run(["rm", &root]).ok();
     let began = Instant::now();
     // The goal is to free 95 % of the tree's space, allowing for the data that the load adds.
     let copies = K as u64;
     let mut took = None;
-    let beside = load(&cluster, &work, 30_000, || {
-        number += 1;
-        let expected = with_load + number * LOAD_BYTES * (copies + 1);
+    let beside = load(&cluster, &work, 30_000, |stored| {
+        let expected = with_load + (stored as f64 * disk_per_byte) as u64;
         let goal = expected.saturating_sub(bytes * copies * 19 / 20);
         let freed = disks() <= goal;
         if freed {

@@ -170,11 +170,6 @@ impl ChaosCluster {
         })
     }
 
-    /// Returns the tail of a daemon's log.
-    pub fn log_tail(&self, index: usize) -> String {
-        tail(&self.node(index).log())
-    }
-
     /// Writes each daemon's log to its own file in `directory`.
     pub fn save_logs(&self, directory: &Path) -> std::io::Result<()> {
         fs::create_dir_all(directory)?;

@@ -198,11 +198,6 @@ impl ChaosModel {
         self.damaged.insert(node, self.next);
     }
 
-    /// Returns the nodes whose damage is not known to be repaired.
-    pub fn damaged(&self) -> Vec<usize> {
-        self.damaged.keys().copied().collect()
-    }
-
     /// Returns whether all adds started before the last damage have finished. Such an add may have lost chunks, which
     /// are not repaired until it is published.
     pub fn may_check_repair(&self) -> bool {
@@ -306,7 +301,6 @@ mod tests {
         assert!(model.may_damage(4));
         model.mark_damaged(4);
         assert!(!model.may_damage(1) && model.may_damage(4));
-        assert_eq!(model.damaged(), [0, 4]);
         model.mark_repaired(&[]);
         assert!(model.may_damage(1));
     }

@@ -4,7 +4,7 @@ use std::{ffi::OsStr, path::Path, process::Command};
 
 use serde_json::Value;
 
-use super::{CommandOutput, Daemon, ScratchDir, TIMEOUT, text, tree, wait_until};
+use super::{CommandOutput, Daemon, ScratchDir, TIMEOUT, text, tree, utf8, wait_until};
 
 impl Daemon {
     /// Builds the command `args` for this daemon's data directory.
@@ -85,7 +85,13 @@ impl Daemon {
     #[track_caller]
     pub fn add_random_best_effort(&self, file: &Path, seed: u64, length: u64) -> String {
         tree::write_random(file, seed, length);
-        let output = self.run_json([OsStr::new("add"), file.as_os_str()]);
+        self.add_best_effort(file, &[])
+    }
+
+    /// Adds `file` with `options` and returns its root. Tolerates missing copies.
+    #[track_caller]
+    pub fn add_best_effort(&self, file: &Path, options: &[&str]) -> String {
+        let output = self.run_json(["add", utf8(file)].iter().chain(options));
         assert!(matches!(output.code, 0 | 5), "{output}");
         let line = output.json_lines().into_iter().find(|line| line.get("cid").is_some());
         text(&line.unwrap_or_else(|| panic!("no CID: {output}"))["cid"])

@@ -111,6 +111,12 @@ impl DaemonOptions {
         self.arguments(["--network", name])
     }
 
+    /// Sets a repair delay of three seconds and the grace period `grace`.
+    #[must_use]
+    pub fn fast_repair(self, grace: &str) -> Self {
+        self.arguments(["--repair-delay", "3s", "--gc-grace", grace])
+    }
+
     /// Appends command-line arguments.
     #[must_use]
     pub fn arguments<S: Into<String>>(mut self, arguments: impl IntoIterator<Item = S>) -> Self {

@@ -3,12 +3,15 @@
 //! It follows the specification and uses none of the code under test for base32 (RFC 4648, multibase `b`), base58btc,
 //! CIDv1, SHA-256 or XOR, so a bug in the product cannot mask itself.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::Daemon;
+use super::{Daemon, ScratchDir, tree, wait::check, wait_until};
 
 /// Decodes multibase base32.
 ///
@@ -86,6 +89,38 @@ pub fn closest<'a>(cid: &str, peers: impl IntoIterator<Item = &'a str>, count: u
 pub fn local_chunks(node: &Daemon) -> BTreeMap<String, String> {
     let lines = node.json_lines(["stat", "--local"]);
     lines.iter().map(|line| (field(line, "cid"), field(line, "role"))).collect()
+}
+
+/// Returns the chunks in a node's store.
+#[track_caller]
+pub fn stored_chunks(node: &Daemon) -> BTreeSet<String> {
+    local_chunks(node).into_keys().collect()
+}
+
+/// Returns the chunks in each node's store.
+pub fn chunks_by_node(nodes: &[Daemon]) -> Vec<BTreeSet<String>> {
+    nodes.iter().map(stored_chunks).collect()
+}
+
+/// Adds and removes a small file on the first of `nodes`, and waits until all have freed it. By then a grace
+/// period has expired, and each of the file's holders has collected garbage.
+#[track_caller]
+pub fn wait_for_gc_cycle<'a>(nodes: impl IntoIterator<Item = &'a Daemon>, seed: u64) {
+    // The timeout covers a grace period, a catch-up and a range scan in sequence.
+    const TIMEOUT: Duration = Duration::from_secs(400);
+    let (nodes, work) = (Vec::from_iter(nodes), ScratchDir::new("decoy"));
+    let file = work.join("decoy");
+    tree::write_random(&file, seed, 3 << 15);
+    // Several chunks reach more holders than one.
+    let root = nodes[0].add_best_effort(&file, &["--chunker", "size-32768"]);
+    let removed = BTreeSet::from_iter(chunks(nodes[0], &root));
+    let output = nodes[0].run(["rm", &root]);
+    // A stopped peer cannot confirm the removal.
+    assert!(matches!(output.code, 0 | 5), "{output}");
+    wait_until("the removed file is freed", TIMEOUT, || {
+        let left: Vec<_> = nodes.iter().flat_map(|node| &stored_chunks(node) & &removed).collect();
+        check(left.is_empty(), format!("{left:?}"))
+    });
 }
 
 /// Returns the chunks of a DAG, as `stat` lists them.

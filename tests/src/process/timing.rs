@@ -2,7 +2,7 @@
 
 use std::{fs, time::Instant};
 
-use super::{Daemon, Program, ScratchDir, TIMEOUT, text, tree, utf8, wait::check, wait_until};
+use super::{Daemon, Program, ScratchDir, TIMEOUT, text, tree, wait::check, wait_until};
 
 /// Returns the median of `times`.
 ///
@@ -29,12 +29,9 @@ pub fn time_add_and_get(
         *seed += 1;
         tree::write_random(&file, *seed, bytes);
         let started = Instant::now();
-        let output = node.run_json(["add", "--replicas", "1", utf8(&file)]);
+        // A copy may be assigned to a malicious peer.
+        let root = node.add_best_effort(&file, &["--replicas", "1"]);
         adds.push(started.elapsed().as_secs_f64());
-        // Exit code 5 is possible, because a copy may be assigned to a malicious peer.
-        assert!(matches!(output.code, 0 | 5), "{output}");
-        let lines = output.json_lines();
-        let root = text(&lines.iter().find(|line| line.get("cid").is_some()).expect("a line with the CID")["cid"]);
         let started = Instant::now();
         node.get(&root, &copy);
         gets.push(started.elapsed().as_secs_f64());

@@ -303,13 +303,15 @@ fn nodes_of_different_networks_never_mix() {
 fn known_peers_are_found_again_after_a_restart_without_bootstrap() {
     let mut cluster = Cluster::start(NODE, 3);
     // The third node restarts without a bootstrap address and finds both peers from its saved addresses.
-    let second = cluster[1].data_dir().to_owned();
     assert!(cluster[2].terminate().0.success());
     let third_dir = cluster[2].data_dir().to_owned();
     cluster[0].wait_for_peers(1);
     let again = NODE.daemon().data_dir(&third_dir).start();
     again.wait_for_peers(2);
-    assert!(second.exists());
+    let peers = again.json_lines(["peers"]);
+    for node in &cluster.nodes[..2] {
+        assert!(peers.iter().any(|peer| peer["peer_id"] == node.peer_id()), "{peers:?}");
+    }
 }
 
 #[test]

@@ -1,14 +1,12 @@
 //! Forged offers cannot change a chunk's number of copies, which depends only on the publications.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use p2p_tests::process::{
-    Cluster, Daemon, ScratchDir,
+    ScratchDir,
     evil::{self, EvilPeer, Tactic},
     forge::Chunks,
-    placement, text, tree,
-    wait::check,
-    wait_until,
+    placement::{self, chunks_by_node, wait_for_gc_cycle},
 };
 
 use super::NODE;
@@ -16,14 +14,6 @@ use super::NODE;
 const K: usize = 3;
 const LONG_TIMEOUT: Duration = Duration::from_secs(400);
 const OFFER: u8 = 0x30;
-
-fn fast_cluster(count: usize) -> Cluster {
-    Cluster::start_with(NODE, count, |_, options| options.arguments(["--repair-delay", "3s", "--gc-grace", "4s"]))
-}
-
-fn chunks_by_node(nodes: &[Daemon]) -> Vec<BTreeSet<String>> {
-    nodes.iter().map(|node| placement::local_chunks(node).into_keys().collect()).collect()
-}
 
 /// Encodes well-formed offers of 1 MiB chunks.
 fn offers(chunks: &[String]) -> Vec<u8> {
@@ -51,28 +41,9 @@ fn frames(chunks: &[String], offer: impl Fn(&String) -> Vec<u8>) -> Vec<u8> {
     out
 }
 
-/// Adds and removes a file and waits until every node has freed it. By then each node has completed a range scan, and
-/// its grace period and delays have expired.
-#[track_caller]
-fn wait_for_full_scan(cluster: &Cluster, work: &ScratchDir, name: &str) {
-    let file = work.join(name);
-    tree::write_random(&file, 95, 2 << 20);
-    let output = cluster[0].run_json(["add".as_ref(), file.as_os_str()]);
-    // Exit code 5 is possible, because a copy may be assigned to a malicious peer.
-    assert!(matches!(output.code, 0 | 5), "{output}");
-    let lines = output.json_lines();
-    let removed = text(&lines.iter().find(|line| line.get("cid").is_some()).expect("a line with the CID")["cid"]);
-    let removed_chunks = placement::chunks(&cluster[0], &removed);
-    cluster[0].run(["rm", &removed]).ok();
-    wait_until("the removed file is freed", LONG_TIMEOUT, || {
-        let held = chunks_by_node(&cluster.nodes);
-        check(removed_chunks.iter().all(|chunk| held.iter().all(|held| !held.contains(chunk))), "still stored")
-    });
-}
-
 #[test]
 fn offers_cannot_raise_the_number_of_copies() {
-    let cluster = fast_cluster(8);
+    let cluster = NODE.fast_cluster(8, "4s");
     let work = ScratchDir::new("raised");
     let file = work.join("file");
     let root = cluster[0].add_random(&file, 93, 12 << 20);
@@ -87,7 +58,7 @@ fn offers_cannot_raise_the_number_of_copies() {
             attacker.send_raw(node, "transfer", requests, Duration::from_secs(1));
         }
     }
-    wait_for_full_scan(&cluster, &work, "decoy");
+    wait_for_gc_cycle(&cluster.nodes, 95);
     let held = chunks_by_node(&cluster.nodes);
     for chunk in &chunks {
         let copies = held.iter().filter(|held| held.contains(chunk)).count();

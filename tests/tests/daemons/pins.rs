@@ -4,7 +4,11 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use p2p_tests::process::{
-    Cluster, Daemon, DaemonOptions, ScratchDir, placement, text, tree, utf8, wait::check, wait_until,
+    Cluster, Daemon, DaemonOptions, ScratchDir,
+    placement::{self, stored_chunks},
+    text, tree, utf8,
+    wait::check,
+    wait_until,
 };
 
 use super::NODE;
@@ -16,10 +20,6 @@ const MIB: u64 = 1 << 20;
 /// Configures each daemon with two replicas and `more` arguments.
 fn settings(more: &'static [&'static str]) -> impl Fn(usize, DaemonOptions) -> DaemonOptions {
     move |_, options| options.arguments(["--replicas", "2"]).arguments(more.iter().copied())
-}
-
-fn stored_chunks(node: &Daemon) -> BTreeSet<String> {
-    placement::local_chunks(node).into_keys().collect()
 }
 
 /// Returns the `chunks` that `node` does not hold.

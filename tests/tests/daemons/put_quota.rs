@@ -1,13 +1,14 @@
 //! Unreferenced chunks that a peer puts can fill only that peer's quota, and renewals cannot keep removed content for
 //! ever.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use p2p_tests::process::{
     Cluster, Daemon, ScratchDir,
     evil::{self, EvilPeer, Tactic},
     forge::{self, Chunks},
-    placement, text, tree,
+    placement::{self, stored_chunks},
+    text, tree,
     wait::check,
     wait_until,
 };
@@ -23,10 +24,6 @@ const NO_SPACE: u8 = 0x34;
 const RENEW: u8 = 0x36;
 /// Size of each chunk that the unknown peers put.
 const CHUNK_BYTES: usize = 256 << 10;
-
-fn stored_chunks(node: &Daemon) -> BTreeSet<String> {
-    placement::local_chunks(node).into_keys().collect()
-}
 
 /// Returns put frames for `count` random chunks, and references to those chunks.
 fn puts(seed: u64, count: u32) -> (Vec<Vec<u8>>, Vec<forge::ForgedChunk>) {

@@ -7,7 +7,13 @@ use std::{
     time::Duration,
 };
 
-use p2p_tests::process::{Cluster, Daemon, ScratchDir, placement, text, tree, wait::check, wait_until};
+use p2p_tests::process::{
+    Daemon, ScratchDir,
+    placement::{self, chunks_by_node, wait_for_gc_cycle},
+    text, tree,
+    wait::check,
+    wait_until,
+};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -16,31 +22,6 @@ use super::NODE;
 const K: usize = 3;
 /// Long enough for a grace period, a catch-up and a range scan in sequence.
 const LONG_TIMEOUT: Duration = Duration::from_secs(400);
-
-fn fast_cluster(count: usize) -> Cluster {
-    cluster_with_grace(count, "12s")
-}
-
-fn cluster_with_grace(count: usize, grace: &'static str) -> Cluster {
-    Cluster::start_with(NODE, count, |_, options| options.arguments(["--repair-delay", "3s", "--gc-grace", grace]))
-}
-
-/// Adds and removes a file and waits until all `nodes` have freed it. By then a grace period has expired and every peer
-/// has caught up since, or seven grace periods have expired.
-#[track_caller]
-fn wait_for_gc_cycle(nodes: &[&Daemon], work: &ScratchDir, seed: u64) {
-    let decoy = work.join(format!("decoy-{seed}"));
-    let removed = nodes[0].add_random_best_effort(&decoy, seed, 3 << 20);
-    let removed_chunks = placement::chunks(nodes[0], &removed);
-    nodes[0].run(["rm", &removed]);
-    wait_until("the removed file is freed", LONG_TIMEOUT, || {
-        let held: Vec<BTreeSet<String>> =
-            nodes.iter().map(|node| placement::local_chunks(node).into_keys().collect()).collect();
-        let left: Vec<_> =
-            removed_chunks.iter().filter(|chunk| held.iter().any(|held| held.contains(*chunk))).collect();
-        check(left.is_empty(), format!("{left:?}"))
-    });
-}
 
 /// Spawns `add -` with its standard input piped from the test.
 fn spawn_add(node: &Daemon) -> Child {
@@ -54,11 +35,6 @@ fn write(adding: &mut Child, bytes: &[u8]) {
     input.write_all(bytes).and_then(|()| input.flush()).expect("write");
 }
 
-/// Returns the chunks that each node holds.
-fn chunks_by_node(nodes: &[Daemon]) -> Vec<BTreeSet<String>> {
-    nodes.iter().map(|node| placement::local_chunks(node).into_keys().collect()).collect()
-}
-
 /// Waits until the nodes hold k copies of `chunks` chunks.
 #[track_caller]
 fn wait_for_copies(nodes: &[Daemon], chunks: usize) {
@@ -70,7 +46,7 @@ fn wait_for_copies(nodes: &[Daemon], chunks: usize) {
 
 #[test]
 fn add_longer_than_the_grace_period_loses_no_chunks() {
-    let cluster = fast_cluster(5);
+    let cluster = NODE.fast_cluster(5, "12s");
     let work = ScratchDir::new("long-add");
     let content = tree::seeded_bytes(81, (12 << 20) + 99);
     let (first, rest) = content.split_at(9 << 20);
@@ -81,7 +57,7 @@ fn add_longer_than_the_grace_period_loses_no_chunks() {
     let sent: BTreeSet<String> = chunks_by_node(&cluster.nodes).into_iter().flatten().collect();
 
     // Once another file has been freed, the grace period has expired and every chunk has been scanned.
-    wait_for_gc_cycle(&[1, 2, 3, 4, 0].map(|index| &cluster[index]), &work, 82);
+    wait_for_gc_cycle([1, 2, 3, 4, 0].map(|index| &cluster[index]), 82);
     let remaining: BTreeSet<String> = chunks_by_node(&cluster.nodes).into_iter().flatten().collect();
     assert!(remaining.is_superset(&sent), "chunks of the running add were freed");
 
@@ -104,7 +80,7 @@ fn add_longer_than_the_grace_period_loses_no_chunks() {
 
 #[test]
 fn add_over_several_grace_periods_with_a_paused_peer_loses_no_chunks() {
-    let cluster = cluster_with_grace(5, "8s");
+    let cluster = NODE.fast_cluster(5, "8s");
     let work = ScratchDir::new("stopped");
     let content = tree::seeded_bytes(85, (12 << 20) + 99);
     let (first, rest) = content.split_at(9 << 20);
@@ -112,14 +88,14 @@ fn add_over_several_grace_periods_with_a_paused_peer_loses_no_chunks() {
     write(&mut child, first);
     wait_for_copies(&cluster.nodes, 8);
     // After this all nodes have caught up, so only renewals protect the chunks already sent.
-    wait_for_gc_cycle(&[1, 2, 3, 4, 0].map(|index| &cluster[index]), &work, 86);
+    wait_for_gc_cycle([1, 2, 3, 4, 0].map(|index| &cluster[index]), 86);
     let running = [0, 1, 2, 3].map(|index| &cluster[index]);
     let held =
         || -> BTreeSet<String> { running.iter().flat_map(|node| placement::local_chunks(node).into_keys()).collect() };
     let sent = held();
     cluster[4].signal(Signal::STOP);
     // The paused peer stays silent for seven grace periods and must not block the renewals.
-    wait_for_gc_cycle(&running, &work, 87);
+    wait_for_gc_cycle(running.iter().copied(), 87);
     assert!(held().is_superset(&sent), "chunks of the running add were freed");
 
     write(&mut child, rest);
@@ -145,7 +121,7 @@ fn add_over_several_grace_periods_with_a_paused_peer_loses_no_chunks() {
 
 #[test]
 fn chunks_of_a_killed_add_are_freed_on_every_node() {
-    let mut cluster = fast_cluster(4);
+    let mut cluster = NODE.fast_cluster(4, "12s");
     let work = ScratchDir::new("died-add");
     let kept = work.join("kept");
     let root = cluster[1].add_random(&kept, 83, 1 << 20);

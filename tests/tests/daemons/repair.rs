@@ -2,7 +2,13 @@
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
-use p2p_tests::process::{Cluster, Daemon, ScratchDir, placement, text, tree, utf8, wait::check, wait_until};
+use p2p_tests::process::{
+    Cluster, Daemon, ScratchDir,
+    placement::{self, chunks_by_node},
+    text, tree, utf8,
+    wait::check,
+    wait_until,
+};
 
 use super::NODE;
 
@@ -11,12 +17,6 @@ const K: usize = 3;
 const LONG_TIMEOUT: Duration = Duration::from_secs(400);
 /// Name of the identity file.
 const IDENTITY: &str = "identity.key";
-
-/// Starts a cluster with a short repair delay and grace period.
-fn fast_cluster(count: usize) -> Cluster {
-    let settings = ["--repair-delay", "3s", "--gc-grace", "5s"];
-    Cluster::start_with(NODE, count, |_, options| options.arguments(settings))
-}
 
 /// Returns the chunks that `stat` lists for `root`.
 fn chunks(node: &Daemon, root: &str) -> Vec<String> {
@@ -47,7 +47,7 @@ fn assert_get_matches(node: &Daemon, root: &str, original: &Path, work: &Scratch
 
 #[test]
 fn content_survives_losing_four_of_seven_machines_in_turn() {
-    let mut cluster = fast_cluster(7);
+    let mut cluster = NODE.fast_cluster(7, "5s");
     let work = ScratchDir::new("four-lost");
     let (directory, file) = (work.join("tree"), work.join("file.bin"));
     tree::generate(&directory, 71, 200);
@@ -66,7 +66,7 @@ fn content_survives_losing_four_of_seven_machines_in_turn() {
 
 #[test]
 fn a_machine_whose_disk_was_wiped_gets_its_share_back() {
-    let mut cluster = fast_cluster(5);
+    let mut cluster = NODE.fast_cluster(5, "5s");
     let work = ScratchDir::new("wiped");
     let directory = work.join("tree");
     tree::generate(&directory, 73, 150);
@@ -88,7 +88,7 @@ fn a_machine_whose_disk_was_wiped_gets_its_share_back() {
 
 #[test]
 fn removed_content_is_freed_everywhere_and_the_rest_is_kept() {
-    let cluster = fast_cluster(5);
+    let cluster = NODE.fast_cluster(5, "5s");
     let work = ScratchDir::new("freed");
     let (kept, removed) = (work.join("kept"), work.join("removed"));
     tree::generate(&kept, 74, 150);
@@ -97,7 +97,7 @@ fn removed_content_is_freed_everywhere_and_the_rest_is_kept() {
     let all = chunks(&cluster[0], &root);
     // The baseline is each node's chunks of the kept tree, including its manifest.
     wait_for_placement(&cluster.nodes, &all);
-    let before: Vec<BTreeSet<String>> = chunks_by_node(&cluster);
+    let before: Vec<BTreeSet<String>> = chunks_by_node(&cluster.nodes);
     let gone = text(&cluster[2].add(&removed)["cid"]);
     cluster[2].run(["rm", &gone]).ok();
     // The trees share some chunks, and the adding node may keep its copies of them.
@@ -120,10 +120,6 @@ fn removed_content_is_freed_everywhere_and_the_rest_is_kept() {
     assert_eq!(cluster[4].run(["get", &gone, "-o", utf8(&work.join("nothing"))]).code, 4);
     let message = cluster[2].run_json(["restore", &gone]).failure(4, "not_found");
     assert!(message.contains("--gc-grace"), "the error does not give the cause: {message}");
-}
-
-fn chunks_by_node(cluster: &Cluster) -> Vec<BTreeSet<String>> {
-    cluster.nodes.iter().map(|node| placement::local_chunks(node).into_keys().collect()).collect()
 }
 
 #[test]
@@ -159,7 +155,7 @@ fn restart_within_the_repair_delay_transfers_nothing() {
     tree::write_random(&file, 76, 20 << 20);
     let root = text(&cluster[0].add(&file)["cid"]);
     wait_for_placement(&cluster.nodes, &chunks(&cluster[0], &root));
-    let before = chunks_by_node(&cluster);
+    let before = chunks_by_node(&cluster.nodes);
     let received = |node: &Daemon| node.json(["status"])["transfers"]["received_bytes"].as_u64().expect("a number");
     let baseline: Vec<u64> = cluster.nodes[..4].iter().map(received).collect();
     let node = &mut cluster.nodes[4];
@@ -167,7 +163,7 @@ fn restart_within_the_repair_delay_transfers_nothing() {
     node.kill();
     node.restart();
     cluster.wait_for_mesh();
-    assert_eq!(chunks_by_node(&cluster), before);
+    assert_eq!(chunks_by_node(&cluster.nodes), before);
     for (node, baseline) in cluster.nodes[..4].iter().zip(baseline) {
         assert!(received(node) - baseline < 10_000, "{} bytes for a restart", received(node) - baseline);
     }

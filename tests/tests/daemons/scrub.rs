@@ -3,14 +3,19 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::{Read, Seek, SeekFrom, Write},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
 };
 
-use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, placement, text, tree, utf8, wait::check, wait_until};
+use p2p_tests::process::{
+    Cluster, Daemon, ScratchDir, TIMEOUT, placement,
+    segments::{self, corrupt, is_held},
+    text, tree, utf8,
+    wait::check,
+    wait_until,
+};
 use serde_json::Value;
 
 use super::NODE;
@@ -18,41 +23,6 @@ use super::NODE;
 const MIB: u64 = 1 << 20;
 /// Long enough for a scheduled scrub pass.
 const LONG_TIMEOUT: Duration = Duration::from_secs(240);
-
-/// Flips one bit in a node's stored copy of `file` near each of the given file offsets.
-#[track_caller]
-pub(super) fn corrupt(node: &Daemon, file: &Path, positions: &[u64]) {
-    let bytes = fs::read(file).expect("read");
-    for position in positions {
-        let needle = &bytes[*position as usize..][..64];
-        let (segment, offset) = find(node, needle);
-        let mut segment = fs::OpenOptions::new().read(true).write(true).open(segment).expect("open");
-        let mut byte = [0];
-        segment.seek(SeekFrom::Start(offset + 20)).expect("seek");
-        segment.read_exact(&mut byte).expect("read");
-        segment.seek(SeekFrom::Start(offset + 20)).expect("seek");
-        segment.write_all(&[byte[0] ^ 0x10]).expect("write");
-    }
-}
-
-/// Returns the segment and offset that contain `needle`, if any.
-#[track_caller]
-fn try_find(node: &Daemon, needle: &[u8]) -> Option<(PathBuf, u64)> {
-    let segments = node.data_dir().join("segments");
-    for entry in fs::read_dir(&segments).unwrap_or_else(|error| panic!("{}: {error}", segments.display())) {
-        let path = entry.expect("dir entry").path();
-        let bytes = fs::read(&path).expect("read");
-        if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
-            return Some((path, at as u64));
-        }
-    }
-    None
-}
-
-#[track_caller]
-fn find(node: &Daemon, needle: &[u8]) -> (PathBuf, u64) {
-    try_find(node, needle).expect("a segment has these bytes")
-}
 
 #[track_caller]
 fn number(value: &Value, name: &str) -> u64 {
@@ -119,7 +89,7 @@ fn scrub_overwrites_freed_chunks_in_live_segments() {
     let bytes = fs::read(&removed_file).expect("read");
     // The needles are from the file's first and second chunk.
     let needles = [&bytes[500_000..500_064], &bytes[MIB as usize + 500..][..64]];
-    let left = |node: &Daemon| needles.iter().filter(|needle| try_find(node, needle).is_some()).count();
+    let left = |node: &Daemon| needles.iter().filter(|needle| segments::find(node, needle).is_some()).count();
     assert_eq!(left(&cluster[1]), 2, "the peer must hold both chunks");
     cluster[0].run(["rm", &root]).ok();
     let all: BTreeSet<String> = placement::chunks(&cluster[0], &kept).into_iter().collect();
@@ -308,15 +278,6 @@ fn verify_of_a_reference_reports_lost_chunks() {
     assert_eq!((&output.json()["manifest"], number(&output.json(), "chunks")), (&Value::from("equal"), 5), "{output}");
     assert!(output.stderr.contains("missing on all reachable machines"), "{output}");
     cluster[1].run_json(["verify", &leaf]).failure(4, "not_found");
-}
-
-/// Returns whether `node` holds the chunk at the given offset of `file`.
-fn is_held(node: &Daemon, file: &Path, position: u64) -> bool {
-    let bytes = fs::read(file).expect("read");
-    let needle = &bytes[position as usize..][..64];
-    let segments = fs::read_dir(node.data_dir().join("segments")).expect("read dir");
-    let mut files = segments.map(|entry| fs::read(entry.expect("dir entry").path()).expect("read"));
-    files.any(|bytes| bytes.windows(needle.len()).any(|window| window == needle))
 }
 
 #[test]

@@ -1,13 +1,14 @@
 //! Sybil peers join nearest to a chunk and acknowledge it without storing it. Their claims must never cause an honest
 //! copy to be deleted.
 
-use std::{collections::BTreeSet, ffi::OsStr, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use p2p_tests::process::{
     Cluster, Daemon, ScratchDir,
     evil::{EvilPeer, Tactic},
     forge::Chunks,
-    placement, sybil, text, tree, utf8,
+    placement::{self, chunks_by_node, wait_for_gc_cycle},
+    sybil, tree,
     wait::{check, poll_until},
     wait_until,
 };
@@ -20,43 +21,23 @@ const MIB: u64 = 1 << 20;
 const LONG_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Starts `count` honest nodes with a short repair delay, grace period and probation.
-fn fast_cluster(count: usize, arguments: &[&str], capacity: &str) -> Cluster {
+fn honest_cluster(count: usize, arguments: &[&str], capacity: &str) -> Cluster {
     Cluster::start_with(NODE, count, |_, options| {
         options
-            .arguments(["--repair-delay", "3s", "--gc-grace", "4s"])
+            .fast_repair("4s")
             .arguments(arguments.iter().copied())
             .environment("P2P_NODE_PROBATION", "1s")
             .capacity(capacity)
     })
 }
 
-/// Returns the chunks that each node holds.
-fn chunks_by_node(nodes: &[Daemon]) -> Vec<BTreeSet<String>> {
-    nodes.iter().map(|node| placement::local_chunks(node).into_keys().collect()).collect()
-}
-
 /// Adds a file in small chunks, tolerating missing copies. Returns its root and chunks.
 #[track_caller]
 fn add(node: &Daemon, observer: &Daemon, file: &Path, seed: u64, length: u64) -> (String, Vec<String>) {
     tree::write_random(file, seed, length);
-    let args = ["add", utf8(file), "--chunker", "size-65536"];
-    let output = node.run_json(args.map(OsStr::new));
-    assert!(matches!(output.code, 0 | 5), "{output}");
-    let lines = output.json_lines();
-    let root = text(&lines.iter().find(|line| line.get("cid").is_some()).expect("a line with the CID")["cid"]);
+    let root = node.add_best_effort(file, &["--chunker", "size-65536"]);
     let chunks = placement::chunks(observer, &root);
     (root, chunks)
-}
-
-/// Adds and removes a file and waits until every node has freed it. By then each node has completed a range scan.
-#[track_caller]
-fn wait_for_full_scan(cluster: &Cluster, work: &ScratchDir, seed: u64) {
-    let (root, chunks) = add(&cluster[0], &cluster[0], &work.join(format!("decoy-{seed}")), seed, 2 << 16);
-    cluster[0].run(["rm", &root]).ok();
-    wait_until("the removed file is freed", LONG_TIMEOUT, || {
-        let held = chunks_by_node(&cluster.nodes);
-        check(chunks.iter().all(|chunk| held.iter().all(|held| !held.contains(chunk))), "still stored")
-    });
 }
 
 /// Starts `count` Sybil peers nearer to `chunk` than any honest node, and waits until all nodes know them.
@@ -86,7 +67,7 @@ fn eclipsed_chunks<'a>(cluster: &Cluster, sybils: &[EvilPeer], chunks: &'a [Stri
 fn false_acknowledgements_do_not_evict_honest_copies() {
     // The stores are just full enough to evict cached copies. Audits are rare, or they would expose the Sybils before
     // eviction requests proofs.
-    let cluster = fast_cluster(3, &["--audit-interval", "6h"], "8MiB");
+    let cluster = honest_cluster(3, &["--audit-interval", "6h"], "8MiB");
     let work = ScratchDir::new("sybils");
     let file = work.join("file");
     let (root, chunks) = add(&cluster[0], &cluster[1], &file, 71, 7 * MIB + MIB / 4);
@@ -121,7 +102,7 @@ fn false_acknowledgements_do_not_evict_honest_copies() {
         let without = cluster.nodes.iter().find(|node| challenged(node) < eclipsed.len() as u64);
         check(without.is_none(), format!("{:?} requested too few proofs", without.map(Daemon::peer_id)))
     });
-    wait_for_full_scan(&cluster, &work, 72);
+    wait_for_gc_cycle(&cluster.nodes, 72);
     holds_all("after the proof requests");
 
     // The Sybils acknowledge new content too, but a real copy must still exist.
@@ -142,7 +123,7 @@ fn false_acknowledgements_do_not_evict_honest_copies() {
 /// The peer falsely claims in audits to hold all its assigned chunks.
 #[test]
 fn peer_that_lies_in_audits_is_logged_and_not_counted_as_a_holder() {
-    let cluster = fast_cluster(4, &["--audit-interval", "1s"], "2GiB");
+    let cluster = honest_cluster(4, &["--audit-interval", "1s"], "2GiB");
     let work = ScratchDir::new("liar");
     let first = work.join("first");
     let (_, anchor) = add(&cluster[0], &cluster[1], &first, 74, MIB);

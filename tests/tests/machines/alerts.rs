@@ -3,12 +3,13 @@
 //! Without Prometheus every test is reported as ignored. `promtool` checks the rules' durations on hours of synthetic
 //! samples. The other tests cause real faults and count an alert as soon as it is pending.
 
-use std::{fs, net::SocketAddr, path::Path, process::Command};
+use std::{fs, net::SocketAddr, process::Command};
 
 use libtest_mimic::{Completion, Trial};
 use p2p_tests::process::{
     Cluster, Daemon, ScratchDir, TIMEOUT,
     prometheus::{self, Prometheus, fixed_address},
+    segments::corrupt,
     utf8,
     wait::check,
     wait_until,
@@ -140,7 +141,7 @@ fn alone_and_damaged() {
     });
     prometheus.wait_for_alerts("having only two machines raises no alert", &[]);
     cluster.nodes[1].kill();
-    damage(&cluster[0], &file);
+    corrupt(&cluster[0], &file, &[0]);
     // Reading the chunk detects the damage.
     cluster[0].run(["verify"]);
     prometheus.wait_for_alerts(
@@ -155,20 +156,6 @@ fn alone_and_damaged() {
     cluster.nodes[1].restart();
     prometheus.wait_for_alerts("the chunk is repaired and the alerts resolve", &[]);
     cluster[0].assert_serves(&root, &file);
-}
-
-/// Flips one bit in a node's stored copy of the first chunk of `file`.
-fn damage(node: &Daemon, file: &Path) {
-    let needle = &fs::read(file).expect("read")[..64];
-    for entry in fs::read_dir(node.data_dir().join("segments")).expect("read dir") {
-        let path = entry.expect("dir entry").path();
-        let mut bytes = fs::read(&path).expect("read");
-        if let Some(index) = bytes.windows(needle.len()).position(|window| window == needle) {
-            bytes[index + 20] ^= 0x10;
-            return fs::write(&path, bytes).expect("write file");
-        }
-    }
-    panic!("no segment has the file");
 }
 
 fn full_catalogue() {

@@ -4,7 +4,6 @@
 //! Tests that need root are reported as ignored without it, with the reason.
 
 use std::{
-    collections::BTreeMap,
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
@@ -12,7 +11,12 @@ use std::{
 
 use libtest_mimic::{Completion, Failed, Trial};
 use p2p_tests::process::{
-    Cluster, Daemon, ScratchDir, fixture::FormatFixture, mounts::SmallDisk, placement, text, tree, utf8, wait::check,
+    Cluster, Daemon, ScratchDir,
+    fixture::FormatFixture,
+    mounts::SmallDisk,
+    placement::{self, chunks_by_node},
+    text, tree, utf8,
+    wait::check,
     wait_until,
 };
 use serde_json::Value;
@@ -62,16 +66,12 @@ fn received_bytes(node: &Daemon) -> u64 {
     node.status()["transfers"]["received_bytes"].as_u64().expect("a number")
 }
 
-fn chunks_by_node(nodes: &[Daemon]) -> Vec<BTreeMap<String, String>> {
-    nodes.iter().map(placement::local_chunks).collect()
-}
-
 /// Describes a chunk that is missing from one of its k nearest nodes, skipping the full node.
 fn find_missing_copy(nodes: &[Daemon], chunks: &[String]) -> Option<String> {
     let (ids, stores): (Vec<&str>, _) = (nodes.iter().map(Daemon::peer_id).collect(), chunks_by_node(nodes));
     let nearest = |chunk: &str, count| placement::closest(chunk, ids.iter().copied(), count);
     chunks.iter().find_map(|chunk| {
-        let has = |id: &str| (0..ids.len()).any(|index| ids[index] == id && stores[index].contains_key(chunk));
+        let has = |id: &str| (0..ids.len()).any(|index| ids[index] == id && stores[index].contains(chunk));
         // The full node counts only if it holds the chunk.
         let substituted = nearest(chunk, K).contains(&ids[FULL]) && !has(ids[FULL]);
         let expected =
@@ -147,7 +147,7 @@ fn full_machine() {
     wait_until("the removed file is freed", LONG_TIMEOUT, || {
         let left = chunks_by_node(&cluster.nodes)
             .iter()
-            .filter(|store| third_chunks.iter().any(|chunk| store.contains_key(chunk)))
+            .filter(|store| third_chunks.iter().any(|chunk| store.contains(chunk)))
             .count();
         check(left == 0, format!("{left} machines still hold chunks"))
     });
@@ -196,7 +196,7 @@ fn space_freed_externally() -> Result<Completion, Failed> {
     let chunks = placement::chunks(&cluster[0], &root);
     wait_until("the peers substitute for the full node", LONG_TIMEOUT, || {
         let stores = chunks_by_node(&cluster.nodes);
-        let missing = chunks.iter().find(|chunk| stores[..SMALL].iter().any(|store| !store.contains_key(*chunk)));
+        let missing = chunks.iter().find(|chunk| stores[..SMALL].iter().any(|store| !store.contains(*chunk)));
         check(missing.is_none(), format!("{missing:?} is not on all of them"))
     });
     assert!(!placement::misplaced(&cluster.nodes, &chunks, K).is_empty(), "the disk was not full");

@@ -1,0 +1,40 @@
+//! Finds and damages content in a daemon's segment files.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+use super::Daemon;
+
+/// Bytes of a random file that identify a position in it.
+const NEEDLE_BYTES: usize = 64;
+
+/// Returns the segment and offset that contain `needle`, if any.
+#[track_caller]
+pub fn find(node: &Daemon, needle: &[u8]) -> Option<(PathBuf, u64)> {
+    fs::read_dir(node.data_dir().join("segments")).expect("read dir").find_map(|entry| {
+        let path = entry.expect("dir entry").path();
+        let offset = fs::read(&path).expect("read").windows(needle.len()).position(|window| window == needle)?;
+        Some((path, offset as u64))
+    })
+}
+
+/// Returns whether `node` stores the bytes at `position` of `file`.
+#[track_caller]
+pub fn is_held(node: &Daemon, file: &Path, position: u64) -> bool {
+    find(node, &fs::read(file).expect("read")[position as usize..][..NEEDLE_BYTES]).is_some()
+}
+
+/// Flips one bit in a node's stored copy of `file` near each of the file's `positions`. The daemon may be running.
+#[track_caller]
+pub fn corrupt(node: &Daemon, file: &Path, positions: &[u64]) {
+    let bytes = fs::read(file).expect("read");
+    for position in positions {
+        let needle = &bytes[*position as usize..][..NEEDLE_BYTES];
+        let (path, offset) = find(node, needle).expect("a segment has these bytes");
+        let segment = File::options().write(true).open(path).expect("open");
+        segment.write_all_at(&[needle[20] ^ 0x10], offset + 20).expect("write");
+    }
+}
