@@ -80,10 +80,11 @@ mod tests {
     #[test]
     fn bans_are_bounded() {
         let (mut bans, mut behaviour) = (Bans::default(), BlockList::default());
-        for _ in 0..MAX_BANS + 10 {
-            bans.ban(&mut behaviour, PeerId::random(), Duration::MAX, Instant::now());
+        let peers: Vec<_> = (0..MAX_BANS + 10).map(|_| PeerId::random()).collect();
+        for peer in &peers {
+            bans.ban(&mut behaviour, *peer, Duration::MAX, Instant::now());
         }
-        assert_eq!(bans.until.len(), MAX_BANS);
+        assert_eq!(peers.iter().filter(|peer| bans.contains(peer)).count(), MAX_BANS);
         assert_eq!(behaviour.blocked_peers().len(), MAX_BANS);
     }
 }

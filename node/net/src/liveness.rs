@@ -368,6 +368,7 @@ mod tests {
         for _ in 0..100 {
             drop(tracker.get_or_create(&PeerId::random()));
         }
+        // No behaviour shows this memory bound.
         assert_eq!(tracker.0.lock().expect("nothing panicked").len(), 1, "only the newest entry remains");
     }
 }

@@ -265,6 +265,7 @@ mod tests {
         assert!(matches!(answers[1].try_recv(), Ok(Err(NetError::WrongNetwork { .. }))));
         assert!(matches!(answers[2].try_recv(), Ok(Err(NetError::Unreachable { .. }))));
         assert!(matches!(answers[3].try_recv(), Ok(Err(NetError::Timeout { .. }))));
+        // No behaviour shows this memory bound.
         assert!(dials.by_peer.is_empty() && dials.by_connection.is_empty());
     }
 

@@ -167,6 +167,7 @@ mod tests {
         for key in 0..10_u32 {
             store.remove_provider(&RecordKey::new(&key.to_be_bytes()), &local);
         }
+        // No behaviour shows this memory bound.
         assert_eq!((store.total, store.provided().count(), store.counts.len()), (0, 0, 0));
     }
 

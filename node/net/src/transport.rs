@@ -3,6 +3,7 @@
 //! Every connection passes [`admission`](super::admission) before the swarm sees it.
 
 use std::{
+    io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -113,7 +114,8 @@ pub fn build_transport(
             );
             let inner = OrTransport::new(tcp, quic).map(|either, _| either.into_inner()).boxed();
             // The limit applies below the resolver, because a name can resolve to any host.
-            with_dns(DialLimitTransport { inner, limiter: limiter.clone() }.boxed())?
+            let limited = DialLimitTransport { inner, limiter: limiter.clone() }.boxed();
+            with_dns(limited, dns::tokio::Transport::system(DummyTransport::<()>::new()).err())?
         }
         TransportKind::Memory => admission.wrap(secure(MemoryTransport::new(), keypair, tracker)?),
     };
@@ -196,10 +198,10 @@ where
         .multiplex(Yamux))
 }
 
-/// Adds DNS resolution to a transport.
-fn with_dns(transport: AdmittedTransport) -> Result<AdmittedTransport, NetError> {
+/// Adds DNS resolution to a transport. `config_error` is the failure to read the system's name servers, if any.
+fn with_dns<T: 'static>(transport: Boxed<T>, config_error: Option<io::Error>) -> Result<Boxed<T>, NetError> {
     // A missing /etc/resolv.conf must break only name resolution, not the node.
-    if let Err(error) = dns::tokio::Transport::system(DummyTransport::<()>::new()) {
+    if let Some(error) = config_error {
         tracing::warn!("cannot resolve host names: {error}");
         let (servers, options) = (dns::ResolverConfig::default(), dns::ResolverOpts::default());
         return Ok(dns::tokio::Transport::custom(transport, servers, options).boxed());
@@ -271,11 +273,23 @@ where
 
 #[cfg(test)]
 mod tests {
+    use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _};
+    use libp2p::core::Endpoint;
+
     use super::*;
 
     #[tokio::test]
-    async fn a_machine_without_name_servers_builds_a_transport() {
-        let (servers, options) = (dns::ResolverConfig::default(), dns::ResolverOpts::default());
-        let _ = dns::tokio::Transport::custom(DummyTransport::<()>::new(), servers, options);
+    async fn machine_without_name_servers_connects_by_address() {
+        let no_config = Some(io::ErrorKind::NotFound.into());
+        let mut transport = with_dns(MemoryTransport::new().boxed(), no_config).expect("the transport is built");
+        transport.listen_on(ListenerId::next(), "/memory/0".parse().expect("a multiaddr")).expect("listen");
+        let address = transport.select_next_some().await.into_new_address().expect("a listen address");
+        let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
+        let mut outbound = transport.dial(address, options).expect("a supported address").await.expect("connect");
+        outbound.write_all(b"hello").await.expect("write");
+        let (inbound, _) = transport.select_next_some().await.into_incoming().expect("a connection");
+        let mut received = [0; 5];
+        inbound.await.expect("accept").read_exact(&mut received).await.expect("read");
+        assert_eq!(&received, b"hello");
     }
 }

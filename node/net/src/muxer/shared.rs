@@ -386,6 +386,7 @@ mod tests {
         for _ in 0..10_000 {
             wire.enqueue(&[0; HEADER_BYTES], &[0; 88]);
             wire.offset += 100;
+            // No behaviour shows this memory bound.
             assert!(wire.pending_bytes() == 1000 && wire.out.len() < 4000, "{} bytes", wire.out.len());
         }
     }

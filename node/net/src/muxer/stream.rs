@@ -134,6 +134,7 @@ impl StreamEntry {
         self.wake();
     }
 
+    /// Returns the number of unread buffers: a memory bound that reads do not show.
     #[cfg(test)]
     pub(super) fn buffer_count(&self) -> usize {
         lock(&self.state).received.len()

@@ -80,12 +80,6 @@ impl LedgerState {
     pub(super) fn last_position(&self) -> u64 {
         self.position
     }
-
-    /// Returns whether no write is queued or pending.
-    #[cfg(test)]
-    pub(super) fn is_flushed(&self) -> bool {
-        self.queue.is_empty() && self.pending.is_empty()
-    }
 }
 
 impl fmt::Debug for Ledger {

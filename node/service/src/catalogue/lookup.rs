@@ -30,11 +30,6 @@ impl UnwrittenPublications {
         }
     }
 
-    #[cfg(test)]
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(super) fn get(&self, key: &VersionKey) -> Option<Bytes> {
         self.0.get(key).map(|(_, bytes)| bytes.clone())
     }

@@ -85,9 +85,9 @@ mod tests {
     #[test]
     fn idle_publishers_are_evicted_from_a_full_table() {
         let (mut limiter, now) = (GossipLimiter::new(), Instant::now());
-        let allowed = (0..2 * MAX_TRACKED).filter(|_| limiter.allow_publisher(PeerId::random(), now)).count();
-        assert_eq!((allowed, limiter.publishers.buckets.len()), (MAX_TRACKED, MAX_TRACKED));
-        assert!(limiter.allow_publisher(PeerId::random(), now + Duration::from_secs(1)));
-        assert_eq!(limiter.publishers.buckets.len(), 1);
+        for at in [now, now + Duration::from_secs(1)] {
+            let allowed = (0..2 * MAX_TRACKED).filter(|_| limiter.allow_publisher(PeerId::random(), at)).count();
+            assert_eq!(allowed, MAX_TRACKED);
+        }
     }
 }

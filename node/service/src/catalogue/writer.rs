@@ -93,11 +93,6 @@ impl ChangeQueue {
         self.enqueued
     }
 
-    #[cfg(test)]
-    pub(super) fn is_empty(&self) -> bool {
-        self.items.is_empty()
-    }
-
     /// Removes and returns the next batch.
     pub(super) fn take_batch(&mut self) -> Vec<(u64, QueuedChange)> {
         self.items.drain(..self.items.len().min(BATCH_SIZE)).collect()

@@ -52,6 +52,7 @@ mod tests {
         assert!(waiting.now_or_never().is_some());
         drop(permits);
         drop(limits.acquire(other).await);
+        // No behaviour shows this memory bound.
         assert_eq!(limits.0.lock().expect("nothing panicked").len(), 1, "unused semaphores are dropped");
     }
 }

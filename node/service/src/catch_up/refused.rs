@@ -125,10 +125,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn refusals_are_bounded_and_the_oldest_go_first() {
         let refused = RefusalCache::new();
-        refused.record(&peer(1), (0..MAX_REFUSALS as u32 + 100).map(id));
-        let generations = refused.generations();
-        assert!(generations.new.len() + generations.old.len() <= MAX_REFUSALS);
-        assert!(generations.new.contains(&refusal(&peer(1), &id(MAX_REFUSALS as u32 + 99))));
-        assert!(!generations.old.contains(&refusal(&peer(1), &id(0))));
+        let all: Vec<_> = (0..MAX_REFUSALS as u32 + 100).map(id).collect();
+        refused.record(&peer(1), all.iter().copied());
+        let mut forgotten = all.clone();
+        refused.remove_refused(&peer(1), &mut forgotten);
+        assert!((MAX_REFUSALS / 2..=MAX_REFUSALS).contains(&(all.len() - forgotten.len())));
+        assert!(all.starts_with(&forgotten));
     }
 }

@@ -95,11 +95,28 @@ mod tests {
         assert_eq!(found(&roots[98]), None, "it was freed");
     }
 
-    #[test]
-    fn leaves_are_not_cached() {
-        let cached = NodeCache::default();
+    #[tokio::test]
+    async fn leaves_and_large_nodes_are_not_cached() {
+        let (store, cache) = (Store::in_memory(AMPLE_CAPACITY), NodeCache::default());
+        // Each link of a dag-pb folder is a CID (field 1) and a name (field 2). The UnixFS type follows the links.
         let leaf = Chunk::new(Codec::Raw, b"a file".to_vec()).expect("it is short");
-        cached.insert(&DecodedChunk { node: Arc::new(decode(&leaf).expect("a node")), chunk: leaf, from: peer(1) });
-        assert!(cached.0.lock().expect("nothing panicked").is_empty());
+        let field = |tag: u8, bytes: &[u8]| [&[tag << 3 | 2, bytes.len() as u8], bytes].concat();
+        let link = |number| {
+            field(2, &[field(1, &leaf.cid().to_bytes()), field(2, format!("{number:080}").as_bytes())].concat())
+        };
+        let folder = |bytes: usize| {
+            let encoded: Vec<u8> = (0..bytes / link(0).len()).flat_map(link).chain(field(1, &[8, 1])).collect();
+            Chunk::new(Codec::DagPb, encoded).expect("it is short")
+        };
+        for (chunk, is_cached) in [(leaf.clone(), false), (folder(MAX_BYTES / 3), false), (folder(MAX_BYTES / 5), true)]
+        {
+            store.put(chunk.clone()).await.expect("enough space");
+            cache.insert(&DecodedChunk {
+                node: Arc::new(decode(&chunk).expect("a node")),
+                chunk: chunk.clone(),
+                from: peer(1),
+            });
+            assert_eq!(cache.get(chunk.cid(), &store).is_some(), is_cached, "{} bytes", chunk.len());
+        }
     }
 }

@@ -223,6 +223,7 @@ async fn latest_greeting_supersedes_buffered_greeting() {
     assert_eq!(counts(&locate, 2), Some(false), "it leaves");
     // Both greetings arrive before the peer is identified.
     [false, true].into_iter().for_each(|leaving| driver.on_greeting(peer(3), greeting(leaving)));
+    // No behaviour shows this memory bound.
     assert_eq!(driver.early.len(), 1, "one buffered greeting per peer");
     let _three = fabric.serve(3, AMPLE_CAPACITY).await;
     eventually("it is connected", || driver.shared.epoch(&peer(3)).is_some()).await;

@@ -419,7 +419,7 @@ async fn strangers_share_a_rate_limit_that_spares_known_peers() {
 #[tokio::test(start_paused = true)]
 async fn third_inbound_session_evicts_the_oldest() {
     let fabric = SimulatedNetwork::default();
-    let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
+    let (_, _, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let network = fabric.join(peer(2));
     let mut streams = Vec::new();
     for _ in 0..3 {
@@ -428,12 +428,11 @@ async fn third_inbound_session_evicts_the_oldest() {
         assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
         streams.push(stream);
     }
-    let mut newest = streams.pop().expect("three were opened");
     assert_closed(streams.remove(0)).await;
-    write(&mut newest, 5, &TransferMessage::Greet).await;
-    assert!(matches!(read(&mut newest).await, Some((5, TransferMessage::Greeting(_)))));
-    assert_eq!(lock(&a.shared.inbound)[&peer(2)].len(), 2);
-    let _: Cid = *chunk(1, 1).cid();
+    for mut stream in streams {
+        write(&mut stream, 5, &TransferMessage::Greet).await;
+        assert!(matches!(read(&mut stream).await, Some((5, TransferMessage::Greeting(_)))));
+    }
 }
 
 #[tokio::test]

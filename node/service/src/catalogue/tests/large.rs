@@ -25,7 +25,7 @@ async fn large_catch_up_resumes_after_a_disconnect() {
     fabric.connect(a.peer, b.peer);
     eventually("a quarter has arrived", || b.catalogue.ledger.map().len() >= MANY / 4).await;
     fabric.sever(a.peer, b.peer);
-    eventually("the session is over", || b.catalogue.ledger.state().queue.is_empty()).await;
+    b.catalogue.ledger.flushed().await.expect("it is on disk");
     let at_disconnect = b.catalogue.ledger.map().len();
     assert!(
         (MANY / 4..MANY).contains(&at_disconnect),
@@ -35,7 +35,7 @@ async fn large_catch_up_resumes_after_a_disconnect() {
     wait_until_equal(&a, &b, MANY).await;
     assert_eq!(b.catalogue.ledger.position(), MANY as u64, "each was taken once");
     b.catalogue.ledger.flushed().await.expect("it is on disk");
-    assert!(b.catalogue.ledger.state().is_flushed(), "nothing is held in memory that is on disk");
+    assert_eq!(records(&b.store).len(), MANY);
 
     // Every entry is listed once and survives a restart.
     let names = |entries: &[Publication]| entries.iter().map(|entry| entry.label.clone()).collect::<BTreeSet<_>>();
@@ -105,7 +105,7 @@ async fn record_lost_on_disk_is_forgotten_and_fetched_again() {
     }
     let lost = signed(3, NETWORK, publication(3, "x", 1));
     a.store.remove_record(records::key(&lost.publication().version_key())).await.expect("it is removed");
-    assert_eq!(a.catalogue.ledger.signed_bytes(&lost.id()), None);
+    assert_eq!(a.catalogue.ledger.signed_bytes(&lost.id()), None, "a written publication is not kept in memory");
     assert_eq!(a.catalogue.ledger.map().len(), 1, "the lost publication is forgotten, so that catch-up requests it");
     fabric.connect(a.peer, b.peer);
     wait_until_equal(&a, &b, 2).await;
