@@ -2,6 +2,7 @@
 
 mod audits;
 mod copies;
+mod scans;
 
 use std::{
     collections::BTreeMap,

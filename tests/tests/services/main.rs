@@ -11,4 +11,5 @@ mod introductions;
 mod retention;
 mod simulation;
 mod swarm;
+mod throttle;
 mod versions;

@@ -1,5 +1,6 @@
 //! Gossip and catch-up between nodes of the simulated network.
 
+mod fresh;
 mod hostile;
 mod large;
 mod restored;

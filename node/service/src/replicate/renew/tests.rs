@@ -140,3 +140,41 @@ async fn finish_awaits_the_running_round_and_fails_on_a_lost_chunk() {
     let why = job.finish().await.expect_err("nobody has it").to_string();
     assert!(why.contains(&lost.to_string()), "{why}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_resends_do_not_delay_renewals() {
+    let grace = Duration::from_secs(40);
+    let (_fabric, nodes) = pair(Duration::from_secs(1), grace).await;
+    // Each resend takes a round trip of two seconds, so all of them take longer than the grace period.
+    let (job, chunks) = (nodes[0].replicate.begin(TWO).await, chunks(25 * CONCURRENT_RESENDS as u32));
+    for chunk in &chunks {
+        job.submit(chunk.clone()).await.expect("enough space");
+    }
+    eventually("they have their copies", TIMEOUT, || job.copies() == chunks.len() as u64).await;
+    let (kept, lost) = chunks.split_first().expect("several chunks");
+    nodes[1].store.remove(lost.iter().map(|chunk| chunk.cid().hash).collect()).await.expect("it writes");
+    eventually("the lost copies are resent", 10 * TIMEOUT, || {
+        let age = nodes[1].references.local_time().0 - nodes[1].renewed(kept).expect("it is kept").0;
+        assert!(age <= grace.as_secs() / 2, "not renewed for {age} s");
+        nodes[1].store.usage().chunks == chunks.len() as u64
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn overdue_peer_is_skipped_until_it_replies() {
+    // A round starts every two seconds, and a reply takes six.
+    let (_fabric, nodes) = pair(Duration::from_secs(3), Duration::from_secs(8)).await;
+    let (job, chunk) = (nodes[0].replicate.begin(TWO).await, chunks(1).remove(0));
+    job.submit(chunk.clone()).await.expect("enough space");
+    eventually("the chunk has its copies", TIMEOUT, || job.copies() == 1).await;
+    let mut times = Vec::new();
+    eventually("the peer has renewed the chunk three times", TIMEOUT, || {
+        times.push(nodes[1].renewed(&chunk).expect("it is kept").0);
+        times.dedup();
+        times.len() > 3
+    })
+    .await;
+    // The first time may be that of the put. The tolerance covers rounding to seconds.
+    assert!(times[1..].windows(2).all(|two| two[1] - two[0] >= 5), "{times:?}");
+}
