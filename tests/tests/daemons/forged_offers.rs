@@ -12,7 +12,6 @@ use p2p_tests::process::{
 use super::NODE;
 
 const K: usize = 3;
-const LONG_TIMEOUT: Duration = Duration::from_secs(400);
 const OFFER: u8 = 0x30;
 
 /// Encodes well-formed offers of 1 MiB chunks.

@@ -9,11 +9,11 @@ use p2p_protocol::{
 };
 use p2p_tests::{
     http::{Response, request},
-    process::{Cluster, Daemon, ScratchDir, text, tree, utf8},
+    process::{Cluster, Daemon, ScratchDir, segments::corrupt, text, tree, utf8},
 };
 use tar::Archive;
 
-use super::{NODE, scrub::corrupt};
+use super::NODE;
 
 struct GatewayClient(SocketAddr);
 

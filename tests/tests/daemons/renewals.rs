@@ -47,7 +47,6 @@ fn wait_for_copies(nodes: &[Daemon], chunks: usize) {
 #[test]
 fn add_longer_than_the_grace_period_loses_no_chunks() {
     let cluster = NODE.fast_cluster(5, "12s");
-    let work = ScratchDir::new("long-add");
     let content = tree::seeded_bytes(81, (12 << 20) + 99);
     let (first, rest) = content.split_at(9 << 20);
     let mut child = spawn_add(&cluster[0]);
@@ -81,7 +80,6 @@ fn add_longer_than_the_grace_period_loses_no_chunks() {
 #[test]
 fn add_over_several_grace_periods_with_a_paused_peer_loses_no_chunks() {
     let cluster = NODE.fast_cluster(5, "8s");
-    let work = ScratchDir::new("stopped");
     let content = tree::seeded_bytes(85, (12 << 20) + 99);
     let (first, rest) = content.split_at(9 << 20);
     let mut child = spawn_add(&cluster[0]);

@@ -4,7 +4,7 @@
 
 use std::{
     fs,
-    io::{Seek, SeekFrom, Write},
+    io::Write as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,11 +13,11 @@ use libtest_mimic::{Completion, Failed, Trial};
 use p2p_tests::process::{
     Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT,
     mounts::SmallDisk,
-    placement, text, tree, utf8,
+    placement, segments, text, tree, utf8,
     wait::{check, sleep_random},
     wait_until,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::NODE;
 
@@ -124,21 +124,6 @@ fn index_dir(node: &Daemon) -> PathBuf {
     db.parent().expect("a file is in a directory").to_owned()
 }
 
-/// Returns the file outside the index that contains `needle`, and the offset.
-fn find(node: &Daemon, needle: &[u8]) -> (PathBuf, u64) {
-    let index = index_dir(node);
-    for (_, path) in files(node.data_dir()) {
-        if path.starts_with(&index) {
-            continue;
-        }
-        let bytes = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
-            return (path, at as u64);
-        }
-    }
-    panic!("no file of the store has these bytes");
-}
-
 fn lost_index() {
     let mut node = NODE.daemon().start();
     let work = ScratchDir::new("index");
@@ -182,14 +167,8 @@ fn cluster_with_damage(work: &ScratchDir) -> (Cluster, PathBuf, String) {
     let mut cluster = Cluster::start(NODE, 3);
     let file = work.join("file");
     let root = cluster[0].add_random(&file, 211, 4 << 20);
-    let bytes = fs::read(&file).expect("read");
     cluster[1].kill();
-    for at in [100_000, (2 << 20) + 5000] {
-        let (segment, offset) = find(&cluster[1], &bytes[at..at + 64]);
-        let mut segment = fs::OpenOptions::new().write(true).open(segment).expect("open");
-        segment.seek(SeekFrom::Start(offset)).expect("seek");
-        segment.write_all(b"damaged by a failing disk").expect("write");
-    }
+    segments::corrupt(&cluster[1], &file, &[100_000, (2 << 20) + 5000]);
     cluster[1].restart();
     cluster.wait_for_mesh();
     (cluster, file, root)
@@ -279,7 +258,7 @@ fn torn_tail() {
     let root = node.add_random(&first, 221, 3 << 20);
     node.kill();
     let before = fs::read(&first).expect("read");
-    let (segment, _) = find(&node, &before[..64]);
+    let (segment, _) = segments::find(&node, &before[..64]).expect("a segment has these bytes");
     // A crash during an unacknowledged batch leaves a partial record or unwritten blocks.
     for rubbish in [tree::seeded_bytes(222, 5000), vec![0; 70_000], fs::read(&segment).expect("read")[..1000].to_vec()]
     {

@@ -1,6 +1,7 @@
 //! Tests of introductions and fresh reads between two nodes.
 
 use futures::future::join_all;
+use p2p_protocol::fresh::FOUNDING_DELAY;
 
 use super::*;
 use crate::{catch_up::record_log_origin, fixture::peer, worker::TaskGroup};
@@ -11,6 +12,7 @@ async fn founder(fabric: &SimulatedNetwork) -> CatalogueFixture {
     record_log_origin(&store, &peer(1), true).await.expect("write");
     let founder = start(fabric, keypair(1), store).await;
     founder.catalogue.publish(PublicationDraft { name: Some("site".to_owned()), ..draft("x") }).await.expect("publish");
+    tokio::time::sleep(FOUNDING_DELAY).await;
     eventually("the founder counts towards a quorum", || founder.catch_up.is_complete()).await;
     founder
 }
