@@ -86,7 +86,7 @@ mod tests {
     fn idle_publishers_are_evicted_from_a_full_table() {
         let (mut limiter, now) = (GossipLimiter::new(), Instant::now());
         for at in [now, now + Duration::from_secs(1)] {
-            let allowed = (0..2 * MAX_TRACKED).filter(|_| limiter.allow_publisher(PeerId::random(), at)).count();
+            let allowed = (0..=MAX_TRACKED).filter(|_| limiter.allow_publisher(PeerId::random(), at)).count();
             assert_eq!(allowed, MAX_TRACKED);
         }
     }
