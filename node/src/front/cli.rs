@@ -5,6 +5,7 @@
 
 pub mod args;
 mod journald;
+mod local_time;
 mod log_limit;
 mod logging;
 mod output;
