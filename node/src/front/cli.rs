@@ -4,6 +4,8 @@
 //! bars, [`text`] escapes untrusted text, and [`logging`] and [`mod@panic`] set up diagnostics.
 
 pub mod args;
+mod columns;
+mod global;
 mod journald;
 mod local_time;
 mod log_limit;
@@ -40,18 +42,18 @@ mod verify;
 mod watch;
 mod web;
 
-use std::{ffi::OsString, panic::AssertUnwindSafe, path::PathBuf, process::ExitCode};
+use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, Parser as _};
 
 use self::{
-    args::{Cli, CliCommand, GlobalOptions},
+    args::{Cli, CliCommand},
+    global::{GlobalOptions, daemon_dir},
     output::{CliFailure, Printer},
 };
 use crate::{
     error::{Error, Kind, Result},
-    front::{api::client::ApiClient, system_service},
-    settings::DATA_DIR_VARIABLE,
+    front::api::client::ApiClient,
 };
 
 /// Runs the command line and returns the exit code.
@@ -97,8 +99,8 @@ fn run(args: &[OsString]) -> u8 {
     }
     let json = cli.global.json;
     let outcome = match cli.command {
-        CliCommand::Completions(arguments) => completions::run(arguments, &mut Printer::new(json)),
-        CliCommand::Man(arguments) => completions::man(&arguments),
+        CliCommand::Completions(arguments) => completions::run(arguments, Cli::command(), &mut Printer::new(json)),
+        CliCommand::Man(arguments) => completions::man(&arguments, Cli::command()),
         CliCommand::Daemon(arguments) => daemon::run(*arguments, &cli.global),
         command => run_client_command(command, &cli.global),
     };
@@ -119,7 +121,7 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
     let outcome = runtime.block_on(async {
         let mut output = Printer::new(global.json);
         let client = || daemon_dir(global).map(|dir| ApiClient::new(&dir));
-        let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
+        let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers);
         let outcome = match command {
             CliCommand::Add(arguments) => add::run(arguments, client, global, &mut output).await,
             CliCommand::Get(arguments) => get::run(arguments, &client()?, global, &mut output).await,
@@ -133,14 +135,14 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
             CliCommand::History(arguments) => history::run(arguments, &client()?, &mut output).await,
             CliCommand::Pin(arguments) => pin::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Unpin(arguments) => pin::unpin(arguments, &client()?, &mut output).await,
-            CliCommand::Gc(_) => gc::run(&client()?, global, &mut output).await,
+            CliCommand::Gc => gc::run(&client()?, global, &mut output).await,
             CliCommand::Drain(arguments) => drain::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Watch(arguments) => watch::run(&arguments, &client()?, &mut output).await,
-            CliCommand::Peers(_) => peers::run(&client()?, &mut output).await,
+            CliCommand::Peers => peers::run(&client()?, &mut output).await,
             CliCommand::Connect(arguments) => connect::run(&arguments, &client()?, &mut output).await,
             CliCommand::Verify(arguments) => verify::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Network(arguments) => network::run(arguments, client, global, &mut output).await,
-            CliCommand::Status(_) => status::run(&client()?, &mut output).await,
+            CliCommand::Status => status::run(&client()?, &mut output).await,
             CliCommand::Web(arguments) => web::run(&arguments, &client()?, &mut output).await,
             CliCommand::Daemon(_) | CliCommand::Completions(_) | CliCommand::Man(_) => Ok(()),
         };
@@ -156,45 +158,6 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
     // A blocked read of standard input must not delay the exit.
     runtime.shutdown_background();
     outcome
-}
-
-/// Returns the absolute data directory, from the option, the environment or the platform default.
-fn data_dir(global: &GlobalOptions) -> Result<PathBuf> {
-    let named = global
-        .data_dir
-        .clone()
-        .or_else(|| std::env::var_os(DATA_DIR_VARIABLE).filter(|value| !value.is_empty()).map(PathBuf::from));
-    let dir = match named {
-        Some(dir) => dir,
-        None => directories::BaseDirs::new()
-            .ok_or_else(|| {
-                Error::usage("This user has no home directory, so there is no default data directory")
-                    .hint(format!("give --data-dir, or set {DATA_DIR_VARIABLE}"))
-            })?
-            .data_dir()
-            .join("p2p-node"),
-    };
-    absolute(&dir)
-}
-
-/// Returns the data directory of the daemon to talk to. Users without their own node use the system service, if it
-/// exists.
-fn daemon_dir(global: &GlobalOptions) -> Result<PathBuf> {
-    let (own, service) = (data_dir(global)?, PathBuf::from(system_service::DATA_DIR));
-    Ok(if !is_data_dir_explicit(global) && !system_service::has_node(&own) && service.exists() { service } else { own })
-}
-
-/// Whether an option or the environment names the data directory.
-fn is_data_dir_explicit(global: &GlobalOptions) -> bool {
-    global.data_dir.is_some() || std::env::var_os(DATA_DIR_VARIABLE).is_some_and(|value| !value.is_empty())
-}
-
-/// Makes `path` absolute, because the daemon has its own working directory. Does not resolve symlinks.
-fn absolute(path: &std::path::Path) -> Result<PathBuf> {
-    std::path::absolute(path).map_err(|error| {
-        Error::new(Kind::Usage, format!("The path \"{}\" cannot be used: {error}", text::path(path)))
-            .hint("give a non-empty path in a directory that exists")
-    })
 }
 
 /// Whether `--json` was given, for failures before or without parsing.

@@ -7,9 +7,7 @@ use serde::Serialize;
 use tokio_util::io::ReaderStream;
 
 use super::{
-    absolute,
-    args::GlobalOptions,
-    daemon_dir,
+    global::{GlobalOptions, absolute, daemon_dir},
     output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
     remote, special_file, text,

@@ -1,8 +1,6 @@
 //! The command-line grammar. Help texts are written for first-time users.
 
-use std::path::PathBuf;
-
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 use super::{
     add::AddArgs,
@@ -13,6 +11,7 @@ use super::{
     drain::DrainArgs,
     export::{ExportArgs, ImportArgs},
     get::GetArgs,
+    global::GlobalOptions,
     history::HistoryArgs,
     ls::LsArgs,
     network::NetworkArgs,
@@ -89,24 +88,6 @@ pub struct Cli {
     pub command: CliCommand,
 }
 
-/// Options accepted before or after the command.
-#[derive(Args, Clone, Debug, Default)]
-pub struct GlobalOptions {
-    /// Directory for the node's data [env: P2P_NODE_DATA_DIR] [default: p2p-node in the user's data directory; if no
-    /// node is there, the system service's /var/lib/p2p-node]
-    #[arg(long, global = true, value_name = "DIR", help_heading = "Global options", value_hint = clap::ValueHint::DirPath)]
-    pub data_dir: Option<PathBuf>,
-    /// Print results as JSON, one object per line; errors are printed as {"error":{"kind","message"}}
-    #[arg(long, global = true, help_heading = "Global options")]
-    pub json: bool,
-    /// Log more to standard error; repeat for more detail (RUST_LOG overrides this)
-    #[arg(short, long, global = true, action = clap::ArgAction::Count, conflicts_with = "quiet", help_heading = "Global options")]
-    pub verbose: u8,
-    /// Hide progress and log only errors
-    #[arg(short, long, global = true, action = clap::ArgAction::Count, help_heading = "Global options")]
-    pub quiet: u8,
-}
-
 /// The subcommands.
 #[derive(Subcommand, Debug)]
 pub enum CliCommand {
@@ -151,7 +132,7 @@ pub enum CliCommand {
     Unpin(UnpinArgs),
     /// Free the space of removed content whose grace period has expired
     #[command(after_help = EXIT_CODES, after_long_help = GC)]
-    Gc(NoArguments),
+    Gc,
     /// Hand this machine's copies to the others before retiring it
     #[command(after_help = EXIT_CODES, after_long_help = DRAIN)]
     Drain(DrainArgs),
@@ -160,7 +141,7 @@ pub enum CliCommand {
     Watch(WatchArgs),
     /// List the connected machines
     #[command(after_help = EXIT_CODES)]
-    Peers(NoArguments),
+    Peers,
     /// Connect to a machine by address and print its peer id
     #[command(after_help = EXIT_CODES, after_long_help = CONNECT)]
     Connect(ConnectArgs),
@@ -169,7 +150,7 @@ pub enum CliCommand {
     Network(NetworkArgs),
     /// Show this machine's connections, disk space and replication health
     #[command(after_help = EXIT_CODES)]
-    Status(NoArguments),
+    Status,
     /// Check and repair the data on this machine, or check a REF across the network
     #[command(after_help = EXIT_CODES, after_long_help = VERIFY)]
     Verify(VerifyArgs),
@@ -183,10 +164,6 @@ pub enum CliCommand {
     #[command(hide = true, after_help = EXIT_CODES)]
     Man(ManArgs),
 }
-
-/// A command without arguments of its own.
-#[derive(Args, Clone, Copy, Debug)]
-pub struct NoArguments {}
 
 const VERIFY: &str = "\
 Reads and hashes every chunk on this machine at full disk speed. Damaged chunks are quarantined. \

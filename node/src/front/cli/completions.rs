@@ -2,13 +2,10 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, CommandFactory as _};
+use clap::{Args, Command};
 use clap_complete::Shell;
 
-use super::{
-    args::Cli,
-    output::{CliFailure, Printer},
-};
+use super::output::{CliFailure, Printer};
 use crate::error::Error;
 
 /// Arguments of `completions`.
@@ -28,16 +25,16 @@ pub struct ManArgs {
 }
 
 /// Writes the pages.
-pub(super) fn man(args: &ManArgs) -> Result<(), CliFailure> {
+pub(super) fn man(args: &ManArgs, program: Command) -> Result<(), CliFailure> {
     let cannot = |why| Error::failed(format!("The pages cannot be written to {}: {why}", args.directory.display()));
-    Ok(clap_mangen::generate_to(Cli::command(), &args.directory).map_err(cannot)?)
+    Ok(clap_mangen::generate_to(program, &args.directory).map_err(cannot)?)
 }
 
 /// Prints the script.
-pub(super) fn run(args: CompletionsArgs, output: &mut Printer) -> Result<(), CliFailure> {
+pub(super) fn run(args: CompletionsArgs, mut program: Command, output: &mut Printer) -> Result<(), CliFailure> {
     // The script is buffered because the generator panics on a closed pipe.
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "p2p-node", &mut script);
+    clap_complete::generate(args.shell, &mut program, "p2p-node", &mut script);
     output.bytes(&script)?;
     output.flush()
 }

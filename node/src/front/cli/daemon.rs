@@ -21,8 +21,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    args::GlobalOptions,
-    daemon_dir, data_dir,
+    global::{GlobalOptions, daemon_dir, data_dir},
     listeners::{self, DaemonListeners, wait_until_bound},
     logging, mount_check,
     network::recovery_note,

@@ -12,9 +12,8 @@ use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
 use super::{
-    absolute,
     add::{PIECE_BYTES, PublishArgs, is_stdin, print_added},
-    args::GlobalOptions,
+    global::{GlobalOptions, absolute},
     output::{CliFailure, Printer, warn_version_mismatch},
     progress::ProgressMeter,
     special_file,

@@ -1,7 +1,7 @@
 //! `gc`.
 
 use super::{
-    args::GlobalOptions,
+    global::GlobalOptions,
     output::{CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
     text,

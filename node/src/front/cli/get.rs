@@ -7,9 +7,8 @@ use rustix::fs::Mode;
 use serde::Serialize;
 
 use super::{
-    absolute,
     add::format_skipped,
-    args::GlobalOptions,
+    global::{GlobalOptions, absolute},
     output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
     remote,

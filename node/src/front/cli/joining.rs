@@ -12,8 +12,8 @@ use clap::{
 use p2p_protocol::admission::{Admission, JoinCode};
 
 use super::{
-    args::GlobalOptions,
-    daemon_dir, data_dir, is_data_dir_explicit, mount_check,
+    global::{GlobalOptions, daemon_dir, data_dir, is_data_dir_explicit},
+    mount_check,
     output::{self, single_result},
     restart, text,
 };

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::{
-    args::GlobalOptions,
+    global::GlobalOptions,
     journald::{self, JournalWriter},
     log_limit::LogRateLimit,
 };

@@ -3,8 +3,9 @@
 use clap::Args;
 
 use super::{
+    columns::Columns,
     output::{CliFailure, Printer, warn_version_mismatch},
-    text::{self, Columns},
+    text,
 };
 use crate::{
     front::{

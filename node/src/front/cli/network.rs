@@ -17,8 +17,7 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::{
-    args::{GlobalOptions, NoArguments},
-    daemon_dir,
+    global::{GlobalOptions, daemon_dir},
     joining::{ContentArgs, JoinTarget},
     output::{self, CliFailure, Printer, single_result},
     restart, text,
@@ -75,14 +74,14 @@ pub enum NetworkCommand {
         content: ContentArgs,
     },
     /// Show the network and its machines
-    Show(NoArguments),
+    Show,
     /// Print the join code; anyone who has it can join
-    Code(NoArguments),
+    Code,
     /// Replace the network key, optionally excluding lost machines
     Rotate(RotateArgs),
     /// Give this machine a new identity and keep its content; use it after copying a data directory, or to rejoin after
     /// being excluded
-    NewIdentity(NoArguments),
+    NewIdentity,
 }
 
 /// Arguments of `network rotate`.
@@ -122,7 +121,7 @@ pub(super) async fn run(
     match args.command {
         NetworkCommand::Create { name, content } => create(&name, content, global, output).await,
         NetworkCommand::Join { code, content } => join(code, content, global, output).await,
-        NetworkCommand::Show(_) => {
+        NetworkCommand::Show => {
             let client = client()?;
             let page: NetworkReport = single_result(client.call(&ShowRequest {}).await?, |_| {}).await?;
             let recovery = page.recovery_file.as_deref().map(recovery_note);
@@ -140,7 +139,7 @@ pub(super) async fn run(
             print_hint(global, recovery);
             Ok(())
         }
-        NetworkCommand::Code(_) => {
+        NetworkCommand::Code => {
             let line: JoinCodeReport = single_result(client()?.call(&CodeRequest {}).await?, |_| {}).await?;
             if output.is_json() {
                 return output.json(&line);
@@ -150,7 +149,7 @@ pub(super) async fn run(
             print_hint(global, line.recovery_file.as_deref().map(recovery_note));
             Ok(())
         }
-        NetworkCommand::NewIdentity(_) => {
+        NetworkCommand::NewIdentity => {
             let renewed = new_identity(client()?, global).await?;
             if output.is_json() {
                 return output.json(&renewed);

@@ -1,9 +1,10 @@
 //! `peers`.
 
 use super::{
+    columns::Columns,
     daemon::OTHER_NETWORK_HINT,
     output::{CliFailure, Printer, note, single_result, warn_version_mismatch},
-    text::{self, Columns},
+    text,
 };
 use crate::{
     front::{

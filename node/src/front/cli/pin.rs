@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::{
-    args::GlobalOptions,
+    global::GlobalOptions,
     output::{CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
     text,

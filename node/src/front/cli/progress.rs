@@ -8,7 +8,7 @@ use std::{
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::{args::GlobalOptions, text};
+use super::{global::GlobalOptions, text};
 use crate::{report::ProgressReport, settings::units::human_size};
 
 /// Interval between progress lines when stderr is not a terminal.

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    absolute,
+    global::absolute,
     output::{single_result, warn_version_mismatch},
     progress::ProgressMeter,
 };

@@ -3,9 +3,10 @@
 use clap::Args;
 
 use super::{
+    columns::Columns,
     ls,
     output::{CliFailure, Printer, warn_version_mismatch},
-    text::{self, Columns},
+    text,
 };
 use crate::{
     error::Error,
