@@ -74,7 +74,7 @@ const BATCH_BYTES: usize = 8 << 20;
 /// Chunks per batch.
 const BATCH_CHUNKS: usize = 256;
 
-/// How content is read.
+/// Which files are read, and how they become chunks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReadOptions {
     /// The chunking algorithm.
@@ -83,13 +83,6 @@ pub struct ReadOptions {
     pub preserve: bool,
     /// Key for encrypting the chunks, if any.
     pub key: Option<ContentKey>,
-    /// The parts of a tree to add.
-    pub selection: TreeSelection,
-}
-
-/// Selects the parts of a tree to add.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TreeSelection {
     /// Exclude patterns in `.gitignore` syntax.
     pub exclude: Vec<String>,
     /// Skip other file systems mounted inside the tree.
@@ -169,7 +162,7 @@ impl IngestService {
 
     /// Adds a file or a whole tree, including dotfiles, empty directories and symbolic links. `path` is absolute and is
     /// followed if it is a link; `shown` is the path as the user typed it. Sockets, named pipes, devices and the data
-    /// directory are left out. If the [`TreeSelection`] has `keep_going`, unreadable entries are taken from the
+    /// directory are left out. With [`ReadOptions::keep_going`], unreadable entries are taken from the
     /// `previous` version.
     ///
     /// Returns once the requested copies exist or cannot be made. Dropping the future cancels the work; stored chunks
@@ -315,7 +308,7 @@ pub fn dry_run_add(
     own_data: Option<&Path>,
     mut on_file: impl FnMut(String),
 ) -> Result<DryRunSummary> {
-    options.selection.dry_run = true;
+    options.dry_run = true;
     let mut reader = TreeReader::open(path, shown, options, own_data)?;
     while !reader.done() {
         let mut batch = IngestBatch::default();
@@ -334,7 +327,7 @@ pub fn dry_run_add(
 /// Passes every chunk of a file, tree or link to `on_chunk`, including duplicates. Returns the root.
 #[cfg(test)]
 pub(crate) fn chunks_of(path: &Path, mut options: ReadOptions, on_chunk: impl FnMut(Chunk)) -> Result<Cid> {
-    options.selection.no_dereference = true;
+    options.no_dereference = true;
     read_all(TreeReader::open(path, "it", options, None)?, on_chunk)
 }
 

@@ -164,7 +164,7 @@ async fn all_failures_are_reported_and_fail_the_add() {
 }
 
 fn keeping_going() -> ReadOptions {
-    ReadOptions { selection: TreeSelection { keep_going: true, ..TreeSelection::default() }, ..ReadOptions::default() }
+    ReadOptions { keep_going: true, ..ReadOptions::default() }
 }
 
 #[tokio::test]
@@ -234,8 +234,7 @@ async fn patterns_exclude_entries() {
     }
     tree.write("deep/.p2pignore", b"!keep.tmp\r\n");
     tree.write(".p2pignore", b"\xef\xbb\xbf*.tmp\r\n");
-    let selection = TreeSelection { exclude: vec!["cache/".to_owned()], ..TreeSelection::default() };
-    let options = ReadOptions { selection, ..ReadOptions::default() };
+    let options = ReadOptions { exclude: vec!["cache/".to_owned()], ..ReadOptions::default() };
     let read = tree.add_at(&tree.path(), options.clone()).await.expect("it can be read");
     let names = tree.names(&read.outcome.link.cid);
     assert_eq!(names.keys().collect::<Vec<_>>(), [".p2pignore", "deep", "keep"]);
@@ -266,8 +265,7 @@ async fn top_level_symlink_is_followed() {
     tree.write("there/file", b"bytes");
     let link = tree.path().join("link");
     symlink("there", &link).expect("a link");
-    let itself = TreeSelection { no_dereference: true, ..TreeSelection::default() };
-    let read = tree.add_at(&link, ReadOptions { selection: itself, ..ReadOptions::default() }).await;
+    let read = tree.add_at(&link, ReadOptions { no_dereference: true, ..ReadOptions::default() }).await;
     assert_eq!(read.expect("a link can be added").outcome.kind, ContentKind::Symlink);
     let followed = tree.add_at(&link, ReadOptions::default()).await.expect("a directory");
     let direct = tree.add_at(&tree.path().join("there"), ReadOptions::default()).await.expect("a directory");

@@ -105,8 +105,7 @@ impl TreeReader {
             return Err(AddError::InsideDataDir(shown.to_owned()));
         }
         // A top-level symbolic link is followed by default.
-        let stat_result =
-            if options.selection.no_dereference { rustix::fs::lstat(path) } else { rustix::fs::stat(path) };
+        let stat_result = if options.no_dereference { rustix::fs::lstat(path) } else { rustix::fs::stat(path) };
         let stat = stat_result.map_err(|why| match (why, rustix::fs::readlink(path, Vec::new())) {
             (Errno::NOENT, Ok(target)) => {
                 AddError::DeadLink { shown: shown.to_owned(), target: target.to_string_lossy().into_owned() }
@@ -114,7 +113,7 @@ impl TreeReader {
             (Errno::NOENT, _) => AddError::NoSuchPath(shown.to_owned()),
             (why, _) => failed(errno_text(why)),
         })?;
-        let patterns = ExcludePatterns::new(&options.selection.exclude)
+        let patterns = ExcludePatterns::new(&options.exclude)
             .map_err(|why| AddError::BadPattern { shown: shown.to_owned(), why })?;
         let name =
             CString::new(path.as_os_str().as_bytes()).map_err(|_| failed("the path contains a NUL byte".to_owned()))?;
@@ -146,7 +145,7 @@ impl TreeReader {
     pub(super) fn outcome(self) -> Result<ReaderOutcome> {
         let whole = self.failures.is_empty();
         match self.root {
-            Some((link, kind)) if whole || self.options.selection.keep_going => {
+            Some((link, kind)) if whole || self.options.keep_going => {
                 Ok(ReaderOutcome { link, kind, skipped: self.failures.into_skipped(), notes: self.stats.notes() })
             }
             root if !whole => Err(AddError::Unreadable(self.failures.with_context(self.shown, root.is_some()))),
@@ -225,7 +224,7 @@ impl TreeReader {
 
     /// Returns whether the add is certain to fail.
     fn has_failed(&self) -> bool {
-        !self.failures.is_empty() && !self.options.selection.keep_going
+        !self.failures.is_empty() && !self.options.keep_going
     }
 
     /// Returns the user-facing path of `name` in the current directory.
@@ -250,7 +249,7 @@ impl TreeReader {
     }
 
     fn record_failure(&mut self, name: &str, why: impl std::fmt::Display) {
-        if self.options.selection.keep_going && !self.frames.is_empty() && dag::check_name(name.as_bytes()).is_ok() {
+        if self.options.keep_going && !self.frames.is_empty() && dag::check_name(name.as_bytes()).is_ok() {
             return self.unreadable.push(UnreadableEntry { name: name.to_owned(), why: why.to_string() });
         }
         let display_path = self.display_path(name);
@@ -343,7 +342,7 @@ impl TreeReader {
             return Err(CHANGED.into());
         }
         self.stats.files += 1;
-        if self.options.selection.dry_run {
+        if self.options.dry_run {
             self.stats.bytes += u64::try_from(stat.st_size).unwrap_or(0);
             let display_path = self.display_path(&name);
             self.names.push(display_path);
@@ -415,7 +414,7 @@ impl TreeReader {
             return Err("it contains itself, or is nested too deep; the file system may be damaged".into());
         }
         // A mount point is added as an empty directory.
-        let mounted = self.options.selection.one_file_system
+        let mounted = self.options.one_file_system
             && self.frames.first().is_some_and(|top| top.identity.device != identity.device);
         self.stats.mounts += u64::from(mounted);
         let directory = match directory {

@@ -43,7 +43,7 @@ pub struct AddArgs {
     #[arg(value_name = "PATH", required = true, value_hint = clap::ValueHint::AnyPath)]
     pub paths: Vec<PathBuf>,
     #[command(flatten)]
-    pub kept: PublishArgs,
+    pub publish: PublishArgs,
     /// How to split files: size-N cuts every N bytes (1KiB to 2MiB); fastcdc cuts by content, so that versions of a
     /// file share chunks
     #[arg(long, value_name = "size-N|fastcdc", value_parser = parse_chunker, default_value = "size-1048576")]
@@ -58,13 +58,6 @@ pub struct AddArgs {
     /// identical files share storage, but other members can tell if you stored a file that they also have
     #[arg(long, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "random", value_parser = parse_encryption, conflicts_with = "only_hash")]
     pub encrypt: Option<Encryption>,
-    #[command(flatten)]
-    pub chosen: SelectionArgs,
-}
-
-/// Selects the files to add. Sockets, named pipes, devices and the node's data directory are always skipped.
-#[derive(Args, Clone, Debug)]
-pub struct SelectionArgs {
     /// Skip paths that match PATTERN (.gitignore syntax, as in .p2pignore files); may be repeated
     #[arg(long, value_name = "PATTERN")]
     pub exclude: Vec<String>,
@@ -91,9 +84,9 @@ pub struct SelectionArgs {
     pub recursive: bool,
 }
 
-impl SelectionArgs {
-    /// Merges these arguments into `options`, reading any pattern files.
-    fn options(self, options: AddOptions) -> Result<AddOptions> {
+impl AddArgs {
+    /// Returns the options for the daemon, reading any pattern files.
+    fn options(&self) -> Result<AddOptions> {
         let mut exclude = Vec::new();
         for file in &self.exclude_from {
             let cannot =
@@ -103,17 +96,20 @@ impl SelectionArgs {
             exclude.extend(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned));
         }
         // The last match wins, so the command line overrides the files, as in git.
-        exclude.extend(self.exclude);
+        exclude.extend_from_slice(&self.exclude);
         if exclude.iter().map(String::len).sum::<usize>() > MAX_PATTERN_BYTES {
             return Err(Error::usage("The exclude patterns exceed 16 KiB").hint("put them into .p2pignore files"));
         }
         Ok(AddOptions {
+            chunker: self.chunker,
+            preserve: self.preserve,
+            encrypt: self.encrypt,
             exclude,
             one_file_system: self.one_file_system,
             no_dereference: self.no_dereference,
             keep_going: self.keep_going.then_some(true),
             allow_empty: self.allow_empty,
-            ..options
+            ..self.publish.clone().options()
         })
     }
 }
@@ -182,18 +178,15 @@ pub(super) async fn run(
     if streams > 1 {
         return Err(Error::usage("Standard input (-) can be added only once").into());
     }
-    if args.kept.name.is_some() && args.paths.len() > 1 {
+    if args.publish.name.is_some() && args.paths.len() > 1 {
         return Err(Error::usage("One name cannot be given to several paths")
             .hint("add each path with its own --name, or put them into one directory")
             .into());
     }
-    let options =
-        AddOptions { chunker: args.chunker, preserve: args.preserve, encrypt: args.encrypt, ..args.kept.options() };
-    let dry_run = args.chosen.dry_run;
-    let options = args.chosen.options(options)?;
+    let options = args.options()?;
     // `--only-hash` and `--dry-run` must skip the data directory, as a real add does.
     let own_data = daemon_dir(global).ok();
-    if dry_run {
+    if args.dry_run {
         let keep_going = match client() {
             Ok(client) => remote::keeps_going(client).await,
             Err(_) => false,

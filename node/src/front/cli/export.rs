@@ -52,7 +52,7 @@ pub struct ImportArgs {
     #[arg(value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub file: PathBuf,
     #[command(flatten)]
-    pub kept: PublishArgs,
+    pub publish: PublishArgs,
 }
 
 /// Writes the archive. A file is renamed into place only when it is complete.
@@ -121,7 +121,7 @@ pub(super) async fn import(
         let opened = tokio::fs::File::open(&args.file).await;
         Box::new(opened.map_err(|why| Error::failed(format!("cannot read {shown}: {why}")))?)
     };
-    let request = ImportRequest { shown: shown.clone(), options: args.kept.options() };
+    let request = ImportRequest { shown: shown.clone(), options: args.publish.options() };
     let content = ReaderStream::with_capacity(content, PIECE_BYTES);
     let mut answer = client.call_with(&request, content).await?;
     warn_version_mismatch(answer.version_difference());

@@ -26,7 +26,7 @@ use crate::{
     report::{AddOptions, Added, ChunkerChoice, ConfirmedCopies, Encryption, SkippedFile},
     service::{
         catalogue::PublicationDraft,
-        ingest::{IngestOutcome, ReadOptions, TreeSelection},
+        ingest::{IngestOutcome, ReadOptions},
         replicate::{ReplicationOptions, ReplicationReport},
     },
 };
@@ -145,14 +145,16 @@ pub(in crate::front) fn read_options(options: &AddOptions, keep_going: bool) -> 
         ChunkerChoice::Size(bytes) => ChunkerKind::Fixed { bytes },
         ChunkerChoice::Fastcdc => ChunkerKind::FastCdc,
     };
-    let selection = TreeSelection {
+    ReadOptions {
+        chunker,
+        preserve: options.preserve,
+        key: None,
         exclude: options.exclude.clone(),
         one_file_system: options.one_file_system,
         no_dereference: options.no_dereference,
         keep_going: options.keep_going.unwrap_or(keep_going),
         dry_run: false,
-    };
-    ReadOptions { chunker, preserve: options.preserve, key: None, selection }
+    }
 }
 
 /// Rejects an add that could not be published, before anything is read. Normalises the name to its [`published_form`].

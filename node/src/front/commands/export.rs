@@ -15,7 +15,7 @@ use crate::{
     service::{
         export::{CarOptions, GetOptions},
         fetch::ChunkSource as _,
-        ingest::{self, ReadOptions, TreeSelection},
+        ingest::{self, ReadOptions},
         progress::JobProgress,
     },
 };
@@ -75,7 +75,9 @@ async fn export_decrypted(
     let work = move || {
         // The scratch directory must live until the archive is written.
         let _scratch = scratch;
-        let options = ReadOptions { preserve, selection: select_everything(), ..ReadOptions::default() };
+        // The pattern overrides any `.p2pignore` in the content.
+        let exclude = vec!["!*".to_owned()];
+        let options = ReadOptions { preserve, no_dereference: true, exclude, ..ReadOptions::default() };
         let send = |bytes| pieces.blocking_send(Ok(ContentPiece(bytes))).is_ok();
         if let Err(why) = ingest::archive(&path, &reference, options, send) {
             let _gone = pieces.blocking_send(Err(why.into()));
@@ -84,9 +86,4 @@ async fn export_decrypted(
     // The work gets its own thread, because it blocks on the client.
     std::thread::Builder::new().name("export".to_owned()).spawn(work).map_err(cannot)?;
     Ok(stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) }).boxed())
-}
-
-/// Returns a selection that keeps symlinks as links and overrides any `.p2pignore`.
-fn select_everything() -> TreeSelection {
-    TreeSelection { no_dereference: true, exclude: vec!["!*".to_owned()], ..TreeSelection::default() }
 }

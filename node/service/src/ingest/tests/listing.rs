@@ -19,13 +19,12 @@ const SMALL: ReadOptions = ReadOptions {
     chunker: ChunkerKind::Fixed { bytes: 1024 },
     preserve: false,
     key: None,
-    selection: TreeSelection {
-        exclude: Vec::new(),
-        one_file_system: false,
-        no_dereference: false,
-        keep_going: false,
-        dry_run: false,
-    },
+
+    exclude: Vec::new(),
+    one_file_system: false,
+    no_dereference: false,
+    keep_going: false,
+    dry_run: false,
 };
 const START: Key = Key([0; 32]);
 

@@ -58,12 +58,15 @@ fn every_option_of_add_is_read() {
         panic!("it is add")
     };
     assert_eq!(add.paths.len(), 2);
-    let kept = add.kept;
-    assert_eq!((kept.name.as_deref(), kept.keep, kept.replicas, kept.wait), (Some("n"), Some(0), Some(16), Some(2)));
-    assert_eq!((add.chunker, add.preserve, kept.local), (ChunkerChoice::Size(1024), true, false));
+    let publish = add.publish;
+    assert_eq!(
+        (publish.name.as_deref(), publish.keep, publish.replicas, publish.wait),
+        (Some("n"), Some(0), Some(16), Some(2))
+    );
+    assert_eq!((add.chunker, add.preserve, publish.local), (ChunkerChoice::Size(1024), true, false));
     let CliCommand::Add(add) = parsed("add --local --chunker fastcdc x").command else { panic!("it is add") };
     assert_eq!(
-        (add.chunker, add.kept.local, add.kept.replicas, add.kept.wait),
+        (add.chunker, add.publish.local, add.publish.replicas, add.publish.wait),
         (ChunkerChoice::Fastcdc, true, None, None)
     );
     let CliCommand::Add(add) = parsed("add --only-hash --preserve x").command else { panic!("it is add") };
