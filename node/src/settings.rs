@@ -11,6 +11,7 @@ pub mod units;
 
 use std::{
     fmt,
+    io::Read,
     net::SocketAddr,
     path::{Path, PathBuf},
     str::FromStr,
@@ -374,10 +375,21 @@ pub fn admission(open: Option<&str>, join: Option<&str>) -> std::result::Result<
 ///
 /// # Errors
 /// A user-facing message if the file cannot be read.
-pub fn read_code(path: &Path) -> std::result::Result<Zeroizing<String>, String> {
-    let cannot = |why: &dyn std::fmt::Display| format!("the join code in {} cannot be read: {why}", path.display());
-    let bytes = Zeroizing::new(std::fs::read(path).map_err(|error| cannot(&error))?);
-    plain_text::decode(&bytes).map(Zeroizing::new).ok_or_else(|| cannot(&"it is not UTF-8 or UTF-16 text"))
+pub fn read_join_file(path: &Path) -> std::result::Result<Zeroizing<String>, String> {
+    let code = std::fs::File::open(path).and_then(read_code);
+    code.map_err(|why| format!("the join code in {} cannot be read: {why}", path.display()))
+}
+
+/// Maximum bytes read for a join or recovery code, including surrounding text.
+pub(crate) const MAX_CODE_INPUT: u64 = 64 * 1024;
+
+/// Reads a join or recovery code in UTF-8 or UTF-16.
+pub(crate) fn read_code(source: impl Read) -> std::io::Result<Zeroizing<String>> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_CODE_INPUT as usize));
+    source.take(MAX_CODE_INPUT).read_to_end(&mut bytes)?;
+    plain_text::decode(&bytes)
+        .map(Zeroizing::new)
+        .ok_or_else(|| std::io::Error::other("it is not UTF-8 or UTF-16 text"))
 }
 
 /// Rejects a label that could not be displayed unchanged.

@@ -6,7 +6,7 @@ use libp2p::Multiaddr;
 use p2p_protocol::admission::Admission;
 
 use super::{
-    PartialSettings, admission, multiaddr, read_code,
+    PartialSettings, admission, multiaddr, read_join_file,
     units::{parse_duration, parse_period, parse_size},
 };
 use crate::error::{Error, Result};
@@ -61,7 +61,7 @@ fn network(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Option<Admiss
     if let Some(network) = value(variable, "P2P_NODE_JOIN", joined)? {
         return Ok(network);
     }
-    if let Some(network) = value(variable, "P2P_NODE_JOIN_FILE", |path| joined(&read_code(path.as_ref())?))? {
+    if let Some(network) = value(variable, "P2P_NODE_JOIN_FILE", |path| joined(&read_join_file(path.as_ref())?))? {
         return Ok(network);
     }
     Ok(value(variable, "P2P_NODE_NETWORK", |name| admission(Some(name), None))?.flatten())

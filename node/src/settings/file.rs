@@ -10,7 +10,7 @@ use libp2p::Multiaddr;
 use serde::Deserialize;
 
 use super::{
-    HttpOrigin, ListenSetting, PartialSettings, admission, multiaddr, read_code,
+    HttpOrigin, ListenSetting, PartialSettings, admission, multiaddr, read_join_file,
     units::{parse_duration, parse_period, parse_size},
 };
 use crate::{
@@ -128,7 +128,7 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
             with_nearest_key(error.message()).unwrap_or_else(|| error.message().trim_end().replace('\n', ", "));
         line.map_or_else(|| message.clone(), |line| format!("line {line}: {message}"))
     })?;
-    let code = file.join_file.as_deref().map(read_code).transpose()?;
+    let code = file.join_file.as_deref().map(read_join_file).transpose()?;
     let join = file.join.as_deref().or(code.as_ref().map(|code| code.as_str()));
     Ok(PartialSettings {
         listen: file.listen.map(|list| addresses("listen", list)).transpose()?,

@@ -41,7 +41,7 @@ use crate::{
     node::{self, Node, NodeError, ReadyInfo},
     settings::{
         HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, PartialSettings, Settings, admission, host_name, multiaddr,
-        read_code,
+        read_join_file,
         units::{parse_duration, parse_period, parse_size},
     },
 };
@@ -161,7 +161,7 @@ impl DaemonArgs {
     /// The network name or join code is invalid or unreadable.
     pub fn partial(&self) -> Result<PartialSettings> {
         let given = |list: &Vec<Multiaddr>| (!list.is_empty()).then(|| list.clone());
-        let code = self.join_file.as_deref().map(read_code).transpose().map_err(Error::usage)?;
+        let code = self.join_file.as_deref().map(read_join_file).transpose().map_err(Error::usage)?;
         let join = self.join.as_deref().or(code.as_ref().map(|code| code.as_str()));
         Ok(PartialSettings {
             listen: given(&self.listen),

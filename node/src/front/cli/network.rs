@@ -33,16 +33,13 @@ use crate::{
         system_service,
     },
     identity::network::{FIRST_NAME, SavedNetwork},
-    node, plain_text,
+    node,
     report::{
         JoinCodeReport, LabelledPeer, MigratedContent, NetworkMember, NetworkReport, NewIdentity, RotatedKey,
         StatusReport,
     },
-    settings,
+    settings::{self, MAX_CODE_INPUT, read_code},
 };
-
-/// Maximum bytes read for a join or recovery code, including surrounding text.
-const MAX_INPUT: u64 = 4096;
 
 /// Arguments of `network`.
 #[derive(Args, Debug)]
@@ -263,15 +260,6 @@ fn print_hint(global: &GlobalOptions, text: Option<String>) {
     }
 }
 
-/// Reads a code in UTF-8 or UTF-16.
-fn read_code(source: impl std::io::Read) -> std::io::Result<Zeroizing<String>> {
-    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_INPUT as usize));
-    source.take(MAX_INPUT).read_to_end(&mut bytes)?;
-    plain_text::decode(&bytes)
-        .map(Zeroizing::new)
-        .ok_or_else(|| std::io::Error::other("it is not UTF-8 or UTF-16 text"))
-}
-
 /// Whether standard input is a pipe, a file or a socket.
 fn is_piped() -> bool {
     let kind = rustix::fs::fstat(std::io::stdin()).map(|stat| FileType::from_raw_mode(stat.st_mode));
@@ -280,11 +268,11 @@ fn is_piped() -> bool {
 
 /// Reads the recovery code from a file, from piped standard input, or from a terminal prompt.
 fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
-    let mut code = Zeroizing::new(String::with_capacity(MAX_INPUT as usize));
+    let mut code = Zeroizing::new(String::with_capacity(MAX_CODE_INPUT as usize));
     let named = file == Some(Path::new("-"));
     if named || file.is_none() && is_piped() {
         // Reading stops at the end of the code, because the writer may keep the pipe open.
-        for line in BufReader::new(std::io::stdin().take(MAX_INPUT)).lines() {
+        for line in BufReader::new(std::io::stdin().take(MAX_CODE_INPUT)).lines() {
             let line = line.map(Zeroizing::new);
             let cannot = |why| Error::usage(format!("No recovery code can be read from standard input: {why}"));
             code.push_str(&line.map_err(cannot)?);
@@ -312,7 +300,7 @@ fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
     let mut ask = || -> std::io::Result<()> {
         (&terminal).write_all(b"Recovery code: ")?;
         tcsetattr(&terminal, OptionalActions::Flush, &hidden)?;
-        BufReader::new((&terminal).take(MAX_INPUT)).read_line(&mut code)?;
+        BufReader::new((&terminal).take(MAX_CODE_INPUT)).read_line(&mut code)?;
         Ok(())
     };
     let asked = ask();
