@@ -138,7 +138,7 @@ pub(super) struct NotAdmitted(#[source] AdmissionFailure);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdmissionFailure {
     /// The peer id differs from the dialled id.
-    #[error("the address belongs to another peer, {0}")]
+    #[error("the address belongs to another machine, {0}")]
     WrongPeer(PeerId),
     /// One side had an older key. Both now have the same rotations.
     #[error("the network's key has changed, and both machines now have the new key")]

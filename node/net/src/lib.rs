@@ -271,7 +271,7 @@ pub enum NetError {
         reason: String,
     },
     /// The peer belongs to another network or is not a p2p-node.
-    #[error("{subject} is not a node of this network: {reason}")]
+    #[error("{subject} is not a machine of this network: {reason}")]
     WrongNetwork {
         /// The peer or address.
         subject: String,

@@ -51,7 +51,7 @@ const PROVIDERS_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FetchError {
     /// No reachable peer has the chunk.
-    #[error("no reachable peer has {cid} (asked {asked})")]
+    #[error("no reachable machine has {cid} (asked {asked})")]
     NotFound {
         /// The chunk.
         cid: Cid,

@@ -56,7 +56,7 @@ pub enum PinError {
     Missing { reference: String, why: ReadError },
     #[error("{0} was unpinned or removed before it was fully fetched")]
     Ended(String),
-    #[error("{0} is not pinned on this node")]
+    #[error("{0} is not pinned on this machine")]
     NotPinned(String),
     #[error("{reference} is pinned by its name: {}", names.join(", "))]
     ByName { reference: String, names: Vec<String> },

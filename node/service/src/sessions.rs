@@ -31,13 +31,13 @@ pub(super) enum SessionError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The peer was too slow.
-    #[error("the peer did not answer in time")]
+    #[error("the machine did not answer in time")]
     Timeout,
     /// The session exceeded a limit.
     #[error("the session took more {0} than allowed")]
     LimitExceeded(&'static str),
     /// One side is too old to understand the other.
-    #[error("the peer uses another protocol version")]
+    #[error("the machine uses another protocol version")]
     Unsupported,
     /// This node cannot continue: it is starting or stopping, or has lost the data in question.
     #[error("{0}")]

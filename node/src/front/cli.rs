@@ -41,6 +41,7 @@ mod status;
 mod verify;
 mod watch;
 mod web;
+mod welcome;
 
 use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};
 
@@ -121,24 +122,24 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
     let outcome = runtime.block_on(async {
         let mut output = Printer::new(global.json);
         let client = || daemon_dir(global).map(|dir| ApiClient::new(&dir));
-        let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers);
+        let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
         let outcome = match command {
             CliCommand::Add(arguments) => add::run(arguments, client, global, &mut output).await,
             CliCommand::Get(arguments) => get::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Cat(arguments) => cat::run(arguments, &client()?).await,
             CliCommand::Export(arguments) => export::run(arguments, &client()?).await,
             CliCommand::Import(arguments) => export::import(arguments, &client()?, global, &mut output).await,
-            CliCommand::Ls(arguments) => ls::run(arguments, &client()?, &mut output).await,
+            CliCommand::Ls(arguments) => ls::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Stat(arguments) => stat::run(arguments, &client()?, &mut output).await,
-            CliCommand::Rm(arguments) => rm::run(arguments, &client()?, &mut output).await,
-            CliCommand::Restore(arguments) => rm::restore(arguments, &client()?, &mut output).await,
+            CliCommand::Rm(arguments) => rm::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Restore(arguments) => rm::restore(arguments, &client()?, global, &mut output).await,
             CliCommand::History(arguments) => history::run(arguments, &client()?, &mut output).await,
             CliCommand::Pin(arguments) => pin::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Unpin(arguments) => pin::unpin(arguments, &client()?, &mut output).await,
             CliCommand::Gc => gc::run(&client()?, global, &mut output).await,
             CliCommand::Drain(arguments) => drain::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Watch(arguments) => watch::run(&arguments, &client()?, &mut output).await,
-            CliCommand::Peers => peers::run(&client()?, &mut output).await,
+            CliCommand::Peers(arguments) => peers::run(arguments, &client()?, &mut output).await,
             CliCommand::Connect(arguments) => connect::run(&arguments, &client()?, &mut output).await,
             CliCommand::Verify(arguments) => verify::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Network(arguments) => network::run(arguments, client, global, &mut output).await,

@@ -77,7 +77,7 @@ impl Node {
     /// # Errors
     /// The entry does not exist, or another node published it.
     pub async fn remove(&self, reference: &str) -> Result<Changed> {
-        self.run_single(RmRequest { references: vec![reference.to_owned()] }, None).await
+        Ok(self.run_single(RmRequest { references: vec![reference.to_owned()] }, None).await?.changed)
     }
 
     /// Streams additions, updates and removals in the network from now until the node stops.

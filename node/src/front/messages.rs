@@ -23,6 +23,11 @@ use crate::{
     store::StoreError,
 };
 
+/// Formats a count as "1 machine" or "N machines".
+pub(super) fn machines(count: usize) -> String {
+    if count == 1 { "1 machine".to_owned() } else { format!("{count} machines") }
+}
+
 /// Hint for a machine with a duplicate or excluded identity.
 pub(super) const NEW_IDENTITY: &str = "run `p2p-node network new-identity` on this machine: it keeps all its files";
 /// Hint for a write to a read-only file system.
@@ -45,14 +50,15 @@ impl From<ReadError> for Error {
             ),
             ReadError::WrongKey(_) => Self::refused(message).hint("check that all of CID#KEY was copied"),
             ReadError::OnlyPeer(_) => {
-                Self::usage(message).hint("use PEER/NAME; `p2p-node ls` shows what each machine published")
+                Self::usage(message).hint("use PEER/NAME; `p2p-node ls` shows what each machine added")
             }
             ReadError::Ambiguous { .. } => Self::usage(message).hint("use one of these"),
             ReadError::UnknownName(_) => {
                 Self::not_found(message).hint("`p2p-node ls` lists the stored content; a CID works without a name")
             }
-            ReadError::OnlyLabel { .. } => Self::not_found(message)
-                .hint("use the CID for unnamed content; `p2p-node add --name` publishes under a name"),
+            ReadError::OnlyLabel { .. } => {
+                Self::not_found(message).hint("use the CID for unnamed content; `p2p-node add --name` gives it a name")
+            }
             ReadError::UnknownRoot(_) => Self::not_found(message).hint("`p2p-node ls` lists the stored content"),
             ReadError::Removal { .. } => {
                 Self::not_found(message).hint("`p2p-node history` shows which versions are kept")
@@ -93,7 +99,9 @@ impl From<ReadError> for Error {
             ReadError::TooManyEntries { .. } => {
                 Self::refused(message).hint("name a directory or a file inside, or `p2p-node get` it")
             }
-            ReadError::TooManyChunks { .. } => Self::refused(message).hint("use --no-placement"),
+            ReadError::TooManyChunks { .. } => {
+                Self::refused(message).hint("leave --chunks out, or use --no-placement with --json")
+            }
         }
     }
 }
@@ -211,7 +219,7 @@ impl From<PublishError> for Error {
         match error {
             PublishError::QuotaExceeded(_) => Self::refused(message).hint(
                 "remove unneeded content with `p2p-node rm`, keep fewer versions with `add --keep`, or, if all \
-                 members are trusted, start each daemon with more `--catalogue-entries`",
+                 machines are trusted, start each daemon with more `--catalogue-entries`",
             ),
             PublishError::Invalid { .. } => Self::usage(message),
             PublishError::NotFound => Self::not_found(message).hint("`p2p-node ls` lists the stored content"),
@@ -313,7 +321,7 @@ impl From<IdentityError> for Error {
                 Self::refused(message).hint(format!("run `chmod 600 {}` if no other user has read it", path.display()))
             }
             IdentityError::Damaged(_) => {
-                Self::failed(message).hint("restore it from a backup, or move it away to start as a new peer")
+                Self::failed(message).hint("restore it from a backup, or move it away to start as a new machine")
             }
             IdentityError::DamagedDashboard(_) => Self::failed(message)
                 .hint("remove it and start the daemon again; `p2p-node web` then prints a new link"),

@@ -13,9 +13,9 @@ use rustix::process::{Pid, Signal};
 
 use super::NODE;
 
-const COMMANDS: [&str; 20] = [
+const COMMANDS: [&str; 22] = [
     "daemon", "gc", "drain", "verify", "add", "get", "cat", "ls", "stat", "rm", "restore", "history", "watch", "peers",
-    "connect", "status", "pin", "unpin", "network", "web",
+    "connect", "status", "pin", "unpin", "network", "web", "export", "import",
 ];
 
 #[test]
@@ -30,10 +30,6 @@ fn every_command_has_help_with_exit_codes() {
     }
     assert!(help.text().contains("private network"), "the help does not mention the private network");
     assert!(NODE.run(["--version"]).ok().text().contains(env!("CARGO_PKG_VERSION")));
-    // These commands require an argument.
-    for subcommand in ["export", "import"] {
-        NODE.run([subcommand]).expect_code(2);
-    }
 }
 
 #[test]
@@ -52,12 +48,14 @@ fn daemon_help_names_the_environment_variable_of_each_option() {
 
 #[test]
 fn usage_errors_exit_2_for_every_command() {
-    let wrong: [&[&str]; 14] = [
+    let wrong: [&[&str]; 16] = [
         &[],
         &["no-such-verb"],
         &["add"],
         &["get"],
         &["cat"],
+        &["export"],
+        &["import"],
         &["connect"],
         &["connect", "localhost"],
         &["status", "--no-such-flag"],
@@ -127,7 +125,7 @@ fn results_go_to_stdout_and_nothing_else_does() {
         assert_eq!(text.lines().count(), 1, "{text}");
         assert!(text.split_whitespace().count() >= columns, "{text}");
     }
-    assert!(cluster[0].run(["stat", &root]).ok().text().contains(cluster[0].peer_id()));
+    assert!(cluster[0].run(["stat", "--chunks", &root]).ok().text().contains(cluster[0].peer_id()));
     assert!(cluster[0].run(["status"]).ok().text().contains(cluster[0].peer_id()));
     let lines = cluster[0].json_lines(["stat", "--local"]);
     assert_eq!(lines.len(), 4);

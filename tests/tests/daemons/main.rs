@@ -23,6 +23,7 @@ mod io_counters;
 mod isolation;
 mod journal;
 mod large_catalogue;
+mod messages;
 mod metrics;
 mod migration;
 mod no_daemon;

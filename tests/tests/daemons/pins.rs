@@ -81,7 +81,7 @@ fn pinned_content_is_readable_with_all_peers_dead() {
         assert_eq!(roles.get(chunk).map(String::as_str), Some("replica"), "{chunk}");
     }
     assert_eq!(pinned(node), [(film.clone(), "cid".to_owned()), (root.clone(), "name".to_owned())]);
-    let shown = node.run(["ls", "--pinned"]).ok().text();
+    let shown = node.run(["ls", "--pinned", "-l"]).ok().text();
     assert!(shown.contains(&film) && shown.contains("film") && shown.lines().count() == 2, "{shown}");
     assert_eq!(pinned(&cluster[0]), [], "a pin must not appear on peers");
     // `status` counts the pinned chunks without waiting for the next range scan.

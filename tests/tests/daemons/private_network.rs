@@ -63,7 +63,7 @@ fn first_start_creates_a_private_network_joinable_by_code() {
     first.json(["add", "--name", "file", utf8(&file)]);
     second.json(["get", "file", "-o", utf8(&work.join("copy"))]);
     tree::assert_same(&file, &work.join("copy"));
-    assert!(!second.log().contains("your private network"), "{}", second.log());
+    assert!(!second.log().contains("Your private network"), "{}", second.log());
     // The founder's catalogue is complete, and so is that of a node introduced to it.
     for node in [&first, &second] {
         wait_until("the catalogue is complete", TIMEOUT, || {
@@ -93,7 +93,7 @@ fn connect_to_another_network_fails_with_the_reason() {
         (without_join_code().start(), without_join_code().start(), NODE.daemon().network("home").start());
     for (dialler, target) in [(&first, &second), (&second, &open), (&open, &first)] {
         let refused = dialler.run(["connect", &target.listen()[0]]).failure(1, "failed");
-        assert!(refused.contains("not a node of this network"), "{refused}");
+        assert!(refused.contains("not a machine of this network"), "{refused}");
     }
     for node in [&first, &second, &open] {
         assert_eq!((&node.status()["peers"], &node.status()["known_peers"]), (&0.into(), &0.into()));
@@ -198,7 +198,7 @@ fn network_create_does_not_store_the_recovery_code() {
     assert!(recovery.starts_with("recover1"), "{recovery}");
     assert_eq!(files_containing(&directory, &recovery[12..]), [""; 0]);
     let first = without_join_code().data_dir(&directory).start();
-    assert_eq!((&first.status()["network"], first.log().contains("your private network")), (&"lab".into(), false));
+    assert_eq!((&first.status()["network"], first.log().contains("Your private network")), (&"lab".into(), false));
     // The code printed by `network create` contains no addresses.
     let code = created["code"].as_str().expect("a join code");
     let second = without_join_code().environment("P2P_NODE_JOIN", code).bootstrap(&first).start();

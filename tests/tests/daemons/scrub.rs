@@ -71,7 +71,7 @@ fn verify_finds_damage_and_repairs_it_from_peers() {
 
     corrupt(&cluster[2], &file, &[MIB]);
     let page = cluster[2].run(["verify"]).ok().text();
-    assert!(page.contains("1, of which 1 repaired"), "{page}");
+    assert!(page.contains("1 chunk, of which 1 repaired"), "{page}");
     // The repaired node serves the whole file without its peers.
     cluster[0].kill();
     cluster[1].kill();
@@ -251,7 +251,7 @@ fn verify_of_a_reference_reports_holders_and_checks_the_manifest() {
     let verified = cluster[holder].json(["verify", &root]);
     assert_eq!(damage_counts(&verified), (1, 1, 0), "{verified}");
     let page = cluster[holder].run(["verify", &root]).ok().text();
-    assert!(page.contains("matches the content") && page.contains(cluster[holder].peer_id()), "{page}");
+    assert!(page.contains("matches the content") && page.contains("Machines"), "{page}");
     cluster[holder].run(["verify", "nothing-has-this-name"]).expect_code(4);
     cluster[holder].run(["verify", "bafk"]).expect_code(2);
 }

@@ -51,7 +51,7 @@ fn machine_labels_appear_in_output_and_qualify_names() {
     let id = cluster[0].peer_id();
     assert_eq!(cluster[1].json(["stat", &root])["labels"][id], labels[0]);
     assert_eq!(cluster[1].status()["label"], labels[1]);
-    assert!(cluster[1].run(["history", &root]).ok().text().contains(&format!("laptop ({id})")));
+    assert!(cluster[1].run(["history", "-l", &root]).ok().text().contains(&format!("laptop ({id})")));
     assert!(cluster[1].run(["peers"]).ok().text().contains("laptop"));
     // Both nodes publish the same name. A label can qualify it wherever a peer id can.
     for (node, content) in cluster.nodes.iter().zip(["of the laptop", "of the NAS"]) {
@@ -184,7 +184,7 @@ fn drain_reports_fewer_copies_when_a_peer_is_full() {
     let drained = cluster[0].json(["drain"]);
     assert_eq!(drained["replicas"], serde_json::json!({"wanted": 3, "min": 2}), "{drained}");
     let stdout = cluster[0].run(["drain"]).ok().text();
-    assert!(stdout.contains("is on 2 other machines (3 were wanted; no other machine has space)"), "{stdout}");
+    assert!(stdout.contains("is on 2 other machines (3 were wanted, there are only 2)"), "{stdout}");
 }
 
 #[test]

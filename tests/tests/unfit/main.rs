@@ -232,7 +232,7 @@ fn bad_outputs() {
     let root = node.add_random(&file, 281, 1 << 20);
     let missing = work.join("no/such/directory/target");
     let message = node.run_json(["get", &root, "-o", utf8(&missing)]).failure(1, "failed");
-    assert!(message.contains("directory"), "{message}");
+    assert!(message.contains("folder"), "{message}");
     let message = node.run_json(["get", &root, "-o", utf8(&file.join("below-a-file"))]).failure(1, "failed");
     assert!(message.contains(utf8(&file)), "{message}");
     let output = node.run_json(["get", &root, "-o", "/proc/target"]);

@@ -51,7 +51,7 @@ pub enum LiveChange {
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
     /// The position is beyond this node's last position.
-    #[error("there is no position {asked}: this node's last is {last}")]
+    #[error("there is no position {asked}: this machine's last is {last}")]
     Ahead {
         /// The requested position.
         asked: u64,

@@ -15,9 +15,9 @@ pub enum ExportError {
     AlreadyExists(String),
     #[error("cannot write {0}: it is a device or a pipe, which is not replaced")]
     SpecialFile(String),
-    #[error("cannot replace {0}: it contains the data directory of this node")]
+    #[error("cannot replace {0}: it contains the data directory")]
     ContainsDataDir(String),
-    #[error("cannot write into {0}: there is no such directory")]
+    #[error("cannot write into {0}: there is no such folder")]
     NoDirectory(String),
     #[error("cannot write to {0}: the path does not end in a valid UTF-8 name")]
     NoName(String),
@@ -42,9 +42,9 @@ pub enum ExportError {
     TooWide { reference: String, most: usize },
     #[error("cannot write all of {reference}: it has over {most} entries and may be designed to fill the disk")]
     TooManyEntries { reference: String, most: u64, partial: String },
-    #[error("cannot write {reference}: it is over {most} directories deep")]
+    #[error("cannot write {reference}: it is over {most} folders deep")]
     TooDeep { reference: String, most: usize },
-    #[error("cannot print {0}: it is a directory")]
+    #[error("cannot print {0}: it is a folder")]
     IsDirectory(String),
     #[error("cannot print {0}: it is a symbolic link")]
     IsLink(String),

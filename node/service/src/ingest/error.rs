@@ -13,7 +13,7 @@ pub enum AddError {
     BadChunker { shown: String, why: String },
     #[error("cannot add {0}: it is this node's own data directory, which would then contain itself")]
     InsideDataDir(String),
-    #[error("cannot add {0}: there is no such file or directory")]
+    #[error("cannot add {0}: there is no such file or folder")]
     NoSuchPath(String),
     #[error("cannot add {shown}: it is a symbolic link to {target}, which does not exist")]
     DeadLink { shown: String, target: String },
@@ -21,9 +21,9 @@ pub enum AddError {
     BadPattern { shown: String, why: String },
     #[error("{0}")]
     Unreadable(ReadFailures),
-    #[error("{shown} cannot be read, and its previous version is unavailable: {why}; nothing was published")]
+    #[error("{shown} cannot be read, and its previous version is unavailable: {why}; nothing was added")]
     PreviousVersion { shown: String, why: String },
-    #[error("cannot add -: reading it failed: {0}; nothing was published")]
+    #[error("cannot add -: reading it failed: {0}; nothing was added")]
     Stream(String),
     #[error("cannot add {shown}: {why}")]
     Full { shown: String, why: String },

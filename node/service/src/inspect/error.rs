@@ -20,11 +20,11 @@ pub enum ReadError {
     DotComponent { reference: String, part: String },
     #[error("{} machines use the name {name}: {}", choices.len(), choices.join(", "))]
     Ambiguous { name: String, choices: Vec<String> },
-    #[error("nothing is published under the name {0}")]
+    #[error("nothing is stored under the name {0}")]
     UnknownName(String),
-    #[error("nothing is published under the name {name}: it is only the label of {}", format_roots(roots, *more))]
+    #[error("nothing is stored under the name {name}: it is only the label of {}", format_roots(roots, *more))]
     OnlyLabel { name: String, roots: Vec<Cid>, more: usize },
-    #[error("nothing is published with the CID {0}")]
+    #[error("nothing is stored with the CID {0}")]
     UnknownRoot(Cid),
     #[error("version {version} of {name} is its removal, and has no content")]
     Removal { name: String, version: u64 },

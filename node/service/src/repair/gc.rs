@@ -30,9 +30,20 @@ pub struct GcOutcome {
     /// Unreferenced chunks that remain, because their grace period is running or a catch-up with a recently seen peer
     /// is outstanding.
     pub kept: u64,
+    /// Bytes of the remaining chunks whose grace period is running.
+    pub bytes_in_grace: u64,
+    /// Time until the first of these grace periods ends.
+    pub next_expiry: Option<Duration>,
+    /// Bytes of the remaining chunks that only wait for a catch-up.
+    pub bytes_overdue: u64,
 }
 
 impl RepairService {
+    /// Returns how long this node keeps an unreferenced chunk.
+    pub fn grace_period(&self) -> Duration {
+        self.settings.grace
+    }
+
     /// Deletes unreferenced chunks whose grace period has expired. Cancel-safe: deleted chunks stay deleted.
     ///
     /// # Errors
@@ -51,6 +62,16 @@ impl RepairService {
                 ended && scanned.row.unreferenced_at() < barrier
             });
             collected.kept += kept.len() as u64;
+            for scanned in kept {
+                let bytes = u64::from(scanned.row.entry.length);
+                if let Some(ends) = scanned.row.grace_ends(grace).filter(|ends| *ends > time) {
+                    let left = Duration::from_secs(ends.0 - time.0);
+                    collected.next_expiry = Some(collected.next_expiry.map_or(left, |next| next.min(left)));
+                    collected.bytes_in_grace += bytes;
+                } else {
+                    collected.bytes_overdue += bytes;
+                }
+            }
             if !expired.is_empty() {
                 let entries: Vec<_> = expired.iter().map(|scanned| scanned.row.entry).collect();
                 deps.references.free(&entries, grace).await?;

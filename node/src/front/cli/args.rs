@@ -15,6 +15,7 @@ use super::{
     history::HistoryArgs,
     ls::LsArgs,
     network::NetworkArgs,
+    peers::PeersArgs,
     pin::{PinArgs, UnpinArgs},
     rm::{RestoreArgs, RmArgs},
     stat::StatArgs,
@@ -141,7 +142,7 @@ pub enum CliCommand {
     Watch(WatchArgs),
     /// List the connected machines
     #[command(after_help = EXIT_CODES)]
-    Peers,
+    Peers(PeersArgs),
     /// Connect to a machine by address and print its peer id
     #[command(after_help = EXIT_CODES, after_long_help = CONNECT)]
     Connect(ConnectArgs),

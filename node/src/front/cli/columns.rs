@@ -1,69 +1,101 @@
-//! Prints lists in aligned columns.
+//! Prints lists in aligned columns, optionally fitted to the terminal.
 
-use std::collections::VecDeque;
+use unicode_width::UnicodeWidthStr as _;
 
-use super::output::{CliFailure, Printer};
+use super::{
+    output::{CliFailure, Printer},
+    text,
+};
 
-/// Number of rows used to size the columns. A wider cell in a later row shifts the rest of its line.
+/// Number of rows buffered to size the columns. A wider cell in a later row widens its column from there on.
 const ROWS_MEASURED: usize = 1000;
 /// Maximum width to which a column is padded.
 const MAX_WIDTH: usize = 100;
+/// Width of a line, unless standard output is a wider terminal.
+const LINE_WIDTH: usize = 80;
+const GAP: &str = "  ";
 
-/// Prints aligned columns, buffering the first rows to measure their widths.
+/// Prints aligned columns. Widths are in terminal columns, of which a character takes up to two.
 pub(super) struct Columns {
-    /// `<` or `>` for each column.
-    alignments: &'static [char],
+    layout: &'static [char],
+    line_width: usize,
     widths: Vec<usize>,
-    buffered: VecDeque<Vec<String>>,
-    measured: bool,
+    /// `None` once rows are written as they arrive.
+    buffered: Option<Vec<Vec<String>>>,
+    shortened: bool,
 }
 
 impl Columns {
-    /// Creates columns aligned left (`<`) or right (`>`). The last column gets no trailing padding.
-    pub(super) fn new(alignments: &'static [char]) -> Self {
-        Self { alignments, widths: vec![0; alignments.len()], buffered: VecDeque::new(), measured: false }
+    /// Creates columns aligned left (`<`) or right (`>`). One column may be `~`: aligned left, and shortened so that
+    /// the line fits.
+    pub(super) fn new(layout: &'static [char]) -> Self {
+        let terminal = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(0, |size| usize::from(size.ws_col));
+        let line_width = terminal.max(LINE_WIDTH);
+        Self { layout, line_width, widths: vec![0; layout.len()], buffered: Some(Vec::new()), shortened: false }
     }
 
-    /// Adds a row with one cell per column.
+    /// Writes each row at once, for a list that has no end.
+    pub(super) fn unbuffered(self) -> Self {
+        Self { buffered: None, ..self }
+    }
+
+    /// Adds a row with at most one cell per column.
     pub(super) fn row(&mut self, row: Vec<String>, output: &mut Printer) -> Result<(), CliFailure> {
-        if self.measured {
-            return self.write(&row, output);
-        }
-        for (width, cell) in self.widths.iter_mut().zip(&row) {
-            *width = (*width).max(cell.chars().count().min(MAX_WIDTH));
-        }
-        self.buffered.push_back(row);
-        if self.buffered.len() >= ROWS_MEASURED { self.finish(output) } else { Ok(()) }
+        self.measure(&row);
+        let Some(buffered) = &mut self.buffered else { return output.line(&self.line(row)) };
+        buffered.push(row);
+        if buffered.len() >= ROWS_MEASURED { self.finish(output) } else { Ok(()) }
     }
 
     /// Writes the buffered rows.
     pub(super) fn finish(&mut self, output: &mut Printer) -> Result<(), CliFailure> {
-        self.measured = true;
-        while let Some(row) = self.buffered.pop_front() {
-            self.write(&row, output)?;
-        }
-        Ok(())
+        self.buffered.take().into_iter().flatten().try_for_each(|row| output.line(&self.line(row)))
     }
 
-    fn write(&self, row: &[String], output: &mut Printer) -> Result<(), CliFailure> {
-        output.line(&self.line(row))
+    /// Whether a written cell was shortened.
+    pub(super) fn has_shortened(&self) -> bool {
+        self.shortened
     }
 
-    fn line(&self, row: &[String]) -> String {
-        let last = row.len().saturating_sub(1);
-        let mut line = String::new();
-        for (index, ((cell, width), alignment)) in row.iter().zip(&self.widths).zip(self.alignments).enumerate() {
-            let pad = width.saturating_sub(cell.chars().count());
-            let spaces = " ".repeat(pad);
-            if index > 0 {
-                line.push_str("  ");
-            }
-            match alignment {
-                '>' => line.extend([spaces.as_str(), cell]),
-                _ if index == last => line.push_str(cell),
-                _ => line.extend([cell, spaces.as_str()]),
-            }
+    fn measure(&mut self, row: &[String]) {
+        for (width, cell) in self.widths.iter_mut().zip(row) {
+            *width = (*width).max(cell.width().min(MAX_WIDTH));
         }
-        line
+    }
+
+    fn line(&mut self, row: Vec<String>) -> String {
+        let fixed = self.widths.iter().zip(self.layout).filter(|(_, kind)| **kind != '~');
+        let available = self.line_width.saturating_sub(fixed.map(|(width, _)| width + GAP.len()).sum());
+        let (count, mut cells) = (row.len(), Vec::new());
+        for ((mut cell, mut width), kind) in row.into_iter().zip(self.widths.iter().copied()).zip(self.layout) {
+            if *kind == '~' {
+                self.shortened |= cell.width() > available;
+                (cell, width) = (text::shorten(&cell, available), width.min(available));
+            }
+            let padding = " ".repeat(width.saturating_sub(cell.width()));
+            cells.push(match kind {
+                '>' => padding + &cell,
+                _ if cells.len() + 1 == count => cell,
+                _ => cell + &padding,
+            });
+        }
+        cells.join(GAP)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wide_and_long_names_line_up_within_the_line() {
+        let mut columns = Columns { line_width: 24, ..Columns::new(&['~', '>', '<']) };
+        let rows = [["日本", "1 B", "nas"], ["u\u{308}", "20 B", "laptop"], ["a-long-name.txt", "3 B", "nas"]];
+        let rows = rows.map(|row| row.map(str::to_owned).to_vec());
+        rows.iter().for_each(|row| columns.measure(row));
+        assert_eq!(
+            rows.map(|row| columns.line(row)),
+            ["日本         1 B  nas", "u\u{308}           20 B  laptop", "a-lon….txt   3 B  nas"]
+        );
     }
 }

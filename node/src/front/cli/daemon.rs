@@ -6,7 +6,6 @@ use std::{
     net::SocketAddr,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
@@ -14,18 +13,15 @@ use clap::{Args, builder::BoolishValueParser};
 use libp2p::Multiaddr;
 use sd_notify::NotifyState;
 use serde::Serialize;
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    sync::watch,
-};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     global::{GlobalOptions, daemon_dir, data_dir},
     listeners::{self, DaemonListeners, wait_until_bound},
     logging, mount_check,
-    network::recovery_note,
     output::{self, CliFailure, Printer},
+    welcome::{announce_ready, note_other_networks, print_network_notes},
 };
 use crate::{
     error::{Error, Result},
@@ -36,8 +32,7 @@ use crate::{
         log_buffer::LogBuffer,
         system_service,
     },
-    identity::network::{RECOVERY_FILE, SavedNetwork},
-    net::PeerTable,
+    identity::network::SavedNetwork,
     node::{self, Node, NodeError, ReadyInfo},
     settings::{
         HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, PartialSettings, Settings, admission, host_name, multiaddr,
@@ -46,10 +41,6 @@ use crate::{
     },
 };
 
-/// Hint shown when a machine of another network is discovered on the local network.
-pub(super) const OTHER_NETWORK_HINT: &str = "a machine of another network is on this local network; to put both in one network, run `p2p-node network \
-     code` on one and `p2p-node network join CODE` on the other (use sudo for a system service; stop your own \
-     daemon first)";
 /// Time for running commands to finish at shutdown. With `NODE_GRACE`, it stays under the 10 s that a stop may take.
 const COMMANDS_GRACE: Duration = Duration::from_secs(3);
 /// Time for the node to stop.
@@ -355,7 +346,12 @@ async fn serve_node(
         Ok(listeners) => {
             let ready = node.ready();
             print_network_notes(&node, &ready);
-            print_ready(&ready, data_dir, listeners.addresses(), json);
+            let _announcement = if !json && output::is_interactive() {
+                Some(AbortOnDropHandle::new(tokio::spawn(announce_ready(node.clone()))))
+            } else {
+                print_ready(&ready, data_dir, listeners.addresses(), json);
+                None
+            };
             notify_systemd(NotifyState::Ready);
             let _others = AbortOnDropHandle::new(tokio::spawn(note_other_networks(node.rooms().network.peers())));
             let _alone = AbortOnDropHandle::new(tokio::spawn(isolation::log(node.clone())));
@@ -377,8 +373,8 @@ async fn serve_node(
     };
     match tokio::time::timeout(NODE_GRACE, node.stop()).await {
         Ok(Ok(())) => tracing::debug!("stopped"),
-        Ok(Err(error)) => output::warn(&format!("the node did not stop cleanly: {}", Error::from(error))),
-        Err(_) => output::warn("the node did not stop in time; all confirmed data is on disk"),
+        Ok(Err(error)) => output::warn(&format!("the daemon did not stop cleanly: {}", Error::from(error))),
+        Err(_) => output::warn("the daemon did not stop in time; all confirmed data is on disk"),
     }
     outcome
 }
@@ -451,36 +447,6 @@ fn with_ownership_hint(error: Error, data_dir: &Path) -> Error {
 fn notify_systemd(state: NotifyState<'_>) {
     if let Err(why) = sd_notify::notify(&[state]) {
         tracing::warn!(%why, "cannot notify the service manager");
-    }
-}
-
-/// Warns if the network is open, and explains how to join a newly created network.
-fn print_network_notes(node: &Node, ready: &ReadyInfo) {
-    let name = &ready.network;
-    if !ready.private {
-        output::warn(&format!(
-            "the network \"{name}\" is open to all who can reach it: anyone can read this machine's content and \
-             store data here"
-        ));
-    }
-    let Some(code) = node.join_code().filter(|_| ready.founded) else { return };
-    output::note(&format!("your private network \"{name}\" is ready; open it with: p2p-node web --open"));
-    // Output that is not a terminal is probably a log, which must not contain the join code.
-    if std::io::stderr().is_terminal() {
-        output::note(&format!("to add another machine, run there: p2p-node daemon --join {}", *code.to_text()));
-    } else {
-        output::note(
-            "to add another machine, run there: p2p-node daemon --join CODE, with the code that `p2p-node network \
-             code` prints here",
-        );
-    }
-    tracing::info!("{}", recovery_note(&node.data_dir().join(RECOVERY_FILE).display().to_string()));
-}
-
-/// Prints a hint, once, when a machine of another network is discovered: it may be meant to join this network.
-async fn note_other_networks(mut peers: watch::Receiver<Arc<PeerTable>>) {
-    if peers.wait_for(|table| table.foreign_peers > 0).await.is_ok() {
-        output::note(OTHER_NETWORK_HINT);
     }
 }
 

@@ -8,9 +8,11 @@ use super::{
     progress::ProgressMeter,
 };
 use crate::{
-    front::{api::client::ApiClient, commands::drain::DrainRequest},
+    front::{
+        api::client::ApiClient,
+        commands::{drain::DrainRequest, network::ShowRequest},
+    },
     report::{ConfirmedCopies, DrainReport},
-    settings::units::human_size,
 };
 
 /// Arguments of `drain`.
@@ -30,30 +32,41 @@ pub(super) async fn run(
 ) -> Result<(), CliFailure> {
     let answer = client.call(&DrainRequest { cancel: args.cancel }).await?;
     warn_version_mismatch(answer.version_difference());
-    let meter = ProgressMeter::new("drain", "this node", global);
+    let meter = ProgressMeter::new("drain", "this machine", global);
     let drained: Result<DrainReport, _> = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
     let drained = drained?;
-    if output.is_json() { output.json(&drained) } else { output.line(&summary(&drained)) }
+    if output.is_json() {
+        return output.json(&drained);
+    }
+    // The number of machines only explains missing copies, so failing to get it does not fail the drain.
+    let network = async { single_result(client.call(&ShowRequest {}).await?, |_| {}).await };
+    let others = network.await.ok().map(|network| network.members.iter().filter(|member| !member.this).count());
+    output.line(&summary(&drained, others))
 }
 
-fn summary(drained: &DrainReport) -> String {
+/// Describes the result. `others` is the number of other machines in the network, if known.
+fn summary(drained: &DrainReport, others: Option<usize>) -> String {
     if !drained.draining {
-        return "draining cancelled: this machine accepts copies again".to_owned();
+        return "Draining is cancelled. This machine accepts copies again.".to_owned();
     }
-    let off = "this machine can be switched off for good";
-    let size = human_size(drained.bytes);
-    let Some(ConfirmedCopies { wanted, min }) = drained.replicas else {
-        return match drained.chunks {
-            0 => format!("there was nothing to hand over: {off}"),
-            // Older daemons do not report the number of copies.
-            _ => format!("everything that was here ({size}) is on other machines: {off}"),
-        };
+    let state = match drained.replicas {
+        None if drained.chunks == 0 => "There was nothing to hand over".to_owned(),
+        // Older daemons do not report the number of copies.
+        None => "Everything is on other machines".to_owned(),
+        Some(ConfirmedCopies { wanted, min }) => {
+            let (noun, verb) = if min == 1 { ("machine", "is") } else { ("machines", "are") };
+            let shortfall = if min >= wanted {
+                String::new()
+            } else if others == Some(min.into()) {
+                format!(" ({wanted} were wanted, there {verb} only {min})")
+            } else {
+                format!(" ({wanted} were wanted, no other can take a copy now)")
+            };
+            format!("Everything is on {min} other {noun}{shortfall}")
+        }
     };
-    let machines = if min == 1 { "1 other machine".to_owned() } else { format!("{min} other machines") };
-    let short =
-        if min < wanted { format!(" ({wanted} were wanted; no other machine has space)") } else { String::new() };
-    format!("everything that was here ({size}) is on {machines}{short}: {off}")
+    format!("{state}.\nThis machine can be switched off for good.")
 }
 
 #[cfg(test)]
@@ -61,20 +74,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn summary_reports_number_of_machines() {
-        let drained =
-            |draining, chunks, replicas| DrainReport { draining, chunks, bytes: 3 << 20, replicas, seconds: 1.0 };
-        let off = "this machine can be switched off for good";
+    fn summary_says_why_copies_are_missing() {
         let copies = |wanted, min| Some(ConfirmedCopies { wanted, min });
-        let assert_line = |replicas, what: &str| {
-            let said = summary(&drained(true, 12, replicas));
-            assert_eq!(said, format!("everything that was here (3.0 MiB) is on {what}: {off}"));
-        };
-        assert_line(copies(3, 3), "3 other machines");
-        assert_line(copies(3, 2), "2 other machines (3 were wanted; no other machine has space)");
-        assert_line(copies(1, 1), "1 other machine");
-        assert_line(None, "other machines");
-        assert_eq!(summary(&drained(true, 0, None)), format!("there was nothing to hand over: {off}"));
-        assert_eq!(summary(&drained(false, 0, None)), "draining cancelled: this machine accepts copies again");
+        for (chunks, replicas, others, expected) in [
+            (9, copies(3, 3), 4, "Everything is on 3 other machines."),
+            (9, copies(3, 1), 1, "Everything is on 1 other machine (3 were wanted, there is only 1)."),
+            (9, copies(3, 2), 3, "Everything is on 2 other machines (3 were wanted, no other can take a copy now)."),
+            (9, None, 3, "Everything is on other machines."),
+            (0, None, 3, "There was nothing to hand over."),
+        ] {
+            let drained = DrainReport { draining: true, chunks, bytes: 9, replicas, seconds: 1.0 };
+            assert_eq!(summary(&drained, Some(others)).lines().next(), Some(expected));
+        }
     }
 }

@@ -2,13 +2,15 @@
 
 use super::{
     global::GlobalOptions,
+    local_time,
     output::{CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
-    text,
 };
 use crate::{
-    front::{api::client::ApiClient, commands::gc::GcRequest},
-    report::GcReport,
+    front::{
+        api::client::ApiClient,
+        commands::gc::{GcRequest, GcResponse},
+    },
     settings::units::human_size,
 };
 
@@ -16,20 +18,28 @@ use crate::{
 pub(super) async fn run(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
     let answer = client.call(&GcRequest {}).await?;
     warn_version_mismatch(answer.version_difference());
-    let meter = ProgressMeter::new("gc", "this node", global);
-    let freed: Result<GcReport, _> = single_result(answer, |now| meter.show(now)).await;
+    let meter = ProgressMeter::new("gc", "this machine", global);
+    let freed: Result<GcResponse, _> = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
     let freed = freed?;
-    if output.is_json() { output.json(&freed) } else { output.line(&summary(&freed)) }
+    if output.is_json() { output.json(&freed.report) } else { output.line(&summary(&freed)) }
 }
 
-fn summary(freed: &GcReport) -> String {
-    let kept = match freed.kept_in_grace {
-        0 => String::new(),
-        1 => "; 1 unused chunk is kept until its grace period ends".to_owned(),
-        some => format!("; {some} unused chunks are kept until their grace period ends"),
+fn summary(GcResponse { report, bytes_in_grace, next_expiry, bytes_overdue }: &GcResponse) -> String {
+    let mut text = match (report.chunks_freed, report.kept_in_grace) {
+        (0, 0) => "Nothing to free.".to_owned(),
+        (0, _) => "Nothing to free yet.".to_owned(),
+        _ => format!("Freed {}.", human_size(report.bytes_freed)),
     };
-    format!("freed {}, {}{kept}", text::chunks(freed.chunks_freed), human_size(freed.bytes_freed))
+    if let Some(time) = next_expiry {
+        // Dropped versions and interrupted adds count too, so not all of these bytes can be restored.
+        let (size, time) = (human_size(*bytes_in_grace), local_time::format(time));
+        text += &format!(" {size} of removed or unused files is kept until at least {time}.");
+    }
+    if *bytes_overdue > 0 {
+        text += &format!(" {} is freed once the other machines know of the removal.", human_size(*bytes_overdue));
+    }
+    text
 }
 
 #[cfg(test)]
@@ -37,11 +47,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn summary_reports_freed_and_retained_chunks() {
-        let freed =
-            |chunks_freed, kept_in_grace| GcReport { chunks_freed, bytes_freed: 1 << 20, kept_in_grace, seconds: 0.1 };
-        assert_eq!(summary(&freed(1, 0)), "freed 1 chunk, 1.0 MiB");
-        let waiting = "freed 2 chunks, 1.0 MiB; 1 unused chunk is kept until its grace period ends";
-        assert_eq!(summary(&freed(2, 1)), waiting);
+    fn summary_says_what_was_freed_and_why_the_rest_waits() {
+        let older_daemon = r#"{"chunks_freed":2,"bytes_freed":1024,"kept_in_grace":1,"seconds":0.5}"#;
+        let mut response: GcResponse = serde_json::from_str(older_daemon).expect("the other fields have defaults");
+        assert_eq!(summary(&response), "Freed 1.0 KiB.");
+        (response.report.chunks_freed, response.bytes_overdue) = (0, 5);
+        assert_eq!(
+            summary(&response),
+            "Nothing to free yet. 5 B is freed once the other machines know of the removal."
+        );
     }
 }

@@ -4,7 +4,9 @@ use clap::Args;
 
 use super::{
     columns::Columns,
-    output::{CliFailure, Printer, warn_version_mismatch},
+    global::GlobalOptions,
+    local_time,
+    output::{CliFailure, Printer, note, warn_version_mismatch},
     text,
 };
 use crate::{
@@ -34,8 +36,8 @@ pub struct LsArgs {
     /// List the content pinned on this machine
     #[arg(long, conflicts_with_all = ["reference", "fresh"])]
     pub pinned: bool,
-    /// Ignored: all columns are always shown
-    #[arg(short, hide = true)]
+    /// Show size, kind, CID, version, UTC time, machine with its id, and the full name
+    #[arg(short, long)]
     pub long: bool,
     /// Ignored: dotfiles are always shown
     #[arg(short, hide = true)]
@@ -43,50 +45,78 @@ pub struct LsArgs {
 }
 
 /// Prints one line per entry.
-pub(super) async fn run(args: LsArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    match args.reference {
-        None if args.pinned => list_catalogue(&LsPinnedRequest {}, client, output).await,
-        None => list_catalogue(&LsRequest {}, client, output).await,
-        Some(reference) => list_directory(LsInsideRequest { reference, fresh: args.fresh }, client, output).await,
+pub(super) async fn run(
+    args: LsArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let LsArgs { reference, fresh, pinned, long, .. } = args;
+    let mut columns = match reference {
+        None if pinned => list_catalogue(&LsPinnedRequest {}, long, client, output).await?,
+        None => list_catalogue(&LsRequest {}, long, client, output).await?,
+        Some(reference) => list_directory(LsInsideRequest { reference, fresh }, long, client, output).await?,
+    };
+    columns.finish(output)?;
+    if columns.has_shortened() && global.quiet == 0 {
+        output.flush()?;
+        note("long names are shortened; -l shows them in full");
     }
+    Ok(())
 }
 
-async fn list_catalogue<V>(request: &V, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure>
+async fn list_catalogue<V>(
+    request: &V,
+    long: bool,
+    client: &ApiClient,
+    output: &mut Printer,
+) -> Result<Columns, CliFailure>
 where
     V: ApiCommand<Answer = CatalogueLine>,
 {
     let mut lines = client.call(request).await?;
     warn_version_mismatch(lines.version_difference());
-    let mut columns = Columns::new(&['>', '<', '<', '>', '<', '<', '<']);
+    let mut columns = Columns::new(if long { &['>', '<', '<', '>', '<', '<', '<'] } else { &['~', '>', '>', '<'] });
     while let Some(line) = lines.next(|_| {}).await? {
         if output.is_json() {
             output.json(&line)?;
+        } else if long {
+            let row = vec![
+                human_size(line.size),
+                kind_name(line.kind).to_owned(),
+                text::escape(&line.cid),
+                format!("v{}", line.version),
+                text::escape(&line.updated),
+                text::peer(&line.publisher, line.publisher_label.as_deref()),
+                text::escape(&line.name),
+            ];
+            columns.row(row, output)?;
         } else {
-            columns.row(
-                vec![
-                    human_size(line.size),
-                    kind_name(line.kind).to_owned(),
-                    text::escape(&line.cid),
-                    format!("v{}", line.version),
-                    text::escape(&line.updated),
-                    text::peer(&line.publisher, line.publisher_label.as_deref()),
-                    text::escape(&line.name),
-                ],
-                output,
-            )?;
+            let row = vec![
+                marked_name(&line.name, line.kind),
+                human_size(line.size),
+                local_time::format(&line.updated),
+                text::machine(&line.publisher, line.publisher_label.as_deref()),
+            ];
+            columns.row(row, output)?;
         }
     }
-    columns.finish(output)
+    Ok(columns)
 }
 
-async fn list_directory(request: LsInsideRequest, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+async fn list_directory(
+    request: LsInsideRequest,
+    long: bool,
+    client: &ApiClient,
+    output: &mut Printer,
+) -> Result<Columns, CliFailure> {
     let mut lines = client.call(&request).await?;
     warn_version_mismatch(lines.version_difference());
-    let mut columns = Columns::new(&['>', '<', '<', '<']);
+    let mut columns = Columns::new(if long { &['>', '<', '<', '<'] } else { &['~', '>'] });
     while let Some(line) = lines.next(|_| {}).await? {
         if output.is_json() {
             output.json(&line)?;
-        } else {
+        } else if long {
             let row = vec![
                 human_size(line.size),
                 kind_name(line.kind).to_owned(),
@@ -94,9 +124,16 @@ async fn list_directory(request: LsInsideRequest, client: &ApiClient, output: &m
                 text::escape(&line.name),
             ];
             columns.row(row, output)?;
+        } else {
+            columns.row(vec![marked_name(&line.name, line.kind), human_size(line.size)], output)?;
         }
     }
-    columns.finish(output)
+    Ok(columns)
+}
+
+/// Escapes a name, and marks a folder with a slash.
+fn marked_name(name: &str, kind: EntryKind) -> String {
+    text::escape(name) + if kind == EntryKind::Directory { "/" } else { "" }
 }
 
 /// Returns the display name of `kind`.

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _},
+    io::{BufRead as _, BufReader, Read as _, Write as _},
     path::{Path, PathBuf},
 };
 
@@ -19,7 +19,8 @@ use zeroize::Zeroizing;
 use super::{
     global::{GlobalOptions, daemon_dir},
     joining::{ContentArgs, JoinTarget},
-    output::{self, CliFailure, Printer, single_result},
+    local_time,
+    output::{self, CliFailure, Printer, is_interactive, single_result},
     restart, text,
 };
 use crate::{
@@ -30,14 +31,12 @@ use crate::{
             network::{CodeRequest, NewIdentityRequest, RotateRequest, ShowRequest},
             status::StatusRequest,
         },
+        messages::machines,
         system_service,
     },
     identity::network::{FIRST_NAME, SavedNetwork},
     node,
-    report::{
-        JoinCodeReport, LabelledPeer, MigratedContent, NetworkMember, NetworkReport, NewIdentity, RotatedKey,
-        StatusReport,
-    },
+    report::{JoinCodeReport, LabelledPeer, MigratedContent, NetworkReport, NewIdentity, RotatedKey, StatusReport},
     settings::{self, MAX_CODE_INPUT, read_code},
 };
 
@@ -63,7 +62,7 @@ pub enum NetworkCommand {
     },
     /// Join a private network (stop your own daemon first; a system service can keep running)
     Join {
-        /// Join code, as printed by `p2p-node network code` on a member; - reads standard input
+        /// Join code, as printed by `p2p-node network code` on one of its machines; - reads standard input
         #[arg(value_name = "CODE")]
         code: String,
         /// Options for migrating existing content.
@@ -71,7 +70,11 @@ pub enum NetworkCommand {
         content: ContentArgs,
     },
     /// Show the network and its machines
-    Show,
+    Show {
+        /// Also show each machine's id
+        #[arg(short, long)]
+        long: bool,
+    },
     /// Print the join code; anyone who has it can join
     Code,
     /// Replace the network key, optionally excluding lost machines
@@ -118,21 +121,17 @@ pub(super) async fn run(
     match args.command {
         NetworkCommand::Create { name, content } => create(&name, content, global, output).await,
         NetworkCommand::Join { code, content } => join(code, content, global, output).await,
-        NetworkCommand::Show => {
+        NetworkCommand::Show { long } => {
             let client = client()?;
             let page: NetworkReport = single_result(client.call(&ShowRequest {}).await?, |_| {}).await?;
             let recovery = page.recovery_file.as_deref().map(recovery_note);
             if output.is_json() {
                 return output.json(&page);
             }
-            output.text(&format_network(&page))?;
-            // The join code is shown only on a terminal, so that it does not leak into files or pipes.
-            if page.private && is_interactive() {
-                output.flush()?;
-                let line: JoinCodeReport = single_result(client.call(&CodeRequest {}).await?, |_| {}).await?;
-                output::note(&format!("another machine joins with: p2p-node daemon --join {}", line.code));
-                print_qr_code(&line.code);
-            }
+            output.text(&format_network(&page, long))?;
+            output.flush()?;
+            let invitation = "to add a machine, get the join code with: p2p-node network code";
+            print_hint(global, (page.private && is_interactive()).then(|| invitation.to_owned()));
             print_hint(global, recovery);
             Ok(())
         }
@@ -152,7 +151,7 @@ pub(super) async fn run(
                 return output.json(&renewed);
             }
             output.line(&renewed.peer_id)?;
-            output::note(&format!("content that this machine published as {} stays in the network", renewed.before));
+            output::note(&format!("the files that this machine added as {} stay in the network", renewed.before));
             Ok(())
         }
         NetworkCommand::Rotate(RotateArgs { without, recovery_file }) => {
@@ -165,8 +164,8 @@ pub(super) async fn run(
             }
             output.line(&format!("key {} of \"{}\"", rotated.key_version, text::escape(&rotated.name)))?;
             output::note(&format!(
-                "{} machines have the new key, or get it when they come back; the join code has changed",
-                rotated.members
+                "the new key is for {}; a machine that is away gets it when it is back; the join code has changed",
+                machines(rotated.members)
             ));
             for machine in &rotated.shut_out {
                 output::note(&format!("excluded: {}", machine_name(machine)));
@@ -311,10 +310,6 @@ fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
     Ok(code)
 }
 
-fn is_interactive() -> bool {
-    std::io::stdout().is_terminal() && std::io::stderr().is_terminal()
-}
-
 /// Prints the join code as a QR code if the output is a terminal.
 fn print_qr_code(code: &str) {
     // Upper case encodes more densely (ISO/IEC 18004, alphanumeric mode).
@@ -328,26 +323,30 @@ fn print_qr_code(code: &str) {
     }
 }
 
-fn format_network(page: &NetworkReport) -> String {
+fn format_network(page: &NetworkReport, long: bool) -> String {
+    let name =
+        |id: &str, label: Option<&str>| if long { text::peer(id, label) } else { text::escape(label.unwrap_or(id)) };
     let kind = if page.private { "private" } else { "open to all who can reach it" };
     let mut rows = vec![("Network", format!("{}, {kind}", text::escape(&page.name)))];
     for (index, member) in page.members.iter().enumerate() {
-        rows.push((if index == 0 { "Machines" } else { "" }, format_member(member)));
+        let state = if member.this {
+            "this machine".to_owned()
+        } else {
+            format!("seen {}", local_time::format(&member.last_seen))
+        };
+        let line = format!("{}, {state}", name(&member.peer_id, member.label.as_deref()));
+        rows.push((if index == 0 { "Machines" } else { "" }, line));
     }
     for (index, machine) in page.shut_out.iter().enumerate() {
-        rows.push((if index == 0 { "Excluded" } else { "" }, machine_name(machine)));
+        rows.push((if index == 0 { "Excluded" } else { "" }, name(&machine.peer_id, machine.label.as_deref())));
     }
     text::table(&rows)
-}
-
-fn format_member(member: &NetworkMember) -> String {
-    let peer = text::peer(&member.peer_id, member.label.as_deref());
-    if member.this { format!("{peer}, this one") } else { format!("{peer}, seen {}", text::escape(&member.last_seen)) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::NetworkMember;
 
     #[test]
     fn network_table_lists_members() {
@@ -366,9 +365,11 @@ mod tests {
             shut_out: Vec::new(),
             recovery_file: None,
         };
+        assert!(format_network(&page, true).contains("nas (12D3), this machine"));
+        let seen = local_time::format("2026-01-02T03:04:05Z");
         assert_eq!(
-            format_network(&page),
-            "Network   home, private\nMachines  nas (12D3), this one\n          12D4, seen 2026-01-02T03:04:05Z\n"
+            format_network(&page, false),
+            format!("Network   home, private\nMachines  nas, this machine\n          12D4, seen {seen}\n")
         );
     }
 }

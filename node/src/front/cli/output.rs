@@ -48,6 +48,11 @@ pub(super) fn raw_stdout() -> Result<File, CliFailure> {
     io::stdout().as_fd().try_clone_to_owned().map(File::from).map_err(CliFailure::stdout)
 }
 
+/// Whether both output streams are a terminal, so that a person reads them.
+pub(super) fn is_interactive() -> bool {
+    std::io::stdout().is_terminal() && std::io::stderr().is_terminal()
+}
+
 /// Writes command results to standard output.
 pub(super) struct Printer {
     json: bool,

@@ -1,10 +1,12 @@
 //! `peers`.
 
+use clap::Args;
+
 use super::{
     columns::Columns,
-    daemon::OTHER_NETWORK_HINT,
     output::{CliFailure, Printer, note, single_result, warn_version_mismatch},
     text,
+    welcome::OTHER_NETWORK_HINT,
 };
 use crate::{
     front::{
@@ -14,18 +16,26 @@ use crate::{
     report::{PeerLine, StatusReport},
 };
 
-/// Prints one line per peer: id, label, latency, discovery source, path, agent, addresses.
-pub(super) async fn run(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+/// Arguments of `peers`.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct PeersArgs {
+    /// Show id, name, round-trip time, how the machine was found, route, program and all addresses
+    #[arg(short, long)]
+    pub long: bool,
+}
+
+/// Prints one line per connected machine.
+pub(super) async fn run(args: PeersArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut peers = client.call(&PeersRequest {}).await?;
     warn_version_mismatch(peers.version_difference());
-    let mut columns = Columns::new(&['<', '<', '>', '<', '<', '<', '<']);
+    let mut columns = Columns::new(if args.long { &['<', '<', '>', '<', '<', '<', '<'] } else { &['~', '>', '<'] });
     let mut alone = true;
     while let Some(peer) = peers.next(|_| {}).await? {
         alone = false;
         if output.is_json() {
             output.json(&peer)?;
         } else {
-            columns.row(row(&peer), output)?;
+            columns.row(if args.long { long_row(&peer) } else { short_row(&peer) }, output)?;
         }
     }
     columns.finish(output)?;
@@ -39,11 +49,19 @@ pub(super) async fn run(client: &ApiClient, output: &mut Printer) -> Result<(), 
     Ok(())
 }
 
-fn row(peer: &PeerLine) -> Vec<String> {
+fn latency(peer: &PeerLine) -> String {
+    peer.latency.map_or_else(|| "-".to_owned(), |seconds| format!("{:.1} ms", seconds * 1000.0))
+}
+
+fn short_row(peer: &PeerLine) -> Vec<String> {
+    vec![text::escape(peer.label.as_ref().unwrap_or(&peer.peer_id)), latency(peer), text::escape(&peer.path)]
+}
+
+fn long_row(peer: &PeerLine) -> Vec<String> {
     vec![
         text::escape(&peer.peer_id),
         peer.label.as_deref().map_or_else(|| "-".to_owned(), text::escape),
-        peer.latency.map_or_else(|| "-".to_owned(), |seconds| format!("{:.1} ms", seconds * 1000.0)),
+        latency(peer),
         text::escape(&peer.source),
         text::escape(&peer.path),
         peer.agent.as_deref().map_or_else(|| "-".to_owned(), text::escape),

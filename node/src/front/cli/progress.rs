@@ -82,27 +82,20 @@ impl ProgressMeter {
     }
 
     fn message(&self, now: &ProgressReport) -> String {
-        let copies = match now.copies {
-            0 => String::new(),
-            1 => "1 copy made  ".to_owned(),
-            some => format!("{some} copies made  "),
-        };
         let name = now.current.as_deref().map_or_else(|| self.subject.clone(), text::escape);
         let skipped = name.chars().count().saturating_sub(NAME_CHARS);
-        let name: String = if skipped > 0 {
+        if skipped > 0 {
             // The end of a path is more informative than its start.
             std::iter::once('…').chain(name.chars().skip(skipped + 1)).collect()
         } else {
             name
-        };
-        format!("{copies}{name}")
+        }
     }
 
     fn line(&self, now: &ProgressReport, elapsed: Duration) -> String {
         let rate = (now.bytes as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
         let of = now.total_bytes.map(|total| format!(" of {}", human_size(total))).unwrap_or_default();
-        let copies = if now.copies > 0 { format!(", {} copies made", now.copies) } else { String::new() };
-        format!("{} {}: {}{of}, {}/s{copies}", self.command, self.subject, human_size(now.bytes), human_size(rate))
+        format!("{} {}: {}{of}, {}/s", self.command, self.subject, human_size(now.bytes), human_size(rate))
     }
 }
 
@@ -126,19 +119,18 @@ mod tests {
     }
 
     #[test]
-    fn plain_line_shows_bytes_rate_and_copies() {
-        let now = ProgressReport { bytes: 3 << 20, total_bytes: Some(6 << 20), copies: 7, ..ProgressReport::default() };
+    fn plain_line_shows_bytes_and_rate() {
+        let now = ProgressReport { bytes: 3 << 20, total_bytes: Some(6 << 20), ..ProgressReport::default() };
         let line = meter("a\u{1b}b").line(&now, Duration::from_secs(3));
-        assert_eq!(line, "add a\\u{1b}b: 3.0 MiB of 6.0 MiB, 1.0 MiB/s, 7 copies made");
+        assert_eq!(line, "add a\\u{1b}b: 3.0 MiB of 6.0 MiB, 1.0 MiB/s");
     }
 
     #[test]
     fn a_long_name_keeps_its_end() {
-        let now =
-            ProgressReport { copies: 1, current: Some(format!("{}/end", "x".repeat(90))), ..ProgressReport::default() };
+        let now = ProgressReport { current: Some(format!("{}/end", "x".repeat(90))), ..ProgressReport::default() };
         let message = meter("s").message(&now);
-        assert!(message.starts_with("1 copy made  …x") && message.ends_with("/end"), "{message}");
-        assert_eq!(message.chars().count(), "1 copy made  ".len() + NAME_CHARS);
+        assert!(message.starts_with("…x") && message.ends_with("/end"), "{message}");
+        assert_eq!(message.chars().count(), NAME_CHARS);
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! `rm REF…` and `restore REF`.
 
 use clap::Args;
-use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::{
+    global::GlobalOptions,
+    local_time,
     output::{self, CliFailure, Printer, warn_version_mismatch},
     text,
 };
@@ -11,7 +13,12 @@ use crate::{
     error::{Error, Kind},
     front::{
         api::client::ApiClient,
-        commands::{ApiCommand, restore::RestoreRequest, rm::RmRequest},
+        commands::{
+            ApiCommand,
+            restore::RestoreRequest,
+            rm::{RmRequest, RmResponse, UndoHint},
+        },
+        system_service::shell_quote,
     },
     report::Changed,
 };
@@ -39,28 +46,63 @@ pub struct RestoreArgs {
 }
 
 /// Removes the entries and prints a line for each.
-pub(super) async fn run(args: RmArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    apply_change(&RmRequest { references: args.references }, client, output).await
+pub(super) async fn run(
+    args: RmArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let describe = |removed: RmResponse| (removal_note(&removed), removed.changed);
+    apply_change(&RmRequest { references: args.references }, describe, client, global, output).await
 }
 
 /// Restores the entries and prints a line for each.
-pub(super) async fn restore(args: RestoreArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    apply_change(&RestoreRequest { reference: args.reference }, client, output).await
+pub(super) async fn restore(
+    args: RestoreArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let describe = |changed: Changed| (format!("Restored {} as version {}.", changed.name, changed.version), changed);
+    apply_change(&RestoreRequest { reference: args.reference }, describe, client, global, output).await
 }
 
-/// Sends `request` and prints each change. Too few confirmations are reported as an error and set the exit code.
-async fn apply_change<V>(request: &V, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure>
+fn removal_note(RmResponse { changed, all_connected, undo }: &RmResponse) -> String {
+    let place = match (&changed.short, all_connected) {
+        (Some(_), _) => "",
+        (None, true) => " on all machines",
+        (None, false) => " on all connected machines",
+    };
+    let undo = undo.as_ref().map(|UndoHint { reference, until }| {
+        let separator = if reference.starts_with('-') { "-- " } else { "" };
+        format!(" Until {}: p2p-node restore {separator}{}", local_time::format(until), shell_quote(reference.as_ref()))
+    });
+    format!("Removed {}{place}.{}", changed.name, undo.unwrap_or_default())
+}
+
+/// Sends `request` and prints each change with the note from `describe`. Too few confirmations are reported as an error
+/// and set the exit code.
+async fn apply_change<V>(
+    request: &V,
+    describe: impl Fn(V::Answer) -> (String, Changed),
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure>
 where
-    V: ApiCommand<Answer = Changed> + Serialize,
+    V: ApiCommand<Answer: DeserializeOwned>,
 {
     let mut lines = client.call(request).await?;
     warn_version_mismatch(lines.version_difference());
     let mut short = false;
-    while let Some(changed) = lines.next(|_| {}).await? {
+    while let Some((note, changed)) = lines.next(|_| {}).await?.map(&describe) {
         if output.is_json() {
             output.json(&changed)?;
         } else {
             output.line(&text::escape(&changed.cid))?;
+            if global.quiet == 0 {
+                output::note(&text::escape(&note));
+            }
         }
         for warning in &changed.warnings {
             output::warn(warning);

@@ -1,5 +1,7 @@
 //! `stat REF` and `stat --local`.
 
+use std::{collections::BTreeMap, iter};
+
 use clap::Args;
 
 use super::{
@@ -14,7 +16,7 @@ use crate::{
         api::client::{ApiClient, EventStream},
         commands::stat::{StatLocalRequest, StatPart, StatRequest},
     },
-    report::{self, PlacementLine},
+    report::{self, EntryKind, PlacementLine, StatCopies},
     settings::units::human_size,
 };
 
@@ -27,7 +29,10 @@ pub struct StatArgs {
     /// List every chunk stored on this machine, without contacting others
     #[arg(long)]
     pub local: bool,
-    /// Omit the list of chunks and their copies
+    /// Also list each chunk and the machines that hold it
+    #[arg(short = 'l', long, conflicts_with_all = ["local", "no_placement"])]
+    pub chunks: bool,
+    /// With --json, omit the list of chunks
     #[arg(long, conflicts_with = "local")]
     pub no_placement: bool,
     /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
@@ -39,7 +44,8 @@ pub struct StatArgs {
 /// Prints a summary of the content, or with `--local` one line per chunk.
 pub(super) async fn run(args: StatArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let Some(reference) = args.reference else { return list_local(client, output).await };
-    let request = StatRequest { reference, placement: !args.no_placement, fresh: args.fresh };
+    let placement = args.chunks || output.is_json() && !args.no_placement;
+    let request = StatRequest { reference, placement, fresh: args.fresh };
     let mut parts = client.call(&request).await?;
     warn_version_mismatch(parts.version_difference());
     let Some(StatPart::Stat(stat)) = parts.next(|_| {}).await? else {
@@ -47,8 +53,12 @@ pub(super) async fn run(args: StatArgs, client: &ApiClient, output: &mut Printer
     };
     if output.is_json() {
         print_json(&stat, &mut parts, output).await
+    } else if args.chunks {
+        print_chunks(&stat, &mut parts, output).await
     } else {
-        print_table(&stat, &mut parts, output).await
+        // Reading to the end detects an error after the summary.
+        next_placement(&mut parts).await?;
+        output.text(&summary(&stat))
     }
 }
 
@@ -79,7 +89,39 @@ async fn print_json(
     output.line("]}")
 }
 
-async fn print_table(
+fn summary(stat: &report::StatReport) -> String {
+    let copies = match stat.replicas {
+        StatCopies { min: 0, wanted, .. } => {
+            format!("0 of {wanted}: parts were not found on the machines that should have them")
+        }
+        StatCopies { min, wanted, .. } if min < wanted => format!("only {min} of {wanted}"),
+        StatCopies { min, .. } => format!("{min}, none missing"),
+    };
+    let mut rows = vec![
+        ("Kind", if stat.kind == EntryKind::Directory { "folder" } else { ls::kind_name(stat.kind) }.to_owned()),
+        ("Size", format!("{} ({} bytes)", human_size(stat.size), stat.size)),
+        ("Copies", copies),
+    ];
+    rows.extend(machine_rows(&stat.holders, &stat.labels, stat.chunks));
+    rows.push(("CID", text::escape(&stat.cid)));
+    text::table(&rows)
+}
+
+/// Returns a table row for each machine that holds some of the `total` chunks, sorted by name.
+pub(super) fn machine_rows(
+    holders: &BTreeMap<String, u64>,
+    labels: &BTreeMap<String, String>,
+    total: u64,
+) -> impl Iterator<Item = (&'static str, String)> {
+    let describe = |(id, held): (&String, &u64)| {
+        text::escape(labels.get(id).unwrap_or(id)) + if *held < total { " (a part)" } else { "" }
+    };
+    let mut names: Vec<_> = holders.iter().map(describe).collect();
+    names.sort();
+    iter::once("Machines").chain(iter::repeat("")).zip(names)
+}
+
+async fn print_chunks(
     stat: &report::StatReport,
     parts: &mut EventStream<StatPart>,
     output: &mut Printer,

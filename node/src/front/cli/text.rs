@@ -3,6 +3,10 @@
 use std::{fmt::Write as _, path::Path};
 
 use p2p_protocol::label::classify_chars;
+use unicode_width::UnicodeWidthStr as _;
+
+/// Maximum width of a machine's name in a list.
+const MACHINE_WIDTH: usize = 20;
 
 /// Escapes control characters, bidirectional overrides and invisible characters.
 pub(super) fn escape(text: &str) -> String {
@@ -28,6 +32,26 @@ pub(super) fn peer(id: &str, label: Option<&str>) -> String {
         Some(label) => format!("{} ({})", escape(label), escape(id)),
         None => escape(id),
     }
+}
+
+/// Formats a machine for a list: its label, or else its id, shortened.
+pub(super) fn machine(id: &str, label: Option<&str>) -> String {
+    shorten(&escape(label.unwrap_or(id)), MACHINE_WIDTH)
+}
+
+/// Replaces the middle of `text` by "…" if it is wider than `width` terminal columns. The end stays, because similar
+/// names often differ only in a number or an extension.
+pub(super) fn shorten(text: &str, width: usize) -> String {
+    if text.width() <= width {
+        return text.to_owned();
+    }
+    // A cut never separates a combining mark from its letter.
+    let cuts =
+        || text.char_indices().filter(|(_, c)| c.encode_utf8(&mut [0; 4]).width() > 0).map(|(at, _)| text.split_at(at));
+    let head = cuts().map(|(head, _)| head).take_while(|head| head.width() <= width / 2).last().unwrap_or_default();
+    let tails = cuts().rev().map(|(_, tail)| tail);
+    let tail = tails.take_while(|tail| head.width() + tail.width() < width).last().unwrap_or_default();
+    format!("{head}…{tail}")
 }
 
 /// Formats a count as "1 chunk" or "N chunks".
@@ -79,7 +103,20 @@ mod tests {
         assert_eq!(escape_lines("a\nb\u{7}"), "a\nb\\u{7}");
     }
 
+    #[test]
+    fn shortening_keeps_both_ends_and_whole_letters() {
+        assert_eq!(shorten("holiday-2024.jpg", 16), "holiday-2024.jpg");
+        assert_eq!(shorten("holiday-2024.jpg", 11), "holid…4.jpg");
+        assert_eq!(shorten("日本語の写真", 8), "日本…真");
+        assert_eq!(shorten(&"e\u{301}".repeat(9), 3), "e\u{301}…e\u{301}");
+    }
+
     proptest! {
+        #[test]
+        fn shortened_text_fits(text: String, width in 1..40usize) {
+            prop_assert!(shorten(&escape(&text), width).width() <= width);
+        }
+
         #[test]
         fn escaped_json_is_equivalent_and_printable(text: String) {
             let json = serde_json::to_string(&text).expect("a string encodes");

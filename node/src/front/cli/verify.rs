@@ -6,7 +6,7 @@ use super::{
     global::GlobalOptions,
     output::{CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
-    text,
+    stat, text,
 };
 use crate::{
     error::Error,
@@ -33,7 +33,7 @@ pub(super) async fn run(
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
-    let meter = ProgressMeter::new("verify", args.reference.as_deref().unwrap_or("every chunk here"), global);
+    let meter = ProgressMeter::new("verify", args.reference.as_deref().unwrap_or("this machine"), global);
     let answer = match args.reference {
         Some(reference) => client.call(&VerifyReferenceRequest { reference }).await?,
         None => client.call(&VerifyRequest {}).await?,
@@ -59,20 +59,16 @@ fn format_summary(found: &VerifyReport) -> String {
     let rate = human_size((*bytes as f64 / seconds.max(0.001)) as u64);
     let (bytes, time) = (human_size(*bytes), human_duration(*seconds));
     let damage = match damaged {
-        0 => "0".to_owned(),
-        some => format!("{some}, of which {repaired} repaired"),
+        0 => "nothing".to_owned(),
+        some => format!("{}, of which {repaired} repaired", text::chunks(*some)),
     };
     let damage = ("Damaged", damage);
-    let missing = ("Missing", missing.to_string());
+    let missing = ("Missing", if *missing == 0 { "nothing".to_owned() } else { text::chunks(*missing) });
     let Some(dag) = dag else {
-        return text::table(&[
-            ("Read", format!("{}, {bytes} in {time}, {rate}/s", text::chunks(*chunks))),
-            damage,
-            missing,
-        ]);
+        return text::table(&[("Read", format!("{bytes} in {time}, {rate}/s")), damage, missing]);
     };
     let manifest = match dag.manifest {
-        ManifestCheck::None => "this CID is not published".to_owned(),
+        ManifestCheck::None => "none: this was not added on its own".to_owned(),
         ManifestCheck::Equal => "matches the content".to_owned(),
         ManifestCheck::Unreadable => "cannot be read in full".to_owned(),
         ManifestCheck::Differs => format!("{} too few, {} too many", text::chunks(dag.unlisted), dag.surplus),
@@ -84,16 +80,13 @@ fn format_summary(found: &VerifyReport) -> String {
     };
     let mut rows = vec![
         ("CID", text::escape(&dag.cid)),
-        ("Checked", format!("{}, {bytes} in {time}", text::chunks(*chunks))),
-        ("Manifest", manifest),
+        ("Checked", format!("{bytes} in {time}")),
+        ("Index", manifest),
         ("Copies", copies),
         damage,
         missing,
     ];
-    for (index, (peer, chunks)) in dag.holders.iter().enumerate() {
-        let peer = text::peer(peer, dag.labels.get(peer).map(String::as_str));
-        rows.push((if index == 0 { "Holders" } else { "" }, format!("{peer} {}", text::chunks(*chunks))));
-    }
+    rows.extend(stat::machine_rows(&dag.holders, &dag.labels, *chunks));
     text::table(&rows)
 }
 
@@ -174,13 +167,13 @@ mod tests {
     fn summary_is_a_short_table() {
         assert_eq!(
             format_summary(&found(1, 1, 0)),
-            "Read     3 chunks, 2.0 MiB in 2 s, 1.0 MiB/s\nDamaged  1, of which 1 repaired\nMissing  0\n"
+            "Read     2.0 MiB in 2 s, 1.0 MiB/s\nDamaged  1 chunk, of which 1 repaired\nMissing  nothing\n"
         );
         assert_eq!(
             format_summary(&dag_report(ManifestCheck::Differs, 0)),
-            "CID       bafk\nChecked   3 chunks, 2.0 MiB in 2 s\nManifest  1 chunk too few, 0 too many\n\
-             Copies    3 wanted; 2 chunks have fewer\nDamaged   0\nMissing   0\n\
-             Holders   nas (12D3) 3 chunks\n"
+            "CID       bafk\nChecked   2.0 MiB in 2 s\nIndex     1 chunk too few, 0 too many\n\
+             Copies    3 wanted; 2 chunks have fewer\nDamaged   nothing\nMissing   nothing\n\
+             Machines  nas\n"
         );
     }
 }

@@ -3,6 +3,8 @@
 use clap::Args;
 
 use super::{
+    columns::Columns,
+    local_time,
     output::{CliFailure, Printer, warn_version_mismatch},
     text,
 };
@@ -18,17 +20,23 @@ pub struct WatchArgs {
     /// First print the updates after POSITION, taken from an earlier update's JSON; 0 prints all current entries
     #[arg(long, value_name = "POSITION")]
     pub since: Option<u64>,
+    /// Show UTC time, event, CID, size, version, machine with its id, and the full name
+    #[arg(short, long)]
+    pub long: bool,
 }
 
 /// Prints one line per update until the command or the daemon is stopped.
 pub(super) async fn run(args: &WatchArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut updates = client.call(&WatchRequest { since: args.since }).await?;
     warn_version_mismatch(updates.version_difference());
+    let mut columns = Columns::new(&['>', '<', '~', '>', '<']).unbuffered();
     while let Some(update) = updates.next(|_| {}).await? {
         if output.is_json() {
             output.json(&update)?;
+        } else if args.long {
+            output.line(&long_line(&update))?;
         } else {
-            output.line(&line(&update))?;
+            columns.row(short_row(&update), output)?;
         }
         // Updates must appear immediately, even through a pipe.
         output.flush()?;
@@ -36,7 +44,17 @@ pub(super) async fn run(args: &WatchArgs, client: &ApiClient, output: &mut Print
     Ok(())
 }
 
-fn line(update: &Update) -> String {
+fn short_row(update: &Update) -> Vec<String> {
+    vec![
+        local_time::format(&update.time),
+        format!("{:<7}", text::escape(&update.event)),
+        text::escape(&update.name),
+        format!("{:>10}", human_size(update.size)),
+        text::machine(&update.publisher, update.publisher_label.as_deref()),
+    ]
+}
+
+fn long_line(update: &Update) -> String {
     format!(
         "{} {:<7} {} {} v{} {} {}",
         text::escape(&update.time),

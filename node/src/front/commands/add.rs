@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
-    front::api::wire::WirePath,
+    front::{api::wire::WirePath, messages::machines},
     node::{Node, Services},
     plain_text,
     report::{AddOptions, Added, ChunkerChoice, ConfirmedCopies, Encryption, SkippedFile},
@@ -164,7 +164,7 @@ pub(super) fn validate_options(services: &Services, options: &mut AddOptions) ->
     }
     let options = &*options;
     if let Some(name) = &options.name {
-        check_name(name).map_err(|error| Error::usage(format!("the name {name:?} cannot be published: {error}")))?;
+        check_name(name).map_err(|error| Error::usage(format!("the name {name:?} cannot be used: {error}")))?;
     }
     Ok(services.catalogue.check_quota(options.name.as_deref(), versions_to_keep(options))?)
 }
@@ -269,7 +269,7 @@ fn check_not_emptied(services: &Services, ingested: &IngestOutcome, options: &Ad
     }
     let what = if shown == "-" { "Standard input was empty".to_owned() } else { format!("{shown} is empty") };
     Err(Error::refused(format!("{what}, and {name} has content: it was left unchanged"))
-        .hint("use --allow-empty to publish an empty version"))
+        .hint("use --allow-empty to add an empty version"))
 }
 
 /// Returns the label for content without a file name: this node's earlier label for it, or else its CID.
@@ -296,7 +296,7 @@ fn assess_copies(
     let min = report.min;
     if options.wait.is_some_and(|wait| wait > available) {
         let short = format!(
-            "--wait {required} asks for more copies than there are storing machines ({available}): {min} of \
+            "--wait {required} asks for more copies than there are machines ({available}): {min} of \
              {required} were confirmed{reasons}"
         );
         return (Vec::new(), Some(short));
@@ -315,16 +315,20 @@ fn assess_copies(
         return (Vec::new(), Some(short));
     }
     if min < wanted && options.wait.is_none() {
-        let peers =
-            if available == 1 { "1 storing machine".to_owned() } else { format!("{available} storing machines") };
-        return (
-            vec![format!(
-                "stored {min} of {wanted} copies: the network has {peers}; the rest are made when more machines join"
-            )],
-            None,
-        );
+        return (vec![too_few_machines(min, wanted)], None);
     }
     (Vec::new(), None)
+}
+
+/// Returns the warning for a network that has fewer machines than `wanted` copies.
+fn too_few_machines(copies: u8, wanted: u8) -> String {
+    let rest = match (wanted - copies, wanted) {
+        (1, 2) => "The second copy is made when a second machine joins.".to_owned(),
+        (1, 3) => "The third copy is made when a third machine joins.".to_owned(),
+        (1, _) => "The last copy is made when another machine joins.".to_owned(),
+        (missing, _) => format!("The other {missing} copies are made when more machines join."),
+    };
+    format!("Kept on {}. {rest}", machines(copies.into()))
 }
 
 #[cfg(test)]
@@ -339,7 +343,7 @@ mod tests {
     fn fewer_peers_than_copies_is_a_warning() {
         let (warnings, short) = assess_copies(&report(1, 1), "", 3, &AddOptions::default());
         assert_eq!((warnings.len(), short), (1, None));
-        assert!(warnings.iter().all(|warning| warning.contains("1 of 3 copies")), "{warnings:?}");
+        assert_eq!(warnings, ["Kept on 1 machine. The other 2 copies are made when more machines join."]);
     }
 
     #[test]
@@ -365,6 +369,6 @@ mod tests {
         let short = assess_copies(&report(3, 5), "", 3, &waiting(4)).1.expect("only three copies are made");
         assert!(short.contains("--replicas 4") && !short.contains("did not take"), "{short}");
         let short = assess_copies(&report(3, 5), "", 3, &waiting(9)).1.expect("there are five");
-        assert!(short.contains("storing machines (5)"), "{short}");
+        assert!(short.contains("machines (5)"), "{short}");
     }
 }

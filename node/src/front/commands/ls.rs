@@ -98,6 +98,11 @@ pub(super) fn rfc3339(milliseconds: u64) -> String {
     timestamp.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_string()
 }
 
+/// Formats the time `delay` from now as RFC 3339 in UTC, saturating at the year 9999.
+pub(super) fn rfc3339_in(delay: std::time::Duration) -> String {
+    format!("{:.0}", jiff::Timestamp::now().checked_add(delay).unwrap_or(jiff::Timestamp::MAX))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -205,11 +205,11 @@ fn resolve_peers(node: &Node, names: &[String]) -> Result<BTreeSet<PeerId>> {
             [peer] => drop(peers.insert(peer)),
             [] => {
                 return Err(Error::usage(format!("No machine of this network is called \"{shown}\""))
-                    .hint("`p2p-node network show` lists them with their ids"));
+                    .hint("`p2p-node network show -l` lists them with their ids"));
             }
             _ => {
                 return Err(Error::usage(format!("Several machines are called \"{shown}\""))
-                    .hint("give the machine's id instead; `p2p-node network show` lists the ids"));
+                    .hint("give the machine's id instead; `p2p-node network show -l` lists the ids"));
             }
         }
     }

@@ -27,21 +27,23 @@ pub(super) async fn confirm(services: &Services, publication: &Publication, want
     let available = u8::try_from(services.locate.seen()).unwrap_or(u8::MAX);
     let expected = wanted.min(available);
     let confirmed = services.catch_up.confirm(publication, candidates, expected).await;
-    let details =
-        format_failures(&confirmed.failures, &services.locate.missing(), |peer| services.locate.display_name(peer));
-    ConfirmMessages { short: shortfall_error(&confirmed, &details, expected), warning: quorum_warning(&confirmed) }
+    let away = services.locate.missing();
+    let details = format_failures(&confirmed.failures, &away, |peer| services.locate.display_name(peer));
+    ConfirmMessages {
+        short: shortfall_error(&confirmed, &details, expected),
+        warning: quorum_warning(&confirmed, away.len()),
+    }
 }
 
-fn quorum_warning(confirmed: &Confirmation) -> Option<String> {
-    let more = match confirmed.missing_acks {
-        0 => return None,
-        1 => "1 more machine".to_owned(),
-        more => format!("{more} more machines"),
+/// Warns if too few peers have the version for every fresh read to find it. `away` counts the unreachable peers.
+fn quorum_warning(confirmed: &Confirmation, away: usize) -> Option<String> {
+    let cause = match away {
+        _ if confirmed.missing_acks == 0 => return None,
+        0 => "Some machines will learn of this version later.".to_owned(),
+        1 => "1 machine is away and will learn of this version when it is back.".to_owned(),
+        _ => format!("{away} machines are away and will learn of this version when they are back."),
     };
-    Some(format!(
-        "--fresh on another machine may miss this version until it reaches {more}; offline machines receive it \
-         when they are back"
-    ))
+    Some(format!("{cause} Until then, --fresh on another machine may miss it."))
 }
 
 /// Lists in parentheses the peers that did not take a copy, with reasons; empty if there are none. `missing` are
@@ -57,7 +59,7 @@ pub(super) fn format_failures<R: std::fmt::Display>(
         if reason.contains(&id) { reason.replace(&id, &name(peer)) } else { format!("{}: {reason}", name(peer)) }
     });
     let away = missing.iter().filter(|peer| failures.iter().all(|(failed, _)| failed != *peer));
-    let away = away.take(MAX_NAMED).map(|peer| format!("{}: seen within the last hour, not reachable now", name(peer)));
+    let away = away.take(MAX_NAMED).map(|peer| format!("{} is away", name(peer)));
     let reasons: Vec<String> = failed.chain(away).collect();
     if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) }
 }
@@ -68,7 +70,7 @@ fn shortfall_error(confirmed: &Confirmation, details: &str, expected: u8) -> Opt
         return None;
     }
     Some(format!(
-        "only {copies} of {expected} machines confirmed the change to the catalogue{details}; the others will \
+        "only {copies} of {expected} machines confirmed the change{details}; the others will \
          receive it later"
     ))
 }
@@ -86,11 +88,11 @@ mod tests {
         assert_eq!(format_failures(&[(peer, format!("{peer} has no room"))], &[], name), " (nas has no room)");
         let message = shortfall_error(&confirmed(1), &format_failures(&confirmed(1).failures, &[away, peer], name), 3)
             .expect("two are missing");
-        assert_eq!(quorum_warning(&confirmed(1)), None);
-        let warning = quorum_warning(&Confirmation { missing_acks: 2, ..confirmed(3) }).expect("two are missing");
-        assert!(warning.contains("2 more machines"), "{warning}");
+        assert_eq!(quorum_warning(&confirmed(1), 1), None);
+        let warning = quorum_warning(&Confirmation { missing_acks: 2, ..confirmed(3) }, 3).expect("two are missing");
+        assert!(warning.contains("3 machines are away"), "{warning}");
         assert!(message.contains("1 of 3") && message.contains("nas: no room"), "{message}");
-        assert!(message.contains("laptop: seen within the last hour"), "{message}");
+        assert!(message.contains("laptop is away"), "{message}");
         assert_eq!(message.matches("nas").count(), 1, "{message}");
     }
 }

@@ -4,7 +4,11 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, ls::display_name, publish};
+use super::{
+    ApiCommand, CommandContext, ResponseFuture,
+    ls::{display_name, rfc3339_in},
+    publish,
+};
 use crate::{
     error::Result,
     node::{Node, Services},
@@ -19,11 +23,34 @@ pub struct RmRequest {
     pub references: Vec<String>,
 }
 
+/// A removed entry, with the facts for the message about it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RmResponse {
+    /// The part that `--json` prints.
+    #[serde(flatten)]
+    pub changed: Changed,
+    /// Whether every machine of the network is connected.
+    #[serde(default)]
+    pub all_connected: bool,
+    /// `None` for the entry of an excluded machine, which cannot be restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo: Option<UndoHint>,
+}
+
+/// How to undo a removal.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UndoHint {
+    /// The argument for `restore`: the name, or the CID of unnamed content.
+    pub reference: String,
+    /// End of this node's grace period.
+    pub until: String,
+}
+
 impl ApiCommand for RmRequest {
     const PATH: &'static str = "rm";
-    type Answer = Changed;
+    type Answer = RmResponse;
 
-    fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<Changed> {
+    fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<RmResponse> {
         async move {
             let services = node.rooms();
             let mut all: Vec<SelectedEntry> = Vec::new();
@@ -44,16 +71,24 @@ impl ApiCommand for RmRequest {
     }
 }
 
-async fn remove(node: Node, named: SelectedEntry) -> Result<Changed> {
+async fn remove(node: Node, named: SelectedEntry) -> Result<RmResponse> {
     let services = node.rooms();
     let (publisher, key) = (named.current.publisher, named.key());
-    let removed = if publisher == services.network.local() {
+    let (local, until) = (services.network.local(), rfc3339_in(services.repair.grace_period()));
+    let removed = if publisher == local {
         services.catalogue.remove(key).await?
     } else {
         services.catalogue.remove_on_behalf(publisher, key).await?
     };
     let messages = publish::confirm(services, &removed, removed.replicas).await;
-    Ok(change_report(&removed, messages))
+    let table = services.network.peers().borrow().clone();
+    let is_connected = |peer| peer == local || table.peers.get(&peer).is_some_and(|peer| peer.connected);
+    let reference = removed.name.clone().unwrap_or_else(|| removed.root.to_string());
+    Ok(RmResponse {
+        changed: change_report(&removed, messages),
+        all_connected: node.members().is_ok_and(|members| members.iter().all(|(peer, _)| is_connected(*peer))),
+        undo: (publisher == local).then_some(UndoHint { reference, until }),
+    })
 }
 
 /// Runs `find`. If the entry is unknown, waits for the catalogue to catch up and tries again.
