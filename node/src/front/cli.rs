@@ -6,6 +6,7 @@
 pub mod args;
 mod columns;
 mod global;
+mod help;
 mod journald;
 mod local_time;
 mod log_limit;
@@ -42,6 +43,9 @@ mod verify;
 mod watch;
 mod web;
 mod welcome;
+
+#[cfg(test)]
+mod reference_tests;
 
 use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};
 

@@ -84,7 +84,7 @@ impl From<ReadError> for Error {
             ReadError::OnlyEarlier { .. } => {
                 Self::not_found(message).hint("drop earlier versions with `p2p-node add --keep`")
             }
-            ReadError::NoEntry { .. } => Self::not_found(message).hint("list the directory with `p2p-node ls`"),
+            ReadError::NoEntry { .. } => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
             ReadError::InFile { .. } | ReadError::ThroughLink { .. } => Self::not_found(message),
             ReadError::Missing { .. } => Self::not_found(message)
                 .hint("`p2p-node peers` shows the connected machines; try again when a machine with a copy is back"),
@@ -95,9 +95,9 @@ impl From<ReadError> for Error {
             | ReadError::Scratch { .. }
             | ReadError::Unfinished(_) => Self::failed(message),
             ReadError::TooDeep { .. } => Self::refused(message),
-            ReadError::TooWide { .. } => Self::refused(message).hint("name a directory inside"),
+            ReadError::TooWide { .. } => Self::refused(message).hint("name a folder inside"),
             ReadError::TooManyEntries { .. } => {
-                Self::refused(message).hint("name a directory or a file inside, or `p2p-node get` it")
+                Self::refused(message).hint("name a folder or a file inside, or `p2p-node get` it")
             }
             ReadError::TooManyChunks { .. } => {
                 Self::refused(message).hint("leave --chunks out, or use --no-placement with --json")
@@ -138,7 +138,7 @@ impl From<ExportError> for Error {
                  be resumed"
             )),
             ExportError::AlreadyExists(_) => Self::failed(message).hint(
-                "choose another path with -o, use --merge to write into the directory and keep its other files, \
+                "choose another path with -o, use --merge to write into the folder and keep its other files, \
                  or use --force to replace it and move its other files aside",
             ),
             ExportError::SpecialFile(_) => Self::failed(message).hint("redirect `p2p-node cat` to write to it"),
@@ -158,9 +158,9 @@ impl From<ExportError> for Error {
             }
             ExportError::NoInodes { partial, .. } => Self::refused(message)
                 .hint(format!("remove {partial} or other files, or choose a path on another disk with -o")),
-            ExportError::TooWide { .. } => Self::refused(message).hint("get a directory inside it instead"),
+            ExportError::TooWide { .. } => Self::refused(message).hint("get a folder inside it instead"),
             ExportError::TooManyEntries { partial, .. } => Self::refused(message)
-                .hint(format!("remove {partial}; if you trust the tree, get the directories inside it one by one")),
+                .hint(format!("remove {partial}; if you trust the tree, get the folders inside it one by one")),
             ExportError::TooDeep { .. } => Self::refused(message),
             ExportError::IsDirectory(_) => {
                 Self::failed(message).hint("use `p2p-node get`, or name a file inside; `p2p-node ls` lists the files")
@@ -250,8 +250,9 @@ impl From<RepairError> for Error {
             RepairError::NoPeers => Self::failed(message)
                 .hint("connect another machine with `p2p-node connect`; this machine keeps draining"),
             RepairError::DrainCancelled | RepairError::Unpinnable => Self::failed(message),
-            RepairError::TooManyPins => Self::refused(message)
-                .hint("remove some pins with `p2p-node unpin`; a whole directory counts as one pin"),
+            RepairError::TooManyPins => {
+                Self::refused(message).hint("remove some pins with `p2p-node unpin`; a whole folder counts as one pin")
+            }
             RepairError::Store(why) => why.into(),
         }
     }
@@ -288,7 +289,7 @@ impl From<NodeError> for Error {
                 .hint("no confirmed data is lost: it is recovered at the next start"),
             NodeError::Opening | NodeError::Copies(_) => Self::failed(message),
             NodeError::NoIdentity(_) => Self::refused(message)
-                .hint("an identity is created at the first start; use --data-dir to choose another directory"),
+                .hint("an identity is created at the first start; use --data-dir to choose another folder"),
             NodeError::Rotation(InvalidRotation::WrongSigner) => {
                 Self::refused(message).hint("give the recovery code that was shown when this network was created")
             }

@@ -39,7 +39,7 @@ const CHUNK_SIZES: std::ops::RangeInclusive<u64> = 1024..=p2p_protocol::MAX_CHUN
 /// Arguments of `add`.
 #[derive(Args, Clone, Debug)]
 pub struct AddArgs {
-    /// Files and directories to add, or symbolic links to them; - reads standard input
+    /// Files and folders to add, or symbolic links to them; - reads standard input
     #[arg(value_name = "PATH", required = true, value_hint = clap::ValueHint::AnyPath)]
     pub paths: Vec<PathBuf>,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub struct AddArgs {
     #[arg(long, conflicts_with_all = ["name", "keep", "replicas", "local", "wait"])]
     pub only_hash: bool,
     /// Encrypt the content before it leaves this machine, and print the CID#KEY that reads it. With =convergent,
-    /// identical files share storage, but other members can tell if you stored a file that they also have
+    /// identical files share storage, but other machines can tell if you stored a file that they also have
     #[arg(long, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "random", value_parser = parse_encryption, conflicts_with = "only_hash")]
     pub encrypt: Option<Encryption>,
     /// Skip paths that match PATTERN (.gitignore syntax, as in .p2pignore files); may be repeated
@@ -64,7 +64,7 @@ pub struct AddArgs {
     /// Read exclude patterns from FILE, one per line
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub exclude_from: Vec<PathBuf>,
-    /// Skip other file systems that are mounted inside a directory
+    /// Skip other file systems that are mounted inside a folder
     #[arg(short = 'x', long)]
     pub one_file_system: bool,
     /// If a PATH is a symbolic link, add the link instead of its target
@@ -73,13 +73,13 @@ pub struct AddArgs {
     /// Skip unreadable files and exit with code 7; with --name, they are kept from the previous version
     #[arg(long, conflicts_with = "only_hash")]
     pub keep_going: bool,
-    /// Allow an empty directory or empty input as the next version of a name that has content
+    /// Allow an empty folder or empty input as the next version of a name that has content
     #[arg(long)]
     pub allow_empty: bool,
     /// List the files that would be added, without storing anything
     #[arg(short = 'n', long, conflicts_with_all = ["only_hash", "encrypt"])]
     pub dry_run: bool,
-    /// Ignored: directories are always added recursively
+    /// Ignored: folders are always added recursively
     #[arg(short = 'r', long = "recursive", hide = true)]
     pub recursive: bool,
 }
@@ -117,7 +117,7 @@ impl AddArgs {
 /// Naming and replication options shared by `add` and `import`.
 #[derive(Args, Clone, Debug)]
 pub struct PublishArgs {
-    /// Publish under NAME; adding to the same name again creates a new version [default: identified by its CID]
+    /// Store under NAME; adding to the same name again creates a new version [default: identified by its CID]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
     /// Number of versions to keep, including this one; 0 keeps all [default: 10]
@@ -180,7 +180,7 @@ pub(super) async fn run(
     }
     if args.publish.name.is_some() && args.paths.len() > 1 {
         return Err(Error::usage("One name cannot be given to several paths")
-            .hint("add each path with its own --name, or put them into one directory")
+            .hint("add each path with its own --name, or put them into one folder")
             .into());
     }
     let options = args.options()?;
@@ -299,14 +299,20 @@ pub(super) fn format_skipped(all: &[SkippedFile]) -> String {
     format!("{}{more}", shown.collect::<String>())
 }
 
-/// Output of `--dry-run --json` for one path.
+/// Output of `add --dry-run --json`: one line per path.
 #[derive(Serialize)]
 struct DryRunReport<'a> {
+    /// The path as given.
     path: &'a str,
+    /// Number of files.
     files: u64,
+    /// Number of folders.
     directories: u64,
+    /// Content size in bytes.
     size: u64,
+    /// Unreadable paths.
     skipped: Vec<SkippedFile>,
+    /// Notes on paths that are left out automatically.
     notes: Vec<String>,
 }
 
@@ -361,10 +367,12 @@ fn run_dry(
     first_error.map_or(Ok(()), |kind| Err(CliFailure::Reported(kind)))
 }
 
-/// Output of `--only-hash --json`. It has no copy counts, because nothing is stored.
+/// Output of `add --only-hash --json`: one line per path.
 #[derive(Serialize)]
 struct HashReport<'a> {
+    /// CID of the content.
     cid: String,
+    /// The path as given.
     path: &'a str,
 }
 

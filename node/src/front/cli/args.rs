@@ -12,6 +12,7 @@ use super::{
     export::{ExportArgs, ImportArgs},
     get::GetArgs,
     global::GlobalOptions,
+    help::exit_codes,
     history::HistoryArgs,
     ls::LsArgs,
     network::NetworkArgs,
@@ -24,55 +25,34 @@ use super::{
     web::WebArgs,
 };
 
-/// Footer of each command's help.
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  success
-  1  failure that has no other code
-  2  usage: invalid option, CID, multiaddr or name
-  3  no daemon answers on this data directory
-  4  not found: no reachable machine has the content, or the path does not exist
-  5  stored, but with fewer confirmed copies than requested
-  6  refused: out of space, over quota, or not permitted
-  7  done, but some files could not be read, or could not be written unchanged";
-
 /// Footer of the top-level help.
 const EXAMPLES: &str = "\
-A REF is a CID, CID/path/inside, a published NAME, or PEER/NAME if two machines use the same name; \
-NAME@VERSION selects an earlier version.
+A REF is a NAME, or the CID (content id) that add prints; either can be followed by /path/inside. \
+NAME@VERSION selects an earlier version. If two machines use the same name, write PEER/NAME, where PEER is a \
+machine's name or id.
 A SIZE is a number of bytes, optionally with a unit such as KiB, MiB, GiB or TiB (10GiB).
 Results go to standard output; progress, hints and logs go to standard error.
 
 Examples:
-  p2p-node daemon                     run a node; nodes on one local network find each other
-  p2p-node add photos/                store a directory on three machines and print its CID
-  p2p-node ls                         list the stored content
-  p2p-node get CID -o photos          download the directory on any machine
-  p2p-node stat CID                   show which machines hold the copies
+  p2p-node daemon                     start; run this on each machine
+  p2p-node add --name photos photos/  keep a folder on three machines
+  p2p-node ls                         list the stored files and folders
+  p2p-node get photos                 download the folder on any machine
+  p2p-node status                     check that everything is safe
   p2p-node network code               print the code for: p2p-node daemon --join CODE
 
-The first start creates a private network. Other machines need its join code to access it.
-
-Exit codes:
-  0  success
-  1  failure that has no other code
-  2  usage: invalid option, CID, multiaddr or name
-  3  no daemon answers on this data directory
-  4  not found: no reachable machine has the content, or the path does not exist
-  5  stored, but with fewer confirmed copies than requested
-  6  refused: out of space, over quota, or not permitted
-  7  done, but some files could not be read, or could not be written unchanged";
+The first start creates a private network. Other machines need its join code to access it.";
 
 /// A peer-to-peer store that keeps your files on several machines
 ///
-/// Add a file or directory on one machine, and copies are spread across the network. Any machine can then retrieve it,
+/// Add a file or folder on one machine, and copies are spread across the network. Any machine can then retrieve it,
 /// even if the machine that added it is gone.
 #[derive(Parser, Debug)]
 #[command(
     name = "p2p-node",
     bin_name = "p2p-node",
     version,
-    after_help = EXAMPLES,
+    after_help = format!("{EXAMPLES}\n\n{}", exit_codes()),
     subcommand_required = true,
     arg_required_else_help = true,
     max_term_width = 110,
@@ -92,87 +72,87 @@ pub struct Cli {
 /// The subcommands.
 #[derive(Subcommand, Debug)]
 pub enum CliCommand {
-    /// Run a node in the foreground until SIGINT or SIGTERM
-    #[command(after_help = EXIT_CODES, after_long_help = DAEMON)]
+    /// Keep this machine in the network; runs until Ctrl-C or SIGTERM
+    #[command(after_help = exit_codes(), after_long_help = DAEMON)]
     Daemon(Box<DaemonArgs>),
-    /// Add files and directories, and copy them to other machines
-    #[command(after_help = EXIT_CODES, after_long_help = ADD, aliases = ["put", "upload"])]
+    /// Add files and folders, and copy them to other machines
+    #[command(after_help = exit_codes(), after_long_help = ADD, aliases = ["put", "upload"])]
     Add(AddArgs),
-    /// Download and verify a file or directory
-    #[command(after_help = EXIT_CODES, after_long_help = GET, aliases = ["download", "fetch"])]
+    /// Download and verify a file or folder
+    #[command(after_help = exit_codes(), after_long_help = GET, aliases = ["download", "fetch"])]
     Get(GetArgs),
     /// Write a file's bytes to standard output
-    #[command(after_help = EXIT_CODES, after_long_help = CAT)]
+    #[command(after_help = exit_codes(), after_long_help = CAT)]
     Cat(CatArgs),
-    /// Export a file or directory as a CAR archive for IPFS tools
-    #[command(after_help = EXIT_CODES, after_long_help = EXPORT)]
+    /// Export a file or folder as a CAR archive for IPFS tools
+    #[command(after_help = exit_codes(), after_long_help = EXPORT)]
     Export(ExportArgs),
     /// Verify a CAR archive and add its content
-    #[command(after_help = EXIT_CODES, after_long_help = IMPORT)]
+    #[command(after_help = exit_codes(), after_long_help = IMPORT)]
     Import(ImportArgs),
-    /// List stored content, pins, or the entries of a directory
-    #[command(after_help = EXIT_CODES, after_long_help = LS, aliases = ["list", "dir"])]
+    /// List the stored files and folders, or the files in a folder
+    #[command(after_help = exit_codes(), after_long_help = LS, aliases = ["list", "dir"])]
     Ls(LsArgs),
-    /// Show the size of a file or directory and where its copies are
-    #[command(after_help = EXIT_CODES, after_long_help = STAT)]
+    /// Show the size of a file or folder and where its copies are
+    #[command(after_help = exit_codes(), after_long_help = STAT)]
     Stat(StatArgs),
-    /// Remove content that this machine added, on all machines
-    #[command(after_help = EXIT_CODES, after_long_help = RM, aliases = ["remove", "delete"])]
+    /// Remove files and folders that this machine added, on all machines
+    #[command(after_help = exit_codes(), after_long_help = RM, aliases = ["remove", "delete"])]
     Rm(RmArgs),
     /// Undo a removal, or restore an earlier version
-    #[command(after_help = EXIT_CODES, after_long_help = RESTORE)]
+    #[command(after_help = exit_codes(), after_long_help = RESTORE)]
     Restore(RestoreArgs),
     /// List the stored versions of a name
-    #[command(after_help = EXIT_CODES, after_long_help = HISTORY)]
+    #[command(after_help = exit_codes(), after_long_help = HISTORY)]
     History(HistoryArgs),
     /// Keep a full copy on this machine for offline use
-    #[command(after_help = EXIT_CODES, after_long_help = PIN)]
+    #[command(after_help = exit_codes(), after_long_help = PIN)]
     Pin(PinArgs),
     /// Stop keeping a full copy on this machine
-    #[command(after_help = EXIT_CODES, after_long_help = UNPIN)]
+    #[command(after_help = exit_codes(), after_long_help = UNPIN)]
     Unpin(UnpinArgs),
-    /// Free the space of removed content whose grace period has expired
-    #[command(after_help = EXIT_CODES, after_long_help = GC)]
+    /// Free the space of removed files whose time for restoring is over
+    #[command(after_help = exit_codes(), after_long_help = GC)]
     Gc,
     /// Hand this machine's copies to the others before retiring it
-    #[command(after_help = EXIT_CODES, after_long_help = DRAIN)]
+    #[command(after_help = exit_codes(), after_long_help = DRAIN)]
     Drain(DrainArgs),
     /// Print additions, updates and removals as they happen
-    #[command(after_help = EXIT_CODES, after_long_help = WATCH)]
+    #[command(after_help = exit_codes(), after_long_help = WATCH)]
     Watch(WatchArgs),
-    /// List the connected machines
-    #[command(after_help = EXIT_CODES)]
+    /// List the connected machines, with round-trip time and route
+    #[command(after_help = exit_codes())]
     Peers(PeersArgs),
-    /// Connect to a machine by address and print its peer id
-    #[command(after_help = EXIT_CODES, after_long_help = CONNECT)]
+    /// Connect to a machine by address and print its id
+    #[command(after_help = exit_codes(), after_long_help = CONNECT)]
     Connect(ConnectArgs),
     /// Create, join, show or manage a private network
-    #[command(after_help = EXIT_CODES, after_long_help = NETWORK)]
+    #[command(after_help = exit_codes(), after_long_help = NETWORK)]
     Network(NetworkArgs),
-    /// Show this machine's connections, disk space and replication health
-    #[command(after_help = EXIT_CODES)]
+    /// Show whether everything is safe, and which machines are away
+    #[command(after_help = exit_codes())]
     Status,
     /// Check and repair the data on this machine, or check a REF across the network
-    #[command(after_help = EXIT_CODES, after_long_help = VERIFY)]
+    #[command(after_help = exit_codes(), after_long_help = VERIFY)]
     Verify(VerifyArgs),
     /// Print the login link for the dashboard
-    #[command(after_help = EXIT_CODES, after_long_help = WEB)]
+    #[command(after_help = exit_codes(), after_long_help = WEB)]
     Web(WebArgs),
     /// Print a completion script for a shell
-    #[command(after_help = EXIT_CODES, after_long_help = COMPLETIONS)]
+    #[command(after_help = exit_codes(), after_long_help = COMPLETIONS)]
     Completions(CompletionsArgs),
     /// Write manual pages for the program and each command
-    #[command(hide = true, after_help = EXIT_CODES)]
+    #[command(hide = true, after_help = exit_codes())]
     Man(ManArgs),
 }
 
 const VERIFY: &str = "\
-Reads and hashes every chunk on this machine at full disk speed. Damaged chunks are quarantined. \
+Files are stored in pieces, called chunks. This command checks every chunk on this machine at full disk speed. \
 Damaged and missing chunks are fetched from other machines, and the command waits for as long as that \
 makes progress. After Ctrl-C, the repair continues in the background.
 The daemon also runs this check slowly in the background, once per --scrub-period.
 
-With a REF, walks that content, compares it with its published list of chunks, queries the machines \
+With a REF, walks that content, compares it with its index (the list of its chunks), queries the machines \
 that should hold each chunk, and reads the local copies. A chunk then counts as missing if no reachable \
 machine has it. The command waits for damaged local copies to be repaired, and changes nothing else.
 
@@ -181,8 +161,8 @@ Examples:
   p2p-node verify photos
   p2p-node verify CID --json
 
-Exit codes: 0 everything is intact; 1 chunks are still damaged or missing, or the published list of \
-chunks is wrong (standard error says what to do); 2 usage; 3 no daemon; 4 the REF does not exist, or \
+Exit codes: 0 everything is intact; 1 chunks are still damaged or missing, or the index \
+is wrong (standard error says what to do); 2 usage; 3 no daemon; 4 the REF does not exist, or \
 no reachable machine has its root.";
 
 const WEB: &str = "\
@@ -198,7 +178,8 @@ Examples:
 Exit codes: 0 printed; 1 the daemon serves no dashboard; 3 no daemon.";
 
 const DAEMON: &str = "\
-When it is ready, the daemon prints one line on standard output:
+When it is ready, the daemon names the connected machines on a terminal. Elsewhere it prints one line on \
+standard output:
   ready peer=PEER listen=MULTIADDR[,MULTIADDR...]
 
 Each option can be set by an environment variable: P2P_NODE_LISTEN and \
@@ -261,7 +242,8 @@ const ADD: &str = "\
 Prints one CID per PATH, in order, and returns once the copies are on disk. If the network has fewer \
 machines than the requested number of copies, the content is stored with a warning, and the missing \
 copies are made automatically when more machines join.
-Directories are added recursively, including dotfiles, symbolic links (as links) and empty directories.
+Folders are added recursively, including dotfiles, symbolic links (as links) and empty folders. \
+Sockets, named pipes, devices and the data directory are left out.
 A PATH that fails does not stop the others; the exit code is that of the first failure.
 
 Examples:
@@ -277,7 +259,7 @@ not confirmed; 6 out of space, or this machine's share of the catalogue is full;
 
 const GET: &str = "\
 Prints the path that was written. All data is verified. To resume an interrupted download, repeat the \
-command. Nothing is kept in this node's store, and nothing is replaced without --force or --merge.
+command. No second copy is kept on this machine, and nothing is replaced without --force or --merge.
 
 Examples:
   p2p-node get bafy...                       into the current directory, under its label or its CID
@@ -287,12 +269,12 @@ Examples:
   p2p-node get laptop --fresh -o now         check the network for the newest version
 
 Exit codes: 0 done; 1 failed (also: the target exists); 2 usage; 3 no daemon; 4 not found; 6 out of \
-space, or the directory is too deep or has too many entries; 7 written, but some files were renamed \
+space, or the folder is too deep or has too many entries; 7 written, but some files were renamed \
 or skipped.";
 
 const PIN: &str = "\
 Prints the CID and returns once all of the content is on this machine. It can then be read here even if \
-all other machines are off. The pinned copy is in addition to the regular copies, and is never evicted \
+all other machines are off. The pinned copy is in addition to the regular copies, and is never deleted \
 to free space.
 
 Pinning a NAME follows its versions: each new version is fetched and replaces the previous one. \
@@ -313,19 +295,19 @@ that the pin remains, and the rest is fetched when possible.";
 
 const UNPIN: &str = "\
 Prints the CID. Give the name if the content was pinned by name, and otherwise its CID. The local copy is \
-not deleted at once. While the content is published, the copy stays cached until its space is \
+not deleted at once. Unless the files were removed, it stays until its space is \
 needed; otherwise it is freed after --gc-grace.
 
 Examples:
   p2p-node unpin photos
   p2p-node unpin bafy...
 
-Exit codes: 0 done; 1 failed; 2 usage (also: several publishers use the name); 3 no daemon; 4 it is not \
+Exit codes: 0 done; 1 failed; 2 usage (also: several machines use the name); 3 no daemon; 4 it is not \
 pinned here.";
 
 const GC: &str = "\
-Removed content is freed automatically once --gc-grace has passed and all recently seen storing machines know \
-of the removal. This command frees it now and reports how much must still wait. The node stays available.
+Removed content is freed automatically once --gc-grace has passed and all recently seen machines know \
+of the removal. This command frees it now and reports how much must still wait. The daemon stays available.
 
 Examples:
   p2p-node gc
@@ -351,19 +333,20 @@ Examples:
   p2p-node cat bafy... | less
   p2p-node cat bafy... --offset 1GiB --length 64KiB > part
 
-Exit codes: 0 done; 1 failed (also: it is a directory); 2 usage; 3 no daemon; 4 not found; 6 the disk of the \
+Exit codes: 0 done; 1 failed (also: it is a folder); 2 usage; 3 no daemon; 4 not found; 6 the disk of the \
 data directory is full.
 A failure is reported even if output has already begun.";
 
 const EXPORT: &str = "\
-A CAR archive holds all chunks of a file or directory with their CIDs. IPFS, Helia and many other tools support it.
+A CAR archive holds all chunks of a file or folder with their CIDs. IPFS, Helia and many other tools support it.
+Encrypted files are exported decrypted, and so have other CIDs in the archive.
 
 Examples:
   p2p-node export photos -o photos.car
   p2p-node export bafy... | ipfs dag import
 
-Exit codes: 0 done; 1 failed (also: the file exists); 2 usage; 3 no daemon; 4 not found; 6 it is encrypted, or \
-the disk of the data directory is full.";
+Exit codes: 0 done; 1 failed (also: the file exists); 2 usage; 3 no daemon; 4 not found; 6 it is encrypted and its key is \
+missing or wrong, or the disk of the data directory is full.";
 
 const IMPORT: &str = "\
 Prints the CID of each root, unchanged from the archive, and returns once the copies are on disk, \
@@ -377,24 +360,29 @@ Exit codes: 0 done; 1 failed (also: damaged or incomplete archive); 2 usage; 3 n
 but some copies were not confirmed; 6 out of space, or the catalogue is full.";
 
 const LS: &str = "\
+Shows the name, the size, the local time of the last change, and the machine that made it; inside a folder, name \
+and size. A folder's name ends in a slash. Long names are shortened to fit 80 columns, or a wider terminal. \
+Scripts should use --json.
+
 Examples:
-  p2p-node ls                   all stored content:
-                                size, kind, CID, version, time, publisher, name
-  p2p-node ls bafy.../photos    a directory's entries: size, kind, CID, name
-  p2p-node ls --pinned          content pinned on this machine, in the same columns
+  p2p-node ls                   everything that is stored
+  p2p-node ls -l                with full names, CIDs and versions
+  p2p-node ls photos/2024       the files in a folder
+  p2p-node ls --pinned          everything that is pinned on this machine
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 it has too many entries to be listed, or \
 the disk of the data directory is full.";
 
 const STAT: &str = "\
-Queries the other machines for their current state, and stores nothing. A holder is a machine that is \
-responsible for a chunk. A cached copy, shown in parentheses, is an extra copy that is evicted when \
-its space is needed.
+Asks the other machines which copies they have now, and stores nothing.
+Files are stored in pieces, called chunks. --chunks lists the machines that are responsible for each chunk and have \
+it. A machine in parentheses has an extra copy, which it deletes when it needs the space.
 
 Examples:
-  p2p-node stat bafy...
+  p2p-node stat photos
+  p2p-node stat photos --chunks
   p2p-node stat bafy... --json --no-placement
-  p2p-node stat --local                      every chunk in this node's own store
+  p2p-node stat --local                      every chunk on this machine
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 it is too deep, or has too many chunks to \
 list each (--no-placement leaves them out).";
@@ -404,7 +392,7 @@ Prints the CID of each removed entry and returns once the machines responsible f
 recorded the removal. The entry disappears on all machines; offline machines catch up when they return. \
 A NAME is removed with all its versions. A CID removes every entry of this machine that currently has it. \
 If one REF cannot be removed, none is. Data that no other entry or pin uses is freed on all machines after \
---gc-grace; until then, `restore` undoes the removal. Content added on another machine must be \
+--gc-grace; until then, `restore` brings the newest version back. Content added on another machine must be \
 removed there.
 
 Examples:
@@ -412,7 +400,7 @@ Examples:
   p2p-node rm bafy... bafy...
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name or CID; 5 removed, but \
-too few machines confirmed it; 6 another machine published it.";
+too few machines confirmed it; 6 another machine added it.";
 
 const RESTORE: &str = "\
 Prints the CID. The removed content, or the earlier version, becomes the newest version of its name.
@@ -423,19 +411,20 @@ Examples:
 
 Exit codes: 0 done; 1 failed; 2 usage (also: it was not removed); 3 no daemon; 4 unknown name, \
 version or CID, or no reachable machine has it; 5 restored, but too few machines \
-confirmed it; 6 another machine published it.";
+confirmed it; 6 another machine added it.";
 
 const HISTORY: &str = "\
-Lists the newest first: version, size, kind, CID, time, publisher, name. Set the number of versions \
+Lists the newest first: version, size, local time and machine. Set the number of versions \
 to keep with p2p-node add --keep.
 
 Example:
   p2p-node history laptop
 
-Exit codes: 0 done; 1 failed; 2 usage (also: NAME@VERSION given, or several publishers use the name); 3 no daemon; \
+Exit codes: 0 done; 1 failed; 2 usage (also: NAME@VERSION given, or several machines use the name); 3 no daemon; \
 4 unknown name.";
 
 const WATCH: &str = "\
+Prints the local time, the event, the name, the size and the machine.
 With --json, each update has a position. Pass the last position you saw to --since to catch up on \
 later updates. Updates that were superseded meanwhile are omitted.
 
@@ -449,7 +438,7 @@ const CONNECT: &str = "\
 Example:
   p2p-node connect /ip4/192.0.2.1/tcp/4242
 
-Exit codes: 0 connected; 1 unreachable, or in another network; 2 not a multiaddr; 3 no daemon.";
+Exit codes: 0 connected; 1 unreachable, or in another network; 2 invalid address; 3 no daemon.";
 
 const COMPLETIONS: &str = "\
 Examples:

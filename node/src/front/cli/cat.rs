@@ -4,7 +4,10 @@ use std::io::Write as _;
 
 use clap::Args;
 
-use super::output::{CliFailure, raw_stdout, warn_version_mismatch};
+use super::{
+    help,
+    output::{CliFailure, raw_stdout, warn_version_mismatch},
+};
 use crate::{
     front::{api::client::ApiClient, commands::cat::CatRequest},
     settings::units::parse_size,
@@ -22,9 +25,7 @@ pub struct CatArgs {
     /// Print at most N bytes (a SIZE) [default: to the end]
     #[arg(long, value_name = "N", value_parser = parse_size)]
     pub length: Option<u64>,
-    /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
-    /// 4 if too few answer
-    #[arg(long)]
+    #[arg(long, help = help::FRESH)]
     pub fresh: bool,
 }
 

@@ -19,8 +19,10 @@ pub struct ConnectArgs {
     pub address: Multiaddr,
 }
 
+/// Output of `connect --json`.
 #[derive(Serialize)]
 struct ConnectReport {
+    /// Peer id of the machine that answered.
     peer_id: String,
 }
 

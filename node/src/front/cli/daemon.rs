@@ -97,7 +97,7 @@ pub struct DaemonArgs {
     /// Display name of this machine, up to 64 bytes [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub label: Option<String>,
-    /// Maximum number of catalogue entries, of which one machine may use half; set the same value on all machines
+    /// Maximum number of names and versions in the network, of which one machine may use half; set the same value on all machines
     /// [default: 2097152 in a private network, 65536 in an open one]
     #[arg(long, value_name = "N")]
     pub catalogue_entries: Option<usize>,
@@ -183,17 +183,26 @@ impl DaemonArgs {
     }
 }
 
-/// The ready line as JSON.
+/// Output of `daemon --json`: one line when the daemon is ready.
 #[derive(Serialize)]
 struct ReadyLine<'a> {
+    /// Always `ready`.
     event: &'static str,
+    /// This machine's peer id.
     peer_id: &'a str,
+    /// Multiaddrs that this machine listens on.
     listen: &'a [String],
+    /// Path of the data directory.
     data_dir: String,
+    /// Name of the network.
     network: &'a str,
+    /// Whether joining the network requires a code.
     private: bool,
+    /// URL of the dashboard, if it is served.
     http: Option<String>,
+    /// URL of the gateway, if it is served.
     gateway: Option<String>,
+    /// URL of the metrics, if they are served.
     metrics: Option<String>,
 }
 

@@ -14,6 +14,7 @@ use tokio_util::io::ReaderStream;
 use super::{
     add::{PIECE_BYTES, PublishArgs, is_stdin, print_added},
     global::{GlobalOptions, absolute},
+    help,
     output::{CliFailure, Printer, warn_version_mismatch},
     progress::ProgressMeter,
     special_file,
@@ -30,7 +31,7 @@ use crate::{
 /// Arguments of `export`.
 #[derive(Args, Clone, Debug)]
 pub struct ExportArgs {
-    /// Content to export: CID, CID/path/inside, NAME or PEER/NAME
+    /// File or folder to export: CID, CID/path/inside, NAME or PEER/NAME
     #[arg(value_name = "REF")]
     pub reference: String,
     /// Write the archive to FILE; - is standard output [default: standard output]
@@ -39,9 +40,7 @@ pub struct ExportArgs {
     /// Overwrite FILE if it exists
     #[arg(long, requires = "output")]
     pub force: bool,
-    /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
-    /// 4 if too few answer
-    #[arg(long)]
+    #[arg(long, help = help::FRESH)]
     pub fresh: bool,
 }
 

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::{
     add::format_skipped,
     global::{GlobalOptions, absolute},
+    help,
     output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
     remote,
@@ -31,10 +32,10 @@ use crate::{
 /// Arguments of `get`.
 #[derive(Args, Clone, Debug)]
 pub struct GetArgs {
-    /// Content to download: CID, CID/path/inside, NAME or PEER/NAME
+    /// File or folder to download: CID, CID/path/inside, NAME or PEER/NAME
     #[arg(value_name = "REF")]
     pub reference: String,
-    /// Destination path, or an existing directory to write into; - is standard output [default: the current directory,
+    /// Destination path, or an existing folder to write into; - is standard output [default: the current directory,
     /// under its label or CID]
     #[arg(value_name = "DEST", value_hint = clap::ValueHint::AnyPath, conflicts_with = "output")]
     pub destination: Option<PathBuf>,
@@ -44,14 +45,12 @@ pub struct GetArgs {
     /// Replace the destination; existing files that are not in this version are moved aside
     #[arg(short, long)]
     pub force: bool,
-    /// Merge into an existing directory, keeping its other files; replaced files are moved aside
+    /// Merge into an existing folder, keeping its other files; replaced files are moved aside
     #[arg(long, conflicts_with = "force")]
     pub merge: bool,
-    /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
-    /// 4 if too few answer
-    #[arg(long)]
+    #[arg(long, help = help::FRESH)]
     pub fresh: bool,
-    /// Ignored: directories are always downloaded recursively
+    /// Ignored: folders are always downloaded recursively
     #[arg(short, long, hide = true)]
     pub recursive: bool,
 }
@@ -136,12 +135,16 @@ async fn stream_to_special(
     output.json(&StreamedGetReport { cid, path: &path.to_string_lossy(), size, seconds: began.elapsed().as_secs_f64() })
 }
 
-/// Output of `get --json` when the destination is a pipe or a device.
+/// Output of `get -o PIPE --json`, where the destination is a pipe or a device.
 #[derive(Serialize)]
 struct StreamedGetReport<'a> {
+    /// CID of the content.
     cid: String,
+    /// Path that was written.
     path: &'a str,
+    /// Content size in bytes.
     size: u64,
+    /// Elapsed time in seconds.
     seconds: f64,
 }
 

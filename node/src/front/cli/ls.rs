@@ -5,7 +5,7 @@ use clap::Args;
 use super::{
     columns::Columns,
     global::GlobalOptions,
-    local_time,
+    help, local_time,
     output::{CliFailure, Printer, note, warn_version_mismatch},
     text,
 };
@@ -25,13 +25,11 @@ use crate::{
 /// Arguments of `ls`.
 #[derive(Args, Clone, Debug)]
 pub struct LsArgs {
-    /// Directory to list: CID, CID/path/inside, NAME or PEER/NAME; without it, list all stored content (sorted by name
+    /// Folder to list: CID, CID/path/inside, NAME or PEER/NAME; without it, list all stored content (sorted by name
     /// up to 4,096 entries)
     #[arg(value_name = "REF")]
     pub reference: Option<String>,
-    /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
-    /// 4 if too few answer
-    #[arg(long, requires = "reference")]
+    #[arg(long, help = help::FRESH, requires = "reference")]
     pub fresh: bool,
     /// List the content pinned on this machine
     #[arg(long, conflicts_with_all = ["reference", "fresh"])]

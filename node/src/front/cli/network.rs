@@ -95,18 +95,26 @@ pub struct RotateArgs {
     pub recovery_file: Option<PathBuf>,
 }
 
+/// Output of `network create --json`.
 #[derive(Serialize)]
 struct CreateReport<'a> {
+    /// Name of the network.
     name: &'a str,
+    /// The join code.
     code: &'a str,
+    /// The recovery code, which is not shown again.
     recovery: &'a str,
+    /// The content that was taken along. Present only with `--keep-content`.
     #[serde(skip_serializing_if = "Option::is_none")]
     content: Option<MigratedContent>,
 }
 
+/// Output of `network join --json`.
 #[derive(Serialize)]
 struct JoinReport<'a> {
+    /// Name of the network.
     name: &'a str,
+    /// The content that was taken along. Present only with `--keep-content`.
     #[serde(skip_serializing_if = "Option::is_none")]
     content: Option<MigratedContent>,
 }

@@ -19,10 +19,10 @@ use crate::{
 /// Arguments of `pin`.
 #[derive(Args, Clone, Debug)]
 pub struct PinArgs {
-    /// Content to pin: NAME or PEER/NAME follows new versions; CID, CID/path/inside or NAME@VERSION stays fixed
+    /// File or folder to pin: NAME or PEER/NAME follows new versions; CID, CID/path/inside or NAME@VERSION stays fixed
     #[arg(value_name = "REF")]
     pub reference: String,
-    /// Ignored: a pin always covers a whole directory
+    /// Ignored: a pin always covers a whole folder
     #[arg(short, long, hide = true)]
     pub recursive: bool,
 }
@@ -30,10 +30,10 @@ pub struct PinArgs {
 /// Arguments of `unpin`.
 #[derive(Args, Clone, Debug)]
 pub struct UnpinArgs {
-    /// Content to unpin, as it was pinned: NAME, PEER/NAME or CID
+    /// File or folder to unpin, as it was pinned: NAME, PEER/NAME or CID
     #[arg(value_name = "REF")]
     pub reference: String,
-    /// Ignored: a pin always covers a whole directory
+    /// Ignored: a pin always covers a whole folder
     #[arg(short, long, hide = true)]
     pub recursive: bool,
 }

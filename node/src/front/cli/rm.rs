@@ -26,10 +26,10 @@ use crate::{
 /// Arguments of `rm`.
 #[derive(Args, Clone, Debug)]
 pub struct RmArgs {
-    /// Content to remove: CID, NAME or PEER/NAME
+    /// File or folder to remove: CID, NAME or PEER/NAME
     #[arg(value_name = "REF", required = true)]
     pub references: Vec<String>,
-    /// Ignored: directories are always removed recursively
+    /// Ignored: folders are always removed recursively
     #[arg(short, long, hide = true)]
     pub recursive: bool,
     /// Ignored: rm never asks for confirmation
@@ -40,7 +40,7 @@ pub struct RmArgs {
 /// Arguments of `restore`.
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
-    /// Content to restore: a removed NAME or CID, or NAME@VERSION
+    /// File or folder to restore: a removed NAME or CID, or NAME@VERSION
     #[arg(value_name = "REF")]
     pub reference: String,
 }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::{
     columns::Columns,
-    ls,
+    help, ls,
     output::{CliFailure, Printer, warn_version_mismatch},
     text,
 };
@@ -23,7 +23,7 @@ use crate::{
 /// Arguments of `stat`.
 #[derive(Args, Clone, Debug)]
 pub struct StatArgs {
-    /// Content to inspect: CID, CID/path/inside, NAME or PEER/NAME
+    /// File or folder to inspect: CID, CID/path/inside, NAME or PEER/NAME
     #[arg(value_name = "REF", required_unless_present = "local", conflicts_with = "local")]
     pub reference: Option<String>,
     /// List every chunk stored on this machine, without contacting others
@@ -35,9 +35,7 @@ pub struct StatArgs {
     /// With --json, omit the list of chunks
     #[arg(long, conflicts_with = "local")]
     pub no_placement: bool,
-    /// Ask a majority of the storing machines (or, for PEER/NAME, the publisher) for the newest version; exit with code
-    /// 4 if too few answer
-    #[arg(long, conflicts_with = "local")]
+    #[arg(long, help = help::FRESH, conflicts_with = "local")]
     pub fresh: bool,
 }
 
