@@ -54,12 +54,12 @@ impl From<ReadError> for Error {
             }
             ReadError::Ambiguous { .. } => Self::usage(message).hint("use one of these"),
             ReadError::UnknownName(_) => {
-                Self::not_found(message).hint("`p2p-node ls` lists the stored content; a CID works without a name")
+                Self::not_found(message).hint("`p2p-node ls` lists the files and folders; a CID works without a name")
             }
             ReadError::OnlyLabel { .. } => {
                 Self::not_found(message).hint("use the CID for unnamed content; `p2p-node add --name` gives it a name")
             }
-            ReadError::UnknownRoot(_) => Self::not_found(message).hint("`p2p-node ls` lists the stored content"),
+            ReadError::UnknownRoot(_) => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
             ReadError::Removal { .. } => {
                 Self::not_found(message).hint("`p2p-node history` shows which versions are kept")
             }
@@ -69,9 +69,7 @@ impl From<ReadError> for Error {
                  newest version known on this machine is used",
             ),
             ReadError::NoVersion { .. } => Self::not_found(message).hint("`p2p-node history` shows which are kept"),
-            ReadError::PathNotAllowed(_) => {
-                Self::usage(message).hint("name the whole entry; `p2p-node ls` lists the entries")
-            }
+            ReadError::PathNotAllowed(_) => Self::usage(message).hint("give its name as `p2p-node ls` shows it"),
             ReadError::RemoveOneVersion(_) => Self::usage(message)
                 .hint("drop earlier versions with `p2p-node add --keep`, or remove all with `p2p-node rm NAME`"),
             ReadError::HistoryOfOneVersion { name, .. } => {
@@ -222,7 +220,7 @@ impl From<PublishError> for Error {
                  machines are trusted, start each daemon with more `--catalogue-entries`",
             ),
             PublishError::Invalid { .. } => Self::usage(message),
-            PublishError::NotFound => Self::not_found(message).hint("`p2p-node ls` lists the stored content"),
+            PublishError::NotFound => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
             PublishError::NotRemoved(_) => Self::usage(message)
                 .hint("NAME@VERSION brings an earlier version back; `p2p-node history` shows which are kept"),
             PublishError::DuplicateIdentity => Self::refused(message).hint(NEW_IDENTITY),

@@ -78,7 +78,7 @@ fn removal_and_restore_reach_every_node() {
     let unknown = "bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku";
     for command in ["rm", "restore", "history"] {
         let message = cluster[0].run_json([command, unknown]).failure(4, "not_found");
-        assert!(message.contains("published with the CID") && !message.contains("name"), "{command}: {message}");
+        assert!(message.contains("stored with the CID") && !message.contains("name"), "{command}: {message}");
     }
     cluster[1].run_json(["rm", "other/inside"]).failure(2, "usage");
     cluster[1].run_json(["rm", "other@1"]).failure(2, "usage");

@@ -131,7 +131,7 @@ fn pin_by_cid_survives_removal_until_unpinned() {
     wait_until_freed(node, &removed_chunks);
     assert_eq!(cluster[1].run(["get", &removed, "-o", utf8(&work.join("nothing"))]).code, 4);
     let refused = node.run_json(["unpin", &removed]).failure(4, "not_found");
-    assert!(refused.contains("is not pinned on this node"), "{refused}");
+    assert!(refused.contains("is not pinned on this machine"), "{refused}");
     // Unpinned chunks that are assigned to peers become cached copies. They are still referenced, so they are not
     // freed.
     node.json(["unpin", &kept]);

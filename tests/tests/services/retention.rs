@@ -197,8 +197,10 @@ async fn nothing_is_freed_while_an_offline_peer_may_reference_it() {
     sleep(2 * GRACE).await;
     let held = net.count_copies(&hashes);
     assert!(held >= 3 * hashes.len() - 40, "{held} copies");
-    let stored = net.node(1).store.usage().chunks;
-    assert_eq!(net.gc(1).await, GcOutcome { chunks: 0, bytes: 0, kept: stored });
+    let stored = net.node(1).store.usage();
+    let outcome = net.gc(1).await;
+    assert_eq!((outcome.chunks, outcome.bytes, outcome.kept), (0, 0, stored.chunks));
+    assert!(outcome.bytes_overdue > 0, "{outcome:?}");
     assert_eq!(net.count_copies(&hashes), held);
     // After seven grace periods, neither `gc` nor the repair loop waits for the offline peer.
     sleep(5 * GRACE).await;

@@ -42,10 +42,10 @@ impl ReadFailures {
 impl Display for ReadFailures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let [SkippedEntry { path, reason }] = self.skipped.entries.as_slice() {
-            return write!(f, "{path}: {reason}; nothing was published");
+            return write!(f, "{path}: {reason}; nothing was added");
         }
         let (count, tree) = (self.count, &self.tree);
-        write!(f, "{count} items in {tree} could not be added, and nothing was published:")?;
+        write!(f, "{count} items in {tree} could not be added, so nothing was added:")?;
         let shown = self.skipped.entries.iter().take(MAX_SHOWN);
         shown.clone().try_for_each(|SkippedEntry { path, reason }| write!(f, "\n  {path}: {reason}"))?;
         match count - shown.len() {

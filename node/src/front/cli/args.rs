@@ -268,8 +268,8 @@ Examples:
   p2p-node get laptop@3 -o earlier           an earlier version, if it is kept
   p2p-node get laptop --fresh -o now         check the network for the newest version
 
-Exit codes: 0 done; 1 failed (also: the target exists); 2 usage; 3 no daemon; 4 not found; 6 out of \
-space, or the folder is too deep or has too many entries; 7 written, but some files were renamed \
+Exit codes: 0 done; 1 failed (also: the target exists); 2 usage; 3 no daemon; 4 not found; 6 no valid key, \
+out of space, or the folder is too deep or has too many entries; 7 written, but some files were renamed \
 or skipped.";
 
 const PIN: &str = "\
@@ -333,8 +333,8 @@ Examples:
   p2p-node cat bafy... | less
   p2p-node cat bafy... --offset 1GiB --length 64KiB > part
 
-Exit codes: 0 done; 1 failed (also: it is a folder); 2 usage; 3 no daemon; 4 not found; 6 the disk of the \
-data directory is full.
+Exit codes: 0 done; 1 failed (also: it is a folder); 2 usage; 3 no daemon; 4 not found; 6 no valid key, or \
+the disk of the data directory is full.
 A failure is reported even if output has already begun.";
 
 const EXPORT: &str = "\
@@ -370,7 +370,8 @@ Examples:
   p2p-node ls photos/2024       the files in a folder
   p2p-node ls --pinned          everything that is pinned on this machine
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 it has too many entries to be listed, or \
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 its key is missing or wrong, or \
+it has too many entries to be listed, or \
 the disk of the data directory is full.";
 
 const STAT: &str = "\
@@ -384,7 +385,8 @@ Examples:
   p2p-node stat bafy... --json --no-placement
   p2p-node stat --local                      every chunk on this machine
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 it is too deep, or has too many chunks to \
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 its key is missing or wrong, or \
+it is too deep, or has too many chunks to \
 list each (--no-placement leaves them out).";
 
 const RM: &str = "\

@@ -69,7 +69,7 @@ impl TarStreamer {
     ) -> BoxFuture<'_, Result<()>> {
         async move {
             if depth > MAX_DEPTH {
-                return Err(Error::refused(format!("{reference} is over {MAX_DEPTH} directories deep")));
+                return Err(Error::refused(format!("{reference} is over {MAX_DEPTH} folders deep")));
             }
             let (metadata, size) = (found.node().metadata(), found.node().file_size());
             let mut header = Header::new_gnu();
