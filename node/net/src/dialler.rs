@@ -91,7 +91,7 @@ impl Dialler<'_> {
     }
 }
 
-const SELF_DIAL_REASON: &str = "that is this node itself";
+const SELF_DIAL_REASON: &str = "that is this machine itself";
 
 fn unreachable(subject: &impl ToString, reason: &str) -> NetError {
     NetError::Unreachable { subject: subject.to_string(), reason: reason.to_owned() }

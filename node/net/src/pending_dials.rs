@@ -206,7 +206,7 @@ fn admission_failures(error: &DialError) -> impl Iterator<Item = (&Multiaddr, &A
 /// Describes a dial error for the user.
 pub(super) fn describe_error(error: &DialError) -> String {
     match error {
-        DialError::LocalPeerId { .. } => "that is this node itself".to_owned(),
+        DialError::LocalPeerId { .. } => "that is this machine itself".to_owned(),
         DialError::NoAddresses => "no address is known for it".to_owned(),
         DialError::DialPeerConditionFalse(_) => "a connection attempt is already in progress".to_owned(),
         DialError::Aborted => "the attempt was cancelled".to_owned(),

@@ -237,7 +237,7 @@ impl TransferInner {
     /// Returns the session to `peer`, opening it if needed. Callers that wait for the same attempt share its error.
     async fn session(self: &Arc<Self>, peer: PeerId) -> Result<Arc<TransferSession>, TransferError> {
         if peer == self.network.local() {
-            return Err(session_error(peer, "that is this node itself"));
+            return Err(session_error(peer, "that is this machine itself"));
         }
         let slot = self.slot(peer);
         let epoch = self.epoch(peer);

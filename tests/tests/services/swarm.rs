@@ -278,7 +278,7 @@ async fn dial_errors_are_readable() {
         .expect_err("nothing listens there");
     assert!(refused.to_string().contains("refused"), "{refused}");
     let own = node.network.dial(node.listen().remove(0), PeerSource::Manual).await.expect_err("itself");
-    assert!(own.to_string().contains("this node itself"), "{own}");
+    assert!(own.to_string().contains("this machine itself"), "{own}");
     let other = tcp().start().await;
     let wrong = Keypair::generate_ed25519().public().to_peer_id();
     let address = other.listen().remove(0).with_p2p(wrong).expect("no other peer id");
