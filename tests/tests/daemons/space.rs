@@ -184,7 +184,7 @@ fn drain_reports_fewer_copies_when_a_peer_is_full() {
     let drained = cluster[0].json(["drain"]);
     assert_eq!(drained["replicas"], serde_json::json!({"wanted": 3, "min": 2}), "{drained}");
     let stdout = cluster[0].run(["drain"]).ok().text();
-    assert!(stdout.contains("is on 2 other machines (3 were wanted, there are only 2)"), "{stdout}");
+    assert!(stdout.contains("is on 2 other machines (3 were wanted, no other can take a copy now)"), "{stdout}");
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn messages_name_machines_by_label() {
     assert_labels_used(&laptop);
     let short =
         CommandOutput::run_with_input(laptop.command(["add", "-"]), Some(b"new".to_vec())).expect_code(5).stderr;
-    assert!(short.contains("nas: ") && !short.contains("12D3"), "{short}");
+    assert!(short.contains("(nas") && !short.contains("12D3"), "{short}");
 }
 
 #[test]
