@@ -147,6 +147,8 @@ fn api_responses_match_the_command_line() {
     let listed = client.get(&format!("/ipfs/{cid}/"));
     assert!(listed.header("content-security-policy").starts_with("sandbox;") && listed.text().contains(">inner</a>"));
     assert_eq!(listed.header("cache-control"), "private, no-cache");
+    let by_name = client.get("/content/a%20tree/inner/");
+    assert!(by_name.text().contains("<a href=\"/content/a%20tree\">a tree</a>"), "{}", by_name.text());
     let archive = client.get(&format!("/ipfs/{cid}?format=tar"));
     let unpacked = work.join("unpacked");
     Archive::new(&archive.body[..]).unpack(&unpacked).expect("unpack archive");

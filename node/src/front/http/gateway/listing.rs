@@ -30,12 +30,14 @@ pub(super) fn etag(cid: &Cid) -> String {
 /// Renders the listing. `path` is the request path, and `reference` is its decoded form.
 pub(super) fn page(path: &str, reference: &str, entries: Vec<DirectoryEntry>) -> Response {
     let (path, names) = (path.trim_end_matches('/').to_owned(), reference.trim_end_matches('/').split('/'));
+    // Names resolve only under `/content`.
+    let route = if path.starts_with("/content/") { "/content" } else { "/ipfs" };
     let mut head = format!(
         "<!DOCTYPE html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
-         <title>Index of /ipfs/{0}</title><style>{STYLE}</style><h1>Index of</h1><p>/ipfs",
+         <title>Index of {route}/{0}</title><style>{STYLE}</style><h1>Index of</h1><p>{route}",
         escape_html(reference)
     );
-    let mut above = "/ipfs".to_owned();
+    let mut above = route.to_owned();
     let depth = names.clone().count();
     for name in names {
         let _ = write!(above, "/{}", utf8_percent_encode(name, ENCODE_SET));
