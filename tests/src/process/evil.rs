@@ -15,7 +15,7 @@ use std::{
 
 pub(super) use frames::read_frame;
 use frames::{GREETING, STREAM_ACCEPTED, serve_catch_up, serve_transfer};
-pub use frames::{frame, greeting, hello, oversized_header};
+pub use frames::{frame, greeting, greeting_reply, hello, oversized_header};
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _};
 use libp2p::{
     Multiaddr, PeerId, StreamProtocol, Swarm,

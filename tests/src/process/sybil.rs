@@ -14,7 +14,7 @@ use futures::AsyncWriteExt as _;
 use libp2p::{PeerId, Stream, identity::Keypair};
 
 use super::{
-    evil::{frame, greeting, hello, read_frame},
+    evil::{frame, greeting, greeting_reply, hello, read_frame},
     placement,
 };
 
@@ -120,7 +120,7 @@ pub(super) async fn acknowledge_all(
         let (kind, request, body) = read_frame(&mut stream).await?;
         let response = match (protocol, kind) {
             (_, GREETING) => continue,
-            ("transfer", GREET) => greeting.clone(),
+            ("transfer", GREET) => greeting_reply(request),
             ("transfer", _) => transfer_responses(kind, request, &body, requester, stats),
             ("audit", COMPARE) => frame(COMPARED, request, &[&[0; 5][..], &EQUAL].concat()),
             ("audit", PROVE) => {

@@ -26,10 +26,15 @@ pub fn oversized_header(kind: u8, request: u32) -> Vec<u8> {
 
 /// Encodes the transfer greeting of a storing peer with 1 TiB of free space.
 pub fn greeting() -> Vec<u8> {
+    greeting_reply(0)
+}
+
+/// Encodes the same greeting as the reply to `request`.
+pub fn greeting_reply(request: u32) -> Vec<u8> {
     let mut bytes = vec![1, 0, 0, 0, 0, 0, 0, 0, 0, 1];
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
-    frame(GREETING, 0, &bytes)
+    frame(GREETING, request, &bytes)
 }
 
 /// Encodes the catch-up greeting: version and features.
@@ -69,7 +74,7 @@ pub(super) async fn serve_transfer(mut stream: Stream, tactic: Tactic, chunks: &
         let (kind, request, body) = read_frame(&mut stream).await?;
         match kind {
             GREETING => {}
-            GREET => stream.write_all(&greeting()).await?,
+            GREET => stream.write_all(&greeting_reply(request)).await?,
             HAVE => {
                 // Dishonest tactics claim to hold every chunk.
                 let rows = body.as_chunks::<34>().0.iter().flat_map(|hash| match (tactic, chunks.get(hash)) {
