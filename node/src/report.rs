@@ -15,7 +15,10 @@ pub use self::{
         DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
         NetworkMember, NetworkReport, NewIdentity, RotatedKey,
     },
-    status::{ReplicationStatus, StatusReport, TaskReport, TransferTotals},
+    status::{
+        MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusReport, TaskReport,
+        TransferTotals,
+    },
 };
 
 /// The type of an entry.

@@ -202,6 +202,12 @@ impl AuditService {
         audited
     }
 
+    /// Returns whether `peer` reports holding all its chunks, without proofs. `None` if that cannot be determined now.
+    /// Cancel-safe.
+    pub(crate) async fn is_complete(&self, peer: PeerId) -> Option<bool> {
+        self.shared.finish_session(peer, auditor::is_complete(&self.shared, peer).await).await.flatten()
+    }
+
     /// Asks `peer` to prove that it holds `entries`, which must be stored locally, and returns a result for each.
     /// Returns `None` if the peer did not answer or a local chunk is gone. Cancel-safe.
     pub async fn prove(&self, peer: PeerId, entries: &[ChunkRef]) -> Option<Vec<bool>> {

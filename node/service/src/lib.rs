@@ -5,6 +5,7 @@ pub mod blocking;
 pub mod catalogue;
 pub mod catch_up;
 pub mod clocks;
+pub mod copy_check;
 pub mod distinct;
 pub mod duplicate_identity;
 pub mod export;

@@ -33,7 +33,7 @@ use tokio::{
 
 use self::{driver::RepairDriver, indexer_driver::IndexerDriver, query::RepairQuery, table_check::RepairSenders};
 pub use self::{
-    query::CopyKind,
+    query::{CopyKind, RepairOverview},
     table_check::{MissingReplicas, TableDrift},
 };
 use super::{
@@ -183,6 +183,10 @@ impl RepairService {
     /// Returns how long fetching `bytes` takes at the repair rate limit.
     pub fn fetch_time(&self, bytes: u64) -> Duration {
         Duration::from_secs_f64(bytes as f64 / self.settings.repair_bytes_per_second as f64)
+    }
+
+    pub(crate) fn deps(&self) -> &RepairDeps {
+        &self.deps
     }
 
     fn senders(&self) -> Option<RepairSenders> {

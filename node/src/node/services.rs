@@ -20,6 +20,7 @@ use crate::{
         blocking::BlockingPool,
         catalogue::Catalogue,
         catch_up::{self, CatchUpService},
+        copy_check::CopyCheck,
         export::ExportService,
         fetch::FetchService,
         import::ImportService,
@@ -108,6 +109,8 @@ pub struct Services {
     pub audit: AuditService,
     /// Repairs this node's assigned replicas.
     pub repair: RepairService,
+    /// Checks on request whether the neighbours hold their copies.
+    pub copy_check: CopyCheck,
     /// Keeps complete local copies for the user.
     pub pin: PinService,
     /// Re-verifies every local chunk.
@@ -231,6 +234,7 @@ impl Services {
             catalogue,
             catch_up,
             audit,
+            copy_check: CopyCheck::new(repair.clone(), top_tasks.clone()),
             repair,
             pin,
             scrub,

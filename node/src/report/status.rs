@@ -8,7 +8,7 @@ use super::IdentityFault;
 use crate::store::DiskStatus;
 
 /// Output of `status --json`.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct StatusReport {
     /// This machine's peer id.
     pub peer_id: String,
@@ -72,6 +72,96 @@ pub struct StatusReport {
     /// Human-readable problem with this machine's clock. Omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wrong_clock: Option<String>,
+    /// Whether the files are safe, and what to do. Omitted by older daemons.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub safety: Option<SafetyReport>,
+    /// This machine, then all machines seen within 30 days. Omitted by older daemons.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub machines: Vec<MachineReport>,
+}
+
+/// Whether the files are safe. Scripts should test `level`, because the texts may change.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SafetyReport {
+    /// Severity of the most serious finding.
+    pub level: SafetyLevel,
+    /// That finding in one sentence, such as "Safe on 3 machines".
+    pub summary: String,
+    /// Explanations and further problems, a sentence each.
+    pub notes: Vec<String>,
+    /// What to do, most urgent first.
+    pub advice: Vec<String>,
+}
+
+/// Severity of a status, from lowest to highest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SafetyLevel {
+    /// The machines have just confirmed all wanted copies, and at least two. A large network is checked only in part.
+    Safe,
+    /// The network has no files.
+    Empty,
+    /// No problem is known, but the copies are not confirmed.
+    Unknown,
+    /// Copies are missing, or a machine needs attention.
+    Warning,
+    /// Files may be unreadable, or this machine has a serious fault.
+    Critical,
+}
+
+/// A machine of the network, as this machine sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct MachineReport {
+    /// The machine's peer id.
+    pub peer_id: String,
+    /// The machine's label. Omitted if none is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
+    /// True for the local machine.
+    pub this: bool,
+    /// The machine's state.
+    pub state: MachineState,
+    /// Whether the machine is connected now.
+    pub connected: bool,
+    /// Time of the last connection; the current time while connected.
+    pub last_seen: String,
+    /// Maximum space for copies in bytes, as last reported; `null` if unknown.
+    pub capacity: Option<u64>,
+    /// Remaining space for copies in bytes, as last reported; `null` if unknown.
+    pub free_bytes: Option<u64>,
+    /// Time from which an absent machine's copies are made elsewhere; `null` if it has passed or no machine is spare.
+    pub repair_at: Option<String>,
+}
+
+impl MachineReport {
+    /// Returns the label, or else the end of the peer id.
+    pub fn name(&self) -> String {
+        let end = self.peer_id.get(self.peer_id.len().saturating_sub(8)..).unwrap_or_default();
+        self.label.clone().unwrap_or_else(|| format!("…{end}"))
+    }
+}
+
+/// The state of a machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MachineState {
+    /// Connected, with no known problem.
+    #[default]
+    Online,
+    /// Connected, and still lacks some of its copies.
+    Copying,
+    /// Connected, but cannot take new copies.
+    Full,
+    /// Connected, but recently failed to prove its copies.
+    Unreliable,
+    /// Hands its copies to other machines.
+    Draining,
+    /// Stores copies, but is not connected.
+    Away,
+    /// Stores no copies, because it was drained or has no capacity.
+    NotStoring,
+    /// Excluded by key rotation.
+    Excluded,
 }
 
 /// A background task.
@@ -79,6 +169,9 @@ pub struct StatusReport {
 pub struct TaskReport {
     /// Name of the task.
     pub name: String,
+    /// What the task does, for people. Omitted where the name says it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub title: Option<String>,
     /// `idle`, `working`, `waiting` or `failed`.
     pub state: String,
     /// Progress of the current run, in the task's own unit.
@@ -90,7 +183,7 @@ pub struct TaskReport {
 }
 
 /// Replication health of this machine.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct ReplicationStatus {
     /// Default number of copies for content added on this machine.
     pub factor: u8,

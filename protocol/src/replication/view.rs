@@ -224,6 +224,12 @@ impl PeerView {
         self.cautious
     }
 
+    /// Yields the peers in view, each with the time at which it leaves the view if it is away from `now` on.
+    pub fn expiries(&self, now: Instant) -> impl Iterator<Item = (PeerId, Instant)> + '_ {
+        let viewed = self.peers.iter().filter(|(_, peer)| peer.in_view);
+        viewed.map(move |(id, peer)| (*id, if peer.connected { now } else { peer.last_seen } + self.delay()))
+    }
+
     /// Returns when to call [`update`](Self::update) next.
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline

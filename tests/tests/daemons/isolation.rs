@@ -18,7 +18,7 @@ fn assert_isolation_reported(node: &Daemon, cause: &str) {
         node.run_json(["get", "holiday"]).failure(4, "not_found"),
         node.run(["ls"]).ok().stderr,
         node.run(["peers"]).ok().stderr,
-        node.run(["status"]).ok().text(),
+        node.status_text(),
         text(&node.status()["alone"]),
     ] {
         assert!(output.contains(&message), "{output}");

@@ -36,6 +36,7 @@ mod repair;
 mod retrieval;
 mod scrub;
 mod space;
+mod status;
 mod sybil;
 mod upgrade;
 mod user_files;

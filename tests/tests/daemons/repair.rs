@@ -130,7 +130,6 @@ fn status_reports_longer_repair_delay_when_over_a_third_is_offline() {
             let status = node.status();
             check(status["cautious"].as_bool().unwrap_or_default() == cautious, status.to_string())
         });
-        assert_eq!(node.run(["status"]).ok().text().contains("over a third"), cautious);
     };
     wait_for_cautious(&cluster[0], false);
     // One of three peers is not yet over a third.

@@ -141,7 +141,7 @@ fn removing_a_drained_machine_causes_no_transfers() {
     assert_eq!(missing_chunks(&cluster.nodes[..4], &all, K), [""; 0]);
     assert_eq!(missing_chunks(&cluster.nodes[..4], &singles, 1), [""; 0], "single copies must be handed over too");
     assert_eq!(cluster[4].status()["draining"], true);
-    assert!(cluster[4].run(["status"]).ok().text().contains("Draining"));
+    assert!(cluster[4].run(["status"]).ok().text().contains("handing its copies"));
     wait_until("the drained node is no longer a storing peer", LONG_TIMEOUT, || {
         let known: Vec<u64> = cluster.nodes[..4].iter().map(Daemon::known_peers).collect();
         check(known == [3; 4], format!("{known:?}"))

@@ -28,7 +28,7 @@ fn wrong_by_years() -> Result<Completion, Failed> {
             .start();
         let date = format!("this machine's clock says {day}");
         wait_until("the log and the commands report the wrong clock", TIMEOUT, || {
-            let output = [node.run(["status"]).ok().text(), node.run(["ls"]).ok().stderr];
+            let output = [node.status_text(), node.run(["ls"]).ok().stderr];
             let expected = format!("{date}, {verdict}");
             check(node.log().contains(&date) && output.iter().all(|output| output.contains(&expected)), output.concat())
         });

@@ -192,6 +192,6 @@ fn another_disk() -> Result<Completion, Failed> {
     let node = disks[2].on(NODE.daemon()).capacity("1TiB").start();
     assert_eq!(node.status()["capacity"], 1_u64 << 40);
     assert!(node.log().contains("larger than the disk"), "{}", node.log());
-    assert!(node.run(["status"]).ok().text().contains("the capacity that was set is larger than the disk"));
+    assert!(node.status_text().contains("the capacity that was set is larger than the disk"));
     Ok(Completion::Completed)
 }

@@ -51,6 +51,18 @@ pub(super) async fn compare(shared: &Arc<AuditState>, peer: PeerId) -> Result<Au
     Ok(outcome)
 }
 
+/// Opens a session and only compares the chunk sets. Returns `None` if they are incomparable.
+pub(super) async fn is_complete(shared: &Arc<AuditState>, peer: PeerId) -> Result<Option<bool>, SessionError> {
+    let common = Arc::new(shared.view().ok_or(NOT_READY)?.common_range(&shared.network.local(), &peer));
+    let mut session = shared.open(peer).await?;
+    let difference = find_missing(shared, &common, &mut session).await?;
+    session.close().await;
+    Ok(match difference {
+        SetDifference::Incomparable => None,
+        SetDifference::Lacks(keys, missing) => Some(keys.is_empty() && missing == 0),
+    })
+}
+
 async fn audit(
     shared: &Arc<AuditState>,
     peer: PeerId,

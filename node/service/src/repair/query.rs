@@ -1,13 +1,16 @@
-//! Queries to the repair loop: the role of a chunk on this node, and the garbage collection barrier.
+//! Queries to the repair loop: the role of a chunk on this node, the garbage collection barrier, an overview.
 //!
 //! Only the repair loop knows which peers are near, full or missing chunks. It answers between two inputs.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use p2p_node_store::StoreError;
 use p2p_node_util::runner::now;
 use p2p_protocol::{
-    Key, Multihash,
+    Key, Multihash, PeerId,
     replication::{LocalTime, ReferenceRow, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
 };
 use tokio::{sync::oneshot, time::timeout};
@@ -39,11 +42,46 @@ impl From<ChunkRole> for CopyKind {
     }
 }
 
+/// The repair loop's state at one moment.
+#[derive(Clone, Default, Debug)]
+pub struct RepairOverview {
+    /// Whether this node accepts chunks.
+    pub storing: bool,
+    /// Whether manifests or rows are still being read, so that more chunks may turn out to be missing.
+    pub indexing: bool,
+    /// Assigned chunks that this node lacks.
+    pub missing: usize,
+    /// Assigned chunks that no connected peer has either.
+    pub unavailable: u64,
+    /// The peers that have chunks assigned, each with the time at which its absence leads to repair.
+    pub repair_at: BTreeMap<PeerId, Instant>,
+    /// Peers that recently failed a proof.
+    pub distrusted: Vec<PeerId>,
+}
+
+impl RepairOverview {
+    fn of(repair_loop: &RepairLoop, now: Instant) -> Self {
+        let (view, (missing, ..)) = (repair_loop.view(), repair_loop.backlog());
+        let repair_at: BTreeMap<_, _> = view.expiries(now).collect();
+        Self {
+            storing: view.is_storing(),
+            // Garbage collection is paused while a publication is not indexed.
+            indexing: repair_loop.freeable_before(now).is_none() || missing == 0 && !repair_loop.is_idle(),
+            missing,
+            unavailable: if missing == 0 { 0 } else { repair_loop.copies()[0] },
+            distrusted: repair_at.keys().copied().filter(|peer| view.is_liar(peer)).collect(),
+            repair_at,
+        }
+    }
+}
+
 /// A query to the repair loop, with its reply channel.
 #[derive(Debug)]
 pub(super) enum RepairQuery {
     /// Asks for the barrier: chunks unreferenced before it may be deleted. `None` while collection is paused.
     GcBarrier(oneshot::Sender<Option<LocalTime>>),
+    /// Asks for the current state.
+    Overview(oneshot::Sender<RepairOverview>),
     /// Asks for the role of each row, in order.
     Roles(Vec<ReferenceRow>, oneshot::Sender<Vec<ChunkRole>>),
 }
@@ -54,6 +92,7 @@ impl RepairQuery {
         let now = now();
         match self {
             Self::GcBarrier(answer) => drop(answer.send(repair_loop.freeable_before(now))),
+            Self::Overview(answer) => drop(answer.send(RepairOverview::of(repair_loop, now))),
             Self::Roles(rows, answer) => {
                 let role = |row: &ReferenceRow| repair_loop.role(now, &row.entry.key(), row);
                 drop(answer.send(rows.iter().map(role).collect()));
@@ -78,6 +117,11 @@ impl RepairService {
             _ => (CopyKind::Pending, 0),
         };
         Ok(rows.into_iter().map(kind).collect())
+    }
+
+    /// Returns the repair loop's current state, once the first discovery round is over.
+    pub(crate) async fn overview(&self) -> Result<RepairOverview, RepairError> {
+        self.query(RepairQuery::Overview).await
     }
 
     /// Returns the role of each row, in order.

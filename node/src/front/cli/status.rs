@@ -1,20 +1,28 @@
-//! `status`.
+//! `status`: whether the files are safe, then the machines, then details.
 
 use super::{
+    local_time,
     output::{CliFailure, Printer, single_result, warn, warn_version_mismatch},
     text,
 };
 use crate::{
     error::Kind,
     front::{api::client::ApiClient, commands::status::StatusRequest},
-    report::{IdentityFault, StatusReport, TaskReport},
+    report::{MachineReport, MachineState, StatusReport, TaskReport},
     settings::units::{human_duration, human_size},
     store::{DiskState, DiskStatus},
 };
 
+/// Width of the output in columns.
+const WIDTH: usize = 80;
+/// Width at which a name in the table of machines is cut.
+const NAME_WIDTH: usize = 20;
+/// Maximum rows in the table of machines.
+const MAX_MACHINES: usize = 20;
+
 /// Prints the node's status.
 pub(super) async fn run(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let answer = client.call(&StatusRequest {}).await?;
+    let answer = client.call(&StatusRequest { quick: false }).await?;
     warn_version_mismatch(answer.version_difference());
     let status: StatusReport = single_result(answer, |_| {}).await?;
     if output.is_json() { output.json(&status) } else { output.text(&format_status(&status)) }
@@ -22,7 +30,7 @@ pub(super) async fn run(client: &ApiClient, output: &mut Printer) -> Result<(), 
 
 /// Adds a warning or hint if this machine is isolated or has a wrong clock, because the result may then be outdated.
 pub(super) async fn with_isolation(mut outcome: Result<(), CliFailure>, client: &ApiClient) -> Result<(), CliFailure> {
-    let Ok(answer) = client.call(&StatusRequest {}).await else { return outcome };
+    let Ok(answer) = client.call(&StatusRequest { quick: true }).await else { return outcome };
     let Ok(StatusReport { alone, wrong_clock, .. }) = single_result(answer, |_| {}).await else { return outcome };
     if let Some(wrong_clock) = wrong_clock {
         warn(&wrong_clock);
@@ -38,65 +46,102 @@ pub(super) async fn with_isolation(mut outcome: Result<(), CliFailure>, client: 
 }
 
 fn format_status(status: &StatusReport) -> String {
-    let mut rows = vec![
-        ("Peer", text::peer(&status.peer_id, status.label.as_deref())),
-        ("Network", network_line(status)),
-        ("Version", format!("{}, up {}", text::escape(&status.version), human_duration(status.uptime))),
-    ];
-    if let Some(fault) = status.identity {
-        rows.push(("Identity", identity_message(fault).to_owned()));
+    let mut machines: Vec<_> = status.machines.iter().collect();
+    if machines.len() > MAX_MACHINES {
+        machines.sort_by_key(|machine| (!machine.this, machine.repair_at.is_none(), !machine.connected));
+        machines.truncate(MAX_MACHINES);
     }
+    let mut page = verdict(status, &machines);
+    if !machines.is_empty() {
+        page += &format!("\n{}", machine_table(&machines));
+    }
+    if status.machines.len() > MAX_MACHINES {
+        page += &format!("and {} more: `p2p-node network show` lists all\n", status.machines.len() - MAX_MACHINES);
+    }
+    page += "\nDetails\n";
+    page.extend(details(status).iter().map(|(key, value)| wrap(&format!("{key:<12}"), value)));
+    page
+}
+
+/// Formats the daemon's verdict, the times of absences and the advice.
+fn verdict(status: &StatusReport, machines: &[&MachineReport]) -> String {
+    let Some(safety) = &status.safety else {
+        return "The daemon is an older version: restart it to see whether the files are safe.\n".to_owned();
+    };
+    let absence = |machine: &&MachineReport| {
+        let repair = machine.repair_at.as_deref().map(local_time::format);
+        let since = format!("{} is away since {}", machine.name(), local_time::format(&machine.last_seen));
+        match (machine.state, repair) {
+            (MachineState::Away, Some(at)) => {
+                Some(format!("{since}; new copies are made from {at} on if it stays away."))
+            }
+            (MachineState::Away, None) => Some(format!("{since}.")),
+            (_, at) => Some(format!("The copies of {} are replaced from {} on.", machine.name(), at?)),
+        }
+    };
+    let lines = [&safety.summary].into_iter().chain(&safety.notes).cloned().chain(machines.iter().filter_map(absence));
+    let advice = safety.advice.iter().map(|advice| wrap("What to do: ", &text::escape(advice)));
+    lines.map(|line| wrap("", &text::escape(&line))).chain(advice).collect()
+}
+
+fn machine_table(machines: &[&MachineReport]) -> String {
+    let mut rows = vec![["Machine", "State", "Free space", "Last seen"].map(str::to_owned)];
+    for machine in machines {
+        let mut name = text::escape(&machine.name());
+        if name.chars().count() > NAME_WIDTH {
+            name = name.chars().take(NAME_WIDTH - 1).chain(['…']).collect();
+        }
+        let state = match machine.state {
+            MachineState::Online => "online",
+            MachineState::Copying => "copying",
+            MachineState::Full => "full",
+            MachineState::Unreliable => "unreliable",
+            MachineState::Draining => "draining",
+            MachineState::Away => "away",
+            MachineState::NotStoring => "not storing",
+            MachineState::Excluded => "excluded",
+        };
+        let space = match machine.free_bytes.zip(machine.capacity) {
+            Some((free, capacity)) => format!("{} of {}", human_size(free), human_size(capacity)),
+            None => "-".to_owned(),
+        };
+        let seen = match (machine.this, machine.connected) {
+            (true, _) => "this machine".to_owned(),
+            (_, true) => "now".to_owned(),
+            _ => local_time::format(&machine.last_seen),
+        };
+        rows.push([name, state.to_owned(), space, seen]);
+    }
+    let [a, b, c] = [0, 1, 2].map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
+    rows.iter().map(|[name, state, space, seen]| format!("{name:a$}  {state:b$}  {space:c$}  {seen}\n")).collect()
+}
+
+fn details(status: &StatusReport) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
     rows.extend(status.alone.as_deref().map(|why| ("Alone", text::escape(why))));
     rows.extend(status.wrong_clock.as_deref().map(|why| ("Clock", text::escape(why))));
-    for (index, address) in status.listen.iter().enumerate() {
-        rows.push((if index == 0 { "Listens on" } else { "" }, text::escape(address)));
+    if status.identity.is_some() && status.safety.is_none() {
+        rows.push(("Identity", "copied or excluded: see `p2p-node network new-identity --help`".to_owned()));
     }
-    let health = match status.replication.under_replicated {
-        0 if status.alone.is_some() => "copies on other machines cannot be checked".to_owned(),
-        0 => "no copies are known to be missing".to_owned(),
-        1 => "1 chunk here has too few copies".to_owned(),
-        some => format!("{some} chunks here have too few copies"),
-    };
-    if status.draining {
-        rows.push((
-            "Draining",
-            "handing its copies to other machines; `p2p-node drain` waits until that is done".to_owned(),
-        ));
-    }
-    rows.push(("Peers", format!("{} connected, {} can store copies", status.peers, status.known_peers)));
-    rows.push((
-        "Chunks",
-        format!("{}, {} of {}", status.chunks, human_size(status.bytes), human_size(status.capacity)),
-    ));
-    if let Some(disk) = &status.disk {
-        rows.push(("Disk", disk_line(disk, status.capacity)));
-    }
+    rows.push(("Network", network_line(status)));
+    let (bytes, capacity) = (human_size(status.bytes), human_size(status.capacity));
+    rows.push(("Stored", format!("{bytes} of {capacity}, in {}", text::chunks(status.chunks))));
+    rows.extend(status.disk.as_ref().map(|disk| ("Disk", disk_line(disk, status.capacity))));
     let replication = &status.replication;
-    rows.push(("Copies", format!("{} wanted; {health}; {} being made", replication.factor, replication.in_flight)));
-    if status.cautious {
-        rows.push(("Away", "over a third of the storing machines: repair waits eight times as long".to_owned()));
+    rows.push(("Copies", format!("{} of each file added here", replication.factor)));
+    if replication.missing > 0 {
+        let time = human_duration(replication.eta_seconds.unwrap_or_default().ceil());
+        rows.push(("To fetch", format!("{}, which takes at least {time}", text::chunks(replication.missing))));
     }
-    match status.damaged {
-        0 => {}
-        1 => rows.push(("Damaged", "1 chunk, which is being fetched again".to_owned())),
-        some => rows.push(("Damaged", format!("{some} chunks, which are being fetched again"))),
-    }
-    if status.catalogue_full {
-        let full = "full: some content of other machines is not listed or stored here; raise --catalogue-entries";
-        rows.push(("Catalogue", full.to_owned()));
+    if status.damaged > 0 {
+        rows.push(("Damaged", text::chunks(status.damaged)));
     }
     if !status.complete {
         // This state is temporary. It follows joining a network older than ten minutes, or losing the disk.
         rows.push(("Names", "still catching up: this machine does not count for --fresh yet".to_owned()));
     }
-    rows.push((
-        "Transfers",
-        format!(
-            "{} sent, {} received",
-            human_size(status.transfers.sent_bytes),
-            human_size(status.transfers.received_bytes)
-        ),
-    ));
+    let (sent, received) = (human_size(status.transfers.sent_bytes), human_size(status.transfers.received_bytes));
+    rows.push(("Transfers", format!("{sent} sent, {received} received")));
     // A task that waits for its next run does not count as busy.
     let busy: Vec<_> = status.work.iter().filter(|work| !matches!(work.state.as_str(), "idle" | "waiting")).collect();
     for (index, work) in busy.iter().enumerate() {
@@ -105,22 +150,36 @@ fn format_status(status: &StatusReport) -> String {
     if busy.is_empty() {
         rows.push(("Work", "nothing now".to_owned()));
     }
-    text::table(&rows)
+    rows.push(("Version", format!("{}, running for {}", text::escape(&status.version), human_duration(status.uptime))));
+    rows.push(("Machine", text::peer(&status.peer_id, status.label.as_deref())));
+    // `connect` and `--bootstrap` accept an address without the peer id, which would not fit the line.
+    let own_id = format!("/p2p/{}", status.peer_id);
+    for (index, address) in status.listen.iter().enumerate() {
+        rows.push((if index == 0 { "Addresses" } else { "" }, text::escape(address.trim_end_matches(&own_id))));
+    }
+    rows
 }
 
-fn identity_message(fault: IdentityFault) -> &'static str {
-    match fault {
-        IdentityFault::Copied => {
-            "copied from another running machine: this machine cannot add files until you run `p2p-node network \
-             new-identity`"
+/// Wraps `text` after `prefix` with a hanging indent. Words and `commands` stay whole, so that they can be copied.
+fn wrap(prefix: &str, text: &str) -> String {
+    let (mut out, mut column, mut quoted) = (prefix.to_owned(), prefix.len(), false);
+    let words = text.split(|c| {
+        quoted ^= c == '`';
+        c == ' ' && !quoted
+    });
+    for (index, word) in words.enumerate() {
+        let length = word.chars().count();
+        if index > 0 && column + 1 + length > WIDTH {
+            column = prefix.len();
+            out += &format!("\n{:column$}", "");
+        } else if index > 0 {
+            column += 1;
+            out.push(' ');
         }
-        IdentityFault::CopyElsewhere => {
-            "another running machine has it too, with a copy of this data directory: run `p2p-node network new-identity` there"
-        }
-        IdentityFault::ShutOut => {
-            "excluded from this network: `p2p-node network new-identity` lets this machine join again"
-        }
+        column += length;
+        out += word;
     }
+    out + "\n"
 }
 
 /// Formats the disk's state, such as `1.0 GiB of 1.0 TiB free`.
@@ -147,7 +206,8 @@ fn network_line(status: &StatusReport) -> String {
 
 /// Formats a background task, such as `compact: working, 3 of 12, 1.5 a second`.
 fn work_line(work: &TaskReport) -> String {
-    let mut line = format!("{}: {}", text::escape(&work.name), text::escape(&work.state));
+    let mut line =
+        format!("{}: {}", text::escape(work.title.as_ref().unwrap_or(&work.name)), text::escape(&work.state));
     // The scrub reports its progress in bytes.
     let scrub = work.name == "scrub";
     let amount = |number: u64| if scrub { human_size(number) } else { number.to_string() };
@@ -167,7 +227,7 @@ fn work_line(work: &TaskReport) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{ReplicationStatus, TransferTotals};
+    use crate::report::{SafetyLevel, SafetyReport};
 
     #[test]
     fn disk_line_describes_each_state() {
@@ -188,73 +248,40 @@ mod tests {
     }
 
     #[test]
-    fn status_table_shows_all_conditions() {
-        let work = |name: &str, state: &str, done, total, rate| TaskReport {
-            name: name.to_owned(),
-            state: state.to_owned(),
-            done,
-            total,
-            rate,
+    fn verdict_comes_first_and_all_lines_fit() {
+        let (since, repair) = ("2020-01-01T17:49:00Z", "2020-01-01T19:49:00Z");
+        let away = MachineReport {
+            label: Some(format!("\u{1b}{}", "laptop".repeat(10))),
+            state: MachineState::Away,
+            last_seen: since.to_owned(),
+            capacity: Some(1023 << 30),
+            free_bytes: Some(1023 << 30),
+            repair_at: Some(repair.to_owned()),
+            ..MachineReport::default()
         };
+        let (summary, advice) = ("laptop is away".to_owned(), vec!["Run `p2p-node network code` now. ".repeat(5)]);
         let page = format_status(&StatusReport {
-            peer_id: "12D3".to_owned(),
-            label: Some("nas".to_owned()),
-            listen: vec!["/ip4/1".to_owned(), "/ip6/1".to_owned()],
-            network: "main".to_owned(),
-            private: true,
-            version: "1.2.3".to_owned(),
-            uptime: 61.0,
-            peers: 4,
-            known_peers: 3,
-            chunks: 12,
-            bytes: 1 << 20,
-            capacity: 1 << 30,
-            replication: ReplicationStatus {
-                factor: 3,
-                duty: 5,
-                missing: 0,
-                under_replicated: 2,
-                in_flight: 1,
-                eta_seconds: None,
-                copies: [(3, 9)].into(),
-            },
-            damaged: 0,
-            transfers: TransferTotals { sent_bytes: 1, received_bytes: 2 },
-            work: vec![
-                work("sync", "idle", 0, None, None),
-                work("compact", "working", 3, Some(12), Some(1.5)),
-                work("announce", "waiting", 0, None, None),
-                work("scrub", "working", 3 << 20, Some(12 << 20), Some(1_048_576.0)),
-            ],
-            draining: true,
-            cautious: true,
-            catalogue_full: true,
-            complete: false,
-            strangers: 0,
-            alone: None,
-            wrong_clock: None,
-            identity: None,
-            disk: Some(DiskStatus {
-                state: DiskState::Failing,
-                writable: false,
-                reason: Some("Input/output error".to_owned()),
-                free_bytes: 1 << 30,
-                total_bytes: 1 << 40,
-                errors: 1,
-            }),
+            safety: Some(SafetyReport { level: SafetyLevel::Warning, summary, notes: Vec::new(), advice }),
+            machines: vec![away; MAX_MACHINES + 2],
+            peer_id: "1".repeat(52),
+            listen: vec![format!("/ip4/192.0.2.1/udp/4242/quic-v1/p2p/{}", "1".repeat(52))],
+            alone: Some("no answer ".repeat(20)),
+            ..StatusReport::default()
         });
-        assert_eq!(
-            page,
-            "Peer        nas (12D3)\nNetwork     main\nVersion     1.2.3, up 1 min 1 s\nListens on  /ip4/1\n            /ip6/1\n\
-             Draining    handing its copies to other machines; `p2p-node drain` waits until that is done\n\
-             Peers       4 connected, 3 can store copies\nChunks      12, 1.0 MiB of 1.0 GiB\n\
-             Disk        failing (Input/output error): nothing new is stored here, existing files can be read\n\
-             Copies      3 wanted; 2 chunks here have too few copies; 1 being made\n\
-             Away        over a third of the storing machines: repair waits eight times as long\n\
-             Catalogue   full: some content of other machines is not listed or stored here; raise --catalogue-entries\n\
-             Names       still catching up: this machine does not count for --fresh yet\nTransfers   1 B sent, 2 B received\n\
-             Work        compact: working, 3 of 12, 1.5 a second\n\
-             \x20           scrub: working, 3.0 MiB of 12.0 MiB, 1.0 MiB a second\n"
-        );
+        assert!(page.starts_with("laptop is away\n") && page.contains("and 2 more") && !page.contains('\u{1b}'));
+        assert!(page.lines().all(|line| line.chars().count() <= WIDTH), "{page}");
+        assert_eq!(page.matches("`p2p-node network code`").count(), 5, "{page}");
+        let [since, repair] = [since, repair].map(local_time::format);
+        let expected = format!("is away since {since}; new copies are made from {repair} on if it stays away");
+        assert!(page.replace('\n', " ").contains(&expected), "{page}");
+    }
+
+    #[test]
+    fn older_daemon_gets_details_but_no_verdict() {
+        let (name, state) = ("scrub".to_owned(), "working".to_owned());
+        let scrub = TaskReport { name, title: None, state, done: 3 << 20, total: Some(12 << 20), rate: Some(1024.0) };
+        let page = format_status(&StatusReport { work: vec![scrub], ..StatusReport::default() });
+        assert!(page.starts_with("The daemon is an older version"), "{page}");
+        assert!(page.contains("scrub: working, 3.0 MiB of 12.0 MiB, 1.0 KiB a second"), "{page}");
     }
 }

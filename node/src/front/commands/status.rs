@@ -1,8 +1,11 @@
 //! `status`: summarises the node's state.
 
+mod machines;
+mod verdict;
+
 use std::sync::Arc;
 
-use futures::{FutureExt as _, future::ready};
+use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, ls::peer_label, single_item};
@@ -18,7 +21,11 @@ const MAX_DAMAGED_COUNT: usize = 10_000;
 
 /// `status`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct StatusRequest {}
+pub struct StatusRequest {
+    /// Whether to omit `safety` and `machines`, for which other machines are asked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub quick: bool,
+}
 
 impl ApiCommand for StatusRequest {
     const PATH: &'static str = "status";
@@ -26,11 +33,18 @@ impl ApiCommand for StatusRequest {
     type Answer = StatusReport;
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<StatusReport> {
-        ready(Ok(single_item(status(&node)))).boxed()
+        async move { Ok(single_item(if self.quick { status(&node) } else { checked_status(&node).await })) }.boxed()
     }
 }
 
-/// Returns the node's current status.
+/// Returns the status with the machines and the verdict.
+async fn checked_status(node: &Node) -> StatusReport {
+    let findings = node.rooms().copy_check.findings().await;
+    let status = StatusReport { machines: machines::list(node, findings.as_ref()), ..status(node) };
+    StatusReport { safety: Some(verdict::assess(&status, findings.as_ref())), ..status }
+}
+
+/// Returns the part of the status that needs no request to a peer.
 pub(in crate::front) fn status(node: &Node) -> StatusReport {
     let services = node.rooms();
     let usage = services.store.usage();
@@ -73,6 +87,8 @@ pub(in crate::front) fn status(node: &Node) -> StatusReport {
         identity: identity_fault(node),
         alone: isolation::isolation_reason(node),
         wrong_clock: isolation::wrong_clock(node),
+        safety: None,
+        machines: Vec::new(),
     }
 }
 
@@ -93,5 +109,32 @@ fn task_report(worker: &WorkerSnapshot) -> TaskReport {
         WorkerActivity::Waiting { .. } => ("waiting", 0, None),
         WorkerActivity::Failed => ("failed", 0, None),
     };
-    TaskReport { name: worker.name.to_owned(), state: state.to_owned(), done, total, rate: worker.rate() }
+    let title = task_title(worker.name).map(str::to_owned);
+    TaskReport { name: worker.name.to_owned(), title, state: state.to_owned(), done, total, rate: worker.rate() }
+}
+
+/// Describes a task for people. The names themselves are fixed, because scripts and metrics use them.
+fn task_title(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "announcing roots" => "announcing files",
+        "audits, served" => "answering checks of copies",
+        "catalogue records" => "saving the list of files",
+        "catch-up" => "updating the list of files",
+        "catch-up, served" => "sending the list of files",
+        "clocks" => "comparing clocks",
+        "copies of this machine" => "detecting copies of this machine",
+        "gossip" => "receiving changes",
+        "greeting" => "greeting machines",
+        "introductions" => "introducing this machine",
+        "journal" => "logging changes",
+        "known publishers" => "tracking machines that add files",
+        "remembering peers" => "saving the list of machines",
+        "scrub" => "checking stored data",
+        "seeing to damage" => "repairing damaged data",
+        "telling of itself" => "announcing this machine's state",
+        "the network's keys" => "exchanging network keys",
+        "transfer, served" => "serving other machines",
+        "upkeep" => "fetching missing copies",
+        _ => return None,
+    })
 }

@@ -1,0 +1,68 @@
+//! The verdict of `status` while machines join, fill, leave and restart.
+
+use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, text, wait::check, wait_until};
+
+use crate::NODE;
+
+/// Waits until `status` opens with `summary`, and returns its text.
+#[track_caller]
+fn wait_for_summary(node: &Daemon, summary: &str) -> String {
+    wait_until(summary, TIMEOUT, || {
+        let page = node.run(["status"]).ok().text();
+        assert!(page.lines().all(|line| line.chars().count() <= 80), "{page}");
+        check(page.lines().next() == Some(summary), &page).map(|()| page)
+    })
+}
+
+#[test]
+fn verdict_follows_joins_absence_and_restart() {
+    // Without a join code, the first machine creates a network.
+    let mut cluster = Cluster::start_with(NODE, 1, |_, options| options.environment("P2P_NODE_JOIN", ""));
+    let code = text(&cluster[0].json(["network", "code"])["code"]);
+    let member = |label: &str| NODE.daemon().environment("P2P_NODE_JOIN", &code).arguments(["--label", label]);
+    let work = ScratchDir::new("verdict");
+    wait_for_summary(&cluster[0], "No files yet");
+    cluster[0].add_random_best_effort(&work.join("file"), 1, 1000);
+    let page = wait_for_summary(&cluster[0], "Only on 1 machine: there is no second copy");
+    assert!(page.contains("What to do: Add another machine"), "{page}");
+    cluster.join(member("server").capacity("1GiB"));
+    wait_for_summary(&cluster[0], "Kept on 2 machines: 3 copies are wanted");
+    cluster.join(member("laptop"));
+    wait_for_summary(&cluster[0], "Safe on 3 machines");
+    assert_eq!(cluster[0].status()["machines"][2]["capacity"], 1 << 30);
+
+    cluster[2].kill();
+    let page = wait_for_summary(&cluster[0], "laptop is away: the third copy is missing");
+    assert!(page.contains("laptop is away since ") && !page.contains("new copies"), "no machine is spare: {page}");
+    cluster[0].terminate();
+    cluster[0].restart();
+    wait_for_summary(&cluster[0], "laptop is away: the third copy is missing");
+}
+
+#[test]
+fn machine_that_is_still_copying_does_not_make_files_safe() {
+    let mut cluster = Cluster::start(NODE, 2);
+    let work = ScratchDir::new("copying");
+    cluster[0].add_random_best_effort(&work.join("file"), 2, 12 << 20);
+    cluster.join(NODE.daemon().arguments(["--label", "slow", "--repair-rate", "1KiB"]));
+    for node in &cluster.nodes {
+        assert_ne!(node.status()["safety"]["level"], "safe");
+        wait_for_summary(node, "Copies are still being made on slow");
+    }
+}
+
+#[test]
+fn drained_machine_is_not_missed_and_a_spare_machine_gives_a_repair_time() {
+    let mut cluster = Cluster::start_with(NODE, 4, |index, options| {
+        options.arguments(["--replicas", "2", "--label", ["nas", "server", "laptop", "old"][index]])
+    });
+    let work = ScratchDir::new("spare");
+    cluster[0].add_random_best_effort(&work.join("file"), 3, 1000);
+    cluster[3].json(["drain"]);
+    wait_until("the drain is known", TIMEOUT, || check(cluster[0].known_peers() == 2, "not yet"));
+    cluster[3].terminate();
+    assert!(!wait_for_summary(&cluster[0], "Safe on 2 machines").contains("away"));
+    cluster[2].kill();
+    let page = wait_for_summary(&cluster[0], "laptop is away: some files may be on only 1 machine");
+    assert!(page.contains("; new copies are made from "), "{page}");
+}
