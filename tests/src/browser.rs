@@ -26,6 +26,13 @@ fn can_run(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok()
 }
 
+fn find_script(selector: &str, text: &str) -> String {
+    let (selector, text) = (json!(selector), json!(text));
+    format!(
+        "[...document.querySelectorAll({selector})].find((e) => e.checkVisibility() && e.textContent.includes({text}))"
+    )
+}
+
 /// Returns whether Chromium and chromedriver are installed.
 pub fn is_installed() -> bool {
     can_run("chromedriver") && can_run("chromium")
@@ -128,6 +135,36 @@ impl Browser {
         let tab = self.send_command("POST", "/window/new", &json!({"type": "tab"}));
         self.send_command("POST", "/window", &json!({"handle": tab["handle"]}));
         self.open(url);
+    }
+
+    /// Reloads the page and waits for it to load.
+    #[track_caller]
+    pub fn reload(&self) {
+        self.send_command("POST", "/refresh", &json!({}));
+    }
+
+    /// Sets the size of the current tab's page. A window cannot be as narrow as a phone.
+    #[track_caller]
+    pub fn set_viewport(&self, width: u32, height: u32) {
+        let params = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < height});
+        self.send_command(
+            "POST",
+            "/goog/cdp/execute",
+            &json!({"cmd": "Emulation.setDeviceMetricsOverride", "params": params}),
+        );
+    }
+
+    /// Waits for a visible element that matches `selector` and contains `text`.
+    #[track_caller]
+    pub fn wait_for_text(&self, selector: &str, text: &str) {
+        self.wait(&format!("{selector} shows {text}"), &format!("!!{}", find_script(selector, text)));
+    }
+
+    /// Like [`wait_for_text`](Self::wait_for_text), and clicks the element.
+    #[track_caller]
+    pub fn click(&self, selector: &str, text: &str) {
+        let script = format!("((found) => (found?.click(), !!found))({})", find_script(selector, text));
+        self.wait(&format!("{selector} shows {text}"), &script);
     }
 
     /// Runs a JavaScript function body in the page and returns its result.

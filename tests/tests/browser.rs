@@ -22,7 +22,8 @@ fn main() -> ExitCode {
         })
     };
     let trials = vec![
-        trial("catalogue_can_be_listed_searched_and_opened", browse_catalogue),
+        trial("files_machines_and_verdict_are_shown", browse_catalogue),
+        trial("phone_has_an_address_for_each_file_and_keeps_actions_in_view", phone_navigation),
         trial("file_can_be_uploaded_and_removed", upload_and_remove),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
@@ -59,25 +60,45 @@ fn print_first_paint(browser: &Browser, what: &str) {
     println!("in {what}: first_paint_ms={dashboard:.0} of_a_line_of_text_ms={baseline:.0}");
 }
 
+/// A household's files: the machine that adds each, its path, and its size in kB.
+const FILES: [(usize, &str, usize); 15] = [
+    (2, "Website/index.html", 48),
+    (0, "Music/Piano lesson.mp3", 3400),
+    (1, "Recipes/Apple pie.txt", 3),
+    (1, "Passport scan.jpg", 840),
+    (2, "Mail archive/2025.mbox", 1900),
+    (1, "Household budget.ods", 64),
+    (0, "Birthday.mp4", 4300),
+    (1, "Tax return 2025.pdf", 412),
+    (0, "Photos/Summer 2026/Beach.jpg", 2900),
+    (0, "Photos/Summer 2026/Harbour.jpg", 2400),
+    (1, "Documents/Insurance/Car.pdf", 220),
+    (1, "Documents/Letters/Landlord.odt", 31),
+    (1, "Documents/Taxes/Receipts 2025.pdf", 960),
+    (1, "Documents/CV.pdf", 120),
+    (1, "Documents/Rental contract.pdf", 530),
+];
+
 fn browse_catalogue() {
-    let cluster = Cluster::start_with(NODE, 3, |index, options| {
-        options.arguments(["--label", ["nas", "laptop", "attic"][index]])
+    let mut cluster = Cluster::start_with(NODE, 3, |index, options| {
+        options.arguments(["--label", ["nas", "laptop", "server"][index]]).capacity(["4GiB", "1GiB", "2GiB"][index])
     });
     let work = ScratchDir::new("browser");
-    let album = work.join("Holiday 2026");
-    fs::create_dir_all(album.join("letters")).expect("create dir");
-    fs::write(album.join("letters/<img src=x onerror=alert(1)>.txt"), "Dear all,\nthe sea is warm.")
-        .expect("write file");
-    fs::write(album.join("film.bin"), tree::seeded_bytes(1, 5_000_000)).expect("write file");
-    cluster[0].json(["add", "--name", "Holiday 2026", utf8(&album)]);
-    for number in 0..40 {
-        let file = work.join(format!("note {number}.txt"));
-        fs::write(&file, format!("note {number}")).expect("write file");
-        cluster[1].add(&file);
+    let mut entries = Vec::new();
+    for (seed, (machine, path, kilobytes)) in (0..).zip(FILES) {
+        fs::create_dir_all(work.join(path).parent().expect("a parent")).expect("create dir");
+        fs::write(work.join(path), tree::seeded_bytes(seed, kilobytes * 1000)).expect("write file");
+        entries.push((machine, path.split('/').next().expect("a name")));
+    }
+    entries.dedup();
+    for (machine, name) in entries {
+        cluster[machine].json(["add", "--name", name, utf8(&work.join(name))]);
     }
     let browser = Browser::start(&work.join("profile"), 1200, 800);
     browser.open(&text(&cluster[0].json(["web"])["url"]));
+    browser.set_viewport(1100, 660);
     browser.wait("the catalogue is shown", &format!("{ROWS} >= 10 && !location.search"));
+    browser.wait_for_text("[data-level=safe] header #state", "Safe on 3 machines");
     save_screenshot(&browser, "content");
     print_first_paint(&browser, "a whole browser");
     if let Some(engine) = Browser::start_engine(&work.join("engine"), 1200, 800) {
@@ -85,35 +106,85 @@ fn browse_catalogue() {
         engine.wait("the catalogue is shown", &format!("{ROWS} >= 10"));
         print_first_paint(&engine, "its engine");
     }
-    // The DOM holds only the visible rows.
-    assert!(browser.run(&format!("return {ROWS}")).as_u64().is_some_and(|rows| rows < 41));
-    browser.run("const s = document.getElementById('search'); s.value = 'holi'; s.dispatchEvent(new Event('input'))");
+    browser.run("const s = document.getElementById('search'); s.value = 'docu'; s.dispatchEvent(new Event('input'))");
     browser.wait("the search has one result", &format!("{ROWS} === 1"));
-    browser.run("document.querySelector('.row').click()");
-    browser.wait("the entry is open", "document.querySelectorAll('.preview tr').length === 2");
-    browser.run("[...document.querySelectorAll('dialog button')].find((b) => b.textContent === 'Who has it?').click()");
-    browser.wait("the holders are shown", "document.querySelector('dialog .good') !== null");
+    browser.click(".row", "Documents");
+    browser.wait_for_text(".listing", "Taxes");
+    browser.click("#copies button", "Check the copies");
+    browser.wait_for_text("#copies .good", "Safe on 3 machines");
+    browser.wait_for_text("#state", "Safe on 3 machines");
+    browser.set_viewport(1100, 700);
     save_screenshot(&browser, "entry");
-    browser.run("document.querySelectorAll('.preview tr button')[1].click()");
-    browser.wait("the folder is open", "document.querySelectorAll('.preview tr').length === 1");
-    browser.run("document.querySelector('.preview tr button').click()");
-    browser.wait("the letter is shown", "document.querySelector('.preview pre')?.textContent.startsWith('Dear all')");
-    assert_eq!(
-        browser.run("return document.querySelectorAll('dialog h2 img').length"),
-        0,
-        "file names must be escaped"
-    );
-    browser.run("document.querySelector('dialog').close(); location.hash = '#network'");
-    browser.wait("the peers are shown", "document.querySelectorAll('#peers tbody tr').length === 2");
-    browser.wait(
-        "each chunk has its copies",
-        "/here, \\d+ have 3$/.test(document.querySelectorAll('.card')[1].textContent)",
-    );
-    browser.wait("the members are shown", "document.querySelectorAll('#members tr').length === 3");
-    browser.run("document.querySelector('#members button.main').click()");
-    browser.wait("the join code is shown", "document.querySelector('.code img')?.naturalWidth > 0");
-    browser.run("window.scrollTo(0, 0)");
+    browser.set_viewport(390, 780);
+    save_screenshot(&browser, "phone");
+
+    browser.set_viewport(1100, 520);
+    browser.click("nav a", "Machines");
+    browser.wait_for_text("#machines tr:nth-child(2)", "free of 1.0 GiB");
+    cluster[1].kill();
+    browser.wait_for_text("#state", "laptop is away: the third copy is missing");
+    browser.wait_for_text("#advice", "laptop is away since ");
+    browser.wait_for_text("#machines tr:nth-child(2) .warning", "away");
+    let colour = browser.run("return getComputedStyle(document.getElementById('state')).backgroundColor");
+    assert_eq!(colour, "rgb(255, 226, 163)", "amber");
     save_screenshot(&browser, "network");
+    assert_eq!(
+        browser.run("return ['ring', 'work'].some((id) => document.getElementById(id).checkVisibility())"),
+        false
+    );
+    browser.click("summary", "Details");
+    browser.wait_for_text("#ring", "server");
+    browser.wait_for_text("#work", "fetching missing copies");
+}
+
+fn phone_navigation() {
+    let [top, folder, file] = ["Grüße #1 ?a=b&c", "100% 日本 %2F+🦀", "<img src=x onerror=alert(1)>.txt"];
+    let node = NODE.daemon().environment("P2P_NODE_JOIN", "").arguments(["--label", "<img src=x>"]).start();
+    let work = ScratchDir::new("phone");
+    let root = work.join(top);
+    fs::create_dir_all(root.join(folder)).expect("create dir");
+    fs::write(root.join(folder).join(file), "<img src=x> Dear all\n".repeat(200)).expect("write file");
+    node.json(["add", "--name", top, utf8(&root)]);
+    let browser = Browser::start(&work.join("profile"), 500, 900);
+    browser.open(&text(&node.json(["web"])["url"]));
+    browser.set_viewport(360, 640);
+    browser.wait_for_text("[data-level=warning] #state", "Only on 1 machine");
+    browser.click(".row", top);
+    browser.click(".listing a", folder);
+    browser.click(".listing a", file);
+    browser.wait_for_text(".preview pre", "Dear all");
+    browser.reload();
+    browser.wait_for_text(".preview pre", "Dear all");
+    browser.wait_for_text("h1", "<img src=x>");
+    assert_eq!(browser.run("return document.images.length"), 0, "names and content must stay text");
+    let in_view = "
+        const main = document.getElementById('main');
+        main.scrollTop = main.scrollHeight;
+        return main.scrollTop > 0 && [...document.querySelectorAll('#state, nav a, #back, .actions a')].every((element) => {
+            const { x, y, width, height } = element.getBoundingClientRect();
+            return x + width <= 360 && element.contains(document.elementFromPoint(x + width / 2, y + height / 2));
+        })";
+    assert_eq!(browser.run(in_view), true, "header and actions must stay in view");
+
+    let address = text(&browser.run("return location.href"));
+    let go_up = || {
+        browser.click("#back", "Back");
+        browser.wait_for_text("#entry-title", folder);
+        browser.run("history.back()");
+        browser.wait_for_text("#entry-title", top);
+        browser.run("history.back()");
+        browser.wait_for_text(".row", top);
+    };
+    go_up();
+    // The address also works in a tab without a history, and follows new versions.
+    browser.open_in_tab(&address);
+    browser.wait_for_text(".preview pre", "Dear all");
+    fs::write(root.join(folder).join(file), "Second draft").expect("write file");
+    node.json(["add", "--name", top, utf8(&root)]);
+    browser.wait_for_text(".preview pre", "Second draft");
+    go_up();
+    browser.run("location.hash = '#content/50%/nothing'");
+    browser.wait_for_text("#entry .bad", "There is no such file or folder");
 }
 
 /// Opens more tabs, and leaves more pages in the back/forward cache, than the browser's six connections per host.
@@ -136,7 +207,8 @@ fn many_tabs() {
     }
     browser.run("history.back()");
     browser.run("history.forward()");
-    browser.wait("the page is live again", "document.getElementById('state').textContent.startsWith('0 peers')");
+    browser
+        .wait("the page is live again", "document.getElementById('state').textContent.startsWith('No other machine')");
 }
 
 /// Script that mocks a large catalogue, so that the test need not build one, and scrolls through it.
@@ -220,21 +292,25 @@ fn upload_and_remove() {
     let browser = Browser::start(&work.join("profile"), 500, 900);
     browser.open(&text(&cluster[0].json(["web"])["url"]));
     browser.wait("the empty catalogue is shown", "!document.getElementById('empty').hidden");
+    let first = "[...document.querySelectorAll('main :is(button, input, a)')].find((e) => e.checkVisibility())";
+    assert_eq!(browser.run(&format!("return {first}.textContent")), "Add another machine");
+    browser.click("button", "Add another machine");
+    browser.wait_for_text(".join code", "p2p-node daemon --join ");
+    browser.wait("the QR code is shown", "document.querySelector('.join img')?.naturalWidth > 0");
     browser.choose_file("#files", &file);
     browser.wait(
         "the upload is shown as safe",
-        "document.querySelector('#uploads .good')?.textContent.startsWith('safe: 3')",
+        "document.querySelector('#uploads .good')?.textContent.startsWith('Safe on 3 machines')",
     );
     browser.wait("the upload is listed without a reload", &format!("{ROWS} === 1"));
-    save_screenshot(&browser, "phone");
     let listed = cluster[2].json_lines(["ls"]);
     assert_eq!((listed.len(), &listed[0]["name"]), (1, &"a film.bin".into()));
     cluster[2].assert_serves(&text(&listed[0]["cid"]), &file);
     browser.run("document.querySelector('.row').click(); window.confirm = () => true");
-    browser.run("document.querySelector('dialog button.danger').click()");
+    browser.click("#entry button", "Remove");
     wait_until("the entry is removed on the peer", TIMEOUT, || {
         let listed = cluster[2].json_lines(["ls"]);
         check(listed.is_empty(), format!("{listed:?}"))
     });
-    browser.wait("the page shows an empty catalogue", "!document.getElementById('empty').hidden");
+    browser.wait_for_text("#empty", "Add your files");
 }

@@ -17,7 +17,7 @@ const STYLE: &str = include_str!("page/style.css");
 const ICON: &str = include_str!("page/icon.svg");
 
 /// Path, content type and content of every file except the HTML page.
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 10] = [
     ("/icon.svg", "image/svg+xml", ICON),
     ("/start.js", SCRIPT, include_str!("page/start.js")),
     ("/main.js", SCRIPT, include_str!("page/main.js")),
@@ -25,6 +25,8 @@ const FILES: [(&str, &str, &str); 8] = [
     ("/network.js", SCRIPT, include_str!("page/network.js")),
     ("/machine.js", SCRIPT, include_str!("page/machine.js")),
     ("/content.js", SCRIPT, include_str!("page/content.js")),
+    ("/entry.js", SCRIPT, include_str!("page/entry.js")),
+    ("/route.js", SCRIPT, include_str!("page/route.js")),
     ("/upload.js", SCRIPT, include_str!("page/upload.js")),
 ];
 const SCRIPT: &str = "text/javascript; charset=utf-8";

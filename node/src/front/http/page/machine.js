@@ -1,26 +1,26 @@
-// What this machine runs with, and what its log says last.
-import { by, h } from './node.js';
+// This machine's settings and recent log lines.
+import { byId, h } from './node.js';
 
-const EVERY = 2000;
+const REFRESH_MS = 2000;
 let timer;
 
-async function log() {
+async function refreshLog() {
   const text = await (await fetch('/api/v1/log')).text();
-  const into = by('log');
-  if (into.textContent === text) return;
-  // Whoever reads further up is left there.
-  const follows = into.scrollTop + into.clientHeight >= into.scrollHeight - 4;
-  into.textContent = text;
-  if (follows) into.scrollTop = into.scrollHeight;
+  const element = byId('log');
+  if (element.textContent === text) return;
+  // The log scrolls along only if the reader is at its end.
+  const atEnd = element.scrollTop + element.clientHeight >= element.scrollHeight - 4;
+  element.textContent = text;
+  if (atEnd) element.scrollTop = element.scrollHeight;
 }
 
-/** Shown or no longer: only what is looked at is asked for. */
-export async function look(shown) {
+/** Loads the view, and polls the log while the view is visible. */
+export async function showMachine(visible) {
   clearInterval(timer);
-  if (!shown) return;
-  timer = setInterval(() => log().catch(() => {}), EVERY);
-  log().catch(() => {});
+  if (!visible) return;
+  timer = setInterval(() => refreshLog().catch(() => {}), REFRESH_MS);
+  refreshLog().catch(() => {});
   const settings = await (await fetch('/api/v1/settings')).json();
-  const row = ([name, value]) => h('tr', {}, h('th', { scope: 'row' }, name), value === null ? h('td', { class: 'soft' }, 'as the node chooses') : h('td', {}, value));
-  by('settings').tBodies[0].replaceChildren(...settings.map(row));
+  const row = ([name, value]) => h('tr', {}, h('th', { scope: 'row' }, name), value === null ? h('td', { class: 'muted' }, 'automatic') : h('td', {}, value));
+  byId('settings').tBodies[0].replaceChildren(...settings.map(row));
 }

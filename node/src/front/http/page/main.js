@@ -1,69 +1,81 @@
-// Starts the page: its views, and the events that keep them true.
-import { by, machine } from './node.js';
-import { glance as network } from './network.js';
-import { changed, load } from './content.js';
-import { progress } from './upload.js';
-import { look } from './machine.js';
+// Switches between the views, receives live updates and shows the daemon's verdict.
+import { byId, formatTime, h, machineName, update } from './node.js';
+import { showNetwork } from './network.js';
+import { scheduleLoad, load, showContent } from './content.js';
+import { showProgress } from './upload.js';
+import { showMachine } from './machine.js';
+import { currentRoute, recordParents } from './route.js';
 
-function view() {
-  const views = ['content', 'network', 'machine'];
-  const wanted = views.find((name) => location.hash === `#${name}`) ?? 'content';
-  for (const name of views) by(name).hidden = name !== wanted;
-  look(wanted === 'machine').catch(() => {});
-  for (const link of document.querySelectorAll('nav a')) {
-    if (link.hash === `#${wanted}`) link.setAttribute('aria-current', 'page');
-    else link.removeAttribute('aria-current');
-  }
-}
-addEventListener('hashchange', view);
-view();
+/** Maximum number of absences described below the verdict. The table of machines has all. */
+const MAX_ABSENCES = 3;
 
-let live;
+let events;
 
-/** What the node says, from now on. */
-function listen() {
-  live = new EventSource('/api/v1/live');
-  live.addEventListener('glance', (event) => glance(JSON.parse(event.data)));
-  live.addEventListener('update', changed);
-  live.addEventListener('open', load);
-  live.addEventListener('error', () => { by('state').textContent = 'the node does not answer; trying again …'; });
+function showView() {
+  recordParents();
+  const { view, path } = currentRoute();
+  const visible = path.length ? 'entry' : view;
+  for (const section of document.querySelectorAll('main > section')) section.hidden = section.id !== visible;
+  for (const link of document.querySelectorAll('nav a')) link.ariaCurrent = link.hash === `#${view}` ? 'page' : null;
+  document.body.dataset.view = visible;
+  document.title = [...path.slice(-1), 'p2p-node'].join(' · ');
+  byId('main').scrollTop = 0;
+  showContent();
+  showMachine(view === 'machine').catch(() => {});
 }
 
-const IDENTITY = {
-  copied: 'this machine is a copy of another one, and adds nothing: run `p2p-node network new-identity` on it',
-  copy_elsewhere: 'a copy of this machine is running: run `p2p-node network new-identity` there',
-  shut_out: 'to join again, run `p2p-node network new-identity` on this machine',
-};
-
-function glance(now) {
-  const { status } = now;
-  by('name').textContent = `${status.network} · ${machine(status.peer_id, status.label)}`;
-  const short = status.replication.under_replicated;
-  const copies = status.known_peers === 0 ? 'no other machine yet' : short ? `${short} chunks short of copies` : 'all copies are there';
-  by('state').textContent = `${status.peers} ${status.peers === 1 ? 'peer' : 'peers'}, ${copies}`;
-  const trouble = [IDENTITY[status.identity], status.alone, status.wrong_clock].filter(Boolean).join(' · ');
-  // Screen readers repeat a text that is set again.
-  if (by('trouble').textContent !== trouble) by('trouble').textContent = trouble;
-  by('trouble').hidden = !trouble;
-  network(now);
-  progress(now.uploads);
+function showVerdict(level, summary, sentences = []) {
+  document.body.dataset.level = level;
+  update(byId('state'), [summary]);
+  const withCode = (text) => text.split('`').map((part, index) => (index % 2 ? h('code', {}, part) : part));
+  update(byId('advice'), sentences.flatMap((sentence) => [...withCode(sentence), ' ']));
+  byId('advice').hidden = !sentences.length;
 }
 
-/**
- * Who does not look needs no news. A browser has six connections to a node for all its tabs and the pages that it keeps for
- * "back"; were each to hold one, the seventh would wait for ever.
- */
-function attend() {
-  const seen = document.visibilityState === 'visible';
-  if (seen && !live) listen();
-  if (!seen) leave();
+function absenceText(machine) {
+  const repair = machine.repair_at ? `; new copies are made from ${formatTime(machine.repair_at)} on if it stays away` : '';
+  return `${machineName(machine.peer_id, machine.label)} is away since ${formatTime(machine.last_seen)}${repair}.`;
 }
 
-function leave() {
-  live?.close();
-  live = undefined;
+function onSnapshot(snapshot) {
+  const { status } = snapshot;
+  const { level, summary, notes, advice } = status.safety;
+  update(byId('name'), [`${status.network} · ${machineName(status.peer_id, status.label)}`]);
+  const absences = status.machines.filter(({ state }) => state === 'away').slice(0, MAX_ABSENCES).map(absenceText);
+  const explanation = level === 'safe' || level === 'empty' ? [] : [...notes, ...absences, ...advice];
+  const causes = [status.alone, status.wrong_clock].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);
+  showVerdict(level, summary, [...explanation, ...causes]);
+  showNetwork(snapshot);
+  showProgress(snapshot.uploads);
 }
-document.addEventListener('visibilitychange', attend);
-addEventListener('pageshow', attend);
-addEventListener('pagehide', leave);
-attend();
+
+function connect() {
+  events = new EventSource('/api/v1/live');
+  events.addEventListener('glance', (event) => onSnapshot(JSON.parse(event.data)));
+  events.addEventListener('update', scheduleLoad);
+  events.addEventListener('open', load);
+  events.addEventListener('error', () => showVerdict('warning', 'This machine does not answer; trying again …'));
+}
+
+function disconnect() {
+  events?.close();
+  events = undefined;
+}
+
+/** Keeps the connection only while the page is visible: all tabs and cached pages share six connections to a host. */
+function onVisibilityChange() {
+  if (document.visibilityState !== 'visible') disconnect();
+  else if (!events) connect();
+}
+
+// Following the link would replace the address of the open folder.
+byId('skip').addEventListener('click', (event) => {
+  event.preventDefault();
+  byId('main').focus();
+});
+addEventListener('hashchange', showView);
+document.addEventListener('visibilitychange', onVisibilityChange);
+addEventListener('pageshow', onVisibilityChange);
+addEventListener('pagehide', disconnect);
+showView();
+onVisibilityChange();

@@ -1,108 +1,114 @@
-// The network at a glance.
-import { ask, by, h, machine, read, size, time } from './node.js';
+// The table of machines, adding and excluding machines, and the technical details.
+import { byId, formatDuration, formatSize, formatTime, get, h, machineName, plural, post, tableRow, update } from './node.js';
 
-const KEPT = 120;
+/** Number of samples in the traffic chart, one per second. */
+const SAMPLES = 120;
+const STATE_STYLES = { online: 'good', excluded: 'muted', not_storing: 'muted' };
+
 const rates = [];
-let before;
-let members = 0;
+let latest;
 
-function card(title, value, note, ...more) {
-  return h('div', { class: 'card' }, h('h3', {}, title), h('strong', {}, value), h('span', { class: 'soft' }, note), ...more);
+const setRows = (id, rows) => update(byId(id).tBodies[0], rows);
+
+/** Shows a snapshot from the daemon. */
+export function showNetwork(snapshot) {
+  const { status } = snapshot;
+  if (latest) {
+    const seconds = Math.max(0.5, status.uptime - latest.status.uptime);
+    rates.push(['sent_bytes', 'received_bytes'].map((key) => Math.max(0, status.transfers[key] - latest.status.transfers[key]) / seconds));
+    rates.splice(0, rates.length - SAMPLES);
+  }
+  latest = snapshot;
+  setRows('machines', status.machines.map((machine) => machineRow(machine, status.private)));
+  showDetails();
 }
 
-/** Bytes a second, sent and received, of the last two minutes. */
-function curves() {
-  const most = Math.max(1024, ...rates.flat());
-  const line = (which) => rates.map((rate, at) => `${at ? 'L' : 'M'}${KEPT - rates.length + at} ${40 - (38 * rate[which]) / most}`).join('');
-  return h('svg', { viewBox: `0 0 ${KEPT} 40`, preserveAspectRatio: 'none', 'aria-hidden': 'true' },
+function machineRow(machine, isPrivate) {
+  const { peer_id: id, capacity, free_bytes: free, state } = machine;
+  const space = capacity
+    ? [h('progress', { value: (1 - free / capacity).toFixed(2), 'aria-hidden': 'true' }), `${formatSize(free)} free of ${formatSize(capacity)}`]
+    : '–';
+  return tableRow(
+    [h('strong', { title: id }, machineName(id, machine.label)), machine.this ? h('span', { class: 'muted' }, ' this machine') : null],
+    h('span', { class: `badge ${STATE_STYLES[state] ?? 'warning'}` }, state.replace('_', ' ')),
+    space,
+    machine.connected ? 'now' : formatTime(machine.last_seen),
+    isPrivate && !machine.this && state !== 'excluded' ? h('button', { class: 'danger', onclick: () => exclude(machine) }, 'Exclude') : '');
+}
+
+async function exclude({ peer_id: id, label }) {
+  const recovery = prompt(`Every machine except ${machineName(id, label)} gets a new network key. Enter the recovery code:`);
+  if (recovery) await post('network/rotate', { recovery, without: [id] }).catch((error) => alert(error.message));
+}
+
+async function joinInstructions() {
+  const [network] = await get('network/show');
+  const command = (option) => [h('p', {}, 'Install p2p-node on the other machine and run:'), h('code', {}, `p2p-node daemon ${option}`)];
+  if (!network.private) return [h('div', {}, command(`--network ${network.name}`), h('p', { class: 'muted' }, 'This network is open: any machine that can reach it can join.'))];
+  const [{ code }] = await get('network/code');
+  return [h('div', {}, command(`--join ${code}`), h('p', { class: 'muted' }, 'The code gives access to all files. Treat it like a password.')),
+    h('img', { src: '/join.svg', alt: 'The join code as a QR code' })];
+}
+
+for (const button of document.querySelectorAll('.add-machine')) {
+  button.addEventListener('click', async () => {
+    const panel = button.nextElementSibling;
+    const open = !panel.hasChildNodes();
+    button.ariaExpanded = String(open);
+    panel.replaceChildren(...(open ? await joinInstructions().catch((error) => [error.message]) : []));
+  });
+}
+
+function showDetails() {
+  if (!latest || !byId('details').open) return;
+  const { status, peers, ring } = latest;
+  const { replication, transfers } = status;
+  const [sent, received] = rates.at(-1) ?? [0, 0];
+  const copies = Object.entries(replication.copies).reverse().map(([count, chunks]) => `${plural(chunks, 'chunk')} on ${plural(Number(count), 'machine')}`);
+  if (replication.missing) copies.push(`${replication.missing} to fetch, at least ${formatDuration(replication.eta_seconds ?? 0)}`);
+  update(byId('cards'), [
+    card('Stored here', formatSize(status.bytes), `of ${formatSize(status.capacity)}, in ${plural(status.chunks, 'chunk')}`),
+    card('Copies wanted', String(replication.factor), copies.length ? `Estimate: ${copies.join(', ')}` : ''),
+    card('Transfers', `${formatSize(sent)}/s ↑ ${formatSize(received)}/s ↓`, `${formatSize(transfers.sent_bytes)} sent, ${formatSize(transfers.received_bytes)} received`, trafficChart()),
+  ]);
+  const labels = new Map(status.machines.map((machine) => [machine.peer_id, machine.label]));
+  drawKeyspace(ring, status.peer_id, labels);
+  const shares = new Map(ring.map(({ peer_id: id, share }) => [id, `${Math.round(100 * share)} %`]));
+  setRows('peers', peers.map((peer) => tableRow(machineName(peer.peer_id, peer.label), peer.latency === null ? '–' : `${(peer.latency * 1000).toFixed(1)} ms`,
+    peer.path, peer.source, shares.get(peer.peer_id) ?? 'none', peer.agent ?? '–')));
+  setRows('work', status.work.map((task) => tableRow(task.title ?? task.name, task.state, task.total ? `${task.done} of ${task.total}` : String(task.done || ''))));
+}
+byId('details').addEventListener('toggle', showDetails);
+
+function card(title, value, note, chart) {
+  return h('div', { class: 'card' }, h('h3', {}, title), h('strong', {}, value), h('span', { class: 'muted' }, note), chart);
+}
+
+function trafficChart() {
+  const peak = Math.max(1024, ...rates.flat());
+  const line = (direction) => rates.map((rate, index) => `${index ? 'L' : 'M'}${SAMPLES - rates.length + index} ${40 - (38 * rate[direction]) / peak}`).join('');
+  return h('svg', { viewBox: `0 0 ${SAMPLES} 40`, preserveAspectRatio: 'none', 'aria-hidden': 'true' },
     h('path', { class: 'sent', d: line(0) }), h('path', { class: 'received', d: line(1) }));
 }
 
-/** Names beside their circles: on each side those of neighbours stand below each other. */
+function drawKeyspace(ring, localId, labels) {
+  const peers = ring.map(({ peer_id: id, at, share }) => {
+    const angle = 2 * Math.PI * at;
+    return { id, x: Math.sin(angle), y: -Math.cos(angle), radius: 3 + 9 * Math.sqrt(share), name: machineName(id, labels.get(id)) };
+  });
+  const circles = peers.map(({ id, x, y, radius: r }) => h('circle', { class: id === localId ? 'peer local' : 'peer', cx: 80 * x, cy: 80 * y, r }));
+  update(byId('ring').querySelector('svg'), [h('circle', { class: 'track', r: 80 }), ...circles, ...captions(peers)]);
+}
+
+/** Places each name beside its circle, moving it down where names would overlap. */
 function captions(peers) {
   return [peers.filter(({ x }) => x >= 0), peers.filter(({ x }) => x < 0)].flatMap((side) => {
-    let free = -110;
-    return side.sort((one, other) => one.y - other.y).map(({ x, y, radius, name }) => {
-      const away = 80 + radius + 6;
-      const line = Math.max(free, away * y + 3 + 3 * y);
-      free = line + Math.min(12, 220 / side.length);
-      return h('text', { x: away * x, y: line, 'text-anchor': x < 0 ? 'end' : 'start' }, name);
+    let nextFree = -110;
+    return side.sort((a, b) => a.y - b.y).map(({ x, y, radius, name }) => {
+      const distance = 80 + radius + 6;
+      const baseline = Math.max(nextFree, distance * y + 3 + 3 * y);
+      nextFree = baseline + Math.min(12, 220 / side.length);
+      return h('text', { x: distance * x, y: baseline, 'text-anchor': x < 0 ? 'end' : 'start' }, name);
     });
   });
-}
-
-function ring(places, own, label) {
-  const peers = places.map(({ peer_id: id, at, share }) => {
-    const turn = 2 * Math.PI * at;
-    return { id, x: Math.sin(turn), y: -Math.cos(turn), radius: 3 + 9 * Math.sqrt(share), name: label(id) };
-  });
-  const circles = peers.map(({ id, x, y, radius: r }) => h('circle', { class: id === own ? 'peer own' : 'peer', cx: 80 * x, cy: 80 * y, r }));
-  by('ring').querySelector('svg').replaceChildren(h('circle', { class: 'way', r: 80 }), ...circles, ...captions(peers));
-}
-
-const row = (...cells) => h('tr', {}, cells.map((cell) => h('td', {}, cell)));
-const fill = (table, rows) => by(table).tBodies[0].replaceChildren(...rows);
-
-/** Shows what the node says of itself and its peers. */
-export function glance({ status, peers, ring: places }) {
-  const { replication, transfers } = status;
-  if (before) {
-    const rate = (which) => Math.max(0, (transfers[which] - before.transfers[which]) / Math.max(0.5, status.uptime - before.uptime));
-    rates.push([rate('sent_bytes'), rate('received_bytes')]);
-    rates.splice(0, rates.length - KEPT);
-  }
-  before = status;
-  if (by('network').hidden) return;
-  const names = new Map([[status.peer_id, machine(status.peer_id, status.label)], ...peers.map((peer) => [peer.peer_id, machine(peer.peer_id, peer.label)])]);
-  const [sent, received] = rates.at(-1) ?? [0, 0];
-  const health = replication.missing ? `${replication.missing} to fetch, ${time(replication.eta_seconds ?? 0)} at least`
-    : replication.under_replicated ? `${replication.under_replicated} chunks short of copies` : 'nothing is missing';
-  const copies = Object.entries(replication.copies).reverse().map(([count, chunks]) => `${chunks} have ${count}`);
-  by('cards').replaceChildren(
-    card('Space', size(status.bytes), `of ${size(status.capacity)}, ${status.chunks} chunks`),
-    card('Copies of each chunk', String(replication.factor), health, h('div', { class: 'soft' }, `Of the chunks here, ${copies.join(', ') || 'none'}`)),
-    card('Machines', String(status.known_peers + 1), `that store; ${status.peers} connected`),
-    card('Transfers', `${size(sent)}/s ↑ ${size(received)}/s ↓`, `${size(transfers.sent_bytes)} sent, ${size(transfers.received_bytes)} received`, curves()),
-  );
-  ring(places, status.peer_id, (id) => names.get(id) ?? machine(id));
-  const share = new Map(places.map((place) => [place.peer_id, place.share]));
-  fill('peers', peers.map((peer) => row(names.get(peer.peer_id), peer.latency === null ? '–' : `${(peer.latency * 1000).toFixed(1)} ms`, peer.path,
-    peer.source, share.has(peer.peer_id) ? `${Math.round(100 * share.get(peer.peer_id))} %` : 'stores nothing', peer.agent ?? '–')));
-  fill('work', status.work.map((work) => row(work.name, work.state, work.total ? `${work.done} of ${work.total}` : String(work.done || ''))));
-  if (members !== peers.length + 1) {
-    members = peers.length + 1;
-    people(status).catch((error) => { by('members').textContent = error.message; });
-  }
-}
-
-/** Who belongs to the network, how others join, and how one is shut out. */
-async function people(status) {
-  const [page] = await read('network/show');
-  const list = page.members.map((member) => row(machine(member.peer_id, member.label), member.this ? 'this machine' : `seen ${new Date(member.last_seen).toLocaleString()}`,
-    member.this || !page.private ? '' : h('button', { class: 'danger', onclick: () => shut(member) }, 'Shut out')));
-  const out = (page.shut_out ?? []).map((one) => row(machine(one.peer_id, one.label), 'shut out', ''));
-  const table = h('div', { class: 'wide' }, h('table', {}, h('tbody', {}, list, out)));
-  if (!status.private) {
-    by('members').replaceChildren(table, h('p', {}, 'This network is open: whoever can reach a machine of it can join.'));
-    return;
-  }
-  const code = h('div', { class: 'code' });
-  const show = async () => {
-    const [{ code: text }] = await read('network/code');
-    code.replaceChildren(h('img', { src: '/join.svg', alt: 'The join code as a picture for a camera' }),
-      h('div', {}, h('p', {}, 'On the other machine:'), h('code', {}, `p2p-node daemon --join ${text}`), h('p', { class: 'soft' }, 'Whoever has it can join: pass it on like a password.')));
-  };
-  by('members').replaceChildren(table, h('p', {}, h('button', { class: 'main', onclick: show }, 'Let another machine in')), code);
-}
-
-async function shut(member) {
-  const name = machine(member.peer_id, member.label);
-  const recovery = prompt(`The network gets a new key, and ${name} does not. This wants the recovery code:`);
-  if (!recovery) return;
-  try {
-    await ask('network/rotate', { recovery, without: [member.peer_id] });
-    members = 0;
-  } catch (error) {
-    alert(error.message);
-  }
 }

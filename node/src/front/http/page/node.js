@@ -1,6 +1,6 @@
-// What the page asks the node, and how it shows what comes back. Text from others is only ever text.
+// Requests to the daemon, DOM helpers and formatting. Strings always become text nodes, never markup.
 
-/** An element: its attributes, listeners (`onclick`) and children. */
+/** Creates an element with attributes, listeners (`onclick`) and children. */
 export function h(tag, attributes = {}, ...children) {
   const svg = ['svg', 'path', 'circle', 'text', 'g', 'title'].includes(tag);
   const element = svg ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
@@ -13,46 +13,55 @@ export function h(tag, attributes = {}, ...children) {
   return element;
 }
 
-export const by = (id) => document.getElementById(id);
+export const byId = (id) => document.getElementById(id);
 
-/** So many lines are read at once; then whoever scrolls or types has a turn. */
-const SLICE = 4096;
+export const tableRow = (...cells) => h('tr', {}, cells.map((cell) => h('td', {}, cell)));
 
-/** The lines of an answer; throws what the node says is wrong. */
-async function lines(response) {
+/** Replaces an element's children only if they differ. This keeps focus and selection, and screen readers quiet. */
+export function update(element, children) {
+  const next = element.cloneNode();
+  next.append(...children);
+  if (!next.isEqualNode(element)) element.replaceChildren(...next.childNodes);
+}
+
+/** Number of lines parsed before the page handles input again. */
+const BATCH_LINES = 4096;
+
+/** Parses a response of JSON lines. Throws the daemon's error, if any. */
+async function parseLines(response) {
   if (response.status === 401) {
     location.reload();
   }
   const text = (await response.text()).split('\n').filter(Boolean);
   const all = [];
-  for (let at = 0; at < text.length; at += SLICE) {
-    if (at) await new Promise((resolve) => { setTimeout(resolve); });
-    all.push(...JSON.parse(`[${text.slice(at, at + SLICE)}]`));
+  for (let start = 0; start < text.length; start += BATCH_LINES) {
+    if (start) await new Promise((resolve) => { setTimeout(resolve); });
+    all.push(...JSON.parse(`[${text.slice(start, start + BATCH_LINES)}]`));
   }
   const failed = all.find((line) => line.error);
   if (failed) throw new Error([failed.error.message, failed.error.hint].filter(Boolean).join('; '));
   return all;
 }
 
-/** A verb that only reads. */
-export async function read(verb, query = {}) {
-  return lines(await fetch(`/api/v1/${verb}?${new URLSearchParams(query)}`));
+/** Runs a read-only command. */
+export async function get(command, query = {}) {
+  return parseLines(await fetch(`/api/v1/${command}?${new URLSearchParams(query)}`));
 }
 
-/** A verb that changes something. */
-export async function ask(verb, body = {}) {
+/** Runs a command that changes something. */
+export async function post(command, body = {}) {
   const headers = { 'content-type': 'application/json' };
-  return lines(await fetch(`/api/v1/${verb}`, { method: 'POST', headers, body: JSON.stringify(body) }));
+  return parseLines(await fetch(`/api/v1/${command}`, { method: 'POST', headers, body: JSON.stringify(body) }));
 }
 
-/** Where the content of a reference is. */
-export function content(reference, query = {}) {
+/** Returns the URL that serves a file or folder. */
+export function contentUrl(reference, query = {}) {
   const path = reference.split('/').map(encodeURIComponent).join('/');
   const search = new URLSearchParams(query).toString();
   return `/content/${path}${search && `?${search}`}`;
 }
 
-export function size(bytes) {
+export function formatSize(bytes) {
   const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'];
   let unit = 0;
   while (bytes >= 1024 && unit < units.length - 1) {
@@ -62,17 +71,34 @@ export function size(bytes) {
   return `${unit && bytes < 100 ? bytes.toFixed(1) : Math.round(bytes)} ${units[unit]}`;
 }
 
-export function time(seconds) {
+export function formatDuration(seconds) {
   for (const [length, name] of [[86400, 'd'], [3600, 'h'], [60, 'min']]) {
     if (seconds >= length) return `${Math.round(seconds / length)} ${name}`;
   }
   return `${Math.round(seconds)} s`;
 }
 
-const clock = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'short' });
-export const when = (text) => clock.format(new Date(text));
+const DATE_AND_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'short' });
+const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: 'short' });
 
-/** What a thing is, as a drawing. */
+/** Formats a time in the browser's zone: "17:49", "yesterday 17:49", "tomorrow 17:49", or with its date. */
+export function formatTime(text) {
+  // Rounding absorbs days of 23 and 25 hours.
+  const days = Math.round((new Date(text).setHours(0, 0, 0, 0) - new Date().setHours(0, 0, 0, 0)) / 86400000);
+  const day = ['yesterday ', '', 'tomorrow '][days + 1];
+  return day === undefined ? DATE_AND_TIME.format(new Date(text)) : day + TIME.format(new Date(text));
+}
+
+export const plural = (count, noun) => `${count} ${noun}${count === 1 ? '' : 's'}`;
+
+/** Returns a sentence and a CSS class for the confirmed copies of one file or folder. */
+export function copiesText({ min, wanted }) {
+  if (min === 0) return ['Some of it has no confirmed copy', 'bad'];
+  if (min === 1) return ['Only on 1 machine: there is no second copy', 'warning'];
+  return min < wanted ? [`Kept on ${min} machines: ${wanted} copies are wanted`, 'warning'] : [`Safe on ${min} machines`, 'good'];
+}
+
+/** Icon outlines by kind of entry. */
 const SHAPES = {
   file: 'M4 1.5h5.5l3 3v10H4z M9.5 1.5v3h3',
   directory: 'M1.5 3h5l1.5 2h6.5v8.5h-13z',
@@ -81,5 +107,5 @@ const SHAPES = {
 };
 export const icon = (kind) => h('svg', { viewBox: '0 0 16 16', class: 'icon', role: 'img', 'aria-label': kind }, h('path', { d: SHAPES[kind] ?? SHAPES.file }));
 
-/** What people call a machine, or the end of its id. */
-export const machine = (id, label) => label || `…${id.slice(-8)}`;
+/** Returns a machine's label, or else the end of its id. */
+export const machineName = (id, label) => label || `…${id.slice(-8)}`;

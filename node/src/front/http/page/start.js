@@ -1,2 +1,2 @@
-// The page is painted first, and then brought to life.
+// Loads the scripts after the first paint.
 requestAnimationFrame(() => setTimeout(() => import('./main.js')));

@@ -1,12 +1,12 @@
-// Adding by dropping. The browser puts files into a tar archive that it reads while it sends, so that no file is ever in memory.
-import { by, h, size } from './node.js';
+// Uploads files as a tar archive. The browser reads them while it sends, so no file is held in memory.
+import { byId, copiesText, formatSize, h } from './node.js';
 
 const BLOCK = 512;
 const running = new Map();
 const encoder = new TextEncoder();
 
-/** A header of tar (POSIX ustar). */
-function head(name, length, type, modified = 0) {
+/** Builds a tar header (POSIX ustar). */
+function tarHeader(name, length, type, modified = 0) {
   const block = new Uint8Array(BLOCK);
   const put = (at, text) => block.set(encoder.encode(text), at);
   put(0, name);
@@ -24,19 +24,19 @@ function head(name, length, type, modified = 0) {
 
 const padding = (length) => new Uint8Array((BLOCK - (length % BLOCK)) % BLOCK);
 
-/** A line of an extended header: its own length stands before it. */
-function record(name, value) {
+/** Builds a record of an extended header, which starts with its own length. */
+function paxRecord(name, value) {
   const bytes = encoder.encode(` ${name}=${value}\n`).length;
   let length = bytes + 1;
   while (String(length).length + bytes !== length) length = String(length).length + bytes;
   return `${length} ${name}=${value}\n`;
 }
 
-/** Any path and any size fit into an extended header; the plain one behind it is only for its type. */
+/** Builds an archive entry. The extended header holds the path and size, which may exceed the plain header's limits. */
 function entry(path, file) {
-  const extended = encoder.encode(record('path', path) + (file ? record('size', file.size) : ''));
-  const parts = [head('./PaxHeaders/entry', extended.length, 'x'), extended, padding(extended.length)];
-  parts.push(head('entry', file?.size ?? 0, file ? '0' : '5', file?.lastModified));
+  const extended = encoder.encode(paxRecord('path', path) + (file ? paxRecord('size', file.size) : ''));
+  const parts = [tarHeader('./PaxHeaders/entry', extended.length, 'x'), extended, padding(extended.length)];
+  parts.push(tarHeader('entry', file?.size ?? 0, file ? '0' : '5', file?.lastModified));
   if (file) parts.push(file, padding(file.size));
   return parts;
 }
@@ -45,78 +45,84 @@ function archive(items) {
   return new Blob([...items.flatMap(({ path, file }) => entry(path, file)), new Uint8Array(2 * BLOCK)]);
 }
 
-/** Sends what belongs together, and says how far it is until all copies are acknowledged. */
+/** Uploads one file or folder, and shows progress until all copies are confirmed. */
 function send(name, items) {
   const job = `${Date.now()}-${running.size}-${name.slice(0, 16).replace(/[^\w]/g, '')}`;
   const total = items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0);
   const request = new XMLHttpRequest();
-  const [state, bar] = [h('span', { class: 'soft' }, 'sending'), h('progress', { max: 1, value: 0, 'aria-label': name })];
+  const [state, bar] = [h('span', { class: 'muted' }, 'sending'), h('progress', { max: 1, value: 0, 'aria-label': name })];
   const cancel = h('button', { onclick: () => request.abort() }, 'Cancel');
   const line = h('li', {}, h('span', {}, `${name} `, state), cancel, bar);
-  by('uploads').append(line);
+  byId('uploads').append(line);
   running.set(job, { state, bar, total });
-  const end = (text, good) => {
+  const end = (text, style) => {
     running.delete(job);
     state.textContent = text;
-    state.className = good ? 'good' : 'bad';
+    state.className = style;
     bar.remove();
     cancel.replaceWith(h('button', { 'aria-label': 'Dismiss', onclick: () => line.remove() }, '✕'));
   };
   request.upload.addEventListener('progress', (event) => {
     bar.value = event.loaded / event.total / 2;
-    state.textContent = `sending: ${size(event.loaded)} of ${size(event.total)}`;
+    state.textContent = `sending: ${formatSize(event.loaded)} of ${formatSize(event.total)}`;
   });
   request.addEventListener('load', () => {
     const lines = request.responseText.split('\n').filter(Boolean).map((text) => JSON.parse(text));
-    const failed = lines.find((one) => one.error)?.error;
-    const short = lines.find((one) => one.short || one.warnings?.length);
-    if (failed) end([failed.message, failed.hint].filter(Boolean).join('; '), false);
-    else if (short) end(short.short ?? short.warnings.join('; '), !short.short);
-    else end(`safe: ${Math.min(...lines.map((one) => one.replicas.min))} copies of each chunk`, true);
+    const failed = lines.find((item) => item.error)?.error;
+    const short = lines.find((item) => item.short)?.short;
+    if (failed) end([failed.message, failed.hint].filter(Boolean).join('; '), 'bad');
+    else if (short) end(short, 'bad');
+    else {
+      const [{ replicas, warnings }] = lines;
+      const [text, style] = copiesText(replicas);
+      end(warnings?.join(' ') ?? text, warnings ? 'warning' : style);
+    }
   });
-  request.addEventListener('error', () => end('The node did not take it: is its disk full?', false));
-  request.addEventListener('abort', () => end('cancelled; nothing was added', false));
+  request.addEventListener('error', () => end('The upload failed. Check that the machine is running and has space.', 'bad'));
+  request.addEventListener('abort', () => end('Cancelled; nothing was added.', 'muted'));
   request.open('POST', `/api/v1/upload?${new URLSearchParams({ job })}`);
   request.setRequestHeader('content-type', 'application/x-tar');
   request.send(archive(items));
 }
 
-/** What the node says of uploads that it has whole: how many copies are safe. */
-export function progress(uploads) {
+/** Shows the daemon's progress on uploads that it has received completely. */
+export function showProgress(uploads) {
   for (const [job, { state, bar, total }] of running) {
-    const now = uploads[job];
-    if (!now?.bytes) continue;
-    bar.value = 0.5 + now.bytes / Math.max(1, total) / 2;
-    state.textContent = `${now.copies} copies on other machines are safe`;
+    const current = uploads[job];
+    if (!current?.bytes) continue;
+    bar.value = 0.5 + current.bytes / Math.max(1, total) / 2;
+    state.textContent = `making copies: ${formatSize(current.bytes)} of ${formatSize(total)}`;
   }
 }
 
-/** Files of one folder are added as one; each other file by itself. */
+/** Starts one upload for each top-level file or folder. */
 function add(items) {
-  const tops = new Map();
+  const groups = new Map();
   for (const item of items) {
     const top = item.path.split('/')[0];
-    tops.set(top, [...(tops.get(top) ?? []), item]);
+    groups.set(top, [...(groups.get(top) ?? []), item]);
   }
-  for (const [top, inside] of tops) send(top, inside);
+  // Progress is shown above the list of all files.
+  if (byId('content').hidden) location.hash = '#content';
+  for (const [top, inside] of groups) send(top, inside);
 }
 
-/** All that is below a dropped entry; folders too, so that empty ones are kept. */
+/** Lists a dropped entry recursively. Folders are included, so that empty ones are kept. */
 async function walk(dropped, path = '') {
-  const here = path + dropped.name;
-  if (dropped.isFile) return [{ path: here, file: await new Promise((done, failed) => { dropped.file(done, failed); }) }];
+  const fullPath = path + dropped.name;
+  if (dropped.isFile) return [{ path: fullPath, file: await new Promise((resolve, failed) => { dropped.file(resolve, failed); }) }];
   const reader = dropped.createReader();
-  const found = [{ path: `${here}/` }];
+  const found = [{ path: `${fullPath}/` }];
   for (;;) {
-    const some = await new Promise((done, failed) => { reader.readEntries(done, failed); });
-    if (!some.length) return found;
-    for (const one of some) found.push(...(await walk(one, `${here}/`)));
+    const batch = await new Promise((resolve, failed) => { reader.readEntries(resolve, failed); });
+    if (!batch.length) return found;
+    for (const item of batch) found.push(...(await walk(item, `${fullPath}/`)));
   }
 }
 
-by('add-files').addEventListener('click', () => by('files').click());
-by('add-folder').addEventListener('click', () => by('folder').click());
-for (const input of [by('files'), by('folder')]) {
+byId('add-files').addEventListener('click', () => byId('files').click());
+byId('add-folder').addEventListener('click', () => byId('folder').click());
+for (const input of [byId('files'), byId('folder')]) {
   input.addEventListener('change', () => {
     add([...input.files].map((file) => ({ path: file.webkitRelativePath || file.name, file })));
     input.value = '';
@@ -124,12 +130,12 @@ for (const input of [by('files'), by('folder')]) {
 }
 addEventListener('dragover', (event) => {
   event.preventDefault();
-  by('drop').hidden = false;
+  byId('drop').hidden = false;
 });
-addEventListener('dragleave', (event) => { by('drop').hidden = event.relatedTarget === null; });
+addEventListener('dragleave', (event) => { byId('drop').hidden = event.relatedTarget === null; });
 addEventListener('drop', async (event) => {
   event.preventDefault();
-  by('drop').hidden = true;
+  byId('drop').hidden = true;
   const dropped = [...event.dataTransfer.items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
-  for (const one of dropped) add(await walk(one));
+  for (const item of dropped) add(await walk(item));
 });
