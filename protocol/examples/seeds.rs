@@ -6,14 +6,14 @@ use std::{fs, io, path::Path};
 use bytes::Bytes;
 use libp2p_identity::{Keypair, PeerId};
 use p2p_protocol::{
-    Chunk, Cid, Codec, HashCode, Label, Multihash,
+    Chunk, ChunkRef, Cid, Codec, HashCode, Label, Multihash,
     admission::{HandshakeAcceptor, HandshakeOpener, JoinCode, JoinEndpoint, Membership, NONCE_BYTES, Secret},
     car,
     catalogue::{ContentKind, Publication, SignedPublication},
     dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata, symlink},
     decoders::{DECODERS, NETWORK, fuzz_id, fuzz_ids, fuzz_parties, placeholder},
     fresh::ReportedMember,
-    manifest::{ChunkListing, ChunkRef, ENTRY_BYTES, LEAF_BYTES, ManifestWriter},
+    manifest::{ChunkListing, ENTRY_BYTES, LEAF_BYTES, ManifestWriter},
     reconcile::{Fingerprint, IdSet, Initiator, MIN_MESSAGE_BYTES, ReconcileLimits, ReconcileStep, respond},
     wire::{
         announce,
@@ -24,7 +24,7 @@ use p2p_protocol::{
         session::SessionFrame as _,
         sync::CatchUpFrame,
         sync_fresh::{FreshRequest, FreshResponse, NameQuery},
-        transfer::{Greeting, HeldChunk, Offer, TransferMessage},
+        transfer::{Greeting, HeldChunk, TransferMessage},
         version::Hello,
     },
 };
@@ -182,7 +182,7 @@ fn manifests() -> Vec<Vec<u8>> {
 
 fn transfers() -> Vec<Vec<u8>> {
     let cid = Cid::of(Codec::DagPb, b"root");
-    let offer = Offer { cid, length: 5 };
+    let offer = ChunkRef { cid, length: 5 };
     let held = |length| Some(HeldChunk { length });
     let hello = Hello { version: 1, features: 0 };
     let greeting = Greeting {

@@ -4,11 +4,28 @@ use bytes::Bytes;
 
 use crate::{
     cid::{Cid, Codec},
+    key::Key,
     seal::WrongKey,
 };
 
 /// Maximum chunk size: 2 MiB, the block size that other implementations accept.
 pub const MAX_CHUNK_BYTES: usize = 2 * 1024 * 1024;
+
+/// A chunk's CID and length.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct ChunkRef {
+    /// The chunk's address.
+    pub cid: Cid,
+    /// Length in bytes, at most [`MAX_CHUNK_BYTES`].
+    pub length: u32,
+}
+
+impl ChunkRef {
+    /// Returns the chunk's key, which determines its replica set and its order in a manifest.
+    pub fn key(&self) -> Key {
+        Key::from(&self.cid.hash)
+    }
+}
 
 /// Content-addressed bytes. Invariant: the bytes match the CID, or did before they were decrypted.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,6 +75,12 @@ impl Chunk {
     /// Returns the chunk's CID.
     pub fn cid(&self) -> &Cid {
         &self.cid
+    }
+
+    /// Returns the chunk's CID and length.
+    pub fn to_ref(&self) -> ChunkRef {
+        // The constructors bound the length.
+        ChunkRef { cid: self.cid, length: self.bytes.len() as u32 }
     }
 
     /// Returns the chunk's bytes.

@@ -36,7 +36,7 @@ pub mod state_machine;
 pub mod token_bucket;
 pub mod wire;
 
-pub use chunk::{Chunk, ChunkError, MAX_CHUNK_BYTES};
+pub use chunk::{Chunk, ChunkError, ChunkRef, MAX_CHUNK_BYTES};
 pub use cid::{Cid, CidError, Codec, HashCode, Multihash};
 pub use key::{Distance, Key};
 pub use label::Label;

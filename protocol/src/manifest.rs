@@ -15,14 +15,14 @@ mod tests;
 mod walk;
 mod write;
 
-pub use entry::{ChunkRef, ENTRY_BYTES};
+pub use entry::ENTRY_BYTES;
 pub use leaf::ManifestLeaf;
 pub use read::ManifestReader;
 pub use shape::{LEAF_BYTES, LEAF_ENTRIES, MAX_ENTRIES, ManifestLink, ManifestShape, TreePosition};
 pub use walk::ManifestWalker;
 pub use write::{ManifestWriteError, ManifestWriter};
 
-use crate::{Chunk, Cid, Key};
+use crate::{Chunk, ChunkRef, Cid, Key};
 
 /// Maximum number of entries inlined in a publication. A larger DAG has a manifest.
 pub const MAX_INLINE_ENTRIES: usize = 8;

@@ -83,7 +83,7 @@ pub use references::{LocalTime, PIN, ReferenceRow, Referrer, UploaderId};
 pub use repair_loop::RepairLoop;
 pub use view::{PeerFlags, PeerView};
 
-use crate::{key::Key, manifest::ChunkRef};
+use crate::{ChunkRef, key::Key};
 
 /// Number of peers beyond k that may take a chunk when nearer peers are full or broken.
 pub const EXTRA: usize = crate::placement::EXTRA_CANDIDATES;

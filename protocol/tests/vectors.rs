@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use chacha20::cipher::{KeyIvInit as _, StreamCipher as _};
 use p2p_protocol::{
-    Chunk, Cid, Codec, HashCode, Multihash,
+    Chunk, ChunkRef, Cid, Codec, HashCode, Multihash,
     chunker::{Chunker, ChunkerKind},
     dag::{
         DagLink, DagNode, DagProfile, DirectoryBuilder, DirectoryEntry, DirectoryWalker, FileBuilder, FileMetadata,
@@ -335,10 +335,10 @@ fn every_vector_is_built_and_read_back_with_sha2_256() {
 }
 
 /// Returns an entry for each number below `count`: a raw chunk of its four big-endian bytes.
-fn manifest_entries(count: u32) -> Vec<manifest::ChunkRef> {
-    let entry = |number: u32| manifest::ChunkRef { cid: Cid::of(Codec::Raw, &number.to_be_bytes()), length: 4 };
+fn manifest_entries(count: u32) -> Vec<ChunkRef> {
+    let entry = |number: u32| ChunkRef { cid: Cid::of(Codec::Raw, &number.to_be_bytes()), length: 4 };
     let mut entries: Vec<_> = (0..count).map(entry).collect();
-    entries.sort_by_cached_key(manifest::ChunkRef::key);
+    entries.sort_by_cached_key(ChunkRef::key);
     entries
 }
 
@@ -347,7 +347,7 @@ fn manifest_entry_matches_vector() {
     let [entry] = manifest_entries(1)[..] else { panic!("there is one") };
     let hex: String = entry.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, "551e20ec2bd03bf86b935fa34d71ad7ebb049f1f10f87d343e521511d8f9e6625620cd0000000400");
-    assert_eq!(manifest::ChunkRef::from_bytes(&entry.to_bytes()), Some(entry));
+    assert_eq!(ChunkRef::from_bytes(&entry.to_bytes()), Some(entry));
     let key: String = entry.key().0.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(key, "8431d119060d13df819915d7be465291900a50e815e7dd2cc6e6905528b15f4f");
 }
@@ -386,7 +386,7 @@ fn manifests_match_vectors() {
                 FileStep::Bytes { bytes: inline, .. } => bytes.extend_from_slice(&inline),
             }
         }
-        let expected: Vec<u8> = manifest_entries(count).iter().flat_map(manifest::ChunkRef::to_bytes).collect();
+        let expected: Vec<u8> = manifest_entries(count).iter().flat_map(ChunkRef::to_bytes).collect();
         assert_eq!(bytes, expected);
     }
 }

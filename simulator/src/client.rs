@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use p2p_protocol::{
-    Key,
-    manifest::ChunkRef,
+    ChunkRef, Key,
     replication::{EXTRA, RepairInput},
 };
 

@@ -1,8 +1,8 @@
 //! Simulated content: chunks, roots and manifests.
 
 use p2p_protocol::{
-    Cid, Codec, Key,
-    manifest::{ChunkListing, ChunkRef, ENTRY_BYTES, LEAF_ENTRIES, MAX_INLINE_ENTRIES},
+    ChunkRef, Cid, Codec, Key,
+    manifest::{ChunkListing, ENTRY_BYTES, LEAF_ENTRIES, MAX_INLINE_ENTRIES},
 };
 
 use crate::world::World;

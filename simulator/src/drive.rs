@@ -6,8 +6,8 @@ use std::{
 };
 
 use p2p_protocol::{
-    Key,
-    manifest::{ChunkRef, ENTRY_BYTES, LEAF_ENTRIES},
+    ChunkRef, Key,
+    manifest::{ENTRY_BYTES, LEAF_ENTRIES},
     replication::{
         KeyRange, KeyRangeSet, PullOutcome, ReferenceRow, Referrer, RepairInput, RepairOutput, SCAN_ROWS, ScannedRow,
         indexer::{self, IndexSource},

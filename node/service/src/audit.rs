@@ -18,9 +18,8 @@ use std::{
 use p2p_node_net::{BAN_DURATION, NetError, Network};
 use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
-    Key, Multihash, PeerId,
+    ChunkRef, Key, Multihash, PeerId,
     audit::{AuditChallenge, CommonRange, OVERFLOWED, PROOF_BYTES},
-    manifest::ChunkRef,
     ranking::Ranking,
     reconcile::Fingerprint,
     replication::{AuditOutcome, peer_rank::PeerRank},

@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_protocol::{Cid, Codec, HashCode, Key, Multihash, manifest::ChunkRef};
+use p2p_protocol::{ChunkRef, Cid, Codec, HashCode, Key, Multihash};
 
 /// Record layout: key, codec, hash function, digest, length. Byte order equals manifest order: by key, then by codec.
 /// The key is stored because deriving it would cost a hash for each comparison.

@@ -23,9 +23,8 @@ use bytes::Bytes;
 use p2p_node_net::Network;
 use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
-    Chunk, Cid, Codec, Multihash, PeerId,
+    Chunk, ChunkRef, Cid, Codec, Multihash, PeerId,
     dag::DagNode,
-    manifest::ChunkRef,
     seal::{ContentKey, OVERHEAD_BYTES},
 };
 use tokio::{sync::Mutex, time::Instant};

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use p2p_node_store::{Store, StoreError, StoreUsage};
 use p2p_protocol::{
-    Cid,
+    ChunkRef, Cid,
     catalogue::Publication,
-    manifest::{ChunkRef, LEAF_ENTRIES, ManifestWriter},
+    manifest::{LEAF_ENTRIES, ManifestWriter},
     replication::repair_loop::FULL_THRESHOLD,
 };
 use tokio::{

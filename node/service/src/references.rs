@@ -23,8 +23,7 @@ use bytes::Bytes;
 use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, Store, StoreError, TableChange, TableEdit};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
-    Chunk, Key, Multihash,
-    manifest::ChunkRef,
+    Chunk, ChunkRef, Key, Multihash,
     replication::{
         KeyRange, KeyRangeSet, LocalTime, ReferenceRow, Referrer, RepairConfig, SCAN_ROWS, ScannedRow, key_range,
         references::{RowChange, merge},
@@ -156,10 +155,10 @@ impl ReferenceTable {
         loop {
             let page = self.inner.store.scan(after, PAGE)?;
             let Some(last) = page.last() else { break };
-            after = Some(Key::from(&last.cid.hash));
+            after = Some(last.key());
             for held in page {
-                let row = ReferenceRow::new(ChunkRef { cid: held.cid, length: held.length }, time);
-                if !rebuild.push(Key::from(&held.cid.hash), row.to_bytes().into())? {
+                let row = ReferenceRow::new(held, time);
+                if !rebuild.push(held.key(), row.to_bytes().into())? {
                     return Ok(false);
                 }
             }
@@ -187,8 +186,7 @@ impl ReferenceTable {
         if !self.is_built() {
             return self.inner.store.put(chunk).await;
         }
-        // A chunk has 2 MiB at the most.
-        let entry = ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 };
+        let entry = chunk.to_ref();
         let (change, clock) = self.build_change(vec![self.renewal(&entry)], Vec::new());
         let (put, saved) = self.inner.store.put_with(chunk, change).await?;
         self.after_change(clock, saved);
@@ -211,8 +209,7 @@ impl ReferenceTable {
     pub async fn renew(&self, hashes: &[Multihash]) -> Result<Vec<bool>, StoreError> {
         let _guard = self.inner.gc_lock.read().await;
         let held = hashes.iter().map(|hash| self.inner.store.lookup(hash)).collect::<Result<Vec<_>, _>>()?;
-        let stored: Vec<_> =
-            held.iter().flatten().map(|held| ChunkRef { cid: held.cid, length: held.length }).collect();
+        let stored: Vec<_> = held.iter().flatten().collect();
         if self.is_built() {
             for batch in stored.chunks(MAX_TABLE_CHANGES - 1) {
                 let edits = batch.iter().map(|entry| self.renewal(entry)).collect();
@@ -468,7 +465,7 @@ impl ReferenceTable {
         for range in outside.iter() {
             let before = key_range::before(&range.from);
             let first = self.inner.store.scan(before, 1)?;
-            if first.iter().any(|held| range.contains(&Key::from(&held.cid.hash))) {
+            if first.iter().any(|held| range.contains(&held.key())) {
                 strays.insert(range);
             }
         }

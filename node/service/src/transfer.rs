@@ -26,10 +26,10 @@ use p2p_node_net::{BAN_DURATION, NetError, Network, StreamAcceptor};
 use p2p_node_store::Store;
 pub use p2p_protocol::wire::transfer::{Greeting, HeldChunk};
 use p2p_protocol::{
-    Chunk, Cid, Multihash, PeerId,
+    Chunk, ChunkRef, Cid, Multihash, PeerId,
     token_bucket::TokenBucket,
     wire::{
-        transfer::{MAX_HAVES, MAX_RENEWALS, Offer},
+        transfer::{MAX_HAVES, MAX_RENEWALS},
         version::{Hello, ProtocolNames},
     },
 };
@@ -394,9 +394,7 @@ impl TransferService {
     ) -> Result<(), TransferError> {
         let session = self.scaled_session(peer).await?;
         if is_offered_first(&chunk) {
-            // A chunk is at most 2 MiB.
-            let length = u32::try_from(chunk.len()).unwrap_or(u32::MAX);
-            let offer = Offer { cid: *chunk.cid(), length };
+            let offer = chunk.to_ref();
             if session.offer(offer).await? == OfferReply::Kept {
                 return Ok(());
             }
@@ -414,7 +412,7 @@ impl TransferService {
 
     /// Offers a chunk. The peer either renews its existing copy or reports whether it has space. Cancel-safe.
     pub async fn offer(&self, peer: PeerId, cid: Cid, length: u32) -> Result<OfferReply, TransferError> {
-        self.scaled_session(peer).await?.offer(Offer { cid, length }).await
+        self.scaled_session(peer).await?.offer(ChunkRef { cid, length }).await
     }
 
     /// Uploads a chunk without an offer and waits until the peer has synced it. Cancel-safe.

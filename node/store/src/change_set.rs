@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use p2p_protocol::Key;
+use p2p_protocol::{ChunkRef, Key};
 
 use super::{
-    StoreError, StoredChunk,
+    StoreError,
     index::{
         IndexWrite, MAX_BATCH,
         table::{self, IndexTable, IndexedChunk, IndexedValue, LogPosition, ValueInfo},
@@ -27,9 +27,9 @@ pub(super) enum RecordRef {
 #[derive(Clone, Copy)]
 struct ChunkChange {
     before: Option<IndexedChunk>,
-    after: Option<(StoredChunk, RecordRef)>,
+    after: Option<(ChunkRef, RecordRef)>,
     /// Damage mark to store, if the chunk was dropped as damaged.
-    damaged: Option<StoredChunk>,
+    damaged: Option<ChunkRef>,
 }
 
 struct ValueChange {
@@ -55,20 +55,20 @@ impl ChunkCounters {
     }
 
     /// Adds a chunk to the totals.
-    pub(super) fn add(&mut self, entry: &StoredChunk) {
+    pub(super) fn add(&mut self, entry: &ChunkRef) {
         self.chunks += 1;
         self.payload_bytes += u64::from(entry.length);
     }
 
     /// Subtracts a chunk from the totals.
-    pub(super) fn subtract(&mut self, entry: &StoredChunk) {
+    pub(super) fn subtract(&mut self, entry: &ChunkRef) {
         self.chunks -= 1;
         self.payload_bytes -= u64::from(entry.length);
     }
 }
 
 /// Returns the bytes of capacity that a chunk uses.
-pub(super) fn stored_bytes(entry: &StoredChunk) -> u64 {
+pub(super) fn stored_bytes(entry: &ChunkRef) -> u64 {
     u64::from(entry.length) + HEADER_BYTES as u64
 }
 
@@ -111,7 +111,7 @@ impl<'a> IndexChangeSet<'a> {
     }
 
     /// Looks a chunk up, taking pending changes into account.
-    pub(super) fn chunk(&mut self, key: &Key) -> Result<Option<(StoredChunk, RecordRef)>, StoreError> {
+    pub(super) fn chunk(&mut self, key: &Key) -> Result<Option<(ChunkRef, RecordRef)>, StoreError> {
         if let Some(change) = self.chunks.get(key) {
             return Ok(change.after);
         }
@@ -119,17 +119,17 @@ impl<'a> IndexChangeSet<'a> {
     }
 
     /// Adds or moves a chunk.
-    pub(super) fn put_chunk(&mut self, key: Key, entry: StoredChunk, at: RecordRef) -> Result<(), StoreError> {
+    pub(super) fn put_chunk(&mut self, key: Key, entry: ChunkRef, at: RecordRef) -> Result<(), StoreError> {
         self.set(key, Some((entry, at)), None)
     }
 
     /// Removes a chunk. `damaged` marks it for fetching again.
-    pub(super) fn drop_chunk(&mut self, key: Key, damaged: Option<StoredChunk>) -> Result<(), StoreError> {
+    pub(super) fn drop_chunk(&mut self, key: Key, damaged: Option<ChunkRef>) -> Result<(), StoreError> {
         self.set(key, None, damaged)
     }
 
     /// Returns the chunk's damage mark, taking pending changes into account.
-    pub(super) fn damaged(&self, key: &Key) -> Result<Option<StoredChunk>, StoreError> {
+    pub(super) fn damaged(&self, key: &Key) -> Result<Option<ChunkRef>, StoreError> {
         match self.chunks.get(key) {
             Some(change) => Ok(change.damaged),
             None => self.table.damaged(key),
@@ -139,8 +139,8 @@ impl<'a> IndexChangeSet<'a> {
     fn set(
         &mut self,
         key: Key,
-        after: Option<(StoredChunk, RecordRef)>,
-        damaged: Option<StoredChunk>,
+        after: Option<(ChunkRef, RecordRef)>,
+        damaged: Option<ChunkRef>,
     ) -> Result<(), StoreError> {
         let before = match self.chunks.get(&key) {
             Some(change) => change.before,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_protocol::{Chunk, Key, Multihash};
+use p2p_protocol::{Chunk, Multihash};
 
 use super::{
     StoreError,
@@ -171,7 +171,7 @@ impl Compactor {
     ) -> Result<RecordStatus, StoreError> {
         let record = match header {
             RecordHeader::Chunk(entry) => {
-                let indexed = self.shared.with_index(|table| table.chunk(&Key::from(&entry.cid.hash)))?;
+                let indexed = self.shared.with_index(|table| table.chunk(&entry.key()))?;
                 if indexed.is_none_or(|indexed| indexed.location != location) {
                     return Ok(RecordStatus::Dead);
                 }

@@ -11,10 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_protocol::Key;
+use p2p_protocol::{ChunkRef, Key};
 
 use super::{
-    StoreError, StoredChunk,
+    StoreError,
     change_set::{ChunkCounters, stored_bytes},
     index::{
         key_table_index::KeyTableSum,
@@ -38,7 +38,7 @@ pub(super) struct IndexTotals {
     /// Bytes of the live chunks and values of each segment.
     pub(super) live: BTreeMap<u32, u64>,
     /// Chunks whose part of the log is lost. Each takes about 45 bytes of memory.
-    pub(super) lost: Vec<StoredChunk>,
+    pub(super) lost: Vec<ChunkRef>,
     /// Keys of values whose part of the log is lost.
     pub(super) lost_values: Vec<Bytes>,
     /// Count and checksum of the key table's entries.

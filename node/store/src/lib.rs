@@ -53,7 +53,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use p2p_protocol::{Chunk, Key, Multihash};
+use p2p_protocol::{Chunk, ChunkRef, Key, Multihash};
 use tokio::{
     sync::{Semaphore, oneshot},
     task,
@@ -88,7 +88,7 @@ pub use self::{
     layout::FORMAT,
     scrub::{ScrubCursor, ScrubStep},
     shared::StoreTimings,
-    usage::{BoundedRead, PutOutcome, RemovedChunks, StoreUsage, StoredChunk},
+    usage::{BoundedRead, PutOutcome, RemovedChunks, StoreUsage},
 };
 
 /// Segment size: small enough to compact in seconds, large enough to keep the file count low.
@@ -278,8 +278,8 @@ impl Store {
         }
     }
 
-    /// Looks a chunk up in the index without reading it.
-    pub fn lookup(&self, hash: &Multihash) -> Result<Option<StoredChunk>, StoreError> {
+    /// Looks a chunk up in the index without reading it. The CID has the codec with which it was first stored.
+    pub fn lookup(&self, hash: &Multihash) -> Result<Option<ChunkRef>, StoreError> {
         self.handle_error(self.inner.shared.lookup(hash))
     }
 
@@ -340,7 +340,7 @@ impl Store {
 
     /// Reads and verifies a chunk, so that it can be confirmed to peers, and returns its CID and length. A damaged
     /// chunk is quarantined, logged and reported as `None`. Concurrency is limited.
-    pub async fn verify(&self, hash: &Multihash) -> Result<Option<StoredChunk>, StoreError> {
+    pub async fn verify(&self, hash: &Multihash) -> Result<Option<ChunkRef>, StoreError> {
         // Most puts are new chunks, which need no read.
         if self.lookup(hash)?.is_none() {
             return Ok(None);
@@ -372,13 +372,13 @@ impl Store {
     }
 
     /// Returns up to `limit` chunks in key order, strictly after `after`.
-    pub fn scan(&self, after: Option<Key>, limit: usize) -> Result<Vec<StoredChunk>, StoreError> {
+    pub fn scan(&self, after: Option<Key>, limit: usize) -> Result<Vec<ChunkRef>, StoreError> {
         let found = self.with_index(|table| table.chunks(after, limit));
         Ok(found?.into_iter().map(|(_, indexed)| indexed.entry).collect())
     }
 
     /// Returns up to `limit` damaged chunks not yet replaced, in key order, strictly after `after`.
-    pub fn damaged(&self, after: Option<Key>, limit: usize) -> Result<Vec<StoredChunk>, StoreError> {
+    pub fn damaged(&self, after: Option<Key>, limit: usize) -> Result<Vec<ChunkRef>, StoreError> {
         self.with_index(|table| table.all_damaged(after, limit))
     }
 

@@ -4,9 +4,7 @@
 //! written. Crafted payload bytes can therefore never be mistaken for a record.
 
 use bytes::Bytes;
-use p2p_protocol::{Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
-
-use super::StoredChunk;
+use p2p_protocol::{ChunkRef, Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
 
 /// Size of the header prefix common to all record kinds. It is enough to verify and skip any record.
 pub(super) const COMMON_BYTES: usize = 24;
@@ -45,9 +43,9 @@ pub(super) enum DeletionReason {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum LogRecord {
     /// A chunk.
-    Chunk(StoredChunk, Bytes),
+    Chunk(ChunkRef, Bytes),
     /// Deletion of a chunk.
-    Deletion(StoredChunk, DeletionReason, DeletionOrigin),
+    Deletion(ChunkRef, DeletionReason, DeletionOrigin),
     /// A key and its value. The last record of a key wins.
     Value(Bytes, Bytes),
     /// Deletion of a value.
@@ -62,9 +60,9 @@ pub(super) type DeletionOrigin = Option<u32>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RecordHeader {
     /// A chunk; the body is its payload.
-    Chunk(StoredChunk),
+    Chunk(ChunkRef),
     /// See [`LogRecord::Deletion`].
-    Deletion(StoredChunk, DeletionReason, DeletionOrigin),
+    Deletion(ChunkRef, DeletionReason, DeletionOrigin),
     /// A value; the body is key and value.
     Value {
         /// Key length in bytes.
@@ -245,21 +243,21 @@ pub(super) fn first_eight(hasher: &blake3::Hasher) -> [u8; 8] {
     out
 }
 
-fn encode_entry(entry: &StoredChunk, reason: u8, out: &mut Vec<u8>) {
-    let StoredChunk { cid, length } = entry;
+fn encode_entry(entry: &ChunkRef, reason: u8, out: &mut Vec<u8>) {
+    let ChunkRef { cid, length } = entry;
     out.extend_from_slice(&[cid.codec.code(), reason, 0, 0]);
     out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(&cid.hash.to_bytes());
 }
 
-fn decode_entry(header: &[u8]) -> Option<StoredChunk> {
+fn decode_entry(header: &[u8]) -> Option<ChunkRef> {
     let codec = Codec::from_code(u64::from(header[24]))?;
     let length = u32::from_be_bytes(array(header, 28)?);
     if length as usize > MAX_CHUNK_BYTES {
         return None;
     }
     let hash = Multihash::from_bytes(header.get(32..32 + MULTIHASH_BYTES)?).ok()?;
-    Some(StoredChunk { cid: Cid { codec, hash }, length })
+    Some(ChunkRef { cid: Cid { codec, hash }, length })
 }
 
 /// Decodes a deletion's origin at offset `at`. Segments are numbered from 1, so 0 means `None`.

@@ -10,10 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_protocol::{Chunk, Key};
+use p2p_protocol::{Chunk, ChunkRef};
 
 use super::{
-    StoreError, StoredChunk,
+    StoreError,
     change_set::{ChunkCounters, IndexChangeSet, RecordRef},
     disk::Disk,
     index::table::{IndexTable, IndexedValue, LogPosition, ValueInfo},
@@ -277,9 +277,9 @@ fn rescue_lost(old: &IndexTable, table: &IndexTable, log: &mut SegmentLog) -> Re
     loop {
         let page = old.all_damaged(after, PAGE)?;
         let Some(last) = page.last() else { break };
-        after = Some(Key::from(&last.cid.hash));
+        after = Some(last.key());
         for entry in page {
-            let key = Key::from(&entry.cid.hash);
+            let key = entry.key();
             if table.chunk(&key)?.is_none() && table.damaged(&key)?.is_none() {
                 lost.mark_damaged(entry)?;
             }
@@ -352,7 +352,7 @@ impl<'a> RescueWriter<'a> {
         Some(bytes)
     }
 
-    fn mark_damaged(&mut self, entry: StoredChunk) -> Result<(), RecoveryError> {
+    fn mark_damaged(&mut self, entry: ChunkRef) -> Result<(), RecoveryError> {
         self.add(LogRecord::Deletion(entry, DeletionReason::Damaged, None))
     }
 
@@ -393,11 +393,9 @@ impl<'a> RescueWriter<'a> {
         let mut changes = IndexChangeSet::replay(self.table);
         for (number, record) in records.iter().enumerate() {
             match record {
-                LogRecord::Chunk(entry, _) => {
-                    changes.put_chunk(Key::from(&entry.cid.hash), *entry, RecordRef::Batch(number))?
-                }
+                LogRecord::Chunk(entry, _) => changes.put_chunk(entry.key(), *entry, RecordRef::Batch(number))?,
                 LogRecord::Deletion(entry, ..) => {
-                    changes.drop_chunk(Key::from(&entry.cid.hash), Some(*entry))?;
+                    changes.drop_chunk(entry.key(), Some(*entry))?;
                 }
                 LogRecord::Value(key, value) => {
                     changes.put_value(key.clone(), ValueInfo::of(key, value), RecordRef::Batch(number))?;

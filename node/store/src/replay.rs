@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use p2p_protocol::Key;
-
 use super::{
     change_set::{IndexChangeSet, RecordRef},
     disk::DiskFile,
@@ -136,10 +134,10 @@ impl SegmentReplay<'_> {
                         return Ok(is_erased(&payload));
                     }
                 }
-                changes.put_chunk(Key::from(&entry.cid.hash), entry, RecordRef::Log(location))?;
+                changes.put_chunk(entry.key(), entry, RecordRef::Log(location))?;
             }
             RecordHeader::Deletion(entry, reason, _) => {
-                changes.drop_chunk(Key::from(&entry.cid.hash), (reason == DeletionReason::Damaged).then_some(entry))?;
+                changes.drop_chunk(entry.key(), (reason == DeletionReason::Damaged).then_some(entry))?;
             }
             RecordHeader::Unset { checksum, .. } => {
                 let key = body(head.header_bytes())?;

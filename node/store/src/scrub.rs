@@ -8,11 +8,11 @@
 
 use std::{io, ops::Range, path::Path, sync::Arc};
 
-use p2p_protocol::{Key, Multihash};
+use p2p_protocol::{ChunkRef, Key, Multihash};
 use tokio::task;
 
 use super::{
-    Store, StoreError, StoredChunk, WriterAccess,
+    Store, StoreError, WriterAccess,
     disk::Disk,
     erase::{Eraser, is_erased},
     log::io_error,
@@ -64,7 +64,7 @@ pub struct ScrubStep {
     /// Payload bytes verified.
     pub bytes: u64,
     /// Damaged chunks, which have been quarantined, logged and removed.
-    pub damaged: Vec<StoredChunk>,
+    pub damaged: Vec<ChunkRef>,
     /// Payload bytes of removed chunks that were overwritten.
     pub erased: u64,
 }
@@ -74,7 +74,7 @@ pub struct ScrubStep {
 struct ScrubFindings {
     pass: ScrubStep,
     /// Chunks that failed verification. They may only have moved.
-    suspects: Vec<StoredChunk>,
+    suspects: Vec<ChunkRef>,
 }
 
 impl Store {
@@ -230,10 +230,10 @@ impl ScrubReader<'_> {
         &mut self,
         walk: &SegmentReader<'_>,
         location: LogLocation,
-        entry: StoredChunk,
+        entry: ChunkRef,
         eraser: &mut Eraser<'_>,
     ) -> Result<(), StoreError> {
-        let indexed = self.shared.with_index(|table| table.chunk(&Key::from(&entry.cid.hash)))?;
+        let indexed = self.shared.with_index(|table| table.chunk(&entry.key()))?;
         // The length was bounded when the header was decoded.
         self.payload.resize(entry.length as usize, 0);
         let at = location.offset + HEADER_BYTES as u64;

@@ -12,10 +12,10 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_util::timing::DurationHistogram;
-use p2p_protocol::{Chunk, Multihash};
+use p2p_protocol::{Chunk, ChunkRef, Multihash};
 
 use super::{
-    StoreError, StoreUsage, StoredChunk,
+    StoreError, StoreUsage,
     change_set::ChunkCounters,
     disk::Disk,
     health::{DiskHealth, DiskStatus, WriteFault},
@@ -186,7 +186,7 @@ impl StoreState {
         health.status(Instant::now())
     }
 
-    pub(super) fn lookup(&self, hash: &Multihash) -> Result<Option<StoredChunk>, StoreError> {
+    pub(super) fn lookup(&self, hash: &Multihash) -> Result<Option<ChunkRef>, StoreError> {
         self.with_index(|table| Ok(table.chunk_by_hash(hash)?.map(|indexed| indexed.entry)))
     }
 

@@ -22,9 +22,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use p2p_protocol::{Chunk, Codec};
+use p2p_protocol::{Chunk, ChunkRef, Codec};
 
-use super::{Store, StoreTuning, StoredChunk};
+use super::{Store, StoreTuning};
 
 /// Small segments, so that tests roll over and compact, and no reserve, so that they run on any disk.
 const SMALL: StoreTuning =
@@ -48,10 +48,10 @@ fn open(path: &Path) -> Store {
     Store::open_on(std::sync::Arc::new(super::disk::SystemDisk), path, Some(1 << 40), SMALL).expect("the store opens")
 }
 
-fn all_chunks(store: &Store) -> Vec<StoredChunk> {
+fn all_chunks(store: &Store) -> Vec<ChunkRef> {
     let mut entries = Vec::new();
     loop {
-        let after = entries.last().map(|entry: &StoredChunk| (&entry.cid.hash).into());
+        let after = entries.last().map(|entry: &ChunkRef| (&entry.cid.hash).into());
         let page = store.scan(after, 7).expect("the index reads");
         if page.is_empty() {
             return entries;

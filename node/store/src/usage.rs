@@ -1,15 +1,6 @@
 //! Result types of chunk operations, and the store's space usage.
 
-use p2p_protocol::{Chunk, Cid};
-
-/// CID and length of a stored chunk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct StoredChunk {
-    /// The CID under which the chunk was first stored.
-    pub cid: Cid,
-    /// Payload length in bytes.
-    pub length: u32,
-}
+use p2p_protocol::Chunk;
 
 /// Result of a read with a size limit.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -18,7 +18,7 @@ use p2p_protocol::{Chunk, Key, Multihash};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{
-    PutOutcome, RemovedChunks, StoreError, StoreTuning, StoredChunk,
+    PutOutcome, RemovedChunks, StoreError, StoreTuning,
     change_set::{IndexChangeSet, LiveDelta, RecordRef, stored_bytes},
     disk::Disk,
     health::{DiskHealth, DiskState, WriteFault},
@@ -405,7 +405,7 @@ impl StoreWriter {
     fn plan_move(&mut self, plan: &mut BatchPlan<'_>, from: LogLocation, record: &LogRecord) -> Result<(), StoreError> {
         match record {
             LogRecord::Chunk(entry, payload) => {
-                let key = Key::from(&entry.cid.hash);
+                let key = entry.key();
                 if let Some((current, RecordRef::Log(found))) = plan.changes.chunk(&key)?
                     && found == from
                 {
@@ -416,7 +416,7 @@ impl StoreWriter {
             LogRecord::Deletion(entry, reason, origin) => {
                 // A deletion is needed while an older segment may hold the deleted record. A damage mark is needed
                 // until the chunk is stored again.
-                let key = Key::from(&entry.cid.hash);
+                let key = entry.key();
                 let needed = match reason {
                     DeletionReason::Damaged => plan.changes.damaged(&key)?.is_some(),
                     DeletionReason::Removed => true,
@@ -552,8 +552,7 @@ fn plan_put(plan: &mut BatchPlan<'_>, chunk: &Chunk) -> Result<PutOutcome, Store
     if plan.changes.chunk(&key)?.is_some() {
         return Ok(PutOutcome::Existing);
     }
-    // A chunk's constructors bound its length.
-    let entry = StoredChunk { cid: *chunk.cid(), length: chunk.len() as u32 };
+    let entry = chunk.to_ref();
     let needed = stored_bytes(&entry);
     let no_space = |reason: &str| Err(StoreError::NoSpace { needed, reason: reason.into() });
     if plan.changes.counters().used_bytes() + needed > plan.capacity_bytes {

@@ -7,9 +7,9 @@ use libp2p_identity::PeerId;
 
 use super::{ContentKind, InvalidPublication, MAX_REPLICAS, MIN_REPLICAS, Publication, check_label, check_name};
 use crate::{
-    Cid, Codec, HashCode, Key,
+    ChunkRef, Cid, Codec, HashCode, Key,
     cid::CID_BYTES,
-    manifest::{self, ChunkListing, ChunkRef, ENTRY_BYTES, LEAF_ENTRIES, MAX_INLINE_ENTRIES},
+    manifest::{self, ChunkListing, ENTRY_BYTES, LEAF_ENTRIES, MAX_INLINE_ENTRIES},
     peer_id::{PEER_BYTES, decode_peer_id, encode_peer_id, public_key_of},
     seal::WRAPPED_BYTES,
 };

@@ -110,9 +110,9 @@ mod tests {
 
     use super::{super::signed::tests::publication, *};
     use crate::{
-        Cid, Codec,
+        ChunkRef, Cid, Codec,
         catalogue::{EntryVersions, RetainedVersion, VersionOutcome},
-        manifest::{ChunkListing, ChunkRef},
+        manifest::ChunkListing,
     };
 
     fn diary_version(content: u8, version: u64, floor: u64, time: u64) -> Publication {

@@ -1,25 +1,11 @@
 //! A manifest entry: a chunk's codec, multihash and length, in 40 bytes (`SPEC.md`, "Manifests").
 
-use crate::{Cid, Codec, Key, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
+use crate::{ChunkRef, Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
 
 /// Size of an encoded entry: codec, multihash, length and a reserved byte.
 pub const ENTRY_BYTES: usize = 1 + MULTIHASH_BYTES + 4 + 1;
 
-/// A chunk's CID and length.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct ChunkRef {
-    /// The chunk's address.
-    pub cid: Cid,
-    /// Length in bytes, at most [`MAX_CHUNK_BYTES`].
-    pub length: u32,
-}
-
 impl ChunkRef {
-    /// Returns the chunk's key, which determines its order in a manifest.
-    pub fn key(&self) -> Key {
-        Key::from(&self.cid.hash)
-    }
-
     /// Encodes a manifest entry. The reserved byte is zero.
     pub fn to_bytes(&self) -> [u8; ENTRY_BYTES] {
         let mut bytes = [0; ENTRY_BYTES];

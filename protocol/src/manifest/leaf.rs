@@ -1,7 +1,7 @@
 //! A leaf of a manifest: up to 128 entries in strictly ascending order of their keys.
 
-use super::{ChunkRef, ENTRY_BYTES, LEAF_ENTRIES, MalformedManifest};
-use crate::Key;
+use super::{ENTRY_BYTES, LEAF_ENTRIES, MalformedManifest};
+use crate::{ChunkRef, Key};
 
 /// A decoded leaf: valid entries in strictly ascending key order.
 #[derive(Clone, PartialEq, Eq, Debug)]

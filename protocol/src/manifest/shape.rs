@@ -2,9 +2,9 @@
 
 use std::{collections::HashSet, ops::Range};
 
-use super::{ChunkRef, ENTRY_BYTES, MalformedManifest, ManifestRef};
+use super::{ENTRY_BYTES, MalformedManifest, ManifestRef};
 use crate::{
-    Chunk, Cid, Codec, HashCode, Multihash,
+    Chunk, ChunkRef, Cid, Codec, HashCode, Multihash,
     dag::{self, DagLink, FileMetadata, node_bytes},
 };
 

@@ -1,10 +1,10 @@
 //! Lists the chunks that make up a manifest, from the links in its inner nodes.
 
 use super::{
-    ChunkRef, MAX_MALFORMED, MalformedManifest, ManifestLink, ManifestRef, ManifestShape, ManifestStep, TreePosition,
+    MAX_MALFORMED, MalformedManifest, ManifestLink, ManifestRef, ManifestShape, ManifestStep, TreePosition,
     UnrequestedChunk,
 };
-use crate::{Chunk, Key};
+use crate::{Chunk, ChunkRef, Key};
 
 /// Lists a manifest's own chunks in a key range. They are stored and placed like any chunk, but no manifest lists them.
 /// Reads all inner nodes and no leaves. Used like [`ManifestReader`](super::ManifestReader), except that entries ascend

@@ -1,10 +1,8 @@
 //! Writes a manifest from entries in key order, emitting chunks as they fill.
 
-use super::{
-    ChunkListing, ChunkRef, ENTRY_BYTES, LEAF_BYTES, LEAF_ENTRIES, MAX_ENTRIES, MAX_INLINE_ENTRIES, ManifestRef,
-};
+use super::{ChunkListing, ENTRY_BYTES, LEAF_BYTES, LEAF_ENTRIES, MAX_ENTRIES, MAX_INLINE_ENTRIES, ManifestRef};
 use crate::{
-    Chunk, Codec, Key, MAX_CHUNK_BYTES,
+    Chunk, ChunkRef, Codec, Key, MAX_CHUNK_BYTES,
     dag::{DagLink, FileBuilder, FileMetadata},
 };
 

@@ -8,7 +8,7 @@ use std::{
 use libp2p_identity::PeerId;
 
 use super::REQUEST_KEYS;
-use crate::{key::Key, manifest::ChunkRef};
+use crate::{ChunkRef, key::Key};
 
 /// Maximum number of copies awaiting proofs: one request's worth per peer.
 const MAX_PROVING: usize = REQUEST_KEYS;

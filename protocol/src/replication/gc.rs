@@ -211,7 +211,7 @@ mod tests {
     use libp2p_identity::Keypair;
 
     use super::*;
-    use crate::{Cid, Codec, manifest::ChunkRef, replication::PeerFlags};
+    use crate::{ChunkRef, Cid, Codec, replication::PeerFlags};
 
     const GRACE: Duration = Duration::from_secs(1000);
     const SECOND: Duration = Duration::from_secs(1);

@@ -7,10 +7,7 @@ use std::time::Duration;
 
 use libp2p_identity::PeerId;
 
-use crate::{
-    key::Key,
-    manifest::{ChunkRef, ENTRY_BYTES},
-};
+use crate::{ChunkRef, key::Key, manifest::ENTRY_BYTES};
 
 /// Seconds on a node's local clock, which is monotonic, advances only while the node runs and is saved on disk. It is
 /// never compared with another node's clock.

@@ -8,7 +8,7 @@ use std::{
 use libp2p_identity::PeerId;
 
 use super::{KeyRange, REQUEST_KEYS};
-use crate::{key::Key, manifest::ChunkRef, rng::SeededRng};
+use crate::{ChunkRef, key::Key, rng::SeededRng};
 
 /// Maximum number of queued chunks (under 2 MiB). Scans pause while the queue is full.
 const MAX_QUEUED: usize = 4096;

@@ -11,7 +11,7 @@ use super::{
     version::Hello,
 };
 use crate::{
-    Cid, CidError, Codec, Label, MAX_CHUNK_BYTES, Multihash,
+    ChunkRef, Cid, CidError, Codec, Label, MAX_CHUNK_BYTES, Multihash,
     cid::{CID_BYTES, MULTIHASH_BYTES},
     label::MAX_LABEL_BYTES,
     peer_id::{PEER_BYTES, decode_peer_id},
@@ -72,15 +72,6 @@ pub struct Greeting {
     pub label: Label,
 }
 
-/// A chunk that a peer is asked to store, before its bytes are sent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Offer {
-    /// CID of the chunk.
-    pub cid: Cid,
-    /// Length in bytes, at most 2 MiB.
-    pub length: u32,
-}
-
 /// A chunk that the responder holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HeldChunk {
@@ -107,7 +98,7 @@ pub enum TransferMessage {
     /// One result per chunk of a `Have`, in order.
     Holdings(Vec<Option<HeldChunk>>),
     /// Offers chunks, 1 to [`MAX_OFFERS`]; each is answered by `Kept`, `Send`, `NoSpace` or `Refused`.
-    Offer(Vec<Offer>),
+    Offer(Vec<ChunkRef>),
     /// Sends a chunk to store; answered by `Kept`, `NoSpace` or `Refused`.
     Put(Cid, Bytes),
     /// The chunk is on disk.
@@ -124,7 +115,7 @@ pub enum TransferMessage {
     Renewed(Vec<bool>),
     /// Asks the receiver to fetch a chunk from the given peer and store it; answered like `Put`, or by `Missing` if the
     /// fetch fails.
-    Take(PeerId, Offer),
+    Take(PeerId, ChunkRef),
     /// The frame starting at this request id was not understood, and none of it was processed.
     Unsupported,
 }
@@ -264,7 +255,7 @@ impl TransferMessage {
     }
 }
 
-fn encode_offer(offer: &Offer, out: &mut Vec<u8>) {
+fn encode_offer(offer: &ChunkRef, out: &mut Vec<u8>) {
     out.extend_from_slice(&offer.cid.to_bytes());
     out.put_u32(offer.length);
 }
@@ -332,7 +323,7 @@ fn decode_renewed(body: &[u8]) -> Result<Vec<bool>, WireError> {
     body.iter().map(state).collect()
 }
 
-fn decode_offers(body: &[u8]) -> Result<Vec<Offer>, WireError> {
+fn decode_offers(body: &[u8]) -> Result<Vec<ChunkRef>, WireError> {
     if body.is_empty() {
         return Err(WireError::Empty);
     }
@@ -343,10 +334,10 @@ fn decode_offers(body: &[u8]) -> Result<Vec<Offer>, WireError> {
     offers.iter().map(decode_offer).collect()
 }
 
-fn decode_offer(bytes: &[u8; OFFER_BYTES]) -> Result<Offer, WireError> {
+fn decode_offer(bytes: &[u8; OFFER_BYTES]) -> Result<ChunkRef, WireError> {
     let mut rest = &bytes[..];
     let cid = take_cid(&mut rest)?;
-    Ok(Offer { cid, length: check_length(u32::from_be_bytes(take(&mut rest)?))? })
+    Ok(ChunkRef { cid, length: check_length(u32::from_be_bytes(take(&mut rest)?))? })
 }
 
 fn decode_take(mut body: &[u8]) -> Result<TransferMessage, WireError> {

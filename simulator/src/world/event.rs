@@ -6,8 +6,7 @@ use std::{
 };
 
 use p2p_protocol::{
-    Key,
-    manifest::ChunkRef,
+    ChunkRef, Key,
     replication::{KeyRangeSet, RepairInput, indexer::IndexSource},
 };
 

@@ -14,8 +14,7 @@ use futures::{StreamExt as _, stream};
 use libp2p::{PeerId, identity::Keypair};
 use p2p_node::{service::references::ReferenceTable, store::Store};
 use p2p_protocol::{
-    Chunk, Codec, Key,
-    manifest::ChunkRef,
+    Chunk, ChunkRef, Codec, Key,
     replication::{PeerFlags, Referrer, RepairConfig, RepairInput, RepairLoop, RepairOutput},
     rng::SeededRng,
     state_machine::StateMachine as _,

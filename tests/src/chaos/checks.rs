@@ -6,10 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use p2p_protocol::{
-    Cid,
-    manifest::{ChunkListing, ChunkRef},
-};
+use p2p_protocol::{ChunkRef, Cid, manifest::ChunkListing};
 use serde_json::Value;
 
 use super::{

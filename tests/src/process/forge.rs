@@ -8,9 +8,9 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use libp2p::identity::Keypair;
 use p2p_protocol::{
-    Cid, Codec,
+    ChunkRef, Cid, Codec,
     catalogue::{ContentKind, Publication, SignedPublication},
-    manifest::{ChunkListing, ChunkRef},
+    manifest::ChunkListing,
 };
 
 use super::membership;

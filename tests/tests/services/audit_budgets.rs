@@ -24,10 +24,10 @@ use p2p_node::{
     store::Store,
 };
 use p2p_protocol::{
-    Chunk, Cid, Codec, Multihash,
+    Chunk, ChunkRef, Cid, Codec, Multihash,
     audit::AuditChallenge,
     catalogue::ContentKind,
-    manifest::{ChunkListing, ChunkRef},
+    manifest::ChunkListing,
     reconcile::Fingerprint,
     replication::AuditOutcome,
     wire::{

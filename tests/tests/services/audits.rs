@@ -23,7 +23,6 @@ use p2p_protocol::{
     audit::{AuditChallenge, NONCE_BYTES, PROOF_BYTES},
     catalogue::{CatalogueLimits, ContentKind},
     chunker::ChunkerKind,
-    manifest::ChunkRef,
     replication::{self, AuditOutcome},
     wire::{
         audit::AuditFrame,
@@ -410,7 +409,7 @@ async fn replayed_proof_is_rejected() {
     let mut net = AuditCluster::new(6, replication::RepairConfig::default());
     net.join(1).await;
     let chunk = Chunk::new(Codec::Raw, b"which it had once".to_vec()).expect("it is short");
-    let entry = ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 };
+    let entry = chunk.to_ref();
     let auditor = net.order[0];
     net.nodes[&auditor].store.put(chunk.clone()).await.expect("the store has space");
     // The liar computes a valid proof once and then replays it, one proof per response.

@@ -19,10 +19,10 @@ use p2p_node::{
     store::Store,
 };
 use p2p_protocol::{
-    Chunk, Cid, Codec, Key,
+    Chunk, ChunkRef, Cid, Codec, Key,
     catalogue::{ContentKind, Publication},
     chunker::ChunkerKind,
-    manifest::{ChunkListing, ChunkRef},
+    manifest::ChunkListing,
     replication::{KeyRange, KeyRangeSet, PublicationDigest, ReferenceRow, Referrer},
 };
 
@@ -193,7 +193,7 @@ async fn half_indexed_publication_removed_before_reindexing_is_cleaned_up() {
 /// Publishes one chunk with an inline listing. Returns the chunk and the publication's id in the reference table.
 async fn publish_small(node: &DriftFixture, number: u64) -> (ChunkRef, u64) {
     let chunk = Chunk::new(Codec::Raw, format!("small {number}").into_bytes()).expect("it is short");
-    let entry = ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 };
+    let entry = chunk.to_ref();
     node.references.put(chunk).await.expect("it is kept");
     let draft = PublicationDraft {
         name: Some(format!("small {number}")),
@@ -352,7 +352,7 @@ async fn check_detects_listing_that_differs_from_dag() {
     // The manifest's own chunks have one copy too.
     assert_eq!(healthy.under_replicated, node.chunks.len() as u64);
     let foreign = Chunk::new(Codec::Raw, Bytes::from_static(b"not of this file")).expect("it is short");
-    let foreign = ChunkRef { cid: *foreign.cid(), length: foreign.len() as u32 };
+    let foreign = foreign.to_ref();
     let (_, root) = node.chunks.iter().find(|(_, entry)| entry.cid == node.root).expect("the chunk is referenced");
     let mut entries = vec![*root, foreign];
     entries.sort_unstable_by_key(ChunkRef::key);

@@ -23,10 +23,10 @@ use p2p_node::{
     store::Store,
 };
 use p2p_protocol::{
-    Cid, Codec,
+    ChunkRef, Cid, Codec,
     catalogue::{ContentKind, EntryKey},
     fresh::write_quorum,
-    manifest::{ChunkListing, ChunkRef},
+    manifest::ChunkListing,
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;

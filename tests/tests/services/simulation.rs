@@ -18,10 +18,10 @@ use p2p_node::{
     store::Store,
 };
 use p2p_protocol::{
-    Chunk, Codec, Multihash,
+    Chunk, ChunkRef, Codec, Multihash,
     catalogue::{ContentKind, Publication},
     chunker::ChunkerKind,
-    manifest::{ChunkListing, ChunkRef},
+    manifest::ChunkListing,
     replication,
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
@@ -185,7 +185,7 @@ fn draft(root: &Chunk, name: &str) -> PublicationDraft {
         size: root.len() as u64,
         replicas: K,
         chunks: 1,
-        listing: ChunkListing::Inline(vec![ChunkRef { cid: *root.cid(), length: root.len() as u32 }]),
+        listing: ChunkListing::Inline(vec![root.to_ref()]),
         keep: 10,
         wrapped_key: None,
     }
@@ -469,9 +469,8 @@ async fn renewed_chunks_outlive_the_grace_period_and_lost_chunks_are_reported(se
     let loser = *expected_replica_set(&left[0].cid().hash, &alive, usize::from(K)).first().expect("three");
     net.nodes[&loser].store.remove(vec![left[0].cid().hash]).await.expect("removed");
     let again = net.node(3).replicate.begin_renewal(K).await;
-    let entry = |chunk: &Chunk| ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 };
-    let entries: Vec<ChunkRef> = added.iter().map(entry).collect();
-    assert_eq!(again.renew_existing(&entries).await.expect("the chunks are renewed"), [entry(lost)]);
+    let entries: Vec<ChunkRef> = added.iter().map(Chunk::to_ref).collect();
+    assert_eq!(again.renew_existing(&entries).await.expect("the chunks are renewed"), [lost.to_ref()]);
     // A long-running job keeps renewing the chunks that it has already checked.
     tokio::time::sleep(minutes(200)).await;
     for chunk in left {

@@ -13,9 +13,9 @@ use p2p_node::{
     store::Store,
 };
 use p2p_protocol::{
-    Chunk, Cid, Codec,
+    Chunk, ChunkRef, Cid, Codec,
     catalogue::{ContentKind, Publication, SignedPublication},
-    manifest::{ChunkListing, ChunkRef},
+    manifest::ChunkListing,
     wire::{
         announce,
         frame::{FrameHeader, HEADER_BYTES, UNSUPPORTED},

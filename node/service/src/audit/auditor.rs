@@ -6,9 +6,8 @@ use std::{
 };
 
 use p2p_protocol::{
-    Key, Multihash, PeerId,
+    ChunkRef, Key, Multihash, PeerId,
     audit::{AuditChallenge, CommonRange, PROOF_BYTES},
-    manifest::ChunkRef,
     reconcile::{IdBound, IdRanges as _, Initiator, ReconcileLimits, ReconcileStep},
     replication::{AuditOutcome, EXTRA},
     wire::audit::{AuditFrame, MAX_MESSAGE_BYTES, MAX_PROOFS},

@@ -112,11 +112,7 @@ pub(super) fn decode_displaced(network: NetworkTag, value: &[u8]) -> Option<Disp
 
 #[cfg(test)]
 mod tests {
-    use p2p_protocol::{
-        Cid, Codec,
-        catalogue::ContentKind,
-        manifest::{ChunkListing, ChunkRef},
-    };
+    use p2p_protocol::{ChunkRef, Cid, Codec, catalogue::ContentKind, manifest::ChunkListing};
 
     use super::*;
 

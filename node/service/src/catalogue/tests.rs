@@ -12,9 +12,9 @@ use bytes::Bytes;
 use libp2p::{PeerId, identity::Keypair};
 use p2p_node_net::{InboundStream, Stream, simulated::SimulatedNetwork};
 use p2p_protocol::{
-    Cid, Codec,
+    ChunkRef, Cid, Codec,
     catalogue::{ContentKind, Publication, SignedPublication},
-    manifest::{ChunkListing, ChunkRef},
+    manifest::ChunkListing,
     wire::announce,
 };
 use tokio::{sync::mpsc, time::timeout};

@@ -3,10 +3,7 @@
 use std::future::Future;
 
 use futures::future::join_all;
-use p2p_protocol::{
-    Chunk,
-    manifest::{ChunkRef, ManifestReader},
-};
+use p2p_protocol::{Chunk, ChunkRef, manifest::ManifestReader};
 
 /// Chunks prefetched along with the requested chunk (160 KiB).
 const PREFETCH_CHUNKS: usize = 16;

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use futures::{StreamExt as _, stream};
 use p2p_node_store::StoreError;
 use p2p_protocol::{
-    Chunk, Cid, Codec, Key, Multihash, PeerId,
+    Chunk, ChunkRef, Cid, Codec, Key, Multihash, PeerId,
     dag::{DagNode, decode, links},
-    manifest::{ChunkListing, ChunkRef},
+    manifest::ChunkListing,
 };
 use tokio::sync::watch::Sender;
 

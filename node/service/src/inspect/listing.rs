@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 
 use p2p_protocol::{
-    Cid, Key,
+    ChunkRef, Cid, Key,
     catalogue::Publication,
-    manifest::{ChunkListing, ChunkRef, ManifestReader, ManifestRef, ManifestStep, ManifestWalker},
+    manifest::{ChunkListing, ManifestReader, ManifestRef, ManifestStep, ManifestWalker},
 };
 
 use super::{ReadError, fetch_error};

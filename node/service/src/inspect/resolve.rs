@@ -416,11 +416,7 @@ pub(super) async fn resolve_child(
 #[cfg(test)]
 mod tests {
     use libp2p::identity::Keypair;
-    use p2p_protocol::{
-        Codec,
-        catalogue::ContentKind,
-        manifest::{ChunkListing, ChunkRef},
-    };
+    use p2p_protocol::{ChunkRef, Codec, catalogue::ContentKind, manifest::ChunkListing};
 
     use super::*;
 

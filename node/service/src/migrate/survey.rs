@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use p2p_node_store as store;
 use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
-    PeerId,
+    ChunkRef, PeerId,
     catalogue::{EntryKey, Publication, format_1},
-    manifest::{ChunkListing, ChunkRef, ManifestReader, ManifestRef, ManifestStep},
+    manifest::{ChunkListing, ManifestReader, ManifestRef, ManifestStep},
 };
 use serde::{Deserialize, Serialize};
 

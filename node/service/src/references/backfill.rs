@@ -3,7 +3,7 @@
 //! Needed after a rebuild, which misses concurrent puts, and after failures.
 
 use p2p_node_store::StoreError;
-use p2p_protocol::{Key, manifest::ChunkRef, replication::references::RowChange};
+use p2p_protocol::{ChunkRef, Key, replication::references::RowChange};
 
 use super::{PAGE, ReferenceTable};
 
@@ -18,15 +18,15 @@ impl ReferenceTable {
         let now = self.local_time();
         let mut made = Vec::new();
         for held in &page {
-            let key = Key::from(&held.cid.hash);
+            let key = held.key();
             // An undecodable row counts as missing.
             if self.row(&key)?.is_none() {
-                made.push((key, RowChange::Renew(ChunkRef { cid: held.cid, length: held.length }, now)));
+                made.push((key, RowChange::Renew(*held, now)));
             }
         }
         let count = made.len() as u64;
         self.apply_all(made.into_iter())?;
         let last = page.last().filter(|_| page.len() == PAGE);
-        Ok((count, last.map(|held| Key::from(&held.cid.hash))))
+        Ok((count, last.map(ChunkRef::key)))
     }
 }

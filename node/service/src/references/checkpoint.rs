@@ -190,8 +190,7 @@ mod tests {
 
     use p2p_node_store::Store;
     use p2p_protocol::{
-        Cid, Codec,
-        manifest::ChunkRef,
+        ChunkRef, Cid, Codec,
         replication::{KeyRange, KeyRangeSet, Referrer},
     };
 

@@ -18,7 +18,6 @@ use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, StoreError};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
     Chunk, Key, MAX_CHUNK_BYTES, Multihash, PeerId,
-    manifest::ChunkRef,
     replication::{KeyRange, ReferenceRow, SCAN_ROWS, UploaderId, key_range, references::RowChange},
 };
 
@@ -192,8 +191,7 @@ impl ReferenceTable {
             return self.inner.store.put(chunk).await;
         }
         let uploader = UploaderId::from(peer);
-        // A chunk has 2 MiB at the most.
-        let entry = ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 };
+        let entry = chunk.to_ref();
         let (row, stored) = (self.row(&entry.key())?, self.inner.store.lookup(&entry.cid.hash)?.is_some());
         let (change, charge) = if row.as_ref().is_some_and(ReferenceRow::is_referenced) {
             (RowChange::Renew(entry, self.local_time()), None)
@@ -231,11 +229,11 @@ impl ReferenceTable {
         let (uploader, made) = (UploaderId::from(peer), self.is_built());
         let (mut renewed, mut edits, mut charges) = (Vec::with_capacity(hashes.len()), Vec::new(), Vec::new());
         for hash in hashes {
-            let Some(held) = self.inner.store.lookup(hash)? else {
+            let Some(entry) = self.inner.store.lookup(hash)? else {
                 renewed.push(false);
                 continue;
             };
-            let (entry, now) = (ChunkRef { cid: held.cid, length: held.length }, self.local_time());
+            let now = self.local_time();
             let row = self.row(&entry.key())?;
             if !row.as_ref().is_none_or(|row| row.is_renewable(now, self.inner.grace)) {
                 renewed.push(false);

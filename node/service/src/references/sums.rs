@@ -9,9 +9,8 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::atomic::Ordering};
 
 use p2p_node_store::StoreError;
 use p2p_protocol::{
-    Key,
+    ChunkRef, Key,
     audit::CommonRange,
-    manifest::ChunkRef,
     reconcile::{self, Fingerprint, IdBound, IdRanges, IdSum, ItemId},
     replication::{KeyRange, ReferenceRow, SCAN_ROWS, key_range},
 };

@@ -285,10 +285,9 @@ fn peer() -> PeerId {
 /// Returns a chunk of about a hundredth of a MiB.
 fn large(number: u64) -> (Chunk, ChunkRef) {
     let bytes = number.to_be_bytes().repeat(1310);
-    let entry = |chunk: &Chunk| ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 };
     let chunk = Chunk::new(Codec::Raw, bytes).expect("a small chunk");
-    let its = entry(&chunk);
-    (chunk, its)
+    let entry = chunk.to_ref();
+    (chunk, entry)
 }
 
 /// Uploads chunks from `peer` until it is refused. Returns the stored chunks.

@@ -224,8 +224,7 @@ fn confirmed_copies(
 #[cfg(test)]
 mod tests {
     use p2p_protocol::{
-        Cid, Codec,
-        manifest::ChunkRef,
+        ChunkRef, Cid, Codec,
         replication::{LocalTime, Referrer},
     };
 

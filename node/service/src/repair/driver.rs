@@ -17,8 +17,7 @@ use futures::{
 use p2p_node_store::StoreError;
 use p2p_node_util::runner::{StateMachineIo, now};
 use p2p_protocol::{
-    Key, PeerId,
-    manifest::ChunkRef,
+    ChunkRef, Key, PeerId,
     replication::{
         CopyCounts, KeyRange, PeerFlags, PullOutcome, ReferenceRow, RepairConfig, RepairInput, RepairLoop,
         RepairOutput, UploaderId, peer_rank::PeerRank,
@@ -170,7 +169,7 @@ impl<'a> RepairDriver<'a> {
         }
         match self.deps.store.damaged(None, MAX_DAMAGED) {
             Ok(damaged) => {
-                let ranges = damaged.iter().map(|entry| KeyRange::single(Key::from(&entry.cid.hash)));
+                let ranges = damaged.iter().map(|entry| KeyRange::single(entry.key()));
                 self.pending.extend(ranges.map(RepairInput::Changed));
             }
             Err(error) => tracing::warn!(%error, "cannot read the list of damaged chunks"),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use p2p_node_store::StoreError;
 use p2p_protocol::{
-    Cid, Key,
-    manifest::{ChunkRef, ManifestReader, ManifestRef, ManifestStep, ManifestWalker},
+    ChunkRef, Cid, Key,
+    manifest::{ManifestReader, ManifestRef, ManifestStep, ManifestWalker},
     replication::{KeyRange, KeyRangeSet, PIN, Referrer, indexer::IndexSource},
 };
 

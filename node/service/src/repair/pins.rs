@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use p2p_node_store::{PutOutcome, Store, StoreError};
 use p2p_protocol::{
-    Chunk, Cid, PeerId,
+    Chunk, ChunkRef, Cid, PeerId,
     catalogue::{EntryKey, Publication},
-    manifest::ChunkRef,
     replication::{PIN, indexer::IndexSource},
 };
 
@@ -299,11 +298,7 @@ fn id(target: &PinTarget, content: &Publication) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use p2p_protocol::{
-        Codec,
-        catalogue::ContentKind,
-        manifest::{ChunkListing, ChunkRef},
-    };
+    use p2p_protocol::{ChunkRef, Codec, catalogue::ContentKind, manifest::ChunkListing};
 
     use super::*;
     use crate::fixture::peer;

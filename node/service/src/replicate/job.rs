@@ -16,8 +16,7 @@ use std::{
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use p2p_node_store::{PutOutcome, StoreError};
 use p2p_protocol::{
-    Chunk, Multihash, PeerId,
-    manifest::ChunkRef,
+    Chunk, ChunkRef, Multihash, PeerId,
     replicate::{ReplicaPlan, ReplicaTally, max_candidates},
 };
 use tokio::{
@@ -156,8 +155,8 @@ impl ReplicationJobState {
         let remote_only = !self.options.local && shared.store.usage().capacity_bytes == 0;
         let put = if remote_only { Ok(PutOutcome::New) } else { shared.references.put(chunk.clone()).await };
         let kept = match put {
-            // A chunk is at most 2 MiB. It is queued after the put, or a renewal could consider it lost.
-            Ok(_) => self.queue_renewal(ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 }, since).await,
+            // The chunk is queued after the put, or a renewal could consider it lost.
+            Ok(_) => self.queue_renewal(chunk.to_ref(), since).await,
             Err(error) => Err(error),
         };
         // The error is recorded before the guard drops, because `finish` checks for errors once nothing is pending.

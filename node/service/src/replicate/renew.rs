@@ -21,8 +21,7 @@ use std::{
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use p2p_node_store::StoreError;
 use p2p_protocol::{
-    Chunk, Key, Multihash, PeerId,
-    manifest::ChunkRef,
+    Chunk, ChunkRef, Key, Multihash, PeerId,
     replicate::{ReplicaPlan, max_candidates},
 };
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use p2p_protocol::manifest::{ChunkRef, ENTRY_BYTES};
+use p2p_protocol::{ChunkRef, manifest::ENTRY_BYTES};
 use tokio::time::Instant;
 
 /// Chunks per page, and thus per renewal request. The 40 KiB are buffered until the page is full or due.

@@ -15,9 +15,9 @@ use p2p_node_net::Stream;
 use p2p_node_store::{BoundedRead, StoreError};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
-    Chunk, ChunkError, Cid, MAX_CHUNK_BYTES, Multihash, PeerId,
+    Chunk, ChunkError, ChunkRef, Cid, MAX_CHUNK_BYTES, Multihash, PeerId,
     token_bucket::TokenBucket,
-    wire::transfer::{HeldChunk, Offer, TransferMessage, WireError, carries_chunk, is_request, limit},
+    wire::transfer::{HeldChunk, TransferMessage, WireError, carries_chunk, is_request, limit},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
@@ -330,7 +330,7 @@ async fn handle_offers(
     shared: &TransferInner,
     peer: &PeerId,
     first: u32,
-    offers: Vec<Offer>,
+    offers: Vec<ChunkRef>,
     reservations: &SpaceReservations,
     replies: &mpsc::Sender<QueuedReply>,
 ) {
@@ -369,7 +369,7 @@ async fn handle_offers(
 async fn reserve_space(
     shared: &TransferInner,
     peer: &PeerId,
-    offer: &Offer,
+    offer: &ChunkRef,
     reservations: &SpaceReservations,
 ) -> TransferMessage {
     match shared.references.space_for(peer, &offer.cid.hash).await {
@@ -425,7 +425,7 @@ async fn handle_put(
 async fn handle_take(
     shared: &Arc<TransferInner>,
     peer: &PeerId,
-    (source, offer): (PeerId, Offer),
+    (source, offer): (PeerId, ChunkRef),
     reservations: &SpaceReservations,
     receive_budget: &Arc<Semaphore>,
 ) -> TransferMessage {

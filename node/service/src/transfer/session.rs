@@ -11,10 +11,8 @@ use std::{
 use bytes::Bytes;
 use futures::{AsyncReadExt as _, AsyncWrite};
 use p2p_protocol::{
-    Chunk, Cid, Multihash, PeerId,
-    wire::transfer::{
-        Greeting, HeldChunk, MAX_OFFERS, MAX_WANTS, Offer, TransferMessage, carries_chunk, is_response, limit,
-    },
+    Chunk, ChunkRef, Cid, Multihash, PeerId,
+    wire::transfer::{Greeting, HeldChunk, MAX_OFFERS, MAX_WANTS, TransferMessage, carries_chunk, is_response, limit},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
@@ -62,9 +60,9 @@ pub enum OfferReply {
 /// A request queued for the writer.
 enum TransferRequest {
     Want(Vec<Cid>, Arc<WantBatch>),
-    Offer { offer: Offer, answer: TransferReplySender<OfferReply>, permit: OwnedSemaphorePermit },
+    Offer { offer: ChunkRef, answer: TransferReplySender<OfferReply>, permit: OwnedSemaphorePermit },
     Put { cid: Cid, bytes: Bytes, answer: TransferReplySender<()>, permit: OwnedSemaphorePermit },
-    Take { source: PeerId, offer: Offer, answer: TransferReplySender<bool>, permit: OwnedSemaphorePermit },
+    Take { source: PeerId, offer: ChunkRef, answer: TransferReplySender<bool>, permit: OwnedSemaphorePermit },
     Have { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<Option<HeldChunk>>> },
     Renew { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<bool>> },
     Greet { answer: TransferReplySender<Greeting> },
@@ -180,7 +178,7 @@ impl TransferSession {
         .await
     }
 
-    pub(super) async fn offer(&self, offer: Offer) -> Result<OfferReply, TransferError> {
+    pub(super) async fn offer(&self, offer: ChunkRef) -> Result<OfferReply, TransferError> {
         let permit = self.permit(&self.state.puts, MIN_UNITS).await?;
         self.call(|answer| TransferRequest::Offer { offer, answer, permit }).await
     }
@@ -203,7 +201,7 @@ impl TransferSession {
     }
 
     /// Asks the peer to fetch a chunk from `source`. Returns whether it stored the chunk.
-    pub(super) async fn take(&self, source: PeerId, offer: Offer) -> Result<bool, TransferError> {
+    pub(super) async fn take(&self, source: PeerId, offer: ChunkRef) -> Result<bool, TransferError> {
         let permit = self.permit(&self.state.puts, units(offer.length as usize)).await?;
         self.call(|answer| TransferRequest::Take { source, offer, answer, permit }).await
     }

@@ -158,7 +158,7 @@ async fn existing_chunk_is_acknowledged_without_upload() {
     let chunk = chunk(1, 1 << 20);
     store.put(chunk.clone()).await.expect("enough space");
     a.store(peer(2), chunk.clone(), ready(None)).await.expect("it keeps it");
-    let offer = TransferMessage::Offer(vec![Offer { cid: *chunk.cid(), length: 1 << 20 }]);
+    let offer = TransferMessage::Offer(vec![ChunkRef { cid: *chunk.cid(), length: 1 << 20 }]);
     let (asked, answered) = (frame_len(&offer), frame_len(&TransferMessage::Kept));
     let (own, other) = (TransferMessage::Greeting(a.own_greeting()), TransferMessage::Greeting(b.own_greeting()));
     assert_eq!(a.transferred(), (frame_len(&own) + asked, frame_len(&other) + answered), "the frames, and no chunk");
@@ -545,13 +545,13 @@ async fn take_fetches_from_the_source_or_falls_back_to_upload() {
     assert!(a.transferred().0 < 1000 && c.transferred().0 > 500_000, "the other one sent it");
     // Repeated takes do not transfer the chunk again.
     let (frames, sent) = (a.shared.session(peer(2)).await.expect("it is open"), c.transferred().0);
-    let offer = Offer { cid: *given.cid(), length: 1 };
+    let offer = ChunkRef { cid: *given.cid(), length: 1 };
     let again = join_all((0..20).map(|_| frames.take(peer(3), offer))).await;
     assert!(again.iter().all(|kept| *kept == Ok(true)) && c.transferred().0 == sent, "{again:?}");
     // Concurrent takes of a new chunk transfer it only a few times.
     let wanted = chunk(8, 500_000);
     other.put(wanted.clone()).await.expect("enough space");
-    let offer = Offer { cid: *wanted.cid(), length: 1 };
+    let offer = ChunkRef { cid: *wanted.cid(), length: 1 };
     let at_once = join_all((0..100).map(|_| frames.take(peer(3), offer))).await;
     let times = (c.transferred().0 - sent) / 500_000;
     assert!(at_once.iter().all(|kept| *kept == Ok(true)) && (1..=4).contains(&times), "{times} times: {at_once:?}");

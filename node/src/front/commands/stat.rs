@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::{FutureExt as _, StreamExt as _, future::ready, stream};
-use p2p_protocol::PeerId;
+use p2p_protocol::{ChunkRef, PeerId};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -18,7 +18,7 @@ use crate::{
         inspect::{ChunkCopies, DagStat},
         repair::{CopyKind, RepairService},
     },
-    store::{Store, StoredChunk},
+    store::Store,
 };
 
 /// Index entries read per page. A page is at most a few hundred KiB.
@@ -124,7 +124,7 @@ fn local_chunks(store: Store, repair: RepairService) -> ResponseStream<LocalChun
         let last = page.last().map(|entry| (&entry.cid.hash).into());
         let done = page.len() < PAGE;
         let roles = repair.copy_kinds(page.iter().map(|entry| entry.cid.hash).collect()).await?;
-        let line = |(entry, (part, wanted)): (&StoredChunk, (CopyKind, u8))| {
+        let line = |(entry, (part, wanted)): (&ChunkRef, (CopyKind, u8))| {
             let role = match part {
                 CopyKind::Replica => "replica",
                 CopyKind::Cache => "cache",

@@ -3,10 +3,9 @@
 use std::io;
 
 use bytes::Bytes;
-use p2p_protocol::{Chunk, Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
+use p2p_protocol::{Chunk, ChunkRef, Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
 
 use crate::{
-    StoredChunk,
     disk::DiskFile,
     record::{
         DeletionReason, LogRecord, MAGIC, MAX_KEY_BYTES, MAX_VALUE_BYTES, SegmentSalt, array, body_checksum,
@@ -116,11 +115,11 @@ fn decode(head: &[u8], body: Bytes) -> Option<LogRecord> {
     }
 }
 
-fn decode_chunk(head: &[u8]) -> Option<StoredChunk> {
+fn decode_chunk(head: &[u8]) -> Option<ChunkRef> {
     let codec = Codec::from_code(u64::from(head[5]))?;
     let length = u32::from_be_bytes(array(head, 12)?);
     let hash = Multihash::from_bytes(head.get(16..16 + MULTIHASH_BYTES)?).ok()?;
-    (length as usize <= MAX_CHUNK_BYTES).then_some(StoredChunk { cid: Cid { codec, hash }, length })
+    (length as usize <= MAX_CHUNK_BYTES).then_some(ChunkRef { cid: Cid { codec, hash }, length })
 }
 
 /// Returns the key and value lengths from a value header.

@@ -6,10 +6,10 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
-use p2p_protocol::{Cid, Codec, Key, Multihash};
+use p2p_protocol::{ChunkRef, Cid, Codec, Key, Multihash};
 
 use super::table::IndexedChunk;
-use crate::{StoredChunk, segment::LogLocation};
+use crate::segment::LogLocation;
 
 /// Chunks of this size or more are not cached: hashing and sending them costs far more than the lookup.
 const SMALL_BYTES: u32 = 128 * 1024;
@@ -105,7 +105,7 @@ impl RecentWrites {
         let [.., segment, offset, length] = *slots.all[slots.ways(tag)].iter().find(|slot| has_tag(slot, tag))?;
         drop(slots);
         let codec = Codec::from_code(u64::from(length >> LENGTH_BITS))?;
-        let entry = StoredChunk { cid: Cid { codec, hash: *hash }, length: length & ((1 << LENGTH_BITS) - 1) };
+        let entry = ChunkRef { cid: Cid { codec, hash: *hash }, length: length & ((1 << LENGTH_BITS) - 1) };
         Some(IndexedChunk { location: LogLocation { segment, offset: u64::from(offset) }, entry })
     }
 
@@ -152,7 +152,7 @@ mod tests {
 
     fn sample(number: u32) -> (Key, IndexedChunk) {
         let hash = Multihash::of(HashCode::Blake3, &number.to_be_bytes());
-        let entry = StoredChunk { cid: Cid { codec: Codec::DagPb, hash }, length: number % SMALL_BYTES };
+        let entry = ChunkRef { cid: Cid { codec: Codec::DagPb, hash }, length: number % SMALL_BYTES };
         (
             Key::from(&hash),
             IndexedChunk { location: LogLocation { segment: number, offset: u64::from(number) * 7 }, entry },

@@ -6,14 +6,14 @@
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use p2p_protocol::{Cid, Codec, Key, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
+use p2p_protocol::{ChunkRef, Cid, Codec, Key, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
 
 use super::{
     Index, IndexWrite, change_tracker::ChangeTracker, compact_locations::CompactLocations,
     key_table_index::KeyTableIndex,
 };
 use crate::{
-    StoreError, StoredChunk,
+    StoreError,
     record::{MAX_VALUE_BYTES, SegmentSalt, VALUE_HEADER_BYTES, array, body_checksum, first_eight},
     segment::LogLocation,
 };
@@ -34,7 +34,7 @@ pub(crate) const MAX_TREE_BYTES: usize = 255;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct IndexedChunk {
     pub(crate) location: LogLocation,
-    pub(crate) entry: StoredChunk,
+    pub(crate) entry: ChunkRef,
 }
 
 /// Length and checksum of a value, which are needed to read and verify it.
@@ -187,13 +187,13 @@ impl IndexTable {
     }
 
     /// Returns up to `limit` damaged chunks not yet replaced, in key order, strictly after `after`.
-    pub(crate) fn all_damaged(&self, after: Option<Key>, limit: usize) -> Result<Vec<StoredChunk>, StoreError> {
+    pub(crate) fn all_damaged(&self, after: Option<Key>, limit: usize) -> Result<Vec<ChunkRef>, StoreError> {
         let pairs = self.index.range(&start(DAMAGED, after), &[DAMAGED + 1], limit)?;
         pairs.iter().map(|(_, value)| decode_chunk(value).map(|indexed| indexed.entry)).collect()
     }
 
     /// Returns the chunk's damage mark, if any.
-    pub(crate) fn damaged(&self, key: &Key) -> Result<Option<StoredChunk>, StoreError> {
+    pub(crate) fn damaged(&self, key: &Key) -> Result<Option<ChunkRef>, StoreError> {
         let value = self.index.get(&damaged_key(key))?;
         value.map(|value| decode_chunk(&value).map(|indexed| indexed.entry)).transpose()
     }
@@ -289,7 +289,7 @@ pub(crate) fn value_write(key: &[u8], value: Option<IndexedValue>) -> IndexWrite
 }
 
 pub(crate) fn encode_chunk(indexed: &IndexedChunk) -> Vec<u8> {
-    let IndexedChunk { location, entry: StoredChunk { cid, length } } = indexed;
+    let IndexedChunk { location, entry: ChunkRef { cid, length } } = indexed;
     let mut out = Vec::with_capacity(17 + MULTIHASH_BYTES);
     out.extend_from_slice(&location.segment.to_be_bytes());
     out.extend_from_slice(&location.offset.to_be_bytes());
@@ -311,7 +311,7 @@ fn decode_chunk(value: &[u8]) -> Result<IndexedChunk, StoreError> {
         let length = u32::from_be_bytes(array(value, 12)?);
         let codec = Codec::from_code(u64::from(*value.get(16)?))?;
         let hash = Multihash::from_bytes(value.get(17..)?).ok()?;
-        let indexed = IndexedChunk { location, entry: StoredChunk { cid: Cid { codec, hash }, length } };
+        let indexed = IndexedChunk { location, entry: ChunkRef { cid: Cid { codec, hash }, length } };
         (length as usize <= MAX_CHUNK_BYTES).then_some(indexed)
     };
     indexed().ok_or_else(|| StoreError::Index("a chunk entry is malformed".into()))

@@ -152,7 +152,7 @@ fn damage_marks_survive_an_index_rebuild() {
         let store = open(directory.path());
         assert_eq!(store.get(&chunks[2].cid().hash).await.expect("it reads"), None);
         let damaged = store.damaged(None, 9).expect("it reads");
-        assert_eq!(damaged, [StoredChunk { cid: *chunks[2].cid(), length: 42 }]);
+        assert_eq!(damaged, [ChunkRef { cid: *chunks[2].cid(), length: 42 }]);
         store.close().await.expect("it closes");
         fs::remove_dir_all(directory.path().join("index")).expect("it is there");
         let store = open(directory.path());

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use p2p_protocol::{Cid, Codec, catalogue::format_1::is_signed_for};
+use p2p_protocol::{ChunkRef, Cid, Codec, catalogue::format_1::is_signed_for};
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     open, run,
 };
 use crate::{
-    Store, StoreError, StoredChunk,
+    Store, StoreError,
     disk::Disk as _,
     format_1::{PEERS, PUBLICATIONS, convert_segments},
     index::{Index as _, sled::SledIndex},
@@ -70,7 +70,7 @@ fn convert(disk: &TestDisk, root: &Path) -> Result<Store, StoreError> {
 
 async fn assert_golden(store: Store) {
     let cid = Cid::of(Codec::Raw, b"hello world\n");
-    assert_eq!(all_chunks(&store), [StoredChunk { cid, length: 12 }]);
+    assert_eq!(all_chunks(&store), [ChunkRef { cid, length: 12 }]);
     assert!(store.get(&cid.hash).await.expect("it reads").is_some());
     assert_eq!(store.damaged(None, 9).expect("it reads").len(), 1);
     assert_eq!(store.record(b"key").expect("it reads").as_deref(), Some(&b"value"[..]));

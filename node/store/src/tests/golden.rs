@@ -16,14 +16,13 @@ fn records() -> Vec<(&'static str, LogRecord)> {
     let one = Chunk::new(Codec::Raw, &b"hello world\n"[..]).expect("it is short");
     let two = Chunk::new(Codec::DagPb, &b"\x0a\x02\x08\x01"[..]).expect("it is short");
     let three = Chunk::new(Codec::Raw, &b""[..]).expect("it is short");
-    let entry = |chunk: &Chunk| StoredChunk { cid: *chunk.cid(), length: chunk.len() as u32 };
     vec![
-        ("chunk", LogRecord::Chunk(entry(&one), one.bytes().clone())),
-        ("chunk", LogRecord::Chunk(entry(&two), two.bytes().clone())),
-        ("chunk", LogRecord::Chunk(entry(&three), three.bytes().clone())),
-        ("deletion removed", LogRecord::Deletion(entry(&two), DeletionReason::Removed, None)),
-        ("deletion damaged", LogRecord::Deletion(entry(&three), DeletionReason::Damaged, None)),
-        ("deletion removed, copied", LogRecord::Deletion(entry(&two), DeletionReason::Removed, Some(1))),
+        ("chunk", LogRecord::Chunk(one.to_ref(), one.bytes().clone())),
+        ("chunk", LogRecord::Chunk(two.to_ref(), two.bytes().clone())),
+        ("chunk", LogRecord::Chunk(three.to_ref(), three.bytes().clone())),
+        ("deletion removed", LogRecord::Deletion(two.to_ref(), DeletionReason::Removed, None)),
+        ("deletion damaged", LogRecord::Deletion(three.to_ref(), DeletionReason::Damaged, None)),
+        ("deletion removed, copied", LogRecord::Deletion(two.to_ref(), DeletionReason::Removed, Some(1))),
         ("value", LogRecord::Value(Bytes::from_static(b"key"), Bytes::from_static(b"value"))),
         ("value", LogRecord::Value(Bytes::from_static(b"gone"), Bytes::from_static(b""))),
         ("value removed", LogRecord::Unset(Bytes::from_static(b"gone"), None)),
@@ -79,7 +78,7 @@ fn a_store_of_format_2_opens() {
         std::fs::write(directory.path().join("format"), "2\n").expect("it can be written");
         let store = open(directory.path());
         let one = Chunk::new(Codec::Raw, &b"hello world\n"[..]).expect("it is short");
-        assert_eq!(all_chunks(&store), [StoredChunk { cid: *one.cid(), length: 12 }]);
+        assert_eq!(all_chunks(&store), [ChunkRef { cid: *one.cid(), length: 12 }]);
         assert_eq!(store.get(&one.cid().hash).await.expect("it reads"), Some(one));
         assert_eq!(store.damaged(None, 9).expect("it reads").len(), 1);
         let record = (Bytes::from_static(b"key"), Bytes::from_static(b"value"));

@@ -53,8 +53,8 @@ impl StoreModel {
         if known.is_some() { PutOutcome::Existing } else { PutOutcome::New }
     }
 
-    fn entries(&self) -> Vec<StoredChunk> {
-        self.chunks.values().map(|chunk| StoredChunk { cid: *chunk.cid(), length: chunk.len() as u32 }).collect()
+    fn entries(&self) -> Vec<ChunkRef> {
+        self.chunks.values().map(Chunk::to_ref).collect()
     }
 }
 

@@ -166,8 +166,8 @@ impl ExpectedStore {
     }
 
     pub(super) fn check(&self, store: &Store, what: &str) {
-        let mut found: BTreeMap<Key, StoredChunk> =
-            all_chunks(store).into_iter().map(|entry| (Key::from(&entry.cid.hash), entry)).collect();
+        let mut found: BTreeMap<Key, ChunkRef> =
+            all_chunks(store).into_iter().map(|entry| (entry.key(), entry)).collect();
         for name in 0..NAMES {
             let chunk = named(name);
             let entry = found.remove(&Key::from(&chunk.cid().hash));

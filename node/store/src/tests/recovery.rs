@@ -129,7 +129,7 @@ fn parallel_scan_counts_all_chunks_and_detects_every_loss() {
         assert_eq!((all_chunks(&store), counts(&store)), before);
         // A lost entry at either end of a scan range causes a rebuild.
         for at in [0, 7, 8, 127, 128, 247, 248, 255] {
-            let first = |entry: &&StoredChunk| Key::from(&entry.cid.hash).0[0] == at;
+            let first = |entry: &&ChunkRef| entry.key().0[0] == at;
             let lost = Key::from(&before.0.iter().find(first).expect("keys are hashes").cid.hash);
             store.with_index(|table| table.index().apply(vec![(table::chunk_key(&lost), None)])).expect("it writes");
             store.close().await.expect("it closes");
@@ -152,9 +152,9 @@ fn parallel_scan_counts_all_chunks_and_detects_every_loss() {
         let mut accounted = all_chunks(&store);
         assert_eq!(counts(&store).0, accounted.len() as u64);
         accounted.extend(&lost);
-        accounted.sort_unstable_by_key(|entry| Key::from(&entry.cid.hash));
+        accounted.sort_unstable_by_key(ChunkRef::key);
         assert_eq!(accounted, before.0);
-        let half = lost.iter().filter(|entry| Key::from(&entry.cid.hash).0[0] < 128).count();
+        let half = lost.iter().filter(|entry| entry.key().0[0] < 128).count();
         assert!(0 < half && half < lost.len());
         store.close().await.expect("it closes");
     });

@@ -5,12 +5,12 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    Cid, Codec, HashCode, Multihash,
+    ChunkRef, Cid, Codec, HashCode, Multihash,
     catalogue::{
         ContentKind, FORMAT_VERSION, MAX_CHUNKS, MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS, NameError,
         body::{decode, encode},
     },
-    manifest::{ChunkListing, ChunkRef},
+    manifest::ChunkListing,
     seal::WRAPPED_BYTES,
     wire::announce,
 };

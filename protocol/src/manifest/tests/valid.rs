@@ -187,12 +187,7 @@ fn a_manifest_of_two_inner_levels_is_read_and_its_own_chunks_are_found() {
     assert_eq!(trace.entries, written[130_900..131_300]);
     assert!(trace.leaves() <= 8 && trace.requested.len() - trace.leaves() == 3, "{}", trace.requested.len());
 
-    let all: BTreeMap<Key, ChunkRef> = source
-        .0
-        .values()
-        .map(|chunk| ChunkRef { cid: *chunk.cid(), length: chunk.len() as u32 })
-        .map(|entry| (entry.key(), entry))
-        .collect();
+    let all: BTreeMap<Key, ChunkRef> = source.0.values().map(Chunk::to_ref).map(|entry| (entry.key(), entry)).collect();
     assert_eq!(all.len(), 1094 + 3);
     for (from, to) in [(START, None), (key_at(0x4000), Some(key_at(0x8000))), (key_at(5), Some(key_at(5)))] {
         let trace = source.walk(&manifest, from, to);

@@ -75,7 +75,7 @@ fn golden_vectors() {
             "210000000700000018 010000000000000c 0000000000000000 0100000000200000".replace(' ', ""),
         ),
         (
-            TransferMessage::Offer(vec![Offer { cid, length: 12 }, Offer { cid: root, length: 0 }]),
+            TransferMessage::Offer(vec![ChunkRef { cid, length: 12 }, ChunkRef { cid: root, length: 0 }]),
             format!("300000000700000050 0155{hash}0000000c 0170{empty}00000000").replace(' ', ""),
         ),
         (
@@ -89,7 +89,7 @@ fn golden_vectors() {
         (TransferMessage::Renew(vec![cid.hash, root.hash]), format!("360000000700000044{hash}{empty}")),
         (TransferMessage::Renewed(vec![true, false]), "3700000007000000020100".into()),
         (
-            TransferMessage::Take(peer(1), Offer { cid, length: 12 }),
+            TransferMessage::Take(peer(1), ChunkRef { cid, length: 12 }),
             format!("38000000070000004e {ONE} 0155{hash}0000000c").replace(' ', ""),
         ),
         (TransferMessage::Unsupported, "7f0000000700000000".into()),
@@ -121,11 +121,11 @@ fn every_kind_has_a_limit_that_its_longest_message_meets() {
         TransferMessage::Chunk(vec![7; MAX_CHUNK_BYTES].into()),
         TransferMessage::Want(vec![cid.hash; MAX_WANTS]),
         TransferMessage::Have(vec![cid.hash; MAX_HAVES]),
-        TransferMessage::Offer(vec![Offer { cid, length: 0 }; MAX_OFFERS]),
+        TransferMessage::Offer(vec![ChunkRef { cid, length: 0 }; MAX_OFFERS]),
         TransferMessage::Holdings(vec![None; MAX_HAVES]),
         TransferMessage::Renew(vec![cid.hash; MAX_RENEWALS]),
         TransferMessage::Renewed(vec![true; MAX_RENEWALS]),
-        TransferMessage::Take(peer(2), Offer { cid, length: 1 }),
+        TransferMessage::Take(peer(2), ChunkRef { cid, length: 1 }),
     ] {
         assert_eq!(read(&bytes_of(&message, 1)), Ok((1, message)));
     }
@@ -137,12 +137,12 @@ fn invalid_messages_are_rejected() {
     let bytes = bytes_of(&TransferMessage::Put(cid, vec![0; MAX_CHUNK_BYTES + 1].into()), 1);
     assert!(matches!(read(&bytes), Err(WireError::Frame(FrameError::TooLong { .. }))));
     for message in [
-        TransferMessage::Offer(vec![Offer { cid, length: 2 * 1024 * 1024 + 1 }]),
+        TransferMessage::Offer(vec![ChunkRef { cid, length: 2 * 1024 * 1024 + 1 }]),
         TransferMessage::Holdings(vec![Some(HeldChunk { length: 2 * 1024 * 1024 + 1 })]),
     ] {
         assert!(matches!(read(&bytes_of(&message, 1)), Err(WireError::Value { field: "chunk length", .. })));
     }
-    let mut take = bytes_of(&TransferMessage::Take(peer(1), Offer { cid, length: 1 }), 1);
+    let mut take = bytes_of(&TransferMessage::Take(peer(1), ChunkRef { cid, length: 1 }), 1);
     take[HEADER_BYTES] = 1;
     assert_eq!(read(&take), Err(WireError::Value { field: "the first byte of a peer id", value: 1 }));
     assert_eq!(TransferMessage::decode(TAKE, Bytes::from_static(&[0; 77])), Err(WireError::Truncated));
@@ -160,7 +160,7 @@ fn invalid_messages_are_rejected() {
     assert_eq!(TransferMessage::decode(WANT, Bytes::new()), Err(WireError::Empty));
     assert_eq!(TransferMessage::decode(OFFER, Bytes::new()), Err(WireError::Empty));
     assert_eq!(TransferMessage::decode(WANT, Bytes::from_static(&[0x1e])), Err(WireError::Truncated));
-    let offers = vec![Offer { cid, length: 0 }; MAX_OFFERS + 1];
+    let offers = vec![ChunkRef { cid, length: 0 }; MAX_OFFERS + 1];
     assert!(matches!(
         read(&bytes_of(&TransferMessage::Offer(offers), 1)),
         Err(WireError::Frame(FrameError::TooLong { .. }))
@@ -212,7 +212,7 @@ fn any_length() -> impl Strategy<Value = u32> {
 fn any_message() -> impl Strategy<Value = TransferMessage> {
     let payload = || vec(any::<u8>(), 0..300).prop_map(Bytes::from);
     let held = any_length().prop_map(|length| HeldChunk { length });
-    let offer = || (any_cid(), any_length()).prop_map(|(cid, length)| Offer { cid, length });
+    let offer = || (any_cid(), any_length()).prop_map(|(cid, length)| ChunkRef { cid, length });
     prop_oneof![
         (1..=u8::MAX, any::<[u64; 3]>(), any::<[bool; 3]>(), "[a-z é]{0,40}").prop_map(
             |(version, numbers, [storing, full, leaving], label)| {

@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use p2p_node_net::simulated::SimulatedNetwork;
 use p2p_protocol::{
-    Key,
-    manifest::{ChunkRef, ManifestReader, ManifestRef, ManifestStep, ManifestWalker, UnrequestedChunk},
+    ChunkRef, Key,
+    manifest::{ManifestReader, ManifestRef, ManifestStep, ManifestWalker, UnrequestedChunk},
 };
 
 use super::*;
@@ -69,7 +69,7 @@ fn manifest(listing: &ChunkListing, entries: u64) -> ManifestRef {
 fn distinct(path: &Path, options: ReadOptions) -> Vec<ChunkRef> {
     let mut chunks = BTreeMap::new();
     chunks_of(path, options, |chunk| {
-        let entry = ChunkRef { cid: *chunk.cid(), length: u32::try_from(chunk.len()).expect("it is a chunk") };
+        let entry = chunk.to_ref();
         chunks.insert(entry.key(), entry);
     })
     .expect("it can be read");
