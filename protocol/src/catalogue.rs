@@ -26,7 +26,7 @@ pub(crate) use body::public_key_bytes;
 pub use body::{FORMAT_VERSION, MAX_CHUNKS, MAX_EXTENSION_BYTES, MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS};
 pub use error::InvalidPublication;
 pub use map::{CatalogueMap, DroppedPublication, MergeOutcome, MergeReport, SignedBytesSource};
-pub use name::{MAX_NAME_BYTES, NameError, check_label, check_name, label_from};
+pub use name::{MAX_NAME_BYTES, MIN_ADDRESS_BYTES, NameError, check_label, check_name, label_from};
 pub use quotas::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES, PublisherClass};
 pub use republish::{DisplacedPublication, RepublishOrder, floor_of, republish};
 pub(crate) use signed::decode_ignoring_signature;

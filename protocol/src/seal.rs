@@ -59,12 +59,12 @@ impl ContentKey {
 
     pub(crate) fn seal_bytes(&self, codec: Codec, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut hasher = blake3::Hasher::new_keyed(&self.salt_key);
-        let hash = hasher.update(&[codec_byte(codec)]).update(bytes).finalize();
+        let hash = hasher.update(&[codec.code()]).update(bytes).finalize();
         let salt = &hash.as_bytes()[..SALT_BYTES];
         let mut sealed = Vec::with_capacity(bytes.len() + OVERHEAD_BYTES);
         sealed.extend_from_slice(salt);
         sealed.extend_from_slice(bytes);
-        let (nonce, aad) = (Nonce::assume_unique_for_key([0; NONCE_LEN]), Aad::from([codec_byte(codec)]));
+        let (nonce, aad) = (Nonce::assume_unique_for_key([0; NONCE_LEN]), Aad::from([codec.code()]));
         let tag = self.chunk_key(salt)?.seal_in_place_separate_tag(nonce, aad, &mut sealed[SALT_BYTES..]).ok()?;
         sealed.extend_from_slice(tag.as_ref());
         Some(sealed)
@@ -88,7 +88,7 @@ impl ContentKey {
     /// Decrypts in place and returns the plaintext slice.
     pub(crate) fn open_bytes<'a>(&self, codec: Codec, sealed: &'a mut [u8]) -> Result<&'a mut [u8], WrongKey> {
         let (salt, ciphertext) = sealed.split_at_mut_checked(SALT_BYTES).ok_or(WrongKey)?;
-        let (nonce, aad) = (Nonce::assume_unique_for_key([0; NONCE_LEN]), Aad::from([codec_byte(codec)]));
+        let (nonce, aad) = (Nonce::assume_unique_for_key([0; NONCE_LEN]), Aad::from([codec.code()]));
         self.chunk_key(salt).ok_or(WrongKey)?.open_in_place(nonce, aad, ciphertext).map_err(|_| WrongKey)
     }
 
@@ -96,13 +96,6 @@ impl ContentKey {
     fn chunk_key(&self, salt: &[u8]) -> Option<LessSafeKey> {
         let key = Zeroizing::new(*blake3::keyed_hash(&self.derivation_key, salt).as_bytes());
         UnboundKey::new(&CHACHA20_POLY1305, &*key).ok().map(LessSafeKey::new)
-    }
-}
-
-fn codec_byte(codec: Codec) -> u8 {
-    match codec {
-        Codec::Raw => 0x55,
-        Codec::DagPb => 0x70,
     }
 }
 
@@ -137,7 +130,7 @@ impl RootKey {
     }
 
     pub(crate) fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
-        Zeroizing::new([&[codec_byte(self.codec)], &self.key.key[..]].concat())
+        Zeroizing::new([&[self.codec.code()], &self.key.key[..]].concat())
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, WrongKey> {

@@ -66,7 +66,8 @@ pub async fn start(
     Ok(receiver)
 }
 
-fn unix_seconds() -> u64 {
+/// Returns the system time in seconds since 1970, or 0 if it is earlier.
+pub(crate) fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 

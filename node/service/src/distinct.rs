@@ -13,7 +13,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_protocol::{ChunkRef, Cid, Codec, HashCode, Key, Multihash};
+use futures::future::try_join_all;
+use p2p_protocol::{
+    Chunk, ChunkRef, Cid, Codec, HashCode, Key, Multihash,
+    manifest::{ChunkListing, LEAF_ENTRIES, ManifestWriteError, ManifestWriter},
+};
+
+use crate::blocking::{BlockingError, BlockingPool};
 
 /// Record layout: key, codec, hash function, digest, length. Byte order equals manifest order: by key, then by codec.
 /// The key is stored because deriving it would cost a hash for each comparison.
@@ -21,6 +27,8 @@ const RECORD_BYTES: usize = KEY_BYTES + 1 + 1 + 32 + 4;
 const KEY_BYTES: usize = 32;
 /// Records buffered in memory (4.4 MiB) before a run is written to disk.
 const RUN_RECORDS: usize = 64 * 1024;
+/// Manifest entries per step: 320 KiB of chunks. This bounds memory and the time for which a step holds its thread.
+const STEP_ENTRIES: usize = 64 * LEAF_ENTRIES;
 /// Total read-ahead of the merge across all runs; no more than the buffer took.
 const MERGE_BYTES: usize = 4 << 20;
 
@@ -170,6 +178,33 @@ impl SortedChunks {
             taken.push(decode_record(&record));
         }
         Ok(taken)
+    }
+
+    /// Builds the listing and passes any manifest chunks to `put`. Also returns the number of listed chunks.
+    pub(crate) async fn into_listing<T, E: From<BlockingError>, F: Future<Output = Result<T, E>>>(
+        mut self,
+        blocking: &BlockingPool,
+        put: impl Fn(Chunk) -> F,
+        scratch_error: impl Fn(io::Error) -> E,
+        manifest_error: impl Fn(ManifestWriteError) -> E,
+    ) -> Result<(ChunkListing, u64), E> {
+        let (mut writer, mut chunks) = (ManifestWriter::new(), Vec::new());
+        loop {
+            let before = writer.entries();
+            let step = blocking.run(move || {
+                let push = |entry| writer.push(entry, &mut chunks);
+                (self.take(STEP_ENTRIES).map(|entries| entries.into_iter().try_for_each(push)), self, writer, chunks)
+            });
+            let pushed;
+            (pushed, self, writer, chunks) = step.await?;
+            pushed.map_err(&scratch_error)?.map_err(&manifest_error)?;
+            if writer.entries() == before {
+                let listing = writer.finish_listing(&mut chunks);
+                return try_join_all(chunks.into_iter().map(&put)).await.map(|_| (listing, before));
+            }
+            // Concurrent puts share a commit.
+            try_join_all(chunks.drain(..).map(&put)).await?;
+        }
     }
 
     fn next_record(&mut self) -> io::Result<Option<SortRecord>> {

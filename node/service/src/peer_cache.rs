@@ -3,11 +3,7 @@
 //! It also records which are storing peers: those seen within the last hour still count as such after a restart. The
 //! data is in the index tree `peers`; losing it only requires a bootstrap address. Only identified members are saved.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use libp2p::{Multiaddr, PeerId};
@@ -20,7 +16,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::{locate::LocateService, worker::WorkerHandle};
+use super::{clocks::unix_seconds, locate::LocateService, worker::WorkerHandle};
 
 const TREE: &str = "peers";
 /// Maximum saved peers: far above the target network size (a guess).
@@ -231,10 +227,6 @@ fn write(
         }
     }
     written
-}
-
-fn unix_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 #[cfg(test)]

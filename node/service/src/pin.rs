@@ -6,12 +6,7 @@
 use std::time::Duration;
 
 use p2p_node_store::{Store, StoreError, StoreUsage};
-use p2p_protocol::{
-    ChunkRef, Cid,
-    catalogue::Publication,
-    manifest::{LEAF_ENTRIES, ManifestWriter},
-    replication::repair_loop::FULL_THRESHOLD,
-};
+use p2p_protocol::{ChunkRef, Cid, catalogue::Publication, replication::repair_loop::FULL_THRESHOLD};
 use tokio::{
     sync::watch::Sender,
     time::{Instant, sleep},
@@ -30,8 +25,6 @@ use super::{
 
 /// Chunks checked per batch.
 const BATCH: usize = 1024;
-/// Entries of a manifest that are written in one step: 64 leaves.
-const STEP_ENTRIES: usize = 64 * LEAF_ENTRIES;
 /// Interval between checks for newly arrived chunks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without progress after which a missing chunk is requested from all peers. Longer than it takes to detect a dead
@@ -228,33 +221,11 @@ impl PinService {
 
     /// Builds and stores the manifest of a walked DAG, identical to the manifest that a publication would have.
     async fn build_manifest(&self, walked: WalkedDag) -> Result<Publication, PinError> {
-        let WalkedDag { mut content, mut sorted } = walked;
-        let mut writer = ManifestWriter::new();
-        loop {
-            let step = self.blocking.run(move || {
-                let entries = sorted.take(STEP_ENTRIES);
-                (sorted, entries)
-            });
-            let (rest, entries) = step.await?;
-            sorted = rest;
-            // The DAG cannot be pinned if the scratch file is unreadable or a link states an oversized chunk.
-            let entries = entries.map_err(|_| RepairError::Unpinnable)?;
-            let (mut chunks, ended) = (Vec::new(), entries.is_empty());
-            if ended {
-                content.chunks = writer.entries();
-                content.listing = writer.finish_listing(&mut chunks);
-                for chunk in chunks {
-                    self.repair.put(chunk).await?;
-                }
-                return Ok(content);
-            }
-            for entry in entries {
-                writer.push(entry, &mut chunks).map_err(|_| RepairError::Unpinnable)?;
-            }
-            for chunk in chunks {
-                self.repair.put(chunk).await?;
-            }
-        }
+        let put = |chunk| async { Ok(self.repair.put(chunk).await?) };
+        // The DAG cannot be pinned if the scratch file is unreadable or a link states an oversized chunk.
+        let failed = || PinError::from(RepairError::Unpinnable);
+        let (listing, chunks) = walked.sorted.into_listing(&self.blocking, put, |_| failed(), |_| failed()).await?;
+        Ok(Publication { listing, chunks, ..walked.content })
     }
 
     /// Checks that the root and manifest are available and that the missing chunks fit in the store.

@@ -38,8 +38,6 @@ use super::{
     worker::TaskGroup,
 };
 
-/// Bytes per semaphore permit.
-const UNIT_BYTES: u64 = 1024;
 /// Permits for the chunks in flight of all adds. With the session buffers, a daemon stays under 256 MiB.
 const NODE_UNITS: usize = 48 * 1024;
 /// Backoff for a full peer. Without it each chunk would cost a round trip for the same refusal.

@@ -47,6 +47,8 @@ use super::{
     worker::{TaskGroup, WorkerHandle},
 };
 
+/// Bytes per permit of the semaphores that limit chunks in flight.
+pub(crate) const UNIT_BYTES: u64 = 1024;
 /// Inbound streams that wait to be accepted: a network of a hundred peers may greet at once (a guess).
 const ACCEPT_BACKLOG: usize = 128;
 /// Inbound sessions of one peer: the one in use, and one that takes over after a reconnection.

@@ -356,7 +356,6 @@ impl From<StoreError> for Error {
                 Self::refused(message).hint("nothing is lost: free some space on this disk, and start again")
             }
             StoreError::TooNew { .. } => Self::failed(message).hint("run the newer version of p2p-node on it"),
-            StoreError::TooOld { .. } => Self::failed(message).hint("move it aside, and add your files again"),
             StoreError::Io { .. } | StoreError::Index(_) => {
                 Self::failed(message).hint("check the disk and its permissions, then try again")
             }

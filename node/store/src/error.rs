@@ -35,14 +35,6 @@ pub enum StoreError {
         /// Free bytes available.
         free: u64,
     },
-    /// The directory's format can no longer be converted. No format is that old yet.
-    #[error("the data directory has format {found}, which is no longer supported; this version uses format {known}")]
-    TooOld {
-        /// Format of the directory.
-        found: u32,
-        /// Format that this version writes.
-        known: u32,
-    },
     /// An I/O operation failed.
     #[error("{doing}: {source}")]
     Io {

@@ -89,7 +89,7 @@ fn check_space(disk: &dyn Disk, directory: &Path, reserve_bytes: u64) -> Result<
         disk.remove(&partial).map_err(|e| io_error("removing", &partial, e))?;
     }
     let mut needed = reserve_bytes;
-    for number in segment_numbers(disk, directory)? {
+    for number in segment::numbers(disk, directory)? {
         let path = segment::path(directory, number);
         let length =
             disk.open(&path, false).and_then(|file| file.length()).map_err(|e| io_error("reading", &path, e))?;
@@ -102,17 +102,9 @@ fn check_space(disk: &dyn Disk, directory: &Path, reserve_bytes: u64) -> Result<
     Ok(())
 }
 
-/// Returns the segment numbers in ascending order.
-fn segment_numbers(disk: &dyn Disk, directory: &Path) -> Result<Vec<u32>, StoreError> {
-    let names = disk.list(directory).map_err(|e| io_error("listing", directory, e))?;
-    let mut numbers: Vec<u32> = names.iter().filter_map(|name| segment::number(name, ".seg")).collect();
-    numbers.sort_unstable();
-    Ok(numbers)
-}
-
 /// Converts the segments that are still of format 1, and returns the next free number.
 pub(super) fn convert_segments(disk: &dyn Disk, directory: &Path) -> Result<u32, StoreError> {
-    let numbers = segment_numbers(disk, directory)?;
+    let numbers = segment::numbers(disk, directory)?;
     let mut logged = Instant::now();
     for (done, number) in numbers.iter().enumerate() {
         if logged.elapsed() >= PROGRESS_EVERY {

@@ -88,7 +88,7 @@ pub use self::{
     layout::FORMAT,
     scrub::{ScrubCursor, ScrubStep},
     shared::StoreTimings,
-    usage::{BoundedRead, PutOutcome, RemovedChunks, StoreUsage},
+    usage::{BoundedRead, PutOutcome, RemovedChunks, StoreUsage, space_needed},
 };
 
 /// Segment size: small enough to compact in seconds, large enough to keep the file count low.

@@ -142,9 +142,7 @@ impl ScrubReader<'_> {
                 ScrubCursor { next: LogLocation { segment: 0, offset: 0 }, end }
             }
         };
-        let names = disk.list(directory).map_err(|e| io_error("listing", directory, e))?;
-        let mut numbers: Vec<u32> = names.iter().filter_map(|name| segment::number(name, ".seg")).collect();
-        numbers.sort_unstable();
+        let mut numbers = segment::numbers(&**disk, directory)?;
         let ScrubCursor { mut next, end } = position;
         numbers.retain(|number| (next.segment..=end.segment).contains(number));
         for number in numbers {

@@ -9,7 +9,9 @@ use std::{
 };
 
 use super::{
+    StoreError,
     disk::{Disk, DiskFile},
+    log::io_error,
     record::{COMMON_BYTES, MAGIC, RecordHeader, SegmentSalt, array, first_eight},
 };
 
@@ -48,6 +50,14 @@ pub(super) fn number(name: &str, extension: &str) -> Option<u32> {
         return None;
     }
     digits.parse().ok()
+}
+
+/// Returns the segment numbers in ascending order.
+pub(super) fn numbers(disk: &dyn Disk, directory: &Path) -> Result<Vec<u32>, StoreError> {
+    let names = disk.list(directory).map_err(|e| io_error("listing", directory, e))?;
+    let mut numbers: Vec<u32> = names.iter().filter_map(|name| number(name, ".seg")).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
 /// A decoded segment header.

@@ -45,6 +45,11 @@ pub struct StoreUsage {
     pub full: bool,
 }
 
+/// Returns the bytes to reserve or charge for a chunk: its `length` plus an upper bound on the log and index overhead.
+pub fn space_needed(length: u32) -> u64 {
+    u64::from(length) + 256
+}
+
 /// Usage at which the store becomes full, and below which it stops being full.
 const FULL_PERCENT: u128 = 95;
 const FREE_PERCENT: u128 = 85;

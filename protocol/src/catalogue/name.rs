@@ -7,7 +7,7 @@ pub const MAX_NAME_BYTES: usize = 255;
 
 /// Minimum length of text treated as a CID or peer id. No real address is shorter (the shortest in use is a 20-byte
 /// digest in base32), whereas "11" would decode to an empty peer id.
-const MIN_ADDRESS_BYTES: usize = 40;
+pub const MIN_ADDRESS_BYTES: usize = 40;
 
 /// Checks that a label (a file name for display) is a single path component.
 pub fn check_label(label: &str) -> Result<(), NameError> {

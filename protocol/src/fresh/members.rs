@@ -201,11 +201,6 @@ impl QuorumMembers {
         self.origin != LogOrigin::Lost || self.is_complete()
     }
 
-    /// Returns the members that this node still needs an introduction to.
-    pub fn pending_introductions(&self) -> impl Iterator<Item = PeerId> + '_ {
-        self.rows.iter().filter(|(_, row)| row.introduced != Some(true)).map(|(peer, _)| *peer)
-    }
-
     /// Returns all members except this node, for sending to a peer. Connected members count as seen now.
     pub fn report(&self, now: u64, is_connected: impl Fn(&PeerId) -> bool) -> Vec<ReportedMember> {
         let member = |(peer, row): (&PeerId, &MemberRecord)| {

@@ -152,7 +152,7 @@ impl Ledger {
         &self.network_name
     }
 
-    pub(super) fn network_tag(&self) -> NetworkTag {
+    pub(crate) fn network_tag(&self) -> NetworkTag {
         self.network_tag
     }
 

@@ -119,12 +119,9 @@ impl OwnPublications {
                 loaded
             }
         };
-        let (mut unconfirmed, mut after) = (UnconfirmedPublications::default(), None::<Bytes>);
-        loop {
-            let page = store.records(records::DISPLACED, after.as_deref(), PAGE_RECORDS)?;
-            let Some((end, _)) = page.last() else { break };
-            after = Some(end.clone());
-            unconfirmed.add_displaced(page.iter().filter_map(|(_, value)| records::decode_displaced(network, value)));
+        let mut unconfirmed = UnconfirmedPublications::default();
+        for record in store.each_record(records::DISPLACED) {
+            unconfirmed.add_displaced(records::decode_displaced(network, &record?.1));
         }
         Ok(Self {
             publishing: Mutex::new(unconfirmed),

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{CatchUpService, SessionError, capable_peers, hello, run_session, session};
-use crate::{catalogue::ledger::Ledger, worker::WorkerHandle};
+use crate::{catalogue::ledger::Ledger, clocks::unix_seconds, worker::WorkerHandle};
 
 /// Key prefix of member records, followed by the network tag and the peer id.
 const MEMBER_PREFIX: &[u8] = b"fresh/member/";
@@ -47,8 +47,6 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// Interval for saving the last-seen time of connected members and expiring long-absent members.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
-/// Records read per page.
-const PAGE: usize = 512;
 
 /// Records that the log starts with the new identity `peer`, which has published nothing, and deletes all member
 /// records. `founding` means that the node has no network to join.
@@ -56,13 +54,7 @@ const PAGE: usize = 512;
 /// # Errors
 /// Fails if the store fails.
 pub async fn record_log_origin(store: &Store, peer: &PeerId, founding: bool) -> Result<(), StoreError> {
-    loop {
-        let members = store.records(MEMBER_PREFIX, None, PAGE)?;
-        if members.is_empty() {
-            break;
-        }
-        store.change_records(members.into_iter().map(|(key, _)| (key, None)).collect()).await?;
-    }
+    store.remove_records(MEMBER_PREFIX).await?;
     let value = [&peer.to_bytes()[..], &[u8::from(founding)]].concat();
     store.put_record(Bytes::from_static(ORIGIN_RECORD), value.into()).await
 }
@@ -90,15 +82,9 @@ impl MemberStore {
         let (store, local) = (ledger.store().clone(), ledger.local());
         let prefix = prefix(&ledger);
         let mut rows = Vec::new();
-        let mut after: Option<Bytes> = None;
-        loop {
-            let page = store.records(&prefix, after.as_deref(), PAGE)?;
-            let Some((last, _)) = page.last() else { break };
-            after = Some(last.clone());
-            let row = |(key, value): &(Bytes, Bytes)| {
-                Some((PeerId::from_bytes(&key[prefix.len()..]).ok()?, decode_row(value)?))
-            };
-            rows.extend(page.iter().filter_map(row));
+        for record in store.each_record(&prefix) {
+            let (key, value) = record?;
+            rows.extend(PeerId::from_bytes(&key[prefix.len()..]).ok().zip(decode_row(&value)));
         }
         let origin = match store.record(ORIGIN_RECORD)?.as_deref().and_then(<[u8]>::split_last) {
             Some((founding, peer)) if *peer == local.to_bytes() => match founding {
@@ -446,7 +432,7 @@ fn has_name(signed_bytes: &[u8], name: &str) -> bool {
 }
 
 fn prefix(ledger: &Ledger) -> Vec<u8> {
-    [MEMBER_PREFIX, &blake3::hash(ledger.network_name().as_bytes()).as_bytes()[..8]].concat()
+    [MEMBER_PREFIX, &ledger.network_tag()].concat()
 }
 
 /// Encodes a member record: last-seen time, complete flag and introduction state.
@@ -468,8 +454,4 @@ fn decode_row(value: &[u8]) -> Option<MemberRecord> {
         _ => return None,
     };
     Some(MemberRecord { last_seen: u64::from_be_bytes(*seen), complete: *complete == 1, introduced })
-}
-
-fn unix_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

@@ -17,7 +17,9 @@ use rustix::{
 };
 
 const FILE: OFlags = OFlags::RDWR.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
-const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// Flags that open a directory without following a symlink.
+pub(super) const DIRECTORY: OFlags =
+    OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Creates a file, failing if it exists. Blocks.
 pub(super) fn new_file(directory: impl AsFd, name: &str, mode: Mode) -> rustix::io::Result<File> {

@@ -14,11 +14,10 @@ use rustix::{
     io::Errno,
 };
 
-use super::modes::unlock;
+use super::{modes::unlock, ownership::DIRECTORY};
 
 /// Buffer size for comparing two files.
 const COMPARE_BYTES: usize = 256 * 1024;
-const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 const FILE: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
 /// Deletes everything under `old`/`name` that is identical under `new`/`new_name`. Returns whether anything remains.

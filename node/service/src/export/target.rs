@@ -37,7 +37,8 @@ use crate::{fetch::ChunkSource, inspect::ResolvedNode, reason::reason};
 const MAX_FILE_NAME_BYTES: usize = 255;
 /// Trailing CID characters in a partial's name. Twelve carry 60 bits.
 const CID_CHARACTERS: usize = 12;
-const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+/// Flags that open a directory named by the user, which may be a symlink.
+const USER_DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 /// Describes the content that a target is opened for.
 #[derive(Clone, Debug)]
@@ -164,7 +165,7 @@ impl ExportTarget {
     pub(super) fn open(spec: &TargetSpec, options: &GetOptions) -> Result<Self> {
         let (parent_path, mut name) = resolve_path(spec, options)?;
         let renamed_from = NameRules::substitute(&parent_path, &name).map(|new| std::mem::replace(&mut name, new));
-        let parent = rustix::fs::open(&parent_path, DIRECTORY, Mode::empty()).map_err(|why| {
+        let parent = rustix::fs::open(&parent_path, USER_DIRECTORY, Mode::empty()).map_err(|why| {
             let directory = parent_path.display().to_string();
             match why {
                 rustix::io::Errno::NOENT => ExportError::NoDirectory(directory),
@@ -218,7 +219,7 @@ impl ExportTarget {
     /// Opens the directory to merge into, if any, following a symbolic link. The partial is placed inside it if files
     /// cannot be moved in from its parent: that is on another disk or not writable, as for a home directory.
     fn prepare_merge(&mut self) -> io::Result<()> {
-        let into = match rustix::fs::openat(&self.parent, &*self.name, DIRECTORY, Mode::empty()) {
+        let into = match rustix::fs::openat(&self.parent, &*self.name, USER_DIRECTORY, Mode::empty()) {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
             into => into?,
         };

@@ -32,7 +32,8 @@ use super::{
     file,
     modes::{ModePolicy, restore, restore_directory, restore_link, unlock},
     names::NameRules,
-    ownership, space, sparse,
+    ownership::{self, DIRECTORY},
+    space, sparse,
 };
 use crate::fetch::ChunkSource;
 
@@ -127,8 +128,6 @@ impl Drop for OutputDir {
         }
     }
 }
-
-const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// A directory with entries that have not been started yet.
 struct WriteFrame {

@@ -25,7 +25,6 @@ use crate::{
     fetch::{ChunkSource, FetchError, FetchJob},
     holders::HolderFinder,
     progress::JobProgress,
-    reason::reason,
 };
 
 /// Chunks per query: the capacity of one request.
@@ -89,10 +88,16 @@ pub(super) async fn check(
             now.total_bytes = found.stated_bytes;
         });
         // This call writes to disk only once per 65,536 chunks.
-        distinct.push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|why| scratch_error(inspect, &why))
+        distinct
+            .push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX))
+            .map_err(|why| ReadError::scratch(&inspect.scratch, &why))
     })
     .await?;
-    let sorted = inspect.blocking.run(move || distinct.sorted()).await?.map_err(|why| scratch_error(inspect, &why))?;
+    let sorted = inspect
+        .blocking
+        .run(move || distinct.sorted())
+        .await?
+        .map_err(|why| ReadError::scratch(&inspect.scratch, &why))?;
     let mut listings: Vec<(ChunkListing, u64)> = Vec::new();
     for publication in inspect.catalogue.by_root(&found.source.stored_cid(root)) {
         let listing = (publication.listing, publication.chunks);
@@ -155,7 +160,7 @@ impl DagChecker<'_> {
                     })
                     .await?;
                 sorted = rest;
-                let batch = batch.map_err(|why| scratch_error(self.inspect, &why))?;
+                let batch = batch.map_err(|why| ReadError::scratch(&self.inspect.scratch, &why))?;
                 ended = batch.len() < BATCH;
                 linked.extend(batch.into_iter().map(|entry| (entry.key(), entry)));
             }
@@ -253,10 +258,6 @@ impl DagChecker<'_> {
     fn read_error(&self, why: &FetchError) -> ReadError {
         fetch_error(self.reference, why)
     }
-}
-
-pub(super) fn scratch_error(inspect: &Inspect, why: &std::io::Error) -> ReadError {
-    ReadError::Scratch { directory: inspect.scratch.display().to_string(), why: reason(why) }
 }
 
 /// Visits `root` and each descendant at least once, with its length if known. Raw leaves are not fetched. Returns

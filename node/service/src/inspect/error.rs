@@ -1,8 +1,10 @@
 //! Errors from resolving and reading references.
 
+use std::{io, path::Path};
+
 use p2p_protocol::{Cid, dag::DagError};
 
-use crate::{blocking::BlockingError, fetch::FetchError};
+use crate::{blocking::BlockingError, fetch::FetchError, reason::reason};
 
 /// An error from reading a reference. `reference` fields hold the text as the user wrote it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -76,6 +78,13 @@ pub enum ReadError {
     Scratch { directory: String, why: String },
     #[error(transparent)]
     Unfinished(#[from] BlockingError),
+}
+
+impl ReadError {
+    /// Describes the failure of a temporary file in `directory`.
+    pub(crate) fn scratch(directory: &Path, why: &io::Error) -> Self {
+        Self::Scratch { directory: directory.display().to_string(), why: reason(why) }
+    }
 }
 
 /// Maximum number of unresponsive peers named in a message.

@@ -17,7 +17,6 @@ use super::{
 use crate::{
     distinct::{DistinctChunks, SortedChunks},
     fetch::ChunkSource as _,
-    reason::reason,
 };
 
 /// The content that pinning a reference would keep.
@@ -111,10 +110,7 @@ impl Inspect {
     async fn walk_unpublished(&self, reference: &str) -> Result<WalkedDag> {
         // An unknown name fails here with the proper error.
         let found = self.resolve(reference).await?;
-        let scratch_error = |why: std::io::Error| ReadError::Scratch {
-            directory: self.scratch.display().to_string(),
-            why: reason(&why),
-        };
+        let scratch_error = |why| ReadError::scratch(&self.scratch, &why);
         let root = *found.chunk.cid();
         let mut distinct = DistinctChunks::new(&self.scratch);
         // A stored encrypted chunk is longer than its plaintext.

@@ -9,7 +9,6 @@ use super::{Inspect, ReadError, ResolvedNode, Result, fetch_error, kind, measure
 use crate::{
     distinct::DistinctChunks,
     fetch::{ChunkSource as _, FetchError},
-    reason::reason,
 };
 
 /// Chunks per query: the capacity of one request.
@@ -57,10 +56,7 @@ pub struct ChunkCopies {
 pub(super) async fn stat(inspect: &Inspect, found: &ResolvedNode, reference: &str, placement: bool) -> Result<DagStat> {
     let root = *found.chunk.cid();
     let mut distinct = DistinctChunks::new(&inspect.scratch);
-    let scratch_error = |why: std::io::Error| ReadError::Scratch {
-        directory: inspect.scratch.display().to_string(),
-        why: reason(&why),
-    };
+    let scratch_error = |why| ReadError::scratch(&inspect.scratch, &why);
     let size = measure::walk(&found.source, root, reference, true, |cid, bytes| {
         // This call writes to disk only once per 65,536 chunks.
         distinct.push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(scratch_error)

@@ -5,17 +5,13 @@ use std::{borrow::Cow, sync::Arc};
 use p2p_node_util::plain_text;
 use p2p_protocol::{
     Chunk, Cid, CidError, Codec, PeerId,
-    catalogue::{ContentKind, Publication},
+    catalogue::{ContentKind, MIN_ADDRESS_BYTES, Publication},
     dag::{DagError, DagNode, DirectoryEntry, NameLookup, NameLookupState, decode},
     seal::{RootKey, WrappedKey},
 };
 
 use super::{Inspect, ReadError, Result, dag_error, fetch_error, measure::NODE_BYTES};
 use crate::fetch::{ChunkSource, DecodedChunk, FetchJob};
-
-/// Minimum length of text treated as a CID or peer id. A 32-byte digest is always longer, whereas "11" would decode to
-/// an empty peer id.
-const MIN_ADDRESS_BYTES: usize = 40;
 
 /// The DAG node that a reference resolves to.
 #[derive(Clone, Debug)]

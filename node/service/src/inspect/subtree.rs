@@ -2,7 +2,7 @@
 
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink, seal::OVERHEAD_BYTES};
 
-use super::{Inspect, ReadError, Result, check::scratch_error, kind, measure::measure_dag};
+use super::{Inspect, ReadError, Result, kind, measure::measure_dag};
 use crate::{distinct::DistinctChunks, fetch::ChunkSource as _};
 
 impl Inspect {
@@ -42,7 +42,7 @@ impl Inspect {
         let overhead = if found.source.decrypts() { OVERHEAD_BYTES as u64 } else { 0 };
         let visit = |cid, bytes: u64| {
             let bytes = u32::try_from(bytes.saturating_add(overhead)).unwrap_or(u32::MAX);
-            distinct.push(&cid, bytes).map_err(|why| scratch_error(self, &why))
+            distinct.push(&cid, bytes).map_err(|why| ReadError::scratch(&self.scratch, &why))
         };
         measure_dag(&found.source, root, reference, visit).await?;
         Ok(distinct)

@@ -19,7 +19,6 @@ use p2p_node_store::{
 use p2p_protocol::{
     Chunk, Cid, PeerId,
     catalogue::{MAX_VERSIONS, Publication, format_1::decode},
-    manifest::{LEAF_ENTRIES, ManifestWriter},
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -31,7 +30,6 @@ use crate::{
     fetch::{ChunkSource, FetchError, FetchService},
     inspect::{ReadError, measure_dag},
     locate::LocateService,
-    reason::reason,
     repair::RepairService,
     replicate::ReplicateService,
     worker::WorkerHandle,
@@ -42,8 +40,6 @@ pub const ADOPT_AFTER: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Bounds of the exponential backoff between passes. The backoff resets when a peer connects.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(60 * 60);
-/// Manifest entries written per batch: 320 KiB of manifest chunks.
-const BATCH_ENTRIES: usize = 64 * LEAF_ENTRIES;
 
 /// Republishes the records under [`PUBLICATIONS`].
 #[derive(Debug)]
@@ -195,25 +191,14 @@ impl Republisher {
             (self.walk(&LocalChunkSource(self.store.clone(), self.locate.local()), unlisted).await?, None)
         };
         let put = |chunk| async {
-            match &job {
-                Some(job) => job.submit(chunk).await,
-                None => self.repair.put(chunk).await,
-            }
+            Ok(match &job {
+                Some(job) => job.submit(chunk).await?,
+                None => self.repair.put(chunk).await?,
+            })
         };
-        let mut sorted = self.blocking.run(move || distinct.sorted()).await??;
-        let (mut writer, mut manifest) = (ManifestWriter::new(), Vec::new());
-        loop {
-            let entries;
-            (entries, sorted) = self.blocking.run(move || (sorted.take(BATCH_ENTRIES), sorted)).await?;
-            let entries = entries?;
-            if entries.is_empty() {
-                break;
-            }
-            entries.into_iter().try_for_each(|entry| writer.push(entry, &mut manifest))?;
-            futures::future::try_join_all(manifest.drain(..).map(put)).await?;
-        }
-        let (chunks, listing) = (writer.entries(), writer.finish_listing(&mut manifest));
-        futures::future::try_join_all(manifest.into_iter().map(put)).await?;
+        let sorted = self.blocking.run(move || distinct.sorted()).await??;
+        let (listing, chunks) =
+            sorted.into_listing(&self.blocking, put, MigrateError::from, MigrateError::from).await?;
         if let Some(job) = job {
             job.finish().await?;
         }
@@ -230,7 +215,7 @@ impl Republisher {
         let visit = |cid, bytes: u64| {
             distinct
                 .push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX))
-                .map_err(|why| ReadError::Scratch { directory: self.scratch.display().to_string(), why: reason(&why) })
+                .map_err(|why| ReadError::scratch(&self.scratch, &why))
         };
         measure_dag(source, publication.root, &publication.label, visit).await?;
         Ok(distinct)

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, StoreError};
+use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, StoreError, space_needed};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
     Chunk, Key, MAX_CHUNK_BYTES, Multihash, PeerId,
@@ -27,8 +27,6 @@ use super::{ReferenceTable, edit};
 const ESTABLISHED_QUARTERS: u64 = 3;
 /// Quota shared by all new peers, in quarters. In a new network it covers all running adds.
 const NEWCOMER_QUARTERS: u64 = 2;
-/// Log and index overhead charged per chunk, so that small chunks are not free.
-const OVERHEAD_BYTES: u64 = 256;
 /// Maximum number of tracked uploaders (about 100 KiB). Beyond it, only established peers are added.
 const MAX_UPLOADERS: usize = 4096;
 /// Maximum number of established peers, from this run and from earlier runs each. Matches the table of storing peers.
@@ -136,11 +134,6 @@ impl Drop for QuotaCharge<'_> {
     }
 }
 
-/// Returns the bytes charged for a chunk of `length` bytes.
-fn cost(length: u32) -> u64 {
-    u64::from(length) + OVERHEAD_BYTES
-}
-
 impl UploadQuotas {
     fn usage(&self) -> MutexGuard<'_, QuotaUsage> {
         // Nothing under this lock panics.
@@ -150,7 +143,7 @@ impl UploadQuotas {
     /// Releases the uploader's charge for a chunk that is deleted or becomes referenced.
     pub(super) fn release(&self, row: &ReferenceRow) {
         if let Some(uploader) = row.uploader() {
-            self.usage().subtract(uploader, cost(row.entry.length));
+            self.usage().subtract(uploader, space_needed(row.entry.length));
         }
     }
 
@@ -160,7 +153,7 @@ impl UploadQuotas {
     }
 
     fn try_charge(&self, uploader: UploaderId, length: u32, stored: ChargeState, free: u64) -> Option<QuotaCharge<'_>> {
-        let bytes = cost(length);
+        let bytes = space_needed(length);
         let (free, before) = match stored {
             ChargeState::ChargedTo(before) if before == uploader => {
                 return Some(QuotaCharge { quotas: self, taken: None, before: None });
@@ -359,7 +352,7 @@ fn scan_usage(keys: &KeyTable) -> Result<HashMap<UploaderId, u64>, StoreError> {
         let rows: Vec<(Key, Bytes)> = keys.range(range.from.., SCAN_ROWS)?;
         for row in rows.iter().filter_map(|(_, bytes)| ReferenceRow::from_bytes(bytes)) {
             if let Some(uploader) = row.uploader() {
-                found.add(uploader, cost(row.entry.length));
+                found.add(uploader, space_needed(row.entry.length));
             }
         }
         match rows.last().and_then(|(last, _)| key_range::after(last)) {

@@ -14,7 +14,7 @@ use futures::{
     future::{BoxFuture, OptionFuture, ready},
     stream::FuturesUnordered,
 };
-use p2p_node_store::StoreError;
+use p2p_node_store::{StoreError, space_needed};
 use p2p_node_util::runner::{StateMachineIo, now};
 use p2p_protocol::{
     ChunkRef, Key, PeerId,
@@ -350,9 +350,6 @@ async fn query_holdings(deps: RepairDeps, request: u64, peer: PeerId, entries: V
     Some(RepairInput::Holdings { request, has })
 }
 
-/// Upper bound on the store's overhead per chunk. An overestimate is harmless.
-const OVERHEAD_BYTES: u64 = 256;
-
 /// Space reserved for a chunk in flight, so that concurrent fetches do not exceed what the store accepts.
 struct PullReservation {
     reserved: Arc<AtomicU64>,
@@ -361,7 +358,7 @@ struct PullReservation {
 
 impl PullReservation {
     fn try_new(reserved: &Arc<AtomicU64>, deps: &RepairDeps, length: u32) -> Option<Self> {
-        let reservation = Self { reserved: Arc::clone(reserved), bytes: u64::from(length) + OVERHEAD_BYTES };
+        let reservation = Self { reserved: Arc::clone(reserved), bytes: space_needed(length) };
         let before = reserved.fetch_add(reservation.bytes, Ordering::Relaxed);
         // A refused reservation releases its bytes on drop.
         (before + reservation.bytes <= deps.store.usage().free_bytes).then_some(reservation)

@@ -26,11 +26,11 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    HEDGE_DELAY, ReplicateInner, ReplicationOptions, ReplicationReport, UNIT_BYTES,
+    HEDGE_DELAY, ReplicateInner, ReplicationOptions, ReplicationReport,
     renew::{CONCURRENT_RESENDS, Renewer, ResendCounts},
     renewal_queue::RenewalQueue,
 };
-use crate::transfer::TransferError;
+use crate::transfer::{TransferError, UNIT_BYTES};
 
 /// Permits for one add's chunks in flight: two session windows, so that neither disk nor link is idle.
 const JOB_UNITS: usize = 32 * 1024;

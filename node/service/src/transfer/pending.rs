@@ -16,15 +16,14 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    TransferError,
+    TransferError, UNIT_BYTES,
     session::OfferReply,
     session_error,
     stream::StreamActivity,
     want_batch::{TransferReplySender, WantBatch},
 };
 
-/// Bytes per window permit. A chunk costs at least [`MIN_UNITS`], so the window also bounds their number: 256 on a LAN.
-const UNIT_BYTES: u64 = 1024;
+/// Minimum permits per chunk, so that the window also bounds their number: 256 on a LAN.
 pub(super) const MIN_UNITS: u32 = 64;
 /// Window size: 16 chunks of 1 MiB. A larger window is no faster on a LAN, and this allows 1.6 GB/s at a 10 ms round
 /// trip.

@@ -10,14 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use p2p_node_store::space_needed;
 use p2p_protocol::Multihash;
 
 use super::stream::STALL_TIMEOUT;
 
 /// Lifetime of a reservation. A session that stalls for this long ends.
 const TTL: Duration = STALL_TIMEOUT;
-/// Upper bound on the store's overhead per record. A slight overestimate is harmless.
-const OVERHEAD_BYTES: u64 = 256;
 /// Maximum reservations; more than a peer has in flight. Beyond it the oldest is dropped.
 const MAX_RESERVATIONS: usize = 4096;
 
@@ -30,7 +29,7 @@ impl SpaceReservations {
     pub(super) fn try_reserve(&self, hash: Multihash, length: u32, free: u64, now: Instant) -> bool {
         let mut entries = self.entries();
         entries.retain(|(other, _, since)| *other != hash && now.duration_since(*since) < TTL);
-        let bytes = u64::from(length) + OVERHEAD_BYTES;
+        let bytes = space_needed(length);
         let sum: u64 = entries.iter().map(|(_, bytes, _)| bytes).sum();
         if sum + bytes > free {
             return false;

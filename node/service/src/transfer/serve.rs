@@ -26,14 +26,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    TransferInner, TransferService, lock,
+    TransferInner, TransferService, UNIT_BYTES, lock,
     reservations::SpaceReservations,
     session::{INLINE_HASH_BYTES, OPEN_TIMEOUT},
     stream::{FrameReader, FrameStreamError, FrameWriter, STALL_TIMEOUT, StreamActivity, greet},
 };
 
-/// Bytes per budget permit. Even an empty chunk costs one permit.
-const UNIT_BYTES: u64 = 1024;
 /// Permits for buffered chunks per session and direction. Eight chunks of 1 MiB keep disk, hashing and network busy.
 const SESSION_UNITS: usize = 8 * 1024;
 /// Permits across all sessions, per direction. With the node's own work a daemon stays under 256 MiB.
