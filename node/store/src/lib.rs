@@ -387,6 +387,11 @@ impl Store {
         self.with_index(|_| Ok(()))
     }
 
+    /// Returns how many single chunks, damage marks and key table entries were looked up since the index was opened.
+    pub fn lookups(&self) -> u64 {
+        self.with_index(|table| Ok(table.lookups())).unwrap_or(0)
+    }
+
     /// Returns the commit and sync latencies.
     pub fn timings(&self) -> &StoreTimings {
         &self.inner.shared.timings

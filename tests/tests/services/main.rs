@@ -8,6 +8,7 @@ mod contract;
 mod drift;
 mod fresh_history;
 mod introductions;
+mod lookups;
 mod retention;
 mod simulation;
 mod swarm;

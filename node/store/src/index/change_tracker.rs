@@ -28,13 +28,21 @@ pub(crate) struct ChangeTracker {
     /// The last seen generation of the key table.
     generation: AtomicU64,
     recent: RecentWrites,
+    /// See [`crate::Store::lookups`].
+    pub(super) lookups: AtomicU64,
 }
 
 impl ChangeTracker {
     /// Wraps `index` with every prefix marked as changed.
     pub(crate) fn new(index: Arc<dyn Index>) -> Self {
         let changed = Box::new([const { AtomicU64::new(u64::MAX) }; WORDS]);
-        Self { index, changed, generation: AtomicU64::new(0), recent: RecentWrites::default() }
+        Self {
+            index,
+            changed,
+            generation: AtomicU64::new(0),
+            recent: RecentWrites::default(),
+            lookups: AtomicU64::new(0),
+        }
     }
 
     /// Returns the prefixes whose chunks or key table entries may have changed since the last call, ascending.
@@ -54,7 +62,11 @@ impl ChangeTracker {
 
     /// Looks a chunk up in the cache of recent writes.
     pub(crate) fn find_recent(&self, hash: &Multihash, key: &Key) -> Option<IndexedChunk> {
-        self.recent.find(hash, key)
+        self.recent.find(hash, key).inspect(|_| self.count_lookup())
+    }
+
+    fn count_lookup(&self) {
+        self.lookups.fetch_add(1, Ordering::Relaxed);
     }
 
     fn mark(&self, prefix: u16) {
@@ -75,6 +87,9 @@ fn prefix(key: &[u8]) -> Option<u16> {
 
 impl Index for ChangeTracker {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        if prefix(key).is_some() || table::is_damaged_key(key) {
+            self.count_lookup();
+        }
         self.index.get(key)
     }
 

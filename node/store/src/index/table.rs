@@ -3,7 +3,10 @@
 //! The first byte selects the key space. Chunks are stored under their Kademlia key, so that a key range is contiguous.
 //! Damage marks have their own space, so listing them does not scan the chunks.
 
-use std::{ops::Range, sync::Arc};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 use p2p_protocol::{ChunkRef, Cid, Codec, Key, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
@@ -91,6 +94,10 @@ impl IndexTable {
     /// See [`ChangeTracker::take_changed`].
     pub(crate) fn take_changed(&self) -> Vec<u16> {
         self.index.take_changed()
+    }
+
+    pub(crate) fn lookups(&self) -> u64 {
+        self.index.lookups.load(Ordering::Relaxed)
     }
 
     /// Returns the key table.
@@ -268,6 +275,10 @@ pub(crate) fn chunk_key(key: &Key) -> Vec<u8> {
 
 pub(crate) fn damaged_key(key: &Key) -> Vec<u8> {
     prefixed(DAMAGED, &key.0)
+}
+
+pub(super) fn is_damaged_key(key: &[u8]) -> bool {
+    key.first() == Some(&DAMAGED)
 }
 
 /// Extracts the Kademlia key from a chunk's index key.
