@@ -182,13 +182,18 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the store fails or is full.
     pub async fn put(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        self.put_hinted(chunk, false).await
+    }
+
+    /// Like [`put`](Self::put). `missing` is as for [`Store::put_with`].
+    pub(crate) async fn put_hinted(&self, chunk: Chunk, missing: bool) -> Result<PutOutcome, StoreError> {
         let _guard = self.inner.gc_lock.read().await;
         if !self.is_built() {
             return self.inner.store.put(chunk).await;
         }
         let entry = chunk.to_ref();
         let (change, clock) = self.build_change(vec![self.renewal(&entry)], Vec::new());
-        let (put, saved) = self.inner.store.put_with(chunk, change).await?;
+        let (put, saved) = self.inner.store.put_with(chunk, change, missing).await?;
         self.after_change(clock, saved);
         if put == PutOutcome::New {
             self.inner.new_chunks.store(true, Ordering::Relaxed);
@@ -255,7 +260,6 @@ impl ReferenceTable {
         for ((key, bytes), held) in found.into_iter().zip(present) {
             let Some(row) = ReferenceRow::from_bytes(&bytes) else { continue };
             if !held && !row.is_referenced() {
-                self.inner.quotas.release(&row);
                 unused.push((key, TableEdit::Merge(merge, RowChange::DeleteIfEqual(bytes.to_vec()).to_bytes().into())));
             }
             rows.push(ScannedRow { key, row, held });
@@ -296,11 +300,6 @@ impl ReferenceTable {
             self.set_covered(reference.publication, Some(&KeyRangeSet::new()))?;
         }
         let now = self.local_time();
-        if !self.inner.quotas.is_empty() {
-            for (key, _) in entries {
-                self.row(key)?.iter().for_each(|row| self.inner.quotas.release(row));
-            }
-        }
         let change = |entry: &ChunkRef| RowChange::AddReference(*entry, reference, now);
         if !entries.is_empty() {
             self.before_add()?;
@@ -329,9 +328,6 @@ impl ReferenceTable {
                 self.before_add()?;
             }
             for (key, entry) in entries {
-                if add && !self.inner.quotas.is_empty() {
-                    self.row(&key)?.iter().for_each(|row| self.inner.quotas.release(row));
-                }
                 let change = match add {
                     true => RowChange::AddReference(entry, reference, now),
                     false => RowChange::RemoveReference(reference.publication, now),
@@ -409,7 +405,6 @@ impl ReferenceTable {
             let Some(row) = self.row(&key)? else { continue };
             if row.grace_ends(grace).is_some_and(|ends| ends <= time) {
                 to_delete.push(entry.cid.hash);
-                self.inner.quotas.release(&row);
                 edits.push((key, TableEdit::Merge(merge, RowChange::DeleteIfEqual(row.to_bytes()).to_bytes().into())));
             }
         }
@@ -491,9 +486,17 @@ impl ReferenceTable {
         if edits.is_empty() { Ok(()) } else { self.apply(edits, Vec::new()) }
     }
 
+    /// Applies the edits, and releases the quota of each charged row that they reference or delete.
     fn apply(&self, entries: Vec<(Key, TableEdit)>, notes: Vec<NoteUpdate>) -> Result<(), StoreError> {
         let (change, clock) = self.build_change(entries, notes);
-        let saved = self.inner.keys.apply(&change)?;
+        let charged = |bytes: &[u8]| ReferenceRow::from_bytes(bytes).filter(|row| row.uploader().is_some());
+        let (has_charges, mut released) = (!self.inner.quotas.is_empty(), Vec::new());
+        let saved = self.inner.keys.apply_observed(&change, |old, new| {
+            if has_charges {
+                released.extend(charged(old).filter(|_| new.and_then(charged).is_none()));
+            }
+        })?;
+        released.iter().for_each(|row| self.inner.quotas.release(row));
         self.after_change(clock, saved);
         Ok(())
     }

@@ -77,6 +77,8 @@ pub(super) struct IndexChangeSet<'a> {
     table: &'a IndexTable,
     chunks: HashMap<Key, ChunkChange>,
     values: HashMap<Bytes, ValueChange>,
+    /// The last lookup, which a change of that chunk reuses. Only the owner of this set changes indexed chunks.
+    last_lookup: Option<(Key, Option<IndexedChunk>)>,
     /// Counters after the changes. `None` during replay, which is followed by a recount.
     counters: Option<ChunkCounters>,
 }
@@ -97,7 +99,7 @@ impl<'a> IndexChangeSet<'a> {
 
     /// Creates an empty change set that keeps no counters.
     pub(super) fn replay(table: &'a IndexTable) -> Self {
-        Self { table, chunks: HashMap::new(), values: HashMap::new(), counters: None }
+        Self { table, chunks: HashMap::new(), values: HashMap::new(), last_lookup: None, counters: None }
     }
 
     /// Returns the counters after the changes.
@@ -115,7 +117,9 @@ impl<'a> IndexChangeSet<'a> {
         if let Some(change) = self.chunks.get(key) {
             return Ok(change.after);
         }
-        Ok(self.table.chunk(key)?.map(|indexed| (indexed.entry, RecordRef::Log(indexed.location))))
+        let indexed = self.table.chunk(key)?;
+        self.last_lookup = Some((*key, indexed));
+        Ok(indexed.map(|indexed| (indexed.entry, RecordRef::Log(indexed.location))))
     }
 
     /// Adds or moves a chunk.
@@ -142,9 +146,10 @@ impl<'a> IndexChangeSet<'a> {
         after: Option<(ChunkRef, RecordRef)>,
         damaged: Option<ChunkRef>,
     ) -> Result<(), StoreError> {
-        let before = match self.chunks.get(&key) {
-            Some(change) => change.before,
-            None => self.table.chunk(&key)?,
+        let before = match (self.chunks.get(&key), self.last_lookup) {
+            (Some(change), _) => change.before,
+            (None, Some((last, indexed))) if last == key => indexed,
+            (None, _) => self.table.chunk(&key)?,
         };
         let current = match self.chunks.get(&key) {
             Some(change) => change.after.map(|(entry, _)| entry),

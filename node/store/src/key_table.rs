@@ -85,9 +85,24 @@ impl Store {
 
     /// Like [`Store::put`], but on success also applies `change` in the same commit. The flag is as for
     /// [`KeyTable::commit`]; the chunk is stored either way.
-    pub async fn put_with(&self, chunk: Chunk, change: TableChange) -> Result<(PutOutcome, bool), StoreError> {
+    ///
+    /// `missing` means that the caller's own lookup found no copy, which saves a lookup here. A copy that exists
+    /// nevertheless is verified after the commit.
+    pub async fn put_with(
+        &self,
+        chunk: Chunk,
+        change: TableChange,
+        missing: bool,
+    ) -> Result<(PutOutcome, bool), StoreError> {
         change.check()?;
-        self.put_checked(chunk, Some(change)).await
+        if !missing {
+            self.verify_before_put(&chunk.cid().hash).await?;
+        }
+        let (put, applied) = self.submit_put(chunk.clone(), Some(change)).await?;
+        if missing && put == PutOutcome::Existing {
+            return Ok((Box::pin(self.put(chunk)).await?, applied));
+        }
+        Ok((put, applied))
     }
 }
 
@@ -132,8 +147,18 @@ impl KeyTable {
     /// after the next commit, a [`KeyTable::flush`], or about a second. A crash loses a suffix of the applied changes.
     /// Fails with [`StoreError::Io`] (`InvalidInput`) if a size limit is exceeded.
     pub fn apply(&self, change: &TableChange) -> Result<bool, StoreError> {
+        self.apply_observed(change, |_, _| {})
+    }
+
+    /// Like [`KeyTable::apply`], but calls `replaced` with the old and new value of each existing entry that changes.
+    /// `replaced` runs under the table's lock.
+    pub fn apply_observed(
+        &self,
+        change: &TableChange,
+        replaced: impl FnMut(&[u8], Option<&[u8]>),
+    ) -> Result<bool, StoreError> {
         change.check()?;
-        self.store.with_index(|table| Ok(table.keys().apply([change])? == [true]))
+        self.store.with_index(|table| Ok(table.keys().apply_observed([change], replaced)? == [true]))
     }
 
     /// Like [`KeyTable::apply`], but durable on return, with a shared sync. Also returns `false` if the table was lost

@@ -247,23 +247,25 @@ impl Store {
     /// Concurrent puts complete in any order. Waits while the queue is full. A cancelled put may still store the chunk.
     /// [`StoreError::NoSpace`] does not affect other puts.
     pub async fn put(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
-        self.put_checked(chunk, None).await.map(|(put, _)| put)
+        self.verify_before_put(&chunk.cid().hash).await?;
+        self.submit_put(chunk, None).await.map(|(put, _)| put)
     }
 
-    async fn put_checked(&self, chunk: Chunk, change: Option<TableChange>) -> Result<(PutOutcome, bool), StoreError> {
-        // A chunk's constructors bound its length.
-        let bytes = chunk.len() as u32;
-        let hash = chunk.cid().hash;
-        match self.verify(&hash).await {
-            Ok(_) => {}
+    /// Quarantines a damaged copy, which the writer would otherwise acknowledge as existing.
+    async fn verify_before_put(&self, hash: &Multihash) -> Result<(), StoreError> {
+        match self.verify(hash).await {
             // The writer rebuilds the index first, if the disk has space for it.
             Err(StoreError::Index(_) | StoreError::NoSpace { .. }) => {
                 self.submit(WriteRequest::Recover, 0).await?;
-                self.verify(&hash).await?;
+                self.verify(hash).await.map(drop)
             }
-            // The stored copy is unreadable, so it cannot be acknowledged as intact.
-            Err(error) => return Err(error),
+            // An unreadable copy fails the put, because it cannot be acknowledged as intact.
+            verified => verified.map(drop),
         }
+    }
+
+    async fn submit_put(&self, chunk: Chunk, change: Option<TableChange>) -> Result<(PutOutcome, bool), StoreError> {
+        let bytes = chunk.to_ref().length;
         let request = match change {
             None => WriteRequest::Put(chunk),
             Some(change) => WriteRequest::PutWith(chunk, change),

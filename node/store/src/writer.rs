@@ -549,6 +549,7 @@ pub(super) fn map_full_disk(error: StoreError, needed: u64, free_bytes: u64) -> 
 
 fn plan_put(plan: &mut BatchPlan<'_>, chunk: &Chunk) -> Result<PutOutcome, StoreError> {
     let key = Key::from(&chunk.cid().hash);
+    // The caller's lookup may predate another put or a removal. Only the writer sees them in order.
     if plan.changes.chunk(&key)?.is_some() {
         return Ok(PutOutcome::Existing);
     }

@@ -185,6 +185,7 @@ impl ReferenceTable {
         }
         let uploader = UploaderId::from(peer);
         let entry = chunk.to_ref();
+        // Both decide the charge. An offer's lookups cannot be reused, because they were made without the lock.
         let (row, stored) = (self.row(&entry.key())?, self.inner.store.lookup(&entry.cid.hash)?.is_some());
         let (change, charge) = if row.as_ref().is_some_and(ReferenceRow::is_referenced) {
             (RowChange::Renew(entry, self.local_time()), None)
@@ -200,7 +201,7 @@ impl ReferenceTable {
             )
         };
         let (change, clock) = self.build_change(vec![edit(&entry, change)], Vec::new());
-        let (put, made) = self.inner.store.put_with(chunk, change).await?;
+        let (put, made) = self.inner.store.put_with(chunk, change, !stored).await?;
         self.after_change(clock, made);
         // If a concurrent put stored the chunk first, that put accounts for it.
         if let Some(charge) = charge.filter(|_| put == PutOutcome::New || stored) {

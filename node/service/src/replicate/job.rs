@@ -129,6 +129,7 @@ impl ReplicationJobState {
     async fn run(
         self: Arc<Self>,
         chunk: Chunk,
+        missing: bool,
         permits: (OwnedSemaphorePermit, OwnedSemaphorePermit),
         pending: PendingChunkGuard,
     ) {
@@ -137,14 +138,19 @@ impl ReplicationJobState {
             // Cancellation is checked first, so that an aborted job starts no new work.
             biased;
             () = aborted.cancelled() => {}
-            placed = self.replicate_chunk(chunk, pending) => if let Err(error) = placed {
+            placed = self.replicate_chunk(chunk, missing, pending) => if let Err(error) = placed {
                 self.progress().failed.get_or_insert(error);
             },
         }
         drop(permits);
     }
 
-    async fn replicate_chunk(self: &Arc<Self>, chunk: Chunk, pending: PendingChunkGuard) -> Result<(), StoreError> {
+    async fn replicate_chunk(
+        self: &Arc<Self>,
+        chunk: Chunk,
+        missing: bool,
+        pending: PendingChunkGuard,
+    ) -> Result<(), StoreError> {
         let (shared, wanted, hash) = (&self.shared, self.options.wanted, chunk.cid().hash);
         let local = shared.locate.local();
         let ranked = shared.locate.ranked(&hash, max_candidates(wanted)).await;
@@ -153,7 +159,8 @@ impl ReplicationJobState {
         let since = Instant::now();
         // A node without capacity, such as a laptop, stores its adds only on peers.
         let remote_only = !self.options.local && shared.store.usage().capacity_bytes == 0;
-        let put = if remote_only { Ok(PutOutcome::New) } else { shared.references.put(chunk.clone()).await };
+        let put =
+            if remote_only { Ok(PutOutcome::New) } else { shared.references.put_hinted(chunk.clone(), missing).await };
         let kept = match put {
             // The chunk is queued after the put, or a renewal could consider it lost.
             Ok(_) => self.queue_renewal(chunk.to_ref(), since).await,
@@ -294,7 +301,8 @@ impl ReplicationJob {
         let own = state.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
         let all = state.shared.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
         let hash = chunk.cid().hash;
-        let entry = state.shared.store.lookup(&hash)?;
+        // This lookup gives the result, and tells the put whether there is a copy to verify.
+        let missing = state.shared.store.lookup(&hash)?.is_none();
         {
             let mut progress = state.progress();
             if let Some(error) = &progress.failed {
@@ -305,8 +313,8 @@ impl ReplicationJob {
             }
         }
         // The chunk is counted before its task runs, because `finish` may check first.
-        drop(state.shared.workers.task(state.clone().run(chunk, (own, all), PendingChunkGuard::new(state))));
-        Ok(if entry.is_some() { PutOutcome::Existing } else { PutOutcome::New })
+        drop(state.shared.workers.task(state.clone().run(chunk, missing, (own, all), PendingChunkGuard::new(state))));
+        Ok(if missing { PutOutcome::New } else { PutOutcome::Existing })
     }
 
     /// Renews chunks on their replica sets as if they were just sent, and restores missing copies. Returns the chunks

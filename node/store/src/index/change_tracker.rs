@@ -5,7 +5,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
@@ -30,6 +30,8 @@ pub(crate) struct ChangeTracker {
     recent: RecentWrites,
     /// See [`crate::Store::lookups`].
     pub(super) lookups: AtomicU64,
+    /// Whether a damage mark was written since the index was opened.
+    pub(super) wrote_damage: AtomicBool,
 }
 
 impl ChangeTracker {
@@ -42,6 +44,7 @@ impl ChangeTracker {
             generation: AtomicU64::new(0),
             recent: RecentWrites::default(),
             lookups: AtomicU64::new(0),
+            wrote_damage: AtomicBool::new(false),
         }
     }
 
@@ -108,6 +111,9 @@ impl Index for ChangeTracker {
         let indexed = |(_, value): &IndexWrite| value.as_deref().and_then(table::try_decode_chunk);
         let chunks: Vec<_> = writes.iter().filter_map(|write| Some((chunk(write)?, indexed(write)))).collect();
         let update = (!chunks.is_empty()).then(|| self.recent.begin_update(chunks.iter().map(|(key, _)| *key)));
+        if writes.iter().any(|(key, _)| table::is_damaged_key(key)) {
+            self.wrote_damage.store(true, Ordering::SeqCst);
+        }
         self.index.apply(writes)?;
         if let Some(update) = update {
             update.commit(chunks.into_iter().filter_map(|(key, indexed)| Some((key, indexed?))));

@@ -140,6 +140,15 @@ impl KeyTableIndex {
         &self,
         changes: impl IntoIterator<Item = &'a TableChange>,
     ) -> Result<Vec<bool>, StoreError> {
+        self.apply_observed(changes, |_, _| {})
+    }
+
+    /// See [`crate::KeyTable::apply_observed`].
+    pub(crate) fn apply_observed<'a>(
+        &self,
+        changes: impl IntoIterator<Item = &'a TableChange>,
+        mut replaced: impl FnMut(&[u8], Option<&[u8]>),
+    ) -> Result<Vec<bool>, StoreError> {
         let mut state = self.state();
         let mut applied = Vec::new();
         let mut writes = KeyTableBatch::default();
@@ -153,6 +162,7 @@ impl KeyTableIndex {
             }
             for (key, edit) in &change.entries {
                 let key = entry_key(head.generation, key);
+                // The value is read under the lock, so that no concurrent edit is lost.
                 let before = self.current(&writes, &key)?;
                 let after = match edit {
                     TableEdit::Set(value) => Some(value.to_vec()),
@@ -161,6 +171,9 @@ impl KeyTableIndex {
                 };
                 if before.as_deref() == after.as_deref() {
                     continue;
+                }
+                if let Some(before) = &before {
+                    replaced(before, after.as_deref());
                 }
                 head.entries = head.entries + u64::from(after.is_some()) - u64::from(before.is_some());
                 head.update_sum(&key, before.as_deref(), after.as_deref());

@@ -82,13 +82,16 @@ pub(crate) struct LogPosition {
 pub(crate) struct IndexTable {
     index: Arc<ChangeTracker>,
     keys: Arc<KeyTableIndex>,
+    /// Whether the index had damage marks when it was opened.
+    had_damage: bool,
 }
 
 impl IndexTable {
     pub(crate) fn new(index: Arc<dyn Index>) -> Result<Self, StoreError> {
         let index = Arc::new(ChangeTracker::new(Arc::new(CompactLocations::open(index)?)));
         let keys = Arc::new(KeyTableIndex::open(index.clone())?);
-        Ok(Self { index, keys })
+        let had_damage = !index.range(&[DAMAGED], &[DAMAGED + 1], 1)?.is_empty();
+        Ok(Self { index, keys, had_damage })
     }
 
     /// See [`ChangeTracker::take_changed`].
@@ -201,6 +204,10 @@ impl IndexTable {
 
     /// Returns the chunk's damage mark, if any.
     pub(crate) fn damaged(&self, key: &Key) -> Result<Option<ChunkRef>, StoreError> {
+        // Every new chunk is checked for a mark, and most stores have none.
+        if !self.had_damage && !self.index.wrote_damage.load(Ordering::SeqCst) {
+            return Ok(None);
+        }
         let value = self.index.get(&damaged_key(key))?;
         value.map(|value| decode_chunk(&value).map(|indexed| indexed.entry)).transpose()
     }

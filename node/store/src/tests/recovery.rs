@@ -262,3 +262,33 @@ fn put_rewrites_a_damaged_chunk() {
         store.close().await.expect("it closes");
     });
 }
+
+#[test]
+fn put_replaces_a_damaged_copy_whatever_the_caller_looked_up() {
+    for (missing, reopen) in [(false, false), (true, false), (true, true)] {
+        run(async {
+            let (directory, disk) = (directory(), TestDisk::new());
+            let chunks = populate(&disk, directory.path()).await;
+            disk.tamper(&directory.path().join("segments/00000002.seg"), |bytes| {
+                bytes[SEGMENT_HEADER_BYTES as usize + HEADER_BYTES + 5] ^= 1;
+            });
+            let mut store = open(&disk, directory.path());
+            if reopen {
+                // The damage mark is then left by an earlier run.
+                for chunk in &chunks {
+                    store.verify(&chunk.cid().hash).await.expect("it reads");
+                }
+                store.close().await.expect("it closes");
+                store = open(&disk, directory.path());
+            }
+            let mut new = 0;
+            for chunk in &chunks {
+                let (put, _) = store.put_with(chunk.clone(), TableChange::default(), missing).await.expect("it fits");
+                new += usize::from(put == PutOutcome::New);
+            }
+            assert_eq!((new, store.damaged(None, 9).expect("it reads")), (1, Vec::new()));
+            assert_eq!(check_contents(&store, &chunks, 2).await, 0);
+            store.close().await.expect("it closes");
+        });
+    }
+}
