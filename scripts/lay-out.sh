@@ -14,9 +14,10 @@ umask 022
 put() { install -D -m "$1" -t "$directory/$2" "${@:3}"; }
 
 install -D -m 755 "$program" "$directory/p2p-node"
-put 644 . README.md CHANGELOG.md SECURITY.md LICENSE-APACHE LICENSE-MIT
+put 644 . README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md LICENSE-APACHE LICENSE-MIT
 put 644 docs docs/*.md
-put 644 docs/dev docs/dev/*.md
+for folder in docs/dev docs/pictures docs/reference; do put 644 "$folder" "$folder"/*; done
+put 644 protocol protocol/SPEC.md
 cp -R packaging "$directory/packaging"
 mkdir -p "$directory/completions" "$directory/man"
 for shell in bash zsh fish; do

@@ -39,6 +39,9 @@ use self::{
     change_log::ChangeLog,
     membership::{ResolvedNetwork, resolve_network},
 };
+// Version 0.1.0 used this name in the signatures of the library.
+#[doc(hidden)]
+pub use self::ReadyInfo as Ready;
 pub use self::{
     membership::{enter_network, is_excluded},
     network_move::{MoveOptions, move_into},
@@ -52,7 +55,7 @@ use crate::{
     service::{
         catalogue::{Catalogue, CatalogueStartError},
         catch_up,
-        clocks::{self, WrongClock},
+        clock_check::{self, WrongClock},
         duplicate_identity::{self, DuplicateDetector},
         key_rotation,
         locate::LocateService,
@@ -238,11 +241,11 @@ impl Node {
         // The subscription precedes the network's start, because the first connection may deliver a new key.
         let key_changes = keyring.changes();
         // Admitted members are trusted at once.
-        let newcomer_period = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer_period };
-        let replication = replication::RepairConfig { newcomer_period, ..settings.duty };
+        let newcomer = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer };
+        let replication = replication::RepairConfig { newcomer, ..settings.duty };
         let default_entries = if membership.is_private() { PRIVATE_ENTRIES } else { MAX_ENTRIES };
         let is_established =
-            |known: &&peer_cache::CachedPeer| known.first_storing_ago.is_some_and(|ago| ago >= newcomer_period);
+            |known: &&peer_cache::CachedPeer| known.first_storing_ago.is_some_and(|ago| ago >= newcomer);
         let established: Vec<_> = known.iter().filter(is_established).map(|known| known.peer).collect();
         let storing: Vec<_> = known.iter().filter_map(|known| Some((known.peer, known.last_storing_ago?))).collect();
         let log = {
@@ -317,7 +320,8 @@ impl Node {
                 rotation::persist_key_changes(directory, (local, name), key_changes, work)
             });
         }
-        let wrong_clock = clocks::start(network.clone(), &name, membership.is_private(), &services.top_tasks).await?;
+        let wrong_clock =
+            clock_check::start(network.clone(), &name, membership.is_private(), &services.top_tasks).await?;
         let sources = journal::JournalDeps {
             network: network.clone(),
             keyring: keyring.clone(),
@@ -381,8 +385,14 @@ impl Node {
     }
 
     /// Returns the node's services.
-    pub fn rooms(&self) -> &Services {
+    pub fn services(&self) -> &Services {
         &self.inner.services
+    }
+
+    /// The name of [`services`](Self::services) in version 0.1.0.
+    #[doc(hidden)]
+    pub fn rooms(&self) -> &Services {
+        self.services()
     }
 
     /// Returns the detector of other machines that use this node's identity.

@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+// Version 0.1.0 used this name in the signatures of the library.
+#[doc(hidden)]
+pub use self::ConfirmedCopies as Copies;
 pub use self::{
     network::{
         DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
@@ -154,8 +157,8 @@ pub struct SkippedFile {
 
 impl SkippedFile {
     /// Converts from the service's type.
-    pub fn of(skipped: crate::service::reason::SkippedEntry) -> Self {
-        let crate::service::reason::SkippedEntry { path, reason } = skipped;
+    pub fn of(skipped: crate::service::io_reason::SkippedEntry) -> Self {
+        let crate::service::io_reason::SkippedEntry { path, reason } = skipped;
         Self { path, reason }
     }
 }

@@ -27,6 +27,9 @@ use p2p_protocol::{
 };
 use zeroize::Zeroizing;
 
+// Version 0.1.0 used these names in the signatures of the library.
+#[doc(hidden)]
+pub use self::{DisplayedSetting as Shown, ListenSetting as Served, PartialSettings as Partial};
 pub use self::{display::DisplayedSetting, environment::DATA_DIR_VARIABLE, file::CONFIG_FILE, origin::HttpOrigin};
 use crate::{
     error::{Error, Result},
@@ -288,7 +291,7 @@ impl Settings {
             audit_interval: partial.audit_interval.unwrap_or(duty.audit_interval),
             grace: partial.gc_grace.unwrap_or(duty.grace),
             probation: partial.probation.unwrap_or(duty.probation),
-            newcomer_period: partial.probation.unwrap_or(duty.newcomer_period),
+            newcomer: partial.probation.unwrap_or(duty.newcomer),
         };
         let settings = Self {
             data_dir,

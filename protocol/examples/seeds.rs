@@ -21,9 +21,9 @@ use p2p_protocol::{
             self as auditing,
             AuditFrame::{Compare, Compared, Proofs, Prove},
         },
+        fresh_read::{FreshRequest, FreshResponse, NameQuery},
         session::SessionFrame as _,
         sync::CatchUpFrame,
-        sync_fresh::{FreshRequest, FreshResponse, NameQuery},
         transfer::{Greeting, HeldChunk, TransferMessage},
         version::Hello,
     },
@@ -189,17 +189,21 @@ fn transfers() -> Vec<Vec<u8>> {
         hello,
         storing: true,
         full: false,
-        leaving: false,
+        draining: false,
         capacity_bytes: 1 << 40,
         free_bytes: 1 << 30,
         label: Label::default(),
     };
-    let leaving =
-        TransferMessage::Greeting(Greeting { full: true, leaving: true, label: Label::new("nas"), ..greeting.clone() });
+    let draining = TransferMessage::Greeting(Greeting {
+        full: true,
+        draining: true,
+        label: Label::new("nas"),
+        ..greeting.clone()
+    });
     let greeting = TransferMessage::Greeting(greeting);
     let content = Bytes::from_static(b"bytes");
     let exchanges = [
-        vec![greeting, TransferMessage::Greet, leaving],
+        vec![greeting, TransferMessage::Greet, draining],
         vec![
             TransferMessage::Want(vec![cid.hash; 2]),
             TransferMessage::Chunk(content.clone()),

@@ -63,7 +63,7 @@ pub struct LocateTable {
     ranking: Arc<Ranking>,
     /// Like `ranking`, but including draining peers.
     sources: Arc<Ranking>,
-    leaving: bool,
+    draining: bool,
     regions: RegionCache,
     lookup_failed: Option<Instant>,
 }
@@ -75,7 +75,7 @@ impl LocateTable {
         let ranking = Arc::new(Ranking::new(local));
         let sources = ranking.clone();
         let (known, regions) = (BTreeMap::new(), RegionCache::default());
-        Self { local, known, ranking, sources, leaving: false, regions, lookup_failed: None }
+        Self { local, known, ranking, sources, draining: false, regions, lookup_failed: None }
     }
 
     /// Records a greeting received on connection `epoch`. Returns whether a storing peer appeared, changed its status
@@ -137,7 +137,7 @@ impl LocateTable {
         for (peer, ago) in storing.into_iter().filter(|(_, ago)| *ago < SEEN_WINDOW).take(MAX_KNOWN_PEERS) {
             // The monotonic clock may not reach back that far after a reboot.
             let last_seen = now.checked_sub(ago).unwrap_or(now);
-            let status = PeerFlags { storing: true, full: false, leaving: false };
+            let status = PeerFlags { storing: true, full: false, draining: false };
             let (key, label) = (Key::from(&peer), Label::default());
             let known = GreetedPeer { key, status, label, epoch: None, connected: false, last_seen };
             self.known.entry(peer).or_insert(known);
@@ -145,9 +145,9 @@ impl LocateTable {
     }
 
     /// Sets whether this node is draining. Returns whether the value changed.
-    pub fn set_leaving(&mut self, leaving: bool) -> bool {
-        let changed = self.leaving != leaving;
-        self.leaving = leaving;
+    pub fn set_draining(&mut self, draining: bool) -> bool {
+        let changed = self.draining != draining;
+        self.draining = draining;
         self.update_rankings();
         changed
     }
@@ -156,11 +156,11 @@ impl LocateTable {
     fn update_rankings(&mut self) -> bool {
         let connected = |(peer, known): (&PeerId, &GreetedPeer)| {
             let candidate = KeyedPeer { peer: *peer, key: known.key };
-            (known.status.storing && known.connected).then_some((candidate, known.status.leaving))
+            (known.status.storing && known.connected).then_some((candidate, known.status.draining))
         };
-        let own = self.local.map(|local| (local, self.leaving));
+        let own = self.local.map(|local| (local, self.draining));
         let all: Vec<_> = self.known.iter().filter_map(connected).chain(own).collect();
-        let staying = all.iter().filter(|(_, leaving)| !leaving).map(|(candidate, _)| *candidate);
+        let staying = all.iter().filter(|(_, draining)| !draining).map(|(candidate, _)| *candidate);
         let ranking = Ranking::new(staying);
         let sources = Ranking::new(all.iter().map(|(candidate, _)| *candidate));
         if *self.sources != sources {
@@ -175,7 +175,7 @@ impl LocateTable {
 
     /// Iterates over the storing peers that are not draining.
     fn storing(&self) -> impl Iterator<Item = (&PeerId, &GreetedPeer)> {
-        self.known.iter().filter(|(_, known)| known.status.storing && !known.status.leaving)
+        self.known.iter().filter(|(_, known)| known.status.storing && !known.status.draining)
     }
 
     /// Returns the peers that can accept a chunk: greeted, connected, storing and not draining. May include this node.
@@ -209,7 +209,7 @@ impl LocateTable {
     }
 
     fn includes_local(&self) -> bool {
-        self.local.is_some() && !self.leaving
+        self.local.is_some() && !self.draining
     }
 
     /// Counts the storing, non-draining peers seen within [`SEEN_WINDOW`], including this node if it qualifies.

@@ -44,7 +44,7 @@
 //! | a row is checked again before deletion | `chunks_added_again_…` in the simulator |
 //! | a pinned chunk is always assigned | `pinned_chunk_is_…` (three tests) |
 //! | a root's publications are re-indexed when its pin ends | `unpinned_published_chunks_…` in the simulator |
-//! | a leaving node has no assignment and is not in view | `pinned_chunk_is_assigned_…`; `view_excludes_…` in `view.rs` |
+//! | a draining node has no assignment and is not in view | `pinned_chunk_is_assigned_…`; `view_excludes_…` in `view.rs` |
 //! | eviction needs low space and k honest holders in view for a day | `eviction_needs_low_space_…` |
 //! | all k holders must prove; a short response proves nothing | `copy_is_evicted_only_…` in `evictions.rs` |
 //! | a view change invalidates proofs | `replica_set_change_…` |
@@ -105,8 +105,8 @@ pub struct RepairConfig {
     /// How long all k holders must be in view before a cached copy is evicted, and how long a liar is distrusted. Tests
     /// shorten it.
     pub probation: Duration,
-    /// How long a storing peer counts as new and shares the newcomers' upload quota. Zero in private networks.
-    pub newcomer_period: Duration,
+    /// How long a storing peer is a stranger and shares the strangers' upload quota. Zero in private networks.
+    pub newcomer: Duration,
 }
 
 impl Default for RepairConfig {
@@ -117,7 +117,7 @@ impl Default for RepairConfig {
             audit_interval: Duration::from_secs(10 * 60),
             grace: Duration::from_secs(24 * 3600),
             probation: Duration::from_secs(24 * 3600),
-            newcomer_period: Duration::from_secs(24 * 3600),
+            newcomer: Duration::from_secs(24 * 3600),
         }
     }
 }
@@ -229,7 +229,7 @@ pub enum RepairInput {
     /// Pauses garbage collection until the given time because of unindexed publications. `None` resumes it.
     PauseGc(Option<Instant>),
     /// This node starts or stops draining. A draining node takes no assignments.
-    Leaving(bool),
+    Draining(bool),
 }
 
 /// An action that the repair loop requests from its driver.

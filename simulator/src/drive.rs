@@ -10,7 +10,7 @@ use p2p_protocol::{
     manifest::{ENTRY_BYTES, LEAF_ENTRIES},
     replication::{
         KeyRange, KeyRangeSet, PullOutcome, ReferenceRow, Referrer, RepairInput, RepairOutput, SCAN_ROWS, ScannedRow,
-        indexer::{self, IndexSource},
+        indexer::{self, IndexerSource},
     },
     state_machine::StateMachine as _,
 };
@@ -331,7 +331,7 @@ impl World {
         &mut self,
         id: NodeId,
         starts: u32,
-        source: &IndexSource,
+        source: &IndexerSource,
         ranges: &KeyRangeSet,
         add: bool,
         covers: Arc<KeyRangeSet>,

@@ -49,7 +49,7 @@ pub struct Disk {
     /// Capacity in bytes.
     pub capacity: u64,
     /// Whether the node is draining.
-    pub leaving: bool,
+    pub draining: bool,
     /// The node's pins.
     pub pins: BTreeSet<PinTarget>,
     /// Own publications that no other node has yet.
@@ -67,7 +67,7 @@ impl Default for Disk {
             changes: 0,
             used: 0,
             capacity: u64::MAX,
-            leaving: false,
+            draining: false,
             pins: BTreeSet::new(),
             held_back: Vec::new(),
         }

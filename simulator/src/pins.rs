@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use p2p_protocol::{
     Key,
-    replication::{PIN, indexer, indexer::IndexSource},
+    replication::{PIN, indexer, indexer::IndexerSource},
     state_machine::StateMachine as _,
 };
 
@@ -110,7 +110,7 @@ impl World {
         let Some(id) = self.pin_id(node, target) else { return };
         let root = &self.roots[self.root_of_id(id)];
         let (listing, chunks) = (root.listing.clone(), root.entries.len() as u64);
-        self.report_live(node, IndexSource { publication: id, listing, chunks, copies: PIN, publisher: None });
+        self.report_live(node, IndexerSource { publication: id, listing, chunks, copies: PIN, publisher: None });
     }
 
     /// Reports an ended pin. The root's publications are re-indexed first, because outside the assigned ranges they

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use p2p_protocol::{
     Key,
-    replication::{EXTRA, indexer::IndexSource, view::PeerView},
+    replication::{EXTRA, indexer::IndexerSource, view::PeerView},
 };
 
 use crate::{
@@ -43,7 +43,7 @@ impl World {
         Some(self.nodes[node].running.as_ref()?.repair.view())
     }
 
-    /// Returns the expected holders: the k nearest honest nodes among the k + 4 nearest that are up and not leaving.
+    /// Returns the expected holders: the k nearest honest nodes among the k + 4 nearest that are up and not draining.
     pub fn nearest(&self, key: &Key, k: usize) -> Vec<NodeId> {
         let mut near = self.nearest_up(key, k + EXTRA);
         near.retain(|id| !self.nodes[*id].liar);
@@ -51,7 +51,7 @@ impl World {
         near
     }
 
-    /// Returns the nearest nodes that are up and not leaving, nearest first.
+    /// Returns the nearest nodes that are up and not draining, nearest first.
     pub(crate) fn nearest_up(&self, key: &Key, count: usize) -> Vec<NodeId> {
         let among = |those: usize| -> Vec<NodeId> {
             let near = self.members.nearest(key, those);
@@ -62,9 +62,9 @@ impl World {
         if up.len() == count { up } else { among(self.members.len()) }
     }
 
-    /// Returns whether a node is up and not leaving.
+    /// Returns whether a node is up and not draining.
     fn is_eligible(&self, id: NodeId) -> bool {
-        self.nodes[id].is_up() && !self.nodes[id].disk.leaving
+        self.nodes[id].is_up() && !self.nodes[id].disk.draining
     }
 
     /// Returns the root of a publication's version.
@@ -74,10 +74,10 @@ impl World {
     }
 
     /// Returns the indexer's input for a publication's version.
-    pub(crate) fn index_source(&self, key: PublicationKey, version: Version) -> IndexSource {
+    pub(crate) fn index_source(&self, key: PublicationKey, version: Version) -> IndexerSource {
         let root = &self.roots[self.root_of(key, version.version)];
         let (listing, chunks) = (root.listing.clone(), root.entries.len() as u64);
         let copies = self.publications[key as usize].copies;
-        IndexSource { publication: version.id(key), listing, chunks, copies, publisher: None }
+        IndexerSource { publication: version.id(key), listing, chunks, copies, publisher: None }
     }
 }

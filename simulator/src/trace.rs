@@ -125,8 +125,8 @@ impl World {
                     self.restore(key, time);
                 }
             }
-            TraceEvent::Drain(node) => self.set_leaving(node % count, true),
-            TraceEvent::CancelDrain(node) => self.set_leaving(node % count, false),
+            TraceEvent::Drain(node) => self.set_draining(node % count, true),
+            TraceEvent::CancelDrain(node) => self.set_draining(node % count, false),
             TraceEvent::Pin(node, publication, by_name) => {
                 if let Some(key) = self.pick(publication) {
                     self.pin(node % count, key, by_name);

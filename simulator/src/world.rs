@@ -14,7 +14,7 @@ use p2p_protocol::{
     ranking::Ranking,
     replication::{
         self, PeerFlags, RepairConfig, RepairInput,
-        indexer::{self, IndexSource},
+        indexer::{self, IndexerSource},
     },
     rng::SeededRng,
     state_machine::StateMachine as _,
@@ -334,14 +334,14 @@ impl World {
             for other in &known_peers {
                 let peer = self.nodes[*other].peer;
                 self.send(id, RepairInput::Remembered(peer));
-                let leaving = self.nodes[*other].disk.leaving;
-                self.send(id, RepairInput::Flags(peer, PeerFlags { storing: true, full: false, leaving }));
+                let draining = self.nodes[*other].disk.draining;
+                self.send(id, RepairInput::Flags(peer, PeerFlags { storing: true, full: false, draining }));
             }
         }
         let (used, capacity) = (self.nodes[id].disk.used, self.nodes[id].disk.capacity);
         self.send(id, RepairInput::Space { used, capacity });
-        if self.nodes[id].disk.leaving {
-            self.send(id, RepairInput::Leaving(true));
+        if self.nodes[id].disk.draining {
+            self.send(id, RepairInput::Draining(true));
         }
         let entries: Vec<_> = self.nodes[id].disk.catalogue.entries().collect();
         for (key, version) in entries.into_iter().filter(|(_, version)| !version.removed) {
@@ -416,8 +416,8 @@ impl World {
         let peer = self.nodes[other].peer;
         let full = self.nodes[other].running.as_ref().is_some_and(|running| running.repair.is_full());
         self.send(node, RepairInput::Seen(peer));
-        let leaving = self.nodes[other].disk.leaving;
-        self.send(node, RepairInput::Flags(peer, PeerFlags { storing: true, full, leaving }));
+        let draining = self.nodes[other].disk.draining;
+        self.send(node, RepairInput::Flags(peer, PeerFlags { storing: true, full, draining }));
     }
 
     fn disconnect(&mut self, node: NodeId, other: NodeId) {
@@ -476,7 +476,7 @@ impl World {
     }
 
     /// Reports a live publication or pin to a node's indexer.
-    pub(crate) fn report_live(&mut self, node: NodeId, source: IndexSource) {
+    pub(crate) fn report_live(&mut self, node: NodeId, source: IndexerSource) {
         let (now, id) = (self.instant(), source.publication);
         let node = &mut self.nodes[node];
         let covered = node.disk.covered.get(&id).cloned().unwrap_or_default();
@@ -498,12 +498,12 @@ impl World {
     }
 
     /// Starts or cancels a node's drain. The state survives restarts.
-    pub(crate) fn set_leaving(&mut self, id: NodeId, leaving: bool) {
-        if self.nodes[id].departed || self.nodes[id].disk.leaving == leaving {
+    pub(crate) fn set_draining(&mut self, id: NodeId, draining: bool) {
+        if self.nodes[id].departed || self.nodes[id].disk.draining == draining {
             return;
         }
-        self.nodes[id].disk.leaving = leaving;
-        self.send(id, RepairInput::Leaving(leaving));
+        self.nodes[id].disk.draining = draining;
+        self.send(id, RepairInput::Draining(draining));
         self.announce_flags(id);
     }
 
@@ -516,7 +516,7 @@ impl World {
     /// Sends a node's flags to its connected peers.
     pub(crate) fn announce_flags(&mut self, id: NodeId) {
         let Some(full) = self.nodes[id].running.as_ref().map(|running| running.repair.is_full()) else { return };
-        let flags = PeerFlags { storing: true, full, leaving: self.nodes[id].disk.leaving };
+        let flags = PeerFlags { storing: true, full, draining: self.nodes[id].disk.draining };
         let peer = self.nodes[id].peer;
         let connected: Vec<NodeId> = self.nodes[id].connected.iter().copied().collect();
         for other in connected {

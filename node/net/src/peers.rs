@@ -1,6 +1,6 @@
 //! Tracks connections and identify results, and publishes the peer table that services watch.
 
-mod surplus;
+mod idle_connections;
 #[cfg(test)]
 mod tests;
 

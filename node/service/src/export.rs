@@ -52,11 +52,11 @@ use self::{
 };
 use super::{
     blocking::{BlockingError, BlockingPool},
-    distinct::DistinctChunks,
+    distinct_chunks::DistinctChunks,
     fetch::{ChunkSource, FetchError},
     inspect::{Inspect, ReadError, ResolvedNode, dag_error, fetch_error},
+    io_reason::{SkippedEntry, SkippedList, reason},
     progress::JobProgress,
-    reason::{SkippedEntry, SkippedList, reason},
 };
 
 /// Chunk bytes in flight for a lone `get`, from request to disk. Enough for several peers at 20 ms, and a fraction of a

@@ -25,8 +25,8 @@ use super::{
     fetch::{ChunkSource, FetchError},
     ingest::{BlockSource, CompleteDag},
     inspect::{ReadError, measure_dag},
+    io_reason::reason,
     progress::JobProgress,
-    reason::reason,
 };
 
 /// Maximum blocks per CAR, at 24 bytes of memory each: two terabytes at the default chunk size.

@@ -59,9 +59,9 @@ pub use self::{
 };
 use super::{
     blocking::BlockingPool,
-    distinct::DistinctChunks,
+    distinct_chunks::DistinctChunks,
+    io_reason::{SkippedEntry, reason},
     progress::JobProgress,
-    reason::{SkippedEntry, reason},
     replicate::{ReplicateService, ReplicationJob, ReplicationOptions, ReplicationReport},
 };
 

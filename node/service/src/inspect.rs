@@ -3,8 +3,8 @@
 mod check;
 mod error;
 mod label;
+mod level_walk;
 mod listing;
-mod measure;
 mod normalise;
 mod pin;
 mod placement;
@@ -33,12 +33,12 @@ pub use self::{
     check::{DagCheck, ListingDiff},
     error::{ReadError, fetch_error},
     listing::PublicationChunks,
-    pin::{Pinnable, ReferenceForm, WalkedDag},
+    pin::{ContentPathForm, Pinnable, WalkedDag},
     placement::{ChunkCopies, DagStat},
     resolve::ResolvedNode,
     select::SelectedEntry,
 };
-pub(crate) use self::{error::dag_error, measure::measure_dag};
+pub(crate) use self::{error::dag_error, level_walk::measure_dag};
 use super::{
     blocking::BlockingPool,
     catalogue::Catalogue,
@@ -154,8 +154,8 @@ impl Inspect {
     /// Fails if the reference is malformed or starts with a CID, or if no quorum answers.
     pub async fn fresh_read(&self, reference: &str) -> Result<()> {
         let (peer, text) = match self.parse(reference)?.base {
-            resolve::ReferenceBase::Root(_) => return Err(ReadError::FreshRoot(reference.to_owned())),
-            resolve::ReferenceBase::Name { peer, text } => (peer, text),
+            resolve::ContentPathBase::Root(_) => return Err(ReadError::FreshRoot(reference.to_owned())),
+            resolve::ContentPathBase::Name { peer, text } => (peer, text),
         };
         // A new node may wrongly assume that it is alone until the first discovery round ends.
         self.wait_for_catalogue().await;
@@ -261,7 +261,7 @@ async fn entries<S: ChunkSource>(found: &ResolvedNode<S>, reference: &str) -> Re
     let mut walker = DirectoryWalker::new(&found.chunk).map_err(|why| dag_error(reference, why))?;
     let mut entries = walker.take_entries();
     while !walker.is_done() {
-        let shards = walker.next_requests().into_iter().map(|cid| found.source.chunk(cid, measure::NODE_BYTES));
+        let shards = walker.next_requests().into_iter().map(|cid| found.source.chunk(cid, level_walk::NODE_BYTES));
         for shard in futures::future::join_all(shards).await {
             let (chunk, _) = shard.map_err(|why| fetch_error(reference, &why))?;
             walker.supply(&chunk).map_err(|why| dag_error(reference, why))?;
@@ -290,11 +290,11 @@ async fn measure_entry<S: ChunkSource>(
     if cid.codec == Codec::Raw {
         return Ok((ContentKind::File, tsize));
     }
-    let (chunk, _) = source.chunk(cid, measure::NODE_BYTES).await.map_err(|why| fetch_error(reference, &why))?;
+    let (chunk, _) = source.chunk(cid, level_walk::NODE_BYTES).await.map_err(|why| fetch_error(reference, &why))?;
     let node = decode(&chunk).map_err(|why| dag_error(reference, why))?;
     let size = match node.file_size() {
         Some(size) => size,
-        None if node.is_directory() => measure::content_bytes(source, cid, reference).await?,
+        None if node.is_directory() => level_walk::content_bytes(source, cid, reference).await?,
         None => 0,
     };
     Ok((kind(&node), size))

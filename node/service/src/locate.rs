@@ -83,8 +83,8 @@ impl LocateInner {
     /// Records a peer's greeting, received on the connection with this `epoch`.
     fn record_greeting(&self, peer: PeerId, epoch: u64, greeting: Greeting) {
         let connected = self.network.peers().borrow().peers.get(&peer).is_some_and(|row| row.connected);
-        let Greeting { storing, full, leaving, label, .. } = greeting;
-        let reported = PeerFlags { storing, full, leaving };
+        let Greeting { storing, full, draining, label, .. } = greeting;
+        let reported = PeerFlags { storing, full, draining };
         let changed = self.table().on_greeting(now(), (peer, label), epoch, connected, reported);
         self.notify_if(changed);
     }
@@ -342,7 +342,7 @@ impl LocateService {
         }
     }
 
-    /// Like [`ranked`](Self::ranked), but for reading, so it includes peers that are leaving.
+    /// Like [`ranked`](Self::ranked), but for reading, so it includes peers that are draining.
     pub async fn sources(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
         let complete = self.shared.network.peers().borrow().complete;
         if !complete {
@@ -352,10 +352,10 @@ impl LocateService {
         sources.nearest(&Key::from(hash), limit)
     }
 
-    /// Sets whether this node is leaving and accepts no more chunks, and notifies its peers.
-    pub fn set_leaving(&self, leaving: bool) {
-        self.shared.transfer.set_leaving(leaving);
-        let changed = self.shared.table().set_leaving(leaving);
+    /// Sets whether this node is draining and accepts no more chunks, and notifies its peers.
+    pub fn set_draining(&self, draining: bool) {
+        self.shared.transfer.set_draining(draining);
+        let changed = self.shared.table().set_draining(draining);
         self.shared.notify_if(changed);
     }
 
@@ -407,7 +407,7 @@ impl LocateService {
         self.shared.table().missing(now())
     }
 
-    /// Returns all known storing peers, including leaving peers, with whether each is connected and its reported
+    /// Returns all known storing peers, including draining peers, with whether each is connected and its reported
     /// status.
     pub fn storing(&self) -> Vec<(PeerId, bool, PeerFlags)> {
         self.shared.table().all_storing().collect()

@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::{clocks::unix_seconds, locate::LocateService, worker::WorkerHandle};
+use super::{clock_check::unix_seconds, locate::LocateService, worker::WorkerHandle};
 
 const TREE: &str = "peers";
 /// Maximum saved peers: far above the target network size (a guess).

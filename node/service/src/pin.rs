@@ -1,6 +1,6 @@
 //! Pins: complete local copies that a user requests. Creates, awaits, removes and lists them.
 //!
-//! A pin is persisted first ([`super::keep::pins`]). The repair loop then fetches it like any assigned content, at the
+//! A pin is persisted first ([`super::repair::pins`]). The repair loop then fetches it like any assigned content, at the
 //! same rate and across restarts. This module waits for that and reports obstacles to the user.
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::{
 use super::{
     blocking::{BlockingError, BlockingPool},
     fetch::{FetchJob, FetchService},
-    inspect::{Inspect, Pinnable, PublicationChunks, ReadError, ReferenceForm, WalkedDag, fetch_error},
+    inspect::{ContentPathForm, Inspect, Pinnable, PublicationChunks, ReadError, WalkedDag, fetch_error},
     progress::JobProgress,
     repair::{
         RepairError, RepairService,
@@ -41,8 +41,8 @@ pub enum PinError {
     Repair(#[from] RepairError),
     #[error(transparent)]
     Blocking(#[from] BlockingError),
-    #[error("cannot pin {reference}: it needs {missing} more bytes, and this machine has space for {room}")]
-    NoSpace { reference: String, missing: u64, room: u64 },
+    #[error("cannot pin {reference}: it needs {missing} more bytes, and this machine has space for {available}")]
+    NoSpace { reference: String, missing: u64, available: u64 },
     #[error("{reference} is pinned but incomplete on this machine: the disk is full")]
     Full { reference: String },
     #[error("{reference} is pinned but incomplete on this machine: {why}")]
@@ -145,8 +145,8 @@ impl PinService {
         let pinned = self.repair.pinned()?;
         let not_pinned = || PinError::NotPinned(reference.to_owned());
         let target = match self.inspect.reference_form(reference)? {
-            ReferenceForm::Root(root) => self.find_by_root(reference, root, &pinned)?,
-            ReferenceForm::Name(peer, text) => {
+            ContentPathForm::Root(root) => self.find_by_root(reference, root, &pinned)?,
+            ContentPathForm::Name(peer, text) => {
                 let named = |target: &&PinTarget| {
                     target
                         .name()
@@ -170,7 +170,7 @@ impl PinService {
                     }
                 }
             }
-            ReferenceForm::Inside => {
+            ContentPathForm::Inside => {
                 let root = *self.inspect.resolve(reference).await?.chunk.cid();
                 self.find_by_root(reference, root, &pinned)?
             }
@@ -243,9 +243,9 @@ impl PinService {
             missing += lacking.iter().map(|entry| u64::from(entry.length)).sum::<u64>();
         }
         let usage = self.store.usage();
-        let room = available_bytes(&usage);
-        if missing > 0 && (usage.full || missing > room) {
-            return Err(PinError::NoSpace { reference: reference.to_owned(), missing, room });
+        let available = available_bytes(&usage);
+        if missing > 0 && (usage.full || missing > available) {
+            return Err(PinError::NoSpace { reference: reference.to_owned(), missing, available });
         }
         Ok(())
     }

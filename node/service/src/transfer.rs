@@ -212,10 +212,10 @@ impl TransferInner {
         let dialect = self.network.protocol_support();
         let hello = Hello { version: dialect.transfer.newest(), features: dialect.features };
         let mut presence = lock(&self.presence);
-        let (label, leaving) = (presence.label.clone(), presence.leaving);
+        let (label, draining) = (presence.label.clone(), presence.draining);
         let (capacity_bytes, free_bytes) = (usage.capacity_bytes, usage.free_bytes);
         let full = storing && usage.full;
-        let greeting = Greeting { hello, storing, full, leaving, capacity_bytes, free_bytes, label };
+        let greeting = Greeting { hello, storing, full, draining, capacity_bytes, free_bytes, label };
         presence.record(&greeting);
         greeting
     }

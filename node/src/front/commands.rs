@@ -93,7 +93,7 @@ pub trait CommandHandler: Clone + Send + Sync + 'static {
 
 impl CommandHandler for Node {
     fn tasks(&self) -> &TaskGroup {
-        &self.rooms().top_tasks
+        &self.services().top_tasks
     }
 
     /// Runs the command, and fails it if the node stops first.
@@ -140,7 +140,7 @@ pub trait CommandRegistry {
 pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<add::AddRequest>();
     registry.register::<add::AddStreamRequest>();
-    registry.register::<remote::AddSentRequest>();
+    registry.register::<remote::ForwardedAddRequest>();
     registry.register::<previous_version::PreviousVersionRequest>();
     registry.register::<remote::OpenRequest>();
     registry.register::<get::GetRequest>();

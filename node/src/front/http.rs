@@ -8,12 +8,12 @@
 mod api;
 mod archive;
 mod content;
+mod diagnostics;
+mod events;
 mod gateway;
 mod guard;
 mod join_qr;
 mod listen;
-mod live;
-mod machine;
 mod metrics;
 mod page;
 mod range;
@@ -23,14 +23,14 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{Router, http::StatusCode, middleware, routing::get};
 
+pub use self::{
+    diagnostics::MachineInfo,
+    guard::DashboardNames,
+    listen::{BoundHttpListener, HttpBinding, listen, listen_at},
+};
 use self::{
     gateway::{Audience, Gateway},
     guard::DashboardGuard,
-};
-pub use self::{
-    guard::DashboardNames,
-    listen::{BoundHttpListener, HttpBinding, listen, listen_at},
-    machine::MachineInfo,
 };
 use super::api::{
     routes::ApiState,
@@ -74,7 +74,7 @@ pub async fn serve(
 }
 
 fn router(node: Node, machine: MachineInfo, stop: &ServerShutdown, guard: Arc<DashboardGuard>) -> Router {
-    let disk = node.rooms().store.clone();
+    let disk = node.services().store.clone();
     let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
     Router::new()
         .route("/health/live", get(|| async { "ok\n" }))
@@ -82,10 +82,10 @@ fn router(node: Node, machine: MachineInfo, stop: &ServerShutdown, guard: Arc<Da
         .route("/login", get(guard::login))
         .with_state(guard.clone())
         .merge(page::routes())
-        .merge(machine::routes(machine))
+        .merge(diagnostics::routes(machine))
         .merge(join_qr::routes(api.clone()))
         .merge(Gateway { api: api.clone(), audience: Audience::Owner, first_byte_timeout: FIRST_BYTE_TIMEOUT }.routes())
-        .merge(live::routes(api.clone(), jobs.clone()))
+        .merge(events::routes(api.clone(), jobs.clone()))
         .merge(upload::routes(api.clone(), jobs))
         .merge(api::routes(api))
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found\n") })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
 
-use crate::{node::Node, service::clocks::WrongClock};
+use crate::{node::Node, service::clock_check::WrongClock};
 
 /// Maximum number of machines or addresses in one message.
 const MAX_NAMED: usize = 3;
@@ -13,7 +13,7 @@ const START_GRACE: Duration = Duration::from_secs(3);
 
 /// Explains why no peer has been reached since the start. Returns `None` if one was reached or none is expected.
 pub(super) fn isolation_reason(node: &Node) -> Option<String> {
-    let (services, expected) = (node.rooms(), node.expected_peers()?);
+    let (services, expected) = (node.services(), node.expected_peers()?);
     let table = services.network.peers().borrow().clone();
     if table.ever_connected {
         return None;
@@ -53,7 +53,7 @@ pub(super) fn wrong_clock(node: &Node) -> Option<String> {
     Some(match peer {
         None => format!("{here}, which is wrong by years: set the date and time"),
         Some((peer, time)) => {
-            let peer = node.rooms().locate.display_name(&peer);
+            let peer = node.services().locate.display_name(&peer);
             format!("{here}, and the clock of {peer} says {}: set the one that is wrong", date(time))
         }
     })
@@ -65,9 +65,9 @@ pub(super) async fn log(node: Node) {
 }
 
 async fn log_isolation(node: &Node) {
-    let mut table = node.rooms().network.peers();
+    let mut table = node.services().network.peers();
     tokio::time::sleep(START_GRACE).await;
-    node.rooms().locate.discovered().await;
+    node.services().locate.discovered().await;
     let mut logged = None;
     while let Some(message) = isolation_reason(node) {
         if logged.as_ref() != Some(&message) {
@@ -91,7 +91,7 @@ async fn log_isolation(node: &Node) {
 async fn log_clock(node: &Node) {
     let mut finding = node.wrong_clock();
     // Labels are known after the first greetings.
-    node.rooms().locate.discovered().await;
+    node.services().locate.discovered().await;
     while finding.wait_for(Option::is_some).await.is_ok() {
         if let Some(message) = wrong_clock(node) {
             tracing::error!("{message}");

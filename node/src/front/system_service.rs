@@ -159,7 +159,7 @@ pub fn refuse_root(data_dir: &Path) -> Result<()> {
 ///
 /// # Errors
 /// The directory belongs to another user, or re-executing fails.
-pub fn act_as_owner(data_dir: &Path, verb: &str) -> Result<()> {
+pub fn act_as_owner(data_dir: &Path, subcommand: &str) -> Result<()> {
     let Some(owner) = owner(data_dir).filter(|uid| *uid != own_uid()) else { return Ok(()) };
     let name = user_name(owner);
     if own_uid() != 0 {
@@ -168,7 +168,7 @@ pub fn act_as_owner(data_dir: &Path, verb: &str) -> Result<()> {
             return Ok(());
         }
         let text = format!("The node in {} belongs to {name}", data_dir.display());
-        let hint = format!("run `{}`, or give --data-dir for a node of your own", sudo_command(data_dir, verb));
+        let hint = format!("run `{}`, or give --data-dir for a node of your own", sudo_command(data_dir, subcommand));
         return Err(Error::refused(text).hint(hint));
     }
     let group = user_ids(&name).map(|(_, group)| group).or_else(|| Some(fs::metadata(data_dir).ok()?.gid()));
@@ -181,7 +181,7 @@ pub fn act_as_owner(data_dir: &Path, verb: &str) -> Result<()> {
         },
     );
     Err(Error::failed(format!("This program cannot be started as {name}: {why}")).hint(format!(
-        "run it yourself: sudo -u {} p2p-node --data-dir {} {verb}",
+        "run it yourself: sudo -u {} p2p-node --data-dir {} {subcommand}",
         sudo_name(owner),
         shell_quote(data_dir)
     )))

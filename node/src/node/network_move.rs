@@ -42,7 +42,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Incomplete`], or the data directory cannot be written.
     pub async fn request_move(&self, network: &SavedNetwork, options: MoveOptions) -> Result<MigratedContent> {
-        let services = self.rooms();
+        let services = self.services();
         let from = (self.network_id(), services.network.local());
         let content = prepare(self.data_dir(), &services.store, from, network, options).await?;
         self.inner.restart.cancel();

@@ -29,7 +29,7 @@ impl Node {
     /// # Errors
     /// Fails if the index cannot be read.
     pub fn members(&self) -> Result<Vec<(PeerId, Duration)>> {
-        let services = self.rooms();
+        let services = self.services();
         let (local, membership) = (services.network.local(), self.inner.keyring.current());
         // Every peer that was ever admitted is a member, including peers from earlier runs.
         let known = peer_cache::load(&services.store, self.network_id())?;

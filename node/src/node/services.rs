@@ -192,7 +192,7 @@ impl Services {
             tracing::info!(
                 "This machine is being emptied by `p2p-node drain`. Run `p2p-node drain --cancel` to keep it in use."
             );
-            locate.set_leaving(true);
+            locate.set_draining(true);
         }
         let repair = RepairService::start(repair_deps, replication, storing, seed ^ REPAIR_SEED_SALT, &workers.group());
         let scrub = ScrubService::start(

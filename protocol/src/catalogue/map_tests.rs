@@ -315,15 +315,15 @@ proptest! {
         let mut catalogue = CatalogueMapFixture::with_limits(limits);
         let mut live: Vec<Publication> = Vec::new();
         for signed in publications {
-            let said = signed.publication().clone();
+            let reported = signed.publication().clone();
             let merge = catalogue.merge(signed);
             let dropped = merge.dropped.into_iter().filter_map(|gone| gone.publication);
             for gone in dropped.filter(|gone| !gone.removed) {
                 let at = live.iter().position(|other| *other == gone);
                 live.remove(at.expect("only live publications are dropped"));
             }
-            if merge.outcome.is_accepted() && !said.removed {
-                live.push(said);
+            if merge.outcome.is_accepted() && !reported.removed {
+                live.push(reported);
             }
             check_consistent(&catalogue, limits);
             prop_assert_eq!(catalogue.live().count(), live.len());

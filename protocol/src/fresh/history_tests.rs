@@ -7,7 +7,7 @@
 use libp2p_identity::{Keypair, PeerId};
 
 use super::{LogOrigin, QuorumMembers, QuorumStatus, ReadQuorum, WriteQuorum, write_quorum};
-use crate::{rng::SeededRng, wire::sync_fresh::FreshResponse};
+use crate::{rng::SeededRng, wire::fresh_read::FreshResponse};
 
 const NOW: u64 = 1_800_000_000;
 /// Maximum nodes per run: enough for every write quorum size, plus further joins.

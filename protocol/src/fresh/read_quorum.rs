@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use libp2p_identity::PeerId;
 
 use super::{MAX_MEMBERS, QuorumMembers, read_quorum};
-use crate::wire::sync_fresh::FreshResponse;
+use crate::wire::fresh_read::FreshResponse;
 
 /// Maximum queries per peer. A query is repeated only after another response reveals new members.
 const MAX_QUERIES: u8 = 4;

@@ -18,7 +18,7 @@ fn peer(seed: u8) -> PeerId {
     Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes are a key").public().to_peer_id()
 }
 
-const STORING: PeerFlags = PeerFlags { storing: true, full: false, leaving: false };
+const STORING: PeerFlags = PeerFlags { storing: true, full: false, draining: false };
 const CLIENT: PeerFlags = PeerFlags { storing: false, ..STORING };
 
 fn unlabelled(peer: PeerId) -> (PeerId, Label) {
@@ -59,7 +59,7 @@ fn restored_peers_count_but_are_not_candidates() {
 #[test]
 fn draining_peer_serves_but_accepts_no_chunks() {
     let (now, mut table) = (Instant::now(), LocateTable::new(peer(1), true));
-    let leaving = PeerFlags { leaving: true, ..STORING };
+    let draining = PeerFlags { draining: true, ..STORING };
     table.on_greeting(now, (peer(2), Label::new("nas")), 1, true, STORING);
     table.on_greeting(now, unlabelled(peer(3)), 1, true, STORING);
     assert!(
@@ -67,19 +67,19 @@ fn draining_peer_serves_but_accepts_no_chunks() {
         "it filled up"
     );
     assert_eq!((table.reachable(), table.ranking().len(), table.recent_count(now)), (2, 3, 3));
-    assert!(table.on_greeting(now, (peer(2), Label::new("nas")), 1, true, leaving));
-    assert!(!table.on_greeting(now, (peer(2), Label::new("nas")), 1, true, leaving), "nothing changed");
+    assert!(table.on_greeting(now, (peer(2), Label::new("nas")), 1, true, draining));
+    assert!(!table.on_greeting(now, (peer(2), Label::new("nas")), 1, true, draining), "nothing changed");
     assert_eq!((table.reachable(), table.recent_count(now), table.sources().len()), (1, 2, 3));
-    assert!(table.all_storing().any(|known| known == (peer(2), true, leaving)));
+    assert!(table.all_storing().any(|known| known == (peer(2), true, draining)));
     assert_eq!((table.label(&peer(2)), table.label(&peer(3))), (Some(Label::new("nas")), None));
     assert_eq!((table.peers_with_label("nas"), table.peers_with_label("laptop")), (vec![peer(2)], vec![]));
     table.update_connected(now, |other| *other == peer(3));
     assert_eq!((table.missing(now), table.sources().len()), (vec![], 2), "it is not waited for");
     // The same applies when this node drains.
-    assert!(table.set_leaving(true) && !table.set_leaving(true));
+    assert!(table.set_draining(true) && !table.set_draining(true));
     assert_eq!((table.reachable(), table.recent_count(now)), (1, 1));
     assert_eq!(table.ranking().nearest(&Key([0; 32]), 9), [peer(3)]);
-    assert!(table.set_leaving(false));
+    assert!(table.set_draining(false));
     assert_eq!((table.reachable(), table.recent_count(now), table.ranking().len()), (1, 2, 2));
 }
 

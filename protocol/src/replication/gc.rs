@@ -228,7 +228,7 @@ mod tests {
         let mut view = PeerView::new(peer(0), true, GRACE);
         for (other, storing) in [(1, true), (2, true), (3, false)] {
             view.on_seen(start, peer(other), true);
-            view.set_flags(start, peer(other), PeerFlags { storing, full: false, leaving: false });
+            view.set_flags(start, peer(other), PeerFlags { storing, full: false, draining: false });
         }
         (GcSchedule::new(GRACE, start, FIRST), view)
     }
@@ -351,7 +351,7 @@ mod tests {
             let now = start + GRACE / 10 * number;
             let other = numbered_peer(number.into());
             view.on_seen(now, other, true);
-            view.set_flags(now, other, PeerFlags { storing: true, full: false, leaving: false });
+            view.set_flags(now, other, PeerFlags { storing: true, full: false, draining: false });
             gc.on_caught_up(other, now);
             all.insert(other, gc.local_time(now));
             view.on_left(now, &other, now);

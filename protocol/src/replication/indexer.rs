@@ -21,7 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub use self::events::{IndexSource, IndexerInput, IndexerOutput};
+pub use self::events::{IndexerInput, IndexerOutput, IndexerSource};
 use super::{
     GC_WAIT_GRACES, KeyRangeSet, PIN, PublicationDigest,
     assigned_ranges::{AssignedRanges, RangeChange},
@@ -44,8 +44,8 @@ pub const MAX_PENDING: usize = 4096;
 const PURGE_BATCH: usize = 4096;
 
 #[derive(Debug)]
-struct IndexTask {
-    source: IndexSource,
+struct IndexerTask {
+    source: IndexerSource,
     /// Indexed ranges that are still assigned.
     covered: Arc<KeyRangeSet>,
     /// Ranges that may contain the publication's references.
@@ -61,9 +61,9 @@ struct IndexTask {
     retry_at: Option<Instant>,
 }
 
-impl IndexTask {
+impl IndexerTask {
     /// Creates the task for a live publication.
-    fn new(source: IndexSource, covered: Arc<KeyRangeSet>, touched: Arc<KeyRangeSet>, first_seen: Instant) -> Self {
+    fn new(source: IndexerSource, covered: Arc<KeyRangeSet>, touched: Arc<KeyRangeSet>, first_seen: Instant) -> Self {
         Self { source, covered, touched, gone: false, round: 0, first_seen, reading: None, tries: 0, retry_at: None }
     }
 }
@@ -83,7 +83,7 @@ pub struct ManifestIndexer {
     grace: Duration,
     ranges: AssignedRanges,
     /// Publications with unfinished work, and pins.
-    tasks: BTreeMap<u64, IndexTask>,
+    tasks: BTreeMap<u64, IndexerTask>,
     /// All other live publications.
     settled: SettledPublications,
     /// Settled publications whose rows must be verified.
@@ -244,7 +244,7 @@ impl ManifestIndexer {
     }
 
     /// Handles a new or replayed live publication.
-    fn on_live(&mut self, now: Instant, source: IndexSource, covered: Arc<KeyRangeSet>, unverified: bool) {
+    fn on_live(&mut self, now: Instant, source: IndexerSource, covered: Arc<KeyRangeSet>, unverified: bool) {
         let (id, copies) = (source.publication, source.copies);
         let verify = self.verifying.remove(&id);
         self.settled.mark_replayed(id, self.round);
@@ -262,8 +262,8 @@ impl ManifestIndexer {
         if let Some((cover, seen)) = self.settled.take(id) {
             // Rows stay valid during verification, so garbage collection is not paused.
             let covered = if cover.complete { Arc::default() } else { cover.covered };
-            let task = IndexTask::new(source, covered, cover.touched, self.instant(now, seen));
-            self.tasks.insert(id, IndexTask { round: self.round, ..task });
+            let task = IndexerTask::new(source, covered, cover.touched, self.instant(now, seen));
+            self.tasks.insert(id, IndexerTask { round: self.round, ..task });
             if cover.complete {
                 self.ready.insert(id);
             } else {
@@ -296,20 +296,20 @@ impl ManifestIndexer {
             }
         }
         let (covered, complete) = if unverified { (Arc::default(), false) } else { (covered, complete) };
-        let task = IndexTask::new(source, covered, touched, now);
-        self.tasks.insert(id, IndexTask { round: self.round, ..task });
+        let task = IndexerTask::new(source, covered, touched, now);
+        self.tasks.insert(id, IndexerTask { round: self.round, ..task });
         if complete { self.finish(id) } else { self.schedule(id) }
     }
 
     /// Handles a publication that is no longer live.
-    fn on_gone(&mut self, now: Instant, id: u64, source: Option<IndexSource>) {
+    fn on_gone(&mut self, now: Instant, id: u64, source: Option<IndexerSource>) {
         self.verifying.remove(&id);
         if let Some((cover, seen)) = self.settled.take(id) {
             // Without the listing, the references are purged by a full scan.
             let tries = u32::from(source.is_none());
-            let source = source.unwrap_or_else(|| IndexSource::unknown(id, cover.copies));
-            let task = IndexTask::new(source, cover.covered, cover.touched, self.instant(now, seen));
-            self.tasks.insert(id, IndexTask { tries, ..task });
+            let source = source.unwrap_or_else(|| IndexerSource::unknown(id, cover.copies));
+            let task = IndexerTask::new(source, cover.covered, cover.touched, self.instant(now, seen));
+            self.tasks.insert(id, IndexerTask { tries, ..task });
         }
         if let Some(task) = self.tasks.get_mut(&id) {
             if !std::mem::replace(&mut task.gone, true) {
@@ -333,10 +333,10 @@ impl ManifestIndexer {
             }
             return;
         }
-        let source = IndexSource::unknown(id, self.max_copies());
-        let task = IndexTask::new(source, Arc::default(), Arc::new(KeyRangeSet::all()), now);
+        let source = IndexerSource::unknown(id, self.max_copies());
+        let task = IndexerTask::new(source, Arc::default(), Arc::new(KeyRangeSet::all()), now);
         // `tries: 1` selects a purge, as after a failed manifest read.
-        self.tasks.insert(id, IndexTask { gone: true, tries: 1, ..task });
+        self.tasks.insert(id, IndexerTask { gone: true, tries: 1, ..task });
         self.schedule(id);
     }
 
@@ -362,7 +362,7 @@ impl ManifestIndexer {
         if !self.needs_replay {
             self.verifying.clear();
         }
-        let stale = |task: &IndexTask| !task.gone && task.round != self.round && task.source.copies != PIN;
+        let stale = |task: &IndexerTask| !task.gone && task.round != self.round && task.source.copies != PIN;
         let open = self.tasks.iter().filter(|(_, task)| stale(task)).map(|(id, _)| *id);
         for id in open.chain(self.settled.not_replayed(self.round)).collect::<Vec<_>>() {
             self.on_gone(now, id, None);
@@ -434,7 +434,7 @@ impl ManifestIndexer {
 
     /// Requests a full scan that removes the references of `id` and of other publications awaiting a purge.
     fn purge(&mut self, id: u64) {
-        let purged = |task: &IndexTask| task.gone && task.tries > 0 && !task.touched.is_empty();
+        let purged = |task: &IndexerTask| task.gone && task.tries > 0 && !task.touched.is_empty();
         let others = self.ready.iter().filter(|id| self.tasks.get(id).is_some_and(purged));
         let others: Vec<u64> = others.take(PURGE_BATCH - 1).copied().collect();
         for other in &others {

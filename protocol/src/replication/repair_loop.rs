@@ -55,7 +55,7 @@ pub struct RepairLoop {
     /// End of the backoff after the disk refused a chunk, and the peak usage since. The store counts as full until
     /// then, or until usage drops.
     refused: Option<(Instant, f64)>,
-    leaving: bool,
+    draining: bool,
     scanner: RangeScanner,
     queue: RepairQueue,
     audits: AuditSchedule,
@@ -85,7 +85,7 @@ impl RepairLoop {
             used: 0.0,
             full: false,
             refused: None,
-            leaving: false,
+            draining: false,
             scanner: RangeScanner::new(now),
             queue: RepairQueue::new(now, settings.repair_bytes_per_second),
             audits: AuditSchedule::new(settings.audit_interval, settings.repair_delay),
@@ -162,7 +162,7 @@ impl RepairLoop {
     fn is_assigned(&self, now: Instant, key: &Key, copies: u8) -> bool {
         let k = usize::from(copies);
         let nearer = self.view.nearer(key);
-        if !self.view.is_storing() || self.leaving || nearer >= k + EXTRA {
+        if !self.view.is_storing() || self.draining || nearer >= k + EXTRA {
             return false;
         }
         // The rank nearly always decides. Nearer peers are examined only if this node may have to replace one.
@@ -494,8 +494,8 @@ impl StateMachine for RepairLoop {
             RepairInput::Changed(range) => self.scanner.mark(range),
             RepairInput::Unreferenced => self.gc.on_unreferenced(now),
             RepairInput::PauseGc(until) => self.gc.set_pause(until),
-            RepairInput::Leaving(leaving) => {
-                self.leaving = leaving;
+            RepairInput::Draining(draining) => {
+                self.draining = draining;
                 self.queue.clear();
                 self.scanner.start_full_scan(now);
             }

@@ -17,7 +17,7 @@ use crate::{Cid, Codec, placement::KeyedPeer, ranking::Ranking, rng::SeededRng, 
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
-const STORING: PeerFlags = PeerFlags { storing: true, full: false, leaving: false };
+const STORING: PeerFlags = PeerFlags { storing: true, full: false, draining: false };
 const K: u8 = 3;
 
 /// Distinct peers; any 32 bytes are an ed25519 secret key.
@@ -242,7 +242,7 @@ fn pinned_chunk_is_assigned_even_while_leaving() {
     assert_eq!(far.role(chunk), ChunkRole::Cached);
     let mut near = LoopFixture::new(&all, order[0]);
     assert_eq!(near.role(chunk), ChunkRole::Assigned);
-    near.send(RepairInput::Leaving(true));
+    near.send(RepairInput::Draining(true));
     assert_eq!(near.role(chunk), ChunkRole::Cached);
     assert_eq!(role(&near, pinned(published(chunk))), ChunkRole::Assigned);
 }
@@ -505,7 +505,7 @@ fn replica_set_change_invalidates_proofs() {
     let proved = |at: usize| RepairInput::Proved { request: requests[at], proved: Some(vec![true]) };
     assert!(node.send(proved(0)).is_empty() && node.send(proved(1)).is_empty());
     // A holder starts draining, so the fourth peer joins the replica set without having proved anything.
-    node.send(RepairInput::Flags(order[0], PeerFlags { leaving: true, ..STORING }));
+    node.send(RepairInput::Flags(order[0], PeerFlags { draining: true, ..STORING }));
     let outputs = node.send(proved(2));
     assert!(!outputs.iter().any(|output| matches!(output, RepairOutput::Evict(_))), "{outputs:?}");
 }

@@ -27,7 +27,7 @@ pub struct PeerFlags {
     /// Whether the peer's store is full, with hysteresis.
     pub full: bool,
     /// Whether the peer is draining. Its chunks can be fetched but do not count as replicas.
-    pub leaving: bool,
+    pub draining: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ impl PeerView {
         }
         let entry = self.peers.entry(peer).or_insert_with(|| ViewEntry {
             key: Key::from(&peer),
-            flags: PeerFlags { storing: false, full: false, leaving: false },
+            flags: PeerFlags { storing: false, full: false, draining: false },
             connected,
             last_seen: now,
             since: now,
@@ -163,7 +163,7 @@ impl PeerView {
         let (mut changed, mut moved) = (Vec::new(), Vec::new());
         for (id, peer) in &mut self.peers {
             let present = peer.connected || now.saturating_duration_since(peer.last_seen) < delay;
-            let in_view = present && peer.flags.storing && !peer.flags.leaving;
+            let in_view = present && peer.flags.storing && !peer.flags.draining;
             if in_view && !peer.in_view {
                 peer.since = now;
             }
@@ -348,7 +348,7 @@ mod tests {
     use super::*;
 
     const DELAY: Duration = Duration::from_secs(100);
-    const STORING: PeerFlags = PeerFlags { storing: true, full: false, leaving: false };
+    const STORING: PeerFlags = PeerFlags { storing: true, full: false, draining: false };
 
     /// Distinct peers; any 32 bytes are an ed25519 secret key.
     fn peer(seed: u8) -> PeerId {
@@ -451,7 +451,7 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut view = view(start, 3);
         assert!(view.set_flags(at(1), peer(1), STORING).is_empty(), "the flags are unchanged");
-        assert_eq!(view.set_flags(at(1), peer(1), PeerFlags { leaving: true, ..STORING }).len(), 1);
+        assert_eq!(view.set_flags(at(1), peer(1), PeerFlags { draining: true, ..STORING }).len(), 1);
         assert_eq!(view.set_flags(at(1), peer(2), PeerFlags { storing: false, ..STORING }).len(), 1);
         assert_eq!(view.neighbours(20), [peer(3)]);
         assert!(!view.has_unreliable());

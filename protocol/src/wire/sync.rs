@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::{
     frame::{EXTENSIBLE_LIMIT, GREETING, UNKNOWN_LIMIT, UNSUPPORTED},
+    fresh_read::{FreshRequest, FreshResponse},
     session::{SessionFrame, SessionFrameError, read_greeting},
-    sync_fresh::{FreshRequest, FreshResponse},
     version::Hello,
 };
 use crate::{catalogue::MAX_ENTRY_BYTES, reconcile::ItemId};

@@ -51,7 +51,7 @@ const OFFER_BYTES: usize = CID_BYTES + 4;
 
 const FLAG_STORING: u8 = 1;
 const FLAG_FULL: u8 = 2;
-const FLAG_LEAVING: u8 = 4;
+const FLAG_DRAINING: u8 = 4;
 
 /// A peer's status, sent at the start of a session and whenever it changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,7 +63,7 @@ pub struct Greeting {
     /// Whether the peer is full: set above 95 % of its capacity, cleared below 85 %.
     pub full: bool,
     /// Whether the peer is draining. Its chunks can be fetched but do not count as replicas.
-    pub leaving: bool,
+    pub draining: bool,
     /// Total storage capacity.
     pub capacity_bytes: u64,
     /// Remaining storage space.
@@ -190,8 +190,8 @@ impl TransferMessage {
             Self::Greeting(greeting) => {
                 greeting.hello.encode(out);
                 let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-                let (full, leaving) = (flag(greeting.full, FLAG_FULL), flag(greeting.leaving, FLAG_LEAVING));
-                out.put_u8(flag(greeting.storing, FLAG_STORING) | full | leaving);
+                let (full, draining) = (flag(greeting.full, FLAG_FULL), flag(greeting.draining, FLAG_DRAINING));
+                out.put_u8(flag(greeting.storing, FLAG_STORING) | full | draining);
                 out.put_u64(greeting.capacity_bytes);
                 out.put_u64(greeting.free_bytes);
                 // A label has at most 64 bytes.
@@ -285,8 +285,8 @@ fn decode_greeting(mut rest: &[u8]) -> Result<Greeting, WireError> {
         Some((length, _)) => return Err(WireError::Value { field: "label length", value: u32::from(*length) }),
     };
     let has_flag = |flag: u8| flags & flag != 0;
-    let (storing, full, leaving) = (has_flag(FLAG_STORING), has_flag(FLAG_FULL), has_flag(FLAG_LEAVING));
-    Ok(Greeting { hello, storing, full, leaving, capacity_bytes, free_bytes, label })
+    let (storing, full, draining) = (has_flag(FLAG_STORING), has_flag(FLAG_FULL), has_flag(FLAG_DRAINING));
+    Ok(Greeting { hello, storing, full, draining, capacity_bytes, free_bytes, label })
 }
 
 fn decode_hashes(body: &[u8]) -> Result<Vec<Multihash>, WireError> {

@@ -7,7 +7,7 @@ use std::{
 
 use p2p_protocol::{
     ChunkRef, Key,
-    replication::{KeyRangeSet, RepairInput, indexer::IndexSource},
+    replication::{KeyRangeSet, RepairInput, indexer::IndexerSource},
 };
 
 use crate::{
@@ -77,7 +77,7 @@ pub(crate) enum Event {
     Read {
         node: NodeId,
         starts: u32,
-        source: IndexSource,
+        source: IndexerSource,
         ranges: Arc<KeyRangeSet>,
         add: bool,
         covers: Arc<KeyRangeSet>,

@@ -31,7 +31,7 @@ const CHUNK_BYTES: usize = 1024;
 const COPIES: u8 = 3;
 /// Rows referenced per call.
 const PAGE: usize = 4096;
-const STORING: PeerFlags = PeerFlags { storing: true, full: false, leaving: false };
+const STORING: PeerFlags = PeerFlags { storing: true, full: false, draining: false };
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

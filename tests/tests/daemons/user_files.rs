@@ -47,7 +47,7 @@ fn add_skips_sockets_pipes_and_the_data_directory() {
     make_fifo(&home.join("Documents/pipe"));
 
     let output = node.run(["add", "--name", "home", utf8(home.path())]).ok();
-    assert!(output.stderr.contains("left out: 1 socket, 1 named pipe, this node's own data directory"), "{output}");
+    assert!(output.stderr.contains("left out: 1 socket, 1 named pipe, this machine's own data directory"), "{output}");
     let out = ScratchDir::new("out");
     node.get("home", &out.join("home"));
     tree::assert_same(&expected.join("home"), &out.join("home"));

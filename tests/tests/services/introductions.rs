@@ -16,8 +16,8 @@ use p2p_node::{
 use p2p_protocol::{
     fresh::ReportedMember,
     wire::{
+        fresh_read::{FreshRequest, FreshResponse},
         sync::CatchUpFrame,
-        sync_fresh::{FreshRequest, FreshResponse},
         version::{Hello, ProtocolNames, VersionRange},
     },
 };

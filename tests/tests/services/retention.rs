@@ -154,7 +154,7 @@ async fn start_drain<'a>(
     progress_tx: &'a watch::Sender<JobProgress>,
     threshold: u64,
 ) -> BoxFuture<'a, Result<DrainOutcome, RepairError>> {
-    repair.set_leaving(true).await.expect("the store is writable");
+    repair.set_draining(true).await.expect("the store is writable");
     let mut draining = repair.hand_over(progress_tx).boxed();
     tokio::select! {
         biased;
@@ -306,10 +306,10 @@ async fn drain_rechecks_copies_when_their_new_holder_drains_too() {
     let net = RetentionCluster::start(4, 6, 3, |settings| settings.repair_bytes_per_second = CHUNK_BYTES as u64).await;
     let (_, hashes) = net.add(5, 200).await;
     sleep(2 * MINUTE).await;
-    let leaving = net.node(5);
-    leaving.repair.set_leaving(true).await.expect("the store is writable");
+    let draining = net.node(5);
+    draining.repair.set_draining(true).await.expect("the store is writable");
     let progress_tx = progress();
-    let mut draining = Box::pin(leaving.repair.hand_over(&progress_tx));
+    let mut draining = Box::pin(draining.repair.hand_over(&progress_tx));
     // A second node starts draining after most chunks were handed over, many of them to that node.
     let some = |progress_tx: &watch::Sender<JobProgress>| progress_tx.borrow().chunks as usize > hashes.len() * 3 / 4;
     tokio::select! {
@@ -317,7 +317,7 @@ async fn drain_rechecks_copies_when_their_new_holder_drains_too() {
         _ = &mut draining => panic!("the drain finished too early"),
         () = eventually("most of it is handed over", GRACE, || some(&progress_tx)) => {}
     }
-    net.node(4).repair.set_leaving(true).await.expect("the store is writable");
+    net.node(4).repair.set_draining(true).await.expect("the store is writable");
     let drained = draining.await.expect("the drain succeeds");
     let staying = &net.order[..4];
     assert_eq!((net.misplaced(&hashes, staying), drained.chunks as usize), (0, hashes.len()));
@@ -336,8 +336,8 @@ async fn drain_waits_for_copies_on_a_new_peer() {
         RetentionCluster::start(6, 5, 3, |settings| settings.repair_bytes_per_second = CHUNK_BYTES as u64).await;
     let (_, hashes) = net.add(4, 200).await;
     sleep(2 * MINUTE).await;
-    let (leaving, progress_tx) = (net.node(4).repair.clone(), progress());
-    let draining = start_drain(&leaving, &progress_tx, hashes.len() as u64 * 3 / 4).await;
+    let (draining, progress_tx) = (net.node(4).repair.clone(), progress());
+    let draining = start_drain(&draining, &progress_tx, hashes.len() as u64 * 3 / 4).await;
     net.join().await;
     let drained = draining.await.expect("the drain succeeds");
     let staying = [&net.order[..4], &net.order[5..]].concat();
@@ -370,7 +370,7 @@ async fn drain_uses_next_nearest_instead_of_full_peer() {
     sleep(2 * MINUTE).await;
     let (full, staying) = (net.order[5], [&net.order[..4], &net.order[5..]].concat());
     let repair = &net.node(4).repair;
-    repair.set_leaving(true).await.expect("the store is writable");
+    repair.set_draining(true).await.expect("the store is writable");
     let progress_tx = progress();
     let draining = tokio::time::timeout(GRACE, repair.hand_over(&progress_tx));
     let drained = draining.await.expect("it ends").expect("the drain succeeds");
@@ -389,7 +389,7 @@ async fn cancelled_drain_stops_waiting() {
     let repair = &net.node(4).repair;
     let progress_tx = progress();
     let draining = start_drain(repair, &progress_tx, 0).await;
-    repair.set_leaving(false).await.expect("the store is writable");
+    repair.set_draining(false).await.expect("the store is writable");
     let result = tokio::time::timeout(TIMEOUT, draining).await.expect("it ends");
     assert!(matches!(result, Err(RepairError::DrainCancelled)), "{result:?}");
 }

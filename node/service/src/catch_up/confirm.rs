@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use libp2p::PeerId;
 use p2p_node_net::BAN_DURATION;
-use p2p_protocol::{catalogue::Publication, fresh::WriteQuorum, wire::sync_fresh::FreshResponse};
+use p2p_protocol::{catalogue::Publication, fresh::WriteQuorum, wire::fresh_read::FreshResponse};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::{CatchUpService, SessionError, capable_peers, hello, session};

@@ -17,7 +17,7 @@ use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
     catalogue::{SignedBytesSource as _, SignedPublication},
     fresh::{ChangedMembers, FOUNDING_DELAY, LogOrigin, MemberRecord, QuorumMembers, QuorumStatus, ReadQuorum},
-    wire::sync_fresh::{FreshRequest, FreshResponse, NameQuery},
+    wire::fresh_read::{FreshRequest, FreshResponse, NameQuery},
 };
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify},
@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{CatchUpService, SessionError, capable_peers, hello, run_session, session};
-use crate::{catalogue::ledger::Ledger, clocks::unix_seconds, worker::WorkerHandle};
+use crate::{catalogue::ledger::Ledger, clock_check::unix_seconds, worker::WorkerHandle};
 
 /// Key prefix of member records, followed by the network tag and the peer id.
 const MEMBER_PREFIX: &[u8] = b"fresh/member/";

@@ -15,9 +15,9 @@ use p2p_protocol::{
     reconcile::{Initiator, ItemId, ReconcileLimits, ReconcileStep, respond},
     token_bucket::TokenBucket,
     wire::{
+        fresh_read::{FreshRequest, FreshResponse},
         session::SessionFrameError,
         sync::{CatchUpFrame, MAX_PAYLOAD_BYTES, MAX_WANT_IDS, try_pack},
-        sync_fresh::{FreshRequest, FreshResponse},
         version::Hello,
     },
 };

@@ -31,7 +31,7 @@ use super::{
     names::{NameRules, refuses_links},
     ownership, replace, write_error,
 };
-use crate::{fetch::ChunkSource, inspect::ResolvedNode, reason::reason};
+use crate::{fetch::ChunkSource, inspect::ResolvedNode, io_reason::reason};
 
 /// The longest file name that all common file systems accept.
 const MAX_FILE_NAME_BYTES: usize = 255;

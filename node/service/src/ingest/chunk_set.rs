@@ -7,7 +7,7 @@ use bytes::Bytes;
 use p2p_protocol::{Chunk, Cid, Codec, cid::CID_BYTES};
 
 use super::IngestBatch;
-use crate::distinct::DistinctChunks;
+use crate::distinct_chunks::DistinctChunks;
 
 /// A marker in the chunk stream that controls which chunks enter the manifest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -10,7 +10,7 @@ use p2p_protocol::{
 };
 
 use super::{AddError, BatchReader, IngestBatch, ReaderOutcome, Result};
-use crate::{blocking::BlockingPool, reason::reason};
+use crate::{blocking::BlockingPool, io_reason::reason};
 
 /// Local chunks that can be read by CID.
 pub trait BlockSource: Send + Sync + 'static {

@@ -11,7 +11,7 @@ pub enum AddError {
     Failed { shown: String, why: String },
     #[error("cannot add {shown}: {why}")]
     BadChunker { shown: String, why: String },
-    #[error("cannot add {0}: it is this node's own data directory, which would then contain itself")]
+    #[error("cannot add {0}: it is this machine's own data directory, which would then contain itself")]
     InsideDataDir(String),
     #[error("cannot add {0}: there is no such file or folder")]
     NoSuchPath(String),

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     blocking::BlockingPool,
-    reason::{SkippedEntry, reason},
+    io_reason::{SkippedEntry, reason},
 };
 
 /// Reads a file or tree and streams it to `send`, stopping if that returns `false`. With `keep_going`, unreadable

@@ -3,7 +3,7 @@
 use p2p_protocol::manifest::{ChunkListing, ManifestWriteError};
 
 use super::{AddError, ChunkSink, Result, scratch_error, store_error};
-use crate::{blocking::BlockingPool, distinct::DistinctChunks};
+use crate::{blocking::BlockingPool, distinct_chunks::DistinctChunks};
 
 /// Builds the listing of `distinct` and submits any manifest chunks to `sink`. Also returns the number of listed
 /// chunks.

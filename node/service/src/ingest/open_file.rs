@@ -17,7 +17,7 @@ use p2p_protocol::{
 use rustix::fs::Stat;
 
 use super::{IngestBatch, chunk_set::IngestMarker, leaves::LeafHasher, tree::stamp};
-use crate::reason::reason;
+use crate::io_reason::reason;
 
 /// Maximum number of reads of a file that keeps changing.
 const MAX_ATTEMPTS: usize = 4;

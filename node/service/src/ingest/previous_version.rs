@@ -9,7 +9,7 @@ use futures::{
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink};
 
 use super::{AddError, BatchReader, IngestBatch, ReaderOutcome, Result, tree::TreeReader};
-use crate::{blocking::BlockingPool, distinct::DistinctChunks};
+use crate::{blocking::BlockingPool, distinct_chunks::DistinctChunks};
 
 /// The previous version of the tree that is being added.
 pub trait PreviousVersion: Send + Sync {

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display};
 
-use crate::reason::{SkippedEntry, SkippedList};
+use crate::io_reason::{SkippedEntry, SkippedList};
 
 /// Failures listed in a message; the rest are only counted.
 const MAX_SHOWN: usize = 20;

@@ -12,7 +12,7 @@ use p2p_protocol::{
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::{AddError, BatchReader, IngestBatch, ReadOptions, ReaderOutcome, Result, leaves::LeafHasher};
-use crate::{blocking::BlockingPool, reason::reason};
+use crate::{blocking::BlockingPool, io_reason::reason};
 
 /// Reads a stream in batches.
 pub(super) struct StreamReader {

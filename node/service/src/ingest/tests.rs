@@ -180,7 +180,7 @@ async fn special_files_and_data_dir_are_left_out_and_counted() {
     symlink("../below/file", tree.path().join("below/in")).expect("a link");
     let read = tree.add().await.expect("special files do not fail the add");
     let notes = read.outcome.notes;
-    assert_eq!(notes[0], "left out: 1 socket, 1 named pipe, this node's own data directory");
+    assert_eq!(notes[0], "left out: 1 socket, 1 named pipe, this machine's own data directory");
     assert!(notes[1].starts_with("1 symbolic link leads out of the tree"), "{notes:?}");
     for link in ["below/out", "below/in"] {
         fs::remove_file(tree.path().join(link)).expect("it is there");

@@ -35,7 +35,7 @@ use super::{
     read_failures::ReadFailures,
     walk_stats::WalkStats,
 };
-use crate::reason::reason;
+use crate::io_reason::reason;
 
 /// Ancestor directories kept open; far below the usual limit of 1024 files per process.
 const OPEN_DIRECTORIES: usize = 64;

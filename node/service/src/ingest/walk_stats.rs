@@ -41,7 +41,7 @@ impl WalkStats {
         .map(|(count, what)| pluralise(count, what))
         .collect();
         if self.own_data {
-            parts.push("this node's own data directory".to_owned());
+            parts.push("this machine's own data directory".to_owned());
         }
         if self.excluded > 0 {
             parts.push(format!("{} excluded by patterns", self.excluded));
@@ -77,7 +77,7 @@ mod tests {
         let notes = stats.notes();
         assert_eq!(
             notes[0],
-            "left out: 2 sockets, 1 named pipe, 1 device, this node's own data directory, 7 excluded by patterns"
+            "left out: 2 sockets, 1 named pipe, 1 device, this machine's own data directory, 7 excluded by patterns"
         );
         assert!(notes[1].starts_with("1 symbolic link leads out of the tree"), "{notes:?}");
     }

@@ -17,11 +17,11 @@ use tokio::sync::watch::Sender;
 
 use super::{
     FETCH_CONCURRENCY, Inspect, ReadError, ResolvedNode, Result, dag_error, fetch_error,
+    level_walk::{MAX_LEVEL_WIDTH, MAX_LEVELS, NODE_BYTES},
     listing::ListingCursor,
-    measure::{MAX_LEVEL_WIDTH, MAX_LEVELS, NODE_BYTES},
 };
 use crate::{
-    distinct::{DistinctChunks, SortedChunks},
+    distinct_chunks::{DistinctChunks, SortedChunks},
     fetch::{ChunkSource, FetchError, FetchJob},
     holders::HolderFinder,
     progress::JobProgress,

@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use p2p_protocol::{Cid, dag::DagError};
 
-use crate::{blocking::BlockingError, fetch::FetchError, reason::reason};
+use crate::{blocking::BlockingError, fetch::FetchError, io_reason::reason};
 
 /// An error from reading a reference. `reference` fields hold the text as the user wrote it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -7,7 +7,7 @@ use p2p_protocol::{Cid, PeerId};
 
 use super::{
     Inspect, ReadError, Result,
-    resolve::{ParsedReference, ReferenceBase, parse, split_version},
+    resolve::{ContentPath, ContentPathBase, parse, split_version},
 };
 
 /// Maximum number of entries scanned for a label, as labels have no index. This is the default catalogue size, and
@@ -24,9 +24,9 @@ impl Inspect {
     ///
     /// # Errors
     /// Fails if the reference is malformed, or if several machines with that label have published the name.
-    pub(super) fn parse_labelled(&self, reference: &str) -> Result<ParsedReference> {
+    pub(super) fn parse_labelled(&self, reference: &str) -> Result<ContentPath> {
         let mut parsed = parse(reference)?;
-        let (ReferenceBase::Name { peer: None, text }, Some(name)) = (&parsed.base, parsed.path.first()) else {
+        let (ContentPathBase::Name { peer: None, text }, Some(name)) = (&parsed.base, parsed.path.first()) else {
             return Ok(parsed);
         };
         let mut machines = self.machines_with_label(text);
@@ -38,7 +38,7 @@ impl Inspect {
         }
         match machines[..] {
             [] => {}
-            [peer] => parsed.base = ReferenceBase::Name { peer: Some(peer), text: parsed.path.remove(0) },
+            [peer] => parsed.base = ContentPathBase::Name { peer: Some(peer), text: parsed.path.remove(0) },
             _ => {
                 let choices = machines.iter().map(|peer| format!("{peer}/{name}")).collect();
                 return Err(ReadError::Ambiguous { name: reference.to_owned(), choices });
@@ -68,7 +68,7 @@ impl Inspect {
     /// error unchanged. Cancel-safe.
     pub async fn suggest_by_label(&self, reference: &str, why: ReadError) -> ReadError {
         let ReadError::UnknownName(name) = &why else { return why };
-        let Ok(ReferenceBase::Name { peer, text }) = self.parse(reference).map(|parsed| parsed.base) else {
+        let Ok(ContentPathBase::Name { peer, text }) = self.parse(reference).map(|parsed| parsed.base) else {
             return why;
         };
         let mut roots: Vec<Cid> = Vec::new();

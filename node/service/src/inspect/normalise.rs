@@ -10,7 +10,7 @@ use percent_encoding::percent_decode_str;
 
 use super::{
     Inspect, Result,
-    resolve::{ParsedReference, ReferenceBase, split_key, split_version},
+    resolve::{ContentPath, ContentPathBase, split_key, split_version},
 };
 
 const LATEST: &str = "@latest";
@@ -20,9 +20,9 @@ impl Inspect {
     ///
     /// # Errors
     /// As [`parse_labelled`](Self::parse_labelled).
-    pub(super) fn parse(&self, reference: &str) -> Result<ParsedReference> {
+    pub(super) fn parse(&self, reference: &str) -> Result<ContentPath> {
         let mut parsed = self.parse_labelled(&self.normalise(reference))?;
-        if let ReferenceBase::Name { peer, text } = &mut parsed.base
+        if let ContentPathBase::Name { peer, text } = &mut parsed.base
             && let Some(spelling) = self.published_spelling(*peer, text)
         {
             *text = spelling;
@@ -33,9 +33,9 @@ impl Inspect {
     /// Strips quotes, whitespace and URL parts from a reference, unless it already resolves as written.
     pub(super) fn normalise<'a>(&self, reference: &'a str) -> Cow<'a, str> {
         let plain = strip_wrapping(reference);
-        let exists = |parsed: ParsedReference| match parsed.base {
-            ReferenceBase::Root(_) => true,
-            ReferenceBase::Name { peer, text } => self.published_spelling(peer, &text).is_some(),
+        let exists = |parsed: ContentPath| match parsed.base {
+            ContentPathBase::Root(_) => true,
+            ContentPathBase::Name { peer, text } => self.published_spelling(peer, &text).is_some(),
         };
         if plain == reference || self.parse_labelled(&split_key(reference).0).is_ok_and(exists) {
             return Cow::Borrowed(reference);

@@ -11,11 +11,11 @@ use p2p_protocol::{
 
 use super::{
     Inspect, ReadError, ResolvedNode, Result, kind,
-    measure::walk,
-    resolve::{ReferenceBase, find_by_name},
+    level_walk::walk,
+    resolve::{ContentPathBase, find_by_name},
 };
 use crate::{
-    distinct::{DistinctChunks, SortedChunks},
+    distinct_chunks::{DistinctChunks, SortedChunks},
     fetch::ChunkSource as _,
 };
 
@@ -41,7 +41,7 @@ pub struct WalkedDag {
 
 /// The form of a reference, whether or not its target exists.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ReferenceForm {
+pub enum ContentPathForm {
     /// A root CID.
     Root(Cid),
     /// An optional publisher and the name as written, possibly with a version.
@@ -55,12 +55,12 @@ impl Inspect {
     ///
     /// # Errors
     /// Fails if the reference is malformed.
-    pub fn reference_form(&self, reference: &str) -> Result<ReferenceForm> {
+    pub fn reference_form(&self, reference: &str) -> Result<ContentPathForm> {
         let parsed = self.parse(reference)?;
         Ok(match parsed.base {
-            _ if !parsed.path.is_empty() => ReferenceForm::Inside,
-            ReferenceBase::Root(root) => ReferenceForm::Root(root),
-            ReferenceBase::Name { peer, text } => ReferenceForm::Name(peer, text),
+            _ if !parsed.path.is_empty() => ContentPathForm::Inside,
+            ContentPathBase::Root(root) => ContentPathForm::Root(root),
+            ContentPathBase::Name { peer, text } => ContentPathForm::Name(peer, text),
         })
     }
 
@@ -92,13 +92,13 @@ impl Inspect {
         }
         let published = |content: Publication| Pinnable::Published(Box::new(content));
         match parsed.base {
-            ReferenceBase::Root(root) => {
+            ContentPathBase::Root(root) => {
                 let live = self.catalogue.by_root(&root).into_iter().next();
                 // A removal still describes the removed content.
                 let found = live.or_else(|| self.catalogue.all_with_root(&root).into_iter().next());
                 found.map(|found| Ok(published(found)))
             }
-            ReferenceBase::Name { peer, text } => match find_by_name(peer, &text, self) {
+            ContentPathBase::Name { peer, text } => match find_by_name(peer, &text, self) {
                 Ok(found) if found.name.as_deref() == Some(&text) => Some(Ok(Pinnable::Name(Box::new(found)))),
                 Ok(found) => Some(Ok(published(found))),
                 Err(ReadError::UnknownName(_) | ReadError::NoVersion { .. }) => None,

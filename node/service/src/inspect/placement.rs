@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use p2p_protocol::{Cid, Key, Multihash, PeerId, catalogue::ContentKind};
 
-use super::{Inspect, ReadError, ResolvedNode, Result, fetch_error, kind, measure};
+use super::{Inspect, ReadError, ResolvedNode, Result, fetch_error, kind, level_walk};
 use crate::{
-    distinct::DistinctChunks,
+    distinct_chunks::DistinctChunks,
     fetch::{ChunkSource as _, FetchError},
 };
 
@@ -57,7 +57,7 @@ pub(super) async fn stat(inspect: &Inspect, found: &ResolvedNode, reference: &st
     let root = *found.chunk.cid();
     let mut distinct = DistinctChunks::new(&inspect.scratch);
     let scratch_error = |why| ReadError::scratch(&inspect.scratch, &why);
-    let size = measure::walk(&found.source, root, reference, true, |cid, bytes| {
+    let size = level_walk::walk(&found.source, root, reference, true, |cid, bytes| {
         // This call writes to disk only once per 65,536 chunks.
         distinct.push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(scratch_error)
     })

@@ -10,7 +10,7 @@ use p2p_protocol::{
     seal::{RootKey, WrappedKey},
 };
 
-use super::{Inspect, ReadError, Result, dag_error, fetch_error, measure::NODE_BYTES};
+use super::{Inspect, ReadError, Result, dag_error, fetch_error, level_walk::NODE_BYTES};
 use crate::fetch::{ChunkSource, DecodedChunk, FetchJob};
 
 /// The DAG node that a reference resolves to.
@@ -137,15 +137,15 @@ impl CatalogueQueries for Inspect {
 
 /// A parsed reference.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct ParsedReference {
-    pub(super) base: ReferenceBase,
+pub(super) struct ContentPath {
+    pub(super) base: ContentPathBase,
     /// Path components below the base.
     pub(super) path: Vec<String>,
 }
 
 /// The part of a reference before its path.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum ReferenceBase {
+pub(super) enum ContentPathBase {
     /// A CID.
     Root(Cid),
     /// `NAME` or `PEER/NAME`, perhaps `NAME@VERSION`.
@@ -166,7 +166,7 @@ pub(super) fn split_version(text: &str) -> Option<(&str, u64)> {
 }
 
 /// Parses a reference.
-pub(super) fn parse(reference: &str) -> Result<ParsedReference> {
+pub(super) fn parse(reference: &str) -> Result<ContentPath> {
     let text = reference.strip_prefix("ipfs://").or_else(|| reference.strip_prefix("/ipfs/")).unwrap_or(reference);
     let mut parts = text.split('/');
     let first = parts.next().unwrap_or_default();
@@ -176,30 +176,30 @@ pub(super) fn parse(reference: &str) -> Result<ParsedReference> {
     let mut path: Vec<String> = parts.filter(|part| !part.is_empty()).map(str::to_owned).collect();
     let address = first.len() >= MIN_ADDRESS_BYTES;
     let base = match first.parse::<Cid>() {
-        Ok(root) => ReferenceBase::Root(root),
+        Ok(root) => ContentPathBase::Root(root),
         Err(why) if !matches!(why, CidError::Malformed) => {
             return Err(ReadError::BadCid { text: first.to_owned(), why: why.to_string() });
         }
         Err(_) => match first.parse::<PeerId>() {
             Ok(_) if address && path.is_empty() => return Err(ReadError::OnlyPeer(first.to_owned())),
-            Ok(peer) if address => ReferenceBase::Name { peer: Some(peer), text: path.remove(0) },
-            _ => ReferenceBase::Name { peer: None, text: first.to_owned() },
+            Ok(peer) if address => ContentPathBase::Name { peer: Some(peer), text: path.remove(0) },
+            _ => ContentPathBase::Name { peer: None, text: first.to_owned() },
         },
     };
     if let Some(dots) = path.iter().find(|part| matches!(part.as_str(), "." | "..")) {
         return Err(ReadError::DotComponent { reference: reference.to_owned(), part: dots.clone() });
     }
-    Ok(ParsedReference { base, path })
+    Ok(ContentPath { base, path })
 }
 
 /// Looks a parsed reference up in the catalogue.
 pub(super) fn find_target(
-    ParsedReference { base, path }: ParsedReference,
+    ContentPath { base, path }: ContentPath,
     names: &impl CatalogueQueries,
 ) -> Result<ReferenceTarget> {
     let target = match base {
-        ReferenceBase::Root(root) => target_of_root(root, names),
-        ReferenceBase::Name { peer, text } => target_of_publication(&find_by_name(peer, &text, names)?, names),
+        ContentPathBase::Root(root) => target_of_root(root, names),
+        ContentPathBase::Name { peer, text } => target_of_publication(&find_by_name(peer, &text, names)?, names),
     };
     Ok(ReferenceTarget { path, ..target })
 }

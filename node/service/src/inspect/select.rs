@@ -8,7 +8,7 @@ use p2p_protocol::{
 use super::{
     Inspect, ReadError, Result,
     normalise::is_latest,
-    resolve::{ParsedReference, ReferenceBase, split_version},
+    resolve::{ContentPath, ContentPathBase, split_version},
 };
 
 /// A catalogue entry selected by a reference.
@@ -39,7 +39,7 @@ impl Inspect {
         let found = self.find(&base);
         // `NAME@latest` parses as the plain name, but must not remove all of its versions.
         let only_latest = |text: &str| is_latest(&self.normalise(reference)) && !is_latest(text);
-        if matches!(&base, ReferenceBase::Name { text, .. } if only_latest(text) || found.is_empty() && split_version(text).is_some())
+        if matches!(&base, ContentPathBase::Name { text, .. } if only_latest(text) || found.is_empty() && split_version(text).is_some())
         {
             return Err(ReadError::RemoveOneVersion(reference.to_owned()));
         }
@@ -73,10 +73,10 @@ impl Inspect {
     pub fn entries_to_restore(&self, reference: &str) -> Result<Vec<SelectedEntry>> {
         let base = self.parse_without_path(reference)?;
         let found = self.find(&base);
-        if let (ReferenceBase::Name { peer, text }, true) = (&base, found.is_empty())
+        if let (ContentPathBase::Name { peer, text }, true) = (&base, found.is_empty())
             && let Some((name, version)) = split_version(text)
         {
-            let found = self.find(&ReferenceBase::Name { peer: *peer, text: name.to_owned() });
+            let found = self.find(&ContentPathBase::Name { peer: *peer, text: name.to_owned() });
             let current = self.filter_own(reference, &base, found)?;
             let named = current.into_iter().map(|current| self.with_version(current, version));
             return named.collect();
@@ -100,9 +100,9 @@ impl Inspect {
         if found.iter().any(|entry| !entry.removed) {
             found.retain(|entry| !entry.removed);
         }
-        if let (ReferenceBase::Name { peer, text }, true) = (&base, found.is_empty())
+        if let (ContentPathBase::Name { peer, text }, true) = (&base, found.is_empty())
             && let Some((name, _)) = split_version(text)
-            && !self.find(&ReferenceBase::Name { peer: *peer, text: name.to_owned() }).is_empty()
+            && !self.find(&ContentPathBase::Name { peer: *peer, text: name.to_owned() }).is_empty()
         {
             let name =
                 peer.map_or_else(|| name.to_owned(), |peer| format!("{}/{name}", self.machine_in_reference(&peer)));
@@ -111,14 +111,14 @@ impl Inspect {
         match (found.as_slice(), base) {
             ([], base) => Err(self.explain_not_found(reference, not_found_error(reference, &base))),
             ([one], _) => Ok(self.catalogue.history(&one.publisher, &one.key())),
-            (several, ReferenceBase::Name { text, .. }) => Err(ReadError::Ambiguous {
+            (several, ContentPathBase::Name { text, .. }) => Err(ReadError::Ambiguous {
                 choices: several
                     .iter()
                     .map(|entry| format!("{}/{text}", self.machine_in_reference(&entry.publisher)))
                     .collect(),
                 name: text,
             }),
-            (several, ReferenceBase::Root(_)) => {
+            (several, ContentPathBase::Root(_)) => {
                 let own = several.iter().find(|entry| entry.publisher == self.network.local()).unwrap_or(&several[0]);
                 Ok(self.catalogue.history(&own.publisher, &own.key()))
             }
@@ -126,17 +126,17 @@ impl Inspect {
     }
 
     /// Parses a reference that must not have a path.
-    fn parse_without_path(&self, reference: &str) -> Result<ReferenceBase> {
-        let ParsedReference { base, path } = self.parse(reference)?;
+    fn parse_without_path(&self, reference: &str) -> Result<ContentPathBase> {
+        let ContentPath { base, path } = self.parse(reference)?;
         if path.is_empty() { Ok(base) } else { Err(ReadError::PathNotAllowed(reference.to_owned())) }
     }
 
     /// Returns all publishers' matches, including removals: the current versions of a name, or every version with a
     /// root.
-    fn find(&self, base: &ReferenceBase) -> Vec<Publication> {
+    fn find(&self, base: &ContentPathBase) -> Vec<Publication> {
         match base {
-            ReferenceBase::Root(root) => self.catalogue.all_with_root(root),
-            ReferenceBase::Name { peer, text } => {
+            ContentPathBase::Root(root) => self.catalogue.all_with_root(root),
+            ContentPathBase::Name { peer, text } => {
                 let mut found = self.catalogue.current_with_name(text);
                 found.retain(|entry| peer.is_none_or(|peer| entry.publisher == peer));
                 found
@@ -145,7 +145,7 @@ impl Inspect {
     }
 
     /// Returns this node's publications among `found`, and fails if there are none.
-    fn filter_own(&self, reference: &str, base: &ReferenceBase, found: Vec<Publication>) -> Result<Vec<Publication>> {
+    fn filter_own(&self, reference: &str, base: &ContentPathBase, found: Vec<Publication>) -> Result<Vec<Publication>> {
         let local = self.network.local();
         let (own, foreign): (Vec<_>, Vec<_>) = found.into_iter().partition(|entry| entry.publisher == local);
         if !own.is_empty() {
@@ -179,9 +179,9 @@ impl Inspect {
 }
 
 /// Returns the error for a reference that matches nothing in the catalogue.
-fn not_found_error(reference: &str, base: &ReferenceBase) -> ReadError {
+fn not_found_error(reference: &str, base: &ContentPathBase) -> ReadError {
     match base {
-        ReferenceBase::Root(root) => ReadError::UnknownRoot(*root),
-        ReferenceBase::Name { .. } => ReadError::UnknownName(reference.to_owned()),
+        ContentPathBase::Root(root) => ReadError::UnknownRoot(*root),
+        ContentPathBase::Name { .. } => ReadError::UnknownName(reference.to_owned()),
     }
 }

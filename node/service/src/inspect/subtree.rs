@@ -2,8 +2,8 @@
 
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink, seal::OVERHEAD_BYTES};
 
-use super::{Inspect, ReadError, Result, kind, measure::measure_dag};
-use crate::{distinct::DistinctChunks, fetch::ChunkSource as _};
+use super::{Inspect, ReadError, Result, kind, level_walk::measure_dag};
+use crate::{distinct_chunks::DistinctChunks, fetch::ChunkSource as _};
 
 impl Inspect {
     /// Returns the link and kind of the directory entry at `reference`, or `None` if there is no such path.

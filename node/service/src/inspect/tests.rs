@@ -71,7 +71,7 @@ async fn exponentially_expanding_dag_is_measured_quickly() {
             .expect("two names");
     }
     let mut seen = 0;
-    let size = measure::walk(&memory, link.cid, "it", true, |_, _| {
+    let size = level_walk::walk(&memory, link.cid, "it", true, |_, _| {
         seen += 1;
         Ok(())
     })
@@ -92,7 +92,7 @@ async fn walk_visits_every_chunk_and_counts_repeated_content() {
     let memory = MemorySource::default();
     let root = memory.add(&tree, options()).expect("it can be read");
     let mut seen = std::collections::BTreeMap::new();
-    let size = measure::walk(&memory, root, "it", true, |cid, bytes| {
+    let size = level_walk::walk(&memory, root, "it", true, |cid, bytes| {
         seen.insert(cid, bytes);
         Ok(())
     })
@@ -101,7 +101,7 @@ async fn walk_visits_every_chunk_and_counts_repeated_content() {
     assert_eq!(size, (6 << 20) + 5);
     assert_eq!(seen.keys().copied().collect::<Vec<_>>(), memory.cids());
     assert!(seen.iter().all(|(cid, bytes)| memory.chunk_now(cid).len() as u64 == *bytes));
-    assert_eq!(measure::content_bytes(&memory, root, "it").await, Ok(size));
+    assert_eq!(level_walk::content_bytes(&memory, root, "it").await, Ok(size));
 }
 
 #[tokio::test]

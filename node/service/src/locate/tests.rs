@@ -128,7 +128,7 @@ async fn status_changes_are_announced_promptly() {
     assert_eq!(one.label(&peer(2)), Some(Label::new("nas")));
     assert_eq!((two.label(&peer(2)), two.label(&peer(1))), (Some(Label::new("nas")), None));
     let began = Instant::now();
-    let status = |full, leaving| vec![(peer(2), true, PeerFlags { storing: true, full, leaving })];
+    let status = |full, draining| vec![(peer(2), true, PeerFlags { storing: true, full, draining })];
     assert_eq!(one.storing(), status(false, false));
     let mut changes = one.changes();
     changes.mark_unchanged();
@@ -139,15 +139,15 @@ async fn status_changes_are_announced_promptly() {
     }
     eventually("it says that it is full", || one.storing() == status(true, false)).await;
     assert!(changes.has_changed().expect("it lives"));
-    two.set_leaving(true);
+    two.set_draining(true);
     transfer.set_label(Label::new("old nas"));
     eventually("it says that it leaves", || one.storing() == status(true, true)).await;
     eventually("and its other name", || one.label(&peer(2)) == Some(Label::new("old nas"))).await;
-    assert_eq!((one.reachable(), one.seen()), (0, 1), "a leaving peer is not counted");
+    assert_eq!((one.reachable(), one.seen()), (0, 1), "a draining peer is not counted");
     assert_eq!(one.ranked(&hash(1), 9).await, [peer(1)]);
-    assert_eq!(one.sources(&hash(1), 9).await.len(), 2, "a leaving peer is still a source");
-    assert_eq!(two.ranked(&hash(1), 9).await, [peer(1)], "a leaving node does not rank itself");
-    two.set_leaving(false);
+    assert_eq!(one.sources(&hash(1), 9).await.len(), 2, "a draining peer is still a source");
+    assert_eq!(two.ranked(&hash(1), 9).await, [peer(1)], "a draining node does not rank itself");
+    two.set_draining(false);
     eventually("it stays", || one.storing() == status(true, false)).await;
     assert!(began.elapsed() < Duration::from_secs(600), "long before the periodic refresh");
 }
@@ -160,15 +160,15 @@ async fn peer_greeted_between_two_changes_receives_the_latest_status() {
     let two = LocateService::start(network, transfer, true, &TaskGroup::detached());
     tokio::time::sleep(Duration::from_secs(2)).await;
     let changed_at = Instant::now();
-    two.set_leaving(true);
+    two.set_draining(true);
     // The change is announced while there are no peers.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    two.set_leaving(false);
+    two.set_draining(false);
     let (network, _, transfer) = fabric.serve(1, AMPLE_CAPACITY).await;
     let one = LocateService::start(network, transfer, true, &TaskGroup::detached());
-    eventually("the peer is greeted as not leaving", || one.reachable() == 1).await;
+    eventually("the peer is greeted as not draining", || one.reachable() == 1).await;
     assert!(changed_at.elapsed() < Duration::from_secs(1), "before the next announcement");
-    two.set_leaving(true);
+    two.set_draining(true);
     eventually("the peer is reported as leaving", || one.reachable() == 0).await;
     assert!(changed_at.elapsed() < Duration::from_secs(600), "long before the periodic refresh");
 }
@@ -209,10 +209,10 @@ async fn latest_greeting_supersedes_buffered_greeting() {
     let fabric = SimulatedNetwork::default();
     let (locate, mut driver) = manual_driver(&fabric).await;
     let (_network, _, transfer) = fabric.serve(9, AMPLE_CAPACITY).await;
-    let greeting = |leaving| Greeting { storing: true, full: false, leaving, ..transfer.own_greeting() };
+    let greeting = |draining| Greeting { storing: true, full: false, draining, ..transfer.own_greeting() };
     let counts = |locate: &LocateService, other| {
         let storing = locate.storing();
-        storing.iter().find(|(known, ..)| *known == peer(other)).map(|(_, _, status)| !status.leaving)
+        storing.iter().find(|(known, ..)| *known == peer(other)).map(|(_, _, status)| !status.draining)
     };
     // One greeting arrives before the peer is identified and one after.
     driver.on_greeting(peer(2), greeting(false));
@@ -222,7 +222,7 @@ async fn latest_greeting_supersedes_buffered_greeting() {
     driver.on_peers_changed();
     assert_eq!(counts(&locate, 2), Some(false), "it leaves");
     // Both greetings arrive before the peer is identified.
-    [false, true].into_iter().for_each(|leaving| driver.on_greeting(peer(3), greeting(leaving)));
+    [false, true].into_iter().for_each(|draining| driver.on_greeting(peer(3), greeting(draining)));
     // No behaviour shows this memory bound.
     assert_eq!(driver.early.len(), 1, "one buffered greeting per peer");
     let _three = fabric.serve(3, AMPLE_CAPACITY).await;

@@ -26,7 +26,7 @@ use super::{MigrateError, name_with_origin, reference, short_id};
 use crate::{
     blocking::BlockingPool,
     catalogue::Catalogue,
-    distinct::DistinctChunks,
+    distinct_chunks::DistinctChunks,
     fetch::{ChunkSource, FetchError, FetchService},
     inspect::{ReadError, measure_dag},
     locate::LocateService,

@@ -26,7 +26,7 @@ use super::{ReferenceTable, edit};
 /// Quota of an established peer, in quarters (a guess: its adds should reach it only when the disks are nearly full).
 const ESTABLISHED_QUARTERS: u64 = 3;
 /// Quota shared by all new peers, in quarters. In a new network it covers all running adds.
-const NEWCOMER_QUARTERS: u64 = 2;
+const STRANGER_QUARTERS: u64 = 2;
 /// Maximum number of tracked uploaders (about 100 KiB). Beyond it, only established peers are added.
 const MAX_UPLOADERS: usize = 4096;
 /// Maximum number of established peers, from this run and from earlier runs each. Matches the table of storing peers.
@@ -86,7 +86,7 @@ impl QuotaUsage {
             0
         } else {
             let newcomers = self.bytes.iter().filter(|(other, _)| !self.is_established(other, at));
-            quarters(NEWCOMER_QUARTERS).saturating_sub(newcomers.map(|(_, bytes)| *bytes).sum())
+            quarters(STRANGER_QUARTERS).saturating_sub(newcomers.map(|(_, bytes)| *bytes).sum())
         };
         left.min(free)
     }

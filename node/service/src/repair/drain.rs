@@ -1,6 +1,6 @@
 //! Drain: peers take over this node's replicas while it can still serve them.
 //!
-//! A draining node announces that it is leaving. Peers treat it as gone and fetch their newly assigned chunks at their
+//! A draining node announces that it is draining. Peers treat it as gone and fetch their newly assigned chunks at their
 //! own pace; nothing is pushed. This node only polls their progress. The drain persists until it is cancelled.
 
 use std::{
@@ -68,20 +68,20 @@ impl RepairService {
     ///
     /// # Errors
     /// Fails without changing anything if the record cannot be written.
-    pub async fn set_leaving(&self, leaving: bool) -> Result<(), StoreError> {
+    pub async fn set_draining(&self, draining: bool) -> Result<(), StoreError> {
         let key = Bytes::from_static(RECORD);
-        if leaving {
+        if draining {
             self.deps.store.put_record(key, Bytes::from_static(b"yes")).await?;
         } else {
             self.deps.store.remove_record(key).await?;
         }
-        self.deps.locate.set_leaving(leaving);
+        self.deps.locate.set_draining(draining);
         Ok(())
     }
 
     /// Returns whether this node is draining.
-    pub fn is_leaving(&self) -> bool {
-        self.deps.transfer.is_leaving()
+    pub fn is_draining(&self) -> bool {
+        self.deps.transfer.is_draining()
     }
 
     /// Waits until the nearest peers report a copy of every published chunk stored here. Cancel-safe.
@@ -116,10 +116,10 @@ impl RepairService {
         }
     }
 
-    /// Returns the connected storing peers that are not leaving, and whether each is full.
+    /// Returns the connected storing peers that are not draining, and whether each is full.
     fn successors(&self) -> BTreeMap<PeerId, bool> {
         let storing = self.deps.locate.storing().into_iter();
-        let staying = storing.filter(|(_, connected, flags)| *connected && !flags.leaving);
+        let staying = storing.filter(|(_, connected, flags)| *connected && !flags.draining);
         staying.map(|(peer, _, flags)| (peer, flags.full)).collect()
     }
 
@@ -131,7 +131,7 @@ impl RepairService {
     ) -> Result<(), RepairError> {
         let mut wait = POLL_INTERVAL;
         loop {
-            if !self.is_leaving() {
+            if !self.is_draining() {
                 return Err(RepairError::DrainCancelled);
             }
             let elsewhere = self.query_copies(&rows).await;

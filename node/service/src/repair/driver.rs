@@ -76,7 +76,7 @@ pub(super) struct RepairDriver<'a> {
     /// Queries to answer once the state machine has no more outputs.
     pending_queries: Vec<RepairQuery>,
     /// Whether this node is draining, as last reported to the repair loop.
-    leaving: bool,
+    draining: bool,
     /// View version and maximum copies last passed to the audit service.
     audit_view: Option<(u64, u8)>,
     /// Cached copy counts, refreshed at `next_count`.
@@ -123,7 +123,7 @@ impl<'a> RepairDriver<'a> {
             health,
             queries,
             pending_queries: Vec::new(),
-            leaving: false,
+            draining: false,
             audit_view: None,
             copies: CopyCounts::default(),
             next_count: now(),
@@ -133,10 +133,10 @@ impl<'a> RepairDriver<'a> {
 
     /// Reports changes among the storing peers to the repair loop.
     fn update_peers(&mut self) {
-        let leaving = self.deps.transfer.is_leaving();
-        if leaving != self.leaving {
-            self.leaving = leaving;
-            self.pending.push_back(RepairInput::Leaving(leaving));
+        let draining = self.deps.transfer.is_draining();
+        if draining != self.draining {
+            self.draining = draining;
+            self.pending.push_back(RepairInput::Draining(draining));
         }
         let present: BTreeMap<_, _> =
             self.deps.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
@@ -303,9 +303,8 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
         if self.discovering.is_none() && self.audit_view != Some(seen) {
             self.audit_view = Some(seen);
             self.deps.audit.set_view(ViewSnapshot { ranking: machine.view().ranking().clone(), max_copies: seen.1 });
-            let known = |peer: &PeerId| {
-                Some((UploaderId::from(peer), machine.view().since(peer)? + self.settings.newcomer_period))
-            };
+            let known =
+                |peer: &PeerId| Some((UploaderId::from(peer), machine.view().since(peer)? + self.settings.newcomer));
             self.deps.references.set_established(self.peers.keys().filter_map(known));
         }
         *self.health.lock().unwrap_or_else(PoisonError::into_inner) = health;

@@ -6,7 +6,7 @@ use p2p_node_store::StoreError;
 use p2p_protocol::{
     ChunkRef, Cid, Key,
     manifest::{ManifestReader, ManifestRef, ManifestStep, ManifestWalker},
-    replication::{KeyRange, KeyRangeSet, PIN, Referrer, indexer::IndexSource},
+    replication::{KeyRange, KeyRangeSet, PIN, Referrer, indexer::IndexerSource},
 };
 
 use super::RepairDeps;
@@ -54,9 +54,9 @@ impl TouchedKeys {
 
 /// One pass over a publication's manifest.
 #[derive(Debug)]
-pub(super) struct IndexJob<'a> {
+pub(super) struct IndexerJob<'a> {
     pub(super) deps: &'a RepairDeps,
-    pub(super) source: &'a IndexSource,
+    pub(super) source: &'a IndexerSource,
     /// Root of the manifest.
     pub(super) root: Cid,
     /// Key ranges to index. Stored chunks outside them are indexed too.
@@ -65,7 +65,7 @@ pub(super) struct IndexJob<'a> {
     pub(super) touched: TouchedKeys,
 }
 
-impl IndexJob<'_> {
+impl IndexerJob<'_> {
     /// Reads the manifest and adds or removes references. Returns `false` if part of it was unavailable.
     pub(super) async fn run(&mut self) -> Result<bool, StoreError> {
         let manifest = ManifestRef { root: self.root, entries: self.source.chunks };

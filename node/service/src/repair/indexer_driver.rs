@@ -19,7 +19,7 @@ use p2p_protocol::{
     manifest::ChunkListing,
     replication::{
         self, KeyRange, KeyRangeSet, PIN,
-        indexer::{IndexSource, IndexerInput, IndexerOutput, ManifestIndexer},
+        indexer::{IndexerInput, IndexerOutput, IndexerSource, ManifestIndexer},
         peer_rank::PeerRank,
     },
 };
@@ -33,7 +33,7 @@ use tokio::{
 
 use super::{
     RepairDeps,
-    index_job::{IndexJob, IndexMode, InlineJob, TouchedKeys},
+    index_job::{IndexMode, IndexerJob, InlineJob, TouchedKeys},
     pins::{self, PinTracker},
     table_check::{self, TableCheck, TableDrift},
 };
@@ -320,7 +320,7 @@ impl IndexerDriver {
         self.queue_live(index_source(publication));
     }
 
-    fn queue_live(&mut self, source: IndexSource) {
+    fn queue_live(&mut self, source: IndexerSource) {
         let covered = self.covered.remove(&source.publication);
         if covered.as_ref().is_some_and(|covered| covered.is_empty()) {
             self.half_indexed.insert(source.publication);
@@ -387,7 +387,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                     let id = source.publication;
                     let (deps, source, ranges) = (&deps, &source, &*ranges);
                     let touched = TouchedKeys::default();
-                    let mut reading = IndexJob { deps, source, root, ranges, mode, touched };
+                    let mut reading = IndexerJob { deps, source, root, ranges, mode, touched };
                     let done = async {
                         let complete = reading.run().await?;
                         if complete {
@@ -532,8 +532,8 @@ pub(super) fn short_hash(bytes: &[u8]) -> u64 {
 }
 
 /// Extracts the fields of a publication that the indexer needs.
-fn index_source(publication: &Publication) -> IndexSource {
-    IndexSource {
+fn index_source(publication: &Publication) -> IndexerSource {
+    IndexerSource {
         publication: reference_id(publication),
         listing: publication.listing.clone(),
         chunks: publication.chunks,

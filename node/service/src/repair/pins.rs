@@ -10,7 +10,7 @@ use p2p_node_store::{PutOutcome, Store, StoreError};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, PeerId,
     catalogue::{EntryKey, Publication},
-    replication::{PIN, indexer::IndexSource},
+    replication::{PIN, indexer::IndexerSource},
 };
 
 use super::{RepairError, RepairService, indexer_driver::short_hash};
@@ -204,7 +204,7 @@ pub(crate) fn load_pins(store: &Store) -> Result<Vec<PinTarget>, StoreError> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum PinChange {
     /// Content is now pinned.
-    Live(IndexSource),
+    Live(IndexerSource),
     /// Id and root of content that is no longer pinned. Publications of the root may still reference its chunks.
     Gone(u64, Cid),
     /// The name was removed, so the pin's record must be deleted.
@@ -276,7 +276,7 @@ impl TrackedPin {
         // The new version is reported first, so that shared chunks stay referenced throughout.
         let Publication { listing, chunks, publisher, .. } = *content;
         let publisher = Some(publisher);
-        changes.push(PinChange::Live(IndexSource {
+        changes.push(PinChange::Live(IndexerSource {
             publication: reported.id,
             listing,
             chunks,

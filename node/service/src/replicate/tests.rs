@@ -223,12 +223,12 @@ async fn spawn_silent_peer(fabric: &SimulatedNetwork, seed: u8) {
         let mut open = Vec::new();
         while let Some((_, mut stream)) = inbound.recv().await {
             let hello = Hello { version: 1, features: 0 };
-            let (storing, full, leaving, label) = (true, false, false, Label::new("silent"));
+            let (storing, full, draining, label) = (true, false, false, Label::new("silent"));
             let greeting = Greeting {
                 hello,
                 storing,
                 full,
-                leaving,
+                draining,
                 capacity_bytes: AMPLE_CAPACITY,
                 free_bytes: AMPLE_CAPACITY,
                 label,

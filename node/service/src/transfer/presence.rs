@@ -19,7 +19,7 @@ const CONCURRENT_ANNOUNCEMENTS: usize = 16;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct LocalPresence {
     pub(super) label: Label,
-    pub(super) leaving: bool,
+    pub(super) draining: bool,
     /// `(storing, full, leaving, label)` of the last greeting that was built.
     last: Option<(bool, bool, bool, Label)>,
     /// Number of greetings that differed from their predecessor.
@@ -29,8 +29,8 @@ pub(super) struct LocalPresence {
 impl LocalPresence {
     /// Records a greeting that is about to be sent.
     pub(super) fn record(&mut self, greeting: &Greeting) {
-        let Greeting { storing, full, leaving, label, .. } = greeting;
-        let status = (*storing, *full, *leaving, label.clone());
+        let Greeting { storing, full, draining, label, .. } = greeting;
+        let status = (*storing, *full, *draining, label.clone());
         if self.last.as_ref() != Some(&status) {
             self.changes += 1;
             self.last = Some(status);
@@ -45,15 +45,15 @@ impl TransferService {
         self.shared.presence_changed.notify_one();
     }
 
-    /// Sets whether this node is leaving.
-    pub fn set_leaving(&self, leaving: bool) {
-        lock(&self.shared.presence).leaving = leaving;
+    /// Sets whether this node is draining.
+    pub fn set_draining(&self, draining: bool) {
+        lock(&self.shared.presence).draining = draining;
         self.shared.presence_changed.notify_one();
     }
 
-    /// Returns whether this node is leaving.
-    pub fn is_leaving(&self) -> bool {
-        lock(&self.shared.presence).leaving
+    /// Returns whether this node is draining.
+    pub fn is_draining(&self) -> bool {
+        lock(&self.shared.presence).draining
     }
 
     /// Returns this node's label.

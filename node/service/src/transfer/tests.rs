@@ -56,9 +56,9 @@ async fn read(stream: &mut Stream) -> Option<(u32, TransferMessage)> {
 
 fn greeting() -> TransferMessage {
     let hello = Hello { version: 1, features: 0 };
-    let (storing, full, leaving) = (true, false, false);
+    let (storing, full, draining) = (true, false, false);
     let label = Label::new("played by a test");
-    TransferMessage::Greeting(Greeting { hello, storing, full, leaving, capacity_bytes: 1, free_bytes: 1, label })
+    TransferMessage::Greeting(Greeting { hello, storing, full, draining, capacity_bytes: 1, free_bytes: 1, label })
 }
 
 /// Opens a raw stream to a node's transfer service and exchanges greetings.

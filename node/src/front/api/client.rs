@@ -200,12 +200,12 @@ impl ApiResponse {
                 break;
             }
         }
-        let said = match wire::decode::<()>(&text) {
+        let reported = match wire::decode::<()>(&text) {
             Ok(ApiEvent::Error(error)) => error,
             _ => Error::failed(format!("The daemon does not know this request ({})", self.body.status().as_u16()))
                 .hint("it may be an older version: restart it"),
         };
-        self.with_version_hint(said)
+        self.with_version_hint(reported)
     }
 
     /// Attributes `error` to a version mismatch with the daemon, if there is one.

@@ -22,7 +22,7 @@ use crate::{
     report::{AddOptions, Added, ChunkerChoice, Encryption, SkippedFile},
     service::{
         ingest::{self, ReadOptions},
-        reason::reason,
+        io_reason::reason,
     },
     settings::{MAX_REPLICAS, units::parse_size},
 };

@@ -362,7 +362,7 @@ async fn serve_node(
                 None
             };
             notify_systemd(NotifyState::Ready);
-            let _others = AbortOnDropHandle::new(tokio::spawn(note_other_networks(node.rooms().network.peers())));
+            let _others = AbortOnDropHandle::new(tokio::spawn(note_other_networks(node.services().network.peers())));
             let _alone = AbortOnDropHandle::new(tokio::spawn(isolation::log(node.clone())));
             let stop = stop.for_one_listener();
             let mut serving = std::pin::pin!(serve_all(listeners, settings, &node, recent, &stop));

@@ -32,13 +32,13 @@ use crate::{
         commands::{
             add::read_options,
             previous_version::{PreviousVersionRequest, PreviousVersionResponse},
-            remote::{AddSentRequest, OpenRequest, OpenResponse, ServedChunk, encode_chunk_request},
+            remote::{ForwardedAddRequest, OpenRequest, OpenResponse, ServedChunk, encode_chunk_request},
         },
     },
     report::{self, AddOptions, Added, Encryption, Got},
     service::{
         blocking::BlockingPool,
-        distinct::DistinctChunks,
+        distinct_chunks::DistinctChunks,
         export::{GetOptions, write_out},
         fetch::{ChunkSource, FetchError},
         ingest::{PreviousVersion, forward_path},
@@ -75,7 +75,7 @@ pub(super) async fn add(
     let mut read = read_options(options, known.keep_going);
     read.key = key.map(ContentKey::new);
     let label = absolute(path)?.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
-    let request = AddSentRequest { shown: shown.to_owned(), label, options: options.clone(), key };
+    let request = ForwardedAddRequest { shown: shown.to_owned(), label, options: options.clone(), key };
 
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let (path, named, own_data) = (path.to_owned(), shown.to_owned(), client.data_dir().to_owned());

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     error::Error,
     front::api::client::ContentStream,
-    service::{export::sync_file, reason::reason},
+    service::{export::sync_file, io_reason::reason},
 };
 
 /// The longest chain of symbolic links that Linux follows.

@@ -57,7 +57,7 @@ pub(super) async fn note_other_networks(mut peers: watch::Receiver<Arc<PeerTable
 
 /// Prints the sentence that replaces the `ready` line on a terminal.
 pub(super) async fn announce_ready(node: Node) {
-    let services = node.rooms();
+    let services = node.services();
     let _timed_out = timeout(CONNECT_WAIT, services.locate.discovered()).await;
     let table = services.network.peers().borrow().clone();
     let connected = table.peers.iter().filter(|(_, peer)| peer.connected);

@@ -53,7 +53,7 @@ impl ApiCommand for AddRequest {
     fn execute(self, node: Node, call: CommandContext) -> ResponseFuture<Added> {
         let Self { path: WirePath(path), shown, mut options } = self;
         async move {
-            let (services, began) = (node.rooms(), Instant::now());
+            let (services, began) = (node.services(), Instant::now());
             validate_options(services, &mut options)?;
             // A name that is not UTF-8 is rejected later, during reading.
             let label = path.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
@@ -104,7 +104,7 @@ impl ApiCommand for AddStreamRequest {
         let mut options = self.options;
         let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
         async move {
-            let (services, began) = (node.rooms(), Instant::now());
+            let (services, began) = (node.services(), Instant::now());
             validate_options(services, &mut options)?;
             let mut read = read_options(&options, false);
             read.key = match options.encrypt {

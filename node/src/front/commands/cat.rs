@@ -29,9 +29,9 @@ impl ApiCommand for CatRequest {
         let Self { reference, offset, length, fresh } = self;
         async move {
             if fresh {
-                node.rooms().inspect.fresh_read(&reference).await?;
+                node.services().inspect.fresh_read(&reference).await?;
             }
-            Ok(node.rooms().export.cat(&reference, offset, length).await?.map_ok(ContentPiece).err_into().boxed())
+            Ok(node.services().export.cat(&reference, offset, length).await?.map_ok(ContentPiece).err_into().boxed())
         }
         .boxed()
     }

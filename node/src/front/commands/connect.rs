@@ -21,7 +21,7 @@ impl ApiCommand for ConnectRequest {
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<String> {
         async move {
             let address = settings::multiaddr(&self.address).map_err(Error::usage)?;
-            Ok(single_item(node.rooms().network.dial(address, PeerSource::Manual).await?.to_string()))
+            Ok(single_item(node.services().network.dial(address, PeerSource::Manual).await?.to_string()))
         }
         .boxed()
     }

@@ -25,14 +25,14 @@ impl ApiCommand for DrainRequest {
 
     fn execute(self, node: Node, call: CommandContext) -> ResponseFuture<DrainReport> {
         async move {
-            let (began, repair) = (Instant::now(), &node.rooms().repair);
+            let (began, repair) = (Instant::now(), &node.services().repair);
             let handed = if self.cancel {
-                repair.set_leaving(false).await?;
+                repair.set_draining(false).await?;
                 DrainOutcome::default()
             } else {
                 // No peers are known right after a start.
-                node.rooms().locate.discovered().await;
-                repair.set_leaving(true).await?;
+                node.services().locate.discovered().await;
+                repair.set_draining(true).await?;
                 repair.hand_over(&call.progress).await?
             };
             Ok(single_item(DrainReport {

@@ -41,7 +41,7 @@ impl ApiCommand for ExportRequest {
     fn execute(self, node: Node, call: CommandContext) -> ResponseFuture<ContentPiece> {
         let Self { reference, fresh } = self;
         async move {
-            let services = node.rooms();
+            let services = node.services();
             if fresh {
                 services.inspect.fresh_read(&reference).await?;
             }
@@ -70,7 +70,7 @@ async fn export_decrypted(
     let (path, directory) = (scratch.path().join("it"), scratch.path().to_owned());
     let options =
         GetOptions { reference: reference.clone(), output: Some(path.clone()), directory, ..GetOptions::default() };
-    node.rooms().export.get(options, progress).await?;
+    node.services().export.get(options, progress).await?;
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let work = move || {
         // The scratch directory must live until the archive is written.

@@ -35,7 +35,7 @@ impl ApiCommand for GcRequest {
     fn execute(self, node: Node, call: CommandContext) -> ResponseFuture<GcResponse> {
         async move {
             let began = Instant::now();
-            let collected = node.rooms().repair.collect_garbage(&call.progress).await?;
+            let collected = node.services().repair.collect_garbage(&call.progress).await?;
             Ok(single_item(GcResponse {
                 report: GcReport {
                     chunks_freed: collected.chunks,

@@ -53,10 +53,10 @@ impl ApiCommand for GetRequest {
         async move {
             let began = Instant::now();
             if fresh {
-                node.rooms().inspect.fresh_read(&options.reference).await?;
+                node.services().inspect.fresh_read(&options.reference).await?;
             }
-            let written = node.rooms().export.get(options, &call.progress).await?;
-            let locate = &node.rooms().locate;
+            let written = node.services().export.get(options, &call.progress).await?;
+            let locate = &node.services().locate;
             let labels =
                 written.from.keys().filter_map(|peer| Some((peer.to_base58(), peer_label(locate, peer)?))).collect();
             Ok(single_item(Got::of(written, began.elapsed(), labels)))

@@ -25,7 +25,7 @@ impl ApiCommand for HistoryRequest {
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<VersionLine> {
         async move {
-            let services = node.rooms();
+            let services = node.services();
             let versions =
                 find_after_catch_up(services, &self.reference, || services.inspect.history(&self.reference)).await?;
             let locate = services.locate.clone();

@@ -38,7 +38,7 @@ impl ApiCommand for ImportRequest {
         let Self { shown, mut options } = self;
         let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
         async move {
-            let services = node.rooms();
+            let services = node.services();
             validate_options(services, &mut options)?;
             let archive = services.import.read(content, &shown, &call.progress).await?;
             if options.name.is_some() && archive.roots.len() > 1 {
@@ -80,7 +80,7 @@ struct ImportJob {
 impl ImportJob {
     async fn next(mut self) -> Result<Option<(Added, Self)>> {
         let Some(whole) = self.roots.pop_front() else { return Ok(None) };
-        let (services, began, shown) = (self.node.rooms(), Instant::now(), whole.shown.clone());
+        let (services, began, shown) = (self.node.services(), Instant::now(), whole.shown.clone());
         let blocks = self.archive.blocks();
         let ingested = services
             .ingest

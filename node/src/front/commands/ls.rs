@@ -24,8 +24,8 @@ impl ApiCommand for LsRequest {
     type Answer = CatalogueLine;
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<CatalogueLine> {
-        let locate = node.rooms().locate.clone();
-        let lines = node.rooms().catalogue.list().map(move |entry| Ok(catalogue_line(&entry?, &locate)));
+        let locate = node.services().locate.clone();
+        let lines = node.services().catalogue.list().map(move |entry| Ok(catalogue_line(&entry?, &locate)));
         ready(Ok(lines.boxed())).boxed()
     }
 }
@@ -48,9 +48,9 @@ impl ApiCommand for LsInsideRequest {
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<DirectoryLine> {
         async move {
             if self.fresh {
-                node.rooms().inspect.fresh_read(&self.reference).await?;
+                node.services().inspect.fresh_read(&self.reference).await?;
             }
-            Ok(item_stream(node.rooms().inspect.list_path(&self.reference).await?.into_iter().map(directory_line)))
+            Ok(item_stream(node.services().inspect.list_path(&self.reference).await?.into_iter().map(directory_line)))
         }
         .boxed()
     }

@@ -185,7 +185,7 @@ impl From<IdentityChange> for NewIdentity {
 
 /// Resolves ids and labels to peers. Naming this node is an error.
 fn resolve_peers(node: &Node, names: &[String]) -> Result<BTreeSet<PeerId>> {
-    let (locate, local) = (&node.rooms().locate, node.rooms().network.local());
+    let (locate, local) = (&node.services().locate, node.services().network.local());
     let members = node.members()?;
     let mut peers = BTreeSet::new();
     for name in names {
@@ -217,12 +217,12 @@ fn resolve_peers(node: &Node, names: &[String]) -> Result<BTreeSet<PeerId>> {
 }
 
 fn with_labels(node: &Node, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
-    let locate = &node.rooms().locate;
+    let locate = &node.services().locate;
     peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: peer_label(locate, peer) }).collect()
 }
 
 fn show(node: &Node) -> Result<NetworkReport> {
-    let services = node.rooms();
+    let services = node.services();
     let (local, membership) = (services.network.local(), node.membership());
     let member = |(peer, ago): (PeerId, Duration)| NetworkMember {
         peer_id: peer.to_string(),

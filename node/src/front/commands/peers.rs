@@ -23,7 +23,7 @@ impl ApiCommand for PeersRequest {
     type Answer = PeerLine;
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<PeerLine> {
-        ready(Ok(item_stream(peers(&node.rooms().network, &node.rooms().locate)))).boxed()
+        ready(Ok(item_stream(peers(&node.services().network, &node.services().locate)))).boxed()
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
     error::{Error, Result},
     node::{Node, Services},
     service::{
-        distinct::DistinctChunks,
+        distinct_chunks::DistinctChunks,
         ingest::PreviousVersion,
         inspect::{Inspect, ReadError},
     },
@@ -43,7 +43,7 @@ impl LocalPreviousVersion {
 
     /// Like `of`, for a new version that is encrypted with `key`, or unencrypted for `None`.
     pub(super) fn for_key(node: &Node, name: Option<&str>, key: Option<&ContentKey>) -> Self {
-        let services = node.rooms();
+        let services = node.services();
         let versions = name.map(|name| services.catalogue.by_name(name)).unwrap_or_default();
         let own = versions.into_iter().find(|entry| entry.publisher == services.network.local());
         let earlier = own.and_then(|entry| node.membership().unwrap(&entry.wrapped_key?));
@@ -130,8 +130,8 @@ impl ApiCommand for PreviousVersionRequest {
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<PreviousVersionResponse> {
         async move {
-            let name = self.name.map(|name| published_form(node.rooms(), &name));
-            let (name, services, keep_going) = (name.as_deref(), node.rooms(), node.keeps_going());
+            let name = self.name.map(|name| published_form(node.services(), &name));
+            let (name, services, keep_going) = (name.as_deref(), node.services(), node.keeps_going());
             let key =
                 if self.key { reusable_key(services, &node.membership(), name).map(|key| *key.bytes()) } else { None };
             if self.path.is_empty() {

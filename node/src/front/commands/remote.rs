@@ -31,7 +31,7 @@ const MAX_IN_FLIGHT: usize = 64;
 
 /// `add PATH`, with the files read by the client. The chunks are the request body.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct AddSentRequest {
+pub struct ForwardedAddRequest {
     /// The path as the user typed it.
     pub shown: String,
     /// The content's label, normally its file name.
@@ -42,7 +42,7 @@ pub struct AddSentRequest {
     pub key: Option<[u8; 32]>,
 }
 
-impl ApiCommand for AddSentRequest {
+impl ApiCommand for ForwardedAddRequest {
     const PATH: &'static str = "add-sent";
     const SENDS_CONTENT: bool = true;
     type Answer = Added;
@@ -51,7 +51,7 @@ impl ApiCommand for AddSentRequest {
         let Self { shown, label, mut options, key } = self;
         let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
         async move {
-            let (services, began) = (node.rooms(), Instant::now());
+            let (services, began) = (node.services(), Instant::now());
             validate_options(services, &mut options)?;
             let key = key.map(ContentKey::new);
             let ingested = {
@@ -168,9 +168,9 @@ impl ApiCommand for OpenRequest {
         let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
         async move {
             if fresh {
-                node.rooms().inspect.fresh_read(&reference).await?;
+                node.services().inspect.fresh_read(&reference).await?;
             }
-            let found = node.rooms().inspect.resolve(&reference).await?;
+            let found = node.services().inspect.resolve(&reference).await?;
             let opened = OpenResponse {
                 label: found.label.clone(),
                 root: found.source.stored_cid(*found.chunk.cid()).to_string(),
@@ -191,7 +191,7 @@ impl ApiCommand for OpenRequest {
                     Err(why) => Some((Err(Error::failed(format!("Cannot read a chunk request: {why}"))), None)),
                 }
             });
-            let (source, window) = (found.source, node.rooms().export.window());
+            let (source, window) = (found.source, node.services().export.window());
             let answers = requests.enumerate().map(move |(at, request)| {
                 let (source, reference, window) = (source.clone(), reference.clone(), window.clone());
                 async move {

@@ -34,7 +34,7 @@ impl ApiCommand for RestoreRequest {
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<Changed> {
         async move {
-            let services = node.rooms();
+            let services = node.services();
             let named =
                 find_after_catch_up(services, &self.reference, || services.inspect.entries_to_restore(&self.reference))
                     .await?;
@@ -45,7 +45,7 @@ impl ApiCommand for RestoreRequest {
 }
 
 async fn restore(node: Node, named: SelectedEntry) -> Result<Changed> {
-    let services = node.rooms();
+    let services = node.services();
     let SelectedEntry { current, version } = named;
     let content = match version {
         Some(version) => services.catalogue.version(&current.publisher, &current.key(), version),

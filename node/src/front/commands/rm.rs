@@ -52,7 +52,7 @@ impl ApiCommand for RmRequest {
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<RmResponse> {
         async move {
-            let services = node.rooms();
+            let services = node.services();
             let mut all: Vec<SelectedEntry> = Vec::new();
             // All references are resolved first, so that nothing is removed if one fails.
             for reference in &self.references {
@@ -72,7 +72,7 @@ impl ApiCommand for RmRequest {
 }
 
 async fn remove(node: Node, named: SelectedEntry) -> Result<RmResponse> {
-    let services = node.rooms();
+    let services = node.services();
     let (publisher, key) = (named.current.publisher, named.key());
     let (local, until) = (services.network.local(), rfc3339_in(services.repair.grace_period()));
     let removed = if publisher == local {

@@ -87,10 +87,10 @@ impl ApiCommand for StatRequest {
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<StatPart> {
         async move {
             if self.fresh {
-                node.rooms().inspect.fresh_read(&self.reference).await?;
+                node.services().inspect.fresh_read(&self.reference).await?;
             }
-            let survey = node.rooms().inspect.stat(&self.reference, self.placement).await?;
-            let locate = node.rooms().locate.clone();
+            let survey = node.services().inspect.stat(&self.reference, self.placement).await?;
+            let locate = node.services().locate.clone();
             Ok(item_stream(StatPart::of(survey, move |peer| peer_label(&locate, peer))))
         }
         .boxed()
@@ -107,7 +107,7 @@ impl ApiCommand for StatLocalRequest {
     type Answer = LocalChunk;
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<LocalChunk> {
-        ready(Ok(local_chunks(node.rooms().store.clone(), node.rooms().repair.clone()))).boxed()
+        ready(Ok(local_chunks(node.services().store.clone(), node.services().repair.clone()))).boxed()
     }
 }
 

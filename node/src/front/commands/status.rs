@@ -39,14 +39,14 @@ impl ApiCommand for StatusRequest {
 
 /// Returns the status with the machines and the verdict.
 async fn checked_status(node: &Node) -> StatusReport {
-    let findings = node.rooms().copy_check.findings().await;
+    let findings = node.services().copy_check.findings().await;
     let status = StatusReport { machines: machines::list(node, findings.as_ref()), ..status(node) };
     StatusReport { safety: Some(verdict::assess(&status, findings.as_ref())), ..status }
 }
 
 /// Returns the part of the status that needs no request to a peer.
 pub(in crate::front) fn status(node: &Node) -> StatusReport {
-    let services = node.rooms();
+    let services = node.services();
     let usage = services.store.usage();
     let (sent_bytes, received_bytes) = services.transfer.transferred();
     let table = Arc::clone(&services.network.peers().borrow());
@@ -78,7 +78,7 @@ pub(in crate::front) fn status(node: &Node) -> StatusReport {
         damaged: services.store.damaged(None, MAX_DAMAGED_COUNT).map_or(0, |damaged| damaged.len() as u64),
         transfers: TransferTotals { sent_bytes, received_bytes },
         work: services.workers.list().iter().map(task_report).collect(),
-        draining: services.repair.is_leaving(),
+        draining: services.repair.is_draining(),
         cautious: health.cautious,
         catalogue_full: services.catalogue.has_overflowed(),
         complete: services.catch_up.is_complete(),
@@ -95,7 +95,7 @@ pub(in crate::front) fn status(node: &Node) -> StatusReport {
 fn identity_fault(node: &Node) -> Option<IdentityFault> {
     let duplicates = node.copies();
     match () {
-        () if node.membership().is_excluded(&node.rooms().network.local()) => Some(IdentityFault::ShutOut),
+        () if node.membership().is_excluded(&node.services().network.local()) => Some(IdentityFault::ShutOut),
         () if duplicates.is_stopped() => Some(IdentityFault::Copied),
         () if duplicates.has_duplicate() => Some(IdentityFault::CopyElsewhere),
         () => None,

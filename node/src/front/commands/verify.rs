@@ -23,7 +23,7 @@ impl ApiCommand for VerifyRequest {
     fn execute(self, node: Node, call: CommandContext) -> ResponseFuture<VerifyReport> {
         async move {
             let began = Instant::now();
-            let found = node.rooms().scrub.verify(&call.progress).await?;
+            let found = node.services().scrub.verify(&call.progress).await?;
             Ok(single_item(VerifyReport {
                 chunks: found.chunks,
                 bytes: found.bytes,
@@ -52,7 +52,7 @@ impl ApiCommand for VerifyReferenceRequest {
     fn execute(self, node: Node, call: CommandContext) -> ResponseFuture<VerifyReport> {
         async move {
             let began = Instant::now();
-            let services = node.rooms();
+            let services = node.services();
             let mut found = services.inspect.check(&self.reference, &call.progress).await?;
             let named = std::mem::take(&mut found.damaged_hashes);
             let unnamed = found.damaged - named.len() as u64;

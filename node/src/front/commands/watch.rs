@@ -34,8 +34,8 @@ impl ApiCommand for WatchRequest {
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<Update> {
         async move {
             // The subscription precedes the response stream, so that the client misses no later update.
-            let changes = node.rooms().catalogue.changes(self.since).await?;
-            let locate = node.rooms().locate.clone();
+            let changes = node.services().catalogue.changes(self.since).await?;
+            let locate = node.services().locate.clone();
             let updates = stream::try_unfold((changes, locate), |(mut changes, locate)| async move {
                 let Some(change) = changes.next().await.transpose()? else { return Ok::<_, Error>(None) };
                 Ok(Some((update(&change, &locate), (changes, locate))))

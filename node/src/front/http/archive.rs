@@ -41,7 +41,7 @@ pub(super) fn tar(
     name: String,
 ) -> ResponseStream<ContentPiece> {
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
-    let streamer = TarStreamer { services: api.node.rooms().clone(), pieces };
+    let streamer = TarStreamer { services: api.node.services().clone(), pieces };
     drop(api.tasks().task(async move {
         let made = match streamer.append_entry(found, reference, name, 0).await {
             Ok(()) => streamer.send(Bytes::from_static(&[0; END_BYTES])).await,

@@ -6,7 +6,7 @@
 //! whose pages can remove content, stored scripts and markup are never run or rendered, and `/content/REF` also accepts
 //! any reference that the command line does.
 
-mod listing;
+mod directory_page;
 mod negotiation;
 mod probe;
 
@@ -179,7 +179,7 @@ impl GatewayRequest {
 
 impl Gateway {
     async fn respond(&self, request: GatewayRequest, format: GatewayFormat) -> Result<Response> {
-        let services = self.api.node.rooms();
+        let services = self.api.node.services();
         let cached = request.header(header::CACHE_CONTROL).is_some_and(|how| how.contains("only-if-cached"));
         if cached
             && let Some(root) = &request.root
@@ -196,7 +196,7 @@ impl Gateway {
 
     /// Resolves the reference and returns the response once its first bytes are available.
     async fn resolve_and_respond(&self, request: GatewayRequest, format: GatewayFormat) -> Result<Response> {
-        let found = match self.api.node.rooms().inspect.resolve(&request.reference).await {
+        let found = match self.api.node.services().inspect.resolve(&request.reference).await {
             Err(why @ ReadError::Missing { .. }) => return Ok(content_unavailable(&why.into())),
             found => found?,
         };
@@ -259,7 +259,7 @@ impl Gateway {
                 self.respond_with_range(part, bytes.len() as u64, read_range).await?
             }
             GatewayFormat::Car(archived) => {
-                let pieces = self.api.node.rooms().export.archive(found, &request.reference, archived)?;
+                let pieces = self.api.node.services().export.archive(found, &request.reference, archived)?;
                 let mut response =
                     stream_response(&self.api, pieces.map_ok(ContentPiece).err_into().boxed(), false).await;
                 response.headers_mut().insert(header::ACCEPT_RANGES, HeaderValue::from_static("none"));
@@ -283,7 +283,7 @@ impl Gateway {
 
     /// Serves a file, a symlink's target, or a directory's index page or listing.
     async fn respond_with_content(&self, request: GatewayRequest, mut found: ResolvedNode) -> Result<Response> {
-        let services = self.api.node.rooms();
+        let services = self.api.node.services();
         let mut tag = format!("\"{}\"", found.chunk.cid());
         let mut name = found.label.clone();
         if found.node().is_directory() {
@@ -298,12 +298,12 @@ impl Gateway {
             match services.inspect.resolve(&page).await {
                 Ok(index) if index.node().file_size().is_some() => (found, name) = (index, INDEX.to_owned()),
                 Err(ReadError::NoEntry { .. }) | Ok(_) => {
-                    tag = listing::etag(found.chunk.cid());
+                    tag = directory_page::etag(found.chunk.cid());
                     if request.has_cached(&tag) {
                         return Ok(not_modified(&tag));
                     }
                     let entries = services.inspect.entries(&found, &request.reference).await?;
-                    let mut response = listing::page(request.uri.path(), &request.reference, entries);
+                    let mut response = directory_page::page(request.uri.path(), &request.reference, entries);
                     let headers = response.headers_mut();
                     headers.extend(HeaderValue::try_from(tag).ok().map(|value| (header::ETAG, value)));
                     // Shared caches must not store responses that need the token.

@@ -66,14 +66,14 @@ struct MetricsSnapshot {
 
 impl MetricsSnapshot {
     fn of(node: &Node) -> Self {
-        let table = node.rooms().network.peers().borrow().clone();
+        let table = node.services().network.peers().borrow().clone();
         let connected = || table.peers.values().filter(|peer| peer.connected);
         let relayed = connected().filter(|peer| peer.relayed).count();
-        let (services, verdicts) = (node.rooms(), node.rooms().catalogue.gossip_counts());
+        let (services, verdicts) = (node.services(), node.services().catalogue.gossip_counts());
         let timings = services.store.timings();
         Self {
             status: status::status(node),
-            audits: node.rooms().audit.stats(),
+            audits: node.services().audit.stats(),
             direct: connected().count() - relayed,
             relayed,
             process: ProcessStats::now().unwrap_or_default(),

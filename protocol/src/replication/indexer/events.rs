@@ -11,7 +11,7 @@ use crate::{
 
 /// A publication or pin to index.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct IndexSource {
+pub struct IndexerSource {
     /// Its eight-byte id in the reference table.
     pub publication: u64,
     /// Its inline entries or manifest root.
@@ -24,7 +24,7 @@ pub struct IndexSource {
     pub publisher: Option<PeerId>,
 }
 
-impl IndexSource {
+impl IndexerSource {
     /// Creates a placeholder for a publication whose listing is no longer known.
     pub(super) fn unknown(publication: u64, copies: u8) -> Self {
         Self { publication, listing: ChunkListing::Inline(Vec::new()), chunks: 0, copies, publisher: None }
@@ -37,7 +37,7 @@ pub enum IndexerInput {
     /// A publication became live or is replayed.
     Live {
         /// The publication or pin.
-        source: IndexSource,
+        source: IndexerSource,
         /// Ranges indexed in an earlier run.
         covered: Arc<KeyRangeSet>,
         /// Whether `covered` is only assumed until [`Checkpoint`](Self::Checkpoint) confirms it.
@@ -48,7 +48,7 @@ pub enum IndexerInput {
         /// Id of the publication.
         publication: u64,
         /// Its listing, if known.
-        source: Option<IndexSource>,
+        source: Option<IndexerSource>,
     },
     /// A replay of all live publications starts.
     ReplayStart,
@@ -85,7 +85,7 @@ pub enum IndexerOutput {
     /// outside them. Then save the coverage.
     Read {
         /// The publication or pin.
-        source: IndexSource,
+        source: IndexerSource,
         /// The key ranges to read.
         ranges: Arc<KeyRangeSet>,
         /// Whether references are added or removed.

@@ -10,9 +10,9 @@ use crate::{
 const GRACE: Duration = Duration::from_secs(1000);
 const SECOND: Duration = Duration::from_secs(1);
 
-fn source(publication: u64) -> IndexSource {
+fn source(publication: u64) -> IndexerSource {
     let listing = ChunkListing::Manifest(Cid::of(Codec::Raw, &publication.to_be_bytes()));
-    IndexSource { publication, listing, chunks: 100, copies: 3, publisher: None }
+    IndexerSource { publication, listing, chunks: 100, copies: 3, publisher: None }
 }
 
 fn live(publication: u64) -> IndexerInput {
@@ -215,7 +215,7 @@ fn verify_rereads_all_ranges_without_pausing_gc() {
 #[test]
 fn pin_covers_the_whole_keyspace_regardless_of_peers() {
     let (now, mut indexer) = (Instant::now(), ManifestIndexer::new(GRACE, BTreeMap::new()));
-    let pin = IndexSource { copies: PIN, ..source(7) };
+    let pin = IndexerSource { copies: PIN, ..source(7) };
     indexer.handle(now, IndexerInput::Live { source: pin.clone(), covered: Arc::default(), unverified: false });
     indexer.handle(now, live(1));
     indexer.handle(now, IndexerInput::RankChanged(rank(100)));
@@ -338,8 +338,8 @@ fn settled_publications_are_removed_by_listing_or_by_batched_purge() {
     assert!(indexer.is_idle() && indexer.tasks.is_empty());
 }
 
-fn inline(publication: u64) -> IndexSource {
-    IndexSource { listing: ChunkListing::Inline(Vec::new()), chunks: 0, ..source(publication) }
+fn inline(publication: u64) -> IndexerSource {
+    IndexerSource { listing: ChunkListing::Inline(Vec::new()), chunks: 0, ..source(publication) }
 }
 
 #[test]
@@ -415,7 +415,7 @@ fn publication_omitted_from_a_replay_is_gone() {
     indexer.handle(
         now,
         IndexerInput::Live {
-            source: IndexSource { copies: PIN, ..source(99) },
+            source: IndexerSource { copies: PIN, ..source(99) },
             covered: Arc::default(),
             unverified: false,
         },

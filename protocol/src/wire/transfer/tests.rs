@@ -44,12 +44,12 @@ fn golden_vectors() {
         hello,
         storing: true,
         full: false,
-        leaving: false,
+        draining: false,
         capacity_bytes: 0x0102_0304_0506_0708,
         free_bytes: 1,
         label: Label::default(),
     };
-    let leaving = Greeting { full: true, leaving: true, label: Label::new("nas ü"), ..greeting.clone() };
+    let draining = Greeting { full: true, draining: true, label: Label::new("nas ü"), ..greeting.clone() };
     let held = Some(HeldChunk { length: 12 });
     let longest = Some(HeldChunk { length: 2 << 20 });
     let vectors: Vec<(TransferMessage, String)> = vec![
@@ -58,7 +58,7 @@ fn golden_vectors() {
             "01000000070000001b 01 00000000000000f0 01 0102030405060708 0000000000000001 00".replace(' ', ""),
         ),
         (
-            TransferMessage::Greeting(leaving),
+            TransferMessage::Greeting(draining),
             "010000000700000021 01 00000000000000f0 07 0102030405060708 0000000000000001 06 6e617320c3bc"
                 .replace(' ', ""),
         ),
@@ -173,8 +173,8 @@ fn invalid_messages_are_rejected() {
 fn unknown_greeting_fields_are_ignored() {
     let hello = Hello { version: 9, features: u64::MAX };
     let label = Label::new("nas");
-    let (storing, full, leaving) = (true, false, false);
-    let greeting = Greeting { hello, storing, full, leaving, capacity_bytes: 2, free_bytes: 1, label };
+    let (storing, full, draining) = (true, false, false);
+    let greeting = Greeting { hello, storing, full, draining, capacity_bytes: 2, free_bytes: 1, label };
     let newer = TransferMessage::Greeting(greeting.clone());
     let mut out = Vec::new();
     let _ = newer.encode(0, &mut out);
@@ -215,10 +215,18 @@ fn any_message() -> impl Strategy<Value = TransferMessage> {
     let offer = || (any_cid(), any_length()).prop_map(|(cid, length)| ChunkRef { cid, length });
     prop_oneof![
         (1..=u8::MAX, any::<[u64; 3]>(), any::<[bool; 3]>(), "[a-z é]{0,40}").prop_map(
-            |(version, numbers, [storing, full, leaving], label)| {
+            |(version, numbers, [storing, full, draining], label)| {
                 let [features, capacity_bytes, free_bytes] = numbers;
                 let (hello, label) = (Hello { version, features }, Label::new(&label));
-                TransferMessage::Greeting(Greeting { hello, storing, full, leaving, capacity_bytes, free_bytes, label })
+                TransferMessage::Greeting(Greeting {
+                    hello,
+                    storing,
+                    full,
+                    draining,
+                    capacity_bytes,
+                    free_bytes,
+                    label,
+                })
             }
         ),
         Just(TransferMessage::Unsupported),

@@ -15,13 +15,13 @@ use crate::{
 
 /// Returns this machine, then the others by label.
 pub(super) fn list(node: &Node, findings: Option<&CopyFindings>) -> Vec<MachineReport> {
-    let services = node.rooms();
+    let services = node.services();
     let (local, membership, own) = (services.network.local(), node.membership(), services.transfer.own_greeting());
     let table = services.network.peers().borrow().clone();
     let mut storing: BTreeMap<_, _> =
         services.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
     if own.storing {
-        storing.insert(local, (true, PeerFlags { storing: true, full: own.full, leaving: own.leaving }));
+        storing.insert(local, (true, PeerFlags { storing: true, full: own.full, draining: own.draining }));
     }
     // The status must be available on a failing disk too.
     let cached = peer_cache::load(&services.store, node.network_id()).unwrap_or_default();
@@ -37,17 +37,17 @@ pub(super) fn list(node: &Node, findings: Option<&CopyFindings>) -> Vec<MachineR
         })
     };
     // Repair needs a machine with space that does not hold everything already.
-    let has_space = storing.values().any(|(connected, flags)| *connected && !flags.full && !flags.leaving);
+    let has_space = storing.values().any(|(connected, flags)| *connected && !flags.full && !flags.draining);
     let repairable = findings.filter(|found| {
-        let holders = found.local.repair_at.len() + usize::from(own.storing && !own.leaving);
+        let holders = found.local.repair_at.len() + usize::from(own.storing && !own.draining);
         has_space && found.wanted.counts.first().is_some_and(|copies| holders > usize::from(*copies))
     });
     let now = Timestamp::now();
     let report = |(peer, ago): (PeerId, Duration)| {
         let state = match storing.get(&peer) {
             _ if membership.is_excluded(&peer) => MachineState::Excluded,
-            Some((true, flags)) if flags.leaving => MachineState::Draining,
-            Some((false, flags)) if flags.leaving => MachineState::NotStoring,
+            Some((true, flags)) if flags.draining => MachineState::Draining,
+            Some((false, flags)) if flags.draining => MachineState::NotStoring,
             Some((false, _)) => MachineState::Away,
             Some(_) if findings.is_some_and(|found| found.local.distrusted.contains(&peer)) => MachineState::Unreliable,
             Some((_, flags)) if flags.full => MachineState::Full,
