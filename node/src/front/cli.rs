@@ -147,7 +147,7 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
             CliCommand::Connect(arguments) => connect::run(&arguments, &client()?, &mut output).await,
             CliCommand::Verify(arguments) => verify::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Network(arguments) => network::run(arguments, client, global, &mut output).await,
-            CliCommand::Status => status::run(&client()?, &mut output).await,
+            CliCommand::Status { check } => status::run(check, &client()?, &mut output).await,
             CliCommand::Web(arguments) => web::run(&arguments, &client()?, &mut output).await,
             CliCommand::Daemon(_) | CliCommand::Completions(_) | CliCommand::Man(_) => Ok(()),
         };

@@ -72,10 +72,10 @@ pub struct StatusReport {
     /// Human-readable problem with this machine's clock. Omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wrong_clock: Option<String>,
-    /// Whether the files are safe, and what to do. Omitted by older daemons.
+    /// Whether the files are safe, and what to do. Present with `--check`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub safety: Option<SafetyReport>,
-    /// This machine, then all machines seen within 30 days. Omitted by older daemons.
+    /// This machine, then all machines seen within 30 days. Present with `--check`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub machines: Vec<MachineReport>,
 }

@@ -29,7 +29,8 @@ fn verdict_follows_joins_absence_and_restart() {
     wait_for_summary(&cluster[0], "Kept on 2 machines: 3 copies are wanted");
     cluster.join(member("laptop"));
     wait_for_summary(&cluster[0], "Safe on 3 machines");
-    assert_eq!(cluster[0].status()["machines"][2]["capacity"], 1 << 30);
+    assert_eq!(cluster[0].json(["status", "--check"])["machines"][2]["capacity"], 1 << 30);
+    assert!(cluster[0].status().get("safety").is_none(), "the plain JSON asks no peer");
 
     cluster[2].kill();
     let page = wait_for_summary(&cluster[0], "laptop is away: the third copy is missing");
@@ -46,7 +47,7 @@ fn machine_that_is_still_copying_does_not_make_files_safe() {
     cluster[0].add_random_best_effort(&work.join("file"), 2, 12 << 20);
     cluster.join(NODE.daemon().arguments(["--label", "slow", "--repair-rate", "1KiB"]));
     for node in &cluster.nodes {
-        assert_ne!(node.status()["safety"]["level"], "safe");
+        assert_ne!(node.json(["status", "--check"])["safety"]["level"], "safe");
         wait_for_summary(node, "Copies are still being made on slow");
     }
 }

@@ -131,7 +131,11 @@ pub enum CliCommand {
     Network(NetworkArgs),
     /// Show whether everything is safe, and which machines are away
     #[command(after_help = exit_codes())]
-    Status,
+    Status {
+        /// Ask the other machines about their copies with --json too, and add `safety` and `machines`
+        #[arg(long)]
+        check: bool,
+    },
     /// Check and repair the data on this machine, or check a REF across the network
     #[command(after_help = exit_codes(), after_long_help = VERIFY)]
     Verify(VerifyArgs),

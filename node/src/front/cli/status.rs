@@ -21,8 +21,9 @@ const NAME_WIDTH: usize = 20;
 const MAX_MACHINES: usize = 20;
 
 /// Prints the node's status.
-pub(super) async fn run(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let answer = client.call(&StatusRequest { quick: false }).await?;
+pub(super) async fn run(check: bool, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    // Scripts poll the JSON, so by default it causes no traffic and waits for no peer.
+    let answer = client.call(&StatusRequest { check: check || !output.is_json() }).await?;
     warn_version_mismatch(answer.version_difference());
     let status: StatusReport = single_result(answer, |_| {}).await?;
     if output.is_json() { output.json(&status) } else { output.text(&format_status(&status)) }
@@ -30,7 +31,7 @@ pub(super) async fn run(client: &ApiClient, output: &mut Printer) -> Result<(), 
 
 /// Adds a warning or hint if this machine is isolated or has a wrong clock, because the result may then be outdated.
 pub(super) async fn with_isolation(mut outcome: Result<(), CliFailure>, client: &ApiClient) -> Result<(), CliFailure> {
-    let Ok(answer) = client.call(&StatusRequest { quick: true }).await else { return outcome };
+    let Ok(answer) = client.call(&StatusRequest { check: false }).await else { return outcome };
     let Ok(StatusReport { alone, wrong_clock, .. }) = single_result(answer, |_| {}).await else { return outcome };
     if let Some(wrong_clock) = wrong_clock {
         warn(&wrong_clock);

@@ -22,9 +22,9 @@ const MAX_DAMAGED_COUNT: usize = 10_000;
 /// `status`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StatusRequest {
-    /// Whether to omit `safety` and `machines`, for which other machines are asked.
+    /// Whether to add `safety` and `machines`, for which other machines are asked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub quick: bool,
+    pub check: bool,
 }
 
 impl ApiCommand for StatusRequest {
@@ -33,7 +33,7 @@ impl ApiCommand for StatusRequest {
     type Answer = StatusReport;
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<StatusReport> {
-        async move { Ok(single_item(if self.quick { status(&node) } else { checked_status(&node).await })) }.boxed()
+        async move { Ok(single_item(if self.check { checked_status(&node).await } else { status(&node) })) }.boxed()
     }
 }
 

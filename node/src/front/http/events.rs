@@ -98,7 +98,7 @@ fn event(name: &str, data: &impl Serialize) -> Bytes {
 }
 
 async fn take_snapshot(api: &ApiState<Node>, jobs: &UploadJobs, ring: &mut KeyspaceShareCache) -> Result<LiveSnapshot> {
-    let mut status = collect_results(api, StatusRequest { quick: false }).await?;
+    let mut status = collect_results(api, StatusRequest { check: true }).await?;
     let peers = collect_results(api, PeersRequest {}).await?;
     let services = api.node.services();
     let connected = services.locate.storing().into_iter().filter(|(_, connected, _)| *connected);
