@@ -12,6 +12,7 @@ use libp2p_identity::PeerId;
 
 use crate::{
     key::Key,
+    placement::MAX_REPLICAS,
     reconcile::Fingerprint,
     replication::{EXTRA, KeyRangeSet, peer_rank::PeerRank},
 };
@@ -66,6 +67,16 @@ impl CommonRange {
     pub fn new(auditor: &PeerRank, audited: &PeerRank, max_copies: u8) -> Self {
         let of = |copies: usize| audited.within(copies).intersection(&auditor.within(copies + EXTRA));
         Self { ranges: (1..=usize::from(max_copies)).map(of).collect() }
+    }
+
+    /// Finds the range with the auditor's `fingerprint`, for any `max_copies`. Peers can differ in that number for
+    /// good, because a node keeps the ranges of removed publications that a later member never saw.
+    pub fn find(auditor: &PeerRank, audited: &PeerRank, fingerprint: Fingerprint) -> Option<Self> {
+        let mut range = Self::new(auditor, audited, MAX_REPLICAS);
+        while range.fingerprint() != fingerprint {
+            range.ranges.pop()?;
+        }
+        Some(range)
     }
 
     /// Returns a fingerprint that is equal exactly for equal ranges: the first 16 bytes of BLAKE3 over each encoded

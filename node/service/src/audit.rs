@@ -71,6 +71,13 @@ impl ViewSnapshot {
     fn common_range(&self, asker: &PeerId, audited: &PeerId) -> CommonRange {
         CommonRange::new(&self.rank_of(asker), &self.rank_of(audited), self.max_copies)
     }
+
+    /// Returns the range that `asker` computed, or `None` if its view differs. The search is rarely needed.
+    fn find_common_range(&self, asker: &PeerId, audited: &PeerId, fingerprint: Fingerprint) -> Option<CommonRange> {
+        Some(self.common_range(asker, audited))
+            .filter(|own| own.fingerprint() == fingerprint)
+            .or_else(|| CommonRange::find(&self.rank_of(asker), &self.rank_of(audited), fingerprint))
+    }
 }
 
 /// Audit counters since the node started.

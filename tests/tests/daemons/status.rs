@@ -1,6 +1,6 @@
 //! The verdict of `status` while machines join, fill, leave and restart.
 
-use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, text, wait::check, wait_until};
+use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until};
 
 use crate::NODE;
 
@@ -66,4 +66,19 @@ fn drained_machine_is_not_missed_and_a_spare_machine_gives_a_repair_time() {
     cluster[2].kill();
     let page = wait_for_summary(&cluster[0], "laptop is away: some files may be on only 1 machine");
     assert!(page.contains("; new copies are made from "), "{page}");
+}
+
+#[test]
+fn machine_that_joins_after_a_removal_of_more_copies_can_be_checked() {
+    let mut cluster = Cluster::start(NODE, 2);
+    let work = ScratchDir::new("more-copies");
+    let file = work.join("file");
+    cluster[0].add_random_best_effort(&file, 4, 1000);
+    cluster[0].json(["add", "--name", "many", "--replicas", "5", utf8(&file)]);
+    wait_for_summary(&cluster[0], "Kept on 2 machines: 5 copies are wanted");
+    cluster[0].json(["rm", "many"]);
+    cluster.join(NODE.daemon());
+    for node in &cluster.nodes {
+        wait_for_summary(node, "Safe on 3 machines");
+    }
 }

@@ -153,10 +153,12 @@ async fn handle_compare(
     let missing = shared.missing.load(std::sync::atomic::Ordering::Relaxed);
     let incomparable = AuditFrame::Compared { missing, message: None };
     let Some(view) = shared.view() else { return Ok(incomparable) };
-    let common = Arc::new(view.common_range(&peer, &shared.network.local()));
-    if !is_comparable(shared.catalogue_fingerprint(), catalogue) || common.fingerprint() != range {
+    if !is_comparable(shared.catalogue_fingerprint(), catalogue) {
         return Ok(incomparable);
     }
+    let Some(common) = view.find_common_range(&peer, &shared.network.local(), range).map(Arc::new) else {
+        return Ok(incomparable);
+    };
     let message = message.clone();
     let answer = move |set: &RowSet<'_>| respond(set, &message, MAX_MESSAGE_BYTES);
     let response = shared.query_range(&common, RowFilter::Held, answer).await??;
