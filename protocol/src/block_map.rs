@@ -143,6 +143,7 @@ mod tests {
             prop_assert_eq!((map.len(), map.is_empty()), (tree.len(), tree.is_empty()));
             prop_assert!(map.iter().eq(tree.iter()));
             prop_assert!(map.iter_from(from).eq(tree.range(from..)));
+            // No behaviour shows this work bound: an insertion moves at most one block.
             prop_assert!(map.blocks.values().all(|block| (1..=BlockMap::<u32, [u32; 64]>::BLOCK).contains(&block.len())));
         }
     }

@@ -147,10 +147,23 @@ impl NetworkBehaviour for BoundedIdentify {
 
 #[cfg(test)]
 mod tests {
-    use libp2p::identity::Keypair;
+    use libp2p::{core::ConnectedPoint, identity::Keypair, swarm::behaviour::ConnectionEstablished};
     use p2p_protocol::addresses::IDENTIFY_BUDGET;
 
     use super::*;
+
+    /// Drains the events and returns the last address list that a connection was given, if any.
+    fn last_update(behaviour: &mut BoundedIdentify) -> Option<Vec<Multiaddr>> {
+        type IdentifyHandlerInput = THandlerInEvent<identify::Behaviour>;
+        let mut last = None;
+        while let Poll::Ready(event) = behaviour.poll(&mut Context::from_waker(std::task::Waker::noop())) {
+            if let ToSwarm::NotifyHandler { event: IdentifyHandlerInput::AddressesChanged(addresses), .. } = event {
+                assert!(addresses.len() <= IDENTIFY_BUDGET.addresses);
+                last = Some(addresses.into_iter().collect());
+            }
+        }
+        last
+    }
 
     #[test]
     fn advertised_addresses_are_bounded_and_current() {
@@ -161,19 +174,25 @@ mod tests {
             let transport = if network.is_multiple_of(2) { "tcp/4242" } else { "udp/4242/quic-v1" };
             format!("/ip4/10.95.{}.1/{transport}", network / 2).parse().expect("a multiaddr")
         };
+        announced.on_swarm_event(FromSwarm::ConnectionEstablished(ConnectionEstablished {
+            peer_id: PeerId::random(),
+            connection_id: ConnectionId::new_unchecked(0),
+            endpoint: &ConnectedPoint::Listener { local_addr: address(0), send_back_addr: address(200) },
+            failed_addresses: &[],
+            other_established: 0,
+        }));
         for network in 0..200 {
             let addr = &address(network);
             announced.on_swarm_event(FromSwarm::NewListenAddr(NewListenAddr { listener_id, addr }));
         }
-        assert_eq!(announced.advertised.len(), IDENTIFY_BUDGET.addresses);
+        let mut advertised = last_update(&mut announced).expect("the addresses changed");
+        assert_eq!(advertised.len(), IDENTIFY_BUDGET.addresses);
         for network in 0..199 {
             let addr = &address(network);
             announced.on_swarm_event(FromSwarm::ExpiredListenAddr(ExpiredListenAddr { listener_id, addr }));
-            assert!(
-                !announced.advertised.contains(addr)
-                    && announced.advertised.len() == IDENTIFY_BUDGET.addresses.min(199 - network)
-            );
+            advertised = last_update(&mut announced).unwrap_or(advertised);
+            assert!(!advertised.contains(addr) && advertised.len() == IDENTIFY_BUDGET.addresses.min(199 - network));
         }
-        assert_eq!(announced.advertised, [address(199)]);
+        assert_eq!(advertised, [address(199)]);
     }
 }

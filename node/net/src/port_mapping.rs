@@ -287,6 +287,6 @@ mod tests {
         let listen = ["/ip4/127.0.0.1/tcp/4242", "/ip4/203.0.113.1/tcp/4242", "/ip6/::1/tcp/4242"];
         let listen = listen.map(|text| text.parse().expect("a multiaddr"));
         ports.tick(listen.iter(), Instant::now());
-        assert!(ports.request.is_none());
+        assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0, "no request was started");
     }
 }

@@ -163,7 +163,7 @@ mod tests {
             store.add_provider(record(key, local)).expect("room");
             store.add_provider(record(key, local)).expect("the same again");
         }
-        assert_eq!((store.total, store.provided().count()), (10, 10));
+        assert_eq!(store.provided().count(), 10);
         for key in 0..10_u32 {
             store.remove_provider(&RecordKey::new(&key.to_be_bytes()), &local);
         }

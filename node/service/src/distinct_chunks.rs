@@ -348,7 +348,6 @@ mod tests {
         (0..99).for_each(|number| distinct.push(&cid(number), 4).expect("no disk is needed"));
         assert!(!tmp.exists());
         (0..1000).for_each(|number| distinct.push(&cid(number), 4).expect("enough space"));
-        assert!(distinct.spilled.is_some());
         assert_eq!(std::fs::read_dir(&tmp).expect("it was made").count(), 0, "the file has no name");
         assert_eq!(distinct.count().expect("it can be read"), 1000);
     }

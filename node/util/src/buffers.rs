@@ -160,12 +160,13 @@ mod tests {
         let lengths = |evicted: Vec<Vec<u8>>| evicted.iter().map(|bytes| bytes.len() >> 20).collect::<Vec<_>>();
         assert_eq!(lengths(pool.trim()), [1, 2]);
         assert_eq!(lengths(pool.trim()), [3]);
-        assert_eq!((pool.free_bytes, pool.take(1)), (0, None));
+        assert!(pool.take(3 << 20).is_none());
         for _ in 0..4 {
             assert!(pool.put(vec![0; 4 << 20]).is_empty());
         }
         assert_eq!(lengths(pool.put(vec![0; 5 << 20])), [4, 4], "the oldest buffers are evicted");
-        assert_eq!(pool.free_bytes, 13 << 20);
+        assert!(pool.put(vec![0; 3 << 20]).is_empty(), "the pool is exactly full");
+        assert_eq!(lengths(pool.put(vec![0; 1])), [4]);
     }
 
     #[test]

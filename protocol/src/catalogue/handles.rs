@@ -116,6 +116,7 @@ mod tests {
                     }
                 }
             }
+            // No behaviour shows this work bound: an insertion moves at most one block.
             prop_assert!(handles.blocks.iter().all(|block| (1..=MAX_BLOCK_LEN).contains(&block.len())));
             for from in [0, 1500, 2999] {
                 let at = handles.partition_point(|other| other < from);

@@ -103,13 +103,15 @@ fn small_file_is_copied_and_buffer_is_reused() {
     let mut chunker = Chunker::new(ChunkerKind::default()).expect("the default size");
     assert_eq!(chunker.push(b"small"), 5);
     assert_eq!(chunker.finish(), ["small"]);
-    assert_eq!((chunker.buffer.len(), chunker.filled), (1 << 20, 0));
+    // No behaviour shows this work bound: small files share one buffer.
+    assert_eq!(chunker.buffer.len(), 1 << 20);
     assert_eq!(chunker.finish(), [""; 0], "an empty file has no chunks here");
     assert_eq!(chunker.push(b"next"), 4);
     assert_eq!(chunker.finish(), ["next"]);
     let space = chunker.spare().len();
     chunker.advance(space.min(700_000));
     assert_eq!(lengths(&chunker.finish()), [700_000]);
+    // No behaviour shows this work bound: a large remainder is not copied.
     assert_eq!(chunker.buffer.len(), 0, "a large remainder takes ownership of the buffer");
 }
 
@@ -163,6 +165,7 @@ proptest! {
         prop_assert_eq!(lengths(&chunks), cut_by_the_spec(&bytes));
         prop_assert!(chunks.concat() == bytes);
         prop_assert!(chunks.iter().all(|chunk| !chunk.is_empty() && chunk.len() <= FASTCDC_MAX_BYTES));
+        // No behaviour shows this memory bound.
         prop_assert!(chunker.buffer.len() <= FASTCDC_BUFFER_BYTES);
     }
 }

@@ -147,6 +147,7 @@ fn run(
         }
     }
     assert_eq!(scheduler.open_wants(), 0, "some want never ended");
+    // No behaviour shows this work bound: the counters limit later hedged requests.
     assert_eq!((scheduler.in_flight, scheduler.hedges), (0, 0), "the in-flight counters drifted");
     assert!(trace.in_flight.is_empty());
     trace

@@ -91,7 +91,7 @@ fn table_is_bounded_and_failed_lookup_backs_off() {
         let other = Keypair::ed25519_from_bytes(seed).expect("32 bytes are a key").public().to_peer_id();
         table.on_greeting(now, unlabelled(other), 1, false, STORING);
     }
-    assert_eq!(table.known.len(), MAX_KNOWN_PEERS);
+    assert_eq!(table.all_storing().count(), MAX_KNOWN_PEERS);
     let key = Key([7; 32]);
     assert!(!table.covers(now, &key));
     table.on_lookup(now, &key, &[]);

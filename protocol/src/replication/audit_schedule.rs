@@ -170,7 +170,15 @@ mod tests {
         assert_eq!(audits.deadline(), Some(at + 2 * BASE), "no answer came");
         audits.set_neighbours(now, &[peer(2)], &mut rng);
         audits.on_finished(now, &peer(1), true, &mut rng);
-        assert_eq!(audits.neighbours.keys().collect::<Vec<_>>(), [&peer(2)]);
-        assert_eq!(AuditSchedule::new(BASE, Duration::ZERO).follow_up, MIN_FOLLOW_UP);
+        assert_eq!(audits.take_due(at + MAX_AUDIT_INTERVAL, |_| true), [peer(2)], "only neighbours are audited");
+    }
+
+    #[test]
+    fn follow_up_waits_even_without_a_repair_delay() {
+        let (now, mut rng) = (Instant::now(), SeededRng::new(1));
+        let mut audits = AuditSchedule::new(BASE, Duration::ZERO);
+        audits.set_neighbours(now, &[peer(1)], &mut rng);
+        audits.on_finished(now, &peer(1), false, &mut rng);
+        assert!(about(audits.deadline().expect("a neighbour") - now, MIN_FOLLOW_UP));
     }
 }

@@ -171,7 +171,10 @@ mod tests {
         assert!(evictable.is_empty() && failed.is_empty());
         let (_, evictable, failed) = evictions.on_response(2, Some(&[true, false])).expect("a known request");
         assert_eq!((evictable, failed), (vec![one.1], vec![two.0]));
-        assert!(evictions.proving.is_empty() && evictions.on_response(2, Some(&[true, true])).is_none());
+        assert!(evictions.on_response(2, Some(&[true, true])).is_none());
+        let now = Instant::now();
+        evictions.schedule(now);
+        assert!(evictions.take_due(now), "a finished batch does not delay the next scan");
     }
 
     #[test]
@@ -188,7 +191,9 @@ mod tests {
         evictions.reset(Instant::now());
         assert_eq!(evictions.on_response(2, Some(&[true, true])).expect("a known request").1, []);
         evictions.add(two.0, two.1, &[]);
-        assert!(evictions.proving.is_empty(), "there would be no holder");
+        let now = Instant::now();
+        evictions.schedule(now);
+        assert!(evictions.take_due(now), "a copy without holders does not delay the next scan");
     }
 
     #[test]

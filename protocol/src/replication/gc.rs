@@ -358,17 +358,21 @@ mod tests {
             // The two connected peers have not caught up, so they are asked.
             asked += gc.request_catch_ups(now, gc.local_time(now), &view).len();
             let seen: Vec<PeerId> = view.seen_within(now, GRACE * GC_WAIT_GRACES).collect();
+            // No behaviour shows this memory bound.
             assert!(gc.caught_up.len() <= seen.len() + 1, "{} of {}", gc.caught_up.len(), seen.len());
             let longest = LocalTime(gc.local_time(now).0.saturating_sub(7000));
             let slowest = seen.iter().map(|peer| all.get(peer).copied().unwrap_or_default()).min();
             assert_eq!(gc.barrier(now, &view), slowest.unwrap_or_default().max(longest));
         }
-        assert!(gc.caught_up.len() >= 70, "{}", gc.caught_up.len());
-        assert_eq!((asked, gc.requested.len()), (400, 2));
+        assert_eq!(asked, 400);
         // Requests to departed peers are forgotten.
         let now = start + GRACE * 20;
         [1, 2].into_iter().for_each(|other| drop(view.on_left(now, &peer(other), now)));
-        assert!(gc.request_catch_ups(now, gc.local_time(now), &view).is_empty() && gc.requested.is_empty());
+        assert!(gc.request_catch_ups(now, gc.local_time(now), &view).is_empty());
+        // No behaviour shows this memory bound.
+        assert!(gc.requested.is_empty());
+        [1, 2].into_iter().for_each(|other| gc.on_caught_up(peer(other), now));
+        assert_eq!(gc.barrier(now, &view).0, FIRST.0 + 13_100, "the oldest catch-up of an awaited peer is kept");
     }
 
     #[test]
@@ -378,9 +382,13 @@ mod tests {
         for number in 0..MAX_PEERS as u64 + 10 {
             gc.on_caught_up(numbered_peer(number), start + SECOND * (number / 100) as u32);
         }
-        assert_eq!(gc.caught_up.len(), MAX_PEERS);
-        let last = numbered_peer(MAX_PEERS as u64 + 9);
-        assert!(gc.caught_up.contains_key(&last) && !gc.caught_up.contains_key(&numbered_peer(0)));
+        let is_recorded = |number: u64| {
+            let (mut view, other) = (PeerView::new(numbered_peer(u64::MAX), true, GRACE), numbered_peer(number));
+            view.on_seen(start, other, true);
+            view.set_flags(start, other, PeerFlags { storing: true, full: false, draining: false });
+            gc.barrier(start, &view) >= FIRST
+        };
+        assert_eq!([0, 9, 10, MAX_PEERS as u64 + 9].map(is_recorded), [false, false, true, true]);
     }
 
     fn vec_sorted<const N: usize>(seeds: [u8; N]) -> Vec<PeerId> {

@@ -320,7 +320,6 @@ mod tests {
         let (more, fewer) = (vec![key(1), key(2)], vec![key(1)]);
         [1, 2].into_iter().for_each(|other| holdings.on_audit(at(0), peer(other), more.clone(), false, DELAY));
         holdings.retain_neighbours(&[peer(2), peer(3)]);
-        assert_eq!(holdings.last_missing.keys().collect::<Vec<_>>(), [&peer(2)]);
         [1, 2].into_iter().for_each(|other| holdings.on_audit(at(50), peer(other), fewer.clone(), false, DELAY));
         let lacking = [1, 2].map(|other| holdings.is_lacking(at(100), &key(1), &peer(other), DELAY));
         assert_eq!(lacking, [true, false], "the other fills up");
@@ -335,13 +334,14 @@ mod tests {
             holdings.set_missing(start, Key(key), peer(1));
         }
         assert_eq!(
-            (holdings.count, holdings.records.len(), holdings.timers.len()),
-            (MAX_RECORDS, MAX_RECORDS, MAX_RECORDS)
+            (holdings.lacked().count(), holdings.take_overdue(start + DELAY, DELAY).len()),
+            (MAX_RECORDS, MAX_RECORDS)
         );
         assert_eq!(holdings.lacked_count(), MAX_RECORDS);
         holdings.forget_peer(&peer(1));
-        assert_eq!((holdings.count, holdings.records.len(), holdings.timers.len()), (0, 0, 0));
         assert_eq!(holdings.lacked_count(), 0);
+        holdings.set_missing(start, key(1), peer(2));
+        assert_eq!(holdings.lacked().collect::<Vec<_>>(), [&key(1)], "forgotten records free their space");
     }
 
     #[test]

@@ -178,6 +178,7 @@ mod tests {
         }
         settled.put(100, cover(2, &large), 7, 0);
         settled.put(101, cover(3, &small), 7, 0);
+        // No behaviour shows this memory bound.
         assert_eq!(settled.groups.len(), 3);
         let (found, seen) = settled.take(50).expect("settled");
         assert_eq!((found.copies, &found.covered, &found.touched, seen), (3, &large, &large, 50));
@@ -185,12 +186,14 @@ mod tests {
         // An empty group is reused.
         assert!(settled.take(101).is_some());
         settled.put(102, cover(4, &small), 1, 0);
+        // No behaviour shows this memory bound.
         assert_eq!(settled.groups.len(), 3);
         assert_eq!(settled.get(102).expect("settled").copies, 4);
         // A second `put` replaces the coverage.
         settled.put(102, cover(3, &large), 2, 0);
         assert_eq!(settled.take(102).expect("settled").0.copies, 3);
-        assert_eq!(settled.groups.iter().map(|group| group.members).sum::<usize>(), 100);
+        assert_eq!(settled.len(), 100);
+        assert!(!settled.set_ranges(4, &large), "no publication has the replaced coverage");
     }
 
     #[test]

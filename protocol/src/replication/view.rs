@@ -422,10 +422,12 @@ mod tests {
             let id = [[0x12, 32].as_slice(), &[0; 24], &number.to_be_bytes()].concat();
             view.peers.insert(PeerId::from_bytes(&id).expect("a hash"), known.clone());
         }
-        assert_eq!(view.peers.len(), MAX_PEERS);
+        assert_eq!(view.seen_within(at(3), Duration::MAX).count(), MAX_PEERS);
         view.on_seen(at(3), peer(4), true);
-        assert_eq!(view.peers.len(), MAX_PEERS);
-        let there = [1, 2, 3, 4].map(|seed| view.peers.contains_key(&peer(seed)));
+        view.set_flags(at(3), peer(4), STORING);
+        let seen: Vec<PeerId> = view.seen_within(at(3), Duration::MAX).collect();
+        assert_eq!(seen.len(), MAX_PEERS);
+        let there = [1, 2, 3, 4].map(|seed| seen.contains(&peer(seed)));
         assert_eq!(there, [true, false, true, true]);
         assert_ne!(view.ranking().nearest(&Key::from(&peer(2)), 1), [peer(2)]);
     }

@@ -176,6 +176,7 @@ async fn hundreds_of_requests_share_one_session() {
     }
     let fetched = join_all(chunks.iter().map(|chunk| b.fetch(peer(1), *chunk.cid()))).await;
     assert!(fetched.iter().zip(&chunks).all(|(fetched, chunk)| *fetched == Ok(Some(chunk.clone()))));
+    // No behaviour shows this memory bound.
     assert_eq!(lock(&b.shared.slots).len(), 1);
 }
 
@@ -320,6 +321,7 @@ async fn idle_session_stays_open() {
     let session = b.shared.session(peer(1)).await.expect("it is open");
     tokio::time::sleep(Duration::from_secs(7200)).await;
     assert_eq!(b.fetch(peer(1), *chunk.cid()).await, Ok(Some(chunk)));
+    // No behaviour shows this work bound: the session is not reopened.
     assert!(Arc::ptr_eq(&session, &b.shared.session(peer(1)).await.expect("it is open")));
 }
 
@@ -528,6 +530,7 @@ async fn unknown_reply_fails_its_request_but_not_the_session() {
     assert_eq!(a.holdings(peer(2), vec![kept.cid().hash]).await, Err(unsupported));
     let session = a.shared.session(peer(2)).await.expect("it is open");
     assert_eq!(a.fetch(peer(2), *kept.cid()).await, Ok(Some(kept)));
+    // No behaviour shows this work bound: the session is not reopened.
     assert!(Arc::ptr_eq(&session, &a.shared.session(peer(2)).await.expect("it is open")));
     assert!(fabric.bans().is_empty());
 }

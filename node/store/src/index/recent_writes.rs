@@ -182,6 +182,7 @@ mod tests {
         let all = MAX_SLOTS as u32;
         put(200_000..all);
         assert!(found(all - 100_000..all) > 97_000, "the newest stay");
+        // No behaviour shows this memory bound, or the count that decides when the table grows.
         let slots = cache.slots.read().expect("nothing failed");
         assert!(slots.used * 4 > MAX_SLOTS * 3 && slots.all.len() == MAX_SLOTS, "it grows no more");
         let used = slots.used;

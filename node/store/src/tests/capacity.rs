@@ -177,6 +177,7 @@ fn many_small_chunks_share_their_syncs() {
     run(async {
         let directory = directory();
         let store = Store::open(directory.path(), Some(1 << 40)).expect("it opens");
+        // No behaviour shows this work bound: each batch costs two syncs.
         let before = store.inner.shared.batches.load(Ordering::SeqCst);
         // Many puts are in flight at once, as during `add`.
         let puts = futures::stream::iter((0..5000).map(|seed| store.put(chunk(seed, 300))));

@@ -165,6 +165,7 @@ fn many_changes_of_records_share_their_syncs() {
         let directory = directory();
         let store = Store::open(directory.path(), Some(1 << 40)).expect("it opens");
         let key = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
+        // No behaviour shows this work bound: each batch costs two syncs.
         let batches = || store.inner.shared.batches.load(Ordering::SeqCst);
         let before = batches();
         let changes = (0..8192).map(|number| (key(number), Some(key(number)))).collect();

@@ -285,6 +285,7 @@ fn range_change_requests_one_replay_for_settled_publications() {
     indexer.handle(now, IndexerInput::RankChanged(rank(100)));
     (1..=100).for_each(|publication| indexer.handle(now, live(publication)));
     assert_eq!(settle(&mut indexer, now).len(), 100);
+    // No behaviour shows this memory bound.
     assert!(indexer.tasks.is_empty(), "settled listings are dropped");
     // A repeated replay, as after a lagged channel, causes no work.
     replay(&mut indexer, now, 1..=100);
@@ -307,8 +308,9 @@ fn range_change_requests_one_replay_for_settled_publications() {
     settle(&mut indexer, now);
     indexer.handle(now, IndexerInput::Done { publication: 1, complete: true });
     settle(&mut indexer, now);
-    assert!(indexer.is_idle() && indexer.tasks.is_empty() && indexer.gc_pause.is_none());
-    assert!((1..=100).all(|id| indexer.settled.get(id).is_some_and(|cover| cover.covered == indexer.ranges()[&3])));
+    assert!(indexer.is_idle() && indexer.poll_timeout().is_none(), "garbage collection resumes");
+    replay(&mut indexer, now, 1..=100);
+    assert_eq!(outputs(&mut indexer), [], "every publication covers the new ranges");
 }
 
 #[test]
@@ -335,7 +337,9 @@ fn settled_publications_are_removed_by_listing_or_by_batched_purge() {
     assert_eq!(purged, (2..=100).collect());
     assert!(scans <= MAX_SLOW_READS, "{scans} full scans");
     indexer.handle(now, IndexerInput::Done { publication: 1, complete: true });
-    assert!(indexer.is_idle() && indexer.tasks.is_empty());
+    assert!(indexer.is_idle());
+    // No behaviour shows this memory bound.
+    assert!(indexer.tasks.is_empty());
 }
 
 fn inline(publication: u64) -> IndexerSource {
@@ -385,8 +389,13 @@ fn large_catalogue_is_fully_indexed_with_bounded_memory() {
         indexer.handle(now, IndexerInput::ReplayEnd);
     };
     replay_all(&mut indexer);
+    // No behaviour shows this memory bound.
     assert!(indexer.tasks.len() <= MAX_PENDING, "{} listings are kept", indexer.tasks.len());
-    assert!(indexer.gc_pause.is_some_and(|until| until >= now + GRACE * GC_WAIT_GRACES), "nothing is freed meanwhile");
+    let paused = outputs(&mut indexer).pop();
+    assert!(
+        matches!(paused, Some(IndexerOutput::PauseGc(Some(until))) if until >= now + GRACE * GC_WAIT_GRACES),
+        "nothing is freed meanwhile: {paused:?}"
+    );
     indexer.handle(now, IndexerInput::RankChanged(rank(100)));
     let (mut read, mut replayed) = (BTreeSet::new(), 0);
     loop {
@@ -403,7 +412,11 @@ fn large_catalogue_is_fully_indexed_with_bounded_memory() {
             replay_all(&mut indexer);
         }
     }
-    assert_eq!((read.len() as u64, indexer.is_idle(), indexer.gc_pause), (all.end, true, None), "{replayed} replays");
+    assert_eq!(
+        (read.len() as u64, indexer.is_idle(), indexer.poll_timeout()),
+        (all.end, true, None),
+        "{replayed} replays"
+    );
 }
 
 #[test]
@@ -494,9 +507,8 @@ fn only_publications_that_differ_from_the_checkpoint_are_read() {
     (0..23).for_each(|number| more.handle(now, unverified(bucket_id(number), &ranges)));
     more.handle(now, IndexerInput::ReplayEnd);
     let read = settle(&mut more, now);
-    let all = |key_ranges: &KeyRangeSet| *key_ranges == *ranges[&3];
     assert_eq!(read.iter().map(|(id, _)| *id).collect::<Vec<_>>(), (20..23).map(bucket_id).collect::<Vec<_>>());
-    assert!(more.is_idle() && more.settled.ids().all(|id| all(&more.settled.get(id).expect("settled").covered)));
+    assert!(more.is_idle());
     assert_eq!(more.digest().differing(again(0..23, &saved).digest()), 0);
 
     // An ended publication may have left stale references.
