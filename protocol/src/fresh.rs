@@ -9,7 +9,7 @@
 //!
 //! The *members* are the storing peers seen within [`MEMBER_TTL`]. Each node has its own set. Both sides of an exchange
 //! merge the other's set to disk before they reply or proceed. Of `n` members, W(n) = [`write_quorum`]`(n)` must
-//! acknowledge a write, and R(n) = [`read_quorum`]`(n)` = n − W(n) + 1 must answer a read: about half each in small
+//! acknowledge a write, and R(n) = [`read_quorum()`]`(n)` = n − W(n) + 1 must answer a read: about half each in small
 //! networks, and three acknowledgements and all but two answers in larger networks. W does not depend on the wanted
 //! copies, because a reader cannot know them for a write it has not seen.
 //!

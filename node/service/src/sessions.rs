@@ -178,7 +178,7 @@ impl<T: SessionFrame> SessionResponder<T> {
     }
 
     /// Receives the next request, or `None` once the opener has closed. The inner error is a decoding error: an
-    /// [unknown frame](TurnError::Unsupported) must be answered, and any other error ends the session.
+    /// [unknown frame](SessionError::Unsupported) must be answered, and any other error ends the session.
     ///
     /// # Errors
     /// [`SessionError::LimitExceeded`] after `max_frames` requests. Also fails on a timeout or disconnect.

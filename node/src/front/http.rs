@@ -2,7 +2,7 @@
 //!
 //! On the dashboard's listener, everything except `/health/live` and `/health/ready` needs the
 //! [token](crate::identity::web); [`guard`] has the other checks. [`api`] offers the commands, except those that access
-//! files by path: browsers send files through [`upload`]. [`gateway`] serves files and directories, [`live`] streams
+//! files by path: browsers send files through [`upload`]. [`gateway`] serves files and directories, [`events`] streams
 //! changes, and [`page`] serves the static files.
 
 mod api;
