@@ -1,8 +1,8 @@
 //! Yamux stream multiplexer (hashicorp/yamux, spec.md), which every libp2p implementation supports.
 //!
 //! It is optimised for chunks. A stream writes directly to the socket, without a copy or a task switch. Only the
-//! connection task reads: frame bodies are read into pooled buffers ([`buffers`](p2p_node_util::buffers)) and handed to streams
-//! without copying.
+//! connection task reads: frame bodies are read into pooled buffers ([`buffers`](p2p_node_util::buffers)) and handed to
+//! streams without copying.
 //!
 //! - [`frame`]: the 12-byte frame header.
 //! - [`shared`]: the socket and write queue that all streams share.

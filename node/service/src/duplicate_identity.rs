@@ -1,8 +1,8 @@
 //! Detects another running machine with this node's identity, which happens when a data directory is copied.
 //!
 //! The two cannot connect directly, so they find each other through any member connected to both
-//! ([`p2p_protocol::wire::duplicate_identity`]). For this, each node keeps a normally idle stream open to every connected peer. One
-//! of the two then stops publishing, even across restarts, until it gets a new identity.
+//! ([`p2p_protocol::wire::duplicate_identity`]). For this, each node keeps a normally idle stream open to every
+//! connected peer. One of the two then stops publishing, even across restarts, until it gets a new identity.
 
 use std::{
     collections::{HashMap, HashSet},

@@ -1,8 +1,8 @@
 //! Tracks storing peers and ranks them by distance to a key.
 //!
-//! [`p2p_protocol::locate::LocateTable`] holds the peers and the greeter schedules greetings; this module performs them. If
-//! the network is too large to know every peer, one lookup per region (`p2p_protocol::placement`) finds the relevant
-//! peers, which are dialled and greeted before ranking.
+//! [`p2p_protocol::locate::LocateTable`] holds the peers and the greeter schedules greetings; this module performs
+//! them. If the network is too large to know every peer, one lookup per region (`p2p_protocol::placement`) finds the
+//! relevant peers, which are dialled and greeted before ranking.
 
 use std::{
     collections::{BTreeMap, VecDeque},

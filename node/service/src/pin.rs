@@ -1,7 +1,7 @@
 //! Pins: complete local copies that a user requests. Creates, awaits, removes and lists them.
 //!
-//! A pin is persisted first ([`super::repair::pins`]). The repair loop then fetches it like any assigned content, at the
-//! same rate and across restarts. This module waits for that and reports obstacles to the user.
+//! A pin is persisted first ([`super::repair::pins`]). The repair loop then fetches it like any assigned content, at
+//! the same rate and across restarts. This module waits for that and reports obstacles to the user.
 
 use std::time::Duration;
 

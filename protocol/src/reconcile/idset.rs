@@ -14,8 +14,8 @@ pub type IdSet = IdMap<()>;
 
 /// Sorted ids in blocks of at most 248, with the sum of each block and a value for each id.
 ///
-/// With n ids: `put`, `remove` and `get` O(log n + 248 + n/248), a range's count or fingerprint O(n/248 + 248) additions
-/// (about 2 µs at n = 65,536, 30 µs at ten million), memory about 36 bytes an id and 1.1 values.
+/// With n ids: `put`, `remove` and `get` O(log n + 248 + n/248), a range's count or fingerprint O(n/248 + 248)
+/// additions (about 2 µs at n = 65,536, 30 µs at ten million), memory about 36 bytes an id and 1.1 values.
 #[derive(Clone, Debug)]
 pub struct IdMap<V> {
     blocks: Vec<IdBlock<V>>,

@@ -1,8 +1,8 @@
 //! The memory that all readers of a node share for chunks that they fetch ahead.
 //!
-//! A reader's window shrinks by the share of the budget that other readers hold: a lone reader has all of its window, and
-//! busy readers converge on equal shares. No reader waits for another, because [`FLOOR_BYTES`] are always granted. The
-//! total is at most [`BUDGET_BYTES`], plus the floor and one chunk for each reader.
+//! A reader's window shrinks by the share of the budget that other readers hold: a lone reader has all of its window,
+//! and busy readers converge on equal shares. No reader waits for another, because [`FLOOR_BYTES`] are always granted.
+//! The total is at most [`BUDGET_BYTES`], plus the floor and one chunk for each reader.
 
 use std::sync::{
     Arc,

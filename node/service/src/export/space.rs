@@ -28,7 +28,8 @@ const ROUNDING_BYTES: u64 = 1 << 30;
 /// A hole counts as its length divided by this. A few chunks can describe petabytes of zeros, which would never finish
 /// writing.
 const HOLE_RATIO: u64 = 4096;
-/// Distinct nodes of one level that are remembered, at about 120 bytes each. Further nodes count with their stated size.
+/// Distinct nodes of one level that are remembered, at about 120 bytes each. Further nodes count with their stated
+/// size.
 const MAX_LEVEL: usize = 100_000;
 /// Nodes that are fetched at once.
 const CONCURRENT_FETCHES: usize = 32;

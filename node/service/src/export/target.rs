@@ -109,8 +109,8 @@ pub(super) fn check_early(output: &Path, existing: OverwritePolicy) -> Result<()
     }
 }
 
-/// Refuses a target that contains `scratch`, which is in the data directory: the store would be moved away from the running
-/// node. Blocks.
+/// Refuses a target that contains `scratch`, which is in the data directory: the store would be moved away from the
+/// running node. Blocks.
 pub(super) fn check_data_dir(spec: &TargetSpec, options: &GetOptions, scratch: &Path) -> Result<()> {
     let (parent, name) = resolve_path(spec, options)?;
     match (parent.canonicalize(), scratch.parent().map(Path::canonicalize)) {
@@ -321,7 +321,8 @@ impl ExportTarget {
         Ok((self.path(), aside.map(|name| self.parent_path.join(name))))
     }
 
-    /// Moves the entries of the partial into an existing directory. Returns the name under which replaced files are kept.
+    /// Moves the entries of the partial into an existing directory. Returns the name under which replaced files are
+    /// kept.
     fn merge(&self, tree: &OwnedFd, into: &OwnedFd, preserved: bool) -> io::Result<Option<String>> {
         let (name, mut made) = (self.aside_name(), None);
         let mut aside = || match &made {

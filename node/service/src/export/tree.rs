@@ -56,7 +56,8 @@ const INODE_RESERVE_DIVISOR: u64 = 20;
 const MAX_DEPTH: usize = 8192;
 /// Expected size of a DAG node that is not a raw leaf.
 pub(super) const NODE_BYTES: u64 = 64 * 1024;
-/// Space is checked again before a larger file: a directory can understate its size, and other programs use the disk too.
+/// Space is checked again before a larger file: a directory can understate its size, and other programs use the disk
+/// too.
 const LARGE_FILE_BYTES: u64 = 16 << 20;
 /// Number of deepest directories searched for work, so that writing continues while some wait for shards.
 const MAX_SCANNED_FRAMES: usize = 8;

@@ -13,7 +13,7 @@ const PREFETCH_CHUNKS: usize = 16;
 pub(crate) struct ManifestPrefetcher(Vec<Chunk>);
 
 impl ManifestPrefetcher {
-    /// Answers a [`ManifestStep::Need`](p2p_protocol::manifest::ManifestStep::Want) for `entry`. Calls `fetch` once per
+    /// Answers a [`ManifestStep::Need`](p2p_protocol::manifest::ManifestStep::Need) for `entry`. Calls `fetch` once per
     /// chunk, and again only if the prefetch failed.
     ///
     /// # Errors

@@ -104,7 +104,7 @@ async fn fetch_avoids_silent_and_lying_peers() {
     let (model, queue) = start(model);
     let got = futures::future::join_all(all.iter().map(|cid| queue.request(*cid, 4))).await;
     for (cid, got) in all.iter().zip(got) {
-        let (chunk, from) = got.expect("somebody has it");
+        let (chunk, from) = got.expect("a peer has it");
         assert_eq!(&chunk, &chunks[cid]);
         assert!(from == ids[2] || from == ids[5]);
     }

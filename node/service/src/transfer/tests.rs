@@ -75,7 +75,7 @@ async fn mock_peer(fabric: &SimulatedNetwork, seed: u8) -> tokio::task::JoinHand
     let network = fabric.join(peer(seed));
     let mut inbound = network.accept_streams(transfer_protocol(), 4).await.expect("the fabric accepts");
     tokio::spawn(async move {
-        let (_, mut stream) = inbound.recv().await.expect("somebody opens a stream");
+        let (_, mut stream) = inbound.recv().await.expect("a peer opens a stream");
         write(&mut stream, 0, &greeting()).await;
         assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
         // The acceptor is leaked, so that later streams hang instead of failing.
@@ -573,7 +573,7 @@ async fn take_fetches_from_the_source_or_falls_back_to_upload() {
     drop(silent.await);
     let liar = mock_peer(&fabric, 8).await;
     let lying = tokio::spawn(async move {
-        let mut stream = liar.await.expect("somebody asks");
+        let mut stream = liar.await.expect("a peer asks");
         let Some((request, TransferMessage::Want(_))) = read(&mut stream).await else { panic!("it wants the chunk") };
         write(&mut stream, request, &TransferMessage::Chunk(Bytes::from_static(b"something else"))).await;
         stream

@@ -97,8 +97,8 @@ pub struct DaemonArgs {
     /// Display name of this machine, up to 64 bytes [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub label: Option<String>,
-    /// Maximum number of names and versions in the network, of which one machine may use half; set the same value on all machines
-    /// [default: 2097152 in a private network, 65536 in an open one]
+    /// Maximum number of names and versions in the network, of which one machine may use half; set the same value on
+    /// all machines [default: 2097152 in a private network, 65536 in an open one]
     #[arg(long, value_name = "N")]
     pub catalogue_entries: Option<usize>,
     /// Join a private network with the code from `p2p-node network code`; needed only once [default: the remembered

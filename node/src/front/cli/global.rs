@@ -14,8 +14,8 @@ use crate::{
 /// Options accepted before or after the command.
 #[derive(Args, Clone, Debug, Default)]
 pub struct GlobalOptions {
-    /// Where this machine keeps its data [env: P2P_NODE_DATA_DIR] [default: p2p-node in the user's data directory; if no
-    /// node is there, the system service's /var/lib/p2p-node]
+    /// Where this machine keeps its data [env: P2P_NODE_DATA_DIR] [default: p2p-node in the user's data directory; if
+    /// no node is there, the system service's /var/lib/p2p-node]
     #[arg(long, global = true, value_name = "DIR", help_heading = "Global options", value_hint = clap::ValueHint::DirPath)]
     pub data_dir: Option<PathBuf>,
     /// Print results as JSON, one object per line; errors are printed as {"error":{"kind","message"}}

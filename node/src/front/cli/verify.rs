@@ -21,7 +21,8 @@ use crate::{
 /// Arguments of `verify`.
 #[derive(Args, Clone, Debug)]
 pub struct VerifyArgs {
-    /// File or folder to check across the network: CID, CID/path/inside, NAME or PEER/NAME [default: all data on this machine]
+    /// File or folder to check across the network: CID, CID/path/inside, NAME or PEER/NAME [default: all data on this
+    /// machine]
     #[arg(value_name = "REF")]
     pub reference: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! `/ipfs/bafkqaaa`, by which clients test that an address is a gateway (specs.ipfs.tech/http-gateways/trustless-gateway).
+//! `/ipfs/bafkqaaa`, by which clients test that an address is a gateway
+//! (specs.ipfs.tech/http-gateways/trustless-gateway).
 //!
 //! The CID is the identity hash of no bytes, so the answer needs neither the store nor a peer.
 
