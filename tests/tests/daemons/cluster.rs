@@ -177,7 +177,7 @@ fn missing_copies_are_made_as_peers_join() {
     let output = cluster[0].run_json(["add".as_ref(), file.as_os_str()]).ok();
     let root = text(&output.json()["cid"]);
     assert_eq!(output.json()["replicas"], serde_json::json!({"wanted": 3, "min": 2}));
-    assert!(output.stderr.contains('2') && output.stderr.contains('3'), "no warning: {}", output.stderr);
+    assert!(output.stderr.contains("Kept on 2 machines. The third copy"), "no warning: {}", output.stderr);
     let replication = |node: &Daemon| node.status()["replication"].take();
     let counted = |node: &Daemon| replication(node)["copies"].as_object().expect("a map").keys().cloned().collect();
     wait_until("each chunk is seen to have two copies", TIMEOUT, || {
