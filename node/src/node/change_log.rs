@@ -236,26 +236,29 @@ impl ChangeLog {
 
     fn report_repair(&mut self, now: Instant, state: &JournalSnapshot, emit: &mut impl FnMut(bool, String)) {
         let TrackedRepair { condition, bytes_before, last_progress } = &mut self.repair;
-        if state.repaired_bytes > self.state.repaired_bytes {
+        let progressed = state.repaired_bytes > self.state.repaired_bytes;
+        if progressed {
             if condition.since.is_none() {
                 *bytes_before = self.state.repaired_bytes;
             }
             *last_progress = now;
-            let absent =
-                self.machines.values_mut().filter(|machine| machine.absence.reported && !machine.repair_reported);
-            let absent: Vec<&mut TrackedMachine> = absent.collect();
-            if condition.mark_active(now, if absent.is_empty() { REPAIR_REPORT_DELAY } else { Duration::ZERO }) {
-                let absent = absent.into_iter().map(|machine| {
-                    machine.repair_reported = true;
-                    machine.name.clone()
-                });
-                let why = match join_names(absent.collect()) {
-                    Some((names, verb)) => format!("{names} {verb} away"),
-                    None => "this machine lacks some that it should have".to_owned(),
-                };
-                emit(false, format!("Repair begins: copies are made on this machine, because {why}."));
-            }
-        } else if now.saturating_duration_since(*last_progress) >= REPAIR_IDLE_TIMEOUT
+        }
+        let absent = self.machines.values_mut().filter(|machine| machine.absence.reported && !machine.repair_reported);
+        let absent: Vec<&mut TrackedMachine> = absent.collect();
+        // A short repair can be over one snapshot before the absence that caused it is reported.
+        let is_due = progressed || condition.since.is_some() && !absent.is_empty();
+        if is_due && condition.mark_active(now, if absent.is_empty() { REPAIR_REPORT_DELAY } else { Duration::ZERO }) {
+            let absent = absent.into_iter().map(|machine| {
+                machine.repair_reported = true;
+                machine.name.clone()
+            });
+            let why = match join_names(absent.collect()) {
+                Some((names, verb)) => format!("{names} {verb} away"),
+                None => "this machine lacks some that it should have".to_owned(),
+            };
+            emit(false, format!("Repair begins: copies are made on this machine, because {why}."));
+        }
+        if now.saturating_duration_since(*last_progress) >= REPAIR_IDLE_TIMEOUT
             && let Some(lasted) = condition.clear(*last_progress)
         {
             let (size, time) = (human_size(state.repaired_bytes - *bytes_before), human_duration(lasted.as_secs_f64()));
@@ -398,6 +401,16 @@ mod tests {
             lines[1].starts_with("warning: Repair has ended: 4.0 MiB") && lines[1].contains("No connected machine"),
             "{lines:?}"
         );
+    }
+
+    #[test]
+    fn repair_that_ends_just_before_its_cause_is_known_is_reported() {
+        let mut fixture = JournalFixture::new();
+        fixture.advance(HOUR).disconnect(1).advance(DELAY - MINUTE / 2);
+        fixture.state.repaired_bytes += 1 << 20;
+        assert_eq!(fixture.advance(MINUTE / 2).take_lines(), [""; 0]);
+        let lines = fixture.advance(HOUR).take_lines();
+        assert!(lines.len() == 3 && lines[1].ends_with("because nas is away."), "{lines:?}");
     }
 
     #[test]

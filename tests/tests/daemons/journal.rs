@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, utf8, wait::check, wait_until};
+use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, tree, utf8, wait::check, wait_until};
 
 use super::NODE;
 
@@ -18,12 +18,14 @@ fn lines(node: &Daemon) -> Vec<String> {
 #[test]
 fn only_machine_changes_and_repairs_are_logged() {
     let labels = ["nas", "server", "desktop", "laptop"];
-    // The repair delay equals the polling interval, so the cause of a repair is known by the time it is logged.
     let mut cluster = Cluster::start_with(NODE, 4, |place, options| {
         options.arguments(["--repair-delay", "10s", "--audit-interval", "2s", "--label", labels[place]])
     });
     let work = ScratchDir::new("journal");
-    cluster[0].add_random(&work.join("file"), 930, 24 << 20);
+    // A node can be assigned 7/8 of the keys. With 256 chunks, each node still lacks some.
+    let file = work.join("file");
+    tree::write_random(&file, 930, 4 << 20);
+    cluster[0].json(["add", "--chunker", "size-16384", utf8(&file)]);
     let wait_for_line = |node: &Daemon, what: &str| {
         wait_until(what, LONG_TIMEOUT, || {
             let lines = lines(node);
