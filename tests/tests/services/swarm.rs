@@ -283,7 +283,7 @@ async fn dial_errors_are_readable() {
     let wrong = Keypair::generate_ed25519().public().to_peer_id();
     let address = other.listen().remove(0).with_p2p(wrong).expect("no other peer id");
     let wrong = node.network.dial(address, PeerSource::Manual).await.expect_err("another peer");
-    assert!(wrong.to_string().contains("another peer"), "{wrong}");
+    assert!(wrong.to_string().contains("another machine"), "{wrong}");
     assert!(node.network.dial(multiaddr("/ip4/127.0.0.1/tcp/1/ws"), PeerSource::Manual).await.is_err());
     let manual = node.network.dial(other.listen().remove(0), PeerSource::Manual).await.expect("reachable");
     node.wait_until("a manually dialled peer", |table| {
