@@ -232,7 +232,7 @@ async fn foreign_partial_is_refused_and_left_untouched() {
         }
         let mode = |bits| fs::set_permissions(&partial, fs::Permissions::from_mode(bits)).expect("it is ours");
         mode(0o777);
-        refused("everybody may write into it").await;
+        refused("every user may write into it").await;
         mode(0o755);
         // Only the superuser can give files away.
         if rustix::process::geteuid().is_root() {
@@ -252,7 +252,7 @@ async fn unavailable_content_leaves_no_partial() {
     fs::write(fixture.path("file"), noise(3 << 20, 4)).expect("a file");
     let root = fixture.add("file", ReadOptions::default());
     fixture.memory.lose(root);
-    let error = fixture.get(root, "x").await.expect_err("nobody has it");
+    let error = fixture.get(root, "x").await.expect_err("no peer has it");
     assert!(matches!(error, ExportError::Read(ReadError::Missing { .. })), "{error:?}");
     assert!(fixture.names().is_empty());
     fixture.memory.clear_faults();

@@ -45,7 +45,7 @@ async fn storing_peers_are_ranked_and_counted_as_they_come_and_go() {
     assert_eq!((locate.seen(), locate.missing()), (1, vec![]));
     fabric.bring_online(peer(2));
     eventually("it is back", || locate.reachable() == 1).await;
-    assert_eq!(fabric.lookups(), 0, "everybody is known: no lookup");
+    assert_eq!(fabric.lookups(), 0, "all peers are known: no lookup");
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,7 +58,7 @@ async fn at_startup_reads_use_online_peers_and_adds_wait_for_discovery() {
     let reader = locate.clone();
     let reading = tokio::spawn(async move { reader.first_sources(&hash(1), 9).await });
     tokio::time::sleep(4 * QUIET_PERIOD).await;
-    assert!(!reading.is_finished(), "nobody is there");
+    assert!(!reading.is_finished(), "no peer is there");
     let _two = fabric.serve(2, AMPLE_CAPACITY).await;
     assert_eq!(reading.await.expect("it does not panic").len(), 2);
     assert!(started.elapsed() < DISCOVERY_TIMEOUT, "it waited for a machine that is off");

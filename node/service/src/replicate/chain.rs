@@ -132,6 +132,6 @@ mod tests {
         let mut chain = chain();
         drop(chain.next());
         let second = chain.next().expect("three of them");
-        assert_eq!(second.before.wait().now_or_never(), Some(None), "nobody has it");
+        assert_eq!(second.before.wait().now_or_never(), Some(None), "no peer has it");
     }
 }

@@ -137,7 +137,7 @@ async fn finish_awaits_the_running_round_and_fails_on_a_lost_chunk() {
     }
     // A round starts after a quarter of the grace period and takes at least six seconds.
     sleep_until(began + grace / 4 + Duration::from_secs(1)).await;
-    let why = job.finish().await.expect_err("nobody has it").to_string();
+    let why = job.finish().await.expect_err("no peer has it").to_string();
     assert!(why.contains(&lost.to_string()), "{why}");
 }
 
