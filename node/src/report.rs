@@ -92,6 +92,9 @@ pub struct AddOptions {
     /// Skip other file systems mounted inside a directory.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub one_file_system: bool,
+    /// Read every file, even if it seems unchanged since the last add.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reread: bool,
     /// If the path is a symbolic link, add the link instead of its target.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_dereference: bool,

@@ -13,7 +13,7 @@ use p2p_protocol::{
     dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata, symlink},
     decoders::{DECODERS, NETWORK, fuzz_id, fuzz_ids, fuzz_parties, placeholder},
     fresh::ReportedMember,
-    manifest::{ChunkListing, ENTRY_BYTES, LEAF_BYTES, ManifestWriter},
+    manifest::{ChunkListing, ENTRY_BYTES, LEAF_BYTES, ManifestForm, ManifestWriter},
     reconcile::{Fingerprint, IdSet, Initiator, MIN_MESSAGE_BYTES, ReconcileLimits, ReconcileStep, respond},
     wire::{
         announce,
@@ -39,6 +39,7 @@ fn main() -> io::Result<()> {
             "address" => addresses(),
             "dag" => dags(),
             "manifest" => manifests(),
+            "prefix_tree" => prefix_trees(),
             "transfer" => transfers(),
             "publication" => publications(),
             "catalogue_sync" => catch_ups(),
@@ -151,14 +152,33 @@ fn dags() -> Vec<Vec<u8>> {
     out
 }
 
-fn manifests() -> Vec<Vec<u8>> {
-    let entries = |count: u32| {
-        let entry = |number: u32| ChunkRef { cid: Cid::of(Codec::Raw, &number.to_be_bytes()), length: 4 };
-        let mut entries: Vec<ChunkRef> = (0..count).map(entry).collect();
-        entries.sort_by_cached_key(ChunkRef::key);
-        entries
+fn sorted_entries(count: u32) -> Vec<ChunkRef> {
+    let entry = |number: u32| ChunkRef { cid: Cid::of(Codec::Raw, &number.to_be_bytes()), length: 4 };
+    let mut entries: Vec<ChunkRef> = (0..count).map(entry).collect();
+    entries.sort_by_cached_key(ChunkRef::key);
+    entries
+}
+
+fn prefix_trees() -> Vec<Vec<u8>> {
+    let tree = |count: u16| {
+        let (mut nodes, mut input) = (Vec::new(), Vec::new());
+        ChunkListing::build(ManifestForm::PrefixTree, sorted_entries(count.into()), &mut nodes).expect("they ascend");
+        for node in &nodes {
+            input.extend([count, node.len() as u16].into_iter().flat_map(u16::to_be_bytes));
+            input.extend_from_slice(node.bytes());
+        }
+        for node in &nodes {
+            if let Some(at) = input.windows(32).position(|digest| digest == node.cid().hash.digest) {
+                input[at..at + 32].fill(0xff);
+            }
+        }
+        input
     };
-    let content = |count| entries(count).iter().flat_map(ChunkRef::to_bytes).collect::<Vec<u8>>();
+    vec![tree(9), [tree(9), tree(12)].concat(), tree(65), tree(200)]
+}
+
+fn manifests() -> Vec<Vec<u8>> {
+    let content = |count| sorted_entries(count).iter().flat_map(ChunkRef::to_bytes).collect::<Vec<u8>>();
     let input = |range: [u8; 2], content: &[u8]| [&range[..], content].concat();
     let mut out = vec![input([0, 0], &content(1)), input([0, 0], &content(3)), input([0x40, 0xa0], &content(300))];
     // Misordered manifests: the last two entries of a leaf swapped, then two leaves swapped.
@@ -171,7 +191,7 @@ fn manifests() -> Vec<Vec<u8>> {
     // Roots of manifests with one and two inner levels.
     for count in [129, 140_000] {
         let (mut writer, mut chunks) = (ManifestWriter::new(), Vec::new());
-        entries(count).into_iter().for_each(|entry| writer.push(entry, &mut chunks).expect("they ascend"));
+        sorted_entries(count).into_iter().for_each(|entry| writer.push(entry, &mut chunks).expect("they ascend"));
         writer.finish(&mut chunks);
         let root = chunks.last().expect("the root comes last");
         let count_bytes = u64::from(count).to_be_bytes();

@@ -111,6 +111,11 @@ pub struct Publication {
 }
 
 impl Publication {
+    /// Returns whether the manifest is a prefix tree, which makes older releases skip the publication.
+    pub fn has_prefix_tree(&self) -> bool {
+        matches!(self.listing, ChunkListing::PrefixTree(_))
+    }
+
     /// Returns the key of this publication's entry.
     pub fn key(&self) -> EntryKey {
         match &self.name {

@@ -48,6 +48,9 @@ pub enum CatchUpInput {
         /// Whether to retry, as after a transient failure.
         retry: bool,
     },
+    /// A session ended with a peer that is too old to reach an equal catalogue. On this connection, further sessions
+    /// run only on request.
+    EndedOutdated(PeerId),
 }
 
 /// An action requested by the catch-up scheduler.
@@ -66,6 +69,8 @@ struct CatchUpPeer {
     failures: u32,
     /// Whether a session has ended on this connection, successfully or not.
     compared: bool,
+    /// Whether random choices skip the peer.
+    outdated: bool,
 }
 
 /// The catch-up state machine. Its size is proportional to the connected peers.
@@ -109,7 +114,7 @@ impl CatchUpScheduler {
                 _ => {
                     let wait = if self.local < peer { Duration::ZERO } else { TIE_BREAK_DELAY };
                     let due = Some(now + wait + self.rng.duration_below(CONNECT_JITTER));
-                    CatchUpPeer { epoch, due, running, failures: 0, compared: false }
+                    CatchUpPeer { epoch, due, running, failures: 0, compared: false, outdated: false }
                 }
             };
             self.peers.insert(peer, state);
@@ -119,6 +124,7 @@ impl CatchUpScheduler {
     fn on_ended(&mut self, now: Instant, peer: PeerId, retry: bool) {
         let Some(state) = self.peers.get_mut(&peer) else { return };
         state.running = false;
+        state.outdated = false;
         state.compared = true;
         state.failures = if retry { state.failures + 1 } else { 0 };
         // A new connection may have made it due already.
@@ -130,7 +136,7 @@ impl CatchUpScheduler {
 
     /// Makes up to `count` random peers due now.
     fn schedule_random(&mut self, now: Instant, count: usize) {
-        let mut peers: Vec<_> = self.peers.values_mut().collect();
+        let mut peers: Vec<_> = self.peers.values_mut().filter(|state| !state.outdated).collect();
         for _ in 0..count.min(peers.len()) {
             let state = peers.swap_remove(self.rng.below(peers.len()));
             state.due = Some(state.due.map_or(now, |due| due.min(now)));
@@ -181,6 +187,10 @@ impl StateMachine for CatchUpScheduler {
                 }
             }
             CatchUpInput::Ended { peer, retry } => self.on_ended(now, peer, retry),
+            CatchUpInput::EndedOutdated(peer) => {
+                self.on_ended(now, peer, false);
+                self.peers.entry(peer).and_modify(|state| state.outdated = true);
+            }
         }
         self.advance(now);
     }

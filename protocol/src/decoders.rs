@@ -3,11 +3,14 @@
 //! Each accepts arbitrary bytes and panics only if an invariant is violated: accepted input round-trips, a file walk
 //! has no gaps, a session makes progress.
 
+mod prefix_tree;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use libp2p_identity::Keypair;
 
+pub use self::prefix_tree::prefix_tree;
 use crate::{
     Chunk, Cid, Codec, HashCode, Key, MAX_CHUNK_BYTES, Multihash,
     admission::{
@@ -33,11 +36,12 @@ use crate::{
 pub type FuzzDecoder = (&'static str, fn(&[u8]));
 
 /// All fuzzed decoders.
-pub const DECODERS: [FuzzDecoder; 10] = [
+pub const DECODERS: [FuzzDecoder; 11] = [
     ("admission", admission),
     ("address", address),
     ("dag", dag),
     ("manifest", manifest),
+    ("prefix_tree", prefix_tree),
     ("transfer", transfer),
     ("publication", publication),
     ("catalogue_sync", catalogue_sync),

@@ -1,12 +1,15 @@
 //! Manifests: the distinct chunks of a DAG, in Kademlia key order (`SPEC.md`, "Manifests").
 //!
-//! A publication lists the chunks of a small DAG inline, and those of a larger DAG in a manifest. The same DAG always
-//! yields the same manifest CID. [`ManifestWriter`] writes a manifest, [`ManifestReader`] reads a key range, and
-//! [`ManifestWalker`] lists the manifest's own chunks. Both readers derive the exact [`ManifestShape`] from the entry
-//! count, so a hostile manifest cannot have an arbitrary file layout.
+//! A publication lists the chunks of a small DAG inline, and those of a larger DAG in a manifest, which has one of two
+//! [forms](ManifestForm). In each form, the same DAG always yields the same manifest CID. [`ManifestWriter`] writes
+//! both, and [`ManifestDiff`] reads and compares prefix trees.
+//!
+//! Of a flat manifest, [`ManifestReader`] reads a key range, and [`ManifestWalker`] lists its own chunks. Both derive
+//! the exact [`ManifestShape`] from the entry count, so a hostile manifest cannot have an arbitrary file layout.
 
 mod entry;
 mod leaf;
+mod prefix_tree;
 mod read;
 mod search;
 mod shape;
@@ -17,6 +20,7 @@ mod write;
 
 pub use entry::ENTRY_BYTES;
 pub use leaf::ManifestLeaf;
+pub use prefix_tree::{ManifestChange, ManifestDiff};
 pub use read::ManifestReader;
 pub use shape::{LEAF_BYTES, LEAF_ENTRIES, MAX_ENTRIES, ManifestLink, ManifestShape, TreePosition};
 pub use walk::ManifestWalker;
@@ -31,27 +35,57 @@ pub const MAX_INLINE_ENTRIES: usize = 8;
 /// chunks could otherwise cause work proportional to its claimed entry count.
 const MAX_MALFORMED: u32 = 64;
 
+/// The layout of a manifest.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum ManifestForm {
+    /// The entries as one file. Every release reads it, but one new entry changes all later leaves.
+    #[default]
+    Flat,
+    /// A prefix tree, of which versions share most nodes.
+    PrefixTree,
+}
+
 /// A publication's list of chunks.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum ChunkListing {
     /// Up to [`MAX_INLINE_ENTRIES`] chunks, in key order.
     Inline(Vec<ChunkRef>),
-    /// The root of the manifest's file.
+    /// The root of a flat manifest.
     Manifest(Cid),
+    /// The root of a manifest that is a prefix tree.
+    PrefixTree(Cid),
 }
 
 impl ChunkListing {
     /// Builds the listing for `entries`, which must be in strictly ascending key order. Appends all manifest chunks, if
     /// any, to `out`: 40 bytes per entry plus inner nodes. [`ManifestWriter`] does the same incrementally.
     pub fn build(
+        form: ManifestForm,
         entries: impl IntoIterator<Item = ChunkRef>,
         out: &mut Vec<Chunk>,
     ) -> Result<Self, ManifestWriteError> {
-        let mut writer = ManifestWriter::new();
+        let mut writer = ManifestWriter::with_form(form);
         for entry in entries {
             writer.push(entry, out)?;
         }
         Ok(writer.finish_listing(out))
+    }
+
+    /// Returns the form and root of the manifest, or `None` for an inline listing.
+    pub fn manifest(&self) -> Option<(ManifestForm, Cid)> {
+        match self {
+            Self::Inline(_) => None,
+            Self::Manifest(root) => Some((ManifestForm::Flat, *root)),
+            Self::PrefixTree(root) => Some((ManifestForm::PrefixTree, *root)),
+        }
+    }
+
+    /// Returns the manifest of a listing with `entries` entries, if it is a prefix tree.
+    pub fn prefix_tree(&self, entries: u64) -> Option<ManifestRef> {
+        match self {
+            Self::PrefixTree(root) => Some(ManifestRef { root: *root, entries }),
+            Self::Inline(_) | Self::Manifest(_) => None,
+        }
     }
 
     /// Creates an inline listing. Returns `None` if `entries` exceed [`MAX_INLINE_ENTRIES`] or are not in strictly
@@ -62,10 +96,10 @@ impl ChunkListing {
     }
 }
 
-/// A reference to a manifest. The entry count determines the exact shape of its tree.
+/// A reference to a manifest.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ManifestRef {
-    /// Root of the manifest's file.
+    /// The manifest's root.
     pub root: Cid,
     /// Number of listed chunks, 1 to [`MAX_ENTRIES`].
     pub entries: u64,

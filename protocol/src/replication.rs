@@ -8,6 +8,7 @@
 //!   The driver stores the rows, and the state machines read them page by page.
 //! - [`view`]: the peers that could hold chunks. [`peer_rank`]: this node's rank among them for any key.
 //! - [`indexer`]: which manifests to read over which ranges (`assigned_ranges`); `settled` has the finished ones.
+//! - [`history`]: how the rows follow an entry's versions by their differences.
 //! - [`RepairLoop`]: `range_scan` checks rows, `repair_queue` fetches missing chunks, `audit_schedule` times audits,
 //!   `evictions` drops cached copies after proof, and `gc` decides when unreferenced chunks are deleted.
 //!
@@ -50,6 +51,7 @@
 //! | a view change invalidates proofs | `replica_set_change_…` |
 //! | a peer that failed a proof is not asked again; eviction needs k peers | `copy_stays_after_…` |
 
+pub mod history;
 pub mod indexer;
 pub mod key_range;
 pub mod peer_rank;
@@ -79,7 +81,7 @@ pub use digest::PublicationDigest;
 pub use key_range::{KeyRange, KeyRangeSet};
 use libp2p_identity::PeerId;
 pub use prefix_counts::CopyHistogram;
-pub use references::{LocalTime, PIN, ReferenceRow, Referrer, UploaderId};
+pub use references::{LocalTime, PIN, ReferenceRow, Referrer, SpanReference, UploaderId};
 pub use repair_loop::RepairLoop;
 pub use view::{PeerFlags, PeerView};
 

@@ -1,65 +1,114 @@
-//! A simplified catalogue: the greatest known version of each entry.
+//! A simplified catalogue: the retained versions of each entry.
 //!
-//! The merge rule is the real one (the greatest version wins; a removal is a version). Signatures, names and limits do
-//! not affect the simulation and are omitted.
+//! The merge rule is the real one. Signatures, names and limits do not affect the simulation and are omitted.
 
 use std::collections::BTreeMap;
+
+use p2p_protocol::catalogue::{EntryVersions, RetainedVersion, VersionOutcome, floor_of};
 
 /// Index of a publication in the trace.
 pub type PublicationKey = u32;
 
 /// One version of a publication.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Version {
+    /// The publication.
+    pub key: PublicationKey,
     /// Version number, starting at 1.
-    pub version: u64,
-    /// Whether this version is a removal.
+    pub number: u64,
+    /// The lowest number that is retained.
+    pub floor: u64,
+    /// Index of the content.
+    pub root: usize,
+    /// Copies wanted.
+    pub copies: u8,
+    /// Whether this version is a removal, which references nothing.
     pub removed: bool,
 }
 
 impl Version {
-    /// Returns the version's id in the reference table. A removal references nothing.
-    pub fn id(self, key: PublicationKey) -> u64 {
-        u64::from(key) << 32 | self.version
+    /// Creates the first version of a publication.
+    pub(crate) fn first(key: PublicationKey, root: usize, copies: u8) -> Self {
+        Self { key, number: 1, floor: 1, root, copies, removed: false }
     }
+
+    /// Returns the id in rows that versions with prefix trees share. The two highest bits are left for pins.
+    pub(crate) fn history_id(self) -> u64 {
+        u64::from(self.key) << 42 | u64::from(self.copies) << 36
+    }
+
+    /// Returns the id in rows of a version without a prefix tree.
+    pub(crate) fn id(self) -> u64 {
+        self.history_id() | self.number << 20 | self.root as u64
+    }
+
+    fn fingerprint(self) -> u64 {
+        mix(mix(self.id()) ^ (self.floor << 1 | u64::from(self.removed)))
+    }
+}
+
+/// Returns the publication of an id in rows.
+pub(crate) fn key_in(id: u64) -> PublicationKey {
+    (id >> 42 & 0xf_ffff) as PublicationKey
+}
+
+/// Returns the root of an id in rows that is no history.
+pub(crate) fn root_in(id: u64) -> usize {
+    (id & 0xf_ffff) as usize
 }
 
 /// One node's catalogue.
 #[derive(Clone, Default, Debug)]
 pub struct Catalogue {
-    entries: BTreeMap<PublicationKey, Version>,
+    entries: BTreeMap<PublicationKey, EntryVersions<Version>>,
     fingerprint: u64,
 }
 
 impl Catalogue {
-    /// Merges a version. Returns the previous value if the version is newer, and `None` otherwise.
-    pub fn merge(&mut self, key: PublicationKey, version: Version) -> Option<Option<Version>> {
-        let before = self.entries.get(&key).copied();
-        if before.is_some_and(|before| before.version >= version.version) {
-            return None;
+    /// Merges a version. Returns the versions that it displaces, or `None` if it is known or obsolete.
+    pub fn merge(&mut self, version: Version) -> Option<Vec<Version>> {
+        let new = RetainedVersion { version: version.number, floor: version.floor, value: version };
+        let outcome = self.entries.entry(version.key).or_default().merge(new, |rival| version.cmp(rival));
+        let VersionOutcome::Accepted(dropped) = outcome else { return None };
+        self.fingerprint ^= dropped.iter().fold(version.fingerprint(), |sum, old| sum ^ old.value.fingerprint());
+        Some(dropped.into_iter().map(|old| old.value).collect())
+    }
+
+    /// Takes a version back. The versions that it displaced return with the next catch-up.
+    pub(crate) fn retract(&mut self, version: Version) {
+        for retained in self.entries.remove(&version.key).unwrap_or_default().iter() {
+            self.fingerprint ^= retained.value.fingerprint();
+            if retained.value != version {
+                self.merge(retained.value);
+            }
         }
-        self.entries.insert(key, version);
-        self.fingerprint ^= before.map_or(0, |before| mix(before.id(key))) ^ mix(version.id(key));
-        Some(before)
     }
 
-    /// Restores the previous value of an entry.
-    pub(crate) fn revert(&mut self, key: PublicationKey, before: Option<Version>) {
-        let now = match before {
-            Some(before) => self.entries.insert(key, before),
-            None => self.entries.remove(&key),
-        };
-        self.fingerprint ^= [now, before].into_iter().flatten().fold(0, |sum, version| sum ^ mix(version.id(key)));
+    /// Numbers `draft` as its entry's next version, with which `keep` versions are retained.
+    pub(crate) fn next_version(&self, draft: Version, keep: u64) -> Version {
+        let number = self.get(draft.key).map_or(0, |current| current.number) + 1;
+        let floor = floor_of(number, keep, self.entries.get(&draft.key).map_or(0, EntryVersions::floor));
+        Version { number, floor, ..draft }
     }
 
-    /// Yields the current version of every entry.
-    pub fn entries(&self) -> impl Iterator<Item = (PublicationKey, Version)> + '_ {
-        self.entries.iter().map(|(key, version)| (*key, *version))
+    /// Yields the retained versions of all entries.
+    pub fn all(&self) -> impl Iterator<Item = Version> + '_ {
+        self.entries.values().flat_map(EntryVersions::iter).map(|retained| retained.value)
+    }
+
+    /// Yields the retained versions of an entry, lowest first.
+    pub fn versions(&self, key: PublicationKey) -> impl Iterator<Item = Version> + '_ {
+        self.entries.get(&key).into_iter().flat_map(EntryVersions::iter).map(|retained| retained.value)
+    }
+
+    /// Returns whether a version is retained.
+    pub fn contains(&self, version: Version) -> bool {
+        self.versions(version.key).any(|retained| retained == version)
     }
 
     /// Returns the current version of an entry.
     pub fn get(&self, key: PublicationKey) -> Option<Version> {
-        self.entries.get(&key).copied()
+        self.versions(key).last()
     }
 
     /// Returns a fingerprint that is equal for equal catalogues.

@@ -268,15 +268,15 @@ impl World {
     /// Stores a root directly on its replica sets and gives every node its publication.
     fn place(&mut self, publisher: NodeId, root: usize, copies: u8) {
         let key = self.publications.len() as u32;
-        self.publications.push(crate::world::Publication::new(root, publisher, copies));
+        self.publications.push(crate::world::Publication { roots: vec![root], publisher, copies });
         let entries = self.roots[root].entries.clone();
         for (chunk, entry) in &entries {
             for holder in self.nearest(chunk, usize::from(copies)) {
                 self.store(holder, *chunk, *entry);
             }
         }
-        self.model.on_acknowledged(key, entries.into_iter().map(|(chunk, _)| chunk).collect(), copies);
-        let version = crate::catalogue::Version { version: 1, removed: false };
-        (0..self.nodes.len()).for_each(|node| self.learn(node, key, version));
+        let version = crate::catalogue::Version::first(key, root, copies);
+        self.model.on_acknowledged(version, self.roots[root].keys().collect());
+        (0..self.nodes.len()).for_each(|node| self.learn(node, version));
     }
 }

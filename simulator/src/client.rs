@@ -9,6 +9,7 @@ use p2p_protocol::{
 
 use crate::{
     catalogue::{PublicationKey, Version},
+    cloned_disks::HeldBack,
     node::NodeId,
     world::{Event, Publication, World},
 };
@@ -36,7 +37,12 @@ pub(crate) struct RunningAdd {
     pace: Duration,
     /// Whether this restores a removed publication from the chunks that peers still hold.
     restores: bool,
-    root: usize,
+    /// The version to publish, which gets its number and floor at the end.
+    draft: Version,
+    /// The number of versions to retain.
+    keep: u64,
+    /// The version whose chunks are not put, and its acknowledged copies.
+    baseline: Option<(Version, usize)>,
 }
 
 impl World {
@@ -46,17 +52,35 @@ impl World {
             return;
         }
         let key = self.publications.len() as PublicationKey;
-        self.publications.push(Publication::new(root, node, copies));
+        self.publications.push(Publication { roots: vec![root], publisher: node, copies });
         let chunks = self.roots[root].entries.len();
         self.log_event(|| format!("node {node} begins to add publication {key}: {chunks} chunks, {copies} copies"));
-        self.begin(key, node, root, time, false);
+        self.begin(node, Version::first(key, root, copies), 1, time, false);
     }
 
-    fn begin(&mut self, key: PublicationKey, node: NodeId, root: usize, time: Duration, restores: bool) {
-        let info = &self.roots[root];
-        let remaining: Vec<_> = info.manifest.iter().chain(info.entries.iter().rev()).copied().collect();
+    /// Returns the acknowledged, live version that vouches for the chunks that it shares with `draft`.
+    fn find_baseline(&self, id: NodeId, draft: Version) -> Option<(Version, usize)> {
+        let node = &self.nodes[id];
+        let (version, copies) = *node.disk.baselines.get(&draft.key)?;
+        let comparable = [version, draft].iter().all(|of| self.roots[of.root].prefix_tree().is_some());
+        let is_live = node.disk.catalogue.contains(version) && (node.connected.is_empty() || !self.is_held_back(id));
+        let suffices = version.copies >= draft.copies && self.is_enough(id, draft, copies);
+        let away = node.known_peers.difference(&node.connected).count();
+        (comparable && is_live && suffices && away < copies).then_some((version, copies))
+    }
+
+    fn is_enough(&self, node: NodeId, version: Version, copies: usize) -> bool {
+        copies >= usize::from(version.copies).min(self.nodes[node].connected.len() + 1)
+    }
+
+    fn begin(&mut self, node: NodeId, draft: Version, keep: u64, time: Duration, restores: bool) {
+        let (key, info, baseline) = (draft.key, &self.roots[draft.root], self.find_baseline(node, draft));
+        let mut remaining: Vec<_> = info.manifest.iter().chain(info.entries.iter().rev()).copied().collect();
+        remaining.retain(|(key, _)| baseline.is_none_or(|(version, _)| !self.roots[version.root].contains(key)));
+        self.stats.unsent += (info.keys().count() - remaining.len()) as u64;
         let pace = time / u32::try_from(remaining.len().max(1)).unwrap_or(u32::MAX);
-        self.adds.insert(key, RunningAdd { node, remaining, acknowledged: Vec::new(), pace, restores, root });
+        let add = RunningAdd { node, remaining, acknowledged: Vec::new(), pace, restores, draft, keep, baseline };
+        self.adds.insert(key, add);
         self.after(Duration::ZERO, Event::Client(AddStep::Put(key)));
         let quarter = self.settings.grace / 4;
         self.after(quarter, Event::Client(AddStep::Renew(key)));
@@ -78,14 +102,13 @@ impl World {
         // Chunks without a pause between them are put at once.
         loop {
             let Some(add) = self.adds.get_mut(&publication) else { return };
-            let (node, pace, restores) = (add.node, add.pace, add.restores);
+            let (node, pace, restores, copies) = (add.node, add.pace, add.restores, add.draft.copies);
             let Some((key, entry)) = add.remaining.pop() else { return self.publish(publication) };
             if restores && !self.nodes[node].disk.holds(&key) && self.source(node, &key, &[]).is_none() {
                 self.log_event(|| format!("publication {publication} is not restored: {key:?} is gone"));
                 self.adds.remove(&publication);
                 return;
             }
-            let copies = self.publications[publication as usize].copies;
             let acknowledged = self.put(node, key, entry, copies);
             let now = self.now;
             if let Some(add) = self.adds.get_mut(&publication) {
@@ -128,8 +151,7 @@ impl World {
     /// Renews the chunks acknowledged at least `age` ago, uploading any that are gone.
     fn renew(&mut self, publication: PublicationKey, age: Duration) {
         let Some(add) = self.adds.get(&publication) else { return };
-        let (node, now) = (add.node, self.now);
-        let copies = self.publications[publication as usize].copies;
+        let (node, now, copies) = (add.node, self.now, add.draft.copies);
         let old: Vec<usize> = (0..add.acknowledged.len()).filter(|at| now - add.acknowledged[*at].2 >= age).collect();
         for at in old {
             let Some(&(key, entry, ..)) = self.adds.get(&publication).and_then(|add| add.acknowledged.get(at)) else {
@@ -147,31 +169,31 @@ impl World {
     fn publish(&mut self, publication: PublicationKey) {
         self.renew(publication, Duration::ZERO);
         let Some(add) = self.adds.remove(&publication) else { return };
-        let fewest = add.acknowledged.iter().map(|(.., copies)| *copies).min().unwrap_or(0);
+        if add.baseline.is_some_and(|(version, _)| !self.nodes[add.node].disk.catalogue.contains(version)) {
+            return self.begin(add.node, add.draft, add.keep, Duration::ZERO, add.restores);
+        }
+        let copies = add.acknowledged.iter().map(|(.., copies)| *copies);
+        let fewest = copies.chain(add.baseline.map(|(_, copies)| copies)).min().unwrap_or(0);
         if fewest == 0 {
             self.log_event(|| format!("publication {publication} fails: no node accepted a chunk"));
             return;
         }
-        // The previous version no longer references anything.
-        self.model.on_removed(publication);
-        self.announce(add.node, publication, add.root, false);
-        let keys: Vec<Key> = add.acknowledged.iter().map(|(key, ..)| *key).collect();
-        let copies = self.publications[publication as usize].copies;
         self.log_event(|| format!("publication {publication} is acknowledged, {fewest} copies at least"));
-        self.model.on_acknowledged(publication, keys, copies);
+        let guaranteed = self.check_acknowledged(add.draft);
+        let version = self.announce(add.node, add.draft, add.keep, guaranteed);
+        if self.is_enough(add.node, version, fewest) {
+            self.nodes[add.node].disk.baselines.insert(publication, (version, fewest));
+        }
     }
 
     /// Makes the publisher remove a publication.
     pub(crate) fn withdraw(&mut self, publication: PublicationKey) {
         let Some(info) = self.publications.get(publication as usize) else { return };
         let node = info.publisher;
-        let live = self.nodes[node].disk.catalogue.get(publication).filter(|version| !version.removed);
-        if let Some(root) = live.map(|version| self.root_of(publication, version.version))
+        if let Some(current) = self.nodes[node].disk.catalogue.get(publication).filter(|version| !version.removed)
             && self.nodes[node].is_up()
         {
-            self.log_event(|| format!("node {node} removes publication {publication}"));
-            self.model.on_removed(publication);
-            self.announce(node, publication, root, true);
+            self.announce(node, Version { removed: true, ..current }, 1, false);
         }
     }
 
@@ -181,43 +203,43 @@ impl World {
         let Some(info) = self.publications.get(publication as usize) else { return };
         let node = info.publisher;
         let removed = self.nodes[node].disk.catalogue.get(publication).filter(|version| version.removed);
-        if let Some(root) = removed.map(|version| self.root_of(publication, version.version))
+        if let Some(removal) = removed
             && self.nodes[node].is_up()
             && !self.nodes[node].liar
             && !self.adds.contains_key(&publication)
         {
             self.log_event(|| format!("node {node} begins to restore publication {publication}"));
-            self.begin(publication, node, root, time, true);
+            self.begin(node, Version { removed: false, ..removal }, 1, time, true);
         }
     }
 
     /// Starts adding another root under the same name, which takes about `time`.
-    pub(crate) fn update(&mut self, publication: PublicationKey, root: usize, time: Duration) {
-        let Some(info) = self.publications.get(publication as usize) else { return };
-        let node = info.publisher;
-        let version = self.nodes[node].disk.catalogue.get(publication);
-        // A publisher that lost its disk and does not know its last version would reuse a version number.
-        let live = version.is_some_and(|version| !version.removed) && self.knows_last_version(node, publication);
-        if live && self.nodes[node].is_up() && !self.nodes[node].liar && !self.adds.contains_key(&publication) {
-            self.log_event(|| format!("node {node} begins to add another version of publication {publication}"));
-            self.begin(publication, node, root, time, false);
+    pub(crate) fn update(&mut self, key: PublicationKey, root: usize, copies: Option<u8>, keep: u64, time: Duration) {
+        let info = &mut self.publications[key as usize];
+        let (node, copies) = (info.publisher, copies.unwrap_or(info.copies));
+        if self.nodes[node].is_up() && !self.nodes[node].liar && !self.adds.contains_key(&key) {
+            info.roots.push(root);
+            info.copies = copies;
+            self.log_event(|| format!("node {node} begins to add another version of publication {key}"));
+            self.begin(node, Version::first(key, root, copies), keep, time, false);
         }
     }
 
-    pub(crate) fn announce(&mut self, node: NodeId, publication: PublicationKey, root: usize, removed: bool) {
-        let version = Version { version: self.next_version(node, publication), removed };
-        if self.root_of(publication, version.version) != root {
-            self.publications[publication as usize].later.insert(version.version, root);
+    /// Publishes `draft` as the next version that `node` knows of. If it is `guaranteed`, no chunk may be lost.
+    pub(crate) fn announce(&mut self, node: NodeId, draft: Version, keep: u64, guaranteed: bool) -> Version {
+        let (version, held_back) = (self.nodes[node].disk.catalogue.next_version(draft, keep), self.is_held_back(node));
+        self.log_event(|| format!("node {node} {} {version:?}", if held_back { "holds back" } else { "publishes" }));
+        if (held_back || self.model.on_published(version)) && guaranteed {
+            self.model.on_acknowledged(version, self.roots[version.root].keys().collect());
         }
-        if self.is_held_back(node) {
-            return self.hold_back(node, publication, version);
+        self.learn(node, version);
+        if held_back {
+            self.nodes[node].disk.held_back.push(HeldBack { version, keep });
+            return version;
         }
-        let info = &mut self.publications[publication as usize];
-        info.last = info.last.max(version.version);
-        self.learn(node, publication, version);
-        let inline = match &self.roots[self.root_of(publication, version.version)].listing {
+        let inline = match &self.roots[version.root].listing {
             p2p_protocol::manifest::ChunkListing::Inline(entries) => 40 * entries.len() as u64,
-            p2p_protocol::manifest::ChunkListing::Manifest(_) => 36,
+            _ => 36,
         };
         let side = self.nodes[node].side;
         let recipients: Vec<NodeId> = (0..self.nodes.len())
@@ -225,16 +247,17 @@ impl World {
             .collect();
         self.stats.gossip_bytes += recipients.len() as u64 * GOSSIP_COPIES * (PUBLICATION_BYTES + inline);
         // The publication is on k peers before the add returns; the rest receive it by gossip.
-        let copies = usize::from(self.publications[publication as usize].copies);
+        let copies = usize::from(version.copies);
         for (at, other) in recipients.into_iter().enumerate() {
             if at < copies && self.reaches(node, other) {
-                self.learn(other, publication, version);
+                self.learn(other, version);
             } else {
                 let wait = self.delay() + self.rng.duration_below(Duration::from_secs(1));
-                self.after(wait, Event::Gossip { node: other, key: publication, version });
+                self.after(wait, Event::Gossip { node: other, version });
             }
         }
         // Chunks may have become unreferenced, so garbage collection is scheduled.
         self.send(node, RepairInput::Unreferenced);
+        version
     }
 }

@@ -4,71 +4,44 @@
 //! first catch-up. It then publishes them again on top of the current versions.
 
 use crate::{
-    catalogue::{PublicationKey, Version},
+    catalogue::Version,
     node::{Disk, Node, NodeId},
     world::World,
 };
 
-/// First temporary version number. No real version is this high.
-const HELD_BACK: u64 = 1 << 31;
-
 /// A publication that no other node has yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HeldBack {
-    key: PublicationKey,
-    version: Version,
-    /// The version that it replaced.
-    before: Option<Version>,
+    pub(crate) version: Version,
+    /// The number of versions to retain.
+    pub(crate) keep: u64,
 }
 
 impl World {
-    /// Returns the next version number that `node` publishes under `key`.
-    pub(crate) fn next_version(&mut self, node: NodeId, key: PublicationKey) -> u64 {
-        if self.is_held_back(node) {
-            self.held_back += 1;
-            return HELD_BACK + self.held_back;
-        }
-        self.nodes[node].disk.catalogue.get(key).map_or(0, |version| version.version) + 1
-    }
-
     /// Returns whether a node still holds back its publications.
     pub(crate) fn is_held_back(&self, node: NodeId) -> bool {
         self.nodes[node].running.as_ref().is_some_and(|running| !running.caught_up)
     }
 
-    /// Returns whether a node knows its identity's last version, or will learn it before publishing.
-    pub(crate) fn knows_last_version(&self, node: NodeId, key: PublicationKey) -> bool {
-        let known = self.nodes[node].disk.catalogue.get(key).map(|version| version.version);
-        self.is_held_back(node) || known == Some(self.publications[key as usize].last)
-    }
-
-    pub(crate) fn hold_back(&mut self, node: NodeId, key: PublicationKey, version: Version) {
-        let before = self.nodes[node].disk.catalogue.get(key);
-        self.nodes[node].disk.held_back.push(HeldBack { key, version, before });
-        self.learn(node, key, version);
-    }
-
-    /// Removes the held-back publications from the catalogue at the start of a catch-up.
-    pub(crate) fn take_held_back(&mut self, node: NodeId) -> Vec<HeldBack> {
-        if !self.is_held_back(node) {
-            return Vec::new();
-        }
+    /// Removes the held-back publications from the catalogue at the start of a catch-up. Returns each with whether the
+    /// model guarantees its chunks.
+    pub(crate) fn take_held_back(&mut self, node: NodeId) -> Vec<(HeldBack, bool)> {
         if let Some(running) = &mut self.nodes[node].running {
             running.caught_up = true;
         }
         let held_back = std::mem::take(&mut self.nodes[node].disk.held_back);
-        for HeldBack { key, version, before } in held_back.iter().rev() {
-            self.unlearn(node, *key, *version, *before);
-        }
-        held_back
+        let retract = |held: HeldBack| {
+            self.nodes[node].disk.catalogue.retract(held.version);
+            self.report_version(node, held.version);
+            (held, self.model.on_removed(held.version))
+        };
+        held_back.into_iter().map(retract).collect()
     }
 
     /// Publishes the held-back publications on top of the current versions after a catch-up.
-    pub(crate) fn publish_held_back(&mut self, node: NodeId, held_back: Vec<HeldBack>) {
-        for HeldBack { key, version, .. } in held_back {
-            let root = self.root_of(key, version.version);
-            self.log_event(|| format!("node {node} publishes what it held back of publication {key}"));
-            self.announce(node, key, root, version.removed);
+    pub(crate) fn publish_held_back(&mut self, node: NodeId, held_back: Vec<(HeldBack, bool)>) {
+        for (HeldBack { version, keep }, guaranteed) in held_back {
+            self.announce(node, version, keep, guaranteed);
         }
     }
 
@@ -96,7 +69,7 @@ impl World {
         }
         let mut disk = self.snapshot_disk(node);
         // Only the original node publishes the held-back publications.
-        disk.held_back.clear();
+        disk.held_back.drain(..).for_each(|held| disk.catalogue.retract(held.version));
         disk.pins.clear();
         let copy = Node::new(&mut self.rng);
         self.add_node(copy, Some(disk));

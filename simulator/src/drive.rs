@@ -9,13 +9,15 @@ use p2p_protocol::{
     ChunkRef, Key,
     manifest::{ENTRY_BYTES, LEAF_ENTRIES},
     replication::{
-        KeyRange, KeyRangeSet, PullOutcome, ReferenceRow, Referrer, RepairInput, RepairOutput, SCAN_ROWS, ScannedRow,
+        KeyRange, KeyRangeSet, LocalTime, PullOutcome, ReferenceRow, Referrer, RepairInput, RepairOutput, SCAN_ROWS,
+        ScannedRow,
         indexer::{self, IndexerSource},
     },
     state_machine::StateMachine as _,
 };
 
 use crate::{
+    catalogue::root_in,
     node::{DiskRow, NodeId},
     sampled,
     world::{Event, World},
@@ -326,20 +328,16 @@ impl World {
         }
     }
 
-    /// Reads a manifest or inline listing over some key ranges and updates the rows.
+    /// Reads a flat manifest or inline listing over some key ranges and updates the rows.
     pub(crate) fn read(
         &mut self,
         id: NodeId,
-        starts: u32,
         source: &IndexerSource,
         ranges: &KeyRangeSet,
         add: bool,
         covers: Arc<KeyRangeSet>,
     ) {
-        if self.running(id, starts).is_none() {
-            return;
-        }
-        let root = self.root_of_id(source.publication);
+        let root = root_in(source.publication);
         if let Some(sample) = self.roots[root].sample.filter(|_| add) {
             let (bytes, chunks) = sampled::manifest_cost(sample.chunks, LEAF_ENTRIES as u64, ranges);
             let (wide, _) = sampled::manifest_cost(sample.chunks, WIDE_LEAF, ranges);
@@ -373,76 +371,86 @@ impl World {
             self.stats.manifest_bytes += (fetched * LEAF_ENTRIES * ENTRY_BYTES) as u64;
         }
         let reference = Referrer { publication: source.publication, copies: source.copies };
-        // Rescanning all ranges for each small publication would dominate the run time.
-        let few = listing.len() <= MAX_TOUCHED_KEYS;
-        let keys = listing.iter().filter(|_| few).map(|(key, _)| KeyRange::single(*key));
-        let changed: Vec<KeyRange> = keys.chain(ranges.iter().filter(|_| !few)).collect();
-        for (key, entry) in listing {
+        for &(key, entry) in &listing {
             if add {
-                self.add_reference(id, key, entry, reference);
+                self.change_row(id, key, entry, |row, _| row.add_reference(reference));
             } else {
-                self.remove_reference(id, key, source.publication);
+                self.change_row(id, key, entry, |row, now| row.remove_reference(source.publication, now));
             }
         }
         if add {
             self.nodes[id].disk.covered.insert(source.publication, covers);
         } else {
             self.nodes[id].disk.covered.remove(&source.publication);
-            self.send(id, RepairInput::Unreferenced);
         }
-        for range in changed {
-            self.send(id, RepairInput::Changed(range));
-        }
+        let keys: Vec<Key> = listing.into_iter().map(|(key, _)| key).collect();
+        self.report_rows(id, &keys, ranges, !add);
         self.finish_read(id, source.publication, true);
     }
 
-    fn finish_read(&mut self, id: NodeId, publication: u64, complete: bool) {
-        let now = self.instant();
-        if let Some(running) = &mut self.nodes[id].running {
-            running.indexer.handle(now, indexer::IndexerInput::Done { publication, complete });
-            self.drive(id);
+    /// Tells the repair loop that indexing `ranges` has changed the rows of `keys`.
+    pub(crate) fn report_rows(&mut self, id: NodeId, keys: &[Key], ranges: &KeyRangeSet, removed: bool) {
+        if removed {
+            self.send(id, RepairInput::Unreferenced);
+        }
+        // Rescanning all ranges for each small publication would dominate the run time.
+        if keys.len() <= MAX_TOUCHED_KEYS {
+            keys.iter().for_each(|key| self.send(id, RepairInput::Changed(KeyRange::single(*key))));
+        } else {
+            ranges.iter().for_each(|range| self.send(id, RepairInput::Changed(range)));
         }
     }
 
-    fn add_reference(&mut self, id: NodeId, key: Key, entry: ChunkRef, reference: Referrer) {
+    pub(crate) fn finish_read(&mut self, id: NodeId, publication: u64, complete: bool) {
+        self.tell_indexer(id, indexer::IndexerInput::Done { publication, complete });
+        self.drive(id);
+    }
+
+    /// Changes a chunk's row, which exists only while the chunk is stored or referenced.
+    pub(crate) fn change_row(
+        &mut self,
+        id: NodeId,
+        key: Key,
+        entry: ChunkRef,
+        change: impl Fn(&mut ReferenceRow, LocalTime),
+    ) {
         let Some(time) = self.local_time(id) else { return };
         let disk = &mut self.nodes[id].disk;
         disk.changes += 1;
+        self.stats.row_writes += 1;
         let stored =
             disk.rows.entry(key).or_insert_with(|| DiskRow { row: ReferenceRow::new(entry, time), held: false });
-        stored.row.add_reference(reference);
+        change(&mut stored.row, time);
+        if !stored.held && !stored.row.is_referenced() {
+            disk.rows.remove(&key);
+        }
     }
 
-    fn remove_reference(&mut self, id: NodeId, key: Key, publication: u64) {
-        let Some(time) = self.local_time(id) else { return };
-        let disk = &mut self.nodes[id].disk;
-        if let Some(stored) = disk.rows.get_mut(&key) {
-            disk.changes += 1;
-            stored.row.remove_reference(publication, time);
-            if !stored.held && !stored.row.is_referenced() {
-                disk.rows.remove(&key);
-            }
-        }
+    /// Changes every row that has a reference from `publication`.
+    pub(crate) fn change_references(
+        &mut self,
+        id: NodeId,
+        publication: u64,
+        change: impl Fn(&mut ReferenceRow, LocalTime),
+    ) {
+        let rows = self.nodes[id].disk.rows.iter().filter(|(_, stored)| stored.row.has_reference(publication));
+        let rows: Vec<_> = rows.map(|(key, stored)| (*key, stored.row.entry)).collect();
+        rows.into_iter().for_each(|(key, entry)| self.change_row(id, key, entry, &change));
     }
 
     pub(crate) fn purge(&mut self, id: NodeId, starts: u32, publications: Vec<u64>) {
         if self.running(id, starts).is_none() {
             return;
         }
-        let keys: Vec<Key> = self.nodes[id].disk.rows.keys().copied().collect();
-        for key in keys {
-            publications.iter().for_each(|publication| self.remove_reference(id, key, *publication));
-        }
         for publication in &publications {
+            self.change_references(id, *publication, |row, now| row.remove_reference(*publication, now));
             self.nodes[id].disk.covered.remove(publication);
+            self.nodes[id].disk.histories.remove(publication);
         }
         self.send(id, RepairInput::Unreferenced);
         self.send(id, RepairInput::Changed(KeyRange::ALL));
-        let now = self.instant();
-        if let Some(running) = &mut self.nodes[id].running {
-            running.indexer.handle(now, indexer::IndexerInput::Completed(publications));
-            self.drive(id);
-        }
+        self.tell_indexer(id, indexer::IndexerInput::Completed(publications));
+        self.drive(id);
     }
 
     /// Replays all live publications to a node's indexer.
@@ -450,21 +458,13 @@ impl World {
         if self.running(id, starts).is_none() {
             return;
         }
-        let entries: Vec<_> = self.nodes[id].disk.catalogue.entries().collect();
-        let now = self.instant();
-        if let Some(running) = self.running(id, starts) {
-            running.indexer.handle(now, indexer::IndexerInput::ReplayStart);
-        }
-        for (key, version) in entries.into_iter().filter(|(_, version)| !version.removed) {
-            self.report_version(id, key, version);
-        }
-        if let Some(running) = self.running(id, starts) {
-            running.indexer.handle(now, indexer::IndexerInput::ReplayEnd);
-        }
+        self.tell_indexer(id, indexer::IndexerInput::ReplayStart);
+        self.report_catalogue(id);
+        self.tell_indexer(id, indexer::IndexerInput::ReplayEnd);
         self.drive(id);
     }
 
-    pub(crate) fn local_time(&self, id: NodeId) -> Option<p2p_protocol::replication::LocalTime> {
+    pub(crate) fn local_time(&self, id: NodeId) -> Option<LocalTime> {
         Some(self.nodes[id].running.as_ref()?.repair.local_time(self.instant()))
     }
 
@@ -477,14 +477,14 @@ impl World {
         self.stats.gossip_bytes += 2 * 90;
         let held_back = [id, peer].map(|node| (node, self.take_held_back(node)));
         if self.nodes[id].disk.catalogue.fingerprint() != self.nodes[peer].disk.catalogue.fingerprint() {
-            let theirs: Vec<_> = self.nodes[peer].disk.catalogue.entries().collect();
-            let mine: Vec<_> = self.nodes[id].disk.catalogue.entries().collect();
+            let theirs: Vec<_> = self.nodes[peer].disk.catalogue.all().collect();
+            let mine: Vec<_> = self.nodes[id].disk.catalogue.all().collect();
             for (to, entries) in [(id, theirs), (peer, mine)] {
-                for (key, version) in entries {
-                    if self.nodes[to].disk.catalogue.get(key) != Some(version) {
-                        let root = self.root_of(key, version.version);
-                        self.stats.gossip_bytes += 400 * self.roots[root].sample.map_or(1, |sample| sample.files);
-                        self.learn(to, key, version);
+                for version in entries {
+                    if !self.nodes[to].disk.catalogue.contains(version) {
+                        self.stats.gossip_bytes +=
+                            400 * self.roots[version.root].sample.map_or(1, |sample| sample.files);
+                        self.learn(to, version);
                     }
                 }
             }

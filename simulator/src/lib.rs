@@ -3,7 +3,7 @@
 //! [`world`] runs the nodes, each a [`RepairLoop`](p2p_protocol::replication::RepairLoop) and a
 //! [`ManifestIndexer`](p2p_protocol::replication::indexer::ManifestIndexer) over an in-memory disk, on a network with
 //! delays, cuts and losses. [`trace`] generates events from a seed: joins, restarts, nightly sleep, departures, wiped
-//! and full disks, cut links, partitions, adds, removals, pins and liars. [`model`] sees every node and checks
+//! and full disks, cut links, partitions, adds, edits, removals, pins and liars. [`model`] sees every node and checks
 //! invariants at each step. Runs are deterministic and use no real time, files or sockets.
 
 pub mod catalogue;
@@ -20,5 +20,6 @@ pub mod world;
 mod audit;
 mod client;
 mod drive;
+mod histories;
 mod pins;
 mod queries;

@@ -5,11 +5,17 @@ use std::{
     time::Duration,
 };
 
-use p2p_protocol::{Key, replication::repair_loop::ChunkRole, state_machine::StateMachine as _};
+use p2p_protocol::{
+    Key,
+    placement::MAX_REPLICAS,
+    replication::{KeyRangeSet, history::HistoryVersions, repair_loop::ChunkRole},
+    state_machine::StateMachine as _,
+};
 
 use crate::{
-    catalogue::PublicationKey,
+    catalogue::{Catalogue, Version},
     node::{DiskRow, NodeId},
+    pins::PIN_BIT,
     world::World,
 };
 
@@ -18,12 +24,12 @@ use crate::{
 pub struct Model {
     /// Honest holders of each chunk, including nodes that are down.
     copies: BTreeMap<Key, BTreeSet<NodeId>>,
-    /// Chunks and wanted copies of each publication that is acknowledged and not removed.
-    live: BTreeMap<PublicationKey, (Vec<Key>, u8)>,
-    /// Publications with chunks that only liars accepted.
-    incomplete: BTreeMap<PublicationKey, BTreeSet<Key>>,
-    /// For each chunk, the number of live publications that reference it and the highest wanted copies.
-    referenced: BTreeMap<Key, (usize, u8)>,
+    /// The merge of all versions that were published.
+    published: Catalogue,
+    /// Chunks of each version that is acknowledged, and that no other version has displaced anywhere.
+    live: BTreeMap<Version, Vec<Key>>,
+    /// For each chunk, the wanted copies of every live version that references it.
+    referenced: BTreeMap<Key, Vec<u8>>,
     /// Loss times of each chunk's copies that are not repaired yet.
     unrepaired: BTreeMap<Key, Vec<Duration>>,
     /// The first invariant violation found.
@@ -44,43 +50,46 @@ impl Model {
         }
     }
 
-    /// Records a finished add. It carries no guarantee if only liars accepted one of its chunks.
-    pub(crate) fn on_acknowledged(&mut self, publication: PublicationKey, keys: Vec<Key>, copies: u8) {
-        if keys.iter().any(|key| self.copies(key) == 0) {
-            self.incomplete.insert(publication, keys.into_iter().collect());
-            return;
+    /// Returns whether a new version will be retained. A publisher with an outdated disk can reuse a number.
+    pub(crate) fn on_published(&mut self, version: Version) -> bool {
+        for old in self.published.merge(version).unwrap_or_default() {
+            self.on_removed(old);
         }
-        for key in &keys {
-            let referenced = self.referenced.entry(*key).or_insert((0, copies));
-            referenced.0 += 1;
-            referenced.1 = referenced.1.max(copies);
-        }
-        self.live.insert(publication, (keys, copies));
+        self.published.contains(version)
     }
 
-    pub(crate) fn on_removed(&mut self, publication: PublicationKey) {
-        self.incomplete.remove(&publication);
-        let Some((keys, _)) = self.live.remove(&publication) else { return };
+    /// Records a finished add.
+    pub(crate) fn on_acknowledged(&mut self, version: Version, keys: Vec<Key>) {
+        self.on_removed(version);
+        keys.iter().for_each(|key| self.referenced.entry(*key).or_default().push(version.copies));
+        self.live.insert(version, keys);
+    }
+
+    /// Ends a version, and returns whether it was live.
+    pub(crate) fn on_removed(&mut self, version: Version) -> bool {
+        let Some(keys) = self.live.remove(&version) else { return false };
         for key in keys {
-            if let Some(referenced) = self.referenced.get_mut(&key) {
-                referenced.0 -= 1;
-                if referenced.0 == 0 {
+            if let Some(wanted) = self.referenced.get_mut(&key)
+                && let Some(at) = wanted.iter().position(|copies| *copies == version.copies)
+            {
+                wanted.swap_remove(at);
+                if wanted.is_empty() {
                     self.referenced.remove(&key);
                     self.unrepaired.remove(&key);
                 }
             }
         }
+        true
     }
 
     /// Records a copy lost with its disk. Returns whether it was the last copy of a live chunk.
     pub(crate) fn on_lost(&mut self, key: &Key, node: NodeId, now: Duration) -> bool {
         self.remove_copy(key, node);
-        let Some((_, wanted)) = self.referenced.get(key) else { return false };
         // No repair is needed while cached copies make up the wanted number.
-        if self.copies(key) < usize::from(*wanted) {
+        if self.copies(key) < self.wanted_copies(key) {
             self.unrepaired.entry(*key).or_default().push(now);
         }
-        !self.copies.contains_key(key)
+        self.is_live(key) && !self.copies.contains_key(key)
     }
 
     /// Records a new copy and returns the time since the loss that it repairs.
@@ -100,11 +109,7 @@ impl Model {
 
     /// Returns the wanted copies of a chunk, or 0 if it is not live.
     pub fn wanted_copies(&self, key: &Key) -> usize {
-        self.referenced.get(key).map_or(0, |(_, copies)| usize::from(*copies))
-    }
-
-    fn in_incomplete(&self, key: &Key) -> bool {
-        self.incomplete.values().any(|keys| keys.contains(key))
+        self.referenced.get(key).and_then(|wanted| wanted.iter().max()).map_or(0, |copies| usize::from(*copies))
     }
 
     /// Returns the number of honest holders of a chunk.
@@ -119,12 +124,7 @@ impl Model {
 
     /// Yields the live chunks with their wanted copies.
     pub fn live(&self) -> impl Iterator<Item = (&Key, u8)> {
-        self.referenced.iter().map(|(key, (_, copies))| (key, *copies))
-    }
-
-    /// Yields the live publications.
-    pub fn publications(&self) -> impl Iterator<Item = PublicationKey> + '_ {
-        self.live.keys().copied()
+        self.referenced.iter().filter_map(|(key, wanted)| Some((key, *wanted.iter().max()?)))
     }
 
     pub(crate) fn fail(&mut self, message: String) {
@@ -141,6 +141,61 @@ impl World {
         }
     }
 
+    /// Returns whether every chunk of a finished add has a copy. Only a liar excuses one that has none.
+    pub(crate) fn check_acknowledged(&mut self, version: Version) -> bool {
+        let Some(key) = self.roots[version.root].keys().find(|key| self.model.copies(key) == 0) else { return true };
+        if !self.nodes.iter().any(|node| node.liar) {
+            self.model.fail(format!("publication {} is acknowledged, but {key:?} is nowhere", version.key));
+        }
+        false
+    }
+
+    /// Checks that the rows reference the chunks of a history's retained versions that were `indexed` over `ranges`.
+    pub(crate) fn check_history(&mut self, node: NodeId, id: u64, indexed: &HistoryVersions, ranges: &KeyRangeSet) {
+        let violation = self
+            .versions_of_id(node, id)
+            .filter(|version| indexed.get(&version.number).copied() == self.roots[version.root].prefix_tree())
+            .find_map(|version| self.missing_reference(node, version, ranges));
+        violation.into_iter().for_each(|message| self.model.fail(message));
+    }
+
+    /// Describes a chunk in the assigned part of `ranges` whose row does not reference `version`.
+    fn missing_reference(&self, node: NodeId, version: Version, ranges: &KeyRangeSet) -> Option<String> {
+        let ranges = self.nodes[node].running.as_ref()?.indexer.ranges().get(&version.copies)?.intersection(ranges);
+        let (rows, id) = (&self.nodes[node].disk.rows, self.reference_id(version));
+        // A row that has overflowed wants the most copies, and no longer records every reference.
+        let references = |stored: &DiskRow| stored.row.has_reference(id) || stored.row.copies() == MAX_REPLICAS;
+        let key = self.roots[version.root]
+            .keys()
+            .find(|key| ranges.contains(key) && !rows.get(key).is_some_and(references))?;
+        Some(format!("at {} s node {node} has no reference from {version:?} to {key:?}", self.now().as_secs()))
+    }
+
+    /// Describes a stored or assigned chunk with a reference from a publication that does not list it.
+    fn stale_reference(&self, node: NodeId, excused: &BTreeSet<Key>) -> Option<String> {
+        let ranges = self.nodes[node].running.as_ref()?.indexer.ranges();
+        let (key, stored) = self.nodes[node].disk.rows.iter().find(|&(key, stored)| {
+            let lists = |id| self.versions_of_id(node, id).any(|version| self.roots[version.root].contains(key));
+            let matters = stored.held || ranges.values().all(|assigned| assigned.contains(key));
+            matters && !excused.contains(key) && stored.row.publications().any(|id| id < PIN_BIT && !lists(id))
+        })?;
+        Some(format!("node {node} has a stale reference to {key:?}: {:?}", stored.row))
+    }
+
+    /// Returns the chunks that may remain because of retained versions without a guarantee. While a manifest is lost,
+    /// its history also keeps the versions that have gone.
+    fn excused_chunks(&self) -> BTreeSet<Key> {
+        let retained = self.nodes.iter().flat_map(|node| node.disk.catalogue.all());
+        let mut roots = BTreeSet::new();
+        for version in retained.filter(|version| !version.removed && !self.model.live.contains_key(version)) {
+            roots.insert(version.root);
+            if self.roots[version.root].manifest.iter().any(|(key, _)| self.model.copies(key) == 0) {
+                roots.extend(&self.publications[version.key as usize].roots);
+            }
+        }
+        roots.into_iter().flat_map(|root| self.roots[root].keys()).collect()
+    }
+
     /// Returns whether every live chunk would survive the loss of this node's disk.
     pub(crate) fn survives_without(&self, node: NodeId) -> bool {
         let held = self.nodes[node].disk.rows.iter().filter(|(_, stored)| stored.held);
@@ -151,6 +206,11 @@ impl World {
     /// Destroys a node's disk and records the lost copies.
     pub(crate) fn destroy(&mut self, node: NodeId) {
         let disk = std::mem::take(&mut self.nodes[node].disk);
+        for version in disk.catalogue.all() {
+            if !self.nodes.iter().any(|other| other.disk.catalogue.contains(version)) {
+                self.model.on_removed(version);
+            }
+        }
         for (key, stored) in disk.rows.iter().filter(|(_, stored)| stored.held) {
             if self.model.is_live(key) {
                 self.stats.lost_copy_bytes += u64::from(stored.row.entry.length);
@@ -188,6 +248,7 @@ impl World {
 
     /// Checks the steady state: every live chunk is on its k nearest nodes, and no unreferenced chunks remain.
     pub fn check_settled(&mut self) {
+        let excused = self.excused_chunks();
         let liars = self.nodes.iter().any(|node| node.liar && node.is_up());
         let live: Vec<(Key, u8)> = self.model.live().map(|(key, copies)| (*key, copies)).collect();
         for (key, copies) in live {
@@ -205,7 +266,7 @@ impl World {
                 .disk
                 .rows
                 .iter()
-                .filter(|(key, stored)| stored.held && !self.model.is_live(key) && !self.model.in_incomplete(key))
+                .filter(|(key, stored)| stored.held && !self.model.is_live(key) && !excused.contains(*key))
                 .filter(|(key, _)| !self.is_pinned(id, key));
             if let Some((key, stored)) = left.clone().next() {
                 let message =
@@ -217,9 +278,14 @@ impl World {
             if !self.nodes[id].is_up() || self.nodes[id].liar {
                 continue;
             }
-            let unrecoverable = self.check_pins(id);
+            let all = KeyRangeSet::all();
+            let missing = self.model.live.keys().find_map(|version| self.missing_reference(id, *version, &all));
+            if let Some(message) = missing.or_else(|| self.stale_reference(id, &excused)) {
+                return self.model.fail(message);
+            }
+            let unrecoverable = self.check_pins(id, &excused);
             let missing = self.nodes[id].running.as_ref().map_or(0, |running| running.repair.backlog().0);
-            if missing > 0 && self.model.incomplete.is_empty() && !unrecoverable {
+            if missing > 0 && excused.is_empty() && !unrecoverable {
                 return self.model.fail(format!("node {id} still has {missing} chunks queued for repair"));
             }
         }

@@ -10,12 +10,17 @@ use libp2p_identity::{Keypair, PeerId};
 use p2p_protocol::{
     Key,
     replication::{
-        KeyRangeSet, LocalTime, ReferenceRow, RepairConfig, RepairLoop, indexer::ManifestIndexer, peer_rank::PeerRank,
+        KeyRangeSet, LocalTime, ReferenceRow, RepairConfig, RepairLoop, history::HistoryVersions,
+        indexer::ManifestIndexer, peer_rank::PeerRank,
     },
     rng::SeededRng,
 };
 
-use crate::{catalogue::Catalogue, cloned_disks::HeldBack, pins::PinTarget};
+use crate::{
+    catalogue::{Catalogue, PublicationKey, Version},
+    cloned_disks::HeldBack,
+    pins::PinTarget,
+};
 
 /// Index of a node. Never reused.
 pub type NodeId = usize;
@@ -36,6 +41,14 @@ pub struct Disk {
     pub rows: BTreeMap<Key, DiskRow>,
     /// Indexed key ranges of each publication.
     pub covered: BTreeMap<u64, Arc<KeyRangeSet>>,
+    /// Epoch and indexed versions of each history. Absent while its rows change.
+    pub histories: BTreeMap<u64, (u32, HistoryVersions)>,
+    /// Rebuilt histories that await a sweep, with their epochs.
+    pub sweeps: BTreeMap<u64, u32>,
+    /// The highest epoch so far.
+    pub last_epoch: u32,
+    /// The last version of each own publication that had enough acknowledgements, and their number.
+    pub baselines: BTreeMap<PublicationKey, (Version, usize)>,
     /// Assigned key ranges, by wanted copies.
     pub ranges: BTreeMap<u8, Arc<KeyRangeSet>>,
     /// The publications that the node knows.
@@ -61,6 +74,10 @@ impl Default for Disk {
         Self {
             rows: BTreeMap::new(),
             covered: BTreeMap::new(),
+            histories: BTreeMap::new(),
+            sweeps: BTreeMap::new(),
+            last_epoch: 0,
+            baselines: BTreeMap::new(),
             ranges: BTreeMap::new(),
             catalogue: Catalogue::default(),
             clock: LocalTime(0),
@@ -103,8 +120,10 @@ pub struct RunningNode {
     pub max_copies: u8,
     /// Deadline of the queued timer event.
     pub timer: Option<Instant>,
-    /// Publications reported to the indexer as live.
-    pub live: BTreeSet<u64>,
+    /// The id and root of each pin, as last reported to the indexer.
+    pub pins: BTreeMap<PinTarget, (u64, usize)>,
+    /// Saved coverage that has not been reported to the indexer yet.
+    pub covered: BTreeMap<u64, Arc<KeyRangeSet>>,
     /// Whether discovery has finished, so that the node knows its rank.
     pub discovered: bool,
     /// Whether the node has had a catch-up since it started.
@@ -134,6 +153,8 @@ pub struct Node {
     pub departed: bool,
     /// Whether the node claims chunks that it does not store.
     pub liar: bool,
+    /// Rows of histories that the node writes before it is interrupted.
+    pub writes_left: Option<usize>,
     /// The node's side of a partition.
     pub side: u8,
     /// The nodes that this node knows.
@@ -165,6 +186,7 @@ impl Node {
             starts: 0,
             departed: false,
             liar: false,
+            writes_left: None,
             side: 0,
             known_peers: BTreeSet::new(),
             connected: BTreeSet::new(),
@@ -185,18 +207,18 @@ impl Node {
         self.starts += 1;
         let repair = RepairLoop::new(self.peer, true, settings, now, self.disk.clock, rng);
         let indexer = ManifestIndexer::new(settings.grace, self.disk.ranges.clone());
-        let (live, audit_cache) = (BTreeSet::new(), BTreeMap::new());
         self.running = Some(RunningNode {
             repair,
             indexer,
             rank: None,
             max_copies: 1,
             timer: None,
-            live,
+            pins: BTreeMap::new(),
+            covered: self.disk.covered.clone(),
             discovered: false,
             caught_up: false,
             full: false,
-            audit_cache,
+            audit_cache: BTreeMap::new(),
         });
     }
 }

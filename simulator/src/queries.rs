@@ -8,7 +8,7 @@ use p2p_protocol::{
 };
 
 use crate::{
-    catalogue::{PublicationKey, Version},
+    catalogue::{Version, key_in},
     node::NodeId,
     world::World,
 };
@@ -67,17 +67,20 @@ impl World {
         self.nodes[id].is_up() && !self.nodes[id].disk.draining
     }
 
-    /// Returns the root of a publication's version.
-    pub(crate) fn root_of(&self, key: PublicationKey, version: u64) -> usize {
-        let publication = &self.publications[key as usize];
-        publication.later.range(..=version).next_back().map_or(publication.root, |(_, root)| *root)
+    /// Returns a version's id in rows.
+    pub(crate) fn reference_id(&self, version: Version) -> u64 {
+        if self.roots[version.root].prefix_tree().is_some() { version.history_id() } else { version.id() }
     }
 
-    /// Returns the indexer's input for a publication's version.
-    pub(crate) fn index_source(&self, key: PublicationKey, version: Version) -> IndexerSource {
-        let root = &self.roots[self.root_of(key, version.version)];
-        let (listing, chunks) = (root.listing.clone(), root.entries.len() as u64);
-        let copies = self.publications[key as usize].copies;
-        IndexerSource { publication: version.id(key), listing, chunks, copies, publisher: None }
+    /// Yields the live versions in a node's catalogue that have this id in rows.
+    pub(crate) fn versions_of_id(&self, node: NodeId, id: u64) -> impl Iterator<Item = Version> + '_ {
+        let retained = self.nodes[node].disk.catalogue.versions(key_in(id));
+        retained.filter(move |version| !version.removed && self.reference_id(*version) == id)
+    }
+
+    /// Returns the indexer's input for a publication or pin.
+    pub(crate) fn index_source(&self, id: u64, root: usize, copies: u8) -> IndexerSource {
+        let (listing, chunks) = (self.roots[root].listing.clone(), self.roots[root].entries.len() as u64);
+        IndexerSource { publication: id, listing, chunks, copies, publisher: None, entry: None }
     }
 }

@@ -47,6 +47,18 @@ pub struct RunStats {
     pub restarts: u64,
     /// Number of region lookups.
     pub lookups: u64,
+    /// Rows that indexing has written.
+    pub row_writes: u64,
+    /// Steps for a version that arrived between two indexed versions.
+    pub steps_between: u64,
+    /// Steps that lacked a node of a manifest.
+    pub broken_steps: u64,
+    /// Stops in the middle of a step.
+    pub interruptions: u64,
+    /// Rebuilt histories that were swept.
+    pub sweeps: u64,
+    /// Chunks that adds did not put, because their baseline has them.
+    pub unsent: u64,
     /// Time from each loss of a copy to its replacement.
     pub repairs: Vec<Duration>,
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use p2p_protocol::{replication::RepairConfig, rng::SeededRng};
+use p2p_protocol::{manifest::ManifestForm, replication::RepairConfig, rng::SeededRng};
 
 use crate::{catalogue::PublicationKey, node::NodeId, world::World};
 
@@ -57,6 +57,34 @@ pub enum TraceEvent {
     CloneDisk(NodeId),
     /// A node starts lying: it stores nothing and claims to have everything.
     Lie(NodeId),
+    /// New content has prefix trees from now on.
+    UsePrefixTrees,
+    /// The publisher adds a version that shares most chunks with the last.
+    Edit(PublicationKey, Edit),
+    /// A node restarts in the middle of a step, once it has written this many more rows of histories.
+    Interrupt(NodeId, usize),
+}
+
+/// How a version differs from the last.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Edit {
+    /// Number of chunks that are replaced.
+    pub changed: usize,
+    /// Number of versions to retain.
+    pub keep: u64,
+    /// The wanted copies, if they change.
+    pub copies: Option<u8>,
+    /// The form of the manifest. `None` leaves so few chunks that they are listed inline.
+    pub form: Option<ManifestForm>,
+    /// Duration of the add.
+    pub time: Duration,
+}
+
+impl Edit {
+    /// Creates an edit that has a prefix tree and takes no time.
+    pub fn new(changed: usize, keep: u64) -> Self {
+        Self { changed, keep, copies: None, form: Some(ManifestForm::PrefixTree), time: Duration::ZERO }
+    }
 }
 
 /// Chunk size in small networks.
@@ -111,7 +139,8 @@ impl World {
                 if let Some(key) = self.pick(publication)
                     && !self.nodes[node % count].liar
                 {
-                    let (root, copies) = (self.publications[key as usize].root, self.publications[key as usize].copies);
+                    let (root, copies) =
+                        (self.publications[key as usize].roots[0], self.publications[key as usize].copies);
                     self.begin_add(node % count, root, copies, Duration::ZERO);
                 }
             }
@@ -140,13 +169,21 @@ impl World {
             TraceEvent::Update(publication, chunks, time) => {
                 if let Some(key) = self.pick(publication) {
                     let root = self.make_root(chunks, CHUNK_BYTES);
-                    self.update(key, root, time);
+                    self.update(key, root, None, 1, time);
                 }
             }
             TraceEvent::BackUp(node) => self.back_up(node % count),
             TraceEvent::RestoreBackup(node) => self.restore_backup(node % count),
             TraceEvent::CloneDisk(node) => self.clone_node(node % count),
             TraceEvent::Lie(node) => self.lie(node % count),
+            TraceEvent::UsePrefixTrees => self.form = ManifestForm::PrefixTree,
+            TraceEvent::Edit(publication, edit) => {
+                if let Some(key) = self.pick(publication) {
+                    let root = self.edit_root(key, &edit);
+                    self.update(key, root, edit.copies, edit.keep, edit.time);
+                }
+            }
+            TraceEvent::Interrupt(node, writes) => self.nodes[node % count].writes_left = Some(writes),
         }
     }
 
@@ -216,6 +253,7 @@ impl Trace {
             })
             .collect();
         events.extend(Self::disk_events(&mut rng));
+        events.extend(Self::history_events(&mut rng, settings));
         events.sort_by_key(|(at, _)| *at);
         Self { seed, nodes, events }
     }
@@ -232,6 +270,43 @@ impl Trace {
                 (backup + restored, TraceEvent::Update(publication, 1 + rng.below(32), Duration::ZERO)),
                 (restored, TraceEvent::CloneDisk(rng.below(32))),
             ]);
+        }
+        events
+    }
+
+    /// Generates bursts of edits to the first publication, each with a fault or a pin. A burst is faster than gossip,
+    /// so its versions arrive in any order.
+    fn history_events(rng: &mut SeededRng, settings: &RepairConfig) -> Vec<(Duration, TraceEvent)> {
+        let (start, publisher) = (Duration::from_secs(60), rng.below(2));
+        // Chunks cost run time, so only a third of the histories have more than one leaf.
+        let chunks = [12, 20, 66][rng.below(3)];
+        let mut events = vec![
+            (start + TRACE_DURATION / 4 * rng.below(2) as u32, TraceEvent::UsePrefixTrees),
+            (start, TraceEvent::Add(publisher, chunks, 2 + rng.below(2) as u8, Duration::ZERO)),
+        ];
+        for _ in 0..2 + rng.below(5) {
+            let mut at = start + rng.duration_below(TRACE_DURATION);
+            let (node, keep) = (rng.below(32), 1 + rng.below(6) as u64);
+            // Manifests are freed without a node that is away for over seven grace periods.
+            let back = (at + rng.duration_below(settings.grace * 12)).min(start + TRACE_DURATION);
+            match rng.below(6) {
+                0 => events.extend([(at, TraceEvent::Stop(node)), (back, TraceEvent::Start(node))]),
+                1 => events.push((at, TraceEvent::Pin(node, 0, true))),
+                2 => events.extend([(at, TraceEvent::RestoreBackup(publisher)), (back, TraceEvent::BackUp(publisher))]),
+                _ => events.push((at, TraceEvent::Interrupt(node, rng.below(15)))),
+            }
+            for _ in 0..1 + rng.below(6) {
+                let mut edit = Edit::new(rng.below(5), keep);
+                match rng.below(20) {
+                    0 => edit.form = None,
+                    1 => edit.form = Some(ManifestForm::Flat),
+                    2 | 3 => edit.copies = Some(1 + rng.below(4) as u8),
+                    4 => edit.time = rng.duration_below(settings.grace),
+                    _ => {}
+                }
+                events.push((at, TraceEvent::Edit(0, edit)));
+                at += rng.duration_below(Duration::from_millis(400));
+            }
         }
         events
     }

@@ -10,6 +10,8 @@ use std::{
 
 use libp2p_identity::PeerId;
 use p2p_protocol::{
+    Chunk, Key,
+    manifest::ManifestForm,
     placement::{KeyedPeer, REGION_TTL},
     ranking::Ranking,
     replication::{
@@ -37,36 +39,22 @@ const NEAR: usize = 24;
 const BUCKET: usize = 20;
 /// Time that a started node needs to connect to its known peers.
 const DISCOVERY_TIME: Duration = Duration::from_secs(5);
-/// Interval between checks of the assigned counts. A wrong count lasts hours, and each check scans all rows.
-const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// Bounds of the interval between checks of the assigned counts, which grows after each trace event. A wrong count
+/// lasts hours, and each check scans all rows.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(300);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Number of events at one instant that indicates an endless loop.
 const LIVELOCK_EVENTS: u64 = 1_000_000;
 
 /// A published entry with all its versions.
 #[derive(Debug)]
 pub struct Publication {
-    /// Root of the first version.
-    pub root: usize,
-    /// Later roots, by the first version that has each.
-    pub later: BTreeMap<u64, usize>,
-    /// The greatest version.
-    pub last: u64,
+    /// The roots of all adds that began, in order.
+    pub roots: Vec<usize>,
     /// The publishing node.
     pub publisher: NodeId,
-    /// Copies wanted.
+    /// Copies that the last add wanted.
     pub copies: u8,
-}
-
-impl Publication {
-    /// Creates an entry for `root` that is not published yet.
-    pub fn new(root: usize, publisher: NodeId, copies: u8) -> Self {
-        Self { root, later: BTreeMap::new(), last: 0, publisher, copies }
-    }
-
-    /// Yields the roots of all versions.
-    pub(crate) fn roots(&self) -> impl Iterator<Item = usize> + '_ {
-        self.later.values().copied().chain([self.root])
-    }
 }
 
 /// A simulated network.
@@ -80,6 +68,7 @@ pub struct World {
     events_now: u64,
     /// Time of the next check of the assigned counts.
     next_check: Duration,
+    check_interval: Duration,
     /// All nodes, including departed nodes.
     pub nodes: Vec<Node>,
     /// Never iterated, so its order cannot affect determinism.
@@ -97,8 +86,10 @@ pub struct World {
     /// Links that drop all traffic from the first node to the second.
     pub(crate) cut_links: BTreeSet<(NodeId, NodeId)>,
     pub(crate) adds: BTreeMap<PublicationKey, crate::client::RunningAdd>,
-    /// Number of publications ever held back.
-    pub(crate) held_back: u64,
+    /// The bytes of all prefix trees. A node can read those of which it reaches a holder.
+    pub(crate) tree_nodes: BTreeMap<Key, Chunk>,
+    /// The form of the manifests of new content.
+    pub(crate) form: ManifestForm,
     /// Whether to skip disk losses that would destroy the last copy of a live chunk.
     pub protect_last_copy: bool,
     /// Whether audits are assumed clean and only their cost is counted, for very large networks.
@@ -117,6 +108,7 @@ impl World {
             order: 0,
             events_now: 0,
             next_check: Duration::ZERO,
+            check_interval: MIN_CHECK_INTERVAL,
             nodes: Vec::new(),
             by_peer: HashMap::new(),
             members: Ranking::default(),
@@ -128,7 +120,8 @@ impl World {
             rng: SeededRng::new(seed),
             cut_links: BTreeSet::new(),
             adds: BTreeMap::new(),
-            held_back: 0,
+            tree_nodes: BTreeMap::new(),
+            form: ManifestForm::Flat,
             protect_last_copy: true,
             closed_form_audits: false,
             log: None,
@@ -174,7 +167,8 @@ impl World {
             self.now = due.at;
             self.step(due.event);
             if self.now >= self.next_check {
-                self.next_check = self.now + CHECK_INTERVAL;
+                self.check_interval = (self.check_interval * 3).min(MAX_CHECK_INTERVAL);
+                self.next_check = self.now + self.check_interval;
                 self.check_assigned();
             }
         }
@@ -219,14 +213,23 @@ impl World {
             }
             Event::Audit { node, starts, peer } => self.audit(node, starts, peer),
             Event::CatchUp { node, starts, peer, begun } => self.catch_up(node, starts, peer, begun),
-            Event::Read { node, starts, source: listed, ranges, add, covers } => {
-                self.read(node, starts, &listed, &ranges, add, covers);
+            Event::Read { node, starts, .. } | Event::Update { node, starts, .. } | Event::Sweep { node, starts }
+                if self.running(node, starts).is_none() => {}
+            Event::Read { node, source, ranges, add, covers, .. } if source.is_history() => {
+                self.index_history(node, &source, ranges, add.then_some(covers));
             }
+            Event::Read { node, source, ranges, add, covers, .. } => self.read(node, &source, &ranges, add, covers),
+            Event::Update { node, job, .. } => self.continue_update(node, job),
+            Event::Sweep { node, .. } => self.sweep(node),
             Event::Purge { node, starts, publications } => self.purge(node, starts, publications),
             Event::Replay { node, starts } => self.replay(node, starts),
-            Event::Gossip { node, key, version } => self.learn(node, key, version),
+            Event::Gossip { node, version } => self.learn(node, version),
             Event::Client(step) => self.client(step),
-            Event::Trace(happening) => self.apply(happening),
+            Event::Trace(happening) => {
+                self.check_interval = MIN_CHECK_INTERVAL;
+                self.next_check = self.next_check.min(self.now + MIN_CHECK_INTERVAL);
+                self.apply(happening);
+            }
         }
     }
 
@@ -343,20 +346,12 @@ impl World {
         if self.nodes[id].disk.draining {
             self.send(id, RepairInput::Draining(true));
         }
-        let entries: Vec<_> = self.nodes[id].disk.catalogue.entries().collect();
-        for (key, version) in entries.into_iter().filter(|(_, version)| !version.removed) {
-            self.report_version(id, key, version);
-        }
-        let pins: Vec<_> = self.nodes[id].disk.pins.iter().copied().collect();
-        pins.into_iter().for_each(|target| self.pin_live(id, target));
+        self.report_catalogue(id);
+        self.refresh_pins(id);
         // The previous run may have left stale references.
-        let stale: Vec<u64> = self.nodes[id].disk.covered.keys().copied().collect();
-        for publication in stale {
-            let live = self.nodes[id].running.as_ref().is_some_and(|running| running.live.contains(&publication));
-            if !live {
-                self.after(Duration::from_secs(1), Event::Purge { node: id, starts, publications: vec![publication] });
-            }
-        }
+        let stale = self.running(id, starts).map(|running| std::mem::take(&mut running.covered)).unwrap_or_default();
+        self.tell_indexer(id, indexer::IndexerInput::Stale(stale.into_keys().collect()));
+        self.after(Duration::from_secs(1), Event::Sweep { node: id, starts });
         for other in known_peers {
             let wait = self.delay();
             self.after(wait, Event::Link { a: id, b: other });
@@ -436,60 +431,63 @@ impl World {
         }
     }
 
+    /// Sends an input to a node's indexer, whose outputs wait until the node is driven.
+    pub(crate) fn tell_indexer(&mut self, node: NodeId, input: indexer::IndexerInput) {
+        let now = self.instant();
+        if let Some(running) = &mut self.nodes[node].running {
+            running.indexer.handle(now, input);
+        }
+    }
+
     /// Delivers a version of a publication to a node.
-    pub(crate) fn learn(&mut self, node: NodeId, key: PublicationKey, version: Version) {
+    pub(crate) fn learn(&mut self, node: NodeId, version: Version) {
         if !self.nodes[node].is_up() {
             return;
         }
-        let Some(before) = self.nodes[node].disk.catalogue.merge(key, version) else { return };
-        let now = self.instant();
-        if let Some(before) = before.filter(|before| !before.removed) {
-            let publication = before.id(key);
-            let source = Some(self.index_source(key, before));
-            if let Some(running) = &mut self.nodes[node].running {
-                running.live.remove(&publication);
-                running.indexer.handle(now, indexer::IndexerInput::Gone { publication, source });
-            }
+        let Some(dropped) = self.nodes[node].disk.catalogue.merge(version) else { return };
+        self.report_version(node, version);
+        for old in dropped {
+            self.model.on_removed(old);
+            self.report_version(node, old);
         }
-        if !version.removed {
-            self.report_version(node, key, version);
-        }
-        self.repin(node, key, before, version);
-        self.drive(node);
-    }
-
-    /// Reverts a held-back publication in its node's catalogue.
-    pub(crate) fn unlearn(&mut self, node: NodeId, key: PublicationKey, version: Version, before: Option<Version>) {
-        self.nodes[node].disk.catalogue.revert(key, before);
-        let (now, publication) = (self.instant(), version.id(key));
-        if !version.removed {
-            let source = Some(self.index_source(key, version));
-            if let Some(running) = &mut self.nodes[node].running {
-                running.live.remove(&publication);
-                running.indexer.handle(now, indexer::IndexerInput::Gone { publication, source });
-            }
-        }
-        if let Some(before) = before.filter(|before| !before.removed) {
-            self.report_version(node, key, before);
-        }
+        self.refresh_pins(node);
         self.drive(node);
     }
 
     /// Reports a live publication or pin to a node's indexer.
     pub(crate) fn report_live(&mut self, node: NodeId, source: IndexerSource) {
-        let (now, id) = (self.instant(), source.publication);
-        let node = &mut self.nodes[node];
-        let covered = node.disk.covered.get(&id).cloned().unwrap_or_default();
-        if let Some(running) = &mut node.running {
-            running.live.insert(id);
-            running.indexer.handle(now, indexer::IndexerInput::Live { source, covered, unverified: false });
+        let Some(running) = &mut self.nodes[node].running else { return };
+        let covered = running.covered.remove(&source.publication).unwrap_or_default();
+        self.tell_indexer(node, indexer::IndexerInput::Live { source, covered, unverified: false });
+    }
+
+    /// Reports an ended publication or pin to a node's indexer.
+    pub(crate) fn report_gone(&mut self, node: NodeId, publication: u64, source: Option<IndexerSource>) {
+        self.tell_indexer(node, indexer::IndexerInput::Gone { publication, source });
+        // The indexer does not know the references of a rebuild that an earlier run began.
+        if self.nodes[node].disk.covered.get(&publication).is_some_and(|covered| covered.is_empty()) {
+            self.tell_indexer(node, indexer::IndexerInput::Stale(vec![publication]));
         }
     }
 
-    /// Reports a live version of a publication to a node's indexer.
-    pub(crate) fn report_version(&mut self, node: NodeId, key: PublicationKey, version: Version) {
-        let source = self.index_source(key, version);
-        self.report_live(node, source);
+    /// Reports that a version came or went. A history is live until its last version goes.
+    pub(crate) fn report_version(&mut self, node: NodeId, version: Version) {
+        if version.removed {
+            return;
+        }
+        let id = self.reference_id(version);
+        let source = self.index_source(id, version.root, version.copies);
+        if self.versions_of_id(node, id).next().is_some() {
+            self.report_live(node, source);
+        } else {
+            self.report_gone(node, id, Some(source));
+        }
+    }
+
+    /// Reports all live versions to a node's indexer.
+    pub(crate) fn report_catalogue(&mut self, node: NodeId) {
+        let versions: Vec<_> = self.nodes[node].disk.catalogue.all().collect();
+        versions.into_iter().for_each(|version| self.report_version(node, version));
     }
 
     /// Returns a random message latency.

@@ -211,7 +211,17 @@ impl AuditService {
     /// Returns whether `peer` reports holding all its chunks, without proofs. `None` if that cannot be determined now.
     /// Cancel-safe.
     pub(crate) async fn is_complete(&self, peer: PeerId) -> Option<bool> {
-        self.shared.finish_session(peer, auditor::is_complete(&self.shared, peer).await).await.flatten()
+        self.lacking(peer).await.map(|(keys, missing)| keys.is_empty() && missing == 0)
+    }
+
+    /// Like [`is_complete`](Self::is_complete), but returns the keys that `peer` lacks, and its own count of them.
+    pub(crate) async fn lacking(&self, peer: PeerId) -> Option<(Vec<Key>, u32)> {
+        self.shared.finish_session(peer, auditor::lacking(&self.shared, peer).await).await.flatten()
+    }
+
+    /// Returns how many assigned chunks `peer` knows itself to lack. Cancel-safe.
+    pub(crate) async fn missing_count(&self, peer: PeerId) -> Option<u32> {
+        self.shared.finish_session(peer, auditor::missing_count(&self.shared, peer).await).await
     }
 
     /// Asks `peer` to prove that it holds `entries`, which must be stored locally, and returns a result for each.

@@ -189,6 +189,13 @@ impl Catalogue {
         self.ledger.with_map(|map, stored| map.history(publisher, key, stored))
     }
 
+    /// Like [`history`](Self::history), but returns `None` instead of leaving out a version that cannot be read.
+    pub(crate) fn whole_history(&self, publisher: &PeerId, key: &EntryKey) -> Option<Vec<Publication>> {
+        self.ledger.with_map(|map, stored| {
+            Some(map.history(publisher, key, stored)).filter(|read| read.len() == map.version_count(publisher, key))
+        })
+    }
+
     /// Returns the fingerprint of all retained publication ids. Equal catalogues have equal fingerprints.
     pub fn fingerprint(&self) -> Fingerprint {
         self.ledger.map().ids().fingerprint(&(IdBound::START..IdBound::End))

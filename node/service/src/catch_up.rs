@@ -6,6 +6,7 @@
 
 mod confirm;
 mod fresh;
+mod outdated;
 mod peer_limit;
 mod refused;
 mod session;
@@ -18,6 +19,7 @@ use std::{
 use fresh::MemberStore;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use libp2p::PeerId;
+use outdated::DeclinedComparisons;
 use p2p_node_net::{BAN_DURATION, NetError, Network, PeerTable, Stream};
 use p2p_node_util::{
     runner::{self, StateMachineIo, now},
@@ -131,6 +133,8 @@ pub async fn start(
         blocking: blocking.clone(),
         network: network.clone(),
         served,
+        requests: requests.clone(),
+        declined: DeclinedComparisons::default(),
         completed: completed.clone(),
     };
     workers.spawn("catch-up, served", |work| serve::run(server, inbound, work));
@@ -217,7 +221,9 @@ impl StateMachineIo<CatchUpScheduler> for CatchUpDriver {
                 // There may be no subscribers.
                 let _ = completed.send(CompletedCatchUp { peer, started });
             }
-            CatchUpInput::Ended { peer, retry: handle_outcome(&ledger, &network, peer, outcome).await || returned }
+            let outdated = outcome.as_ref().is_ok_and(|summary| summary.outdated);
+            let retry = handle_outcome(&ledger, &network, peer, outcome).await || returned;
+            if outdated && !retry { CatchUpInput::EndedOutdated(peer) } else { CatchUpInput::Ended { peer, retry } }
         };
         self.sessions.push(session.boxed());
     }
@@ -313,6 +319,9 @@ struct CatchUpServer {
     network: Network,
     /// Reports to the scheduler each peer whose session completed.
     served: mpsc::Sender<PeerId>,
+    /// Asks the scheduler to open a session in place of a declined one.
+    requests: mpsc::Sender<PeerId>,
+    declined: DeclinedComparisons,
     completed: broadcast::Sender<CompletedCatchUp>,
 }
 
@@ -346,6 +355,12 @@ impl SessionHandler for CatchUpServer {
     }
 
     async fn on_ended(&mut self, peer: PeerId, started: Instant, outcome: Result<CatchUpSummary, SessionError>) {
+        if let Ok(CatchUpSummary { declined: Some(message), .. }) = outcome
+            && let Ok(request) = self.requests.try_reserve()
+            && self.declined.record(peer, message)
+        {
+            request.send(peer);
+        }
         // A session that only pushed a publication or queried a name is not a catch-up.
         let reconciled = outcome.as_ref().is_ok_and(|summary| summary.compared);
         handle_outcome(&self.ledger, &self.network, peer, outcome).await;

@@ -16,7 +16,7 @@ use std::{
 use futures::future::try_join_all;
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, HashCode, Key, Multihash,
-    manifest::{ChunkListing, LEAF_ENTRIES, ManifestWriteError, ManifestWriter},
+    manifest::{ChunkListing, LEAF_ENTRIES, ManifestForm, ManifestWriteError, ManifestWriter},
 };
 
 use crate::blocking::{BlockingError, BlockingPool};
@@ -180,30 +180,45 @@ impl SortedChunks {
         Ok(taken)
     }
 
-    /// Builds the listing and passes any manifest chunks to `put`. Also returns the number of listed chunks.
+    /// Builds the listing and passes any chunks of its flat manifest to `put`. Also returns the number of listed chunks.
     pub(crate) async fn into_listing<T, E: From<BlockingError>, F: Future<Output = Result<T, E>>>(
-        mut self,
+        self,
         blocking: &BlockingPool,
         put: impl Fn(Chunk) -> F,
         scratch_error: impl Fn(io::Error) -> E,
         manifest_error: impl Fn(ManifestWriteError) -> E,
     ) -> Result<(ChunkListing, u64), E> {
-        let (mut writer, mut chunks) = (ManifestWriter::new(), Vec::new());
+        // Concurrent puts share a commit.
+        let put_all = |_, chunks: Vec<Chunk>| try_join_all(chunks.into_iter().map(&put));
+        self.list_in_steps(ManifestForm::Flat, blocking, put_all, scratch_error, manifest_error).await
+    }
+
+    /// Like [`into_listing`](Self::into_listing), but passes the entries and manifest chunks of each step to `on_step`.
+    pub(crate) async fn list_in_steps<T, E: From<BlockingError>, F: Future<Output = Result<T, E>>>(
+        mut self,
+        form: ManifestForm,
+        blocking: &BlockingPool,
+        on_step: impl Fn(Vec<ChunkRef>, Vec<Chunk>) -> F,
+        scratch_error: impl Fn(io::Error) -> E,
+        manifest_error: impl Fn(ManifestWriteError) -> E,
+    ) -> Result<(ChunkListing, u64), E> {
+        let mut writer = ManifestWriter::with_form(form);
         loop {
-            let before = writer.entries();
             let step = blocking.run(move || {
-                let push = |entry| writer.push(entry, &mut chunks);
-                (self.take(STEP_ENTRIES).map(|entries| entries.into_iter().try_for_each(push)), self, writer, chunks)
+                let pushed = self.take(STEP_ENTRIES).map(|entries| {
+                    let mut chunks = Vec::new();
+                    entries.iter().try_for_each(|entry| writer.push(*entry, &mut chunks)).map(|()| (entries, chunks))
+                });
+                (pushed, self, writer)
             });
             let pushed;
-            (pushed, self, writer, chunks) = step.await?;
-            pushed.map_err(&scratch_error)?.map_err(&manifest_error)?;
-            if writer.entries() == before {
-                let listing = writer.finish_listing(&mut chunks);
-                return try_join_all(chunks.into_iter().map(&put)).await.map(|_| (listing, before));
+            (pushed, self, writer) = step.await?;
+            let (entries, mut chunks) = pushed.map_err(&scratch_error)?.map_err(&manifest_error)?;
+            if entries.is_empty() {
+                let (count, listing) = (writer.entries(), writer.finish_listing(&mut chunks));
+                return on_step(entries, chunks).await.map(|_| (listing, count));
             }
-            // Concurrent puts share a commit.
-            try_join_all(chunks.drain(..).map(&put)).await?;
+            on_step(entries, chunks).await?;
         }
     }
 

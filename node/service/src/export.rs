@@ -4,6 +4,9 @@
 //! concurrently and out of order ([`mod@file`], [`tree`]); the partial is then synced and renamed. Data left by an
 //! interrupted `get` is hashed and reused. Nothing is written to the store. Work in flight is bounded by
 //! [`WINDOW_BYTES`], [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and across all readers by [`read_ahead`].
+//!
+//! A `get` keeps a [`record`] of what it wrote. The next one compares the target with it ([`survey`]), writes only what
+//! differs into the partial ([`reuse`]), and moves that in ([`update`], or [`replace`] for a merge).
 
 mod car;
 mod cat;
@@ -14,26 +17,33 @@ mod modes;
 mod names;
 mod ownership;
 mod read_ahead;
+mod record;
 mod replace;
+mod reuse;
 mod space;
 mod sparse;
+mod survey;
 mod target;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod update;
+mod written;
 
 use std::{
     collections::BTreeMap,
+    ffi::CString,
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
+    time::UNIX_EPOCH,
 };
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use p2p_protocol::{
     Chunk, Cid, PeerId,
-    dag::{DagError, DagNode},
+    dag::{DagError, DagNode, decode},
 };
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
@@ -48,7 +58,10 @@ pub use self::{
 use self::{
     modes::ModePolicy,
     read_ahead::ReadBudget,
+    record::ExportRecord,
+    reuse::{ExistingFile, FileComparison},
     target::{ExportTarget, TargetSpec},
+    written::WrittenEntry,
 };
 use super::{
     blocking::{BlockingError, BlockingPool},
@@ -76,8 +89,8 @@ type Result<T, E = ExportError> = std::result::Result<T, E>;
 pub struct GetOptions {
     /// CID, CID/path/inside, NAME, or PEER/NAME (a path may follow a name too).
     pub reference: String,
-    /// Absolute output path. If it is an existing directory, the content is written inside it. `None` uses the
-    /// content's label in `directory`.
+    /// Absolute output path. If it is an existing directory, the content is written inside it, unless a `get` of the
+    /// same name wrote that directory. `None` uses the content's label in `directory`.
     pub output: Option<PathBuf>,
     /// The caller's current directory, absolute.
     pub directory: PathBuf,
@@ -85,6 +98,8 @@ pub struct GetOptions {
     pub existing: OverwritePolicy,
     /// The caller's umask; `None`: that of this process.
     pub umask: Option<u32>,
+    /// Directory for the records of what was written. Without it, a later `get` cannot update the target.
+    pub records: Option<PathBuf>,
 }
 
 /// Result of a `get`.
@@ -111,14 +126,20 @@ pub struct ExportOutcome {
 pub struct ExportService {
     inspect: Inspect,
     scratch: PathBuf,
+    records: Option<PathBuf>,
     blocking: BlockingPool,
     budget: ReadBudget,
 }
 
 impl ExportService {
     /// Creates the service. `scratch` is a directory for data that does not fit in memory.
-    pub fn new(inspect: Inspect, scratch: PathBuf, blocking: BlockingPool) -> Self {
-        Self { inspect, scratch, blocking, budget: ReadBudget::default() }
+    pub fn new(inspect: Inspect, scratch: PathBuf, records: Option<PathBuf>, blocking: BlockingPool) -> Self {
+        Self { inspect, scratch, records, blocking, budget: ReadBudget::default() }
+    }
+
+    /// Returns this node's directory for [`GetOptions::records`].
+    pub fn records(&self) -> Option<PathBuf> {
+        self.records.clone()
     }
 
     /// Opens the read-ahead window of a `get` whose files another process writes.
@@ -136,13 +157,18 @@ impl ExportService {
     ///
     /// The target exists and the options forbid replacing it, the disk is full, a chunk is unavailable, or the
     /// reference is invalid. The target is not created in these cases.
-    pub async fn get(&self, options: GetOptions, progress: &watch::Sender<JobProgress>) -> Result<ExportOutcome> {
-        // If the output path is known, a conflict is reported before any network request.
+    pub async fn get(&self, mut options: GetOptions, progress: &watch::Sender<JobProgress>) -> Result<ExportOutcome> {
+        // A conflict is reported before any network request, unless the file may be an earlier version of a name.
         if let Some(output) = options.output.clone() {
             let existing = options.existing;
-            self.blocking.run(move || target::check_early(&output, existing)).await??;
+            let is_name = options.reference.split(['/', '#']).next().is_some_and(|base| base.parse::<Cid>().is_err());
+            match self.blocking.run(move || target::check_early(&output, existing)).await? {
+                Err(ExportError::AlreadyExists(_)) if is_name => {}
+                checked => checked?,
+            }
         }
-        let resolved = self.inspect.resolve(&options.reference).await?;
+        let mut resolved = self.inspect.resolve(&options.reference).await?;
+        aim_at_earlier(&mut resolved, &mut options, &self.blocking).await?;
         if options.existing == OverwritePolicy::Replace {
             let (spec, options, scratch) = (TargetSpec::of(&resolved), options.clone(), self.scratch.clone());
             self.blocking.run(move || target::check_data_dir(&spec, &options, &scratch)).await??;
@@ -203,13 +229,30 @@ impl ExportService {
 /// # Errors
 /// As [`ExportService::get`].
 pub async fn write_out<S: ChunkSource>(
-    resolved: ResolvedNode<S>,
-    options: GetOptions,
+    mut resolved: ResolvedNode<S>,
+    mut options: GetOptions,
     scratch: &Path,
     progress: &watch::Sender<JobProgress>,
     blocking: &BlockingPool,
 ) -> Result<ExportOutcome> {
+    aim_at_earlier(&mut resolved, &mut options, blocking).await?;
     write(resolved, options, scratch, tree::MAX_WRITTEN_ENTRIES, progress, blocking, &ReadBudget::default()).await
+}
+
+/// Makes the output directory itself the target if a `get` of the same name wrote it, so that a repeated command does
+/// not put a second copy inside the first.
+async fn aim_at_earlier<S>(
+    resolved: &mut ResolvedNode<S>,
+    options: &mut GetOptions,
+    blocking: &BlockingPool,
+) -> Result<()> {
+    if let (Some(output), Some(origin), Some(records)) =
+        (options.output.clone(), resolved.origin.clone(), options.records.clone())
+        && let Some((parent, name)) = blocking.run(move || target::find_earlier(&output, &origin, &records)).await??
+    {
+        (options.output, options.directory, resolved.label) = (None, parent, name);
+    }
+    Ok(())
 }
 
 /// Writes resolved content to the target in `options`. Fails if a tree has more than `max_entries` entries.
@@ -245,6 +288,7 @@ async fn write<S: ChunkSource>(
         modes,
         progress: progress.clone(),
         partial: target.partial_path(),
+        record: target.record.clone(),
         blocking: blocking.clone(),
         steps: TaskTracker::new(),
     });
@@ -252,20 +296,9 @@ async fn write<S: ChunkSource>(
     if let Some(label) = &target.renamed_from {
         job.record_renamed(label.clone(), &target.name);
     }
-    let writing = async {
-        let partial = job.partial.clone();
-        space::check(&job, &resolved.chunk, total_bytes, move || space::allocated(partial)).await?;
-        match &target {
-            ExportTarget { file: Some(file), .. } => file::write(&job, &resolved.chunk, file.clone()).await,
-            ExportTarget { tree: Some(top), .. } => {
-                tree::write(&job, resolved.chunk.clone(), top.clone(), max_entries).await
-            }
-            ExportTarget { .. } => Ok(0),
-        }
-    };
-    let written = writing.await;
-    let size = match written {
-        Ok(size) => size,
+    let began = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let (entry, differs) = match write_partial(&job, &target, &resolved.chunk, total_bytes, max_entries).await {
+        Ok(written) => written,
         Err(error) => {
             // Running writes must finish before the check for an empty partial: on a slow disk they may be its only
             // content.
@@ -275,11 +308,81 @@ async fn write<S: ChunkSource>(
             return Err(error);
         }
     };
-    let (path, aside) = blocking.run(move || target.commit(link, metadata)).await??;
+    // Files in the target can be edited at any time, those in the partial only after the rename.
+    let verified_at = if target.base().is_some() { began } else { UNIX_EPOCH.elapsed().unwrap_or_default() };
+    let size = entry.size;
+    let finish = move || {
+        target.record.save_top(&entry);
+        if differs {
+            return target.commit(link, metadata, verified_at);
+        }
+        let path = target.path();
+        target.record.commit(&path, verified_at);
+        target.abort();
+        Ok((path, None))
+    };
+    let (path, aside) = blocking.run(finish).await??;
     let job = Arc::into_inner(job).ok_or(BlockingError)?;
     let ExportStats { distinct, from, skipped } = job.stats.into_inner().unwrap_or_else(PoisonError::into_inner);
     let chunks = blocking.run(move || distinct.count()).await?.map_err(|why| job_scratch_error(&why))?;
     Ok(ExportOutcome { root, path, size, chunks, from, skipped: skipped.entries, aside })
+}
+
+/// Returns the target's entry as far as it is what an earlier `get` wrote. Fails if an update would lose a change.
+async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget) -> Result<Option<WrittenEntry>> {
+    let Some((directory, name)) = target.base().filter(|_| job.record.has_earlier_get()) else { return Ok(None) };
+    let (record, name, path) = (job.record.clone(), CString::new(name).unwrap_or_default(), target.path());
+    match job.run(move || survey::run(&record, &directory, &name, path)).await? {
+        (_, Some(change)) if target.updates => {
+            Err(ExportError::Changed { target: target.path().display().to_string(), change })
+        }
+        (found, _) => Ok(found),
+    }
+}
+
+/// Writes what the target lacks into the partial. Returns the content's entry, and whether the target may differ.
+async fn write_partial<S: ChunkSource>(
+    job: &ExportJob<S>,
+    target: &ExportTarget,
+    root: &Chunk,
+    total_bytes: Option<u64>,
+    max_entries: u64,
+) -> Result<(WrittenEntry, bool)> {
+    let (cid, found) = (*root.cid(), survey_target(job, target).await?);
+    let surveyed = target.merge_into.is_some() && found.as_ref().is_some_and(WrittenEntry::is_directory);
+    let comparison = match (found, target.base()) {
+        (Some(entry), _) if entry.complete && entry.cid == cid => FileComparison::Same(entry),
+        (found, Some((directory, name))) => {
+            reuse::compare(job, root, job.run(move || ExistingFile::open(&directory, &name, found)).await?).await?
+        }
+        (_, None) => FileComparison::Different(None),
+    };
+    let replaced = match comparison {
+        FileComparison::Same(entry) => {
+            reuse::count_kept(job, job.record.top(), &entry).await?;
+            return Ok((entry, false));
+        }
+        FileComparison::Different(replaced) => replaced,
+    };
+    // The size of the difference is not known yet. Large files are checked one by one.
+    if !surveyed {
+        let held = [job.partial.clone()].into_iter().chain(target.merge_into.as_ref().map(|_| target.path().join(".")));
+        space::check(job, root, total_bytes, move || held.map(space::allocated).sum()).await?;
+    }
+    if let Some(top) = target.tree.clone() {
+        let record = job.record.clone();
+        let found = if surveyed { job.run(move || record.found(record.top())).await? } else { None };
+        let destination = (target.merge_into.clone(), found.unwrap_or_default());
+        return Ok((tree::write(job, root.clone(), top, destination, max_entries).await?, true));
+    }
+    let (metadata, file) = match decode(root).map_err(|why| job.dag_error(why))? {
+        DagNode::Symlink { target, .. } => return Ok((WrittenEntry::link(cid, &target), true)),
+        node => (node.metadata(), target.file.clone().ok_or(BlockingError)?),
+    };
+    let (pieces, mode) = (file::write(job, root, file.clone(), replaced).await?, job.modes.final_file_mode(&metadata));
+    let stat = job.run(move || modes::restore(&file, mode, &metadata).and_then(|()| rustix::fs::fstat(&file))).await?;
+    let stat = stat.map_err(|why| job.io_error(&target.path().display().to_string(), &why.into()))?;
+    Ok((WrittenEntry::file(cid, &stat, metadata, pieces), true))
 }
 
 fn job_scratch_error(why: &io::Error) -> ExportError {
@@ -297,6 +400,7 @@ struct ExportJob<S> {
     modes: ModePolicy,
     progress: watch::Sender<JobProgress>,
     partial: PathBuf,
+    record: Arc<ExportRecord>,
     blocking: BlockingPool,
     /// Tracks started blocking jobs, which keep running after their futures are dropped.
     steps: TaskTracker,
@@ -349,7 +453,7 @@ impl<S: ChunkSource> ExportJob<S> {
         stats.distinct.push(cid, bytes as u32).map_err(|why| job_scratch_error(&why))
     }
 
-    /// Counts a chunk that the partial has already.
+    /// Counts a chunk that the partial or the target has already.
     fn count_reused(&self, cid: &Cid, bytes: u64) -> Result<()> {
         let mut stats = self.stats.lock().unwrap_or_else(PoisonError::into_inner);
         stats.distinct.push(cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|why| job_scratch_error(&why))

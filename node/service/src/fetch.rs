@@ -5,6 +5,7 @@
 //! with the last clone of its job.
 
 mod driver;
+mod manifest_diff;
 #[cfg(test)]
 pub(crate) mod memory;
 mod node_cache;

@@ -4,10 +4,14 @@
 //! stored and replicated ([`ReplicationJob::submit`]). Chunks may complete in any order, because the reader builds the
 //! DAG. At the end the distinct chunks, sorted on disk, become its listing ([`listing`]). Blocking steps never wait for
 //! async tasks, so the service also runs on a paused clock. [`IN_FLIGHT_BYTES`] bounds the bytes in flight.
+//!
+//! A tree that was added before costs what changed: [`scan`] skips unchanged files, and [`unsent`] accounts for them.
 
+mod batch;
 mod chunk_set;
 mod dag;
 mod error;
+mod file_system;
 mod forwarded;
 mod leaves;
 mod listing;
@@ -15,16 +19,19 @@ mod open_file;
 mod patterns;
 mod previous_version;
 mod read_failures;
+mod scan;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unsent;
 mod walk_stats;
 
 use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use futures::{
@@ -38,13 +45,14 @@ use p2p_protocol::{
     catalogue::ContentKind,
     chunker::ChunkerKind,
     dag::{DagLink, DagProfile},
-    manifest::ChunkListing,
+    manifest::{ChunkListing, ManifestForm},
     seal::ContentKey,
 };
 use tokio::{io::AsyncRead, sync::watch};
 
 use self::{
-    chunk_set::{IngestChunkSet, IngestMarker},
+    batch::{BATCH_BYTES, BatchPosition, IngestBatch},
+    chunk_set::IngestChunkSet,
     dag::DagReader,
     forwarded::ForwardedReader,
     previous_version::FallbackReader,
@@ -54,25 +62,24 @@ use self::{
 pub use self::{
     dag::{BlockSource, CompleteDag},
     error::AddError,
-    forwarded::{archive, forward_path},
+    forwarded::{ForwardedTree, archive, forward_path},
     previous_version::{NoPreviousVersion, PreviousVersion},
+    scan::{ScanOptions, TreeScan},
 };
 use super::{
+    baseline::BaselineQuery,
     blocking::BlockingPool,
     distinct_chunks::DistinctChunks,
     io_reason::{SkippedEntry, reason},
     progress::JobProgress,
     replicate::{ReplicateService, ReplicationJob, ReplicationOptions, ReplicationReport},
+    scan_record::SCANS,
 };
 
 /// Chunk bytes in flight from the reader to the store: enough to keep a disk busy while the next batch is read.
 const IN_FLIGHT_BYTES: usize = 24 << 20;
 /// Chunks in flight. Small files arrive by the hundred, and the store commits up to 256 at once.
 const IN_FLIGHT_CHUNKS: usize = 512;
-/// Bytes per batch. One batch plus a full window is at most 32 MiB.
-const BATCH_BYTES: usize = 8 << 20;
-/// Chunks per batch.
-const BATCH_CHUNKS: usize = 256;
 
 /// Which files are read, and how they become chunks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -93,6 +100,8 @@ pub struct ReadOptions {
     pub keep_going: bool,
     /// List the files without reading them.
     pub dry_run: bool,
+    /// Read and offer every file, whatever the scan record says.
+    pub reread: bool,
 }
 
 impl ReadOptions {
@@ -102,10 +111,28 @@ impl ReadOptions {
     }
 }
 
+/// How the chunks of an add are stored and listed.
+#[derive(Clone, Debug)]
+pub struct AddPlan {
+    /// The copies to make and to wait for.
+    pub replication: ReplicationOptions,
+    /// The form of a new manifest.
+    pub form: ManifestForm,
+    /// Finds the earlier version that vouches for unchanged chunks.
+    pub baseline: Option<BaselineQuery>,
+}
+
+impl From<ReplicationOptions> for AddPlan {
+    /// Plans an add with a flat manifest and no earlier version.
+    fn from(replication: ReplicationOptions) -> Self {
+        Self { replication, form: ManifestForm::Flat, baseline: None }
+    }
+}
+
 type Result<T, E = AddError> = std::result::Result<T, E>;
 
 /// Result of an add.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct IngestOutcome {
     /// The root CID. For encrypted content, the CID that a link to it would have.
     pub root: Cid,
@@ -121,6 +148,8 @@ pub struct IngestOutcome {
     pub listing: ChunkListing,
     /// Result of the replication.
     pub report: ReplicationReport,
+    /// Where the publication is to be recorded as the next baseline.
+    pub baseline: Option<BaselineQuery>,
     /// Unreadable entries, which were omitted or taken from the previous version.
     pub skipped: Vec<SkippedEntry>,
     /// Lines for the user about entries that were left out automatically.
@@ -150,6 +179,7 @@ impl ChunkSink for ReplicationJob {
 pub struct IngestService {
     replicate: ReplicateService,
     data_dir: Option<Arc<Path>>,
+    scan: Option<ScanOptions>,
     blocking: BlockingPool,
 }
 
@@ -157,7 +187,19 @@ impl IngestService {
     /// Creates the service. `data_dir` is never added, and its `tmp` holds data that does not fit in memory. Without it
     /// the system's temporary directory is used.
     pub fn new(replicate: ReplicateService, data_dir: Option<PathBuf>, blocking: BlockingPool) -> Self {
-        Self { replicate, data_dir: data_dir.map(Into::into), blocking }
+        Self { replicate, data_dir: data_dir.map(Into::into), scan: None, blocking }
+    }
+
+    /// Keeps scan records in the data directory, if there is one.
+    #[must_use]
+    pub fn with_scan_records(self, reread_period: Duration) -> Self {
+        let scan = self.data_dir.as_ref().map(|data| ScanOptions { directory: data.join(SCANS), reread_period });
+        Self { scan, ..self }
+    }
+
+    /// Returns [`ScanOptions::reread_period`], if scan records are kept.
+    pub fn reread_period(&self) -> Option<Duration> {
+        self.scan.as_ref().map(|scan| scan.reread_period)
     }
 
     /// Adds a file or a whole tree, including dotfiles, empty directories and symbolic links. `path` is absolute and is
@@ -177,15 +219,30 @@ impl IngestService {
         &self,
         path: &Path,
         shown: &str,
-        replication: ReplicationOptions,
-        options: ReadOptions,
+        plan: impl Into<AddPlan>,
+        mut options: ReadOptions,
         previous: Arc<dyn PreviousVersion>,
         progress: &watch::Sender<JobProgress>,
     ) -> Result<IngestOutcome> {
-        let (path, owned_name, data_dir) = (path.to_owned(), shown.to_owned(), self.data_dir.clone());
-        let open = move || TreeReader::open(&path, &owned_name, options, data_dir.as_deref());
-        let reader = FallbackReader::new(self.blocking.run(open).await??, previous.clone());
-        self.add(reader, shown, replication, &*previous, progress).await
+        let plan = plan.into();
+        loop {
+            let reader = FallbackReader::new(self.open_tree(path, shown, options.clone()).await?, previous.clone());
+            match self.add(reader, shown, &plan, &*previous, progress).await {
+                Err(AddError::Outdated) if !options.reread => options.reread = true,
+                added => return added,
+            }
+            tracing::debug!("chunks of unchanged files are gone; reading everything");
+            progress.send_replace(JobProgress::default());
+        }
+    }
+
+    async fn open_tree(&self, path: &Path, shown: &str, options: ReadOptions) -> Result<TreeReader> {
+        // An upload is staged under a new path each time.
+        let scan = self.scan.clone().filter(|_| !path.starts_with(scratch(self.data_dir.as_deref())));
+        let (path, shown, data_dir) = (path.to_owned(), shown.to_owned(), self.data_dir.clone());
+        self.blocking
+            .run(move || Ok(TreeReader::open(&path, &shown, options, data_dir.as_deref())?.with_scan(scan.as_ref())))
+            .await?
     }
 
     /// Computes the root of a file or tree without storing anything.
@@ -193,20 +250,20 @@ impl IngestService {
     /// # Errors
     /// As [`add_path`](Self::add_path).
     pub async fn root_of(&self, path: &Path, shown: &str, options: ReadOptions) -> Result<Cid> {
-        let (path, shown, data_dir) = (path.to_owned(), shown.to_owned(), self.data_dir.clone());
-        self.blocking.run(move || hash_only(&path, &shown, options, data_dir.as_deref())).await?
+        let reader = self.open_tree(path, shown, options).await?;
+        self.blocking.run(move || read_all(reader, drop)).await?
     }
 
     /// Adds all bytes of `reader` as one file. Otherwise as [`add_path`](Self::add_path).
     pub async fn add_stream(
         &self,
         reader: Box<dyn AsyncRead + Send + Unpin>,
-        replication: ReplicationOptions,
+        plan: impl Into<AddPlan>,
         options: ReadOptions,
         progress: &watch::Sender<JobProgress>,
     ) -> Result<IngestOutcome> {
         let reader = StreamReader::new(reader, options)?;
-        self.add(reader, "-", replication, &NoPreviousVersion, progress).await
+        self.add(reader, "-", &plan.into(), &NoPreviousVersion, progress).await
     }
 
     /// Adds an existing DAG from local blocks, unchanged. Otherwise as [`add_path`](Self::add_path).
@@ -214,43 +271,73 @@ impl IngestService {
         &self,
         blocks: Arc<impl BlockSource>,
         whole: CompleteDag,
-        replication: ReplicationOptions,
+        plan: AddPlan,
         progress: &watch::Sender<JobProgress>,
     ) -> Result<IngestOutcome> {
         let shown = whole.shown.clone();
-        self.add(DagReader::new(blocks, whole), &shown, replication, &NoPreviousVersion, progress).await
+        self.add(DagReader::new(blocks, whole), &shown, &plan, &NoPreviousVersion, progress).await
     }
 
     /// Adds the output of [`forward_path`] from another process, which took unreadable entries from `previous`.
-    /// Otherwise as [`add_path`](Self::add_path).
+    /// After [`AddError::Outdated`], that process must read everything. Otherwise as [`add_path`](Self::add_path).
     pub async fn add_forwarded(
         &self,
         content: Box<dyn AsyncRead + Send + Unpin>,
         shown: &str,
-        replication: ReplicationOptions,
+        plan: AddPlan,
         previous: &dyn PreviousVersion,
         progress: &watch::Sender<JobProgress>,
     ) -> Result<IngestOutcome> {
-        self.add(ForwardedReader::new(content, shown), shown, replication, previous, progress).await
+        self.add(ForwardedReader::new(content, shown), shown, &plan, previous, progress).await
     }
 
     async fn add(
         &self,
         reader: impl BatchReader,
         shown: &str,
-        replication: ReplicationOptions,
+        plan: &AddPlan,
         previous: &dyn PreviousVersion,
         progress: &watch::Sender<JobProgress>,
     ) -> Result<IngestOutcome> {
         self.replicate.check_disk().map_err(|why| store_error(shown, &why))?;
-        let job = self.replicate.begin(replication).await;
+        let job = self.replicate.begin(plan.replication).await;
         let scratch = scratch(self.data_dir.as_deref());
-        let read = submit_all(reader, &job, DistinctChunks::new(&scratch), (shown, previous), progress, &self.blocking)
-            .await?;
+        let (distinct, blocking) = (DistinctChunks::new(&scratch), &self.blocking);
+        let read = submit_content(reader, &job, distinct, (shown, previous), progress, blocking).await?;
+        let SubmittedContent { outcome, distinct, chunks_new, has_unsent } = read;
+        let ReaderOutcome { link, kind, skipped, notes, scan } = outcome;
+        let query = plan.baseline.as_ref();
+        // Unchanged content keeps its manifest, or it would become a new version.
+        let form = query.and_then(|query| query.published_form(link.cid)).unwrap_or(plan.form);
+        let baseline = OptionFuture::from(query.filter(|_| has_unsent).map(BaselineQuery::find)).await.flatten();
+        let (listing, chunks) = if has_unsent {
+            let unsent = unsent::UnsentChunks { job: &job, shown, scratch: &scratch, blocking };
+            unsent.list(link.cid, distinct, form, baseline.as_ref()).await?
+        } else {
+            listing::list(distinct, form, &job, shown, blocking).await?
+        };
         let report = finish(job, shown, progress).await?;
-        let SubmittedDag { outcome, chunks, chunks_new, listing } = read;
-        let ReaderOutcome { link, kind, skipped, notes } = outcome;
-        Ok(IngestOutcome { root: link.cid, kind, size: link.size, chunks, chunks_new, listing, report, skipped, notes })
+        // If the baseline goes after this check, the grace period protects its chunks until the publication.
+        if baseline.is_some_and(|baseline| !baseline.is_live()) {
+            return Err(AddError::Outdated);
+        }
+        if let Some(scan) = scan {
+            blocking.run(move || scan.commit()).await?;
+        }
+        // Entries from the previous version are confirmed only together with unsent chunks.
+        let baseline = query.filter(|_| has_unsent || skipped.is_empty()).cloned();
+        Ok(IngestOutcome {
+            root: link.cid,
+            kind,
+            size: link.size,
+            chunks,
+            chunks_new,
+            listing,
+            report,
+            baseline,
+            skipped,
+            notes,
+        })
     }
 }
 
@@ -338,61 +425,14 @@ fn read_all(mut reader: TreeReader, mut on_chunk: impl FnMut(Chunk)) -> Result<C
         reader.supply(None, &mut batch);
         batch.chunks.into_iter().for_each(&mut on_chunk);
     }
-    reader.outcome().map(|outcome| outcome.link.cid)
+    let ReaderOutcome { link, scan, .. } = reader.outcome()?;
+    scan.into_iter().for_each(TreeScan::commit);
+    Ok(link.cid)
 }
 
 /// Computes the root of a file that has all bytes of `reader`. Blocks.
 pub fn hash_only_stream(reader: &mut dyn io::Read, options: ReadOptions) -> Result<Cid> {
     stream::hash_only(reader, options)
-}
-
-/// Chunks produced by one read step.
-#[derive(Debug, Default)]
-struct IngestBatch {
-    chunks: Vec<Chunk>,
-    /// Payload bytes of `chunks`.
-    chunk_bytes: usize,
-    /// CID and length of every chunk produced, including discarded chunks.
-    seen: Vec<(Cid, u32)>,
-    /// Markers, each with its position in `seen`.
-    marks: Vec<(usize, IngestMarker)>,
-    /// Content bytes read for this batch.
-    bytes: u64,
-}
-
-impl IngestBatch {
-    fn push(&mut self, chunk: Chunk) {
-        self.chunk_bytes += chunk.len();
-        // A chunk is at most 2 MiB, so the cast is lossless.
-        self.seen.push((*chunk.cid(), chunk.len() as u32));
-        self.chunks.push(chunk);
-    }
-
-    /// Inserts a marker after the chunks pushed so far.
-    fn mark(&mut self, mark: IngestMarker) {
-        self.marks.push((self.seen.len(), mark));
-    }
-
-    /// Appends the chunks and markers of `other`.
-    fn append(&mut self, other: Self) {
-        let before = self.seen.len();
-        self.chunk_bytes += other.chunk_bytes;
-        self.bytes += other.bytes;
-        self.chunks.extend(other.chunks);
-        self.seen.extend(other.seen);
-        self.marks.extend(other.marks.into_iter().map(|(at, mark)| (before + at, mark)));
-    }
-
-    /// Returns whether the batch is full, counting the given leaves and bytes that are not hashed yet.
-    fn is_full(&self, (leaves, bytes): (usize, usize)) -> bool {
-        self.chunk_bytes + bytes >= BATCH_BYTES || self.chunks.len() + leaves >= BATCH_CHUNKS
-    }
-
-    /// Drops the chunks: the add has failed already.
-    fn discard(&mut self) {
-        self.chunks.clear();
-        self.chunk_bytes = 0;
-    }
 }
 
 /// Produces the batches of an add.
@@ -412,36 +452,38 @@ struct ReaderOutcome {
     kind: ContentKind,
     skipped: Vec<SkippedEntry>,
     notes: Vec<String>,
+    scan: Option<TreeScan>,
 }
 
 impl ReaderOutcome {
     /// Creates an outcome with nothing skipped.
     fn complete(link: DagLink, kind: ContentKind) -> Self {
-        Self { link, kind, skipped: Vec::new(), notes: Vec::new() }
+        Self { link, kind, skipped: Vec::new(), notes: Vec::new(), scan: None }
     }
 }
 
-/// A fully read DAG whose chunks and manifest have been submitted.
+/// A fully read DAG whose chunks have been submitted.
 #[derive(Debug)]
-struct SubmittedDag {
+struct SubmittedContent {
     outcome: ReaderOutcome,
-    chunks: u64,
+    distinct: DistinctChunks,
     chunks_new: u64,
-    listing: ChunkListing,
+    /// Whether some chunks were only listed, because the scan record has them.
+    has_unsent: bool,
 }
 
-/// Reads all batches and submits their chunks to `sink`, followed by the manifest.
-async fn submit_all<R: BatchReader, S: ChunkSink>(
+/// Reads all batches and submits their chunks to `sink`.
+async fn submit_content<R: BatchReader, S: ChunkSink>(
     reader: R,
     sink: &S,
     distinct: DistinctChunks,
     (shown, previous): (&str, &dyn PreviousVersion),
     progress: &watch::Sender<JobProgress>,
     blocking: &BlockingPool,
-) -> Result<SubmittedDag> {
+) -> Result<SubmittedContent> {
     let mut in_flight = FuturesUnordered::new();
     let mut in_flight_bytes = 0;
-    let mut chunks_new = 0;
+    let (mut chunks_new, mut has_unsent) = (0, false);
     // The reader and the chunk set are `None` while a running step owns them.
     let mut idle = Some(reader);
     let mut counting = Some(IngestChunkSet::new(distinct));
@@ -462,6 +504,7 @@ async fn submit_all<R: BatchReader, S: ChunkSink>(
                 reading = None;
                 let (reader, batch, chunk_set) = read?;
                 counting = Some(chunk_set);
+                has_unsent |= batch.seen.len() > batch.chunks.len();
                 progress.send_modify(|progress| {
                     progress.bytes += batch.bytes;
                     progress.total_bytes = progress.total_bytes.or(reader.total_bytes());
@@ -493,8 +536,7 @@ async fn submit_all<R: BatchReader, S: ChunkSink>(
         distinct =
             previous.list(root, distinct).await.map_err(|why| AddError::Failed { shown: shown.to_owned(), why })?;
     }
-    let (listing, chunks) = listing::list(distinct, sink, shown, blocking).await?;
-    Ok(SubmittedDag { outcome, chunks, chunks_new, listing })
+    Ok(SubmittedContent { outcome, distinct, chunks_new, has_unsent })
 }
 
 /// Reads one batch and records its chunks in the set.

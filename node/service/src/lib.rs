@@ -1,6 +1,7 @@
 //! The node's services. Each module covers one subject and owns its state.
 
 pub mod audit;
+pub mod baseline;
 pub mod blocking;
 pub mod catalogue;
 pub mod catch_up;
@@ -26,6 +27,8 @@ pub mod progress;
 pub mod references;
 pub mod repair;
 pub mod replicate;
+pub mod rollout;
+pub mod scan_record;
 pub mod scrub;
 mod sessions;
 pub mod throttle;

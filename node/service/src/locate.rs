@@ -6,7 +6,10 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -20,6 +23,7 @@ use p2p_protocol::{
         greeter::{GreetRequest, Greeter, GreeterInput},
     },
     replication::PeerFlags,
+    wire::version::PREFIX_TREES,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -46,6 +50,18 @@ const CONCURRENT_DIALS: usize = 8;
 const MAX_EARLY_GREETINGS: usize = 128;
 /// Lifetime of a buffered greeting; longer than a handshake takes.
 const EARLY_GREETING_TTL: Duration = Duration::from_secs(10);
+/// Number of peers' abilities at which those of disconnected peers are forgotten: four times the most members.
+const MAX_ABILITIES: usize = 4096;
+
+/// What a peer offered in its last greeting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PeerAbilities {
+    pub(crate) storing: bool,
+    pub(crate) prefix_trees: bool,
+}
+
+/// The abilities of the peers that greeted in this run or an earlier one.
+pub(crate) type AbilitiesByPeer = BTreeMap<PeerId, PeerAbilities>;
 
 /// Finds the storing peers nearest to a chunk. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -66,6 +82,10 @@ struct LocateInner {
     /// Serialises lookups, because most chunks of a burst need the same few regions.
     lookup_lock: tokio::sync::Mutex<()>,
     changes: watch::Sender<u64>,
+    /// Locked after `table` where both are needed.
+    abilities: watch::Sender<AbilitiesByPeer>,
+    /// Whether peers that cannot read prefix trees count as draining. Accessed under the lock of `table`.
+    requires_trees: AtomicBool,
 }
 
 impl LocateInner {
@@ -83,9 +103,19 @@ impl LocateInner {
     /// Records a peer's greeting, received on the connection with this `epoch`.
     fn record_greeting(&self, peer: PeerId, epoch: u64, greeting: Greeting) {
         let connected = self.network.peers().borrow().peers.get(&peer).is_some_and(|row| row.connected);
-        let Greeting { storing, full, draining, label, .. } = greeting;
-        let reported = PeerFlags { storing, full, draining };
-        let changed = self.table().on_greeting(now(), (peer, label), epoch, connected, reported);
+        let Greeting { hello, storing, full, draining, label, .. } = greeting;
+        let abilities = PeerAbilities { storing, prefix_trees: hello.features & PREFIX_TREES != 0 };
+        let mut table = self.table();
+        self.abilities.send_if_modified(|known| {
+            if known.len() >= MAX_ABILITIES && !known.contains_key(&peer) {
+                known.retain(|other, _| table.is_connected(other));
+            }
+            known.insert(peer, abilities) != Some(abilities)
+        });
+        let outdated = !abilities.prefix_trees && self.requires_trees.load(Ordering::Relaxed);
+        let reported = PeerFlags { storing, full, draining: draining || outdated };
+        let changed = table.on_greeting(now(), (peer, label), epoch, connected, reported);
+        drop(table);
         self.notify_if(changed);
     }
 
@@ -285,6 +315,8 @@ impl LocateService {
             remembered_labels: OnceLock::new(),
             lookup_lock,
             changes,
+            abilities: watch::Sender::default(),
+            requires_trees: AtomicBool::new(false),
         });
         let (world, announcer) = (shared.clone(), shared.clone());
         workers.spawn("greeting", |worker| {
@@ -357,6 +389,36 @@ impl LocateService {
         self.shared.transfer.set_draining(draining);
         let changed = self.shared.table().set_draining(draining);
         self.shared.notify_if(changed);
+    }
+
+    /// Treats peers that cannot read prefix trees as draining from now on, which takes them out of all replica sets.
+    pub(crate) fn require_prefix_trees(&self) {
+        let mut table = self.shared.table();
+        if self.shared.requires_trees.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let abilities = &self.shared.abilities;
+        let changed = table.mark_draining(|peer| abilities.borrow().get(peer).is_some_and(|known| !known.prefix_trees));
+        drop(table);
+        self.shared.notify_if(changed);
+    }
+
+    /// Subscribes to the peers' abilities. Call no other method of this service while they are borrowed.
+    pub(crate) fn abilities(&self) -> watch::Receiver<AbilitiesByPeer> {
+        self.shared.abilities.subscribe()
+    }
+
+    /// Restores abilities from earlier runs, for peers that have not been greeted in this one.
+    pub(crate) fn restore_abilities(&self, earlier: AbilitiesByPeer) {
+        self.shared.abilities.send_modify(|known| {
+            let greeted = std::mem::replace(known, earlier);
+            known.extend(greeted);
+        });
+    }
+
+    /// Returns the connected peers of this network, whether or not they store or have greeted.
+    pub(crate) fn connected(&self) -> Vec<PeerId> {
+        self.shared.connected_peers()
     }
 
     /// Returns the label of a peer or of this node, if known.

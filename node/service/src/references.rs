@@ -7,6 +7,7 @@
 mod backfill;
 mod checkpoint;
 mod coverage;
+mod histories;
 mod quotas;
 mod sums;
 
@@ -31,6 +32,7 @@ use p2p_protocol::{
 };
 use tokio::sync::{Notify, RwLock};
 
+pub(crate) use self::histories::HistoryEpoch;
 use self::{
     checkpoint::CheckpointCache,
     coverage::{covered_name, covered_note},
@@ -86,6 +88,8 @@ struct ReferenceTableState {
     new_chunks: AtomicBool,
     /// In-memory copy of the saved indexer checkpoint.
     checkpoint: CheckpointCache,
+    /// Held while a note with an epoch is read and replaced.
+    epochs: Mutex<()>,
 }
 
 impl ReferenceTable {
@@ -128,6 +132,7 @@ impl ReferenceTable {
             grace,
             new_chunks,
             checkpoint,
+            epochs: Mutex::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -355,6 +360,7 @@ impl ReferenceTable {
     pub fn purge(&self, publications: &BTreeSet<u64>) -> Result<(), StoreError> {
         let now = self.local_time();
         self.before_remove(publications.iter().copied())?;
+        publications.iter().try_for_each(|id| self.forget_history(*id))?;
         let mut next = Some(KeyRange::ALL);
         while let Some(range) = next {
             let page = self.rows(&range)?;

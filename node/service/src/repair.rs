@@ -7,7 +7,10 @@
 pub mod drain;
 mod driver;
 pub mod gc;
+mod history_job;
 mod index_job;
+mod index_source;
+mod index_tasks;
 mod indexer_driver;
 pub mod pins;
 mod query;
@@ -22,6 +25,7 @@ use p2p_node_store::{Store, StoreError};
 use p2p_node_util::runner::{self, now};
 use p2p_protocol::{
     PeerId,
+    catalogue::Publication,
     replication::{self, CopyHistogram, KeyRange, RepairConfig, RepairLoop, indexer::ManifestIndexer},
     rng::SeededRng,
     state_machine::StateMachine as _,
@@ -183,6 +187,15 @@ impl RepairService {
     /// Returns how long fetching `bytes` takes at the repair rate limit.
     pub fn fetch_time(&self, bytes: u64) -> Duration {
         Duration::from_secs_f64(bytes as f64 / self.settings.repair_bytes_per_second as f64)
+    }
+
+    /// Returns whether the rows reference the chunks of a publication that has a manifest.
+    pub(crate) fn has_indexed(&self, publication: &Publication) -> bool {
+        let (table, id) = (&self.deps.references, index_source::reference_id(publication));
+        if !publication.has_prefix_tree() {
+            return table.is_covered(id).unwrap_or(false);
+        }
+        matches!(table.indexed_history(id), Ok(Some((_, versions))) if versions.contains_key(&publication.version))
     }
 
     pub(crate) fn deps(&self) -> &RepairDeps {

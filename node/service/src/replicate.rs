@@ -187,6 +187,11 @@ impl ReplicateInner {
         proven.insert(peer);
     }
 
+    /// Returns whether a publication is known to list a chunk. In a small network, every such chunk has a row here.
+    fn may_be_published(&self, chunk: &Chunk) -> bool {
+        self.references.row(&chunk.to_ref().key()).is_ok_and(|row| row.is_some())
+    }
+
     /// Assigns each peer its position in a chunk's replication chain.
     fn build_chain(&self, asked: Vec<PeerId>) -> Vec<(PeerId, ChainPosition)> {
         // A peer in backoff cannot forward the chunk, so it stays out of the chain.
@@ -200,7 +205,7 @@ impl ReplicateInner {
     async fn store_on_peer(
         &self,
         peer: PeerId,
-        chunk: Chunk,
+        (chunk, may_exist): (Chunk, bool),
         position: ChainPosition,
         idle_timeout: watch::Sender<Option<Duration>>,
     ) -> Result<(), TransferError> {
@@ -216,7 +221,7 @@ impl ReplicateInner {
             idle_timeout.send_replace(Some(if source.is_some() { TAKE_HEDGE_DELAY } else { HEDGE_DELAY }));
             *chosen_source.get_or_init(|| source)
         };
-        let storing = self.transfer.store(peer, chunk, source);
+        let storing = self.transfer.store_unless_held(peer, chunk, may_exist, source);
         tokio::pin!(storing);
         let result = tokio::select! {
             result = &mut storing => result,

@@ -75,8 +75,8 @@ pub(super) struct SessionRequester<T> {
     frame_timeout: Duration,
     /// The id of the last request.
     request: u32,
-    /// Whether the peer's greeting was received.
-    greeted: bool,
+    /// The features in the peer's greeting, once it was received.
+    features: Option<u64>,
     /// Frame bytes sent and received since the last `take_bytes`.
     bytes: u64,
     frame_type: PhantomData<fn() -> T>,
@@ -93,7 +93,7 @@ impl<T: SessionFrame> SessionRequester<T> {
         frame_timeout: Duration,
     ) -> Result<Self, SessionError> {
         let bytes = write(&mut stream, frame_timeout, 0, &T::greeting(greeting)).await?;
-        Ok(Self { stream, frame_timeout, request: 0, greeted: false, bytes, frame_type: PhantomData })
+        Ok(Self { stream, frame_timeout, request: 0, features: None, bytes, frame_type: PhantomData })
     }
 
     /// Sends a request. The caller must then [receive](Self::receive) the response.
@@ -112,10 +112,11 @@ impl<T: SessionFrame> SessionRequester<T> {
     /// [`SessionError::Unsupported`] if the peer does not support the request. Also fails on a protocol violation,
     /// timeout or disconnect.
     pub(super) async fn receive(&mut self) -> Result<T, SessionError> {
-        if !self.greeted {
-            let first = read(&mut self.stream, self.frame_timeout).await?;
-            self.bytes += check_greeting::<T>(first.ok_or_else(unexpected_eof)?)?;
-            self.greeted = true;
+        if self.features.is_none() {
+            let first = read::<T>(&mut self.stream, self.frame_timeout).await?;
+            let first = first.ok_or_else(unexpected_eof)?;
+            self.bytes += first.bytes;
+            self.features = Some(check_greeting::<T>(first)?);
         }
         let received = read::<T>(&mut self.stream, self.frame_timeout).await?.ok_or_else(unexpected_eof)?;
         if received.request != self.request {
@@ -137,6 +138,11 @@ impl<T: SessionFrame> SessionRequester<T> {
         self.receive().await
     }
 
+    /// Returns the features that the peer offers: none before its first response.
+    pub(super) fn features(&self) -> u64 {
+        self.features.unwrap_or(0)
+    }
+
     /// Returns the frame bytes transferred since the last call.
     pub(super) fn take_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.bytes)
@@ -152,6 +158,8 @@ impl<T: SessionFrame> SessionRequester<T> {
 pub(super) struct SessionResponder<T> {
     stream: Stream,
     frame_timeout: Duration,
+    /// The features that the peer offers.
+    pub(super) features: u64,
     /// Number of requests still allowed.
     remaining: usize,
     /// Id of the request to answer.
@@ -173,8 +181,8 @@ impl<T: SessionFrame> SessionResponder<T> {
     ) -> Result<Option<Self>, SessionError> {
         write(&mut stream, frame_timeout, 0, &T::greeting(greeting)).await?;
         let Some(first) = read(&mut stream, frame_timeout).await? else { return Ok(None) };
-        check_greeting::<T>(first)?;
-        Ok(Some(Self { stream, frame_timeout, remaining: max_frames, request: 0, frame_type: PhantomData }))
+        let features = check_greeting::<T>(first)?;
+        Ok(Some(Self { stream, frame_timeout, features, remaining: max_frames, request: 0, frame_type: PhantomData }))
     }
 
     /// Receives the next request, or `None` once the opener has closed. The inner error is a decoding error: an
@@ -213,10 +221,10 @@ fn unexpected_eof() -> SessionError {
     io::Error::from(io::ErrorKind::UnexpectedEof).into()
 }
 
-/// Checks that the peer's first frame is a greeting and returns its length. The offered features are not used yet.
+/// Checks that the peer's first frame is a greeting and returns the features that it offers.
 fn check_greeting<T: SessionFrame>(first: SessionFrameRead<T>) -> Result<u64, SessionError> {
-    match first.frame {
-        Ok(frame) if first.request == 0 && frame.as_greeting().is_some() => Ok(first.bytes),
+    match first.frame.map(|frame| frame.as_greeting()) {
+        Ok(Some(hello)) if first.request == 0 => Ok(hello.features),
         Err(error @ (SessionFrameError::Frame(_) | SessionFrameError::Malformed(_))) => Err(error.into()),
         _ => Err(SessionError::Hostile("it did not begin with a greeting".to_owned())),
     }

@@ -60,7 +60,7 @@ const MAX_INBOUND: usize = 1024;
 const MAX_STRANGER_INBOUND: usize = MAX_INBOUND / 2;
 /// Number of session slots at which slots without an open session are pruned.
 const MAX_SLOTS: usize = 1024;
-/// Chunks up to this size are sent without an offer, whose round trip would cost as much on a LAN.
+/// New chunks up to this size are sent without an offer, whose round trip would cost as much on a LAN.
 const DIRECT_PUT_BYTES: usize = 16 * 1024;
 /// Delay before retrying a session that failed to open, unless the peer reconnects.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
@@ -394,13 +394,26 @@ impl TransferService {
         chunk: Chunk,
         source: impl Future<Output = Option<PeerId>>,
     ) -> Result<(), TransferError> {
+        self.store_unless_held(peer, chunk, false, source).await
+    }
+
+    /// Like [`store`](Self::store), but offers a small chunk too if it `may_exist` on the peer.
+    pub async fn store_unless_held(
+        &self,
+        peer: PeerId,
+        chunk: Chunk,
+        may_exist: bool,
+        source: impl Future<Output = Option<PeerId>>,
+    ) -> Result<(), TransferError> {
         let session = self.scaled_session(peer).await?;
-        if is_offered_first(&chunk) {
+        if may_exist || is_offered_first(&chunk) {
             let offer = chunk.to_ref();
             if session.offer(offer).await? == OfferReply::Kept {
                 return Ok(());
             }
-            if let Some(source) = source.await {
+            if is_offered_first(&chunk)
+                && let Some(source) = source.await
+            {
                 match session.take(source, offer).await {
                     Ok(true) => return Ok(()),
                     // Older versions do not support `Take`.

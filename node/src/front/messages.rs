@@ -135,7 +135,7 @@ impl From<ExportError> for Error {
                 "try again when a machine with a copy is back; the partial download is kept in {partial} and will \
                  be resumed"
             )),
-            ExportError::AlreadyExists(_) => Self::failed(message).hint(
+            ExportError::AlreadyExists(_) | ExportError::Changed { .. } => Self::failed(message).hint(
                 "choose another path with -o, use --merge to write into the folder and keep its other files, \
                  or use --force to replace it and move its other files aside",
             ),
@@ -196,6 +196,7 @@ impl From<AddError> for Error {
                 Self::failed(message).hint("--keep-going adds the rest; --exclude skips paths")
             }
             AddError::Unreadable(_) => Self::failed(message),
+            AddError::Outdated => Self::failed(message).hint("--reread reads all files again"),
             AddError::DeadLink { .. } => Self::failed(message).hint("--no-dereference adds the link itself"),
             AddError::BadPattern { .. } => Self::usage(message).hint("patterns are written as in .gitignore"),
             AddError::PreviousVersion { .. } => {

@@ -10,13 +10,14 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use libp2p::identity::Keypair;
-use p2p_protocol::{Label, catalogue::CatalogueLimits, replication};
+use p2p_protocol::{Label, catalogue::CatalogueLimits, manifest::ManifestForm, replication};
 
 use super::Result;
 use crate::{
     net::{Keyring, Network},
     service::{
         audit::{self, AuditService},
+        baseline::Baselines,
         blocking::BlockingPool,
         catalogue::Catalogue,
         catch_up::{self, CatchUpService},
@@ -31,6 +32,8 @@ use crate::{
         references::ReferenceTable,
         repair::{RepairDeps, RepairService, drain},
         replicate::ReplicateService,
+        rollout::ManifestRollout,
+        scan_record::SCANS,
         scrub::ScrubService,
         transfer::TransferService,
         worker::{TaskGroup, WorkerHandle, Workers},
@@ -97,6 +100,8 @@ pub struct Services {
     pub replicate: ReplicateService,
     /// Reads files and directories into DAGs.
     pub ingest: IngestService,
+    /// Knows the earlier versions that adds can rely on.
+    pub baselines: Baselines,
     /// Imports DAGs built by other programs.
     pub import: ImportService,
     /// Fetches chunks.
@@ -105,6 +110,8 @@ pub struct Services {
     pub catalogue: Catalogue,
     /// Reconciles the catalogue with peers and confirms publications.
     pub catch_up: CatchUpService,
+    /// Decides when manifests become prefix trees.
+    pub rollout: ManifestRollout,
     /// Compares holdings with neighbours.
     pub audit: AuditService,
     /// Repairs this node's assigned replicas.
@@ -156,7 +163,8 @@ impl Services {
         let fetch =
             FetchService::new(network.clone(), store.clone(), locate.clone(), transfer.clone(), workers.group());
         let import = ImportService::new(network.local(), scratch.clone(), blocking.clone());
-        let ingest = IngestService::new(replicate.clone(), data_dir.map(Path::to_owned), blocking.clone());
+        let ingest = IngestService::new(replicate.clone(), data_dir.map(Path::to_owned), blocking.clone())
+            .with_scan_records(scrub_period);
         let catalogue = Catalogue::start(
             network.clone(),
             store.clone(),
@@ -169,6 +177,7 @@ impl Services {
         let catch_up =
             catch_up::start(network.clone(), &catalogue, references.clone(), blocking.clone(), seed, &workers.group())
                 .await?;
+        let rollout = ManifestRollout::start(&catalogue, locate.clone(), catch_up.clone(), &workers.group())?;
         let audit_deps = audit::AuditDeps {
             store: store.clone(),
             references: references.clone(),
@@ -218,7 +227,7 @@ impl Services {
             blocking.clone(),
         );
         let pin = PinService::new(store.clone(), repair.clone(), fetch.clone(), inspect.clone(), blocking.clone());
-        let export = ExportService::new(inspect.clone(), scratch, blocking);
+        let export = ExportService::new(inspect.clone(), scratch, data_dir.map(|data| data.join(SCANS)), blocking);
         let top_tasks = workers.group();
         let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
         top_tasks.spawn("known publishers", |work| track_known_publishers(task_catalogue, task_locate, work));
@@ -229,10 +238,12 @@ impl Services {
             locate,
             replicate,
             ingest,
+            baselines: Baselines::new(repair.clone()),
             import,
             fetch,
             catalogue,
             catch_up,
+            rollout,
             audit,
             copy_check: CopyCheck::new(repair.clone(), top_tasks.clone()),
             repair,
@@ -244,6 +255,11 @@ impl Services {
             workers,
             top_tasks,
         })
+    }
+
+    /// Returns the form that new manifests take.
+    pub async fn manifest_form(&self) -> ManifestForm {
+        self.rollout.form().await
     }
 
     /// Stops all background work top-down, within `grace`. The network and the store stay open.

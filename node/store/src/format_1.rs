@@ -22,7 +22,7 @@ use super::{
     PUBLICATION_PREFIX, StoreError,
     disk::{Disk, DiskFile, WRITE_BYTES},
     index::{Index as _, sled::SledIndex},
-    layout::{FORMAT, StoreLayout},
+    layout::{BASE_FORMAT, StoreLayout},
     log::{io_error, write_error},
     record::{LogRecord, MAX_KEY_BYTES, MAX_VALUE_BYTES, SegmentSalt},
     segment::{self, SegmentHeader},
@@ -51,8 +51,8 @@ pub fn publication_key(publication: &Publication) -> Bytes {
 pub(super) fn convert(disk: &dyn Disk, layout: &StoreLayout, reserve_bytes: u64) -> Result<(), StoreError> {
     check_space(disk, &layout.segments, reserve_bytes)?;
     tracing::info!(
-        "The data directory has format 1 and is converted to format {FORMAT}: all data is copied once and indexed again. \
-         If this is interrupted, the next start continues."
+        "The data directory has format 1 and is converted to format {BASE_FORMAT}: all data is copied once and \
+         indexed again. If this is interrupted, the next start continues."
     );
     layout.mark_converting()?;
     let next = convert_segments(disk, &layout.segments)?;

@@ -14,7 +14,7 @@ use super::{
 };
 
 /// Maximum size of a value or merge operand.
-pub const MAX_TABLE_VALUE_BYTES: usize = 256;
+pub const MAX_TABLE_VALUE_BYTES: usize = 768;
 /// Maximum entries plus notes per change, so that it fits in one index batch.
 pub const MAX_TABLE_CHANGES: usize = 256;
 /// Maximum length of a note's name.

@@ -8,14 +8,16 @@ use std::{
 };
 
 use super::{
-    StoreError,
+    Store, StoreError, WriterAccess,
     disk::{Disk as _, SystemDisk},
     health::WriteFault,
     log::io_error,
 };
 
-/// The format that this version writes. Each format has a fixture in `tests/fixtures`.
-pub const FORMAT: u32 = 2;
+/// The newest format. Each format has a fixture in `tests/fixtures`.
+pub const FORMAT: u32 = 3;
+/// The format of a new or converted directory, until [`Store::raise_format`].
+pub(super) const BASE_FORMAT: u32 = 2;
 /// Content of the `format` file during conversion. It is not a number, so versions that cannot finish the conversion
 /// refuse the directory.
 const CONVERTING: &str = "1 to 2";
@@ -72,7 +74,7 @@ impl StoreLayout {
 
     /// Records that the conversion is complete.
     pub(super) fn mark_converted(&self) -> Result<(), StoreError> {
-        replace(&self.root, "format", &format!("{FORMAT}\n"))
+        replace(&self.root, "format", &format!("{BASE_FORMAT}\n"))
     }
 
     fn prepare(&self) -> Result<(), StoreError> {
@@ -88,12 +90,43 @@ impl StoreLayout {
     }
 }
 
+impl Store {
+    /// Durably marks the directory with [`FORMAT`], so that older programs refuse it. Must precede the first record
+    /// that they would misread. Free after its first success.
+    ///
+    /// # Errors
+    /// Fails like the write of a record if the disk is not writable.
+    pub async fn raise_format(&self) -> Result<(), StoreError> {
+        let WriterAccess::Thread { root, raised, .. } = &self.inner.writer else { return Ok(()) };
+        let raise = || async {
+            let root = root.clone();
+            let written = tokio::task::spawn_blocking(move || write_newest_format(&root)).await;
+            written.map_err(|_| StoreError::Closed)?.map_err(|error| match WriteFault::from_store_error(&error) {
+                Some(fault) => fault.to_error(0),
+                None => error,
+            })
+        };
+        raised.get_or_try_init(raise).await.copied()
+    }
+}
+
+/// Overwrites the number in place if possible: one changed byte is atomic, and needs no free block or inode.
+fn write_newest_format(root: &Path) -> Result<(), StoreError> {
+    let text = format!("{FORMAT}\n");
+    let overwrite = || {
+        let mut file = OpenOptions::new().write(true).open(root.join("format"))?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()
+    };
+    overwrite().or_else(|_| replace(root, "format", &text))
+}
+
 /// Returns whether a disk fault caused `error`.
 fn is_disk_fault(error: &StoreError) -> bool {
     WriteFault::from_store_error(error).is_some()
 }
 
-/// Returns the directory's format. A new directory is marked with the current format.
+/// Returns the directory's format. A new directory is marked with [`BASE_FORMAT`].
 fn read_format(root: &Path) -> Result<u32, StoreError> {
     let path = root.join("format");
     match fs::read_to_string(&path) {
@@ -107,7 +140,7 @@ fn read_format(root: &Path) -> Result<u32, StoreError> {
             }
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            replace(root, "format", &format!("{FORMAT}\n")).map(|()| FORMAT)
+            replace(root, "format", &format!("{BASE_FORMAT}\n")).map(|()| BASE_FORMAT)
         }
         Err(error) => Err(io_error("reading", &path, error)),
     }

@@ -41,7 +41,7 @@ mod writer_thread;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc, Mutex, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -55,7 +55,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use p2p_protocol::{Chunk, ChunkRef, Key, Multihash};
 use tokio::{
-    sync::{Semaphore, oneshot},
+    sync::{OnceCell, Semaphore, oneshot},
     task,
 };
 
@@ -140,7 +140,14 @@ struct StoreInner {
 /// How requests reach the writer.
 enum WriterAccess {
     /// The writer runs on its own thread.
-    Thread { sender: Sender<WriteOp>, queue: Arc<Semaphore>, verifying: Arc<Semaphore> },
+    Thread {
+        sender: Sender<WriteOp>,
+        queue: Arc<Semaphore>,
+        verifying: Arc<Semaphore>,
+        root: PathBuf,
+        /// Set once this run has written the newest format's number.
+        raised: OnceCell<()>,
+    },
     /// The writer runs on the caller's thread.
     Inline(Box<Mutex<Option<StoreWriter>>>),
 }
@@ -211,7 +218,8 @@ impl Store {
         thread::Builder::new().name("store-writer".into()).spawn(move || thread.run()).map_err(spawning)?;
         let queue = Arc::new(Semaphore::new(QUEUE_BYTES as usize));
         let verifying = Arc::new(Semaphore::new(MAX_VERIFICATIONS));
-        Ok(Self { inner: Arc::new(StoreInner { shared, writer: WriterAccess::Thread { sender, queue, verifying } }) })
+        let writer = WriterAccess::Thread { sender, queue, verifying, root: dir.to_owned(), raised: OnceCell::new() };
+        Ok(Self { inner: Arc::new(StoreInner { shared, writer }) })
     }
 
     /// Creates an in-memory store for simulations. It behaves the same, without threads or blocking.

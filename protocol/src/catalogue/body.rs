@@ -32,6 +32,8 @@ pub(super) const LONGEST_FIXED_BYTES: usize = FIXED_BYTES + MAX_INLINE_ENTRIES *
 const REMOVED: u8 = 1;
 /// Flag of a removal signed by a peer other than the publisher.
 pub(super) const ON_BEHALF: u8 = 2;
+/// Flag of a manifest that is a prefix tree. Releases that cannot read it skip the publication for the unknown flag.
+const PREFIX_TREE: u8 = 4;
 /// Offset of the flags in a body.
 pub(super) const FLAGS_OFFSET: usize = 1;
 /// Tag and length that precede a wrapped key at the start of the extension area.
@@ -93,12 +95,13 @@ fn check_listing(publication: &Publication) -> Result<(), InvalidPublication> {
                 return wrong("the root is missing");
             }
         }
-        ChunkListing::Manifest(manifest) => {
+        ChunkListing::Manifest(manifest) | ChunkListing::PrefixTree(manifest) => {
             if chunks <= MAX_INLINE_ENTRIES as u64 {
                 return wrong("so few chunks must be listed inline");
             }
             // The root of a single-leaf manifest is the leaf itself.
-            let codec = if chunks <= LEAF_ENTRIES as u64 { Codec::Raw } else { Codec::DagPb };
+            let codec =
+                if chunks <= LEAF_ENTRIES as u64 || publication.has_prefix_tree() { Codec::Raw } else { Codec::DagPb };
             if (manifest.codec, manifest.hash.code) != (codec, HashCode::Blake3) {
                 return wrong("the manifest's CID has the wrong type for this chunk count");
             }
@@ -118,9 +121,10 @@ pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) 
     let name = publication.name.as_deref().unwrap_or("");
     let texts = 2 + name.len() + publication.label.len();
     let mut body = Vec::with_capacity(LONGEST_FIXED_BYTES + texts + 2 + length + spare);
+    let flag = |flag, set| if set { flag } else { 0 };
     body.extend_from_slice(&[
         FORMAT_VERSION,
-        if publication.removed { REMOVED } else { 0 },
+        flag(REMOVED, publication.removed) | flag(PREFIX_TREE, publication.has_prefix_tree()),
         publication.kind.code(),
         publication.replicas,
     ]);
@@ -133,7 +137,9 @@ pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) 
     }
     match &publication.listing {
         ChunkListing::Inline(entries) => entries.iter().for_each(|entry| body.extend_from_slice(&entry.to_bytes())),
-        ChunkListing::Manifest(manifest) => body.extend_from_slice(&manifest.to_bytes()),
+        ChunkListing::Manifest(manifest) | ChunkListing::PrefixTree(manifest) => {
+            body.extend_from_slice(&manifest.to_bytes())
+        }
     }
     for text in [name, &publication.label] {
         // `check` limits both texts to 255 bytes. An empty name means no name.
@@ -153,7 +159,7 @@ pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) 
 /// length.
 pub(super) fn check_known(body: &[u8]) -> Result<(), InvalidPublication> {
     match *body {
-        [FORMAT_VERSION, flags, ..] if flags & !(REMOVED | ON_BEHALF) != 0 || flags == ON_BEHALF => {
+        [FORMAT_VERSION, flags, ..] if ![0, REMOVED, REMOVED | ON_BEHALF].contains(&(flags & !PREFIX_TREE)) => {
             Err(InvalidPublication::Flags(flags))
         }
         [FORMAT_VERSION, _, _, redundancy, ..] if !(MIN_REPLICAS..=MAX_REPLICAS).contains(&redundancy) => {
@@ -177,7 +183,7 @@ pub(super) fn decode(body: &[u8]) -> Result<(Publication, &[u8]), InvalidPublica
         *number = u64::from_be_bytes(take(rest)?);
     }
     let [size, version, floor, time_milliseconds, chunks] = numbers;
-    let listing = take_listing(rest, chunks)?;
+    let listing = take_listing(rest, chunks, flags & PREFIX_TREE != 0)?;
     let name = take_text(rest)?;
     let label = take_text(rest)?;
     let extension_bytes = usize::from(u16::from_be_bytes(take(rest)?));
@@ -221,10 +227,10 @@ pub(super) fn take_cid(rest: &mut &[u8]) -> Option<Cid> {
     Cid::from_bytes(&bytes).ok().filter(|cid| cid.to_bytes() == bytes)
 }
 
-fn take_listing(rest: &mut &[u8], chunks: u64) -> Result<ChunkListing, InvalidPublication> {
-    if chunks > MAX_INLINE_ENTRIES as u64 {
+fn take_listing(rest: &mut &[u8], chunks: u64, is_tree: bool) -> Result<ChunkListing, InvalidPublication> {
+    if is_tree || chunks > MAX_INLINE_ENTRIES as u64 {
         let manifest = take_cid(rest).ok_or(InvalidPublication::Listing("the manifest's CID is invalid"))?;
-        return Ok(ChunkListing::Manifest(manifest));
+        return Ok(if is_tree { ChunkListing::PrefixTree(manifest) } else { ChunkListing::Manifest(manifest) });
     }
     let entries = (0..chunks)
         .map(|_| ChunkRef::from_bytes(&take(rest)?).ok_or(InvalidPublication::Listing("an inline entry is malformed")));

@@ -274,6 +274,11 @@ impl CatalogueMap {
         versions.iter().rev().filter_map(|retained| self.read(retained.value, stored)).collect()
     }
 
+    /// Returns the number of an entry's retained versions, including those that cannot be read.
+    pub fn version_count(&self, publisher: &PeerId, key: &EntryKey) -> usize {
+        self.versions(publisher, key).map_or(0, |versions| versions.len())
+    }
+
     /// Returns the storage key of the retained publication `id`.
     pub fn key_of(&self, id: &PublicationId) -> Option<VersionKey> {
         self.ids.get(id).and_then(|handle| self.table.get(handle)).map(VersionRow::key)

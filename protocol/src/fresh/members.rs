@@ -86,6 +86,11 @@ impl QuorumMembers {
         self.stores
     }
 
+    /// Returns how this node's log began.
+    pub fn origin(&self) -> LogOrigin {
+        self.origin
+    }
+
     /// Returns another member's record, creating it if the limit allows.
     fn row(&mut self, peer: PeerId) -> Option<&mut MemberRecord> {
         if peer == self.local {
@@ -179,6 +184,11 @@ impl QuorumMembers {
             0 => self.was_complete || self.origin == LogOrigin::Founding || (all && self.founding_delay_passed),
             _ => all || introduced >= required_introductions(others),
         }
+    }
+
+    /// Returns whether this node or any member is known to have been complete.
+    pub fn is_founded(&self) -> bool {
+        self.was_complete || self.is_complete() || self.rows.values().any(|row| row.complete)
     }
 
     /// Returns this node's own record to save if the node has just become complete for the first time.

@@ -1,6 +1,9 @@
 //! Writes a manifest from entries in key order, emitting chunks as they fill.
 
-use super::{ChunkListing, ENTRY_BYTES, LEAF_BYTES, LEAF_ENTRIES, MAX_ENTRIES, MAX_INLINE_ENTRIES, ManifestRef};
+use super::{
+    ChunkListing, ENTRY_BYTES, LEAF_BYTES, LEAF_ENTRIES, MAX_ENTRIES, MAX_INLINE_ENTRIES, ManifestForm, ManifestRef,
+    prefix_tree::PrefixTreeWriter,
+};
 use crate::{
     Chunk, ChunkRef, Codec, Key, MAX_CHUNK_BYTES,
     dag::{DagLink, FileBuilder, FileMetadata},
@@ -18,16 +21,21 @@ pub enum ManifestWriteError {
     /// The manifest already has the maximum number of entries.
     #[error("a manifest lists at most {MAX_ENTRIES} chunks")]
     TooMany,
+    /// More keys share their first 64 bits than fit in a leaf. Crafting them takes about 2^68 hashes.
+    #[error("too many chunks have nearly the same key")]
+    TooDense,
 }
 
 /// Streaming manifest writer. Buffers one leaf and one node's links per level: under 200 KiB.
 #[derive(Debug)]
 pub struct ManifestWriter {
-    /// The leaf that is being filled, never full between calls.
+    /// The leaf that is being filled, never full between calls. For a prefix tree, the entries of an inline listing.
     leaf: Vec<ChunkRef>,
     last: Option<Key>,
     entries: u64,
     builder: FileBuilder,
+    /// Takes the place of `builder` for a prefix tree.
+    tree: Option<PrefixTreeWriter>,
 }
 
 impl Default for ManifestWriter {
@@ -37,14 +45,20 @@ impl Default for ManifestWriter {
 }
 
 impl ManifestWriter {
-    /// Creates an empty writer.
+    /// Creates a writer of a flat manifest.
     pub fn new() -> Self {
-        let builder = FileBuilder::new(FileMetadata::default());
-        Self { leaf: Vec::with_capacity(LEAF_ENTRIES), last: None, entries: 0, builder }
+        Self::with_form(ManifestForm::Flat)
     }
 
-    /// Adds an entry whose key is above all earlier keys. Appends completed chunks to `out`: usually none, at most a
-    /// leaf and one node per level. An error leaves the writer unchanged.
+    /// Creates a writer of the given form.
+    pub fn with_form(form: ManifestForm) -> Self {
+        let tree = (form == ManifestForm::PrefixTree).then(PrefixTreeWriter::default);
+        let builder = FileBuilder::new(FileMetadata::default());
+        Self { leaf: Vec::with_capacity(LEAF_ENTRIES), last: None, entries: 0, builder, tree }
+    }
+
+    /// Adds an entry whose key is above all earlier keys. Appends completed chunks to `out`. An error leaves the
+    /// writer unchanged.
     pub fn push(&mut self, entry: ChunkRef, out: &mut Vec<Chunk>) -> Result<(), ManifestWriteError> {
         let key = entry.key();
         if self.last.is_some_and(|last| key <= last) {
@@ -56,9 +70,14 @@ impl ManifestWriter {
         if self.entries == MAX_ENTRIES {
             return Err(ManifestWriteError::TooMany);
         }
+        if let Some(tree) = &mut self.tree {
+            tree.push(&key, entry, out)?;
+        }
         self.last = Some(key);
         self.entries += 1;
-        self.leaf.push(entry);
+        if self.tree.is_none() || self.leaf.len() < MAX_INLINE_ENTRIES {
+            self.leaf.push(entry);
+        }
         if self.leaf.len() == LEAF_ENTRIES {
             self.flush_leaf(out);
         }
@@ -76,6 +95,9 @@ impl ManifestWriter {
         if self.entries == 0 {
             return None;
         }
+        if let Some(tree) = self.tree {
+            return Some(ManifestRef { root: tree.finish(out)?, entries: self.entries });
+        }
         if !self.leaf.is_empty() {
             self.flush_leaf(out);
         }
@@ -88,7 +110,9 @@ impl ManifestWriter {
             // No leaf has been flushed yet, so all entries are still buffered.
             return ChunkListing::Inline(self.leaf);
         }
+        let is_tree = self.tree.is_some();
         match self.finish(out) {
+            Some(manifest) if is_tree => ChunkListing::PrefixTree(manifest.root),
             Some(manifest) => ChunkListing::Manifest(manifest.root),
             None => ChunkListing::Inline(Vec::new()),
         }

@@ -19,6 +19,8 @@ use super::{GC_WAIT_GRACES, LocalTime, PeerView, ReferenceRow, view::MAX_PEERS};
 
 /// Minimum interval between full scans, capped by the grace period. A million rows take seconds of CPU time.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// Expired chunks are collected at most this often per grace period. Otherwise each dropped version would cost a scan.
+const SCANS_PER_GRACE: u32 = 24;
 /// Interval between barrier checks when nothing has changed. Departed peers expire with time alone.
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval between catch-up requests to one peer, capped by the grace period.
@@ -49,6 +51,8 @@ pub(super) struct GcSchedule {
     grace_ends: Option<LocalTime>,
     /// Earliest time at which an expired row that waits for the barrier became unreferenced.
     blocked: Option<LocalTime>,
+    /// Earliest time of the next scan for expired chunks.
+    next_scan: Instant,
     /// When the next action was last computed.
     last_check: Option<Instant>,
     /// Whether a catch-up completed or peers changed since the last check, or a connected peer is awaited.
@@ -67,6 +71,7 @@ impl GcSchedule {
             requested: BTreeMap::new(),
             grace_ends: None,
             blocked: None,
+            next_scan: now,
             last_check: None,
             dirty: false,
             paused_until: None,
@@ -160,11 +165,12 @@ impl GcSchedule {
             return None;
         }
         (self.last_check, self.dirty) = (Some(now), false);
-        let expired = self.grace_ends.is_some_and(|ends| ends <= self.local_time(now));
+        let expired = self.next_scan <= now && self.grace_ends.is_some_and(|ends| ends <= self.local_time(now));
         let unblocked = self.blocked.is_some_and(|unreferenced| unreferenced < self.barrier(now, view))
             && self.paused_until.is_none();
         if expired || unblocked {
             (self.grace_ends, self.blocked) = (None, None);
+            self.next_scan = now + self.grace / SCANS_PER_GRACE;
             return Some(GcAction::Scan);
         }
         let unreferenced = self.blocked?;
@@ -191,7 +197,7 @@ impl GcSchedule {
         let after = |wait: Duration| self.last_check.map_or(started, |at| at + wait);
         let interval = self.cap_to_grace(SCAN_INTERVAL);
         let blocked = self.blocked.map(|_| after(if self.dirty { interval } else { IDLE_INTERVAL }));
-        let ends = ends.map(|ends| ends.max(after(interval)));
+        let ends = ends.map(|ends| ends.max(after(interval)).max(self.next_scan));
         ends.into_iter().chain(blocked).min()
     }
 

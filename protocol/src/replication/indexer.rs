@@ -5,6 +5,8 @@
 //! ranges](super::assigned_ranges), which change with the peers. Rows record each reference by id, so indexing is
 //! idempotent.
 //!
+//! A [history](super::history) is indexed like one publication, and read again whenever it is reported as live.
+//!
 //! A pin is indexed like a publication with [`PIN`] copies, always over the whole keyspace.
 //!
 //! Listings are kept only while work is pending. The listing of a [settled](super::settled) publication is requested
@@ -28,7 +30,7 @@ use super::{
     peer_rank::PeerRank,
     settled::{IndexCoverage, SettledPublications},
 };
-use crate::{manifest::ChunkListing, state_machine::StateMachine};
+use crate::state_machine::StateMachine;
 
 /// Initial backoff after a failed manifest read. It doubles up to `MAX_BACKOFF`.
 const MIN_BACKOFF: Duration = Duration::from_secs(60);
@@ -52,9 +54,13 @@ struct IndexerTask {
     touched: Arc<KeyRangeSet>,
     /// Whether the publication has ended, so that its references must be removed.
     gone: bool,
+    /// Whether a history may have changed since its last successful read began.
+    changed: bool,
     /// Replay round in which the publication was last reported.
     round: u16,
     first_seen: Instant,
+    /// The value of `first_seen` at the first of the current run of failed reads.
+    failing_since: Option<Instant>,
     reading: Option<IndexRead>,
     tries: u32,
     /// Time of the next attempt after a failed read.
@@ -64,7 +70,20 @@ struct IndexerTask {
 impl IndexerTask {
     /// Creates the task for a live publication.
     fn new(source: IndexerSource, covered: Arc<KeyRangeSet>, touched: Arc<KeyRangeSet>, first_seen: Instant) -> Self {
-        Self { source, covered, touched, gone: false, round: 0, first_seen, reading: None, tries: 0, retry_at: None }
+        let changed = source.is_history();
+        Self {
+            source,
+            covered,
+            touched,
+            gone: false,
+            changed,
+            round: 0,
+            first_seen,
+            failing_since: None,
+            reading: None,
+            tries: 0,
+            retry_at: None,
+        }
     }
 }
 
@@ -246,13 +265,18 @@ impl ManifestIndexer {
     /// Handles a new or replayed live publication.
     fn on_live(&mut self, now: Instant, source: IndexerSource, covered: Arc<KeyRangeSet>, unverified: bool) {
         let (id, copies) = (source.publication, source.copies);
-        let verify = self.verifying.remove(&id);
+        let (verify, is_history) = (self.verifying.remove(&id), source.is_history());
         self.settled.mark_replayed(id, self.round);
-        if self.settled.get(id).is_some_and(|cover| cover.complete && !verify) {
+        if self.settled.get(id).is_some_and(|cover| cover.complete && !verify && !is_history) {
             return;
         }
         let full = self.pending() >= MAX_PENDING;
-        if full && self.settled.get(id).is_some() {
+        if full && let Some(cover) = self.settled.get(id).cloned() {
+            // A new version pauses garbage collection while it is parked, too.
+            let (seen, outdated) = (self.seconds(now), IndexCoverage { complete: false, ..cover.clone() });
+            if is_history && !self.settled.put(id, outdated, seen, self.round) {
+                self.settled.put(id, cover, seen, self.round);
+            }
             self.needs_replay = true;
             if verify {
                 self.verifying.insert(id);
@@ -261,10 +285,11 @@ impl ManifestIndexer {
         }
         if let Some((cover, seen)) = self.settled.take(id) {
             // Rows stay valid during verification, so garbage collection is not paused.
-            let covered = if cover.complete { Arc::default() } else { cover.covered };
-            let task = IndexerTask::new(source, covered, cover.touched, self.instant(now, seen));
+            let covered = if cover.complete && verify { Arc::default() } else { cover.covered };
+            let first_seen = if is_history { now } else { self.instant(now, seen) };
+            let task = IndexerTask::new(source, covered, cover.touched, first_seen);
             self.tasks.insert(id, IndexerTask { round: self.round, ..task });
-            if cover.complete {
+            if cover.complete && !is_history {
                 self.ready.insert(id);
             } else {
                 self.schedule(id);
@@ -274,8 +299,19 @@ impl ManifestIndexer {
         if let Some(task) = self.tasks.get_mut(&id) {
             task.round = self.round;
             // The publication was restored before its references were removed. The task may lack its listing.
-            if std::mem::take(&mut task.gone) {
+            let restored = std::mem::take(&mut task.gone);
+            if restored {
                 self.digest.toggle(id);
+            }
+            if is_history {
+                task.changed = true;
+                if let Some(retry_at) = task.retry_at.take() {
+                    self.waiting.remove(&(retry_at, id));
+                }
+                self.unindexed.remove(&(task.first_seen, id));
+                task.first_seen = now;
+            }
+            if restored || is_history {
                 task.source = source;
                 self.schedule(id);
             }
@@ -286,7 +322,7 @@ impl ManifestIndexer {
         let touched = covered.clone();
         let covered = if *covered == *assigned { assigned.clone() } else { Arc::new(covered.intersection(&assigned)) };
         // An earlier run may have indexed all assigned ranges.
-        let complete = !covered.is_empty() && assigned.difference(&covered).is_empty();
+        let complete = !is_history && !covered.is_empty() && assigned.difference(&covered).is_empty();
         if (full && !complete || unverified && complete) && copies != PIN {
             let cover =
                 IndexCoverage { copies, covered: covered.clone(), touched: touched.clone(), complete, unverified };
@@ -348,6 +384,11 @@ impl ManifestIndexer {
             return;
         }
         let Some(task) = self.tasks.get_mut(&id) else { return };
+        // An update that is running or will be retried reads only differences, so a rebuild must follow.
+        if task.source.is_history() && (task.reading.is_some() || task.retry_at.is_some()) {
+            task.covered = Arc::default();
+            task.reading.iter_mut().for_each(|read| read.covers = Arc::default());
+        }
         if task.gone || task.reading.is_some() || task.retry_at.is_some() || task.covered.is_empty() {
             return;
         }
@@ -410,14 +451,15 @@ impl ManifestIndexer {
             return;
         }
         // An earlier run indexed all assigned ranges.
-        if !task.gone && !task.covered.is_empty() && assigned.difference(&task.covered).is_empty() {
+        if !task.gone && !task.changed && !task.covered.is_empty() && assigned.difference(&task.covered).is_empty() {
             self.finish(id);
             return;
         }
         let (add, source) = (!task.gone, task.source.clone());
         let covers = if add { assigned } else { Arc::default() };
         let purged = !add && task.tries > 0;
-        let slow = purged || matches!(source.listing, ChunkListing::Manifest(_));
+        let slow = purged || source.listing.manifest().is_some();
+        task.changed = false;
         task.reading = Some(IndexRead { add, covers: covers.clone(), slow });
         self.reading += 1;
         self.slow_reads += usize::from(slow);
@@ -457,20 +499,26 @@ impl ManifestIndexer {
         if !complete {
             let wait = MIN_BACKOFF.saturating_mul(1 << task.tries.min(16)).min(MAX_BACKOFF);
             task.tries += 1;
-            if task.gone {
-                // An ended publication is purged instead of retried.
+            let since = *task.failing_since.get_or_insert(task.first_seen);
+            let changed = std::mem::replace(&mut task.changed, task.source.is_history());
+            if task.gone || changed {
+                // An ended publication is purged instead of retried, and a new version need not wait.
                 self.schedule(id);
             } else {
+                // Once they were tried, new versions must not prolong the pause that an unreadable version causes.
+                if self.unindexed.remove(&(std::mem::replace(&mut task.first_seen, since), id)) {
+                    self.unindexed.insert((since, id));
+                }
                 task.retry_at = Some(now + wait);
                 self.waiting.insert((now + wait, id));
             }
             return;
         }
-        task.tries = 0;
+        (task.tries, task.failing_since) = (0, None);
         if add {
             task.covered =
                 if Arc::ptr_eq(&covers, &assigned) { covers } else { Arc::new(covers.intersection(&assigned)) };
-            if !task.gone && assigned.difference(&task.covered).is_empty() {
+            if !task.gone && !task.changed && assigned.difference(&task.covered).is_empty() {
                 self.finish(id);
             } else {
                 self.schedule(id);

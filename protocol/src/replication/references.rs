@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
+use bytes::Buf as _;
 use libp2p_identity::PeerId;
 
+use super::history::VersionSpan;
 use crate::{ChunkRef, key::Key, manifest::ENTRY_BYTES};
 
 /// Seconds on a node's local clock, which is monotonic, advances only while the node runs and is saved on disk. It is
@@ -31,18 +33,75 @@ pub const MAX_REFERENCES: usize = 16;
 /// want this many.
 pub const PIN: u8 = 0x80;
 
-/// A publication or local pin that references a chunk.
+/// A publication, history or local pin that references a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Referrer {
-    /// The eight-byte id of the publication or pin.
+    /// The eight-byte id of the publication, history or pin.
     pub publication: u64,
     /// Wanted copies, or [`PIN`] for a pin.
     pub copies: u8,
 }
 
-impl Referrer {
+/// The versions of a [history](super::history) that need a chunk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SpanReference {
+    /// The epoch in which the history was last rebuilt.
+    pub epoch: u32,
+    /// Whether the chunk is needed as a node of the manifests. A file with the same bytes has its own reference.
+    pub is_node: bool,
+    /// The versions.
+    pub versions: VersionSpan,
+}
+
+/// A reference as a row holds it. Only a history has a span.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct RowReference {
+    by: Referrer,
+    span: Option<SpanReference>,
+}
+
+/// Flag bit, in the byte of the copies, of a reference that a span follows.
+const HAS_SPAN: u8 = 0x40;
+/// Flag bits of an encoded span. Most spans contain all versions, and then have no numbers.
+const IS_NODE: u8 = 1;
+const HAS_NUMBERS: u8 = 2;
+/// Length of a reference with a span and its numbers.
+const MAX_REFERENCE_BYTES: usize = 30;
+
+impl RowReference {
+    /// Returns the fields that tell the references of a row apart.
+    fn identity(&self) -> (u64, Option<bool>) {
+        (self.by.publication, self.span.map(|span| span.is_node))
+    }
+
     fn is_pin(&self) -> bool {
-        self.copies == PIN
+        self.by.copies == PIN
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.by.publication.to_be_bytes());
+        let Some(SpanReference { epoch, is_node, versions }) = self.span else { return out.push(self.by.copies) };
+        let has_numbers = versions != VersionSpan::ALL;
+        out.extend([self.by.copies | HAS_SPAN, u8::from(is_node) * IS_NODE + u8::from(has_numbers) * HAS_NUMBERS]);
+        out.extend_from_slice(&epoch.to_be_bytes());
+        if has_numbers {
+            out.extend([versions.first, versions.last].into_iter().flat_map(u64::to_be_bytes));
+        }
+    }
+
+    fn decode(rest: &mut &[u8]) -> Option<Self> {
+        let (publication, copies) = (rest.try_get_u64().ok()?, rest.try_get_u8().ok()?);
+        let by = Referrer { publication, copies: copies & !HAS_SPAN };
+        if copies & HAS_SPAN == 0 {
+            return Some(Self { by, span: None });
+        }
+        let (flags, epoch) = (rest.try_get_u8().ok()?, rest.try_get_u32().ok()?);
+        let versions = match flags & !IS_NODE {
+            0 => VersionSpan::ALL,
+            HAS_NUMBERS => VersionSpan { first: rest.try_get_u64().ok()?, last: rest.try_get_u64().ok()? },
+            _ => return None,
+        };
+        Some(Self { by, span: Some(SpanReference { epoch, is_node: flags & IS_NODE != 0, versions }) })
     }
 }
 
@@ -69,7 +128,7 @@ pub struct ReferenceRow {
     /// The chunk's CID and length.
     pub entry: ChunkRef,
     /// At most [`MAX_REFERENCES`] publications and pins.
-    references: Vec<Referrer>,
+    references: Vec<RowReference>,
     /// Whether a publication's reference did not fit.
     overflow: bool,
     /// Whether a pin's reference did not fit.
@@ -119,10 +178,49 @@ impl ReferenceRow {
     }
 
     /// Adds a reference from a publication or pin.
-    pub fn add_reference(&mut self, reference: Referrer) {
+    pub fn add_reference(&mut self, by: Referrer) {
+        self.insert(RowReference { by, span: None });
+    }
+
+    /// Records that these versions of a history need the chunk. The span of another epoch is replaced.
+    pub fn include_versions(&mut self, by: Referrer, mut span: SpanReference) {
+        if let Some((_, known)) = self.find_span(by.publication, &span) {
+            span.versions = span.versions.including(known);
+        }
+        self.insert(RowReference { by, span: Some(span) });
+    }
+
+    /// Records that these versions of a history do not need the chunk. The span of another epoch is left alone.
+    pub fn exclude_versions(&mut self, history: u64, span: SpanReference, now: LocalTime) {
+        let Some((at, known)) = self.find_span(history, &span) else { return };
+        match known.excluding(span.versions) {
+            Some(versions) => self.references[at].span = Some(SpanReference { versions, ..span }),
+            None => self.remove_if(now, |known| known.identity() == (history, Some(span.is_node))),
+        }
+    }
+
+    /// Removes a history's references from before its rebuild in `epoch`.
+    pub fn sweep(&mut self, history: u64, epoch: u32, now: LocalTime) {
+        self.remove_if(now, |known| {
+            known.by.publication == history && known.span.is_some_and(|span| span.epoch < epoch)
+        });
+    }
+
+    /// Yields the id and epoch of each reference from a history.
+    pub fn epochs(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+        self.references.iter().filter_map(|known| Some((known.by.publication, known.span?.epoch)))
+    }
+
+    /// Returns the index and versions of a history's reference that has the role and epoch of `like`.
+    fn find_span(&self, history: u64, like: &SpanReference) -> Option<(usize, VersionSpan)> {
+        let at = self.references.iter().position(|known| known.identity() == (history, Some(like.is_node)))?;
+        self.references[at].span.filter(|span| span.epoch == like.epoch).map(|span| (at, span.versions))
+    }
+
+    fn insert(&mut self, reference: RowReference) {
         (self.was_referenced, self.uploader) = (true, None);
-        if let Some(known) = self.references.iter_mut().find(|known| known.publication == reference.publication) {
-            known.copies = reference.copies;
+        if let Some(known) = self.references.iter_mut().find(|known| known.identity() == reference.identity()) {
+            *known = reference;
         } else if self.references.len() < MAX_REFERENCES {
             self.references.push(reference);
         } else if !reference.is_pin() {
@@ -138,8 +236,12 @@ impl ReferenceRow {
 
     /// Removes the reference of a publication or pin at time `now`.
     pub fn remove_reference(&mut self, publication: u64, now: LocalTime) {
+        self.remove_if(now, |reference| reference.by.publication == publication);
+    }
+
+    fn remove_if(&mut self, now: LocalTime, ends: impl Fn(&RowReference) -> bool) {
         let before = self.references.len();
-        self.references.retain(|reference| reference.publication != publication);
+        self.references.retain(|reference| !ends(reference));
         if self.references.len() < before && !self.is_referenced() {
             self.unreferenced_at = now;
         }
@@ -157,7 +259,7 @@ impl ReferenceRow {
 
     /// Returns whether a pin keeps the chunk on this node.
     pub fn is_pinned(&self) -> bool {
-        self.pin_overflow || self.references.iter().any(Referrer::is_pin)
+        self.pin_overflow || self.references.iter().any(RowReference::is_pin)
     }
 
     /// Returns whether a publication or pin references the chunk, which protects it from garbage collection.
@@ -183,18 +285,18 @@ impl ReferenceRow {
 
     /// Returns whether the row records a reference from this publication or pin.
     pub fn has_reference(&self, publication: u64) -> bool {
-        self.references.iter().any(|reference| reference.publication == publication)
+        self.references.iter().any(|reference| reference.by.publication == publication)
     }
 
     /// Yields the ids of the recorded publications and pins.
     pub fn publications(&self) -> impl Iterator<Item = u64> + '_ {
-        self.references.iter().map(|reference| reference.publication)
+        self.references.iter().map(|reference| reference.by.publication)
     }
 
     /// Returns the wanted copies, or 0 if no publication references the chunk.
     pub fn copies(&self) -> u8 {
         let publications = self.references.iter().filter(|reference| !reference.is_pin());
-        let max = publications.map(|reference| reference.copies).max().unwrap_or(0);
+        let max = publications.map(|reference| reference.by.copies).max().unwrap_or(0);
         if self.overflow { max.max(MAX_COPIES) } else { max }
     }
 
@@ -209,9 +311,9 @@ impl ReferenceRow {
         (!self.is_referenced()).then(|| self.unreferenced_at.max(self.renewed_at).plus(grace))
     }
 
-    /// Encodes the row: the entry, two 8-byte times, flags, an optional 8-byte uploader, and 9 bytes per reference.
+    /// Encodes the row: the entry, two 8-byte times, flags, an optional 8-byte uploader, and the references.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(ENTRY_BYTES + 25 + 9 * self.references.len());
+        let mut bytes = Vec::with_capacity(ENTRY_BYTES + 25 + MAX_REFERENCE_BYTES * self.references.len());
         bytes.extend_from_slice(&self.entry.to_bytes());
         bytes.extend_from_slice(&self.unreferenced_at.0.to_be_bytes());
         bytes.extend_from_slice(&self.renewed_at.0.to_be_bytes());
@@ -220,10 +322,7 @@ impl ReferenceRow {
         let flags = flags.into_iter().chain([(self.uploader.is_some(), HAS_UPLOADER)]);
         bytes.push(flags.filter(|(is, _)| *is).map(|(_, flag)| flag).sum());
         bytes.extend(self.uploader.into_iter().flat_map(|UploaderId(uploader)| uploader.to_be_bytes()));
-        for reference in &self.references {
-            bytes.extend_from_slice(&reference.publication.to_be_bytes());
-            bytes.push(reference.copies);
-        }
+        self.references.iter().for_each(|reference| reference.encode(&mut bytes));
         bytes
     }
 
@@ -233,25 +332,22 @@ impl ReferenceRow {
         let (unreferenced, rest) = rest.split_first_chunk::<8>()?;
         let (renewed, rest) = rest.split_first_chunk::<8>()?;
         let (flags, rest) = rest.split_first()?;
-        let (uploaded, rest) = match flags & HAS_UPLOADER {
+        let (uploaded, mut rest) = match flags & HAS_UPLOADER {
             0 => (None, rest),
             _ => rest
                 .split_first_chunk::<8>()
                 .map(|(uploader, rest)| (Some(UploaderId(u64::from_be_bytes(*uploader))), rest))?,
         };
-        if *flags > OVERFLOW | WAS_REFERENCED | PIN_OVERFLOW | HAS_UPLOADER
-            || rest.len() > 9 * MAX_REFERENCES
-            || rest.len() % 9 != 0
-        {
+        let mut references = Vec::new();
+        while !rest.is_empty() && references.len() < MAX_REFERENCES {
+            references.push(RowReference::decode(&mut rest)?);
+        }
+        if *flags > OVERFLOW | WAS_REFERENCED | PIN_OVERFLOW | HAS_UPLOADER || !rest.is_empty() {
             return None;
         }
-        let reference = |bytes: &[u8]| {
-            let (publication, copies) = bytes.split_first_chunk::<8>()?;
-            Some(Referrer { publication: u64::from_be_bytes(*publication), copies: *copies.first()? })
-        };
         Some(Self {
             entry: ChunkRef::from_bytes(entry)?,
-            references: rest.chunks(9).map(reference).collect::<Option<_>>()?,
+            references,
             overflow: flags & OVERFLOW != 0,
             pin_overflow: flags & PIN_OVERFLOW != 0,
             was_referenced: flags & WAS_REFERENCED != 0,
@@ -275,6 +371,12 @@ pub enum RowChange {
     AddReference(ChunkRef, Referrer, LocalTime),
     /// A publication no longer references the chunk.
     RemoveReference(u64, LocalTime),
+    /// [`ReferenceRow::include_versions`].
+    Include(ChunkRef, Referrer, SpanReference, LocalTime),
+    /// [`ReferenceRow::exclude_versions`].
+    Exclude(Referrer, SpanReference, LocalTime),
+    /// [`ReferenceRow::sweep`].
+    Sweep(u64, u32, LocalTime),
     /// Deletes the row if it still has these bytes.
     DeleteIfEqual(Vec<u8>),
 }
@@ -282,6 +384,10 @@ pub enum RowChange {
 impl RowChange {
     /// Encodes the change for [`merge`], in at most 1 + [`MAX_ROW_BYTES`] bytes.
     pub fn to_bytes(&self) -> Vec<u8> {
+        let with_span = |mut bytes: Vec<u8>, by: &Referrer, span: &SpanReference| {
+            RowReference { by: *by, span: Some(*span) }.encode(&mut bytes);
+            bytes
+        };
         match self {
             Self::Renew(entry, now) => [&[0][..], &entry.to_bytes(), &now.0.to_be_bytes()].concat(),
             Self::AddReference(entry, reference, now) => {
@@ -297,6 +403,13 @@ impl RowChange {
             }
             Self::RenewFor(entry, uploader, now) => {
                 [&[5][..], &entry.to_bytes(), &uploader.0.to_be_bytes(), &now.0.to_be_bytes()].concat()
+            }
+            Self::Include(entry, by, span, now) => {
+                with_span([&[6][..], &entry.to_bytes(), &now.0.to_be_bytes()].concat(), by, span)
+            }
+            Self::Exclude(by, span, now) => with_span([&[7][..], &now.0.to_be_bytes()].concat(), by, span),
+            Self::Sweep(history, epoch, now) => {
+                [&[8][..], &history.to_be_bytes(), &now.0.to_be_bytes(), &epoch.to_be_bytes()].concat()
             }
         }
     }
@@ -318,13 +431,22 @@ impl RowChange {
                     (entry(&rest[..40])?, UploaderId(number(&rest[40..48])?), LocalTime(number(&rest[48..])?));
                 if *kind == 4 { Self::Upload(entry, uploader, now) } else { Self::RenewFor(entry, uploader, now) }
             }
+            (6, 48..) => {
+                let RowReference { by, span } = RowReference::decode(&mut &rest[48..])?;
+                Self::Include(entry(&rest[..40])?, by, span?, LocalTime(number(&rest[40..48])?))
+            }
+            (7, 8..) => {
+                let RowReference { by, span } = RowReference::decode(&mut &rest[8..])?;
+                Self::Exclude(by, span?, LocalTime(number(&rest[..8])?))
+            }
+            (8, 20) => Self::Sweep(number(&rest[..8])?, (&rest[16..]).get_u32(), LocalTime(number(&rest[8..16])?)),
             _ => return None,
         })
     }
 }
 
 /// Maximum length of an encoded row.
-pub const MAX_ROW_BYTES: usize = ENTRY_BYTES + 25 + 9 * MAX_REFERENCES;
+pub const MAX_ROW_BYTES: usize = ENTRY_BYTES + 25 + MAX_REFERENCE_BYTES * MAX_REFERENCES;
 
 /// Applies the output of [`RowChange::to_bytes`] to the `current` row. A malformed row counts as absent and is rebuilt
 /// by indexing. A malformed change is ignored.
@@ -358,190 +480,23 @@ pub fn merge(current: Option<&[u8]>, change: &[u8]) -> Option<Vec<u8>> {
             row.remove_reference(publication, now);
             Some(row)
         }
+        (row, Some(RowChange::Include(entry, by, span, now))) => {
+            let mut row = row.unwrap_or_else(|| ReferenceRow::new(entry, now));
+            row.include_versions(by, span);
+            Some(row)
+        }
+        (Some(mut row), Some(RowChange::Exclude(by, span, now))) => {
+            row.exclude_versions(by.publication, span, now);
+            Some(row)
+        }
+        (Some(mut row), Some(RowChange::Sweep(history, epoch, now))) => {
+            row.sweep(history, epoch, now);
+            Some(row)
+        }
         (row, _) => row,
     };
     changed.map(|row| row.to_bytes())
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use libp2p_identity::Keypair;
-    use proptest::{collection::vec, prelude::*};
-
-    use super::*;
-    use crate::{Cid, Codec};
-
-    const GRACE: Duration = Duration::from_secs(100);
-
-    fn row() -> ReferenceRow {
-        ReferenceRow::new(ChunkRef { cid: Cid::of(Codec::Raw, b"a chunk"), length: 7 }, LocalTime(10))
-    }
-
-    proptest! {
-        /// Compares a row with a map of references, repeating some steps. 17 copies stand for a pin.
-        #[test]
-        fn a_row_is_a_set_of_references(
-            steps in vec((0..20_u64, 0..=17_u8, any::<bool>()), 0..60),
-        ) {
-            let (mut row, mut model, mut overflowed) = (row(), BTreeMap::new(), false);
-            for (at, (publication, copies, twice)) in (11..).zip(steps) {
-                let copies = if copies > 16 { PIN } else { copies };
-                for _ in 0..=u8::from(twice) {
-                    if copies == 0 {
-                        let before = model.len();
-                        model.remove(&publication);
-                        row.remove_reference(publication, LocalTime(at));
-                        if before == 1 && model.is_empty() && !overflowed {
-                            prop_assert_eq!(row.unreferenced_at(), Some(LocalTime(at)));
-                        }
-                    } else {
-                        overflowed |= model.len() == MAX_REFERENCES && !model.contains_key(&publication);
-                        if model.len() < MAX_REFERENCES || model.contains_key(&publication) {
-                            model.insert(publication, copies);
-                        }
-                        row.add_reference(Referrer { publication, copies });
-                        if copies == PIN {
-                            prop_assert!(row.is_pinned(), "regardless of other references");
-                        }
-                    }
-                }
-                prop_assert_eq!(row.is_referenced(), overflowed || !model.is_empty());
-                prop_assert_eq!(row.unreferenced_at().is_none(), row.is_referenced());
-                if !overflowed {
-                    let publications = || model.values().copied().filter(|copies| *copies != PIN);
-                    prop_assert_eq!(row.copies(), publications().max().unwrap_or(0));
-                    prop_assert_eq!(row.is_published(), publications().count() > 0);
-                    prop_assert_eq!(row.is_pinned(), model.values().any(|copies| *copies == PIN));
-                }
-                prop_assert_eq!(ReferenceRow::from_bytes(&row.to_bytes()), Some(row.clone()));
-            }
-        }
-    }
-
-    #[test]
-    fn pin_wants_no_copies_and_is_removable_from_a_full_row() {
-        let pin = |publication| Referrer { publication, copies: PIN };
-        let mut row = row();
-        row.add_reference(pin(1));
-        assert!(row.is_pinned() && row.is_referenced() && !row.is_published());
-        assert_eq!((row.copies(), row.grace_ends(GRACE)), (0, None));
-        row.remove_reference(1, LocalTime(20));
-        assert_eq!(
-            (row.is_pinned(), row.grace_ends(GRACE)),
-            (false, Some(LocalTime(120))),
-            "from the end of the pin on"
-        );
-        // In a full row, the pin displaces a publication.
-        (1..=20).for_each(|publication| row.add_reference(Referrer { publication, copies: 3 }));
-        row.add_reference(pin(30));
-        assert!(row.has_reference(30) && row.is_pinned());
-        row.remove_reference(30, LocalTime(30));
-        assert!(!row.is_pinned() && row.is_published() && row.copies() == MAX_COPIES);
-        // A pin overflow lasts until the table is rebuilt.
-        (40..60).for_each(|publication| row.add_reference(pin(publication)));
-        (40..60).for_each(|publication| row.remove_reference(publication, LocalTime(40)));
-        assert!(row.is_pinned() && ReferenceRow::from_bytes(&row.to_bytes()).is_some_and(|row| row.is_pinned()));
-    }
-
-    #[test]
-    fn grace_runs_from_the_later_of_removal_and_renewal() {
-        let mut row = row();
-        assert_eq!(row.grace_ends(GRACE), Some(LocalTime(110)), "never referenced");
-        row.add_reference(Referrer { publication: 1, copies: 3 });
-        assert_eq!(row.grace_ends(GRACE), None);
-        row.remove_reference(2, LocalTime(20));
-        assert_eq!(row.grace_ends(GRACE), None, "a different publication was removed");
-        row.remove_reference(1, LocalTime(30));
-        row.remove_reference(1, LocalTime(50));
-        assert_eq!(row.grace_ends(GRACE), Some(LocalTime(130)), "the first removal counts");
-        row.renew(LocalTime(70));
-        row.renew(LocalTime(60));
-        assert_eq!(row.grace_ends(GRACE), Some(LocalTime(170)));
-        assert_eq!(LocalTime(1).plus(Duration::from_millis(1)), LocalTime(2));
-    }
-
-    #[test]
-    fn changes_merge_into_the_current_row() {
-        let (entry, one) = (row().entry, Referrer { publication: 1, copies: 3 });
-        let after = |row: Option<&[u8]>, change: RowChange| merge(row, &change.to_bytes());
-        let stored = after(None, RowChange::Renew(entry, LocalTime(10)));
-        assert_eq!(stored, Some(row().to_bytes()));
-        let referenced = after(stored.as_deref(), RowChange::AddReference(entry, one, LocalTime(20))).expect("a row");
-        assert_eq!(ReferenceRow::from_bytes(&referenced).map(|row| row.copies()), Some(3));
-        assert_eq!(
-            after(Some(&referenced), RowChange::DeleteIfEqual(row().to_bytes())),
-            Some(referenced.clone()),
-            "the row has changed"
-        );
-        let unreferenced = after(Some(&referenced), RowChange::RemoveReference(1, LocalTime(30))).expect("a row");
-        assert_eq!(ReferenceRow::from_bytes(&unreferenced).and_then(|row| row.unreferenced_at()), Some(LocalTime(30)));
-        assert_eq!(after(Some(&unreferenced), RowChange::DeleteIfEqual(unreferenced.clone())), None);
-        assert_eq!(after(None, RowChange::RemoveReference(1, LocalTime(30))), None, "a removal creates no row");
-        assert_eq!(merge(Some(&referenced), &[9, 9]), Some(referenced.clone()), "a malformed change is ignored");
-        assert_eq!(
-            after(Some(&[1, 2]), RowChange::RemoveReference(1, LocalTime(1))),
-            None,
-            "a malformed row is dropped"
-        );
-        const { assert!(MAX_ROW_BYTES < 256) };
-    }
-
-    #[test]
-    fn last_uploader_or_renewer_is_recorded_until_the_chunk_is_referenced() {
-        let (entry, one) = (row().entry, Referrer { publication: 1, copies: 3 });
-        let (a, b) = (UploaderId(7), UploaderId(8));
-        let after = |row: Option<&[u8]>, change: RowChange| merge(row, &change.to_bytes());
-        let read = |bytes: &Option<Vec<u8>>| ReferenceRow::from_bytes(bytes.as_deref().expect("a row")).expect("a row");
-        let uploaded = after(None, RowChange::Upload(entry, a, LocalTime(10)));
-        assert_eq!((read(&uploaded).uploader(), read(&uploaded).unreferenced_at()), (Some(a), Some(LocalTime(10))));
-        let taken = after(uploaded.as_deref(), RowChange::RenewFor(entry, b, LocalTime(50)));
-        assert_eq!((read(&taken).uploader(), read(&taken).grace_ends(GRACE)), (Some(b), Some(LocalTime(150))));
-        assert!(read(&taken).is_renewable(LocalTime(10_000), GRACE), "an add may take as long as it likes");
-        let own = after(taken.as_deref(), RowChange::Renew(entry, LocalTime(60)));
-        assert_eq!(read(&own).uploader(), None, "this node renewed it");
-
-        let referenced = after(taken.as_deref(), RowChange::AddReference(entry, one, LocalTime(70)));
-        let again = after(referenced.as_deref(), RowChange::RenewFor(entry, a, LocalTime(80)));
-        let once_more = after(referenced.as_deref(), RowChange::Upload(entry, a, LocalTime(80)));
-        assert_eq!(again, once_more);
-        assert_eq!((read(&again).uploader(), read(&again).is_published()), (None, true));
-        assert!(read(&again).is_renewable(LocalTime(10_000), GRACE));
-
-        let removed = after(again.as_deref(), RowChange::RemoveReference(1, LocalTime(100)));
-        assert!(
-            read(&removed).is_renewable(LocalTime(199), GRACE) && !read(&removed).is_renewable(LocalTime(200), GRACE)
-        );
-        let renewed = after(removed.as_deref(), RowChange::RenewFor(entry, a, LocalTime(199)));
-        assert_eq!((read(&renewed).uploader(), read(&renewed).grace_ends(GRACE)), (None, Some(LocalTime(299))));
-        assert!(!read(&renewed).is_renewable(LocalTime(200), GRACE), "a renewal does not count as a removal");
-        let back = after(renewed.as_deref(), RowChange::Upload(entry, a, LocalTime(250)));
-        assert_eq!(read(&back), read(&after(None, RowChange::Upload(entry, a, LocalTime(250)))), "treated as new");
-    }
-
-    #[test]
-    fn row_encoding_matches_the_specification() {
-        let peer = Keypair::ed25519_from_bytes([1; 32]).expect("32 bytes").public().to_peer_id();
-        let mut row = row();
-        row.renew_for(UploaderId::from(&peer), LocalTime(11));
-        let hex: String = row.to_bytes()[ENTRY_BYTES..].iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "000000000000000a000000000000000b082ea99e04b7226ebb");
-        row.add_reference(Referrer { publication: 0x0102_0304_0506_0708, copies: 3 });
-        let hex: String = row.to_bytes()[ENTRY_BYTES..].iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "000000000000000a000000000000000b02010203040506070803");
-    }
-
-    #[test]
-    fn malformed_rows_are_rejected() {
-        let bytes = row().to_bytes();
-        assert!((0..bytes.len()).all(|cut| ReferenceRow::from_bytes(&bytes[..cut]).is_none()));
-        let mut uploaded = row();
-        uploaded.record_upload(UploaderId(9), LocalTime(10));
-        let uploaded_bytes = uploaded.to_bytes();
-        assert_eq!(ReferenceRow::from_bytes(&uploaded_bytes), Some(uploaded));
-        assert!((0..uploaded_bytes.len()).all(|cut| ReferenceRow::from_bytes(&uploaded_bytes[..cut]).is_none()));
-        assert_eq!(ReferenceRow::from_bytes(&[&bytes[..], &[0; 8]].concat()), None);
-        assert_eq!(ReferenceRow::from_bytes(&[&bytes[..], &[0; 9 * 17]].concat()), None);
-    }
-}
+mod tests;

@@ -122,7 +122,7 @@ impl SettledPublications {
         let mut incomplete = false;
         for group in self.groups.iter_mut().filter(|group| group.members > 0 && group.cover.copies == copies) {
             let covered = group.cover.covered.intersection(assigned);
-            group.cover.complete = assigned.difference(&covered).is_empty();
+            group.cover.complete &= assigned.difference(&covered).is_empty();
             group.cover.covered = if covered == **assigned { assigned.clone() } else { Arc::new(covered) };
             incomplete |= !group.cover.complete;
         }

@@ -1,5 +1,8 @@
 //! Protocol versions, protocol names and version negotiation (`SPEC.md`, "How this may change").
 
+/// Feature bit of a node that reads prefix-tree manifests.
+pub const PREFIX_TREES: u64 = 1;
+
 /// The versions of a protocol that a node accepts: the newest and its predecessor, if any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VersionRange {
@@ -24,7 +27,7 @@ impl VersionRange {
 }
 
 /// The versions and features that a node supports. [`ProtocolSupport::default`] describes this build; tests simulate
-/// later builds.
+/// other builds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProtocolSupport {
     /// Versions of the chunk transfer protocol.
@@ -33,7 +36,7 @@ pub struct ProtocolSupport {
     pub catalogue: VersionRange,
     /// Versions of the audit protocol.
     pub audit: VersionRange,
-    /// Feature bits offered in greetings. None is defined yet.
+    /// Feature bits offered in greetings.
     pub features: u64,
 }
 
@@ -43,7 +46,7 @@ impl Default for ProtocolSupport {
             transfer: VersionRange::up_to(1),
             catalogue: VersionRange::up_to(1),
             audit: VersionRange::up_to(1),
-            features: 0,
+            features: PREFIX_TREES,
         }
     }
 }

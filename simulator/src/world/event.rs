@@ -10,12 +10,7 @@ use p2p_protocol::{
     replication::{KeyRangeSet, RepairInput, indexer::IndexerSource},
 };
 
-use crate::{
-    catalogue::{PublicationKey, Version},
-    client::AddStep,
-    node::NodeId,
-    trace::TraceEvent,
-};
+use crate::{catalogue::Version, client::AddStep, histories::RunningUpdate, node::NodeId, trace::TraceEvent};
 
 /// An event in the simulation queue.
 #[derive(Debug)]
@@ -82,6 +77,15 @@ pub(crate) enum Event {
         add: bool,
         covers: Arc<KeyRangeSet>,
     },
+    Update {
+        node: NodeId,
+        starts: u32,
+        job: Box<RunningUpdate>,
+    },
+    Sweep {
+        node: NodeId,
+        starts: u32,
+    },
     Purge {
         node: NodeId,
         starts: u32,
@@ -93,7 +97,6 @@ pub(crate) enum Event {
     },
     Gossip {
         node: NodeId,
-        key: PublicationKey,
         version: Version,
     },
     Client(AddStep),

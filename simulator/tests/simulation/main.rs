@@ -1,6 +1,7 @@
 //! Runs simulated networks through scripted and seeded histories.
 
 mod churn;
+mod histories;
 mod pins;
 mod scenarios;
 mod small;

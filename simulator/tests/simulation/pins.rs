@@ -1,15 +1,14 @@
 //! Scenarios for pins: whole local copies that do not count as replicas.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use p2p_protocol::Key;
 use p2p_simulator::{
     node::NodeId,
     trace::{CHUNK_BYTES, TraceEvent},
     world::{World, quick_settings},
 };
 
-use crate::steps::{HOUR, MINUTE, apply, held, wait};
+use crate::steps::{HOUR, MINUTE, apply, held, live, settle, wait};
 
 /// Chunks per add: enough for a manifest with two leaves and a parent.
 const CHUNKS: usize = 200;
@@ -24,18 +23,6 @@ fn network(nodes: usize, seed: u64) -> World {
 
 fn pinned(world: &World, node: NodeId) -> usize {
     world.nodes[node].disk.rows.values().filter(|stored| stored.held && stored.row.is_pinned()).count()
-}
-
-/// Returns all live chunks.
-fn live(world: &World) -> BTreeSet<Key> {
-    world.model.live().map(|(key, _)| *key).collect()
-}
-
-/// Waits for all grace periods and catch-ups, then checks the steady state.
-fn settle(world: &mut World) {
-    wait(world, quick_settings().grace * 10);
-    world.check_settled();
-    assert_eq!(world.model.violation, None);
 }
 
 #[test]

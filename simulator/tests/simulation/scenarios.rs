@@ -383,6 +383,8 @@ fn chunks_added_again_during_gc_survive() {
     for step in 0..100 {
         let mut world = network(6, 19, settings);
         add(&mut world, 0, 30, 3);
+        // The scan one grace period after the add must not postpone the one for the removal.
+        wait(&mut world, HOUR);
         apply(&mut world, TraceEvent::Remove(0));
         // All nodes free the chunks about twenty seconds after the grace period.
         wait(&mut world, settings.grace + Duration::from_secs(19) + Duration::from_millis(20) * step);

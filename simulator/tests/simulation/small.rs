@@ -2,7 +2,10 @@
 
 use std::ops::Range;
 
-use p2p_simulator::{trace::Trace, world::quick_settings};
+use p2p_simulator::{
+    trace::{Trace, TraceOutcome},
+    world::quick_settings,
+};
 
 /// Reads the seed for a single run: `P2P_TEST_SEED=… cargo test --workspace --test simulation first_fifty`.
 fn seed_from_env() -> Option<u64> {
@@ -11,10 +14,14 @@ fn seed_from_env() -> Option<u64> {
 
 /// Checks that no live chunk is lost, no removed chunk remains, and the network settles.
 fn run(seeds: Range<u64>) {
+    let mut reached = [0; 5];
     for seed in seed_from_env().map_or(seeds, |seed| seed..seed + 1) {
         let settings = quick_settings();
         let trace = Trace::small(seed, &settings);
-        if let Some(violation) = trace.run(settings, false).violation {
+        let TraceOutcome { violation, stats, .. } = trace.run(settings, false);
+        let counts = [stats.steps_between, stats.broken_steps, stats.interruptions, stats.sweeps, stats.unsent];
+        reached.iter_mut().zip(counts).for_each(|(seeds, count)| *seeds += u32::from(count > 0));
+        if let Some(violation) = violation {
             let shrunk = trace.shrink(settings);
             let outcome = shrunk.run(settings, true);
             panic!(
@@ -26,6 +33,7 @@ fn run(seeds: Range<u64>) {
             );
         }
     }
+    assert!(seed_from_env().is_some() || !reached.contains(&0), "the seeds miss a case of histories: {reached:?}");
 }
 
 // The seeds are split into four tests so that they run in parallel.

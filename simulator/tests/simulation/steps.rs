@@ -3,7 +3,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use p2p_protocol::{Key, replication::RepairConfig};
-use p2p_simulator::{node::NodeId, trace::TraceEvent, world::World};
+use p2p_simulator::{
+    node::NodeId,
+    trace::TraceEvent,
+    world::{World, quick_settings},
+};
 
 pub const HOUR: Duration = Duration::from_secs(3600);
 pub const MINUTE: Duration = Duration::from_secs(60);
@@ -34,4 +38,16 @@ pub fn apply(world: &mut World, event: TraceEvent) {
 pub fn held(world: &World, node: NodeId) -> BTreeSet<Key> {
     let rows = world.nodes[node].disk.rows.iter();
     rows.filter(|(_, stored)| stored.held).map(|(key, _)| *key).collect()
+}
+
+/// Returns all live chunks.
+pub fn live(world: &World) -> BTreeSet<Key> {
+    world.model.live().map(|(key, _)| *key).collect()
+}
+
+/// Waits for all grace periods and catch-ups, then checks the steady state.
+pub fn settle(world: &mut World) {
+    wait(world, quick_settings().grace * 10);
+    world.check_settled();
+    assert_eq!(world.model.violation, None);
 }

@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use p2p_protocol::{ChunkRef, Cid, manifest::ChunkListing};
+use p2p_protocol::{
+    ChunkRef, Cid,
+    manifest::{ChunkListing, ManifestForm},
+};
 use serde_json::Value;
 
 use super::{
@@ -36,7 +39,7 @@ pub fn record_chunks(chaos: &ChaosRun, content: u64, cid: &str, node: usize) {
     let mut chunks: BTreeSet<String> = entries.iter().map(|entry| entry.cid.to_string()).collect();
     entries.sort_by_key(ChunkRef::key);
     let mut manifest_chunks = Vec::new();
-    match ChunkListing::build(entries, &mut manifest_chunks) {
+    match ChunkListing::build(ManifestForm::PrefixTree, entries, &mut manifest_chunks) {
         Ok(_) => chunks.extend(manifest_chunks.iter().map(|chunk| chunk.cid().to_string())),
         Err(error) => return chaos.log.violation("broken", format!("stat of {cid} at {node}: {error}")),
     }

@@ -309,7 +309,9 @@ impl Daemon {
     /// As [`restart`](Self::restart).
     #[track_caller]
     pub fn restart_with_program(&mut self, program: Program) {
-        self.terminate();
+        if self.is_alive() {
+            self.terminate();
+        }
         self.options.program = program;
         self.restart();
     }

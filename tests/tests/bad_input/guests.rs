@@ -15,7 +15,9 @@ use std::{
 };
 
 use libtest_mimic::{Completion, Failed};
-use p2p_tests::process::{CommandOutput, Program, ScratchDir, isolate, reaper, text, tree, utf8};
+use p2p_tests::process::{
+    CommandOutput, Program, ScratchDir, TIMEOUT, isolate, reaper, text, tree, utf8, wait::check, wait_until,
+};
 
 use super::NODE;
 
@@ -42,6 +44,8 @@ fn run_as<S: AsRef<OsStr>>(
     let prefix = setpriv_prefix(user, group);
     let mut command = Command::new(&prefix[0]);
     isolate(&mut command);
+    // Scan records go to the guest's home.
+    command.envs(program.parent().map(|work| ("XDG_CACHE_HOME", work.join("home/.cache"))));
     command.args(&prefix[1..]).arg(program).arg("--data-dir").arg(data_dir).args(args).current_dir("/");
     CommandOutput::run(command)
 }
@@ -93,7 +97,7 @@ pub fn test() -> Result<Completion, Failed> {
     let options = Program(Box::leak(utf8(&program).to_owned().into_boxed_str())).daemon();
     let group = GROUP.to_string();
     let options = options.data_dir(&data_dir).prefix(setpriv_prefix(SERVICE, GROUP)).arguments(["--group", &group]);
-    let node = options.start();
+    let node = options.fast_repair("4s").start();
 
     // Files that only the guest can read are added, and the retrieved copies belong to the guest.
     let private = home.join("private");
@@ -112,6 +116,16 @@ pub fn test() -> Result<Completion, Failed> {
     tree::assert_same(&private, &copy);
     assert_eq!(fs::metadata(copy.join("exact")).expect("metadata").uid(), GUEST);
 
+    // The guest keeps its own scan record, and reads its files again if their chunks are gone.
+    assert!(home.join(".cache/p2p-node-scans").is_dir());
+    let add_again =
+        || run_as(guest, &program, &data_dir, ["add", "--json", "--name", "film", utf8(&private)]).ok().json();
+    assert_eq!(add_again()["chunks"], added["chunks"]);
+    node.run(["rm", "film"]).ok();
+    wait_until("the tree is freed", TIMEOUT, || check(node.status()["chunks"] == 0, "chunks are left"));
+    assert_eq!(add_again()["chunks_new"], added["chunks"]);
+    node.run(["verify", "film"]).ok();
+
     // Encrypted content works too.
     let file = private.join("over");
     let sealed = run_as(guest, &program, &data_dir, ["add", "--json", "--encrypt", utf8(&file)]).ok().json();
@@ -128,6 +142,13 @@ pub fn test() -> Result<Completion, Failed> {
             .ok();
         run_as(guest, &program, &data_dir, ["get", name, utf8(&copy)]).ok();
         tree::assert_same(&source, &copy);
+        // The guest has no key, but its record lets it reuse the chunks of the old file.
+        fs::File::options().append(true).open(&source).and_then(|mut file| file.write_all(b"more")).expect("append");
+        run_as(guest, &program, &data_dir, ["add", "--encrypt", "--chunker=size-1024", "--name", name, utf8(&source)])
+            .ok();
+        let got = run_as(guest, &program, &data_dir, ["get", "--json", name, utf8(&copy)]).ok().json();
+        assert!(got["from"][node.peer_id()].as_u64().is_some_and(|bytes| bytes < 100_000), "{got}");
+        tree::assert_same(&source, &copy);
     }
 
     // An unreadable file keeps its previous content, whichever Unicode form the entry's name is typed in.
@@ -138,9 +159,14 @@ pub fn test() -> Result<Completion, Failed> {
     run(&nightly).ok();
     mode(&file, 0);
     run(&nightly).expect_code(7);
-    // Read-only directories are moved in, merged into and replaced.
+    // Read-only directories are moved in, updated, merged into and replaced.
     let restored = home.join("Zürich");
     run(&["get", "Zürich", utf8(&home)]).ok();
+    fs::write(private.join(".hidden/later"), "later").expect("write file");
+    make_public(&private.join(".hidden/later"));
+    run(&nightly).expect_code(7);
+    run(&["get", "Zürich", utf8(&home)]).ok();
+    tree::assert_same(&private, &restored);
     fs::remove_dir_all(restored.join(".hidden")).expect("remove dir");
     for option in ["--merge", "--merge", "--force"] {
         assert!(run(&["get", "--json", "Zürich", utf8(&home), option]).ok().json()["aside"].is_null());

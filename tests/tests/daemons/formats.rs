@@ -3,9 +3,10 @@
 use std::{fs, path::Path, process::Stdio, time::Duration};
 
 use p2p_node::store::{
-    FORMAT, Store,
+    FORMAT, PUBLICATION_PREFIX, Store,
     format_1::{CONVERTED, PEERS},
 };
+use p2p_protocol::{catalogue::SignedPublication, manifest::ManifestForm};
 use p2p_tests::process::{
     Daemon, DaemonOptions, ScratchDir, TIMEOUT,
     fixture::FormatFixture,
@@ -76,6 +77,23 @@ fn fixture_of_every_format_matches_its_recorded_output() {
             node.run(["ls", "gone"]).failure(4, "not_found");
             node.run(["restore", "gone"]).ok();
         }
+    }
+}
+
+#[tokio::test]
+async fn fixtures_have_both_forms_of_manifest() {
+    for (format, form) in [(2, ManifestForm::Flat), (3, ManifestForm::PrefixTree)] {
+        let work = ScratchDir::new("manifest-forms");
+        let store = Store::open(&FormatFixture(format).unpack(work.path()), None).expect("open");
+        let form_of_tree = |value: &[u8]| {
+            // Position, event and network precede the publication.
+            let (publication, _) = SignedPublication::decode_trusted(&value[17..]).expect("valid").into_parts();
+            Some(publication.listing.manifest().filter(|_| publication.name.as_deref() == Some("tree"))?.0)
+        };
+        let forms: Vec<_> =
+            store.each_record(PUBLICATION_PREFIX).filter_map(|record| form_of_tree(&record.expect("read").1)).collect();
+        assert_eq!(forms, [form; 3]);
+        store.close().await.expect("close");
     }
 }
 

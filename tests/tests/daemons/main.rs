@@ -4,6 +4,7 @@
 
 use p2p_tests::process::Program;
 
+mod add_again;
 mod admission;
 mod attackers;
 mod car_archives;
@@ -18,6 +19,7 @@ mod forged_offers;
 mod formats;
 mod fresh_reads;
 mod gateway;
+mod get_again;
 mod hostile;
 mod io_counters;
 mod isolation;

@@ -1,20 +1,30 @@
 //! A rolling upgrade of a network that is in use.
 
-use std::env;
+use std::{env, fs, path::Path};
 
-use p2p_tests::process::{Cluster, Program, ScratchDir};
+use p2p_node::{service::peer_cache, store::Store};
+use p2p_tests::process::{
+    Cluster, Daemon, Program, ScratchDir, TIMEOUT,
+    placement::{chunks_by_node, stored_chunks, wait_for_gc_cycle},
+    tree,
+    wait::check,
+    wait_until,
+};
 
 use super::NODE;
 
 const MIB: u64 = 1 << 20;
 
-/// `scripts/upgrade.sh` builds an earlier version and runs this with it.
+/// `scripts/upgrade.sh` builds an earlier version and runs the ignored tests with it.
+fn earlier_version() -> Program {
+    let before = env::var("P2P_NODE_BEFORE").expect("P2P_NODE_BEFORE is the path of an earlier version's program");
+    Program(Box::leak(before.into_boxed_str()))
+}
+
 #[test]
 #[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
 fn rolling_upgrade_keeps_all_content_available() {
-    let before = env::var("P2P_NODE_BEFORE").expect("P2P_NODE_BEFORE is the path of an earlier version's program");
-    let before = Program(Box::leak(before.into_boxed_str()));
-    let mut cluster = Cluster::start(before, 4);
+    let mut cluster = Cluster::start(earlier_version(), 4);
     let work = ScratchDir::new("upgrade");
     let mut added = Vec::new();
     let mut add_and_check = |cluster: &Cluster, index: usize| {
@@ -35,4 +45,135 @@ fn rolling_upgrade_keeps_all_content_available() {
     }
     let catalogues: Vec<_> = cluster.nodes.iter().map(|node| node.json_lines(["ls"]).len()).collect();
     assert_eq!(catalogues, [9; 4]);
+}
+
+fn format_of(node: &Daemon) -> String {
+    fs::read_to_string(node.data_dir().join("format")).expect("read").trim().to_owned()
+}
+
+/// Adds a random file that is large enough for a manifest, under its file name.
+fn add_with_manifest(node: &Daemon, file: &Path, seed: u64) -> String {
+    tree::write_random(file, seed, 40 << 10);
+    let name = file.file_name().and_then(|name| name.to_str()).expect("a file name");
+    node.add_best_effort(file, &["--chunker", "size-1024", "--name", name])
+}
+
+fn wait_for_note(node: &Daemon, note: &str) {
+    wait_until(note, TIMEOUT, || {
+        let notes = node.json(["status", "--check"])["safety"]["notes"].to_string();
+        check(notes.contains(note), notes)
+    });
+}
+
+/// Returns the earlier version, unless it has prefix trees already.
+fn version_without_prefix_trees() -> Option<Program> {
+    let (founder, work) = (earlier_version().daemon().network("probe").start(), ScratchDir::new("probe"));
+    add_with_manifest(&founder, &work.join("file"), 1);
+    (format_of(&founder) == "2").then(earlier_version)
+}
+
+/// Starts machines m0, m1, … with a short grace period.
+fn start_labelled(program: Program, count: usize) -> Cluster {
+    let mut cluster = Cluster::start_with(program, count, |index, options| {
+        options.network("upgrade").arguments(["--gc-grace", "5s", "--label", &format!("m{index}")])
+    });
+    cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
+    cluster
+}
+
+fn assert_no_bans(cluster: &Cluster) {
+    for log in cluster.nodes.iter().map(Daemon::log) {
+        assert!(!log.contains("broke the") && !log.contains("violated"), "{log}");
+    }
+}
+
+#[test]
+fn first_add_of_a_new_cluster_raises_the_format_everywhere() {
+    let (cluster, work) = (Cluster::start(NODE, 2), ScratchDir::new("first-add"));
+    assert!(cluster.nodes.iter().all(|node| format_of(node) == "2"));
+    tree::write_random(&work.join("file"), 1, 40 << 10);
+    cluster[1].add_best_effort(&work.join("file"), &["--chunker", "size-1024"]);
+    assert!(cluster.nodes.iter().all(|node| format_of(node) == "3"));
+}
+
+#[test]
+#[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
+fn mixed_network_moves_nothing_and_switches_after_the_last_upgrade() {
+    let Some(before) = version_without_prefix_trees() else { return };
+    let (mut cluster, work) = (start_labelled(before, 4), ScratchDir::new("mixed"));
+    cluster.nodes[..3].iter_mut().for_each(|node| node.restart_with_program(NODE));
+    cluster.wait_for_mesh();
+    add_with_manifest(&cluster[0], &work.join("by-new"), 1);
+    add_with_manifest(&cluster[3], &work.join("by-old"), 2);
+    wait_for_note(&cluster[0], "has been seen on m3.");
+    let held = chunks_by_node(&cluster.nodes);
+    // Going back is possible until the switch.
+    for (index, program) in [(0, before), (3, NODE), (0, NODE)] {
+        cluster[index].restart_with_program(program);
+        cluster.wait_for_mesh();
+        wait_for_gc_cycle(&cluster.nodes, 3);
+        assert_eq!(chunks_by_node(&cluster.nodes), held);
+        assert!(cluster.nodes.iter().all(|node| format_of(node) == "2"));
+    }
+
+    add_with_manifest(&cluster[1], &work.join("tree"), 4);
+    assert_eq!(format_of(&cluster[1]), "3");
+    wait_for_gc_cycle(&cluster.nodes, 5);
+    for node in &cluster.nodes {
+        wait_until("the format is raised", TIMEOUT, || check(format_of(node) == "3", "not yet"));
+        ["by-new", "by-old", "tree"].iter().for_each(|name| node.assert_serves(name, &work.join(name)));
+    }
+    assert_no_bans(&cluster);
+    cluster[0].terminate();
+    let refused = before.daemon().network("upgrade").data_dir(cluster[0].data_dir()).try_start();
+    let (_, log) = refused.expect_err("the older program refuses the directory");
+    assert!(log.contains("format 3"), "{log}");
+}
+
+#[tokio::test]
+#[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
+async fn machine_that_slept_through_the_switch_loses_nothing() {
+    let Some(before) = version_without_prefix_trees() else { return };
+    let (mut cluster, work) = (start_labelled(before, 3), ScratchDir::new("sleeper"));
+    add_with_manifest(&cluster[0], &work.join("flat"), 1);
+    for node in &mut cluster.nodes[..2] {
+        node.terminate();
+        // After 30 days the sleeper would be forgotten in the same way.
+        let store = Store::open(node.data_dir(), None).expect("open");
+        store.remove_records(b"fresh/member/").await.expect("remove records");
+        peer_cache::clear(&store).expect("clear");
+        store.close().await.expect("close");
+    }
+    let offline = add_with_manifest(&cluster[2], &work.join("offline"), 2);
+    let held = stored_chunks(&cluster[2]);
+    cluster[2].terminate();
+    cluster.nodes[..2].iter_mut().for_each(|node| node.restart_with_program(NODE));
+    cluster[0].wait_for_peers(1);
+    // The sleeper's chunks pass from a publication that it can read to one that it cannot.
+    add_with_manifest(&cluster[0], &work.join("tree"), 1);
+    assert_eq!(format_of(&cluster[0]), "3");
+    cluster[0].run(["rm", "flat"]).ok();
+    wait_for_gc_cycle(&cluster.nodes[..2], 3);
+    // Gossip repeats recent messages to a new connection, which a restart prevents.
+    cluster.nodes.iter_mut().for_each(Daemon::kill);
+    cluster.nodes.iter_mut().for_each(Daemon::restart);
+
+    cluster.nodes[..2].iter().for_each(|node| wait_for_note(node, "Upgrade p2p-node on m2:"));
+    wait_until("its own file is copied", TIMEOUT, || check(stored_chunks(&cluster[0]).contains(&offline), "not yet"));
+    let later = add_with_manifest(&cluster[1], &work.join("later"), 4);
+    add_with_manifest(&cluster[2], &work.join("by-old"), 5);
+    wait_for_gc_cycle(cluster.nodes.iter().rev(), 6);
+    let kept = stored_chunks(&cluster[2]);
+    assert!(kept.is_superset(&held) && !kept.contains(&later));
+    assert_ne!(cluster[2].run(["cat", "--fresh", "flat"]).code, 0);
+
+    cluster[2].restart_with_program(NODE);
+    cluster.wait_for_mesh();
+    wait_until("all hold the same", TIMEOUT, || {
+        let held = chunks_by_node(&cluster.nodes);
+        check(held.iter().all(|chunks| *chunks == held[0]), "not yet")
+    });
+    assert_no_bans(&cluster);
+    cluster.nodes[..2].iter_mut().for_each(Daemon::kill);
+    ["tree", "offline", "later", "by-old"].iter().for_each(|name| cluster[2].assert_serves(name, &work.join(name)));
 }

@@ -10,6 +10,7 @@ mod fresh_history;
 mod introductions;
 mod lookups;
 mod retention;
+mod rollout;
 mod simulation;
 mod swarm;
 mod throttle;

@@ -7,7 +7,7 @@ use std::{
 
 use p2p_protocol::{
     ChunkRef, Key, Multihash, PeerId,
-    audit::{AuditChallenge, CommonRange, PROOF_BYTES},
+    audit::{AuditChallenge, CommonRange, OVERFLOWED, PROOF_BYTES},
     reconcile::{IdBound, IdRanges as _, Initiator, ReconcileLimits, ReconcileStep},
     replication::{AuditOutcome, EXTRA},
     wire::audit::{AuditFrame, MAX_MESSAGE_BYTES, MAX_PROOFS},
@@ -50,16 +50,27 @@ pub(super) async fn compare(shared: &Arc<AuditState>, peer: PeerId) -> Result<Au
     Ok(outcome)
 }
 
-/// Opens a session and only compares the chunk sets. Returns `None` if they are incomparable.
-pub(super) async fn is_complete(shared: &Arc<AuditState>, peer: PeerId) -> Result<Option<bool>, SessionError> {
+/// Opens a session and only compares the chunk sets. Returns the keys that the peer lacks and its own count of
+/// missing chunks, or `None` if the sets are incomparable.
+pub(super) async fn lacking(shared: &Arc<AuditState>, peer: PeerId) -> Result<Option<(Vec<Key>, u32)>, SessionError> {
     let common = Arc::new(shared.view().ok_or(NOT_READY)?.common_range(&shared.network.local(), &peer));
     let mut session = shared.open(peer).await?;
     let difference = find_missing(shared, &common, &mut session).await?;
     session.close().await;
     Ok(match difference {
         SetDifference::Incomparable => None,
-        SetDifference::Lacks(keys, missing) => Some(keys.is_empty() && missing == 0),
+        SetDifference::Lacks(keys, missing) => Some((keys, missing)),
     })
+}
+
+/// Asks for the peer's count of missing chunks, with a range that matches none so that nothing is compared.
+pub(super) async fn missing_count(shared: &Arc<AuditState>, peer: PeerId) -> Result<u32, SessionError> {
+    let mut session = shared.open(peer).await?;
+    let skip_all = bytes::Bytes::from_static(&[0xff, 0]);
+    let request = AuditFrame::Compare { catalogue: OVERFLOWED, range: OVERFLOWED, message: skip_all };
+    let AuditFrame::Compared { missing, .. } = session.request(&request).await? else { return Err(unexpected_frame()) };
+    session.close().await;
+    Ok(missing)
 }
 
 async fn audit(

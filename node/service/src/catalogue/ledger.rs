@@ -16,6 +16,7 @@ use p2p_protocol::{
         CatalogueLimits, CatalogueMap, EntryKey, MAX_SIGNED_BYTES, MergeOutcome, MergeReport, Publication,
         PublicationId, PublisherClass, SignedBytesSource as _, SignedPublication, VersionKey,
     },
+    wire::version::PREFIX_TREES,
 };
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 
@@ -63,6 +64,8 @@ pub(crate) struct Ledger {
     new_publications: Notify,
     /// Whether catch-up has run with all connected peers.
     caught_up: watch::Sender<bool>,
+    /// Whether a publication with a prefix tree was retained at startup or since.
+    pub(crate) prefix_trees: watch::Sender<bool>,
 }
 
 /// The retained publications and their pending writes.
@@ -114,7 +117,7 @@ impl Ledger {
         let mut map = CatalogueMap::with_limits(limits);
         map.set_class(&local, PublisherClass::Own);
         let network_tag = records::network_tag(network_name);
-        let (position, last_own) = load_map(&store, network_tag, (&local, &mut map)).await?;
+        let (position, last_own, prefix_trees) = load_map(&store, network_tag, (&local, &mut map)).await?;
         let own = OwnPublications::load(&store, network_tag, (position, last_own)).await?;
         let conflicts = VersionConflicts::load(&store, network_tag)?;
         Ok(Self {
@@ -141,6 +144,7 @@ impl Ledger {
             live: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             new_publications: Notify::new(),
             caught_up: watch::Sender::new(false),
+            prefix_trees: watch::Sender::new(prefix_trees),
         })
     }
 
@@ -168,6 +172,16 @@ impl Ledger {
     /// See [`caught_up`](Self::caught_up).
     pub(crate) fn set_caught_up(&self, caught_up: bool) {
         self.caught_up.send_if_modified(|before| std::mem::replace(before, caught_up) != caught_up);
+    }
+
+    /// Returns `false` if this node simulates a release without prefix trees.
+    pub(crate) fn reads_prefix_trees(&self) -> bool {
+        self.network.protocol_support().features & PREFIX_TREES != 0
+    }
+
+    /// Returns whether a peer that offers `features` cannot read all of this catalogue.
+    pub(crate) fn is_outdated(&self, features: u64) -> bool {
+        features & PREFIX_TREES == 0 && *self.prefix_trees.borrow()
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, LedgerState> {
@@ -314,6 +328,9 @@ impl Ledger {
     /// few milliseconds later: see [`flushed`](Self::flushed). Cancel-safe.
     pub(crate) async fn receive(&self, signed: SignedPublication) -> MergeOutcome {
         writer::wait_for_capacity(self).await;
+        if signed.publication().has_prefix_tree() && !self.reads_prefix_trees() {
+            return MergeOutcome::Refused;
+        }
         if signed.is_on_behalf() && !self.is_excluded(&signed.publication().publisher) {
             // The exclusion may not have arrived yet. A later catch-up then fetches the removal again.
             return MergeOutcome::Refused;
@@ -491,6 +508,9 @@ impl Ledger {
             );
         }
         let publication = signed.publication();
+        if outcome.is_accepted() && publication.has_prefix_tree() {
+            self.prefix_trees.send_if_modified(|retained| !std::mem::replace(retained, true));
+        }
         // A record of the same version is overwritten, so it needs no deletion.
         let deleted = dropped.iter().map(|other| other.key).filter(|key| *key != publication.version_key()).collect();
         let ceased = dropped.into_iter().filter_map(|other| other.publication).filter(|other| !other.removed);
@@ -525,13 +545,14 @@ fn change_kind(publication: &Publication, previous: Option<&Publication>) -> Cha
     }
 }
 
-/// Fills the map from the log. Returns the last assigned position and the last position of a publication by `local`.
+/// Fills the map from the log. Returns the last assigned position, the last position of a publication by `local`,
+/// and whether any publication has a prefix tree.
 async fn load_map(
     store: &Store,
     network: NetworkTag,
     (local, map): (&PeerId, &mut CatalogueMap),
-) -> Result<(u64, u64), StoreError> {
-    let mut last_own = 0;
+) -> Result<(u64, u64, bool), StoreError> {
+    let (mut last_own, mut prefix_trees) = (0, false);
     let last = store.record(records::POSITION)?;
     let mut position = last.and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes);
     let pending = UnwrittenPublications::default();
@@ -559,6 +580,7 @@ async fn load_map(
                     if signed.publication().publisher == *local {
                         last_own = last_own.max(value.position);
                     }
+                    prefix_trees |= signed.publication().has_prefix_tree();
                     let MergeReport { outcome, dropped } = map.merge(&signed, &lookup);
                     deleted.extend(dropped.iter().map(|other| records::key(&other.key)));
                     if !outcome.is_accepted() {
@@ -578,5 +600,5 @@ async fn load_map(
         deleted.dedup();
         store.tidy_records(deleted.into_iter().map(|key| (key, None)).collect()).await?;
     }
-    Ok((position, last_own))
+    Ok((position, last_own, prefix_trees))
 }

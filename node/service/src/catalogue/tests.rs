@@ -227,7 +227,7 @@ async fn gossip_is_accepted_ignored_or_rejected() {
     assert_eq!(validate(message(3)).await, GossipVerdict::Accept);
     for at in 0..message(4).len() {
         let mut tampered = message(4);
-        tampered[at] ^= 4;
+        tampered[at] ^= 8;
         // The first three bytes are formats and flags, whose unknown values only a newer release can validate.
         let verdict = if at < 3 { GossipVerdict::Ignore } else { GossipVerdict::Reject };
         assert_eq!(validate(tampered).await, verdict, "byte {at}");

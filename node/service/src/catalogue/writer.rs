@@ -170,7 +170,11 @@ pub(super) async fn run(ledger: Arc<Ledger>, progress: watch::Sender<CatalogueWr
 /// too few.
 async fn write(ledger: &Ledger, items: &[(u64, QueuedChange)]) -> Result<(), StoreError> {
     let (mut writes, mut deleted) = (BTreeMap::new(), BTreeSet::new());
+    let mut prefix_trees = *ledger.prefix_trees.borrow();
     for (_, item) in items {
+        if let AfterWrite::Merge(own) = &item.after_write {
+            prefix_trees |= own.signed.publication().has_prefix_tree();
+        }
         for key in &item.deleted {
             let key = records::key(key);
             writes.remove(&key);
@@ -188,6 +192,10 @@ async fn write(ledger: &Ledger, items: &[(u64, QueuedChange)]) -> Result<(), Sto
         // The position of a deleted record must not be reused.
         let position = Bytes::copy_from_slice(&last.position.to_be_bytes());
         writes.insert(Bytes::from_static(records::POSITION), Some(position));
+    }
+    if prefix_trees {
+        // An older program would skip the record and delete the chunks that it lists.
+        ledger.store().raise_format().await?;
     }
     ledger.store().change_records(writes.into_iter().collect()).await?;
     let deleted: Vec<_> = deleted.into_iter().map(|key| (key, None)).collect();

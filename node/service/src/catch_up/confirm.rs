@@ -137,7 +137,9 @@ impl CatchUpService {
         confirmed.copies = confirmed.copies.min(copies);
         confirmed.failures.truncate(MAX_FAILURES);
         let until = deadline.min(Instant::now() + COMPLETE_TIMEOUT);
-        while missing(&quorum) > 0 && had_own && !incomplete.is_empty() && Instant::now() < until {
+        // Where the founder has never run, no member becomes complete for minutes.
+        let may_complete = had_own && self.member_store.members().is_founded();
+        while missing(&quorum) > 0 && may_complete && !incomplete.is_empty() && Instant::now() < until {
             sleep_until((Instant::now() + COMPLETE_POLL_INTERVAL).min(until)).await;
             let own = self.member_store.members().is_complete();
             for peer in incomplete.clone() {

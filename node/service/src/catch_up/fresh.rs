@@ -5,7 +5,10 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -47,6 +50,10 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// Interval for saving the last-seen time of connected members and expiring long-absent members.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
+/// Time for which a peer's list of members counts as current. Machines join far less often.
+const REPORT_TTL: Duration = Duration::from_secs(600);
+/// Wait for further lists of members after the first, so that a silent peer does not hold up an add.
+const FURTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Records that the log starts with the new identity `peer`, which has published nothing, and deletes all member
 /// records. `founding` means that the node has no network to join.
@@ -64,6 +71,10 @@ pub(super) struct MemberStore {
     ledger: Arc<Ledger>,
     network: Network,
     members: Mutex<QuorumMembers>,
+    /// The members that earlier runs saved, including those that have expired.
+    at_start: Vec<PeerId>,
+    /// When a storing peer last reported its members, in Unix seconds, which advance while the machine sleeps.
+    reported_at: AtomicU64,
     /// Held while rows are written, so that a response also waits for concurrent writes.
     writing: AsyncMutex<()>,
     /// Signals a change that may require an introduction.
@@ -94,8 +105,16 @@ impl MemberStore {
             _ => LogOrigin::Lost,
         };
         let stores = store.usage().capacity_bytes > 0;
-        let members = Mutex::new(QuorumMembers::new(local, stores, origin, rows));
-        Ok(Self { ledger, network, members, writing: AsyncMutex::default(), changed: Notify::new() })
+        let members = QuorumMembers::new(local, stores, origin, rows);
+        Ok(Self {
+            ledger,
+            network,
+            at_start: members.others().collect(),
+            members: Mutex::new(members),
+            reported_at: AtomicU64::new(0),
+            writing: AsyncMutex::default(),
+            changed: Notify::new(),
+        })
     }
 
     /// Locks the members. Hold the guard only briefly.
@@ -202,6 +221,9 @@ impl MemberStore {
         let now = unix_seconds();
         self.update(|members| {
             let mut changed = members.merge(now, &response.members);
+            if response.stores {
+                self.reported_at.store(now, Ordering::Relaxed);
+            }
             if response.stores && members.record_seen(now, peer, response.complete) {
                 changed.push(peer);
             }
@@ -281,6 +303,36 @@ impl CatchUpService {
         self.member_store.members().is_complete()
     }
 
+    /// Returns whether this node's log began without a network to join.
+    pub(crate) fn is_founder(&self) -> bool {
+        self.member_store.members().origin() == LogOrigin::Founding
+    }
+
+    /// Returns the storing peers that any node saw within 30 days, as far as this node has learned.
+    pub(crate) fn members(&self) -> Vec<PeerId> {
+        self.member_store.members().others().collect()
+    }
+
+    /// Returns the members that earlier runs saved.
+    pub(crate) fn members_at_start(&self) -> &[PeerId] {
+        &self.member_store.at_start
+    }
+
+    /// Asks the connected peers for their members, unless a storing peer has just reported them. Returns whether
+    /// [`members`](Self::members) is current. Cancel-safe.
+    pub(crate) async fn learn_members(&self) -> bool {
+        let reported_at = &self.member_store.reported_at;
+        let is_current = || unix_seconds().abs_diff(reported_at.load(Ordering::Relaxed)) < REPORT_TTL.as_secs();
+        if !is_current() {
+            let connected = capable_peers(&self.network.peers().borrow(), &self.protocol);
+            let mut queries: FuturesUnordered<_> =
+                connected.into_iter().take(QUERY_CONCURRENCY).map(|(peer, _)| self.query(peer, None)).collect();
+            while !is_current() && queries.next().await.is_some() {}
+            let _ = timeout(FURTHER_REPORTS_TIMEOUT, queries.count()).await;
+        }
+        is_current() && !self.member_store.members().has_overflowed()
+    }
+
     /// Queries one peer and merges the publications and members in its response.
     pub(super) async fn query(&self, peer: PeerId, name: Option<NameQuery>) -> Result<FreshResponse, String> {
         let query = async {
@@ -309,7 +361,7 @@ impl CatchUpService {
     }
 
     /// Introduces this node to a peer: exchanges members, then catches up. Returns whether the peer was complete, or
-    /// `None` if it is not a storing peer.
+    /// `None` if another attempt is useless, because it does not store or is outdated.
     async fn introduce(&self, peer: PeerId) -> Result<Option<bool>, String> {
         let response = self.query(peer, None).await?;
         if !response.stores {
@@ -318,8 +370,8 @@ impl CatchUpService {
         let compared =
             run_session(&self.ledger, &self.refused, &self.blocking, &self.network, peer, &self.protocol).await;
         match compared {
-            Ok(_) => match self.member_store.record_introduction(peer, response.complete).await {
-                Ok(()) => Ok(Some(response.complete)),
+            Ok(summary) => match self.member_store.record_introduction(peer, response.complete).await {
+                Ok(()) => Ok((!summary.outdated).then_some(response.complete)),
                 Err(error) => Err(error.to_string()),
             },
             Err(SessionError::Hostile(reason)) => {

@@ -23,7 +23,7 @@ use p2p_protocol::{
 };
 use tokio::time::sleep;
 
-use super::{fresh::MemberStore, refused::RefusalCache};
+use super::{fresh::MemberStore, outdated, refused::RefusalCache};
 use crate::{
     blocking::BlockingPool,
     catalogue::ledger::Ledger,
@@ -58,6 +58,10 @@ pub(super) struct CatchUpSummary {
     pub(super) returned: bool,
     /// The peer listed publications that it then did not send.
     pub(super) withheld: bool,
+    /// Whether this node opened the session and found the peer [`outdated`].
+    pub(super) outdated: bool,
+    /// Hash of the message with which an outdated peer began a comparison.
+    pub(super) declined: Option<blake3::Hash>,
 }
 
 impl CatchUpSummary {
@@ -112,6 +116,7 @@ async fn reconcile(
             return Err(unexpected_frame());
         };
         let step = initiator.handle(ledger.map().ids(), &response)?;
+        summary.outdated = ledger.is_outdated(requester.features());
         let (mut need, mut have) = initiator.take_found();
         refused.remove_refused(&ledger.local(), &mut need);
         refused.remove_refused(&peer, &mut have);
@@ -183,6 +188,8 @@ pub(super) async fn query(
         return Err(unexpected_frame());
     };
     verify_and_merge(ledger, blocking, std::mem::take(&mut response.entries), None).await?;
+    // An outdated peer does not know which versions it has skipped.
+    response.complete &= !ledger.is_outdated(requester.features());
     requester.close().await;
     Ok(response)
 }
@@ -245,7 +252,8 @@ async fn push(
 ) -> Result<(), SessionError> {
     let mut have = have.iter().peekable();
     while have.peek().is_some() {
-        let entries = pack_publications(ledger, &mut have);
+        let entries =
+            pack_publications(ledger, &mut have, |bytes| !summary.outdated || outdated::may_send(&peer, bytes));
         if entries.is_empty() {
             break;
         }
@@ -278,6 +286,10 @@ pub(super) async fn serve_session(
     while let Some(asked) = responder.next().await? {
         budget.charge_frame().await;
         let answer = match asked {
+            Ok(CatchUpFrame::Reconcile(message)) if ledger.is_outdated(responder.features) => {
+                (summary.compared, summary.declined) = (false, Some(blake3::hash(&message)));
+                CatchUpFrame::Unsupported
+            }
             Ok(CatchUpFrame::Reconcile(message)) => {
                 summary.compared = true;
                 let response = respond(ledger.map().ids(), &message, MAX_PAYLOAD_BYTES)?;
@@ -286,7 +298,7 @@ pub(super) async fn serve_session(
             Ok(CatchUpFrame::Want(ids)) => {
                 let mut ids = ids.iter().peekable();
                 let asked = ids.len();
-                let entries = pack_publications(ledger, &mut ids);
+                let entries = pack_publications(ledger, &mut ids, |_| true);
                 // The count is at most `MAX_WANT_IDS`, so the cast is lossless.
                 CatchUpFrame::Entries { answered: (asked - ids.len()) as u16, entries }
             }
@@ -298,7 +310,16 @@ pub(super) async fn serve_session(
                 let kept = ledger.flushed().await.map_or(0, |()| retained);
                 CatchUpFrame::Taken(u16::try_from(kept).unwrap_or(u16::MAX))
             }
-            Ok(CatchUpFrame::Ask(ask)) => CatchUpFrame::Told(member_store.handle_request(peer, &ask).await?),
+            Ok(CatchUpFrame::Ask(ask)) => {
+                let mut response = member_store.handle_request(peer, &ask).await?;
+                // The peer would skip the newest version and take an earlier one for fresh. The first prefix tree may
+                // have arrived during the request.
+                if ask.name.is_some() && ledger.is_outdated(responder.features) {
+                    (response.complete, response.has_own_history) = (false, false);
+                    response.entries.retain(|bytes| outdated::may_send(&peer, bytes));
+                }
+                CatchUpFrame::Told(response)
+            }
             Err(SessionFrameError::Unsupported(_)) => CatchUpFrame::Unsupported,
             Ok(_) => return Err(unexpected_frame()),
             Err(error) => return Err(error.into()),
@@ -316,10 +337,11 @@ fn fill_request(ledger: &Ledger, need: &mut impl Iterator<Item = ItemId>, asked:
 }
 
 /// Returns as many publications as fit in one frame, consuming their ids and skipping dropped or held-back
-/// publications.
+/// publications and those that `may_send` rejects.
 fn pack_publications<'a>(
     ledger: &Ledger,
     ids: &mut std::iter::Peekable<impl Iterator<Item = &'a ItemId>>,
+    may_send: impl Fn(&[u8]) -> bool,
 ) -> Vec<Bytes> {
     let mut packed = 0;
     let mut entries = Vec::new();
@@ -329,7 +351,7 @@ fn pack_publications<'a>(
             ids.next();
             continue;
         }
-        if let Some(bytes) = ledger.signed_bytes(id) {
+        if let Some(bytes) = ledger.signed_bytes(id).filter(|bytes| may_send(bytes)) {
             if !try_pack(&mut packed, bytes.len()) {
                 break;
             }

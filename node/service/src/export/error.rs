@@ -13,6 +13,9 @@ pub enum ExportError {
     Incomplete { why: ReadError, partial: String },
     #[error("cannot write {0}: it already exists")]
     AlreadyExists(String),
+    /// An earlier `get` wrote the target. `change` describes the first path that differs from what it wrote.
+    #[error("cannot write {target}: it already exists, and {change}")]
+    Changed { target: String, change: String },
     #[error("cannot write {0}: it is a device or a pipe, which is not replaced")]
     SpecialFile(String),
     #[error("cannot replace {0}: it contains the data directory")]

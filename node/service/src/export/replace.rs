@@ -3,7 +3,7 @@
 //! Directories are opened through descriptors, never through a symbolic link.
 
 use std::{
-    ffi::CString,
+    ffi::{CStr, CString},
     fs::File,
     io::{self, Read},
     os::fd::OwnedFd,
@@ -18,7 +18,7 @@ use super::{modes::unlock, ownership::DIRECTORY};
 
 /// Buffer size for comparing two files.
 const COMPARE_BYTES: usize = 256 * 1024;
-const FILE: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
+pub(super) const FILE: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
 /// Deletes everything under `old`/`name` that is identical under `new`/`new_name`. Returns whether anything remains.
 /// Blocks.
@@ -26,7 +26,7 @@ pub(super) fn prune(old: &OwnedFd, name: &str, new: &OwnedFd, new_name: &str) ->
     prune_entry(old, &CString::new(name)?, new, &CString::new(new_name)?)
 }
 
-fn prune_entry(old: &OwnedFd, name: &CString, new: &OwnedFd, new_name: &CString) -> io::Result<bool> {
+fn prune_entry(old: &OwnedFd, name: &CStr, new: &OwnedFd, new_name: &CStr) -> io::Result<bool> {
     if is_same(old, name, new, new_name)? {
         return Ok(rustix::fs::unlinkat(old, name, AtFlags::empty()).is_err());
     }
@@ -57,7 +57,7 @@ pub(super) fn merge(
 fn merge_entry(
     from: &OwnedFd,
     into: &OwnedFd,
-    name: &CString,
+    name: &CStr,
     preserved: bool,
     aside: &mut dyn FnMut() -> io::Result<OwnedFd>,
 ) -> io::Result<()> {
@@ -65,23 +65,33 @@ fn merge_entry(
         Err(why) if why.kind() == io::ErrorKind::NotFound => return relocate(from, into, name),
         there => kind(&there?),
     };
-    if there == FileType::Directory && kind(&lstat_at(from, name)?) == FileType::Directory {
+    let is_directory = kind(&lstat_at(from, name)?) == FileType::Directory;
+    if there == FileType::Directory && is_directory {
         merge(&open_directory(from, name)?, &open_directory(into, name)?, preserved, &mut || {
             ensure_directory(&aside()?, name)
         })?;
         return Ok(rustix::fs::unlinkat(from, name, AtFlags::REMOVEDIR)?);
     }
     if !is_same(from, name, into, name)? {
-        relocate(into, &aside()?, name)?;
+        let aside = aside()?;
+        // With a hard link, the name is never missing from the destination.
+        let can_link = there == FileType::RegularFile && !is_directory;
+        if !can_link || rustix::fs::linkat(into, name, &aside, name, AtFlags::empty()).is_err() {
+            relocate(into, &aside, name)?;
+        }
     } else if !preserved {
         return Ok(rustix::fs::unlinkat(from, name, AtFlags::empty())?);
     }
     relocate(from, into, name)
 }
 
+fn relocate(from: &OwnedFd, into: &OwnedFd, name: &CStr) -> io::Result<()> {
+    relocate_as(from, name, into, name)
+}
+
 /// Moves an entry into another directory. A directory must be writable for that, because its `..` changes.
-fn relocate(from: &OwnedFd, into: &OwnedFd, name: &CString) -> io::Result<()> {
-    let rename = || match rustix::fs::renameat(from, name, into, name) {
+pub(super) fn relocate_as(from: &OwnedFd, name: &CStr, into: &OwnedFd, new_name: &CStr) -> io::Result<()> {
+    let rename = || match rustix::fs::renameat(from, name, into, new_name) {
         Err(Errno::XDEV) => Err(io::Error::other(format!(
             "the destination of {} is on another disk; get the folder that is mounted there separately",
             name.to_string_lossy()
@@ -92,7 +102,7 @@ fn relocate(from: &OwnedFd, into: &OwnedFd, name: &CString) -> io::Result<()> {
 }
 
 /// Runs `work` with a read-only directory unlocked.
-fn while_writable<T>(directory: &OwnedFd, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+pub(super) fn while_writable<T>(directory: &OwnedFd, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let before = unlock(directory);
     let done = work();
     if let Some(mode) = before {
@@ -101,12 +111,12 @@ fn while_writable<T>(directory: &OwnedFd, work: impl FnOnce() -> io::Result<T>) 
     done
 }
 
-fn open_directory(parent: &OwnedFd, name: &CString) -> io::Result<OwnedFd> {
+pub(super) fn open_directory(parent: &OwnedFd, name: &CStr) -> io::Result<OwnedFd> {
     Ok(rustix::fs::openat(parent, name, DIRECTORY, Mode::empty())?)
 }
 
 /// Opens the directory `name` in `parent`, creating it if needed.
-fn ensure_directory(parent: &OwnedFd, name: &CString) -> io::Result<OwnedFd> {
+fn ensure_directory(parent: &OwnedFd, name: &CStr) -> io::Result<OwnedFd> {
     match rustix::fs::mkdirat(parent, name, Mode::RWXU) {
         Ok(()) | Err(Errno::EXIST) => open_directory(parent, name),
         Err(why) => Err(why.into()),
@@ -114,7 +124,7 @@ fn ensure_directory(parent: &OwnedFd, name: &CString) -> io::Result<OwnedFd> {
 }
 
 /// Returns whether two entries are files with equal content or links with equal targets.
-fn is_same(a: &OwnedFd, a_name: &CString, b: &OwnedFd, b_name: &CString) -> io::Result<bool> {
+fn is_same(a: &OwnedFd, a_name: &CStr, b: &OwnedFd, b_name: &CStr) -> io::Result<bool> {
     let (Ok(one), Ok(other)) = (lstat_at(a, a_name), lstat_at(b, b_name)) else { return Ok(false) };
     match (kind(&one), kind(&other)) {
         (FileType::Symlink, FileType::Symlink) => {
@@ -150,15 +160,15 @@ fn have_same_bytes(mut one: impl Read, mut other: impl Read) -> io::Result<bool>
     }
 }
 
-fn lstat_at(directory: &OwnedFd, name: &CString) -> io::Result<Stat> {
+pub(super) fn lstat_at(directory: &OwnedFd, name: &CStr) -> io::Result<Stat> {
     Ok(rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-fn kind(found: &Stat) -> FileType {
+pub(super) fn kind(found: &Stat) -> FileType {
     FileType::from_raw_mode(found.st_mode)
 }
 
-fn names(directory: &OwnedFd) -> io::Result<Vec<CString>> {
+pub(super) fn names(directory: &OwnedFd) -> io::Result<Vec<CString>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(directory)? {
         let entry = entry?;

@@ -4,6 +4,7 @@
 //! it. It is locked while being written; the lock is released when the process exits.
 
 use std::{
+    ffi::CString,
     fs::{self, File},
     io,
     os::{
@@ -12,6 +13,7 @@ use std::{
     },
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -27,9 +29,13 @@ use rustix::{
 use super::{
     ExportError, GetOptions, Result,
     durable::{sync_directory, sync_file, sync_tree},
-    modes::{ModePolicy, restore, restore_directory, restore_link},
+    modes::{ModePolicy, restore_directory, restore_link},
     names::{NameRules, refuses_links},
-    ownership, replace, write_error,
+    ownership,
+    record::ExportRecord,
+    replace,
+    update::DestinationUpdate,
+    write_error,
 };
 use crate::{fetch::ChunkSource, inspect::ResolvedNode, io_reason::reason};
 
@@ -37,6 +43,8 @@ use crate::{fetch::ChunkSource, inspect::ResolvedNode, io_reason::reason};
 const MAX_FILE_NAME_BYTES: usize = 255;
 /// Trailing CID characters in a partial's name. Twelve carry 60 bits.
 const CID_CHARACTERS: usize = 12;
+/// The end of a partial's name.
+pub(super) const PARTIAL_SUFFIX: &str = ".p2p-partial";
 /// Flags that open a directory named by the user, which may be a symlink.
 const USER_DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
@@ -45,6 +53,8 @@ const USER_DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFl
 pub(super) struct TargetSpec {
     /// Default file name.
     pub(super) label: String,
+    /// [`ResolvedNode::origin`].
+    pub(super) origin: Option<String>,
     pub(super) root: Cid,
     pub(super) directory: bool,
     pub(super) link: bool,
@@ -55,6 +65,7 @@ impl TargetSpec {
     pub(super) fn of(found: &ResolvedNode<impl ChunkSource>) -> Self {
         Self {
             label: found.label.clone(),
+            origin: found.origin.clone(),
             root: found.source.stored_cid(*found.chunk.cid()),
             directory: found.node().is_directory(),
             link: matches!(found.node(), DagNode::Symlink { .. }),
@@ -67,14 +78,17 @@ impl TargetSpec {
 #[derive(Debug)]
 pub(super) struct ExportTarget {
     /// The directory that holds the partial and any replaced files.
-    parent: OwnedFd,
+    parent: Arc<OwnedFd>,
     parent_path: PathBuf,
     path: PathBuf,
     pub(super) name: String,
     /// The name that the file system rejected, if `name` is a substitute.
     pub(super) renamed_from: Option<String>,
-    /// The existing directory that a tree is merged into.
-    merge_into: Option<OwnedFd>,
+    /// The existing directory that a tree is merged into, or that is updated.
+    pub(super) merge_into: Option<Arc<OwnedFd>>,
+    pub(super) record: Arc<ExportRecord>,
+    /// Whether the target is from an earlier `get`, and is updated if a survey finds it unchanged.
+    pub(super) updates: bool,
     partial: String,
     existing: OverwritePolicy,
     modes: ModePolicy,
@@ -87,7 +101,7 @@ pub(super) struct ExportTarget {
 /// How a `get` treats an existing target.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum OverwritePolicy {
-    /// Fail with an error.
+    /// Fail with an error, unless the target is exactly what a `get` of the same name wrote. That is updated.
     #[default]
     Refuse,
     /// Replace the target. Files that the new content lacks are moved aside.
@@ -125,6 +139,19 @@ fn already_exists(path: &Path) -> ExportError {
     ExportError::AlreadyExists(path.display().to_string())
 }
 
+/// Returns the parent and name of `output` if it is a directory that a `get` of `origin` wrote. Blocks.
+pub(super) fn find_earlier(output: &Path, origin: &str, records: &Path) -> Result<Option<(PathBuf, String)>> {
+    for path in [output.to_owned()].into_iter().chain(output.canonicalize()) {
+        if let (Some(parent), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str()))
+            && path.is_dir()
+            && ExportRecord::open(Some(records), &path, Some(origin), false)?.describes(&path)
+        {
+            return Ok(Some((parent.to_owned(), name.to_owned())));
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the target's parent directory and file name.
 fn resolve_path(spec: &TargetSpec, options: &GetOptions) -> Result<(PathBuf, String)> {
     let label = || {
@@ -152,12 +179,12 @@ fn resolve_path(spec: &TargetSpec, options: &GetOptions) -> Result<(PathBuf, Str
 fn partial_name(name: &str, root: &Cid) -> String {
     let cid = root.to_string();
     let cid = &cid[cid.len().saturating_sub(CID_CHARACTERS)..];
-    let max_len = MAX_FILE_NAME_BYTES - ".".len() - ".".len() - CID_CHARACTERS - ".p2p-partial".len();
+    let max_len = MAX_FILE_NAME_BYTES - ".".len() - ".".len() - CID_CHARACTERS - PARTIAL_SUFFIX.len();
     let mut end = name.len().min(max_len);
     while !name.is_char_boundary(end) {
         end -= 1;
     }
-    format!(".{}.{cid}.p2p-partial", &name[..end])
+    format!(".{}.{cid}{PARTIAL_SUFFIX}", &name[..end])
 }
 
 impl ExportTarget {
@@ -175,27 +202,39 @@ impl ExportTarget {
         let (partial, modes) = (partial_name(&name, &spec.root), ModePolicy { umask: options.umask });
         let (existing, path) = (options.existing, parent_path.join(&name));
         let mut target = Self {
-            parent,
+            parent: Arc::new(parent),
             parent_path,
             path,
             name,
             renamed_from,
             merge_into: None,
+            record: Arc::default(),
+            updates: false,
             partial,
             existing,
             modes,
             file: None,
             tree: None,
         };
+        let there = target.existing_type();
+        target.updates = there.is_some() && existing == OverwritePolicy::Refuse;
+        let merges = spec.directory && existing == OverwritePolicy::Merge;
+        // A merge follows a link to the directory.
+        let linked = target.path.canonicalize().ok().filter(|path| merges && path.is_dir());
+        let (path, origin) = (linked.as_ref().unwrap_or(&target.path), spec.origin.as_deref());
+        target.record = Arc::new(ExportRecord::open(options.records.as_deref(), path, origin, !target.updates)?);
+        // Nothing says that one CID is a version of another.
+        if target.updates && (origin.is_none() || !target.record.has_earlier_get()) {
+            return Err(already_exists(&target.path));
+        }
         // A link to a device or pipe is not replaced either, because it may belong to the OS.
         let followed = rustix::fs::statat(&target.parent, &*target.name, AtFlags::empty());
-        match (target.existing_type(), followed.map(|found| FileType::from_raw_mode(found.st_mode))) {
+        match (there, followed.map(|found| FileType::from_raw_mode(found.st_mode))) {
             (None, _) => {}
-            (Some(_), _) if existing == OverwritePolicy::Refuse => return Err(already_exists(&target.path())),
             (Some(_), Ok(FileType::Directory | FileType::RegularFile) | Err(_)) => {}
             (Some(_), Ok(_)) => return Err(ExportError::SpecialFile(target.path().display().to_string())),
         }
-        if spec.directory && existing == OverwritePolicy::Merge {
+        if merges || (spec.directory && target.updates && there == Some(FileType::Directory)) {
             target.prepare_merge().map_err(|why| ExportError::Directory {
                 directory: target.path.display().to_string(),
                 why: reason(&why),
@@ -221,15 +260,23 @@ impl ExportTarget {
     fn prepare_merge(&mut self) -> io::Result<()> {
         let into = match rustix::fs::openat(&self.parent, &*self.name, USER_DIRECTORY, Mode::empty()) {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
-            into => into?,
+            into => Arc::new(into?),
         };
         if rustix::fs::fstat(&into)?.st_dev != rustix::fs::fstat(&self.parent)?.st_dev
             || rustix::fs::access(&self.parent_path, Access::WRITE_OK).is_err()
         {
-            (self.parent, self.parent_path) = (into.try_clone()?, self.path());
+            (self.parent, self.parent_path) = (into.clone(), self.path());
         }
         self.merge_into = Some(into);
         Ok(())
+    }
+
+    /// Returns a directory, and the name in it of the existing target, if the `get` builds on that.
+    pub(super) fn base(&self) -> Option<(Arc<OwnedFd>, String)> {
+        (self.updates || self.existing == OverwritePolicy::Merge).then(|| match &self.merge_into {
+            Some(into) => (into.clone(), ".".to_owned()),
+            None => (self.parent.clone(), self.name.clone()),
+        })
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -267,7 +314,7 @@ impl ExportTarget {
         }
     }
 
-    /// Cleans up after a failed `get`: deletes the partial if it is empty. Blocks.
+    /// Cleans up after a `get` that failed or had nothing to write: deletes the partial if it is empty. Blocks.
     pub(super) fn abort(self) {
         let empty = self.file.as_ref().is_some_and(|file| file.metadata().is_ok_and(|found| found.len() == 0));
         if empty {
@@ -280,15 +327,15 @@ impl ExportTarget {
     }
 
     /// Syncs the partial and moves it to the target. `link` is set if the content is a symbolic link. Returns the
-    /// target path and the path of any files that were moved aside. Blocks.
+    /// target path and the path of any files that were moved aside. `verified_at` is for the record. Blocks.
     pub(super) fn commit(
         self,
         link: Option<(Bytes, FileMetadata)>,
         metadata: FileMetadata,
+        verified_at: Duration,
     ) -> Result<(PathBuf, Option<PathBuf>)> {
         let error = |why: io::Error| write_error(&self.path().display().to_string(), &why, &self.partial_path());
         if let Some(file) = &self.file {
-            restore(file, self.modes.final_file_mode(&metadata), &metadata).map_err(|why| error(why.into()))?;
             sync_file(file).map_err(error)?;
         }
         if let Some(tree) = self.tree.as_ref().filter(|_| self.merge_into.is_none()) {
@@ -306,7 +353,10 @@ impl ExportTarget {
             })?;
             restore_link(&self.parent, &self.partial, &metadata).map_err(|why| error(why.into()))?;
         }
-        let aside = if self.existing == OverwritePolicy::Refuse {
+        let aside = if let Some((directory, name)) = self.base().filter(|_| self.updates) {
+            self.update(&directory, &name, verified_at).map_err(error)?;
+            None
+        } else if self.existing == OverwritePolicy::Refuse {
             self.rename_new().map_err(|why| match why {
                 Errno::EXIST | Errno::NOTEMPTY => already_exists(&self.path()),
                 why => error(why.into()),
@@ -318,7 +368,16 @@ impl ExportTarget {
             self.replace_existing().map_err(error)?
         };
         sync_directory(&self.parent).map_err(error)?;
+        self.record.commit(&self.path, verified_at);
         Ok((self.path(), aside.map(|name| self.parent_path.join(name))))
+    }
+
+    /// Updates the target, which is `name` in `directory`.
+    fn update(&self, directory: &OwnedFd, name: &str, verified_at: Duration) -> io::Result<()> {
+        let (partial, name) = (CString::new(&*self.partial)?, CString::new(name)?);
+        let update = DestinationUpdate { record: &self.record, verified_at };
+        update.run((&self.parent, &partial), (directory, &name), &self.path)?;
+        self.merge_into.as_deref().map_or(Ok(()), sync_tree)
     }
 
     /// Moves the entries of the partial into an existing directory. Returns the name under which replaced files are
@@ -420,6 +479,7 @@ impl Drop for ExportTarget {
     /// Unlocks explicitly so that the next `get` can start at once. After a cancellation, a running write may briefly
     /// keep the partial open; it only writes correct data.
     fn drop(&mut self) {
+        self.record.close();
         if let Some(file) = &self.file {
             let _ = rustix::fs::flock(file, FlockOperation::Unlock);
         }

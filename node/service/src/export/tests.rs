@@ -1,6 +1,7 @@
 //! Tests that export in-memory DAGs to real directories.
 
 mod existing;
+mod update;
 
 use std::{
     fs,
@@ -288,12 +289,14 @@ async fn oversized_leaf_is_rejected_before_it_is_queued() {
         modes: ModePolicy::default(),
         progress: watch::channel(JobProgress::default()).0,
         partial: fixture.path("partial"),
+        record: Arc::default(),
         blocking: BlockingPool::new(TaskGroup::detached()),
         steps: TaskTracker::new(),
     };
     let file = Arc::new(fs::File::create_new(fixture.path("partial")).expect("a file"));
-    assert!(file::fetch_leaf(&job, file.clone(), cid, 0, 20_000, 0).await.is_ok_and(|leaf| leaf.is_some()));
-    assert!(file::fetch_leaf(&job, file, cid, 0, 19_999, 0).await.is_err());
+    let file = file::OutputFile::new(file, None).expect("it is open");
+    assert!(file::fetch_leaf(&job, file.clone(), cid, 0, 20_000).await.is_ok_and(|leaf| leaf.is_some()));
+    assert!(file::fetch_leaf(&job, file, cid, 0, 19_999).await.is_err());
 }
 
 #[tokio::test]
@@ -440,6 +443,7 @@ async fn concurrent_get_of_same_target_fails_at_once() {
     let root = fixture.add("file", ReadOptions::default());
     let spec = TargetSpec {
         label: "x".to_owned(),
+        origin: None,
         root,
         directory: false,
         link: false,

@@ -3,15 +3,15 @@
 //! Every entry is created relative to its directory's descriptor and never through a symbolic link. Neither a malicious
 //! DAG nor the contents of an old partial can cause a write outside the partial.
 
+mod entry;
+
 use std::{
     collections::{BTreeMap, HashSet},
-    fs::File,
     io,
-    os::{fd::OwnedFd, unix::fs::MetadataExt as _},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    os::fd::OwnedFd,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
-use bytes::Bytes;
 use futures::{
     FutureExt as _, StreamExt as _,
     future::{BoxFuture, OptionFuture},
@@ -19,23 +19,22 @@ use futures::{
 };
 use p2p_protocol::{
     Chunk, Cid, Codec,
-    dag::{DagNode, DirectoryEntry, DirectoryWalker, FileMetadata, decode},
+    dag::{DirectoryEntry, DirectoryWalker, FileMetadata, decode},
 };
 use rustix::{
-    fs::{AtFlags, Dir as Listing, Mode, OFlags, StatVfs},
+    fs::{Dir as Listing, Mode, StatVfs},
     io::Errno,
 };
 
 use super::{
     ExportError, ExportJob, Result, WINDOW_ENTRIES,
-    durable::{SYNCS_FILES, sync_file, sync_tree},
-    file,
-    modes::{ModePolicy, restore, restore_directory, restore_link, unlock},
+    durable::{SYNCS_FILES, sync_tree},
+    modes::{restore_directory, unlock},
     names::NameRules,
-    ownership::{self, DIRECTORY},
-    space, sparse,
+    ownership::DIRECTORY,
+    written::{WrittenBlock, WrittenDirectory, WrittenEntry, WrittenPiece},
 };
-use crate::fetch::ChunkSource;
+use crate::{blocking::BlockingError, fetch::ChunkSource, scan_record::ScanId};
 
 /// Directory descriptors kept open; far below the usual limit of 1024 per process.
 const OPEN_DIRECTORIES: usize = 64;
@@ -52,13 +51,8 @@ const SYNC_EVERY_BYTES: u64 = 24 << 20;
 const INODE_CHECK_EVERY: u64 = 4096;
 /// The disk's inode count divided by this stays free, so that other programs can still create files.
 const INODE_RESERVE_DIVISOR: u64 = 20;
-/// Maximum directory depth. Real trees are shallower, because a path has at most 4096 bytes.
-const MAX_DEPTH: usize = 8192;
 /// Expected size of a DAG node that is not a raw leaf.
 pub(super) const NODE_BYTES: u64 = 64 * 1024;
-/// Space is checked again before a larger file: a directory can understate its size, and other programs use the disk
-/// too.
-const LARGE_FILE_BYTES: u64 = 16 << 20;
 /// Number of deepest directories searched for work, so that writing continues while some wait for shards.
 const MAX_SCANNED_FRAMES: usize = 8;
 
@@ -72,6 +66,31 @@ struct OutputDir {
     descriptor: Mutex<Option<Arc<OwnedFd>>>,
     /// Set before the first entry is started, on file systems that restrict names.
     plan: OnceLock<NamePlan>,
+    id: ScanId,
+    /// The top of the destination, if that has a directory at this one's path.
+    destination: Option<Arc<OwnedFd>>,
+    /// The entries that the survey found unchanged there.
+    found: WrittenDirectory,
+    contents: Mutex<OutputContents>,
+}
+
+/// The finished entries of a directory, for the record.
+#[derive(Debug)]
+struct OutputContents {
+    /// The directory's own entry.
+    summary: WrittenEntry,
+    block: WrittenBlock,
+    /// Number of entries that are in the destination only.
+    kept: usize,
+}
+
+impl OutputContents {
+    fn add(&mut self, id: ScanId, entry: &WrittenEntry, in_partial: bool) {
+        self.block.put(id, entry);
+        self.summary.size = self.summary.size.saturating_add(entry.size);
+        self.summary.complete &= entry.complete;
+        self.kept += usize::from(!in_partial);
+    }
 }
 
 /// Data derived from the complete list of a directory's names.
@@ -82,6 +101,27 @@ struct NamePlan {
 }
 
 impl OutputDir {
+    /// Creates a directory without a parent or a counterpart in the destination.
+    fn new(descriptor: Arc<OwnedFd>, id: ScanId, cid: Cid, metadata: FileMetadata) -> Self {
+        let summary = WrittenEntry::directory(cid, metadata);
+        Self {
+            parent: None,
+            name: String::new(),
+            depth: 0,
+            metadata,
+            descriptor: Mutex::new(Some(descriptor)),
+            plan: OnceLock::new(),
+            id,
+            destination: None,
+            found: WrittenDirectory::default(),
+            contents: Mutex::new(OutputContents { summary, block: WrittenBlock::default(), kept: 0 }),
+        }
+    }
+
+    fn contents(&self) -> MutexGuard<'_, OutputContents> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the descriptor, reopening it if it was closed. Blocks.
     fn open(&self) -> rustix::io::Result<Arc<OwnedFd>> {
         let mut closed = Vec::new();
@@ -148,7 +188,7 @@ impl WriteFrame {
 
 /// Result of a completed write or fetch.
 enum TreeWriteEvent {
-    /// An entry of `dir` with `size` content bytes is complete.
+    /// An entry of `dir` is complete, for which `size` bytes were written.
     Written { dir: Arc<OutputDir>, size: u64, node: bool },
     /// A subdirectory of `dir` was created.
     Entered { dir: Arc<OutputDir>, frame: Box<WriteFrame> },
@@ -169,17 +209,21 @@ struct TreeWriter<'a, S> {
     /// Number of entries started so far.
     started: u64,
     max_entries: u64,
+    /// Bytes written so far.
     size: u64,
+    /// The entry of the whole tree, once it is finished.
+    finished: Option<WrittenEntry>,
 }
 
 /// Writes the directory at `root` into `top`, which may hold an earlier attempt. Fails beyond `max_entries`
-/// ([`MAX_WRITTEN_ENTRIES`]). Returns the content size.
+/// ([`MAX_WRITTEN_ENTRIES`]). Leaves out what `destination` has, in which a survey has `found` some entries.
 pub(super) async fn write<S: ChunkSource>(
     job: &ExportJob<S>,
     root: Chunk,
     top: Arc<OwnedFd>,
+    (destination, found): (Option<Arc<OwnedFd>>, WrittenDirectory),
     max_entries: u64,
-) -> Result<u64> {
+) -> Result<WrittenEntry> {
     let probed = top.clone();
     let probe = move || {
         // An earlier attempt may have restored a mode that forbids writing.
@@ -190,16 +234,10 @@ pub(super) async fn write<S: ChunkSource>(
         job.run(probe).await?.map_err(|why: Errno| job.io_error("the partial download", &why.into()))?;
     let walker = DirectoryWalker::new(&root).map_err(|why| job.dag_error(why))?;
     let metadata = decode(&root).map_err(|why| job.dag_error(why))?.metadata();
-    drop(root);
     let disk = top.clone();
-    let dir = OutputDir {
-        parent: None,
-        name: String::new(),
-        depth: 0,
-        metadata,
-        descriptor: Mutex::new(Some(top)),
-        plan: OnceLock::new(),
-    };
+    let mut dir = OutputDir::new(top, job.record.top(), *root.cid(), metadata);
+    (dir.destination, dir.found) = (destination, found);
+    drop(root);
     let frame = WriteFrame::new(dir, walker);
     let mut writer = TreeWriter {
         job,
@@ -212,6 +250,7 @@ pub(super) async fn write<S: ChunkSource>(
         started: 0,
         max_entries,
         size: 0,
+        finished: None,
     };
     writer.enter(frame)?;
     let mut last_inode_check = 0;
@@ -240,7 +279,7 @@ pub(super) async fn write<S: ChunkSource>(
                 syncing = None;
                 ended?.map_err(|why| job.io_error("the partial download", &why))?;
             }
-            else => return Ok(writer.size),
+            else => return Ok(writer.finished.ok_or(BlockingError)?),
         }
     }
 }
@@ -292,7 +331,10 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
             }
             entries = std::mem::take(&mut frame.unnamed);
         }
-        self.names.assign_names(&mut entries, |old, new| self.job.record_renamed(frame.dir.path(old), new));
+        self.names.assign_names(&mut entries, |old, new| {
+            frame.dir.contents().summary.complete = false;
+            self.job.record_renamed(frame.dir.path(old), new);
+        });
         if !self.names.is_unrestricted() {
             frame.dir.plan.get_or_init(|| NamePlan {
                 entries: entries.len(),
@@ -344,7 +386,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
                     return Err(self.too_many());
                 }
                 let (job, fresh) = (self.job, self.fresh);
-                return Ok(Some(self::write_entry(job, dir, entry, self.names, fresh).boxed()));
+                return Ok(Some(entry::write(job, dir, entry, self.names, fresh).boxed()));
             }
             if frame.shards.is_empty() {
                 frame.shards = frame.walker.next_requests();
@@ -382,6 +424,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
             }
             TreeWriteEvent::Shard(id, chunk) => {
                 let Some(mut frame) = self.frames.remove(&id) else { return Ok(()) };
+                frame.dir.contents().summary.pieces.push(WrittenPiece::node(*chunk.cid()));
                 frame.walker.supply(&chunk).map_err(|why| self.job.dag_error(why))?;
                 let added = self.queue_entries(&mut frame);
                 self.frames.insert(id, frame);
@@ -394,15 +437,15 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
     /// names. A first attempt needs no check, because it never opens an existing file.
     fn check_distinct(&self, dir: &OutputDir) -> io::Result<()> {
         match dir.plan.get() {
-            Some(plan) if !self.fresh && count_entries(&*dir.open()?)? < plan.entries => {
+            Some(plan) if !self.fresh && count_entries(&*dir.open()?)? + dir.contents().kept < plan.entries => {
                 Err(io::Error::other("the disk treats two of its names as the same"))
             }
             _ => Ok(()),
         }
     }
 
-    /// Releases a reference to a directory. The last release sets its mode and time.
-    fn release(&self, dir: Arc<OutputDir>) -> Result<()> {
+    /// Releases a reference to a directory. The last release sets its mode and time, and records it.
+    fn release(&mut self, dir: Arc<OutputDir>) -> Result<()> {
         let mut dir = Some(dir);
         while let Some(mut last) = dir.and_then(Arc::into_inner) {
             self.check_distinct(&last).map_err(|why| self.job.io_error(&display_path(self.job, &last, ""), &why))?;
@@ -412,171 +455,17 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
                 restored.map_err(|why| self.job.io_error(&last.path(""), &why.into()))?;
             }
             dir = last.parent.take();
+            let mut contents = last.contents();
+            self.job.record.save_written(last.id, std::mem::take(&mut contents.block));
+            match &dir {
+                Some(parent) => parent.contents().add(last.id, &contents.summary, true),
+                None => self.finished = Some(contents.summary.clone()),
+            }
         }
         Ok(())
     }
 }
 
-/// Fetches and writes one directory entry.
-async fn write_entry<S: ChunkSource>(
-    job: &ExportJob<S>,
-    dir: Arc<OutputDir>,
-    entry: DirectoryEntry,
-    names: NameRules,
-    fresh: bool,
-) -> Result<TreeWriteEvent> {
-    let DirectoryEntry { name, cid, tsize } = entry;
-    let raw = cid.codec == Codec::Raw;
-    let bytes = if raw { tsize } else { NODE_BYTES };
-    let name: Arc<str> = name.into();
-    let failed = |why: io::Error| job.io_error(&display_path(job, &dir, &name), &why);
-    let permit = job.permit(bytes).await?;
-    if raw && !fresh && tsize <= p2p_protocol::MAX_CHUNK_BYTES as u64 {
-        let (source, at, file_name) = (job.source.clone(), dir.clone(), name.clone());
-        if job.run(move || is_already_written(&source, &at, &file_name, cid, tsize as usize)).await? {
-            job.count_reused(&cid, tsize)?;
-            job.record_written(tsize);
-            return Ok(TreeWriteEvent::Written { dir, size: tsize, node: false });
-        }
-    }
-    let chunk = job.chunk(cid, bytes).await?;
-    let (at, file_name, modes) = (dir.clone(), name.clone(), job.modes);
-    let size = match decode(&chunk).map_err(|why| job.dag_error(why))? {
-        DagNode::Leaf(leaf) => {
-            let size = leaf.bytes.len() as u64;
-            job.run(move || write_small_file(&at, &file_name, &leaf.bytes, (&leaf.metadata, modes), fresh))
-                .await?
-                .map_err(failed)?;
-            job.record_written(size);
-            size
-        }
-        DagNode::File { size, metadata, .. } => {
-            // The file's leaves acquire their own permits.
-            drop(permit);
-            let file = job
-                .run(move || open_file(&at, &file_name, modes.initial_file_mode(&metadata), fresh))
-                .await?
-                .map_err(failed)?;
-            let file = Arc::new(file);
-            if size > LARGE_FILE_BYTES {
-                let file = file.clone();
-                let held_bytes = move || file.metadata().map_or(0, |found| found.blocks() * 512);
-                Box::pin(space::check(job, &chunk, None, held_bytes)).await?;
-            }
-            let size = file::write(job, &chunk, file.clone()).await?;
-            job.run(move || finish_file(&file, &metadata, modes)).await?.map_err(failed)?;
-            size
-        }
-        DagNode::Symlink { target, metadata } => {
-            if let Some(plan) = dir.plan.get().filter(|_| names.lacks_links) {
-                let substitute = names.link_substitute(&name, &plan.link_conflicts);
-                job.record_skipped(
-                    dir.path(&name),
-                    format!("the disk has no symbolic links; its target is written in {substitute}"),
-                );
-                job.run(move || write_small_file(&at, &substitute, &target, (&metadata, modes), fresh))
-                    .await?
-                    .map_err(failed)?;
-            } else {
-                job.run(move || write_link(&at, &file_name, &target, &metadata, fresh)).await?.map_err(failed)?;
-            }
-            0
-        }
-        DagNode::Directory { metadata, .. } | DagNode::Shard { metadata, .. } => {
-            drop(permit);
-            if dir.depth >= MAX_DEPTH {
-                return Err(ExportError::TooDeep { reference: job.reference.clone(), most: MAX_DEPTH });
-            }
-            let walker = DirectoryWalker::new(&chunk).map_err(|why| job.dag_error(why))?;
-            let below =
-                job.run(move || make_directory(at, &file_name, metadata, modes, fresh)).await?.map_err(failed)?;
-            return Ok(TreeWriteEvent::Entered { dir, frame: Box::new(WriteFrame::new(below, walker)) });
-        }
-    };
-    Ok(TreeWriteEvent::Written { dir, size, node: !raw })
-}
-
 fn display_path<S>(job: &ExportJob<S>, dir: &OutputDir, name: &str) -> String {
     format!("{} of {}", dir.path(name), job.reference)
-}
-
-/// Returns whether the file `name` already exists with the content of `cid`. Blocks.
-fn is_already_written(source: &impl ChunkSource, dir: &OutputDir, name: &str, cid: Cid, length: usize) -> bool {
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let Ok(directory) = dir.open() else { return false };
-    let Ok(found) = rustix::fs::openat(&*directory, name, flags, Mode::empty()) else { return false };
-    let found = File::from(found);
-    found.metadata().is_ok_and(|is| is.is_file() && is.len() == length as u64)
-        && file::contains_chunk(source, &found, cid, 0, length)
-}
-
-/// Creates an entry's file. In a resumed partial, an existing file is reused if only this user controls it.
-fn open_file(dir: &OutputDir, name: &str, mode: Mode, fresh: bool) -> io::Result<File> {
-    let directory = dir.open()?;
-    if fresh {
-        return Ok(ownership::new_file(&*directory, name, mode)?);
-    }
-    if let Ok(found) = ownership::open_file(&*directory, name, mode) {
-        return Ok(found);
-    }
-    // The existing entry is unwritable (its mode was already restored) or unsafe to reuse, so it is replaced.
-    rustix::fs::unlinkat(&*directory, name, AtFlags::empty())?;
-    Ok(ownership::new_file(&*directory, name, mode)?)
-}
-
-fn write_small_file(
-    dir: &OutputDir,
-    name: &str,
-    bytes: &Bytes,
-    (metadata, modes): (&FileMetadata, ModePolicy),
-    fresh: bool,
-) -> io::Result<()> {
-    let file = open_file(dir, name, modes.initial_file_mode(metadata), fresh)?;
-    let existing_len = if fresh { 0 } else { file.metadata()?.len() };
-    if !sparse::write(&file, bytes, 0, existing_len)? || !fresh {
-        file.set_len(bytes.len() as u64)?;
-    }
-    finish_file(&file, metadata, modes)
-}
-
-fn finish_file(file: &File, metadata: &FileMetadata, modes: ModePolicy) -> io::Result<()> {
-    restore(file, modes.final_file_mode(metadata), metadata)?;
-    if SYNCS_FILES { Ok(()) } else { sync_file(file) }
-}
-
-fn write_link(dir: &OutputDir, name: &str, target: &Bytes, metadata: &FileMetadata, fresh: bool) -> io::Result<()> {
-    let directory = dir.open()?;
-    match rustix::fs::symlinkat(&**target, &*directory, name) {
-        Err(Errno::EXIST) if !fresh => {
-            rustix::fs::unlinkat(&*directory, name, AtFlags::empty())?;
-            rustix::fs::symlinkat(&**target, &*directory, name)?;
-        }
-        made => made?,
-    }
-    Ok(restore_link(&*directory, name, metadata)?)
-}
-
-fn make_directory(
-    parent: Arc<OutputDir>,
-    name: &str,
-    metadata: FileMetadata,
-    modes: ModePolicy,
-    fresh: bool,
-) -> io::Result<OutputDir> {
-    let directory = parent.open()?;
-    match rustix::fs::mkdirat(&*directory, name, modes.initial_dir_mode(&metadata)) {
-        Err(Errno::EXIST) if !fresh => {}
-        made => made?,
-    }
-    let made = rustix::fs::openat(&*directory, name, DIRECTORY, Mode::empty())?;
-    if !fresh && metadata.mode.is_some() {
-        // An earlier attempt may have restored a mode that forbids writing.
-        let _ = unlock(&made);
-    }
-    if metadata.mode.is_none() {
-        restore_directory(&made, modes.final_dir_mode(&metadata), &FileMetadata::default())?;
-    }
-    let depth = parent.depth + 1;
-    let descriptor = Mutex::new(Some(Arc::new(made)));
-    Ok(OutputDir { parent: Some(parent), name: name.to_owned(), depth, metadata, descriptor, plan: OnceLock::new() })
 }

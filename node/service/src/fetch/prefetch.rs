@@ -50,7 +50,7 @@ mod tests {
 
     use p2p_protocol::{
         Cid, Codec, Key,
-        manifest::{ChunkListing, ManifestRef, ManifestStep},
+        manifest::{ChunkListing, ManifestForm, ManifestRef, ManifestStep},
     };
 
     use super::*;
@@ -63,7 +63,7 @@ mod tests {
         let mut entries: Vec<_> = (0..ENTRIES).map(entry).collect();
         entries.sort_by_key(ChunkRef::key);
         let mut chunks = Vec::new();
-        let listing = ChunkListing::build(entries.clone(), &mut chunks).expect("they ascend");
+        let listing = ChunkListing::build(ManifestForm::Flat, entries.clone(), &mut chunks).expect("they ascend");
         let ChunkListing::Manifest(root) = listing else { panic!("there are many") };
         let chunks: BTreeMap<Cid, Chunk> = chunks.into_iter().map(|chunk| (*chunk.cid(), chunk)).collect();
         let mut reader =

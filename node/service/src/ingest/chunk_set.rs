@@ -24,6 +24,8 @@ pub(super) enum IngestMarker {
 
 /// First byte of an encoded marker. No valid DAG node starts with it.
 const MARKER_TAG: u8 = 0xff;
+/// First bytes of a forwarded block that lists unsent chunks as manifest entries.
+pub(super) const UNSENT_TAG: [u8; 2] = [MARKER_TAG, 4];
 
 impl IngestMarker {
     /// Encodes the marker as a block, for a chunk stream forwarded by another local process.
@@ -73,11 +75,11 @@ impl IngestChunkSet {
     /// Records the chunks and markers of a batch.
     pub(super) fn record(&mut self, batch: &IngestBatch) -> io::Result<()> {
         let mut marks = batch.marks.iter().peekable();
-        for (at, (cid, bytes)) in batch.seen.iter().enumerate() {
+        for (at, chunk) in batch.seen.iter().enumerate() {
             while let Some((_, mark)) = marks.next_if(|(before, _)| *before <= at) {
                 self.mark(*mark)?;
             }
-            self.unfinished.as_mut().unwrap_or(&mut self.all).push(cid, *bytes)?;
+            self.unfinished.as_mut().unwrap_or(&mut self.all).push(&chunk.cid, chunk.length)?;
         }
         marks.try_for_each(|(_, mark)| self.mark(*mark))
     }

@@ -29,6 +29,8 @@ pub enum AddError {
     Full { shown: String, why: String },
     #[error("cannot use the data directory's tmp folder: {0}")]
     Scratch(String),
+    #[error("the stored copies of some unchanged files are gone; nothing was added")]
+    Outdated,
     #[error(transparent)]
     Blocking(#[from] BlockingError),
 }

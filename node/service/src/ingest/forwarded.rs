@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use p2p_protocol::{
-    Chunk, Cid, Codec,
+    Chunk, ChunkRef, Cid, Codec,
     car::{self, CarItem},
     catalogue::ContentKind,
     dag::DagLink,
@@ -17,15 +17,32 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::{
     AddError, BATCH_BYTES, BatchReader, IngestBatch, NoPreviousVersion, PreviousVersion, ReadOptions, ReaderOutcome,
-    Result, chunk_set::IngestMarker, hash_only, tree::TreeReader,
+    Result, ScanOptions, TreeScan,
+    chunk_set::{IngestMarker, UNSENT_TAG},
+    hash_only,
+    tree::TreeReader,
 };
 use crate::{
     blocking::BlockingPool,
     io_reason::{SkippedEntry, reason},
 };
 
+/// Size at which a block of unsent chunks is sent.
+const UNSENT_BLOCK_BYTES: usize = 64 << 10;
+
+/// Result of [`forward_path`].
+#[derive(Debug, Default)]
+pub struct ForwardedTree {
+    /// Unreadable entries.
+    pub skipped: Vec<SkippedEntry>,
+    /// Lines for the user about entries that were left out automatically.
+    pub notes: Vec<String>,
+    /// The scan to commit once the node has stored the tree.
+    pub scan: Option<TreeScan>,
+}
+
 /// Reads a file or tree and streams it to `send`, stopping if that returns `false`. With `keep_going`, unreadable
-/// entries are taken from `previous`. Returns those entries and the notes on omitted ones. `own_data` is the node's
+/// entries are taken from `previous`. With `scan`, unchanged files are only listed. `own_data` is the node's
 /// data directory. Blocks, and awaits `previous` on the current runtime.
 ///
 /// # Errors
@@ -35,19 +52,21 @@ pub fn forward_path(
     shown: &str,
     options: ReadOptions,
     own_data: &Path,
+    scan: Option<&ScanOptions>,
     previous: &dyn PreviousVersion,
     mut send: impl FnMut(Bytes) -> bool,
-) -> Result<(Vec<SkippedEntry>, Vec<String>)> {
-    let reader = TreeReader::open(path, shown, options, Some(own_data))?;
+) -> Result<ForwardedTree> {
+    let reader = TreeReader::open(path, shown, options, Some(own_data))?.with_scan(scan);
     if send(car::header(&[]).into())
-        && let Some(ReaderOutcome { link, kind, skipped, notes }) = send_blocks(reader, Some(previous), &mut send)?
+        && let Some(ReaderOutcome { link, kind, skipped, notes, scan }) =
+            send_blocks(reader, Some(previous), &mut send)?
     {
         let failed = |why| AddError::Failed { shown: shown.to_owned(), why };
         let last = Chunk::new(Codec::Raw, encode_trailer(&link, kind)).map_err(|why| failed(why.to_string()))?;
         let _taken = send(car::block_prefix(&last).into()) && send(last.into_bytes());
-        return Ok((skipped, notes));
+        return Ok(ForwardedTree { skipped, notes, scan });
     }
-    Ok((Vec::new(), Vec::new()))
+    Ok(ForwardedTree::default())
 }
 
 /// Streams a file or tree as a CAR: the root, then every block including duplicates. Otherwise as [`forward_path`].
@@ -81,22 +100,34 @@ fn send_blocks(
             });
             reader.supply(found?, &mut batch);
         }
-        let mut marks = batch.marks.iter().filter(|_| previous.is_some()).peekable();
-        for (at, chunk) in batch.chunks.iter().enumerate() {
-            while let Some((_, mark)) = marks.next_if(|(before, _)| *before <= at) {
-                if !mark.to_block().is_none_or(|block| send_block(&block)) {
-                    return Ok(None);
-                }
-            }
-            if !send_block(chunk) {
-                return Ok(None);
-            }
-        }
-        if !marks.filter_map(|(_, mark)| mark.to_block()).all(|block| send_block(&block)) {
+        let blocks = if previous.is_some() { with_markers(batch) } else { batch.chunks };
+        if !blocks.iter().all(&mut send_block) {
             return Ok(None);
         }
     }
     reader.outcome().map(Some)
+}
+
+/// Returns the chunks and markers of a batch in order, with its unsent chunks listed in between.
+fn with_markers(batch: IngestBatch) -> Vec<Chunk> {
+    let (mut chunks, mut marks) = (batch.chunks.into_iter().peekable(), batch.marks.into_iter().peekable());
+    let (mut blocks, mut unsent) = (Vec::new(), Vec::new());
+    for (at, listed) in batch.seen.iter().enumerate() {
+        while let Some((_, mark)) = marks.next_if(|(before, _)| *before <= at) {
+            blocks.extend(mark.to_block());
+        }
+        match chunks.next_if(|chunk| *chunk.cid() == listed.cid) {
+            Some(chunk) => blocks.push(chunk),
+            None => unsent.extend_from_slice(&listed.to_bytes()),
+        }
+        let ends_run = marks.peek().map_or(batch.seen.len(), |(before, _)| *before) == at + 1;
+        if unsent.len() >= UNSENT_BLOCK_BYTES || ends_run && !unsent.is_empty() {
+            let bytes = [&UNSENT_TAG[..], &std::mem::take(&mut unsent)].concat();
+            blocks.push(Chunk::new(Codec::DagPb, bytes).expect("64 KiB fit in a chunk"));
+        }
+    }
+    blocks.extend(marks.filter_map(|(_, mark)| mark.to_block()));
+    blocks
 }
 
 /// Encodes the trailer: `[kind u8][content bytes u64 LE][chunk bytes u64 LE][root]`.
@@ -142,6 +173,15 @@ impl ForwardedReader {
         while let Some(part) = self.reader.next_item().map_err(|why| self.failed(why))? {
             let CarItem::Block(cid, bytes) = part else { continue };
             let chunk = Chunk::verify(cid, bytes).map_err(|why| self.failed(why))?;
+            if let Some(unsent) = chunk.bytes().strip_prefix(&UNSENT_TAG).filter(|_| cid.codec == Codec::DagPb) {
+                for entry in unsent.as_chunks().0 {
+                    let entry =
+                        ChunkRef::from_bytes(entry).ok_or_else(|| self.failed("the data received is invalid"))?;
+                    batch.bytes += if entry.cid.codec == Codec::Raw { entry.length.into() } else { 0 };
+                    batch.seen.push(entry);
+                }
+                continue;
+            }
             let mark = IngestMarker::from_block(&chunk);
             let before = if mark.is_some() { self.last.take() } else { self.last.replace(chunk) };
             if let Some(chunk) = before {

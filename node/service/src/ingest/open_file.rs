@@ -16,7 +16,7 @@ use p2p_protocol::{
 };
 use rustix::fs::Stat;
 
-use super::{IngestBatch, chunk_set::IngestMarker, leaves::LeafHasher, tree::stamp};
+use super::{IngestBatch, chunk_set::IngestMarker, file_system::stamp, leaves::LeafHasher};
 use crate::io_reason::reason;
 
 /// Maximum number of reads of a file that keeps changing.

@@ -12,7 +12,7 @@ use std::{
 use futures::future::BoxFuture;
 use p2p_protocol::dag::{self, DagNode};
 
-use super::*;
+use super::{batch::BATCH_CHUNKS, chunk_set::IngestMarker, *};
 use crate::worker::TaskGroup;
 
 /// Stores chunks in a map after a short delay, so that they complete out of order.
@@ -31,6 +31,28 @@ impl ChunkSink for MemorySink {
     fn copies(&self) -> u64 {
         0
     }
+}
+
+#[derive(Debug)]
+struct SubmittedDag {
+    outcome: ReaderOutcome,
+    chunks: u64,
+    chunks_new: u64,
+    listing: ChunkListing,
+}
+
+/// Submits the content and its flat manifest.
+async fn submit_all(
+    reader: impl BatchReader,
+    sink: &impl ChunkSink,
+    distinct: DistinctChunks,
+    (shown, previous): (&str, &dyn PreviousVersion),
+    progress: &watch::Sender<JobProgress>,
+    blocking: &BlockingPool,
+) -> Result<SubmittedDag> {
+    let read = submit_content(reader, sink, distinct, (shown, previous), progress, blocking).await?;
+    let (listing, chunks) = super::listing::list(read.distinct, ManifestForm::Flat, sink, shown, blocking).await?;
+    Ok(SubmittedDag { outcome: read.outcome, chunks, chunks_new: read.chunks_new, listing })
 }
 
 struct IngestFixture {

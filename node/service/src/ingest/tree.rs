@@ -7,7 +7,6 @@
 use std::{
     ffi::{CString, OsStr},
     fs::File,
-    io::Read as _,
     os::{
         fd::{AsFd, OwnedFd},
         unix::ffi::OsStrExt as _,
@@ -16,34 +15,35 @@ use std::{
     vec,
 };
 
-use p2p_node_util::plain_text;
 use p2p_protocol::{
     catalogue::ContentKind,
     chunker::Chunker,
     dag::{self, DagLink, DagProfile, DirectoryBuilder, FileMetadata},
 };
 use rustix::{
-    fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat},
+    fs::{AtFlags, FileType, Mode, OFlags, Stat},
     io::Errno,
 };
 
 use super::{
-    AddError, IngestBatch, ReadOptions, ReaderOutcome, Result, SCRATCH,
+    AddError, BatchPosition, IngestBatch, ReadOptions, ReaderOutcome, Result, SCRATCH,
     chunk_set::IngestMarker,
-    open_file::{FileReadStep, FileStamp, InodeId, OpenFile},
+    file_system::{errno_text, identity, list, mtime, permissions, read_patterns},
+    open_file::{FileReadStep, InodeId, OpenFile},
     patterns::{ExcludePatterns, PATTERN_FILE},
     read_failures::ReadFailures,
+    scan::{ScanOptions, TreeScan},
     walk_stats::WalkStats,
 };
-use crate::io_reason::reason;
+use crate::scan_record::{GUEST_SCANS, MARKER};
 
 /// Ancestor directories kept open; far below the usual limit of 1024 files per process.
 const OPEN_DIRECTORIES: usize = 64;
 /// Maximum directory depth, because each level holds its entries in memory. A deeper tree indicates a mount loop.
 const MAX_DEPTH: usize = 16 * 1024;
 
-/// Maximum size of a pattern file.
-const MAX_PATTERN_BYTES: u64 = 1 << 20;
+/// Size from which a file that is added on its own gets a scan record. A smaller one is read as fast as a record.
+const MIN_RECORDED_BYTES: u64 = 1 << 20;
 /// File names per step of a dry run.
 const DRY_RUN_BATCH: usize = 1024;
 
@@ -70,6 +70,7 @@ pub(super) struct TreeReader {
     /// File names that a dry run has found but not yet reported.
     names: Vec<String>,
     root: Option<(DagLink, ContentKind)>,
+    pub(super) scan: Option<TreeScan>,
 }
 
 /// An entry that cannot be read.
@@ -133,7 +134,15 @@ impl TreeReader {
             unreadable: Vec::new(),
             names: Vec::new(),
             root: None,
+            scan: None,
         })
+    }
+
+    /// Makes the walk skip the files that its scan record shows to be unchanged.
+    pub(super) fn with_scan(mut self, scan: Option<&ScanOptions>) -> Self {
+        let is_large = self.top.metadata().is_ok_and(|top| top.is_dir() || top.len() >= MIN_RECORDED_BYTES);
+        self.scan = scan.filter(|_| is_large).and_then(|scan| TreeScan::open(scan, &self.top, &self.options));
+        self
     }
 
     /// Whether everything was read.
@@ -145,9 +154,13 @@ impl TreeReader {
     pub(super) fn outcome(self) -> Result<ReaderOutcome> {
         let whole = self.failures.is_empty();
         match self.root {
-            Some((link, kind)) if whole || self.options.keep_going => {
-                Ok(ReaderOutcome { link, kind, skipped: self.failures.into_skipped(), notes: self.stats.notes() })
-            }
+            Some((link, kind)) if whole || self.options.keep_going => Ok(ReaderOutcome {
+                link,
+                kind,
+                skipped: self.failures.into_skipped(),
+                notes: self.stats.notes(),
+                scan: self.scan,
+            }),
             root if !whole => Err(AddError::Unreadable(self.failures.with_context(self.shown, root.is_some()))),
             _ => Err(AddError::Failed { shown: self.shown, why: "it was not read to its end".to_owned() }),
         }
@@ -215,7 +228,9 @@ impl TreeReader {
             }
         }
         if let Some(file) = &mut self.file {
+            let from = batch.position();
             file.flush(batch);
+            self.collect(batch, from, None);
         }
         if self.has_failed() {
             batch.discard();
@@ -291,7 +306,7 @@ impl TreeReader {
             FileType::RegularFile | FileType::Directory | FileType::Symlink if !is_top && raw.to_str().is_err() => {
                 return self.failures.add(&self.display_path(&name), NOT_UTF8);
             }
-            FileType::RegularFile => self.begin_file(&raw, name.clone()),
+            FileType::RegularFile => self.begin_file(&raw, name.clone(), batch),
             FileType::Directory => self.enter(&raw, name.clone()),
             FileType::Symlink => self.read_link(&raw, name.clone(), batch),
             FileType::Fifo if is_top => Err("it is a named pipe; add its content through standard input".into()),
@@ -334,7 +349,16 @@ impl TreeReader {
         self.at(|directory| rustix::fs::openat(directory, &**name, flags | follow | OFlags::CLOEXEC, Mode::empty()))
     }
 
-    fn begin_file(&mut self, raw: &CString, name: String) -> Result<(), String> {
+    fn begin_file(&mut self, raw: &CString, name: String, batch: &mut IngestBatch) -> Result<(), String> {
+        let stat = || match self.frames.last() {
+            None => rustix::fs::stat(&**raw).ok(),
+            Some(frame) => rustix::fs::statat(frame.directory.as_ref()?, &**raw, AtFlags::SYMLINK_NOFOLLOW).ok(),
+        };
+        if let Some(link) = self.scan.as_mut().and_then(|scan| scan.reuse(&name, stat, batch)) {
+            self.stats.files += 1;
+            self.finish_entry(name, link, ContentKind::File);
+            return Ok(());
+        }
         // `NONBLOCK` avoids a hang if the file was replaced by a pipe since it was listed.
         let file = self.open_at(raw, OFlags::RDONLY | OFlags::NONBLOCK).map_err(errno_text)?;
         let stat = rustix::fs::fstat(&file).map_err(errno_text)?;
@@ -348,6 +372,9 @@ impl TreeReader {
             self.names.push(display_path);
             return Ok(());
         }
+        if let Some(scan) = &mut self.scan {
+            scan.begin(&name, Some(&stat));
+        }
         self.file =
             Some(OpenFile::new(name, File::from(file), &stat, self.metadata(&stat, true), self.profile.clone()));
         Ok(())
@@ -355,10 +382,22 @@ impl TreeReader {
 
     fn read_file(&mut self, batch: &mut IngestBatch) {
         let Some(mut open) = self.file.take() else { return };
-        match open.step(&mut self.chunker, batch) {
+        let from = batch.position();
+        let step = open.step(&mut self.chunker, batch);
+        self.collect(batch, from, if let FileReadStep::Done(link) = step { Some(link) } else { None });
+        match step {
             FileReadStep::More => self.file = Some(open),
             FileReadStep::Done(link) => self.finish_entry(open.name, link, ContentKind::File),
             FileReadStep::Failed(why) => self.record_failure(&open.name, why),
+        }
+    }
+
+    /// Passes the chunks after `from` to the scan record. With `link`, they complete the current entry.
+    fn collect(&mut self, batch: &mut IngestBatch, from: BatchPosition, link: Option<DagLink>) {
+        let Some(scan) = &mut self.scan else { return };
+        scan.collect(batch, from);
+        if let Some(link) = link {
+            scan.finish(link);
         }
     }
 
@@ -373,7 +412,12 @@ impl TreeReader {
         };
         let (chunk, link) =
             dag::symlink_with_profile(target.as_bytes(), metadata, &self.profile).map_err(|why| why.to_string())?;
+        if let Some(scan) = &mut self.scan {
+            scan.begin(&name, None);
+        }
+        let from = batch.position();
         batch.push(chunk);
+        self.collect(batch, from, Some(link));
         self.finish_entry(name, link, ContentKind::Symlink);
         Ok(())
     }
@@ -425,7 +469,12 @@ impl TreeReader {
         if entries.len() > dag::MAX_ENTRIES {
             return Err(format!("it has {} entries, and a directory has at most {}", entries.len(), dag::MAX_ENTRIES));
         }
-        if entries.iter().any(|(name, _)| name.to_bytes() == PATTERN_FILE.as_bytes()) {
+        let has = |file: &str| entries.iter().any(|(name, _)| name.to_bytes() == file.as_bytes());
+        // Scan records change with every add, so a home directory with them would never be unchanged.
+        if name == GUEST_SCANS && has(MARKER) {
+            return Ok(());
+        }
+        if has(PATTERN_FILE) {
             let read = read_patterns(&directory).and_then(|text| self.patterns.enter(self.frames.len(), &text));
             // Without its patterns, the directory could expose files that must not leave this machine.
             read.map_err(|why| format!("{PATTERN_FILE} in it cannot be used: {why}"))?;
@@ -436,6 +485,9 @@ impl TreeReader {
             && let Some(parent) = self.frames.last_mut()
         {
             parent.directory = None;
+        }
+        if let Some(scan) = &mut self.scan {
+            scan.enter(&name);
         }
         let entries = entries.into_iter();
         self.frames.push(ReadFrame { name, directory: Some(directory), identity, entries, builder });
@@ -454,7 +506,14 @@ impl TreeReader {
             }
             self.failures.add(&self.display_path(""), why);
         }
-        match frame.builder.finish(&mut |chunk| batch.push(chunk)) {
+        if let Some(scan) = &mut self.scan {
+            scan.leave();
+            scan.begin(&frame.name, None);
+        }
+        let from = batch.position();
+        let built = frame.builder.finish(&mut |chunk| batch.push(chunk));
+        self.collect(batch, from, built.as_ref().ok().copied());
+        match built {
             Ok(link) => self.finish_entry(frame.name, link, ContentKind::Directory),
             Err(why) => self.record_failure(&frame.name, why),
         }
@@ -498,58 +557,3 @@ impl TreeReader {
 
 const CHANGED: &str = "it changed while it was read";
 const NOT_UTF8: &str = "its name is not UTF-8; rename it";
-
-fn errno_text(why: Errno) -> String {
-    reason(&why.into())
-}
-
-/// Returns a directory's entries sorted by name, without `.` and `..`.
-fn list(directory: &OwnedFd) -> rustix::io::Result<Vec<(CString, FileType)>> {
-    let mut entries = Vec::new();
-    for entry in Dir::read_from(directory)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        if !matches!(name.to_bytes(), b"." | b"..") {
-            entries.push((name.to_owned(), entry.file_type()));
-        }
-        if entries.len() > dag::MAX_ENTRIES {
-            break;
-        }
-    }
-    entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-    Ok(entries)
-}
-
-/// Reads a directory's pattern file.
-fn read_patterns(directory: &OwnedFd) -> Result<String, String> {
-    // `NONBLOCK` avoids a hang if the file is a pipe.
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = rustix::fs::openat(directory, PATTERN_FILE, flags, Mode::empty()).map_err(errno_text)?;
-    let mut bytes = Vec::new();
-    File::from(file).take(MAX_PATTERN_BYTES + 1).read_to_end(&mut bytes).map_err(|why| reason(&why))?;
-    if bytes.len() as u64 > MAX_PATTERN_BYTES {
-        return Err("it is over 1 MiB long".into());
-    }
-    plain_text::decode(&bytes).ok_or_else(|| "it is not UTF-8 or UTF-16 text".into())
-}
-
-// The widths of these fields differ between systems.
-#[allow(clippy::unnecessary_cast, clippy::cast_lossless, clippy::useless_conversion)]
-fn identity(stat: &Stat) -> InodeId {
-    InodeId { device: stat.st_dev as u64, inode: stat.st_ino as u64 }
-}
-
-#[allow(clippy::unnecessary_cast, clippy::cast_lossless, clippy::useless_conversion)]
-fn mtime(stat: &Stat) -> (i64, u32) {
-    (stat.st_mtime as i64, stat.st_mtime_nsec as u32)
-}
-
-/// Returns the attributes that reveal whether a file has changed.
-pub(super) fn stamp(stat: &Stat) -> FileStamp {
-    FileStamp { identity: identity(stat), size: u64::try_from(stat.st_size).unwrap_or(0), mtime: mtime(stat) }
-}
-
-#[allow(clippy::unnecessary_cast, clippy::cast_lossless, clippy::useless_conversion)]
-fn permissions(stat: &Stat) -> u32 {
-    stat.st_mode as u32 & 0o7777
-}

@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use p2p_protocol::{
     ChunkRef, Cid, Key,
     catalogue::Publication,
-    manifest::{ChunkListing, ManifestReader, ManifestRef, ManifestStep, ManifestWalker},
+    manifest::{ChunkListing, ManifestDiff, ManifestReader, ManifestRef, ManifestStep, ManifestWalker},
+    replication::KeyRangeSet,
 };
 
 use super::{ReadError, fetch_error};
@@ -18,10 +19,15 @@ const START: Key = Key([0; 32]);
 #[derive(Debug)]
 pub(super) struct ListingCursor<'a> {
     job: &'a FetchJob,
+    /// The manifest, if it is flat.
     manifest: Option<ManifestRef>,
-    /// The manifest reader, or `None` if nothing is left to read.
+    /// Its reader, or `None` if nothing is left to read.
     reader: Option<ManifestReader>,
     ahead: ManifestPrefetcher,
+    /// The manifest, if it is a prefix tree.
+    tree: Option<ManifestRef>,
+    /// Its reader, or `None` if nothing is left to read.
+    tree_reader: Option<ManifestDiff>,
     /// Entries read but not yet consumed.
     buffered: VecDeque<(Key, ChunkRef)>,
     unreadable: bool,
@@ -40,10 +46,7 @@ pub struct PublicationChunks<'a> {
 impl<'a> PublicationChunks<'a> {
     /// Creates the reader. `job` must be a fetch job for the publication's root.
     pub fn new(publication: &Publication, reference: &str, job: &'a FetchJob) -> Self {
-        let root = match &publication.listing {
-            ChunkListing::Inline(_) => publication.root,
-            ChunkListing::Manifest(root) => *root,
-        };
+        let root = publication.listing.manifest().map_or(publication.root, |(_, root)| root);
         let cursor = ListingCursor::new(&publication.listing, publication.chunks, job);
         Self { cursor, manifest_chunks: None, reference: reference.to_owned(), root }
     }
@@ -80,12 +83,17 @@ impl<'a> ListingCursor<'a> {
             manifest: None,
             reader: None,
             ahead: ManifestPrefetcher::default(),
+            tree: listing.prefix_tree(chunks),
+            tree_reader: None,
             buffered: VecDeque::new(),
             unreadable: false,
         };
         match listing {
             ChunkListing::Inline(entries) => {
                 cursor.buffered = entries.iter().map(|entry| (entry.key(), *entry)).collect()
+            }
+            ChunkListing::PrefixTree(_) => {
+                cursor.tree_reader = Some(ManifestDiff::new(None, cursor.tree, KeyRangeSet::all()))
             }
             ChunkListing::Manifest(root) => {
                 let manifest = ManifestRef { root: *root, entries: chunks };
@@ -101,6 +109,17 @@ impl<'a> ListingCursor<'a> {
 
     /// Reads until `min` entries are buffered or the listing ends. Skips unavailable parts.
     pub(super) async fn fill(&mut self, min: usize) -> Result<(), FetchError> {
+        while self.buffered.len() < min
+            && let Some(reader) = &mut self.tree_reader
+        {
+            let changes = self.job.next_changes(reader).await?;
+            self.unreadable |= reader.has_gaps() || reader.is_malformed();
+            if changes.is_none() {
+                self.tree_reader = None;
+            }
+            let entries = changes.into_iter().flatten().filter(|change| !change.is_node);
+            self.buffered.extend(entries.map(|change| (change.key, change.chunk)));
+        }
         while self.buffered.len() < min
             && let Some(reader) = &mut self.reader
         {
@@ -125,7 +144,7 @@ impl<'a> ListingCursor<'a> {
 
     /// Returns the last buffered key, or `None` if the listing is fully read or the buffer is empty.
     pub(super) fn horizon(&self) -> Option<Key> {
-        self.buffered.back().filter(|_| self.reader.is_some()).map(|(key, _)| *key)
+        self.buffered.back().filter(|_| self.reader.is_some() || self.tree_reader.is_some()).map(|(key, _)| *key)
     }
 
     /// Removes and returns the buffered entries up to and including `horizon`, or all for `None`.
@@ -139,9 +158,13 @@ impl<'a> ListingCursor<'a> {
         self.unreadable
     }
 
-    /// Returns the manifest's own chunks, as far as its inner nodes are available: 40 bytes per 128 listed chunks.
+    /// Returns the manifest's own chunks, as far as its inner nodes are available: a byte per listed chunk at most.
     pub(super) async fn manifest_chunks(&mut self) -> Result<Vec<ChunkRef>, FetchError> {
         let mut manifest_chunks = Vec::new();
+        let mut tree = ManifestDiff::new(None, self.tree, KeyRangeSet::new());
+        while let Some(nodes) = self.job.next_changes(&mut tree).await? {
+            manifest_chunks.extend(nodes.into_iter().map(|node| node.chunk));
+        }
         let Some(mut reader) =
             self.manifest.as_ref().and_then(|manifest| ManifestWalker::new(manifest, START, None).ok())
         else {

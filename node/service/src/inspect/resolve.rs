@@ -22,6 +22,8 @@ pub struct ResolvedNode<S = FetchJob> {
     pub from: PeerId,
     /// A valid file name for the node: the last path component, the publication's name or label, or the CID.
     pub label: String,
+    /// `PUBLISHER/NAME/path`, which all versions of this node share. `None` if the reference is a CID.
+    pub origin: Option<String>,
     /// Content size stated by the publisher, if the reference has no path. Used only for progress.
     pub stated_bytes: Option<u64>,
     /// Number of copies that the publisher wanted.
@@ -54,6 +56,7 @@ impl<S> ResolvedNode<S> {
             chunk,
             from,
             label,
+            origin: None,
             stated_bytes,
             wanted: None,
             source,
@@ -81,6 +84,8 @@ pub(super) struct ReferenceTarget {
     /// The content key, wrapped for the network's members.
     pub(super) wrapped_key: Option<WrappedKey>,
     label: String,
+    /// `PUBLISHER/NAME`, if the reference is a name.
+    origin: Option<String>,
     stated_bytes: Option<u64>,
     path: Vec<String>,
 }
@@ -263,6 +268,7 @@ fn target_of_root(root: Cid, names: &impl CatalogueQueries) -> ReferenceTarget {
         // A CID alone grants no access: its key must be supplied with it.
         wrapped_key: None,
         label: first.map_or_else(|| root.to_string(), |publication| publication.label.clone()),
+        origin: None,
         stated_bytes: first.map(|publication| publication.size),
         path: Vec::new(),
     }
@@ -276,6 +282,7 @@ fn target_of_publication(publication: &Publication, names: &impl CatalogueQuerie
         target.publishers.insert(0, publication.publisher);
     }
     target.wanted = target.wanted.max(Some(publication.replicas));
+    target.origin = publication.name.as_ref().map(|name| format!("{}/{name}", publication.publisher));
     target.stated_bytes = Some(publication.size);
     target.sealed = publication.kind == ContentKind::Sealed;
     target.wrapped_key = publication.wrapped_key;
@@ -304,6 +311,7 @@ pub(crate) async fn resolve_root<S: ChunkSource>(
         sealed: false,
         wrapped_key: None,
         label: label.to_owned(),
+        origin: None,
         stated_bytes: None,
         path,
     };
@@ -316,7 +324,7 @@ pub(super) async fn follow_path<S: ChunkSource>(
     target: ReferenceTarget,
     source: S,
 ) -> Result<ResolvedNode<S>> {
-    let ReferenceTarget { root, wanted, mut label, mut stated_bytes, path, .. } = target;
+    let ReferenceTarget { root, wanted, mut label, mut origin, mut stated_bytes, path, .. } = target;
     let mut at = fetch_node(reference, root, &source).await?;
     let (mut roots, mut path_chunks, mut entry_tsize) = (vec![root], Vec::new(), None);
     for (depth, name) in path.iter().enumerate() {
@@ -343,11 +351,12 @@ pub(super) async fn follow_path<S: ChunkSource>(
         at = fetch_node(reference, entry.cid, &source).await?;
         roots.push(entry.cid);
         entry_tsize = Some(entry.tsize);
+        origin = origin.map(|above| format!("{above}/{}", entry.name));
         label = entry.name;
         stated_bytes = None;
     }
     let DecodedChunk { chunk, from, node } = at;
-    Ok(ResolvedNode { chunk, from, label, stated_bytes, wanted, source, roots, path_chunks, entry_tsize, node })
+    Ok(ResolvedNode { chunk, from, label, origin, stated_bytes, wanted, source, roots, path_chunks, entry_tsize, node })
 }
 
 /// Finds the directory entry with exactly this name. Appends the shards that it reads to `path_chunks`.
@@ -399,6 +408,7 @@ pub(super) async fn resolve_child(
         chunk,
         from,
         label: entry.name,
+        origin: None,
         stated_bytes: None,
         wanted: parent.wanted,
         source,

@@ -189,6 +189,8 @@ async fn manual_driver(fabric: &SimulatedNetwork) -> (LocateService, GreeterDriv
         remembered_labels: OnceLock::new(),
         lookup_lock,
         changes,
+        abilities: watch::Sender::default(),
+        requires_trees: AtomicBool::new(false),
     });
     let locate = LocateService { shared: shared.clone(), settled: settled_seen, changes: changes_seen };
     let (sender, incoming) = mpsc::channel(1);

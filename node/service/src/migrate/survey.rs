@@ -8,7 +8,8 @@ use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
     ChunkRef, PeerId,
     catalogue::{EntryKey, Publication, format_1},
-    manifest::{ChunkListing, ManifestReader, ManifestRef, ManifestStep},
+    manifest::{ChunkListing, ManifestDiff, ManifestReader, ManifestRef, ManifestStep},
+    replication::KeyRangeSet,
 };
 use serde::{Deserialize, Serialize};
 
@@ -125,6 +126,9 @@ pub async fn survey(
 async fn is_complete(store: &Store, publication: &Publication) -> Result<bool, StoreError> {
     let manifest = match &publication.listing {
         ChunkListing::Inline(entries) => return has_all(store, entries.iter().copied()),
+        ChunkListing::PrefixTree(root) => {
+            return has_prefix_tree(store, ManifestRef { root: *root, entries: publication.chunks }).await;
+        }
         ChunkListing::Manifest(root) => ManifestRef { root: *root, entries: publication.chunks },
     };
     let Ok(mut reader) = ManifestReader::new(&manifest, p2p_protocol::Key([0; 32]), None) else { return Ok(false) };
@@ -141,6 +145,17 @@ async fn is_complete(store: &Store, publication: &Publication) -> Result<bool, S
             return Ok(false);
         }
     }
+}
+
+async fn has_prefix_tree(store: &Store, manifest: ManifestRef) -> Result<bool, StoreError> {
+    let mut reader = ManifestDiff::new(None, Some(manifest), KeyRangeSet::all());
+    while let Some(wanted) = reader.wanted() {
+        let nodes = futures::future::try_join_all(wanted.iter().map(|node| store.get(&node.cid.hash))).await?;
+        if !has_all(store, reader.advance(nodes).into_iter().map(|change| change.chunk))? {
+            return Ok(false);
+        }
+    }
+    Ok(!reader.has_gaps() && !reader.is_malformed())
 }
 
 fn has_all(store: &Store, mut entries: impl Iterator<Item = ChunkRef>) -> Result<bool, StoreError> {

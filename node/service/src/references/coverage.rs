@@ -12,8 +12,8 @@ use super::{NoteUpdate, ReferenceTable};
 const COVERED_PREFIX: &[u8] = b"covered/";
 /// Prefix of the notes of assigned key ranges, followed by the wanted copies.
 const RANGES_PREFIX: &[u8] = b"part/";
-/// Notes read per page.
-const NOTES_PER_PAGE: usize = 256;
+/// Notes read per page. Most histories have fewer versions, and the rest of the page is read in vain.
+const NOTES_PER_PAGE: usize = 32;
 
 impl ReferenceTable {
     /// Returns the indexed key ranges by publication id. Equal ranges are shared, so an entry takes about 24 bytes.
@@ -34,6 +34,11 @@ impl ReferenceTable {
             };
             Some((publication, ranges))
         })
+    }
+
+    /// Returns whether a publication with a manifest was indexed over any range.
+    pub(crate) fn is_covered(&self, publication: u64) -> Result<bool, StoreError> {
+        Ok(self.inner.keys.note(&covered_name(publication))?.is_some_and(|ranges| !ranges.is_empty()))
     }
 
     /// Returns the key ranges for which rows are kept, by wanted copies.
@@ -62,7 +67,8 @@ impl ReferenceTable {
         self.apply(Vec::new(), vec![note([RANGES_PREFIX, &[copies]].concat(), Some(ranges))])
     }
 
-    fn notes<K: Ord, V>(
+    /// Decodes the notes under `prefix`. `read` gets the rest of each name, and the value.
+    pub(super) fn notes<K: Ord, V>(
         &self,
         prefix: &[u8],
         mut read: impl FnMut(&[u8], &[u8]) -> Option<(K, V)>,

@@ -36,13 +36,13 @@ pub(super) struct TouchedKeys {
 }
 
 /// Maximum number of keys that are rescanned individually.
-const MAX_TOUCHED_KEYS: usize = 256;
+const MAX_TOUCHED_KEYS: usize = 2048;
 
 impl TouchedKeys {
-    fn record(&mut self, entries: &[(Key, ChunkRef)]) {
-        self.overflowed |= self.keys.len() + entries.len() > MAX_TOUCHED_KEYS;
+    pub(super) fn record(&mut self, keys: impl ExactSizeIterator<Item = Key>) {
+        self.overflowed |= self.keys.len() + keys.len() > MAX_TOUCHED_KEYS;
         if !self.overflowed {
-            self.keys.extend(entries.iter().map(|(key, _)| *key));
+            self.keys.extend(keys);
         }
     }
 
@@ -52,7 +52,13 @@ impl TouchedKeys {
     }
 }
 
-/// One pass over a publication's manifest.
+/// Starts reading the manifest `root` of a source.
+pub(super) fn begin_fetch(deps: &RepairDeps, source: &IndexerSource, root: Cid) -> FetchJob {
+    let holders = if source.copies == PIN { PINNED_HOLDERS } else { source.copies };
+    deps.fetch.begin(root, source.publisher.into_iter().collect(), holders)
+}
+
+/// One pass over a publication's flat manifest.
 #[derive(Debug)]
 pub(super) struct IndexerJob<'a> {
     pub(super) deps: &'a RepairDeps,
@@ -69,9 +75,7 @@ impl IndexerJob<'_> {
     /// Reads the manifest and adds or removes references. Returns `false` if part of it was unavailable.
     pub(super) async fn run(&mut self) -> Result<bool, StoreError> {
         let manifest = ManifestRef { root: self.root, entries: self.source.chunks };
-        let root = self.root;
-        let holders = if self.source.copies == PIN { PINNED_HOLDERS } else { self.source.copies };
-        let job = self.deps.fetch.begin(root, self.source.publisher.into_iter().collect(), holders);
+        let job = begin_fetch(self.deps, self.source, self.root);
         let strays = self.deps.references.occupied_gaps(self.ranges)?;
         let ranges = self.ranges.iter().chain(strays.iter());
         let mut complete = true;
@@ -154,7 +158,7 @@ impl IndexerJob<'_> {
             PIN => self.deps.blocking.run(step).await??,
             _ => self.deps.run_throttled(step).await??,
         };
-        self.touched.record(&selected);
+        self.touched.record(selected.iter().map(|(key, _)| *key));
         Ok(())
     }
 }

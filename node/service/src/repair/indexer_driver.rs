@@ -14,17 +14,18 @@ use futures::{
 use p2p_node_store::StoreError;
 use p2p_node_util::runner::{StateMachineIo, now};
 use p2p_protocol::{
-    HashCode, Multihash,
+    Cid,
     catalogue::Publication,
     manifest::ChunkListing,
     replication::{
-        self, KeyRange, KeyRangeSet, PIN,
+        self, KeyRangeSet, PIN,
         indexer::{IndexerInput, IndexerOutput, IndexerSource, ManifestIndexer},
         peer_rank::PeerRank,
     },
 };
 use tokio::{
     sync::{
+        Notify,
         broadcast::{self, error::RecvError},
         mpsc, oneshot, watch,
     },
@@ -34,6 +35,8 @@ use tokio::{
 use super::{
     RepairDeps,
     index_job::{IndexMode, IndexerJob, InlineJob, TouchedKeys},
+    index_source::{index_source, is_still_live, reference_id},
+    index_tasks::{index_history, index_inline, notify_repair, purge, run_sweeps, warn_on_error},
     pins::{self, PinTracker},
     table_check::{self, TableCheck, TableDrift},
 };
@@ -115,6 +118,9 @@ pub(super) struct IndexerDriver {
     batch: Option<BoxFuture<'static, IndexerInput>>,
     /// Operations in flight, bounded by the state machine.
     running: FuturesUnordered<BoxFuture<'static, Option<IndexerInput>>>,
+    /// Sweeps the rows after rebuilds of histories, which notify `sweep_due`.
+    sweeper: BoxFuture<'static, ()>,
+    sweep_due: Arc<Notify>,
     max_copies: u8,
     /// Assigned key ranges as last saved, by wanted copies.
     ranges: BTreeMap<u8, Arc<KeyRangeSet>>,
@@ -131,6 +137,8 @@ impl IndexerDriver {
         let covered = deps.references.covered()?;
         // Without a checkpoint, any reference may be stale.
         let drifted = previous.as_ref().is_none_or(|previous| previous.checkpoint.dirty);
+        let sweep_due = Arc::<Notify>::default();
+        let sweeper = run_sweeps(deps.clone(), repair_tx.clone(), sweep_due.clone()).boxed();
         let mut driver = Self {
             deps,
             repair_tx,
@@ -157,6 +165,8 @@ impl IndexerDriver {
             inline: Vec::new(),
             batch: None,
             running: FuturesUnordered::new(),
+            sweeper,
+            sweep_due,
             max_copies: 0,
             ranges: BTreeMap::new(),
         };
@@ -176,11 +186,10 @@ impl IndexerDriver {
         for change in changes {
             match change {
                 pins::PinChange::Live(source) => self.queue_live(source),
+                pins::PinChange::Superseded(_) if covers_all(self.ranges.values()) => {}
+                pins::PinChange::Superseded(root) => self.verify_unpinned(&root),
                 pins::PinChange::Gone(id, root) => {
-                    // Outside the assigned ranges, only chunks stored at indexing time get a reference. Without
-                    // re-indexing, a chunk fetched for the pin would be deleted, though it may be the last copy.
-                    let listing = self.deps.catalogue.by_root(&root);
-                    self.inputs.push_back(IndexerInput::Verify(listing.iter().map(reference_id).collect()));
+                    self.verify_unpinned(&root);
                     self.inputs.push_back(IndexerInput::Gone { publication: id, source: None });
                     self.on_ceased(id);
                 }
@@ -197,6 +206,13 @@ impl IndexerDriver {
                 }
             }
         }
+    }
+
+    /// Re-indexes the publications of a root that is no longer pinned. Outside the assigned ranges, only chunks stored
+    /// at indexing time get a reference, so a chunk fetched for the pin would be deleted, though it may be the last copy.
+    fn verify_unpinned(&mut self, root: &Cid) {
+        let listing = self.deps.catalogue.by_root(root);
+        self.inputs.push_back(IndexerInput::Verify(listing.iter().map(reference_id).collect()));
     }
 
     /// Handles a page of the replay. After the last page, indexed publications that were not replayed count as gone.
@@ -352,9 +368,14 @@ impl IndexerDriver {
                 publication
             }
             LiveChange::Dropped(publication) => {
-                let id = reference_id(&publication);
-                self.inputs.push_back(IndexerInput::Gone { publication: id, source: Some(index_source(&publication)) });
-                self.on_ceased(id);
+                let source = index_source(&publication);
+                if is_still_live(&self.deps.catalogue, &publication, &source) {
+                    self.queue_live(source);
+                } else {
+                    let id = source.publication;
+                    self.inputs.push_back(IndexerInput::Gone { publication: id, source: Some(source) });
+                    self.on_ceased(id);
+                }
                 publication
             }
         };
@@ -377,6 +398,11 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 };
                 let root = match source.listing {
                     ChunkListing::Manifest(root) => root,
+                    ChunkListing::PrefixTree(_) => {
+                        let (sweep_due, covers) = (self.sweep_due.clone(), add.then_some(covers));
+                        self.running.push(index_history(deps, repair_tx, sweep_due, source, ranges, covers).boxed());
+                        return;
+                    }
                     ChunkListing::Inline(entries) => {
                         let (publication, copies) = (source.publication, source.copies);
                         self.inline.push(InlineJob { publication, copies, entries, ranges, mode });
@@ -474,6 +500,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                     self.drifted |= matches!(&input, IndexerInput::Stale(stale) if stale.len() >= table_check::MAX_STALE);
                     return Some(input);
                 },
+                () = &mut self.sweeper, if replayed => return None,
                 result = batch_done(&mut self.batch), if replayed => {
                     self.batch = None;
                     return Some(result);
@@ -517,88 +544,6 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
 /// Returns whether there is at least one range set and each covers the whole keyspace.
 fn covers_all<'a>(mut parts: impl ExactSizeIterator<Item = &'a Arc<KeyRangeSet>>) -> bool {
     parts.len() > 0 && parts.all(|assigned| **assigned == KeyRangeSet::all())
-}
-
-/// Returns a publication's id in the reference table, derived from its entry key, version and root.
-pub(super) fn reference_id(publication: &Publication) -> u64 {
-    let bytes = [&publication.key().0[..], &publication.version.to_be_bytes(), &publication.root.to_bytes()].concat();
-    short_hash(&bytes)
-}
-
-/// Returns the first eight bytes of the BLAKE3 hash. No key is needed: the id protects no secret, and rows are local.
-pub(super) fn short_hash(bytes: &[u8]) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = Multihash::of(HashCode::Blake3, bytes).digest;
-    u64::from_be_bytes([a, b, c, d, e, f, g, h])
-}
-
-/// Extracts the fields of a publication that the indexer needs.
-fn index_source(publication: &Publication) -> IndexerSource {
-    IndexerSource {
-        publication: reference_id(publication),
-        listing: publication.listing.clone(),
-        chunks: publication.chunks,
-        copies: publication.replicas,
-        publisher: Some(publication.publisher),
-    }
-}
-
-/// Indexes a batch of publications with inline listings.
-async fn index_inline(
-    deps: RepairDeps,
-    repair_tx: mpsc::Sender<replication::RepairInput>,
-    inline: Vec<InlineJob>,
-) -> IndexerInput {
-    let ids: Vec<u64> = inline.iter().map(|inline| inline.publication).collect();
-    let removes = inline.iter().any(|inline| inline.mode == IndexMode::Remove);
-    let references = deps.references.clone();
-    let result = deps.run_throttled(move || InlineJob::apply_all(&references, inline)).await;
-    match result.map_err(|_| StoreError::Closed).and_then(|result| result) {
-        Ok(touched) => {
-            notify_repair(&repair_tx, !removes, touched.into_iter().map(KeyRange::single)).await;
-            IndexerInput::Completed(ids)
-        }
-        Err(error) => {
-            warn_on_error(Err(error));
-            IndexerInput::Failed(ids)
-        }
-    }
-}
-
-async fn purge(
-    deps: RepairDeps,
-    repair_tx: mpsc::Sender<replication::RepairInput>,
-    ids: Vec<u64>,
-) -> Option<IndexerInput> {
-    let (references, purged) = (deps.references.clone(), ids.iter().copied().collect());
-    let step = move || {
-        references.purge(&purged).and_then(|()| purged.iter().try_for_each(|id| references.set_covered(*id, None)))
-    };
-    let purged = deps.run_throttled(step).await.unwrap_or_else(|unfinished| Err(unfinished.into()));
-    warn_on_error(purged.map(|()| true));
-    notify_repair(&repair_tx, false, [KeyRange::ALL].into_iter()).await;
-    Some(IndexerInput::Completed(ids))
-}
-
-/// Reports changed ranges to the repair loop, and whether references were removed.
-async fn notify_repair(
-    repair_tx: &mpsc::Sender<replication::RepairInput>,
-    add: bool,
-    ranges: impl Iterator<Item = KeyRange>,
-) {
-    // The repair loop lives as long as the senders.
-    if !add {
-        let _ = repair_tx.send(replication::RepairInput::Unreferenced).await;
-    }
-    for range in ranges {
-        let _ = repair_tx.send(replication::RepairInput::Changed(range)).await;
-    }
-}
-
-fn warn_on_error(outcome: Result<bool, StoreError>) -> bool {
-    outcome.unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot update the local index for published or pinned content");
-        false
-    })
 }
 
 /// Waits for the batch being written. Never resolves if there is none.

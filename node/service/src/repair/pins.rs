@@ -13,7 +13,7 @@ use p2p_protocol::{
     replication::{PIN, indexer::IndexerSource},
 };
 
-use super::{RepairError, RepairService, indexer_driver::short_hash};
+use super::{RepairError, RepairService, index_source::short_hash};
 use crate::catalogue::Catalogue;
 
 /// Maximum number of pins. All are read at start and on every change, at under a kilobyte each. Users who need more can
@@ -207,6 +207,8 @@ pub(super) enum PinChange {
     Live(IndexerSource),
     /// Id and root of content that is no longer pinned. Publications of the root may still reference its chunks.
     Gone(u64, Cid),
+    /// Root of content that a pin has left for a newer version, under the same id.
+    Superseded(Cid),
     /// The name was removed, so the pin's record must be deleted.
     NameRemoved(PinTarget),
 }
@@ -282,15 +284,25 @@ impl TrackedPin {
             chunks,
             copies: PIN,
             publisher,
+            entry: None,
         }));
-        changes.extend(self.reported.map(|before| PinChange::Gone(before.id, before.root)));
+        changes.extend(self.reported.map(|before| {
+            if before.id == reported.id {
+                PinChange::Superseded(before.root)
+            } else {
+                PinChange::Gone(before.id, before.root)
+            }
+        }));
         self.reported = Some(reported);
         true
     }
 }
 
-/// Returns a pin's id in the reference table, derived from its target and current content.
+/// Returns a pin's id in the reference table. It changes with the content, unless that has a prefix tree.
 fn id(target: &PinTarget, content: &Publication) -> u64 {
+    if content.listing.prefix_tree(content.chunks).is_some() {
+        return short_hash(&target.key());
+    }
     let bytes = [&target.key()[..], &content.version.to_be_bytes(), &content.root.to_bytes()].concat();
     // The prefix "pin/" separates these bytes from a publication's, which start with a hash.
     short_hash(&bytes)

@@ -13,11 +13,16 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    future::ready,
+    stream::{self, FuturesUnordered},
+};
 use p2p_node_store::{PutOutcome, StoreError};
 use p2p_protocol::{
     Chunk, ChunkRef, Multihash, PeerId,
     replicate::{ReplicaPlan, ReplicaTally, max_candidates},
+    wire::transfer::MAX_RENEWALS,
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
@@ -159,6 +164,7 @@ impl ReplicationJobState {
         let since = Instant::now();
         // A node without capacity, such as a laptop, stores its adds only on peers.
         let remote_only = !self.options.local && shared.store.usage().capacity_bytes == 0;
+        let may_exist = !missing || remote_only || shared.may_be_published(&chunk);
         let put =
             if remote_only { Ok(PutOutcome::New) } else { shared.references.put_hinted(chunk.clone(), missing).await };
         let kept = match put {
@@ -176,7 +182,7 @@ impl ReplicationJobState {
         }
         let wait = self.options.wait.unwrap_or(wanted).min(wanted);
         let mut pending = Some(pending);
-        self.distribute(&mut plan, &chunk, &BTreeSet::new(), |plan| {
+        self.distribute(&mut plan, &chunk, &BTreeSet::new(), may_exist, |plan| {
             if plan.copies() >= wait
                 && let Some(pending) = pending.take()
             {
@@ -198,7 +204,7 @@ impl ReplicationJobState {
     }
 
     /// Queues a chunk for renewal in case the add takes long.
-    async fn queue_renewal(&self, entry: ChunkRef, since: Instant) -> Result<(), StoreError> {
+    pub(super) async fn queue_renewal(&self, entry: ChunkRef, since: Instant) -> Result<(), StoreError> {
         let queued = self.renewal_queue.push(entry, since).await;
         queued.map_err(|source| StoreError::Io {
             doing: "writing the list of sent chunks".into(),
@@ -206,12 +212,14 @@ impl ReplicationJobState {
         })
     }
 
-    /// Sends a chunk to the peers of `plan`, skipping those in `have`. Calls `on_step` after each step.
+    /// Sends a chunk to the peers of `plan`, skipping those in `have`. If it `may_exist` there, it is offered
+    /// first, however small it is. Calls `on_step` after each step.
     pub(super) async fn distribute(
         &self,
         plan: &mut ReplicaPlan,
         chunk: &Chunk,
         have: &BTreeSet<PeerId>,
+        may_exist: bool,
         mut on_step: impl FnMut(&ReplicaPlan),
     ) {
         let (shared, local) = (&self.shared, self.shared.locate.local());
@@ -227,7 +235,9 @@ impl ReplicationJobState {
             }
             for (peer, position) in shared.build_chain(asked) {
                 let (chunk, (timeout_tx, timeout_rx)) = (chunk.clone(), watch::channel(Some(HEDGE_DELAY)));
-                uploads.push(async move { (peer, shared.store_on_peer(peer, chunk, position, timeout_tx).await) });
+                uploads.push(async move {
+                    (peer, shared.store_on_peer(peer, (chunk, may_exist), position, timeout_tx).await)
+                });
                 idle_timers.push(async move {
                     shared.wait_until_idle(peer, Duration::MAX, timeout_rx).await;
                     peer
@@ -326,6 +336,30 @@ impl ReplicationJob {
             self.state.queue_renewal(*entry, since).await?;
         }
         Ok(lost)
+    }
+
+    /// Has the replica sets confirm chunks that were not submitted, and submits those with missing copies. Returns
+    /// `false` if a chunk is neither here nor there.
+    pub async fn confirm_unsent(&self, mut entries: Vec<ChunkRef>) -> Result<bool, StoreError> {
+        let state = &self.state;
+        entries.retain(|entry| !state.progress().recent.contains(&entry.cid.hash));
+        for batch in entries.chunks(MAX_RENEWALS) {
+            let resend = |short| async move {
+                let Some(chunk) = state.find_copy(&short).await? else { return Ok(false) };
+                self.submit(chunk).await.map(|_| true)
+            };
+            let resent =
+                stream::iter(state.renew_unsent(batch).await?).map(resend).buffer_unordered(CONCURRENT_RESENDS);
+            if !resent.try_all(ready).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Counts chunks that an earlier add has stored in this many copies.
+    pub fn assume_copies(&self, copies: u8) {
+        self.state.progress().tally.record_chunk(copies);
     }
 
     /// Copies that other peers acknowledged so far.

@@ -104,7 +104,7 @@ pub(super) struct ResendCounts {
 }
 
 /// A chunk with missing copies, and its holders.
-struct UnderReplicatedChunk {
+pub(super) struct UnderReplicatedChunk {
     entry: ChunkRef,
     /// Number of copies within the replica set.
     copies: u8,
@@ -193,6 +193,23 @@ impl ReplicationJobState {
         Ok(resent.into_iter().flatten().collect())
     }
 
+    /// Renews chunks that this add has not sent, and returns those with missing copies. The others count as sent.
+    pub(super) async fn renew_unsent(&self, entries: &[ChunkRef]) -> Result<Vec<UnderReplicatedChunk>, StoreError> {
+        let (since, locate, wanted) = (Instant::now(), &self.shared.locate, usize::from(self.options.wanted));
+        let mut short = self.renew_and_check(&mut *self.renewer.lock().await, entries).await?;
+        // A cached copy that was evicted here is not worth fetching back.
+        short.retain(|short| short.copies == 0 || usize::from(short.copies) < short.peers.len().min(wanted));
+        let resent: BTreeSet<_> = short.iter().map(|short| short.entry.cid).collect();
+        for entry in entries.iter().filter(|entry| !resent.contains(&entry.cid)) {
+            let holders = locate.ranked_cached(&entry.key(), wanted);
+            let copies =
+                if self.options.local { holders.contains(&locate.local()).into() } else { holders.len() as u8 };
+            self.progress().tally.record_chunk(copies);
+            self.queue_renewal(*entry, since).await?;
+        }
+        Ok(short)
+    }
+
     /// Renews chunks locally and on their k nearest peers, and returns those with missing copies. A peer that does not
     /// reply within a quarter of the grace period is replaced by the next nearest until it does.
     async fn renew_and_check(
@@ -238,7 +255,7 @@ impl ReplicationJobState {
             let count = closest.clone().filter(|peer| if **peer == local { here } else { have.contains(peer) }).count();
             // The count is at most `wanted`, which is a u8.
             let copies = u8::try_from(count).unwrap_or(u8::MAX);
-            if count < closest.len() || !here && self.keeps_all {
+            if count < closest.len() || !here && (self.keeps_all || known == 0) {
                 return Some(UnderReplicatedChunk { entry: *entry, copies, peers, have });
             }
             if count < wanted.min(known) {
@@ -286,13 +303,9 @@ impl ReplicationJobState {
 
     /// Restores a chunk's missing copies from a surviving copy. Returns its entry if none survives.
     async fn resend(&self, short: UnderReplicatedChunk) -> Result<Option<ChunkRef>, StoreError> {
-        let UnderReplicatedChunk { entry, mut peers, have, .. } = short;
+        let Some(chunk) = self.find_copy(&short).await? else { return Ok(Some(short.entry)) };
+        let UnderReplicatedChunk { mut peers, have, .. } = short;
         let shared = &self.shared;
-        let found = match shared.store.get(&entry.cid.hash).await? {
-            Some(chunk) => Some(chunk),
-            None => self.fetch_back(&entry, &have).await,
-        };
-        let Some(chunk) = found else { return Ok(Some(entry)) };
         let local = shared.locate.local();
         if self.keeps_all || peers.iter().take(self.options.wanted.into()).any(|peer| *peer == local) {
             // The local copy may also have just been deleted.
@@ -311,18 +324,22 @@ impl ReplicationJobState {
             return Ok(None);
         }
         let mut plan = ReplicaPlan::new(self.options.wanted, peers);
-        self.distribute(&mut plan, &chunk, &have, |_| {}).await;
+        self.distribute(&mut plan, &chunk, &have, true, |_| {}).await;
         self.progress().tally.record_chunk(plan.copies());
         Ok(None)
     }
 
-    async fn fetch_back(&self, entry: &ChunkRef, have: &BTreeSet<PeerId>) -> Option<Chunk> {
-        for peer in have {
-            if let Ok(Some(chunk)) = self.shared.transfer.fetch(*peer, entry.cid).await {
-                return Some(chunk);
+    /// Reads a chunk from the local store, or else from a peer that renewed it.
+    pub(super) async fn find_copy(&self, short: &UnderReplicatedChunk) -> Result<Option<Chunk>, StoreError> {
+        if let Some(chunk) = self.shared.store.get(&short.entry.cid.hash).await? {
+            return Ok(Some(chunk));
+        }
+        for peer in &short.have {
+            if let Ok(Some(chunk)) = self.shared.transfer.fetch(*peer, short.entry.cid).await {
+                return Ok(Some(chunk));
             }
         }
-        None
+        Ok(None)
     }
 }
 

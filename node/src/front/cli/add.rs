@@ -67,6 +67,9 @@ pub struct AddArgs {
     /// Skip other file systems that are mounted inside a folder
     #[arg(short = 'x', long)]
     pub one_file_system: bool,
+    /// Read every file, even if its size and times are the same as at the last add
+    #[arg(long)]
+    pub reread: bool,
     /// If a PATH is a symbolic link, add the link instead of its target
     #[arg(short = 'P', long)]
     pub no_dereference: bool,
@@ -106,6 +109,7 @@ impl AddArgs {
             encrypt: self.encrypt,
             exclude,
             one_file_system: self.one_file_system,
+            reread: self.reread,
             no_dereference: self.no_dereference,
             keep_going: self.keep_going.then_some(true),
             allow_empty: self.allow_empty,

@@ -35,8 +35,8 @@ pub struct GetArgs {
     /// File or folder to download: CID, CID/path/inside, NAME or PEER/NAME
     #[arg(value_name = "REF")]
     pub reference: String,
-    /// Destination path, or an existing folder to write into; - is standard output [default: the current directory,
-    /// under its label or CID]
+    /// Destination path, an existing folder to write into, or an earlier download to update; - is standard output
+    /// [default: the current directory, under its label or CID]
     #[arg(value_name = "DEST", value_hint = clap::ValueHint::AnyPath, conflicts_with = "output")]
     pub destination: Option<PathBuf>,
     /// Same as DEST
@@ -75,8 +75,8 @@ pub(super) async fn run(
     let output_path = named.as_deref().map(absolute).transpose()?;
     let umask = Some(umask());
     if client.is_remote().await? {
-        let options =
-            GetOptions { reference, output: output_path, directory, existing: overwrite_policy(force, merge), umask };
+        let (existing, records) = (overwrite_policy(force, merge), remote::scan_directory());
+        let options = GetOptions { reference, output: output_path, directory, existing, umask, records };
         let got = remote::get(client, options, fresh, &meter).await;
         meter.finish();
         return print_result(&got?, output);

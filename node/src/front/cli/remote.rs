@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
@@ -41,9 +41,10 @@ use crate::{
         distinct_chunks::DistinctChunks,
         export::{GetOptions, write_out},
         fetch::{ChunkSource, FetchError},
-        ingest::{PreviousVersion, forward_path},
+        ingest::{AddError, ForwardedTree, PreviousVersion, ScanOptions, forward_path},
         inspect::ResolvedNode,
         progress::JobProgress,
+        scan_record::GUEST_SCANS,
         worker::Workers,
     },
 };
@@ -55,6 +56,26 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Reads a file or directory in this process and sends its chunks to the daemon.
 pub(super) async fn add(
+    client: &ApiClient,
+    path: &Path,
+    shown: &str,
+    options: &AddOptions,
+    meter: &ProgressMeter,
+) -> Result<Added> {
+    match forward(client, path, shown, options, meter).await {
+        Err(why) if why == AddError::Outdated.into() => {
+            forward(client, path, shown, &AddOptions { reread: true, ..options.clone() }, meter).await
+        }
+        added => added,
+    }
+}
+
+/// Returns the directory for this user's scan records.
+pub(super) fn scan_directory() -> Option<PathBuf> {
+    Some(directories::BaseDirs::new()?.cache_dir().join(GUEST_SCANS))
+}
+
+async fn forward(
     client: &ApiClient,
     path: &Path,
     shown: &str,
@@ -79,9 +100,12 @@ pub(super) async fn add(
 
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let (path, named, own_data) = (path.to_owned(), shown.to_owned(), client.data_dir().to_owned());
+    let scan = scan_directory()
+        .zip(known.reread_period.map(Duration::from_secs))
+        .map(|(directory, reread_period)| ScanOptions { directory, reread_period });
     let reading = tokio::task::spawn_blocking(move || {
         let send = |piece| pieces.blocking_send(Ok(piece)).is_ok();
-        let outcome = forward_path(&path, &named, read, &own_data, &previous, send);
+        let outcome = forward_path(&path, &named, read, &own_data, scan.as_ref(), &previous, send);
         if outcome.is_err() {
             // Aborting the stream keeps the daemon from publishing partial content.
             let _gone = pieces.blocking_send(Err(std::io::Error::other("it could not be read")));
@@ -97,7 +121,10 @@ pub(super) async fn add(
     match reading.await {
         // A read error takes precedence, because the daemon's error is only its consequence.
         Ok(Err(why)) => Err(why.into()),
-        Ok(Ok((skipped, notes))) => answer.map(|added| {
+        Ok(Ok(ForwardedTree { skipped, notes, scan })) => answer.map(|added| {
+            if let Some(scan) = scan {
+                scan.commit();
+            }
             let skipped = skipped.into_iter().map(report::SkippedFile::of).collect();
             Added { skipped, notes, ..added }
         }),
@@ -160,8 +187,9 @@ pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, me
     let decrypts = opened.decrypted || root.cid != stored_cid;
     let (chunk, from) = verify_response(root, decrypts).map_err(|_| malformed())?;
     let source = DaemonChunkSource { shared: shared.clone(), root: (*chunk.cid(), stored_cid), decrypts };
-    let found = ResolvedNode::new(chunk, from, opened.label, opened.stated_bytes, source)
+    let mut found = ResolvedNode::new(chunk, from, opened.label, opened.stated_bytes, source)
         .map_err(|why| Error::failed(format!("{} cannot be read: {why}", options.reference)))?;
+    found.origin = opened.origin;
     let answers = tokio::spawn(dispatch_responses(records, shared.clone()));
 
     let workers = Workers::default();

@@ -26,7 +26,7 @@ use crate::{
     report::{AddOptions, Added, ChunkerChoice, ConfirmedCopies, Encryption, SkippedFile},
     service::{
         catalogue::PublicationDraft,
-        ingest::{IngestOutcome, ReadOptions},
+        ingest::{AddPlan, IngestOutcome, ReadOptions},
         replicate::{ReplicationOptions, ReplicationReport},
     },
 };
@@ -72,12 +72,10 @@ impl ApiCommand for AddRequest {
                 }
             };
             let key = read.key.clone();
+            let plan = plan_add(services, &options, &label).await;
             let ingested = {
                 let previous = Arc::new(LocalPreviousVersion::for_key(&node, options.name.as_deref(), key.as_ref()));
-                services
-                    .ingest
-                    .add_path(&path, &shown, replication_options(services, &options), read, previous, &call.progress)
-                    .await?
+                services.ingest.add_path(&path, &shown, plan, read, previous, &call.progress).await?
             };
             Ok(single_item(
                 publish_added(services, ingested, (key, &node.membership()), &options, label, shown, began).await?,
@@ -120,7 +118,7 @@ impl ApiCommand for AddStreamRequest {
             let key = read.key.clone();
             let ingested = services
                 .ingest
-                .add_stream(content, replication_options(services, &options), read, &call.progress)
+                .add_stream(content, plan_add(services, &options, "").await, read, &call.progress)
                 .await?;
             Ok(single_item(
                 publish_added(
@@ -154,6 +152,7 @@ pub(in crate::front) fn read_options(options: &AddOptions, keep_going: bool) -> 
         no_dereference: options.no_dereference,
         keep_going: options.keep_going.unwrap_or(keep_going),
         dry_run: false,
+        reread: options.reread,
     }
 }
 
@@ -179,12 +178,18 @@ fn versions_to_keep(options: &AddOptions) -> u64 {
     options.keep.unwrap_or(DEFAULT_KEEP)
 }
 
-pub(super) fn replication_options(services: &Services, options: &AddOptions) -> ReplicationOptions {
-    ReplicationOptions {
+/// Plans how the content with this file name is stored.
+pub(super) async fn plan_add(services: &Services, options: &AddOptions, label: &str) -> AddPlan {
+    let replication = ReplicationOptions {
         wanted: options.replicas.unwrap_or(services.replicas),
         wait: options.wait,
         local: options.local,
+    };
+    if !options.local {
+        services.locate.discovered().await;
     }
+    let baseline = Some(services.baselines.query(options.name.as_deref(), label, replication));
+    AddPlan { replication, form: services.manifest_form().await, baseline }
 }
 
 /// Publishes the ingested content and reports how well it is replicated.
@@ -224,6 +229,9 @@ pub(super) async fn publish_added(
         wrapped_key: key.as_ref().filter(|_| options.name.is_some()).and_then(|key| membership.wrap(key)),
     };
     let publication = services.catalogue.publish(draft).await?;
+    if let Some(baseline) = &ingested.baseline {
+        baseline.record(&publication, ingested.report.min).await;
+    }
     let unconfirmed = if options.local {
         publish::ConfirmMessages::default()
     } else {

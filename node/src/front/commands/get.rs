@@ -49,6 +49,7 @@ impl ApiCommand for GetRequest {
             directory: self.directory.0,
             existing: overwrite_policy(self.force, self.merge),
             umask: self.umask,
+            records: node.services().export.records(),
         };
         async move {
             let began = Instant::now();

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{
     ApiCommand, CommandContext, ResponseFuture,
-    add::{publish_added, replication_options, validate_options},
+    add::{plan_add, publish_added, validate_options},
 };
 use crate::{
     error::{Error, Result},
@@ -84,7 +84,7 @@ impl ImportJob {
         let blocks = self.archive.blocks();
         let ingested = services
             .ingest
-            .add_dag(blocks, whole, replication_options(services, &self.options), &self.progress)
+            .add_dag(blocks, whole, plan_add(services, &self.options, &self.label).await, &self.progress)
             .await?;
         let membership = self.node.membership();
         let added =

@@ -100,6 +100,9 @@ pub struct PreviousVersionResponse {
     pub entry: Option<PreviousVersionEntry>,
     /// The name's content key, if requested and reusable.
     pub key: Option<[u8; 32]>,
+    /// Seconds within which unchanged files are read again. Absent if the daemon needs the bytes of every chunk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reread_period: Option<u64>,
 }
 
 /// A file, directory or symlink in the previous version.
@@ -134,8 +137,9 @@ impl ApiCommand for PreviousVersionRequest {
             let (name, services, keep_going) = (name.as_deref(), node.services(), node.keeps_going());
             let key =
                 if self.key { reusable_key(services, &node.membership(), name).map(|key| *key.bytes()) } else { None };
+            let reread_period = services.ingest.reread_period().map(|period| period.as_secs_f64().ceil() as u64);
             if self.path.is_empty() {
-                return Ok(single_item(PreviousVersionResponse { keep_going, entry: None, key }));
+                return Ok(single_item(PreviousVersionResponse { keep_going, entry: None, key, reread_period }));
             }
             let found = LocalPreviousVersion::of(services, name).entry(self.path).await.map_err(Error::failed)?;
             let entry = found.map(|(link, kind)| PreviousVersionEntry {
@@ -144,7 +148,7 @@ impl ApiCommand for PreviousVersionRequest {
                 tsize: link.tsize,
                 kind: kind.code(),
             });
-            Ok(single_item(PreviousVersionResponse { keep_going, entry, key }))
+            Ok(single_item(PreviousVersionResponse { keep_going, entry, key, reread_period }))
         }
         .boxed()
     }

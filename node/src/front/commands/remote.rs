@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{
     ApiCommand, CommandContext, ResponseFuture,
-    add::{publish_added, replication_options, validate_options},
+    add::{plan_add, publish_added, validate_options},
     previous_version::LocalPreviousVersion,
     single_item,
 };
@@ -58,7 +58,13 @@ impl ApiCommand for ForwardedAddRequest {
                 let previous = LocalPreviousVersion::for_key(&node, options.name.as_deref(), key.as_ref());
                 services
                     .ingest
-                    .add_forwarded(content, &shown, replication_options(services, &options), &previous, &call.progress)
+                    .add_forwarded(
+                        content,
+                        &shown,
+                        plan_add(services, &options, &label).await,
+                        &previous,
+                        &call.progress,
+                    )
                     .await?
             };
             Ok(single_item(
@@ -84,6 +90,9 @@ pub struct OpenRequest {
 pub struct OpenResponse {
     /// Default file name of the content.
     pub label: String,
+    /// What all versions of the content share, if it has a name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
     /// CID under which the root is stored.
     pub root: String,
     /// Content size in bytes, if known.
@@ -173,6 +182,7 @@ impl ApiCommand for OpenRequest {
             let found = node.services().inspect.resolve(&reference).await?;
             let opened = OpenResponse {
                 label: found.label.clone(),
+                origin: found.origin.clone(),
                 root: found.source.stored_cid(*found.chunk.cid()).to_string(),
                 stated_bytes: found.node().file_size().or(found.stated_bytes),
                 decrypted: found.source.decrypts(),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{ApiCommand, CommandContext, ResponseFuture, ls::peer_label, single_item};
 use crate::{
     front::isolation,
-    node::Node,
+    node::{Node, Services},
     report::{IdentityFault, ReplicationStatus, StatusReport, TaskReport, TransferTotals},
     service::worker::{WorkerActivity, WorkerSnapshot},
 };
@@ -41,7 +41,26 @@ impl ApiCommand for StatusRequest {
 async fn checked_status(node: &Node) -> StatusReport {
     let findings = node.services().copy_check.findings().await;
     let status = StatusReport { machines: machines::list(node, findings.as_ref()), ..status(node) };
-    StatusReport { safety: Some(verdict::assess(&status, findings.as_ref())), ..status }
+    let mut safety = verdict::assess(&status, findings.as_ref());
+    safety.notes.extend(upgrade_note(node.services()));
+    StatusReport { safety: Some(safety), ..status }
+}
+
+/// Names the machines that need a newer program, if any.
+fn upgrade_note(services: &Services) -> Option<String> {
+    let peers = services.rollout.peers_to_upgrade();
+    let name = |peer| services.locate.display_name(peer);
+    let names = match &peers[..] {
+        [] => return None,
+        [one] => name(one),
+        [one, other] => format!("{} and {}", name(one), name(other)),
+        [one, other, rest @ ..] => format!("{}, {} and {} more", name(one), name(other), rest.len()),
+    };
+    Some(if services.rollout.has_begun() {
+        format!("Upgrade p2p-node on {names}: the version there cannot see new files, and its copies do not count.")
+    } else {
+        format!("Adding a folder again gets faster once this version of p2p-node has been seen on {names}.")
+    })
 }
 
 /// Returns the part of the status that needs no request to a peer.

@@ -46,7 +46,7 @@ proptest! {
         let manifest = source.write(&reversed);
         prop_assert_eq!(source.write(&entries(numbers.iter().copied())), manifest);
         let mut out = Vec::new();
-        let listing = ChunkListing::build(reversed.iter().map(|(_, entry)| *entry), &mut out).expect("they ascend");
+        let listing = ChunkListing::build(ManifestForm::Flat, reversed.iter().map(|(_, entry)| *entry), &mut out).expect("they ascend");
         if numbers.len() <= MAX_INLINE_ENTRIES {
             prop_assert_eq!(listing, ChunkListing::inline(reversed.iter().map(|(_, entry)| *entry).collect()).expect("few"));
             prop_assert!(out.is_empty());
@@ -116,8 +116,10 @@ fn writer_requires_ascending_keys() {
     let manifest = writer.finish(&mut out).expect("there are two");
     assert_eq!(manifest, ManifestFixture::default().write(&written[1..]));
     assert_eq!(ManifestWriter::new().finish(&mut out), None);
-    assert_eq!(ChunkListing::build([], &mut out), Ok(ChunkListing::Inline(Vec::new())));
-    let listed = |count| ChunkListing::build(entries(0..count).into_iter().map(|(_, entry)| entry), &mut Vec::new());
+    assert_eq!(ChunkListing::build(ManifestForm::Flat, [], &mut out), Ok(ChunkListing::Inline(Vec::new())));
+    let listed = |count| {
+        ChunkListing::build(ManifestForm::Flat, entries(0..count).into_iter().map(|(_, entry)| entry), &mut Vec::new())
+    };
     assert!(
         matches!(listed(8), Ok(ChunkListing::Inline(few)) if few.len() == 8)
             && matches!(listed(9), Ok(ChunkListing::Manifest(_)))

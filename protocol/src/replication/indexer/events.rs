@@ -5,11 +5,12 @@ use std::{sync::Arc, time::Instant};
 use super::PublicationDigest;
 use crate::{
     PeerId,
+    catalogue::EntryKey,
     manifest::ChunkListing,
     replication::{KeyRangeSet, peer_rank::PeerRank},
 };
 
-/// A publication or pin to index.
+/// A publication, [history](crate::replication::history) or pin to index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IndexerSource {
     /// Its eight-byte id in the reference table.
@@ -22,19 +23,26 @@ pub struct IndexerSource {
     pub copies: u8,
     /// The publisher, if known, which can be asked for the manifest.
     pub publisher: Option<PeerId>,
+    /// The entry whose versions a history has. Without it, `listing` is the only version.
+    pub entry: Option<EntryKey>,
 }
 
 impl IndexerSource {
+    /// Returns whether this is a history, whose content changes under one id.
+    pub fn is_history(&self) -> bool {
+        matches!(self.listing, ChunkListing::PrefixTree(_))
+    }
+
     /// Creates a placeholder for a publication whose listing is no longer known.
     pub(super) fn unknown(publication: u64, copies: u8) -> Self {
-        Self { publication, listing: ChunkListing::Inline(Vec::new()), chunks: 0, copies, publisher: None }
+        Self { publication, listing: ChunkListing::Inline(Vec::new()), chunks: 0, copies, publisher: None, entry: None }
     }
 }
 
 /// An event for the manifest indexer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IndexerInput {
-    /// A publication became live or is replayed.
+    /// A publication became live or is replayed. For a history, its versions may have changed.
     Live {
         /// The publication or pin.
         source: IndexerSource,
@@ -86,7 +94,7 @@ pub enum IndexerOutput {
     Read {
         /// The publication or pin.
         source: IndexerSource,
-        /// The key ranges to read.
+        /// The key ranges to read. For a history that is added, the ranges that call for a rebuild, usually none.
         ranges: Arc<KeyRangeSet>,
         /// Whether references are added or removed.
         add: bool,

@@ -1,6 +1,9 @@
 //! Tests when the indexer reads, replays, removes and purges publications.
 
+mod histories;
+
 use super::*;
+use crate::manifest::ChunkListing;
 use crate::{
     Cid, Codec,
     key::Key,
@@ -12,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn source(publication: u64) -> IndexerSource {
     let listing = ChunkListing::Manifest(Cid::of(Codec::Raw, &publication.to_be_bytes()));
-    IndexerSource { publication, listing, chunks: 100, copies: 3, publisher: None }
+    IndexerSource { publication, listing, chunks: 100, copies: 3, publisher: None, entry: None }
 }
 
 fn live(publication: u64) -> IndexerInput {

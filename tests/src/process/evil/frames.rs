@@ -24,14 +24,14 @@ pub fn oversized_header(kind: u8, request: u32) -> Vec<u8> {
     out
 }
 
-/// Encodes the transfer greeting of a storing peer with 1 TiB of free space.
+/// Encodes the transfer greeting of an up-to-date storing peer with 1 TiB of free space.
 pub fn greeting() -> Vec<u8> {
     greeting_reply(0)
 }
 
 /// Encodes the same greeting as the reply to `request`.
 pub fn greeting_reply(request: u32) -> Vec<u8> {
-    let mut bytes = vec![1, 0, 0, 0, 0, 0, 0, 0, 0, 1];
+    let mut bytes = vec![1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
     frame(GREETING, request, &bytes)
@@ -39,7 +39,7 @@ pub fn greeting_reply(request: u32) -> Vec<u8> {
 
 /// Encodes the catch-up greeting: version and features.
 pub fn hello() -> Vec<u8> {
-    frame(GREETING, 0, &[1, 0, 0, 0, 0, 0, 0, 0, 0])
+    frame(GREETING, 0, &[1, 0, 0, 0, 0, 0, 0, 0, 1])
 }
 
 /// First byte that the acceptor of a stream sends, in every protocol.

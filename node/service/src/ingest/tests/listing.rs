@@ -25,6 +25,7 @@ const SMALL: ReadOptions = ReadOptions {
     no_dereference: false,
     keep_going: false,
     dry_run: false,
+    reread: false,
 };
 const START: Key = Key([0; 32]);
 

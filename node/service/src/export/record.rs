@@ -1,0 +1,150 @@
+//! The record of what `get` wrote to one destination, kept in a [`ScanRecord`].
+//!
+//! A directory has two blocks: the entries that the last [survey](super::survey) *found* unchanged, and those that were
+//! *written* since. The written block counts if there is one. After an interrupted update both do, because the
+//! destination is then a mix of them. The destination itself is the only entry of a directory with the root's id.
+
+use std::{
+    fs, io,
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::Path,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+
+use super::{
+    ExportError, Result,
+    written::{WrittenBlock, WrittenDirectory, WrittenEntry},
+};
+use crate::scan_record::{ScanId, ScanRecord};
+
+/// Version of the blocks' format. A record of another version counts as empty.
+const FORMAT: &[u8] = b"1";
+/// Suffixes of block ids. No file name has a slash.
+const WRITTEN: &[u8] = b"/written";
+const STATE: &[u8] = b"/state";
+/// The state block while an update changes the destination. At other times it holds [`directory_identity`].
+const UPDATING: &[u8] = b"updating";
+
+/// A locked record. The default one is empty and keeps nothing. Every method may block.
+#[derive(Default, Debug)]
+pub(super) struct ExportRecord {
+    file: Mutex<Option<ScanRecord>>,
+    pub(super) root: ScanId,
+    /// The state block as the last `get` left it.
+    state: Bytes,
+    /// Unix time at which all recorded files had their recorded content.
+    pub(super) verified_at: Duration,
+}
+
+impl ExportRecord {
+    /// Opens the record in `records` of the gets of `origin` to `path`, whose last component is not followed.
+    ///
+    /// # Errors
+    /// Another `get` holds the record. Any other failure gives the default record.
+    pub(super) fn open(records: Option<&Path>, path: &Path, origin: Option<&str>, create: bool) -> Result<Self> {
+        let canonical = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+        let Some((records, canonical)) = records.zip(canonical()) else { return Ok(Self::default()) };
+        let identity = [b"get", canonical.as_os_str().as_bytes(), b"\0", origin.unwrap_or("").as_bytes()].concat();
+        if !create && !ScanRecord::exists(records, &identity) {
+            return Ok(Self::default());
+        }
+        match ScanRecord::try_open(records, &identity, FORMAT) {
+            Ok(file) => Ok(Self {
+                root: file.root(),
+                state: file.load_block(file.root().child(STATE)),
+                verified_at: Duration::from_secs(file.scanned_at()),
+                file: Mutex::new(Some(file)),
+            }),
+            Err(why) if why.kind() == io::ErrorKind::WouldBlock => Err(ExportError::Busy(path.display().to_string())),
+            Err(_) => Ok(Self::default()),
+        }
+    }
+
+    /// Returns the id of the destination itself.
+    pub(super) fn top(&self) -> ScanId {
+        self.root.child(b"")
+    }
+
+    pub(super) fn has_earlier_get(&self) -> bool {
+        !self.state.is_empty()
+    }
+
+    pub(super) fn was_interrupted(&self) -> bool {
+        self.state == UPDATING
+    }
+
+    /// Returns whether `path` is the directory that the last `get` wrote, and not a later one of the same name.
+    pub(super) fn describes(&self, path: &Path) -> bool {
+        self.was_interrupted() || self.state == directory_identity(path)[..]
+    }
+
+    pub(super) fn found(&self, id: ScanId) -> Option<WrittenDirectory> {
+        let block = self.file().as_ref()?.load_block(id);
+        WrittenDirectory::decode(block)
+    }
+
+    pub(super) fn written(&self, id: ScanId) -> Option<WrittenDirectory> {
+        self.found(id.child(WRITTEN))
+    }
+
+    /// Replaces both blocks of a directory.
+    pub(super) fn save_found(&self, id: ScanId, block: WrittenBlock) {
+        self.save(id, &block.finish());
+        self.save(id.child(WRITTEN), &[]);
+    }
+
+    pub(super) fn save_written(&self, id: ScanId, block: WrittenBlock) {
+        self.save(id.child(WRITTEN), &block.finish());
+    }
+
+    pub(super) fn save_top(&self, entry: &WrittenEntry) {
+        let mut block = WrittenBlock::default();
+        block.put(self.top(), entry);
+        self.save_written(self.root, block);
+    }
+
+    /// Notes durably that the destination is about to change from the found entries to the written ones.
+    pub(super) fn begin_update(&self, verified_at: Duration) -> io::Result<()> {
+        self.save(self.root.child(STATE), UPDATING);
+        self.file().as_mut().map_or(Ok(()), |file| file.checkpoint(verified_at.as_secs()))
+    }
+
+    /// Saves and unlocks the record of a finished `get` to `path`.
+    pub(super) fn commit(&self, path: &Path, verified_at: Duration) {
+        self.save(self.root.child(STATE), &directory_identity(path));
+        if let Some(file) = self.file().take() {
+            file.commit(verified_at.as_secs());
+        }
+    }
+
+    /// Unlocks the record and drops the unsaved changes. A running survey then ends.
+    pub(super) fn close(&self) {
+        self.file().take();
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.file().is_some()
+    }
+
+    fn save(&self, id: ScanId, block: &[u8]) {
+        if let Some(file) = &mut *self.file() {
+            file.save_block(id, block);
+        }
+    }
+
+    fn file(&self) -> MutexGuard<'_, Option<ScanRecord>> {
+        self.file.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the time of creation if the disk has one, because inodes are reused at once.
+fn directory_identity(path: &Path) -> [u8; 16] {
+    let identity = fs::metadata(path).map_or(0, |found| {
+        let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        created.map_or(found.ino().into(), |time| time.as_nanos())
+    });
+    identity.to_be_bytes()
+}

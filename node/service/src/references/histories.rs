@@ -1,0 +1,175 @@
+//! The rows and notes of [histories](p2p_protocol::replication::history).
+//!
+//! A history's note is deleted before its rows change, and written again afterwards. Index batches become durable in
+//! order, so after a crash the note is either true or missing, and a missing note causes a rebuild.
+
+use std::{
+    collections::BTreeMap,
+    sync::{MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use p2p_node_store::{MAX_TABLE_CHANGES, StoreError};
+use p2p_protocol::{
+    Cid,
+    manifest::{ManifestChange, ManifestRef},
+    replication::{
+        KeyRange, KeyRangeSet, Referrer, SpanReference,
+        history::{HistoryVersions, VersionSpan},
+        references::RowChange,
+    },
+};
+
+use super::{
+    NoteUpdate, ReferenceTable,
+    coverage::{covered_name, covered_note},
+};
+
+/// Prefix of the note with a history's epoch, followed by its id. It exists while the rows match the version notes.
+const HISTORY_PREFIX: &[u8] = b"history/";
+/// Prefix of the note with an indexed version's entry count and manifest, followed by the id and the version.
+const VERSION_PREFIX: &[u8] = b"version/";
+/// Prefix of the note with the epoch below which a history's references await a sweep, followed by its id.
+const SWEEP_PREFIX: &[u8] = b"sweep/";
+/// Name of the note with the highest epoch so far.
+const LAST_EPOCH: &[u8] = b"epoch";
+
+/// The epoch under which a history's rows are written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HistoryEpoch {
+    number: u32,
+    /// Whether a rebuild began this epoch while references of an earlier one may have existed.
+    pub(crate) needs_sweep: bool,
+}
+
+impl ReferenceTable {
+    /// Returns a history's epoch and indexed versions, or `None` if it needs a rebuild. Blocks.
+    pub(crate) fn indexed_history(&self, id: u64) -> Result<Option<(HistoryEpoch, HistoryVersions)>, StoreError> {
+        let Some(number) = self.epoch_note(&note_name(HISTORY_PREFIX, id))? else { return Ok(None) };
+        Ok(Some((HistoryEpoch { number, needs_sweep: false }, self.indexed_versions(id)?)))
+    }
+
+    /// Marks a history's rows as unreliable until it is [saved](Self::save_history). Blocks.
+    pub(crate) fn invalidate_history(&self, id: u64) -> Result<(), StoreError> {
+        self.apply(Vec::new(), vec![(note_name(HISTORY_PREFIX, id), None)])
+    }
+
+    /// Invalidates a history and returns a new epoch for it. All histories share one counter, so a late sweep cannot
+    /// hit a history that was removed and has returned. Blocks.
+    pub(crate) fn begin_epoch(&self, id: u64) -> Result<HistoryEpoch, StoreError> {
+        self.before_add()?;
+        let _guard = self.lock_epochs();
+        let number = self.epoch_note(LAST_EPOCH)?.unwrap_or(0).saturating_add(1);
+        let needs_sweep = self.inner.keys.note(&covered_name(id))?.is_some();
+        let uncovered = covered_note(id, Some(&KeyRangeSet::new()));
+        self.apply(
+            Vec::new(),
+            vec![epoch_update(LAST_EPOCH.into(), number), (note_name(HISTORY_PREFIX, id), None), uncovered],
+        )?;
+        Ok(HistoryEpoch { number, needs_sweep })
+    }
+
+    /// Includes `versions` in the rows of added chunks, and excludes them from the rows of removed chunks. Blocks.
+    pub(crate) fn change_spans(
+        &self,
+        by: Referrer,
+        epoch: HistoryEpoch,
+        versions: VersionSpan,
+        changes: &[ManifestChange],
+    ) -> Result<(), StoreError> {
+        let now = self.local_time();
+        self.apply_all(changes.iter().map(|&ManifestChange { key, chunk, added, is_node }| {
+            let span = SpanReference { epoch: epoch.number, is_node, versions };
+            (key, if added { RowChange::Include(chunk, by, span, now) } else { RowChange::Exclude(by, span, now) })
+        }))
+    }
+
+    /// Records that the rows of an invalidated history now match `versions` within `covered`. Blocks.
+    pub(crate) fn save_history(
+        &self,
+        id: u64,
+        epoch: HistoryEpoch,
+        versions: &HistoryVersions,
+        covered: &KeyRangeSet,
+    ) -> Result<(), StoreError> {
+        let mut notes = self.version_updates(id, versions)?;
+        notes.push(covered_note(id, Some(covered)));
+        notes.extend(epoch.needs_sweep.then(|| epoch_update(note_name(SWEEP_PREFIX, id), epoch.number)));
+        notes.push(epoch_update(note_name(HISTORY_PREFIX, id), epoch.number));
+        let _guard = self.lock_epochs();
+        self.write_notes(&notes)
+    }
+
+    /// Deletes the epoch and the versions of a history. Any other id has none. Blocks.
+    pub(crate) fn forget_history(&self, id: u64) -> Result<(), StoreError> {
+        if self.epoch_note(&note_name(HISTORY_PREFIX, id))?.is_some() {
+            self.invalidate_history(id)?;
+        }
+        self.write_notes(&self.version_updates(id, &HistoryVersions::new())?)
+    }
+
+    /// Returns the rebuilt histories that await a sweep, with their epochs. Blocks.
+    pub(crate) fn pending_sweeps(&self) -> Result<BTreeMap<u64, u32>, StoreError> {
+        self.notes(SWEEP_PREFIX, |id, epoch| {
+            Some((u64::from_be_bytes(id.try_into().ok()?), u32::from_be_bytes(epoch.try_into().ok()?)))
+        })
+    }
+
+    /// Sweeps a page of rows and returns the remaining range. After the last page the sweeps are done. Blocks.
+    pub(crate) fn sweep(&self, sweeps: &BTreeMap<u64, u32>, range: &KeyRange) -> Result<Option<KeyRange>, StoreError> {
+        let (page, now) = (self.rows(range)?, self.local_time());
+        self.apply_all(page.rows.iter().flat_map(|scanned| {
+            scanned.row.epochs().filter_map(|(id, epoch)| {
+                let current = sweeps.get(&id).filter(|current| epoch < **current)?;
+                Some((scanned.key, RowChange::Sweep(id, *current, now)))
+            })
+        }))?;
+        if page.rest.is_none() {
+            let _guard = self.lock_epochs();
+            // A history that was rebuilt again meanwhile needs another sweep.
+            let done = self.pending_sweeps()?.into_iter().filter(|(id, epoch)| sweeps.get(id) == Some(epoch));
+            self.write_notes(&done.map(|(id, _)| (note_name(SWEEP_PREFIX, id), None)).collect::<Vec<_>>())?;
+        }
+        Ok(page.rest)
+    }
+
+    fn indexed_versions(&self, id: u64) -> Result<HistoryVersions, StoreError> {
+        self.notes(&note_name(VERSION_PREFIX, id), |version, value| {
+            let (entries, root) = value.split_first_chunk()?;
+            let manifest = ManifestRef { root: Cid::from_bytes(root).ok()?, entries: u64::from_be_bytes(*entries) };
+            Some((u64::from_be_bytes(version.try_into().ok()?), manifest))
+        })
+    }
+
+    /// Returns the updates that make a history's version notes equal to `versions`.
+    fn version_updates(&self, id: u64, versions: &HistoryVersions) -> Result<Vec<NoteUpdate>, StoreError> {
+        let (saved, prefix) = (self.indexed_versions(id)?, note_name(VERSION_PREFIX, id));
+        let gone = saved.keys().filter(|version| !versions.contains_key(version));
+        let changed = versions.keys().filter(|version| saved.get(version) != versions.get(version));
+        let encode = |of: &ManifestRef| [&of.entries.to_be_bytes()[..], &of.root.to_bytes()].concat().into();
+        Ok(gone
+            .chain(changed)
+            .map(|version| (note_name(&prefix, *version), versions.get(version).map(encode)))
+            .collect())
+    }
+
+    fn write_notes(&self, notes: &[NoteUpdate]) -> Result<(), StoreError> {
+        notes.chunks(MAX_TABLE_CHANGES - 1).try_for_each(|batch| self.apply(Vec::new(), batch.to_vec()))
+    }
+
+    fn epoch_note(&self, name: &[u8]) -> Result<Option<u32>, StoreError> {
+        Ok(self.inner.keys.note(name)?.and_then(|bytes| Some(u32::from_be_bytes(bytes.as_ref().try_into().ok()?))))
+    }
+
+    fn lock_epochs(&self) -> MutexGuard<'_, ()> {
+        self.inner.epochs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn note_name(prefix: &[u8], number: u64) -> Bytes {
+    [prefix, &number.to_be_bytes()].concat().into()
+}
+
+fn epoch_update(name: Bytes, epoch: u32) -> NoteUpdate {
+    (name, Some(Bytes::copy_from_slice(&epoch.to_be_bytes())))
+}

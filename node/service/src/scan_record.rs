@@ -1,0 +1,239 @@
+//! Scan records: the attributes and addresses of a tree's files, so that unchanged files need not be read again.
+//!
+//! A record is a cache. It says nothing about where chunks are stored, it is rarely synced, and a part that is missing
+//! or damaged only causes files to be read. Names and times are stored as hashes.
+//!
+//! The file is a header and a log with a block for each directory. Only changed directories are appended, and the log
+//! is compacted once half of it is dead. Memory holds 50 bytes per directory, and the blocks of the open directories.
+
+mod directory;
+mod stamp;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::HashMap,
+    fs::{self, DirBuilder, File, OpenOptions},
+    io,
+    os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use bytes::{Buf as _, Bytes};
+
+pub(crate) use self::{
+    directory::{RecordedDirectory, RecordedEntry, ScanId},
+    stamp::ScanStamp,
+};
+
+/// Subdirectory of the data directory for the daemon's records.
+pub const SCANS: &str = "scans";
+/// Subdirectory of a guest's cache directory for its records. An add leaves it out if it has the [`MARKER`].
+pub const GUEST_SCANS: &str = "p2p-node-scans";
+/// An empty file beside the records. Its time is that of the last search for unused records.
+pub(crate) const MARKER: &str = "scan-records";
+/// The header: the root's id, the end of the committed blocks (8 bytes), and the time of the last scan (8).
+const HEADER_BYTES: u64 = 32;
+/// The start of a block: the directory's id, the length of the body (4 bytes), and its checksum (16).
+const BLOCK_HEADER_BYTES: u64 = 36;
+/// Age at which an unused record is deleted. All its files are long due to be read again.
+const MAX_AGE: Duration = Duration::from_secs(90 * 86_400);
+/// Interval between searches for unused records.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(86_400);
+
+#[derive(Clone, Copy, Debug)]
+struct RecordBlock {
+    offset: u64,
+    /// Bytes, including the block's header.
+    length: u64,
+    /// Whether this scan has saved the directory.
+    live: bool,
+}
+
+/// The record of one tree, locked for one scan. Every method blocks.
+#[derive(Debug)]
+pub(crate) struct ScanRecord {
+    path: PathBuf,
+    file: File,
+    root: ScanId,
+    blocks: HashMap<ScanId, RecordBlock>,
+    end: u64,
+    scanned_at: u64,
+}
+
+impl ScanRecord {
+    /// Opens or creates the record in `directory` that `identity` selects. It starts empty if it was written with
+    /// another `secret`. Returns `None` if it is in use or cannot be opened.
+    pub(crate) fn open(directory: &Path, identity: &[u8], secret: &[u8]) -> Option<Self> {
+        Self::try_open(directory, identity, secret).ok()
+    }
+
+    /// As [`open`](Self::open). Fails with [`io::ErrorKind::WouldBlock`] if the record is in use.
+    pub(crate) fn try_open(directory: &Path, identity: &[u8], secret: &[u8]) -> io::Result<Self> {
+        let path = record_path(directory, identity);
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        let opened =
+            created.and_then(|()| prune(directory)).and_then(|()| Self::read(path, ScanId::root(identity, secret)));
+        opened.inspect_err(|error| tracing::debug!(%error, "cannot open a scan record"))
+    }
+
+    pub(crate) fn exists(directory: &Path, identity: &[u8]) -> bool {
+        record_path(directory, identity).exists()
+    }
+
+    fn read(path: PathBuf, root: ScanId) -> io::Result<Self> {
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+        file.try_lock()?;
+        let mut record = Self { path, file, root, blocks: HashMap::new(), end: HEADER_BYTES, scanned_at: 0 };
+        let header = record.read_at(0, HEADER_BYTES).unwrap_or_default();
+        if let Some(mut numbers) = header.strip_prefix(&root.0) {
+            let committed = numbers.get_u64().min(record.file.metadata()?.len());
+            record.scanned_at = numbers.get_u64();
+            while let Ok(mut head) = record.read_at(record.end, BLOCK_HEADER_BYTES) {
+                let id = ScanId(head.get_u128().to_be_bytes());
+                let length = BLOCK_HEADER_BYTES + u64::from(head.get_u32());
+                if record.end + length > committed {
+                    break;
+                }
+                record.blocks.insert(id, RecordBlock { offset: record.end, length, live: false });
+                record.end += length;
+            }
+        }
+        record.file.set_len(record.end)?;
+        Ok(record)
+    }
+
+    /// Returns the id from which the ids of all entries derive.
+    pub(crate) fn root(&self) -> ScanId {
+        self.root
+    }
+
+    /// Returns the Unix time of the last committed scan, or 0.
+    pub(crate) fn scanned_at(&self) -> u64 {
+        self.scanned_at
+    }
+
+    /// Returns a directory as it was last saved, or else an empty one.
+    pub(crate) fn load(&self, id: ScanId) -> RecordedDirectory {
+        RecordedDirectory::new(id, self.load_block(id))
+    }
+
+    /// Returns the body of a block, which is empty if the block is missing or damaged.
+    pub(crate) fn load_block(&self, id: ScanId) -> Bytes {
+        let body = self.blocks.get(&id).and_then(|block| {
+            let mut head = self.read_at(block.offset, block.length).ok()?;
+            let body = head.split_off(BLOCK_HEADER_BYTES as usize);
+            (head == block_header(id, &body)).then_some(body)
+        });
+        body.unwrap_or_default()
+    }
+
+    /// Replaces a directory's entries with those that were put since it was loaded.
+    pub(crate) fn save(&mut self, directory: &RecordedDirectory) {
+        self.keep_or_append(directory.id(), directory.changed());
+    }
+
+    /// Saves a block whose format is the caller's. `body` is shorter than 4 GiB.
+    pub(crate) fn save_block(&mut self, id: ScanId, body: &[u8]) {
+        self.keep_or_append(id, (self.load_block(id) != body).then_some(body));
+    }
+
+    fn keep_or_append(&mut self, id: ScanId, changed: Option<&[u8]>) {
+        let Some(body) = changed else {
+            self.blocks.entry(id).and_modify(|block| block.live = true);
+            return;
+        };
+        let block = [&block_header(id, body)[..], body].concat();
+        match self.file.write_all_at(&block, self.end) {
+            Ok(()) => {
+                self.blocks.insert(id, RecordBlock { offset: self.end, length: block.len() as u64, live: true });
+                self.end += block.len() as u64;
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot write a scan record");
+                // The old block may hold an address that this scan found to be outdated.
+                self.blocks.remove(&id);
+                let _ = fs::remove_file(&self.path);
+            }
+        }
+    }
+
+    /// Makes the blocks saved so far survive a crash. Fails if one could not be saved.
+    pub(crate) fn checkpoint(&mut self, scanned_at: u64) -> io::Result<()> {
+        self.scanned_at = scanned_at;
+        fs::metadata(&self.path)?;
+        self.write_header(&self.file, self.end)?;
+        // Some file systems cannot sync.
+        let _ = self.file.sync_data();
+        Ok(())
+    }
+
+    /// Makes the saved directories visible to the next scan. Other directories are dropped sooner or later.
+    pub(crate) fn commit(mut self, scanned_at: u64) {
+        self.scanned_at = scanned_at;
+        self.blocks.retain(|_, block| block.live);
+        let live = HEADER_BYTES + self.blocks.values().map(|block| block.length).sum::<u64>();
+        let directory = self.path.parent().unwrap_or(&self.path);
+        let committed = self.write_header(&self.file, self.end);
+        let compacted = committed.and_then(|()| if self.end > 2 * live { self.compact(directory) } else { Ok(()) });
+        if let Err(error) = compacted {
+            tracing::debug!(%error, "cannot finish a scan record");
+        }
+    }
+
+    fn compact(&self, directory: &Path) -> io::Result<()> {
+        let (compacted, mut end) = (tempfile::NamedTempFile::new_in(directory)?, HEADER_BYTES);
+        let mut blocks: Vec<_> = self.blocks.values().collect();
+        blocks.sort_unstable_by_key(|block| block.offset);
+        for block in blocks {
+            compacted.as_file().write_all_at(&self.read_at(block.offset, block.length)?, end)?;
+            end += block.length;
+        }
+        self.write_header(compacted.as_file(), end)?;
+        compacted.persist(&self.path)?;
+        Ok(())
+    }
+
+    fn write_header(&self, file: &File, end: u64) -> io::Result<()> {
+        file.write_all_at(&[&self.root.0[..], &end.to_be_bytes(), &self.scanned_at.to_be_bytes()].concat(), 0)
+    }
+
+    fn read_at(&self, offset: u64, length: u64) -> io::Result<Bytes> {
+        let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+        self.file.read_exact_at(&mut bytes, offset).map(|()| bytes.into())
+    }
+}
+
+/// Unlocks explicitly. Closing is not enough, because a child forked by another thread briefly shares the file.
+impl Drop for ScanRecord {
+    fn drop(&mut self) {
+        let _ = self.file.unlock();
+    }
+}
+
+fn record_path(directory: &Path, identity: &[u8]) -> PathBuf {
+    directory.join(&blake3::hash(identity).to_hex()[..32])
+}
+
+fn block_header(id: ScanId, body: &[u8]) -> Vec<u8> {
+    // `RecordedDirectory` bounds the length.
+    [&id.0[..], &(body.len() as u32).to_be_bytes(), &id.child(body).0].concat()
+}
+
+/// Deletes the records that were not used for [`MAX_AGE`].
+fn prune(directory: &Path) -> io::Result<()> {
+    let age = |path: &Path| fs::metadata(path).ok()?.modified().ok()?.elapsed().ok();
+    if age(&directory.join(MARKER)).is_some_and(|age| age < PRUNE_INTERVAL) {
+        return Ok(());
+    }
+    let marker = OpenOptions::new().append(true).create(true).mode(0o600).open(directory.join(MARKER))?;
+    marker.set_modified(SystemTime::now())?;
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        if age(&path).is_some_and(|age| age > MAX_AGE) {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}

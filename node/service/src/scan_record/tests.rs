@@ -1,0 +1,87 @@
+//! Tests of the file of a scan record.
+
+use p2p_protocol::{Chunk, Codec, dag::DagLink};
+
+use super::*;
+
+fn entry(content: u8) -> RecordedEntry {
+    let chunk = Chunk::new(Codec::Raw, vec![content]).expect("a chunk");
+    RecordedEntry {
+        stamp: Some(ScanStamp { attributes: 1, inode: 2 }),
+        link: DagLink::leaf(&chunk),
+        chunks: vec![chunk.to_ref()],
+    }
+}
+
+/// Records a directory with one file for each of `contents`. Returns the record and what it had before.
+fn scan(place: &Path, contents: &[u8]) -> (ScanRecord, Vec<Option<RecordedEntry>>) {
+    let mut record = ScanRecord::open(place, b"tree", b"").expect("it opens");
+    let visit = |(at, content): (u8, &u8)| {
+        let mut directory = record.load(record.root().child(&[at]));
+        let file = directory.id().child(b"file");
+        directory.put(file, &entry(*content));
+        record.save(&directory);
+        directory.get(file)
+    };
+    let before = (0..).zip(contents).map(visit).collect();
+    (record, before)
+}
+
+/// Commits a scan and returns the record's path and bytes.
+fn commit(place: &Path, contents: &[u8]) -> (PathBuf, Vec<u8>) {
+    let (record, _) = scan(place, contents);
+    let path = record.path.clone();
+    record.commit(1);
+    let bytes = fs::read(&path).expect("it exists");
+    (path, bytes)
+}
+
+#[test]
+fn only_changed_directories_are_written_and_the_file_stays_bounded() {
+    let place = tempfile::tempdir().expect("a directory");
+    let (_, first) = commit(place.path(), &[0, 0, 0, 0]);
+    assert_eq!(commit(place.path(), &[0, 0, 0, 0]).1, first);
+    assert_eq!(commit(place.path(), &[0, 0, 0, 1]).1.len(), first.len() + (first.len() - HEADER_BYTES as usize) / 4);
+    for content in 2..50 {
+        assert!(commit(place.path(), &[0, 0, 0, content]).1.len() <= 2 * first.len());
+        assert_eq!(scan(place.path(), &[9; 4]).1, [0, 0, 0, content].map(|content| Some(entry(content))));
+    }
+}
+
+#[test]
+fn an_unfinished_scan_locks_the_record_and_leaves_no_trace() {
+    let place = tempfile::tempdir().expect("a directory");
+    commit(place.path(), &[1]);
+    let unfinished = scan(place.path(), &[2, 2]);
+    assert!(ScanRecord::open(place.path(), b"tree", b"").is_none());
+    drop(unfinished);
+    assert_eq!(scan(place.path(), &[3, 3]).1, [Some(entry(1)), None]);
+}
+
+#[test]
+fn damage_never_yields_a_wrong_entry() {
+    let place = tempfile::tempdir().expect("a directory");
+    let (path, intact) = commit(place.path(), &[0, 1]);
+    for at in 0..intact.len() {
+        let mut flipped = intact.clone();
+        flipped[at] ^= 0x10;
+        for damaged in [&flipped[..], &intact[..at]] {
+            fs::write(&path, damaged).expect("it is written");
+            let found = scan(place.path(), &[0, 1]).1;
+            assert!((0..).zip(found).all(|(content, found)| found.is_none_or(|found| found == entry(content))));
+        }
+    }
+}
+
+#[test]
+fn records_that_were_unused_for_long_are_deleted() {
+    let place = tempfile::tempdir().expect("a directory");
+    let (path, _) = commit(place.path(), &[0]);
+    for (age, stays) in [(MAX_AGE / 2, true), (MAX_AGE * 2, false)] {
+        for file in [&path, &place.path().join(MARKER)] {
+            File::open(file).and_then(|file| file.set_modified(SystemTime::now() - age)).expect("a new time");
+        }
+        ScanRecord::open(place.path(), b"another tree", b"").expect("it opens");
+        assert_eq!(path.exists(), stays);
+    }
+}

@@ -1,0 +1,185 @@
+#!/usr/bin/env bash
+# Measures adding a tree again, on five nodes with three copies, beside rsync and restic where they are installed.
+#
+#   scripts/again.sh [-d DIVISOR] [tree] [million] [versions]
+#
+#   tree      20,000 files, 1.65 GB: nothing changed, one small file changed, and a get onto the last one
+#   million   a million small files: nothing changed, and the other machines' work for one change
+#   versions  a hundred versions of 100,000 small files, with ten files changed in each
+#
+# Without a part, all three run. DIVISOR makes every tree that many times smaller. Figures are medians of five runs.
+# Bytes are all that the daemons write to TCP. Needs bash, awk, coreutils, ss, Linux's /proc and 15 GB of disk space.
+set -euo pipefail
+
+usage() { sed -n '2,11p' "$0" | cut -c3-; exit 2; }
+divisor=1
+while getopts 'd:h' option; do
+  case "$option" in
+    d) divisor=$OPTARG ;;
+    *) usage ;;
+  esac
+done
+shift $((OPTIND - 1))
+[ $# -gt 0 ] || set -- tree million versions
+for part; do [[ $part = @(tree|million|versions) && $divisor =~ ^([1-9][0-9]?|100)$ ]] || usage; done
+
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# The trees are made with coreutils, so the program for inputs is not built.
+P2P_REFERENCE=/dev/null source scripts/daemons.sh
+has() { command -v "$1" >/dev/null; }
+has ss || fail "ss is missing; it is in the package iproute2"
+machines=(a b c d e)
+tree=$work/input/tree
+export RESTIC_REPOSITORY=$work/input/restic RESTIC_CACHE_DIR=$work/input/cache RESTIC_PASSWORD=benchmark
+
+median() { sort -g | awk '{ all[NR] = $1 } END { print all[int((NR + 1) / 2)] }'; }
+# column N: prints the median of a column of $work/runs
+column() { cut -d' ' -f"$1" "$work/runs" | median; }
+# row NAME FIGURE [GOAL]
+row() { printf '%-58s %-28s %s\n' "$1" "$2" "${3:+goal: at most $3}"; }
+ratio() { awk -v a="$1" -v b="$2" 'BEGIN { printf "%s s / %s s = %.2f", a, b, a / b }'; }
+sent_bytes() {
+  ss -HtinpO | awk -v pids="pid=($(IFS='|' && echo "${pids[*]}"))," '
+    $0 ~ pids && match($0, /bytes_acked:[0-9]+/) { sum += substr($0, RSTART + 12, RLENGTH - 12) }
+    END { printf "%.0f", sum }'
+}
+cpu_ms() { cpu_seconds "$@" | awk '{ printf "%.0f", $1 * 1000 }'; }
+# settle SECONDS: waits until the daemons together use at most 20 ms in that time
+settle() {
+  local before=-100 now
+  while now=$(cpu_ms "${machines[@]}") && ((now - before > 20)); do
+    before=$now
+    sleep "$1"
+  done
+}
+
+# folder N: sets $folder to the path of the Nth folder
+folder() { printf -v folder '%s/%02d/%02d' "$tree" $(($1 / 100)) $(($1 % 100)); }
+# begin FOLDERS SMALL_FILES SMALL_BYTES LARGE_FILES: makes a tree with those files in each folder, and adds it
+begin() {
+  local number name
+  folders=$(($1 / divisor))
+  for ((number = 0; number < folders; number++)); do
+    folder "$number"
+    mkdir -p "$folder"
+    head -c $(($2 * $3)) /dev/urandom | split -d -a 2 -b "$3" - "$folder/small-"
+    (($4 == 0)) || head -c $(($4 * 396000)) /dev/urandom | split -d -a 2 -b 396000 - "$folder/large-"
+  done
+  printf '\n%s files, %s\n' $((folders * ($2 + $4))) "$(du -s --si --apparent-size "$tree" | cut -f1)B"
+  sync -f "$work"
+  # The first node founds the network, as in normal use.
+  P2P_NODE_JOIN=$(on a network create 2>/dev/null | sed -n 1p)
+  start a
+  for name in "${machines[@]:1}"; do start "$name" --bootstrap "${address[a]}"; done
+  for name in "${machines[@]}"; do wait_for_peers "$name" 4; done
+  first=$(timed add)
+  row "first add" "$first s"
+  settle 2
+}
+add() { on a add --name tree "$tree"; }
+# change FILES: appends to that many small files
+change() {
+  for _ in $(seq "$1"); do
+    folder $((RANDOM % folders))
+    echo "$EPOCHREALTIME" >>"$folder/small-$((10 + RANDOM % 70))"
+  done
+}
+# measure COMMAND...: prints the seconds, the KB sent by all machines, and the most CPU milliseconds of any but the first
+measure() {
+  local name bytes seconds used most=0
+  local -A cpu
+  bytes=$(sent_bytes)
+  for name in "${machines[@]:1}"; do cpu[$name]=$(cpu_ms "$name"); done
+  seconds=$(timed "$@") || exit
+  settle 0.5
+  for name in "${machines[@]:1}"; do
+    used=$(($(cpu_ms "$name") - ${cpu[$name]}))
+    most=$((used > most ? used : most))
+  done
+  printf '%s %s %s ' "$seconds" $((($(sent_bytes) - bytes + 999) / 1000)) "$most"
+}
+# runs FILES COMMAND...: five times, changes that many files, measures an add, and times the command if it is installed
+runs() {
+  for _ in 1 2 3 4 5; do
+    change "$1"
+    measure add
+    if has "$2"; then timed "${@:2}"; fi
+    echo
+  done >"$work/runs"
+}
+# time_row NAME PROGRAM [GOAL]
+time_row() {
+  if has "${2%% *}"; then
+    row "$1: time / $2" "$(ratio "$(column 1)" "$(column 4)")" "${3-}"
+  else
+    row "$1: time (${2%% *} is not installed)" "$(column 1) s"
+  fi
+}
+# Ten versions are kept, so that from then on each add also drops one.
+fill_history() {
+  for _ in $(seq 9); do change 1 && timed add >/dev/null; done
+  settle 1
+}
+
+part_tree() {
+  begin 200 80 4096 20
+  if has restic; then restic -q init >/dev/null && restic -q backup "$tree"; fi
+  if has rsync; then rsync -a "$tree/" "$work/input/copy"; fi
+  sync -f "$work"
+  runs 0 rsync -a "$tree/" "$work/input/copy"
+  time_row "nothing changed" "rsync -a"
+  runs 0 restic backup "$tree"
+  time_row "nothing changed" restic 0.35
+  row "nothing changed: sent by all machines" "$(column 2) KB" "20 KB"
+  fill_history
+  runs 1 restic backup "$tree"
+  time_row "one small file changed" restic 0.5
+  row "one small file changed: sent by all machines" "$(column 2) KB" "400 KB"
+  mkdir "$work/input/got"
+  measure on b get tree "$work/input/got" >"$work/runs"
+  row "first get" "$(column 1) s, $(column 2) KB"
+  for _ in 1 2 3 4 5; do
+    change 1
+    measure add >/dev/null
+    measure on b get --merge tree "$work/input/got"
+    echo
+  done >"$work/runs"
+  row "one small file changed: get --merge" "$(column 1) s, $(column 2) KB"
+  diff -rq "$tree" "$work/input/got/tree" || fail "the tree that was got differs"
+}
+
+part_million() {
+  begin 10000 100 100 0
+  if has rsync; then rsync -a "$tree/" "$work/input/copy"; fi
+  sync -f "$work"
+  runs 0 rsync -a --dry-run "$tree/" "$work/input/copy"
+  time_row "nothing changed" "rsync -a --dry-run" 1.5
+  fill_history
+  runs 1 true
+  row "one file changed" "$(column 1) s, $(column 2) KB"
+  row "one file changed: computing on the busiest other machine" "$(column 3) ms" "50 ms"
+}
+
+part_versions() {
+  local last name format='%-10s %8s %8s %18s %18s %18s\n'
+  begin 1000 100 1000 0
+  # shellcheck disable=SC2059  # the format is a constant
+  line() { printf "$format" "$@"; }
+  line versions seconds "KB sent" "ms, other machine" "MiB memory, all" "MiB disk, all"
+  for last in $(seq 10 10 100); do
+    for _ in $(seq $((last == 10 ? 9 : 10))); do
+      change 10
+      measure add
+      echo
+    done >"$work/runs"
+    line "to $last" "$(column 1)" "$(column 2)" "$(column 3)" \
+      "$(for name in "${machines[@]}"; do memory "$name" VmRSS && echo; done | awk '{ sum += $1 } END { print sum }')" \
+      "$(cd "$work" && du -smc "${machines[@]}" | tail -n 1 | cut -f1)"
+  done
+}
+
+for part; do
+  "part_$part"
+  stop "${machines[@]}"
+  rm -rf "$work/input"
+done
