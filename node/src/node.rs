@@ -287,6 +287,7 @@ impl Node {
             label: settings.label.clone(),
             replication,
             scrub_period: settings.scrub_period,
+            trash_period: settings.trash_period,
             replicas: settings.replicas,
             limits: CatalogueLimits::with_total(settings.catalogue_entries.unwrap_or(default_entries)),
             keyring: Some(keyring.clone()),
@@ -299,6 +300,9 @@ impl Node {
         let moved = new_identity::has_moved(&settings.data_dir, &store, &network.local()).await?;
         let services = Services::build(network.clone(), store.clone(), keypair.clone(), config).await?;
         services.catalogue.add_known_publishers(storing.iter().map(|(peer, _)| *peer));
+        if !settings.trash_unnamed {
+            services.catalogue.skip_trash_for_unnamed();
+        }
         services.repair.restore_established(established);
         services.locate.restore_peers(storing);
         services.locate.restore_labels(labels);

@@ -3,6 +3,7 @@
 //! The daemon sends these objects and `--json` prints them. Sizes are in bytes, durations in seconds, times in RFC 3339
 //! UTC, peer ids in base58, and CIDs are CIDv1 in base32. Fields may be added but are never renamed.
 
+mod names;
 mod network;
 mod status;
 
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub use self::ConfirmedCopies as Copies;
 pub use self::{
+    names::{OtherVersion, RemovedLine},
     network::{
         DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
         NetworkMember, NetworkReport, NewIdentity, RotatedKey,
@@ -104,6 +106,19 @@ pub struct AddOptions {
     /// Allow empty content as the next version of a name that has content.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_empty: bool,
+    /// Become the next version of the name, whatever other machines have added.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replace: bool,
+    /// Put the content into this folder, `NAME` or `NAME/path`, under its file name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub into: Option<String>,
+    /// With `into`, number a file whose name is taken by other content, instead of replacing that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keep_both: bool,
+    /// With `into`, only store the content. The command line then makes one version of several such adds.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stage: bool,
 }
 
 /// Requested and confirmed numbers of copies.
@@ -144,9 +159,12 @@ pub struct Added {
     /// Unreadable paths (exit code 7). A named entry keeps them from its previous version. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<SkippedFile>,
-    /// Notes on paths that were left out automatically. Omitted if empty.
+    /// Notes, such as on paths that were left out automatically. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// A reference to the content in its folder. Present only with `--into`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_as: Option<String>,
 }
 
 /// A path that `add` could not read, or that `get` could not write unchanged.
@@ -213,6 +231,9 @@ pub struct Got {
     /// Path to which replaced files were moved. Omitted if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aside: Option<String>,
+    /// Versions of the name that other machines changed apart from this one. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<OtherVersion>,
 }
 
 /// Output of `verify --json`.
@@ -284,6 +305,9 @@ pub struct StatReport {
     pub chunks: u64,
     /// Numbers of copies, not counting cached copies.
     pub replicas: StatCopies,
+    /// Versions of the name that other machines changed apart from this one. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<OtherVersion>,
     /// Number of chunks held as replicas, by peer id.
     pub holders: BTreeMap<String, u64>,
     /// Machine labels, by peer id. Omitted if empty.
@@ -375,6 +399,9 @@ pub struct CatalogueLine {
     /// How the entry is pinned. Present only for `ls --pinned`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<PinnedBy>,
+    /// Versions of the name that other machines changed apart from this one. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<OtherVersion>,
 }
 
 /// How the content is pinned.
@@ -426,6 +453,9 @@ pub struct DirectoryLine {
     pub kind: EntryKind,
     /// Content size in bytes.
     pub size: u64,
+    /// Versions of the name that other machines changed apart from this one. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<OtherVersion>,
 }
 
 /// Output of `watch --json`: one line per update.
@@ -467,6 +497,28 @@ pub struct Changed {
     /// Error message, present if too few machines confirmed the change (exit code 5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,
+}
+
+/// Output of `find --json`: one line per match, and one per part that could not be searched.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FoundLine {
+    /// The path for display, starting with a name or label.
+    pub path: String,
+    /// A reference that reads it.
+    pub reference: String,
+    /// The last component of the path.
+    pub name: String,
+    /// CID of the content. Omitted with `skipped`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cid: Option<String>,
+    /// Type of the content. Omitted with `skipped`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<EntryKind>,
+    /// Content size in bytes, as far as it can be read.
+    pub size: u64,
+    /// Why this path could not be searched (exit code 7). Omitted for a match.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<String>,
 }
 
 /// Output of `gc --json`.

@@ -73,6 +73,11 @@ pub struct Settings {
     pub duty: replication::RepairConfig,
     /// Period within which every local chunk is reread; zero disables scrubbing.
     pub scrub_period: Duration,
+    /// How long this machine keeps its versions of removed content, in a private network.
+    pub trash_period: Duration,
+    /// Whether this machine's unnamed content goes into the trash too. A setup that sets only the grace period expects
+    /// its space back after that time.
+    pub trash_unnamed: bool,
     /// Maximum bytes for chunks; `None` uses a share of the disk that tracks its free space.
     pub capacity_bytes: Option<u64>,
     /// Maximum catalogue entries, counting each version. One publisher may use half. `None` picks a limit by network
@@ -189,6 +194,8 @@ pub struct PartialSettings {
     pub probation: Option<Duration>,
     /// As [`Settings::scrub_period`].
     pub scrub_period: Option<Duration>,
+    /// As [`Settings::trash_period`].
+    pub trash_period: Option<Duration>,
     /// As [`Settings::capacity_bytes`].
     pub capacity_bytes: Option<u64>,
     /// As [`Settings::catalogue_entries`].
@@ -232,6 +239,7 @@ impl PartialSettings {
             gc_grace: self.gc_grace.or(other.gc_grace),
             probation: self.probation.or(other.probation),
             scrub_period: self.scrub_period.or(other.scrub_period),
+            trash_period: self.trash_period.or(other.trash_period),
             capacity_bytes: self.capacity_bytes.or(other.capacity_bytes),
             catalogue_entries: self.catalogue_entries.or(other.catalogue_entries),
             network: self.network.or(other.network),
@@ -297,6 +305,8 @@ impl Settings {
             data_dir,
             duty,
             scrub_period: partial.scrub_period.unwrap_or(DEFAULT_SCRUB_PERIOD),
+            trash_unnamed: partial.trash_period.is_some() || partial.gc_grace.is_none(),
+            trash_period: partial.trash_period.unwrap_or(crate::service::trash::DEFAULT_TRASH_PERIOD),
             listen: partial.listen.unwrap_or_default(),
             bootstrap: partial.bootstrap.unwrap_or_default(),
             mdns: partial.mdns.unwrap_or(true),

@@ -268,6 +268,7 @@ fn signed() -> Vec<SignedPublication> {
         time_milliseconds: 1_700_000_000_123,
         removed: false,
         wrapped_key: None,
+        lineage: Default::default(),
     };
     let address = "bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku".to_owned();
     let unnamed = Publication { name: None, label: address, kind: ContentKind::Symlink, ..named.clone() };

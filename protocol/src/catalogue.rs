@@ -2,17 +2,19 @@
 //!
 //! A [`Publication`] is a publisher's statement about a root. [`SignedPublication`] is its wire and disk form, and
 //! proves that its signature was verified for this network. [`EntryVersions`] decides which versions of an entry are
-//! retained. [`CatalogueMap`] holds all entries and converges on every node regardless of arrival order. The formats
-//! are in `SPEC.md`, "Publications".
+//! retained. [`CatalogueMap`] holds all entries and converges on every node regardless of arrival order.
+//! [`SharedName`] reads the entries of all publishers of a name as one. The formats are in `SPEC.md`, "Publications".
 
 mod body;
 mod error;
 pub mod format_1;
 mod handles;
+mod lineage;
 mod map;
 mod name;
 mod quotas;
 mod republish;
+mod shared_name;
 mod signed;
 mod table;
 mod versions;
@@ -25,10 +27,12 @@ mod map_tests;
 pub(crate) use body::public_key_bytes;
 pub use body::{FORMAT_VERSION, MAX_CHUNKS, MAX_EXTENSION_BYTES, MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS};
 pub use error::InvalidPublication;
+pub use lineage::{BaseVersion, Lineage, ShortPublisher, TimelineOrigin};
 pub use map::{CatalogueMap, DroppedPublication, MergeOutcome, MergeReport, SignedBytesSource};
 pub use name::{MAX_NAME_BYTES, MIN_ADDRESS_BYTES, NameError, check_label, check_name, label_from};
 pub use quotas::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES, PublisherClass};
 pub use republish::{DisplacedPublication, RepublishOrder, floor_of, republish};
+pub use shared_name::{NextVersion, SharedName, Timeline, VersionParent};
 pub(crate) use signed::decode_ignoring_signature;
 pub use signed::{MAX_ENTRY_BYTES, MAX_NETWORK_BYTES, MAX_SIGNED_BYTES, PublicationId, SignedPublication};
 pub use versions::{EntryVersions, MAX_VERSIONS, RetainedVersion, VersionOutcome};
@@ -97,7 +101,7 @@ pub struct Publication {
     pub chunks: u64,
     /// The chunk list: inline for a few chunks, otherwise a manifest.
     pub listing: ChunkListing,
-    /// From 1, one more than the highest seen for the same key.
+    /// From 1, one more than the highest seen for the same key, or in a private network for the same name.
     pub version: u64,
     /// The lowest version to keep, from 1 to `version`. Equals `version` for a removal.
     pub floor: u64,
@@ -108,12 +112,19 @@ pub struct Publication {
     pub removed: bool,
     /// The content key wrapped for the network's members, if the content is encrypted and shared with them.
     pub wrapped_key: Option<WrappedKey>,
+    /// What this version continues of other publishers.
+    pub lineage: Lineage,
 }
 
 impl Publication {
     /// Returns whether the manifest is a prefix tree, which makes older releases skip the publication.
     pub fn has_prefix_tree(&self) -> bool {
         matches!(self.listing, ChunkListing::PrefixTree(_))
+    }
+
+    /// Returns what the entries of all publishers of this content have in common.
+    pub fn subject(&self) -> EntrySubject {
+        self.name.clone().map_or(EntrySubject::Root(self.root), EntrySubject::Name)
     }
 
     /// Returns the key of this publication's entry.
@@ -124,9 +135,10 @@ impl Publication {
         }
     }
 
-    /// Returns whether two publications of one entry are equal apart from version, floor, time and wrapped key.
+    /// Returns whether two publications of one entry are equal apart from version, floor, time, wrapped key and
+    /// what they continue.
     pub fn has_same_content(&self, other: &Self) -> bool {
-        let content = |of: &Self| (of.root, of.kind, of.size, of.replicas, of.chunks, of.removed);
+        let content = |of: &Self| (of.root, of.kind, of.size, of.replicas, of.chunks, of.removed, of.is_content());
         content(self) == content(other) && self.listing == other.listing && self.label == other.label
     }
 
@@ -153,6 +165,25 @@ impl Publication {
     /// Returns the key under which the signed bytes are stored.
     pub fn version_key(&self) -> VersionKey {
         VersionKey { entry: self.key().prefix(), version: self.version }
+    }
+}
+
+/// An entry without its publisher.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum EntrySubject {
+    /// A name.
+    Name(String),
+    /// The root of unnamed content.
+    Root(Cid),
+}
+
+impl EntrySubject {
+    /// Returns the key of one publisher's entry.
+    pub fn key(&self, publisher: &PeerId) -> EntryKey {
+        match self {
+            Self::Name(name) => EntryKey::named(publisher, name),
+            Self::Root(root) => EntryKey::unnamed(publisher, root),
+        }
     }
 }
 

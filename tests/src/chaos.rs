@@ -57,7 +57,8 @@ impl ChaosConfig {
     /// Returns the defaults, with a short repair delay and grace period.
     pub fn new(program: Program) -> Self {
         let grace = format!("{}s", GRACE.as_secs());
-        let settings = ["--repair-delay", "5s", "--gc-grace", &grace].map(str::to_owned).to_vec();
+        let settings =
+            ["--repair-delay", "5s", "--gc-grace", &grace, "--trash-period", "0"].map(str::to_owned).to_vec();
         let time = Duration::from_secs(60);
         Self { program, nodes: 6, time, seed: 1, sabotage: false, verbose: false, logs: None, settings }
     }

@@ -8,12 +8,14 @@ mod changes;
 mod conflicts;
 pub(crate) mod ledger;
 mod list;
+mod load;
 mod lookup;
 pub mod migrate;
 mod publish;
 mod rate_limit;
 mod records;
 mod recovery;
+mod shared;
 mod writer;
 
 #[cfg(test)]
@@ -23,7 +25,7 @@ use std::{
     cmp::Reverse,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -80,6 +82,7 @@ pub struct Catalogue {
     ledger: Arc<Ledger>,
     workers: TaskGroup,
     gossip_counts: Arc<GossipCounts>,
+    unnamed_skips_trash: Arc<AtomicBool>,
 }
 
 /// Number of gossip messages received since startup, by verdict.
@@ -120,7 +123,7 @@ impl Catalogue {
         let (gossip_ledger, gossip_counts) = (ledger.clone(), Arc::<GossipCounts>::default());
         let task_counts = gossip_counts.clone();
         workers.spawn("gossip", |work| receive_gossip(gossip_ledger, task_counts, messages, work));
-        Ok(Self { ledger, workers, gossip_counts })
+        Ok(Self { ledger, workers, gossip_counts, unnamed_skips_trash: Arc::default() })
     }
 
     /// Returns the gossip counters.
@@ -144,9 +147,9 @@ impl Catalogue {
         self.own_first(self.all_with_root(root), |entry| !entry.removed)
     }
 
-    /// Returns each publisher's current live version of a name (not a label): this node's first, then newest first.
+    /// Returns the current versions that a name (not a label) stands for: this node's first, then newest first.
     pub fn by_name(&self, name: &str) -> Vec<Publication> {
-        self.own_first(self.current_with_name(name), |entry| !entry.removed)
+        self.own_first(self.named(name).offered().iter().map(|line| line.current().clone()).collect(), |_| true)
     }
 
     /// Returns all retained publications of a root, including removals, in no order.

@@ -2,7 +2,7 @@
 //!
 //! Each full buffer of records is sorted and appended as a run to an anonymous file, which disappears with the process.
 //! At the end the runs are merged and duplicates dropped (Knuth, The Art of Computer Programming, volume 3, section
-//! 5.4).
+//! 5.4). Each record has a number of uses, which may be negative. A chunk is in the set if their sum is positive.
 
 use std::{
     cmp::Reverse,
@@ -21,11 +21,12 @@ use p2p_protocol::{
 
 use crate::blocking::{BlockingError, BlockingPool};
 
-/// Record layout: key, codec, hash function, digest, length. Byte order equals manifest order: by key, then by codec.
-/// The key is stored because deriving it would cost a hash for each comparison.
-const RECORD_BYTES: usize = KEY_BYTES + 1 + 1 + 32 + 4;
+/// Record layout: key, codec, hash function, digest, length, uses. Byte order equals manifest order: by key, then by
+/// codec. The key is stored because deriving it would cost a hash for each comparison.
+const RECORD_BYTES: usize = USES_AT + 8;
+const USES_AT: usize = KEY_BYTES + 1 + 1 + 32 + 4;
 const KEY_BYTES: usize = 32;
-/// Records buffered in memory (4.4 MiB) before a run is written to disk.
+/// Records buffered in memory (4.9 MiB) before a run is written to disk.
 const RUN_RECORDS: usize = 64 * 1024;
 /// Manifest entries per step: 320 KiB of chunks. This bounds memory and the time for which a step holds its thread.
 const STEP_ENTRIES: usize = 64 * LEAF_ENTRIES;
@@ -42,6 +43,27 @@ fn is_same_chunk(a: &SortRecord, b: &SortRecord) -> bool {
     a[..KEY_BYTES] == b[..KEY_BYTES]
 }
 
+fn uses_of(record: &SortRecord) -> i64 {
+    record.last_chunk().copied().map_or(0, i64::from_be_bytes)
+}
+
+/// Adds the uses of `other` to `record` and returns `true`, if they differ in nothing else.
+fn absorb(record: &mut SortRecord, other: &SortRecord) -> bool {
+    let is_equal = record[..USES_AT] == other[..USES_AT];
+    if is_equal {
+        let sum = uses_of(record).saturating_add(uses_of(other));
+        record[USES_AT..].copy_from_slice(&sum.to_be_bytes());
+    }
+    is_equal
+}
+
+/// Sorts records, adds up equal ones, and drops those that cancel out.
+fn sort_and_sum(records: &mut Vec<SortRecord>) {
+    records.sort_unstable();
+    records.dedup_by(|next, kept| absorb(kept, next));
+    records.retain(|record| uses_of(record) != 0);
+}
+
 /// A set of chunks that spills to disk. Spilling blocks, so keep it off async tasks.
 #[derive(Debug)]
 pub struct DistinctChunks {
@@ -56,6 +78,32 @@ struct SpillFile {
     file: File,
     /// End offset of each run, in records.
     ends: Vec<u64>,
+}
+
+impl SpillFile {
+    /// Appends the records with `key` to `found`, by a binary search in each run.
+    fn find(&self, key: &Key, found: &mut Vec<SortRecord>) -> io::Result<()> {
+        let read = |at: u64| {
+            let mut record = [0; RECORD_BYTES];
+            self.file.read_exact_at(&mut record, at * RECORD_BYTES as u64).map(|()| record)
+        };
+        let mut low = 0;
+        for &end in &self.ends {
+            let mut high = end;
+            while low < high {
+                let middle = u64::midpoint(low, high);
+                if read(middle)?[..KEY_BYTES] < key.0[..] { low = middle + 1 } else { high = middle }
+            }
+            for at in low..end {
+                match read(at)? {
+                    record if record.starts_with(&key.0) => found.push(record),
+                    _ => break,
+                }
+            }
+            low = end;
+        }
+        Ok(())
+    }
 }
 
 impl DistinctChunks {
@@ -76,12 +124,18 @@ impl DistinctChunks {
 
     /// Adds a chunk and its length. Duplicates are allowed.
     pub fn push(&mut self, cid: &Cid, bytes: u32) -> io::Result<()> {
+        self.add_uses(cid, bytes, 1)
+    }
+
+    /// Adds uses of a chunk, or takes them away.
+    pub(crate) fn add_uses(&mut self, cid: &Cid, bytes: u32, uses: i64) -> io::Result<()> {
         let mut record = [0; RECORD_BYTES];
         record[..32].copy_from_slice(&Key::from(&cid.hash).0);
         record[32] = cid.codec.code();
         record[33] = cid.hash.code.code();
         record[34..66].copy_from_slice(&cid.hash.digest);
-        record[66..].copy_from_slice(&bytes.to_be_bytes());
+        record[66..USES_AT].copy_from_slice(&bytes.to_be_bytes());
+        record[USES_AT..].copy_from_slice(&uses.to_be_bytes());
         self.push_record(record)
     }
 
@@ -117,7 +171,7 @@ impl DistinctChunks {
     /// Returns each multihash once, in key order, with the lowest codec seen for it.
     pub fn sorted(mut self) -> io::Result<SortedChunks> {
         let Some(_) = &self.spilled else {
-            self.sort_and_dedup();
+            sort_and_sum(&mut self.buffer);
             return Ok(SortedChunks { last: None, source: SortSource::Memory(self.buffer.into_iter()) });
         };
         self.spill()?;
@@ -127,13 +181,46 @@ impl DistinctChunks {
         Ok(SortedChunks { last: None, source: SortSource::Disk(RunMerger::new(spilled)?) })
     }
 
-    fn sort_and_dedup(&mut self) {
-        self.buffer.sort_unstable();
-        self.buffer.dedup_by(|a, b| is_same_chunk(a, b));
+    /// Like [`sorted`](Self::sorted), but keeps the set.
+    pub(crate) fn snapshot(&mut self) -> io::Result<SortedChunks> {
+        if self.spilled.is_some() {
+            self.spill()?;
+        }
+        // Runs never change, so both can read one file.
+        let share = |of: &SpillFile| of.file.try_clone().map(|file| SpillFile { file, ends: of.ends.clone() });
+        let spilled = self.spilled.as_ref().map(share).transpose()?;
+        Self { buffer: self.buffer.clone(), spilled, ..self.empty_clone() }.sorted()
+    }
+
+    /// Returns the keys whose uses do not cancel out, if they are in memory and at most `limit`.
+    pub(crate) fn few_keys(&mut self, limit: usize) -> Option<Vec<Key>> {
+        sort_and_sum(&mut self.buffer);
+        let keys = self.buffer.iter().filter_map(|record| record.first_chunk().copied().map(Key));
+        (self.spilled.is_none() && self.buffer.len() <= limit).then(|| keys.collect())
+    }
+
+    /// Returns what [`sorted`](Self::sorted) would list for each key.
+    pub(crate) fn look_up(&mut self, keys: Vec<Key>) -> io::Result<Vec<(Key, Option<ChunkRef>)>> {
+        sort_and_sum(&mut self.buffer);
+        let look_up = |key: Key| {
+            let rest = &self.buffer[self.buffer.partition_point(|record| record[..KEY_BYTES] < key.0[..])..];
+            let mut found = rest.iter().take_while(|record| record.starts_with(&key.0)).copied().collect();
+            self.spilled.iter().try_for_each(|spilled| spilled.find(&key, &mut found))?;
+            sort_and_sum(&mut found);
+            Ok((key, found.iter().find(|record| uses_of(record) > 0).map(decode_record)))
+        };
+        keys.into_iter().map(look_up).collect()
+    }
+
+    /// Returns whether changes have left far more runs than a set of `chunks` needs.
+    pub(crate) fn is_fragmented(&self, chunks: u64) -> bool {
+        self.spilled
+            .as_ref()
+            .is_some_and(|spilled| spilled.ends.len() as u64 > 16 + 4 * chunks / self.run_records as u64)
     }
 
     fn spill(&mut self) -> io::Result<()> {
-        self.sort_and_dedup();
+        sort_and_sum(&mut self.buffer);
         if self.buffer.is_empty() || self.buffer.len() < self.run_records / 2 && self.spilled.is_none() {
             // The buffer held mostly duplicates and has space again.
             return Ok(());
@@ -229,7 +316,7 @@ impl SortedChunks {
                 SortSource::Disk(merge) => merge.next()?,
             };
             let Some(record) = next else { return Ok(None) };
-            if !self.last.is_some_and(|last| is_same_chunk(&last, &record)) {
+            if uses_of(&record) > 0 && !self.last.is_some_and(|last| is_same_chunk(&last, &record)) {
                 self.last = Some(record);
                 return Ok(Some(record));
             }
@@ -268,8 +355,14 @@ impl RunMerger {
     }
 
     fn next(&mut self) -> io::Result<Option<SortRecord>> {
-        let Some(Reverse((record, index))) = self.heads.pop() else { return Ok(None) };
+        let Some(Reverse((mut record, index))) = self.heads.pop() else { return Ok(None) };
         self.advance_run(index)?;
+        while let Some(&Reverse((next, index))) = self.heads.peek()
+            && absorb(&mut record, &next)
+        {
+            self.heads.pop();
+            self.advance_run(index)?;
+        }
         Ok(Some(record))
     }
 

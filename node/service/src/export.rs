@@ -43,6 +43,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use p2p_protocol::{
     Chunk, Cid, PeerId,
+    catalogue::BaseVersion,
     dag::{DagError, DagNode, decode},
 };
 use tokio::sync::{Semaphore, watch};
@@ -119,6 +120,8 @@ pub struct ExportOutcome {
     pub skipped: Vec<SkippedEntry>,
     /// Path to which replaced files were moved, if any differed from the new content.
     pub aside: Option<PathBuf>,
+    /// The name and version that the path now has, if a whole name was written in full.
+    pub base: Option<(String, BaseVersion)>,
 }
 
 /// Writes content to disk or streams it. Cheap to clone.
@@ -325,7 +328,8 @@ async fn write<S: ChunkSource>(
     let job = Arc::into_inner(job).ok_or(BlockingError)?;
     let ExportStats { distinct, from, skipped } = job.stats.into_inner().unwrap_or_else(PoisonError::into_inner);
     let chunks = blocking.run(move || distinct.count()).await?.map_err(|why| job_scratch_error(&why))?;
-    Ok(ExportOutcome { root, path, size, chunks, from, skipped: skipped.entries, aside })
+    let base = resolved.base.filter(|_| skipped.entries.is_empty());
+    Ok(ExportOutcome { root, path, size, chunks, from, skipped: skipped.entries, aside, base })
 }
 
 /// Returns the target's entry as far as it is what an earlier `get` wrote. Fails if an update would lose a change.

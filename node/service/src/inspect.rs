@@ -36,7 +36,7 @@ pub use self::{
     pin::{ContentPathForm, Pinnable, WalkedDag},
     placement::{ChunkCopies, DagStat},
     resolve::ResolvedNode,
-    select::SelectedEntry,
+    select::RestoreChoice,
 };
 pub(crate) use self::{error::dag_error, level_walk::measure_dag};
 use super::{
@@ -110,7 +110,7 @@ impl Inspect {
 
     /// Resolves a reference: `CID`, `NAME`, `PEER/NAME` or `NAME@VERSION`, with an optional path, and for encrypted
     /// content `#KEY` before or after the path. Text that parses as a CID or peer id is never a name. A peer can be
-    /// given by its label. Cancel-safe.
+    /// given by its label, and so can unnamed content. Cancel-safe.
     ///
     /// # Errors
     ///
@@ -120,18 +120,41 @@ impl Inspect {
         let reference = self.normalise(reference);
         let (reference, key) = resolve::split_key(&reference);
         let reference = &*reference;
-        let target = match resolve::find_target(self.parse(reference)?, self) {
-            Err(ReadError::UnknownName(_) | ReadError::NoVersion { .. }) => {
-                self.wait_for_catalogue().await;
-                match resolve::find_target(self.parse(reference)?, self) {
-                    Ok(result) => result,
-                    Err(why) => {
-                        return Err(self.suggest_by_label(reference, self.explain_not_found(reference, why)).await);
-                    }
-                }
-            }
-            result => result?,
+        let target = match self.machine_reading(reference) {
+            Some(reading) if !self.has_first_component(reference).await? => self.find_target(&reading).await?,
+            _ => self.find_target(reference).await?,
         };
+        self.open(reference, target, key).await
+    }
+
+    /// Looks a reference up in the catalogue. An unknown name is tried again after the first catch-up, then as a label.
+    async fn find_target(&self, reference: &str) -> Result<resolve::ReferenceTarget> {
+        match resolve::find_target(self.parse(reference)?, self) {
+            Err(why) if why.may_be_outdated() => self.wait_for_catalogue().await,
+            found => return found,
+        }
+        let parsed = self.parse(reference)?;
+        let why = match resolve::find_target(parsed.clone(), self) {
+            Err(why) => self.suggest_by_label(reference, self.explain_not_found(reference, why)).await,
+            found => return found,
+        };
+        match (why, parsed.base) {
+            (ReadError::OnlyLabel { roots, .. }, resolve::ContentPathBase::Name { text, .. }) if roots.len() == 1 => {
+                let by_root =
+                    resolve::ContentPath { base: resolve::ContentPathBase::Root(roots[0]), path: parsed.path };
+                Ok(resolve::find_target(by_root, self)?.with_label(text))
+            }
+            (why, _) => Err(why),
+        }
+    }
+
+    /// Follows the path of `target`, decrypting with `key` or else with the members' key.
+    async fn open(
+        &self,
+        reference: &str,
+        target: resolve::ReferenceTarget,
+        key: Option<RootKey>,
+    ) -> Result<ResolvedNode> {
         let wrapped = || self.keyring.as_ref()?.current().unwrap(target.wrapped_key.as_ref()?);
         let key = key.or_else(wrapped);
         let replicas = target.wanted.unwrap_or(self.replicas);

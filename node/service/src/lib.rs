@@ -13,6 +13,7 @@ pub mod export;
 pub mod fetch;
 #[cfg(test)]
 pub(crate) mod fixture;
+pub mod folder_base;
 pub mod holders;
 pub mod import;
 pub mod ingest;
@@ -30,7 +31,10 @@ pub mod replicate;
 pub mod rollout;
 pub mod scan_record;
 pub mod scrub;
+pub mod search;
 mod sessions;
 pub mod throttle;
 pub mod transfer;
+pub mod trash;
+pub mod tree;
 pub mod worker;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use p2p_node_store::{Store, StoreError, StoreUsage};
-use p2p_protocol::{ChunkRef, Cid, catalogue::Publication, replication::repair_loop::FULL_THRESHOLD};
+use p2p_protocol::{ChunkRef, Cid, PeerId, catalogue::Publication, replication::repair_loop::FULL_THRESHOLD};
 use tokio::{
     sync::watch::Sender,
     time::{Instant, sleep},
@@ -112,7 +112,7 @@ impl PinService {
     /// unpinned or removed.
     pub async fn pin(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<CompletedPin, PinError> {
         let (target, content) = match self.inspect.resolve_pinnable(reference).await? {
-            Pinnable::Name(content) => (by_name(&content), *content),
+            Pinnable::Name(content) => self.target_of_name(*content)?,
             Pinnable::Published(content) => (by_root(&content), *content),
             Pinnable::Walked(walked) => {
                 let content = self.build_manifest(*walked).await?;
@@ -148,9 +148,11 @@ impl PinService {
             ContentPathForm::Root(root) => self.find_by_root(reference, root, &pinned)?,
             ContentPathForm::Name(peer, text) => {
                 let named = |target: &&PinTarget| {
-                    target
-                        .name()
-                        .is_some_and(|(publisher, name)| name == text && peer.is_none_or(|peer| peer == *publisher))
+                    let is_of = |peer: PeerId| {
+                        peer == target.pinned().publisher
+                            || matches!(self.repair.resolve_pin(target), PinContent::Current(now) if now.publisher == peer)
+                    };
+                    target.name().is_some_and(|(_, name)| name == text) && peer.is_none_or(is_of)
                 };
                 let mut named: Vec<&PinTarget> = pinned.iter().filter(named).collect();
                 match (named.pop(), named.is_empty()) {
@@ -184,7 +186,7 @@ impl PinService {
     }
 
     /// Returns all pins at their current version, sorted by name or label, then root. A name that is missing from a
-    /// full catalogue keeps the version it was pinned at. Removed names are omitted.
+    /// full catalogue keeps the version it was pinned at. Ended pins are omitted.
     pub fn list_all(&self) -> Result<Vec<ResolvedPin>, StoreError> {
         let pinned = self.repair.pinned()?;
         let mut lines: Vec<ResolvedPin> = pinned
@@ -201,6 +203,47 @@ impl PinService {
         let shown = |content: &Publication| content.name.clone().unwrap_or_else(|| content.label.clone());
         lines.sort_by_key(|line| (shown(&line.content), line.content.root.to_bytes(), line.by_name));
         Ok(lines)
+    }
+
+    /// Ends the pins by name on the timeline of `version`.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub async fn unpin_timeline(&self, version: &Publication) -> Result<(), PinError> {
+        for target in self.pins_on(version)? {
+            self.repair.unpin(&target).await?;
+        }
+        Ok(())
+    }
+
+    fn pins_on(&self, version: &Publication) -> Result<Vec<PinTarget>, StoreError> {
+        let name = self.repair.deps().catalogue.shared(&version.subject());
+        let mut pins = self.repair.pinned()?;
+        pins.retain(|target| {
+            target.name().is_some()
+                && target.pinned().name == version.name
+                && name.follow(target.pinned()).is_some_and(|now| name.timeline_of(now) == name.timeline_of(version))
+        });
+        Ok(pins)
+    }
+
+    /// Returns the pin for the timeline of `version`, which may exist under another publisher, and what it keeps now.
+    fn target_of_name(&self, version: Publication) -> Result<(PinTarget, Publication), PinError> {
+        let target = match self.pins_on(&version)?.pop() {
+            Some(existing) => existing,
+            None => {
+                let target = by_name(&version);
+                // The record holds a pin on another timeline that the same machine headed.
+                if self.repair.is_pinned(&target)? {
+                    return Ok((by_root(&version), version));
+                }
+                target
+            }
+        };
+        Ok(match self.repair.resolve_pin(&target) {
+            PinContent::Current(content) => (target, *content),
+            PinContent::Removed | PinContent::Unknown => (target, version),
+        })
     }
 
     /// Finds the pin of `root`. Fails if it is not pinned, or pinned only by name.

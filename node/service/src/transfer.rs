@@ -517,6 +517,6 @@ impl TransferService {
 }
 
 /// Returns whether a chunk is offered before it is uploaded. Small chunks cost less to send than the round trip.
-fn is_offered_first(chunk: &Chunk) -> bool {
+pub(crate) fn is_offered_first(chunk: &Chunk) -> bool {
     chunk.len() > DIRECT_PUT_BYTES
 }

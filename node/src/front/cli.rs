@@ -11,6 +11,7 @@ mod journald;
 mod local_time;
 mod log_limit;
 mod logging;
+mod others;
 mod output;
 mod panic;
 mod progress;
@@ -22,7 +23,9 @@ mod completions;
 mod connect;
 mod daemon;
 mod drain;
+mod edit;
 mod export;
+mod find;
 mod gc;
 mod get;
 mod history;
@@ -136,6 +139,9 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
             CliCommand::Ls(arguments) => ls::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Stat(arguments) => stat::run(arguments, &client()?, &mut output).await,
             CliCommand::Rm(arguments) => rm::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Mv(arguments) => edit::mv(arguments, &client()?, global, &mut output).await,
+            CliCommand::Mkdir(arguments) => edit::mkdir(arguments, &client()?, global, &mut output).await,
+            CliCommand::Find(arguments) => find::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Restore(arguments) => rm::restore(arguments, &client()?, global, &mut output).await,
             CliCommand::History(arguments) => history::run(arguments, &client()?, &mut output).await,
             CliCommand::Pin(arguments) => pin::run(arguments, &client()?, global, &mut output).await,

@@ -5,16 +5,21 @@
 //! [`register_all`].
 
 pub mod add;
+pub mod add_into;
 pub mod cat;
 pub mod connect;
 pub mod drain;
+pub mod edit;
 pub mod export;
+pub mod find;
 pub mod gc;
 pub mod get;
 pub mod history;
 pub mod import;
 pub mod ls;
+pub mod names;
 pub mod network;
+pub mod parent;
 pub mod peers;
 pub mod pin;
 pub mod previous_version;
@@ -150,9 +155,16 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<ls::LsRequest>();
     registry.register::<ls::LsInsideRequest>();
     registry.register::<pin::LsPinnedRequest>();
+    registry.register::<names::LsRemovedRequest>();
+    registry.register::<names::OthersRequest>();
+    registry.register::<parent::RememberRequest>();
     registry.register::<stat::StatRequest>();
     registry.register::<stat::StatLocalRequest>();
     registry.register::<rm::RmRequest>();
+    registry.register::<add_into::PutStagedRequest>();
+    registry.register::<edit::MkdirRequest>();
+    registry.register::<edit::MvRequest>();
+    registry.register::<find::FindRequest>();
     registry.register::<restore::RestoreRequest>();
     registry.register::<history::HistoryRequest>();
     registry.register::<pin::PinRequest>();

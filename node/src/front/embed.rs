@@ -72,12 +72,12 @@ impl Node {
         self.run_single(request, None).await
     }
 
-    /// Removes an entry that this node published, on all nodes.
+    /// Removes a file or folder on all nodes. In a private network it stays in the trash for the trash period.
     ///
     /// # Errors
-    /// The entry does not exist, or another node published it.
+    /// The entry does not exist, or another node of an open network published it.
     pub async fn remove(&self, reference: &str) -> Result<Changed> {
-        Ok(self.run_single(RmRequest { references: vec![reference.to_owned()] }, None).await?.changed)
+        Ok(self.run_single(RmRequest { references: vec![reference.to_owned()], now: false }, None).await?.changed)
     }
 
     /// Streams additions, updates and removals in the network from now until the node stops.

@@ -19,6 +19,7 @@ use crate::{
         pin::PinError,
         repair::RepairError,
         scrub::VerifyError,
+        tree::TreeError,
     },
     store::StoreError,
 };
@@ -59,6 +60,14 @@ impl From<ReadError> for Error {
             ReadError::OnlyLabel { .. } => {
                 Self::not_found(message).hint("use the CID for unnamed content; `p2p-node add --name` gives it a name")
             }
+            ReadError::InTrash(_) => Self::not_found(message)
+                .hint("`p2p-node restore` brings it back; `p2p-node ls --removed` lists the trash"),
+            ReadError::AddedAgain { name, version } => {
+                let reference = super::system_service::shell_quote(format!("{name}@{version}").as_ref());
+                Self::usage(message)
+                    .hint(format!("`p2p-node restore {reference}` makes the removed one its next version"))
+            }
+            ReadError::PathOrName { .. } => Self::usage(message),
             ReadError::UnknownRoot(_) => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
             ReadError::Removal { .. } => {
                 Self::not_found(message).hint("`p2p-node history` shows which versions are kept")
@@ -75,10 +84,8 @@ impl From<ReadError> for Error {
             ReadError::HistoryOfOneVersion { name, .. } => {
                 Self::usage(message).hint(format!("run `p2p-node history {name}`"))
             }
-            ReadError::OtherPublisher { .. } => Self::refused(message).hint(
-                "run the same command on that machine; a lost machine's content can be removed once the machine \
-                 is excluded (`p2p-node network rotate --without`)",
-            ),
+            ReadError::OtherPublisher { .. } => Self::refused(message)
+                .hint("run the same command on that machine: in an open network, names are not shared"),
             ReadError::OnlyEarlier { .. } => {
                 Self::not_found(message).hint("drop earlier versions with `p2p-node add --keep`")
             }
@@ -100,6 +107,34 @@ impl From<ReadError> for Error {
             ReadError::TooManyChunks { .. } => {
                 Self::refused(message).hint("leave --chunks out, or use --no-placement with --json")
             }
+        }
+    }
+}
+
+impl From<TreeError> for Error {
+    fn from(error: TreeError) -> Self {
+        let message = error.to_string();
+        match error {
+            TreeError::Unnamed(_) => Self::usage(message).hint("`p2p-node add --name` gives it a name"),
+            TreeError::OldVersion { .. } => Self::usage(message)
+                .hint("change that one, or first bring the earlier one back with `p2p-node restore`"),
+            TreeError::NoKey(_) => Self::refused(message).hint("get it with its key, change it, and add it again"),
+            TreeError::OldKey(_) => Self::refused(message)
+                .hint("`p2p-node get` it and add it once with `p2p-node add --name`, which gives it a new key"),
+            TreeError::NotFound(_) => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
+            TreeError::NoFolder(_) => Self::not_found(message).hint("`p2p-node mkdir -p` makes it"),
+            TreeError::Exists(_) | TreeError::Irreplaceable(_) => {
+                Self::failed(message).hint("choose another name, or remove it first")
+            }
+            TreeError::NotFolder(_) => Self::failed(message),
+            TreeError::IntoItself(_) | TreeError::BadPath { .. } => Self::usage(message),
+            TreeError::Changed(_) | TreeError::Busy => Self::failed(message).hint("try again"),
+            TreeError::Unavailable(_) => Self::not_found(message).hint("try again when a machine with a copy is back"),
+            TreeError::TooLarge(_) => Self::refused(message).hint("change less at once, or add the whole folder again"),
+            TreeError::Read(why) => why.into(),
+            TreeError::Publish(why) => why.into(),
+            TreeError::Store(why) => why.into(),
+            TreeError::Blocking(why) => why.into(),
         }
     }
 }
@@ -217,9 +252,10 @@ impl From<PublishError> for Error {
         let message = error.to_string();
         match error {
             PublishError::QuotaExceeded(_) => Self::refused(message).hint(
-                "remove unneeded content with `p2p-node rm`, keep fewer versions with `add --keep`, or, if all \
+                "remove unneeded content with `p2p-node rm --now`, keep fewer versions with `add --keep`, or, if all \
                  machines are trusted, start each daemon with more `--catalogue-entries`",
             ),
+            PublishError::Outdated(_) => Self::failed(message).hint("try again"),
             PublishError::Invalid { .. } => Self::usage(message),
             PublishError::NotFound => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
             PublishError::NotRemoved(_) => Self::usage(message)

@@ -58,6 +58,13 @@ impl Node {
         let kept = members.iter().filter(|peer| !without.contains(peer)).count();
         let before = self.inner.keyring.current();
         let next = before.rotated(code, rand::random(), members, &without).map_err(NodeError::Rotation)?;
+        // A failure must not keep a stolen machine in the network.
+        let is_leaving = |peer: &PeerId| without.contains(peer) && !before.is_excluded(peer);
+        if !without.is_empty()
+            && let Err(error) = self.services().catalogue.adopt_heads(is_leaving).await
+        {
+            tracing::warn!(%error, "some names may show an earlier version, because an excluded machine changed them last");
+        }
         let (directory, name) = (self.inner.data_dir.clone(), self.network_name().to_owned());
         let written = next.clone();
         tokio::task::spawn_blocking(move || save_keys(&directory, &name, &written))

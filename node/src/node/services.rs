@@ -35,7 +35,10 @@ use crate::{
         rollout::ManifestRollout,
         scan_record::SCANS,
         scrub::ScrubService,
+        search::SearchService,
         transfer::TransferService,
+        trash,
+        tree::{TreeDeps, TreeService},
         worker::{TaskGroup, WorkerHandle, Workers},
     },
     settings::DEFAULT_REPLICAS,
@@ -58,6 +61,8 @@ pub struct ServiceConfig<'a> {
     pub replication: replication::RepairConfig,
     /// Period within which every chunk is scrubbed. Zero disables scrubbing.
     pub scrub_period: Duration,
+    /// How long this node keeps its versions of removed content.
+    pub trash_period: Duration,
     /// Size limits of the catalogue.
     pub limits: CatalogueLimits,
     /// Keys of a private network, which decrypt content that members encrypted for each other.
@@ -77,6 +82,7 @@ impl<'a> ServiceConfig<'a> {
             replicas: DEFAULT_REPLICAS,
             replication: replication::RepairConfig::default(),
             scrub_period: Duration::ZERO,
+            trash_period: trash::DEFAULT_TRASH_PERIOD,
             limits: CatalogueLimits::default(),
             keyring: None,
             data_dir: None,
@@ -126,8 +132,14 @@ pub struct Services {
     pub inspect: Inspect,
     /// Writes DAGs out as files.
     pub export: ExportService,
+    /// Edits named folders in place.
+    pub tree: TreeService,
+    /// Finds files and folders by name.
+    pub search: SearchService,
     /// Default number of copies for an add.
     pub replicas: u8,
+    /// How long this node keeps its versions of removed content.
+    pub trash_period: Duration,
     /// All background tasks.
     pub workers: Arc<Workers>,
     /// Task group for work above the services. It stops first.
@@ -138,8 +150,18 @@ impl Services {
     /// Starts the services bottom-up, each with its own task group. With a zero-capacity store, the node only reads and
     /// publishes.
     pub async fn build(network: Network, store: Store, keypair: Keypair, config: ServiceConfig<'_>) -> Result<Self> {
-        let ServiceConfig { network_name, label, replicas, replication, scrub_period, limits, keyring, data_dir, seed } =
-            config;
+        let ServiceConfig {
+            network_name,
+            label,
+            replicas,
+            replication,
+            scrub_period,
+            trash_period,
+            limits,
+            keyring,
+            data_dir,
+            seed,
+        } = config;
         let storing = store.usage().capacity_bytes > 0;
         let workers = Arc::new(Workers::default());
         let blocking = BlockingPool::new(workers.group());
@@ -222,13 +244,30 @@ impl Services {
             catalogue.clone(),
             catch_up.clone(),
             replicas,
-            keyring,
+            keyring.clone(),
             scratch.clone(),
             blocking.clone(),
         );
+        let search = SearchService::new(catalogue.clone(), fetch.clone(), keyring.clone(), blocking.clone());
+        let tree = TreeService::new(TreeDeps {
+            catalogue: catalogue.clone(),
+            catch_up: catch_up.clone(),
+            inspect: inspect.clone(),
+            locate: locate.clone(),
+            fetch: fetch.clone(),
+            replicate: replicate.clone(),
+            rollout: rollout.clone(),
+            keyring,
+            scratch: scratch.clone(),
+            blocking: blocking.clone(),
+            tasks: workers.group(),
+        });
         let pin = PinService::new(store.clone(), repair.clone(), fetch.clone(), inspect.clone(), blocking.clone());
         let export = ExportService::new(inspect.clone(), scratch, data_dir.map(|data| data.join(SCANS)), blocking);
         let top_tasks = workers.group();
+        if catalogue.shares_names() {
+            top_tasks.spawn("trash", |work| trash::run(repair.clone(), trash_period, work));
+        }
         let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
         top_tasks.spawn("known publishers", |work| track_known_publishers(task_catalogue, task_locate, work));
         Ok(Self {
@@ -251,7 +290,10 @@ impl Services {
             scrub,
             inspect,
             export,
+            tree,
+            search,
             replicas,
+            trash_period,
             workers,
             top_tasks,
         })

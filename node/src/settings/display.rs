@@ -38,6 +38,7 @@ impl Settings {
             ("repair-rate", text(write_size(self.duty.repair_bytes_per_second))),
             ("audit-interval", text(write_duration(self.duty.audit_interval))),
             ("gc-grace", text(write_duration(self.duty.grace))),
+            ("trash-period", text(write_duration(self.trash_period))),
             ("scrub-period", text(write_duration(self.scrub_period))),
             ("label", text(&self.label)),
             ("catalogue-entries", self.catalogue_entries.and_then(text)),

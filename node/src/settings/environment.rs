@@ -36,6 +36,7 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
         gc_grace: value(variable, "P2P_NODE_GC_GRACE", parse_duration)?,
         // This setting is only for tests, so it has no flag or file key.
         probation: value(variable, "P2P_NODE_PROBATION", parse_duration)?,
+        trash_period: value(variable, "P2P_NODE_TRASH_PERIOD", parse_period)?,
         scrub_period: value(variable, "P2P_NODE_SCRUB_PERIOD", parse_period)?,
         capacity_bytes: value(variable, "P2P_NODE_CAPACITY", parse_size)?,
         catalogue_entries: value(variable, "P2P_NODE_CATALOGUE_ENTRIES", |text| {

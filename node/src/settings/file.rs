@@ -46,6 +46,8 @@ struct SettingsFile {
     gc_grace: Option<String>,
     #[serde(alias = "scrub_period")]
     scrub_period: Option<String>,
+    #[serde(alias = "trash_period")]
+    trash_period: Option<String>,
     #[serde(alias = "catalogue_entries")]
     catalogue_entries: Option<usize>,
     network: Option<String>,
@@ -141,10 +143,8 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         repair_rate: size("repair-rate", file.repair_rate)?,
         audit_interval: duration("audit-interval", file.audit_interval)?,
         gc_grace: duration("gc-grace", file.gc_grace)?,
-        scrub_period: file
-            .scrub_period
-            .map(|text| parse_period(&text).map_err(|why| format!("scrub-period: {why}")))
-            .transpose()?,
+        scrub_period: period("scrub-period", file.scrub_period)?,
+        trash_period: period("trash-period", file.trash_period)?,
         capacity_bytes: size("capacity", file.capacity)?,
         probation: None,
         catalogue_entries: file.catalogue_entries,
@@ -175,6 +175,10 @@ fn listen_setting(key: &str, text: Option<String>) -> Result<Option<ListenSettin
 
 fn duration(key: &str, text: Option<String>) -> Result<Option<Duration>, String> {
     text.map(|text| parse_duration(&text).map_err(|why| format!("{key}: {why}"))).transpose()
+}
+
+fn period(key: &str, text: Option<String>) -> Result<Option<Duration>, String> {
+    text.map(|text| parse_period(&text).map_err(|why| format!("{key}: {why}"))).transpose()
 }
 
 fn origins(list: OneOrMany) -> Result<Vec<HttpOrigin>, String> {

@@ -5,7 +5,9 @@
 
 use libp2p_identity::PeerId;
 
-use super::{ContentKind, InvalidPublication, MAX_REPLICAS, MIN_REPLICAS, Publication, check_label, check_name};
+use super::{
+    ContentKind, InvalidPublication, Lineage, MAX_REPLICAS, MIN_REPLICAS, Publication, check_label, check_name,
+};
 use crate::{
     ChunkRef, Cid, Codec, HashCode, Key,
     cid::CID_BYTES,
@@ -113,7 +115,8 @@ fn check_listing(publication: &Publication) -> Result<(), InvalidPublication> {
 /// Encodes the body, reserving `spare` extra bytes of capacity. The publication must have passed [`check`].
 pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) -> Result<Vec<u8>, InvalidPublication> {
     let key_bytes = publication.wrapped_key.as_ref().map_or(0, |key| WRAPPED_KEY_HEADER.len() + key.len());
-    let length = key_bytes + extension.len();
+    let lineage = publication.lineage.encode();
+    let length = key_bytes + lineage.len() + extension.len();
     let extension_bytes = u16::try_from(length).map_err(|_| InvalidPublication::Length)?;
     if length > MAX_EXTENSION_BYTES {
         return Err(InvalidPublication::Length);
@@ -151,6 +154,7 @@ pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) 
         body.extend_from_slice(&WRAPPED_KEY_HEADER);
         body.extend_from_slice(key);
     }
+    body.extend_from_slice(&lineage);
     body.extend_from_slice(extension);
     Ok(body)
 }
@@ -196,6 +200,7 @@ pub(super) fn decode(body: &[u8]) -> Result<(Publication, &[u8]), InvalidPublica
         extension = rest;
         *key
     });
+    let (lineage, extension) = Lineage::decode(extension).unwrap_or((Lineage::default(), extension));
     let publication = Publication {
         publisher,
         name: if name.is_empty() { None } else { Some(name.to_owned()) },
@@ -211,6 +216,7 @@ pub(super) fn decode(body: &[u8]) -> Result<(Publication, &[u8]), InvalidPublica
         time_milliseconds,
         removed: flags & REMOVED != 0,
         wrapped_key,
+        lineage,
     };
     Ok((publication, extension))
 }

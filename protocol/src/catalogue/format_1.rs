@@ -37,6 +37,7 @@ pub fn decode(signed_bytes: &[u8]) -> Option<Publication> {
         time_milliseconds,
         removed: false,
         wrapped_key: None,
+        lineage: Default::default(),
     })
 }
 

@@ -5,8 +5,8 @@ use std::{cmp::Ordering, collections::BTreeMap};
 use bytes::Bytes;
 
 use super::{
-    CatalogueLimits, EntryKey, EntryVersions, Publication, PublicationId, PublisherClass, RetainedVersion,
-    SignedPublication, VersionKey, VersionOutcome, body,
+    CatalogueLimits, EntryKey, EntrySubject, EntryVersions, Publication, PublicationId, PublisherClass,
+    RetainedVersion, SignedPublication, VersionKey, VersionOutcome, body,
     quotas::{PublisherKey, PublisherQuotas},
     signed,
     table::{VersionRow, VersionTable},
@@ -293,6 +293,20 @@ impl CatalogueMap {
     pub fn all_with_root(&self, root: &Cid, stored: &impl SignedBytesSource) -> Vec<Publication> {
         let found = self.table.with_root(root).filter_map(|handle| self.read(handle, stored));
         found.filter(|publication| publication.root == *root).collect()
+    }
+
+    /// Returns all publishers' retained versions of a subject, including removals, in no order. A version whose bytes
+    /// are lost is `None`.
+    pub fn all_of(&self, subject: &EntrySubject, stored: &impl SignedBytesSource) -> Vec<Option<Publication>> {
+        let read = self.table.with_subject(subject).into_iter().map(|handle| self.read(handle, stored));
+        read.filter(|read| read.as_ref().is_none_or(|version| version.subject() == *subject)).collect()
+    }
+
+    /// Returns whether a current version may mean more than its own entry says. Reads no bytes.
+    pub fn is_shared(&self, current: &Publication) -> bool {
+        let entry = current.key().prefix();
+        let is_foreign = |handle| self.table.get(handle).is_some_and(|row| row.key().entry != entry);
+        !current.lineage.is_empty() || self.table.with_subject(&current.subject()).into_iter().any(is_foreign)
     }
 
     /// Returns each publisher's current version of a name (not a label), including removals.

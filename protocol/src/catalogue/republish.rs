@@ -46,12 +46,13 @@ pub fn republish(retained: &[Publication], floor: u64, mut displaced: Vec<Displa
     let mut plan =
         RepublishPlan { version: current.map_or(0, |current| current.version), floor, publications: Vec::new() };
     // A removal of unknown order is not republished.
-    let unordered = displaced
-        .iter()
-        .filter(|displaced| !matches!(displaced.order, RepublishOrder::Newest(_)) && !displaced.publication.removed);
+    let unordered = displaced.iter().filter(|displaced| {
+        !matches!(displaced.order, RepublishOrder::Newest(_)) && displaced.publication.is_content()
+    });
     for DisplacedPublication { publication, .. } in unordered.clone() {
         let is_same = |other: &Publication| other.has_same_content(publication);
-        let removed_since = current.is_some_and(|current| current.removed && time_key(current) > time_key(publication));
+        let removed_since =
+            current.is_some_and(|current| !current.is_content() && time_key(current) > time_key(publication));
         if !removed_since && !retained.iter().chain(&plan.publications).any(is_same) {
             plan.push(publication, 0);
         }
@@ -74,7 +75,10 @@ pub fn republish(retained: &[Publication], floor: u64, mut displaced: Vec<Displa
             None => publication.removed,
         };
         if !is_redundant {
-            plan.push(publication, *keep);
+            // Numbers count the versions only of a name that one machine writes. Otherwise the next add drops the excess.
+            let is_plain = retained.iter().chain([publication]).all(|version| version.lineage.is_empty())
+                && retained.windows(2).all(|pair| pair[0].version - 1 == pair[1].version);
+            plan.push(publication, if is_plain { *keep } else { 0 });
         }
     }
     plan.publications
@@ -94,8 +98,9 @@ struct RepublishPlan {
 
 impl RepublishPlan {
     fn push(&mut self, publication: &Publication, keep: u64) {
+        let continued = publication.continued().map(|(_, number)| number).fold(self.version, u64::max);
         // Only a forged version can reach `u64::MAX`, which leaves no number to use.
-        let Some(version) = self.version.checked_add(1) else { return };
+        let Some(version) = continued.checked_add(1) else { return };
         self.version = version;
         self.floor = if publication.removed { version } else { floor_of(version, keep, self.floor) };
         self.publications.push(Publication { version, floor: self.floor, ..publication.clone() });

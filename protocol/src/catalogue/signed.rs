@@ -68,6 +68,8 @@ impl SignedPublication {
         if !removal.removed {
             return Err(InvalidPublication::Flags(body::ON_BEHALF));
         }
+        // Older releases expect the signer where the lineage would be.
+        let removal = Publication { lineage: Default::default(), ..removal };
         let signer = public_key_bytes(&keypair.public().to_peer_id())?;
         Self::sign_with_flags(keypair, network, removal, &[&SIGNER_HEADER[..], &signer].concat(), body::ON_BEHALF)
     }

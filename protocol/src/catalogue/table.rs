@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::{
-    EntryKey, EntryVersions, Publication, RetainedVersion, VersionKey,
+    EntryKey, EntrySubject, EntryVersions, Publication, RetainedVersion, VersionKey,
     handles::{HandlePosition, SortedHandles},
 };
 use crate::Cid;
@@ -137,6 +137,16 @@ impl VersionTable {
         let hash = name_hash(name);
         let at = self.seek_hash(&self.by_name, |row| row.name, hash, 0);
         self.by_name.iter_from(at).take_while(move |handle| self.get(*handle).is_some_and(|row| row.name == hash))
+    }
+
+    /// Returns the handles of the rows that may have this subject.
+    pub(super) fn with_subject(&self, subject: &EntrySubject) -> Vec<u32> {
+        match subject {
+            EntrySubject::Name(name) => self.with_name(name).collect(),
+            EntrySubject::Root(root) => {
+                self.with_root(root).filter(|handle| self.get(*handle).is_some_and(|row| !row.named)).collect()
+            }
+        }
     }
 
     fn seek_entry(&self, order: (u32, [u8; 16], u64)) -> HandlePosition {

@@ -192,6 +192,11 @@ fn remove(chaos: &ChaosRun, content: u64, node: usize) {
     }
     let Some((command, peer)) = chaos.cluster.command(node, ["rm", &cid]) else { return };
     let Some(claim) = chaos.model().begin_removal(content, &peer) else { return };
+    // A wiped node that lacks its own entry would remove that of another node.
+    let listed = chaos.cluster.command(node, ["ls", "--json"]).map(|(command, _)| CommandOutput::run(command).text());
+    if !listed.is_some_and(|lines| lines.lines().any(|line| line.contains(&cid) && line.contains(&peer))) {
+        return chaos.model().end_removal(&claim, OpOutcome::Refused);
+    }
     let output = CommandOutput::run(command);
     let outcome = match output.code {
         0 => OpOutcome::Done,

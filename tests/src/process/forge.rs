@@ -178,6 +178,7 @@ pub fn publication(network: &str, keypair: &Keypair, number: u64, content: &[u8;
         time_milliseconds: 1_700_000_000_000,
         removed: false,
         wrapped_key: None,
+        lineage: Default::default(),
     };
     let signed = SignedPublication::sign(keypair, membership(network).id(), publication).expect("sign publication");
     Bytes::copy_from_slice(signed.bytes())

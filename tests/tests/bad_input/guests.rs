@@ -121,7 +121,7 @@ pub fn test() -> Result<Completion, Failed> {
     let add_again =
         || run_as(guest, &program, &data_dir, ["add", "--json", "--name", "film", utf8(&private)]).ok().json();
     assert_eq!(add_again()["chunks"], added["chunks"]);
-    node.run(["rm", "film"]).ok();
+    node.run(["rm", "--now", "film"]).ok();
     wait_until("the tree is freed", TIMEOUT, || check(node.status()["chunks"] == 0, "chunks are left"));
     assert_eq!(add_again()["chunks_new"], added["chunks"]);
     node.run(["verify", "film"]).ok();

@@ -152,7 +152,7 @@ fn chunks_that_were_freed_since_the_last_add_are_sent_again() {
     cluster[0].restart();
     for from_backup in [false, true] {
         cluster.wait_for_mesh();
-        cluster[0].run(["rm", "docs"]).ok();
+        cluster[0].run(["rm", "--now", "docs"]).ok();
         wait_until("everything is freed", TIMEOUT, || {
             let left: usize = placement::chunks_by_node(&cluster.nodes).iter().map(BTreeSet::len).sum();
             check(left == 0, left)

@@ -42,8 +42,8 @@ fn concurrent_adds_are_all_acknowledged() {
 }
 
 #[test]
-fn removal_and_restore_reach_every_node() {
-    let mut cluster = Cluster::start(NODE, 4);
+fn removal_and_restore_in_an_open_network_reach_every_node() {
+    let mut cluster = Cluster::start_with(NODE, 4, |_, options| options.network("open"));
     let work = ScratchDir::new("removed");
     let file = work.join("file");
     let site = publish(&cluster[0], &file, "site", &["--name", "site"]);
@@ -80,7 +80,6 @@ fn removal_and_restore_reach_every_node() {
         let message = cluster[0].run_json([command, unknown]).failure(4, "not_found");
         assert!(message.contains("stored with the CID") && !message.contains("name"), "{command}: {message}");
     }
-    cluster[1].run_json(["rm", "other/inside"]).failure(2, "usage");
     cluster[1].run_json(["rm", "other@1"]).failure(2, "usage");
     // If one reference is invalid, nothing is removed.
     cluster[1].run_json(["rm", "other", "no-such-name"]).failure(4, "not_found");
@@ -163,25 +162,18 @@ fn versions_are_kept_read_and_restored() {
 }
 
 #[test]
-fn lookup_by_label_fails_and_lists_matching_cids() {
+fn a_unique_label_serves_reading_only() {
     let cluster = Cluster::start(NODE, 2);
     let work = ScratchDir::new("labels");
     let plain = publish(&cluster[0], &work.join("report.txt"), "one", &[]);
     let root = text(&plain["cid"]);
     let (copy, full) = (work.join("copy"), format!("{}/report.txt", cluster[0].peer_id()));
-    let commands: [&[&str]; 10] = [
-        &["get", "report.txt", "-o", utf8(&copy)],
-        &["cat", "report.txt"],
-        &["cat", &full],
-        &["ls", "report.txt/inside"],
-        &["stat", "report.txt"],
-        &["rm", "report.txt"],
-        &["restore", "report.txt"],
-        &["pin", "report.txt"],
-        &["history", "report.txt"],
-        &["verify", "report.txt"],
-    ];
-    for command in commands {
+    cluster[1].get("report.txt", &copy);
+    assert_eq!(cluster[1].run(["cat", &full]).ok().text(), "one");
+    for command in ["ls", "stat", "pin", "verify"] {
+        assert_eq!(cluster[1].json([command, "report.txt"])["cid"], root);
+    }
+    for command in ["rm", "restore", "history"].map(|verb| [verb, "report.txt"]) {
         for node in &cluster.nodes {
             let message = node.run_json(command).failure(4, "not_found");
             assert!(message.contains(&root), "{command:?}: {message}");

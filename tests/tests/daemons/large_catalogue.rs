@@ -100,7 +100,7 @@ fn add_over_the_publisher_quota_is_refused_up_front() {
     // A removal frees no slot, because it is itself a version.
     let listed = node.json_lines(["ls"]);
     assert!(listed.is_sorted_by_key(|line| text(&line["name"])));
-    node.run(["rm", &text(&listed[0]["cid"])]).ok();
+    node.run(["rm", "--now", &text(&listed[0]["cid"])]).ok();
     add("one more", &[]).failure(6, "refused");
     let message =
         NODE.daemon().arguments(["--catalogue-entries", "3"]).try_start().expect_err("the limit is too low").1;

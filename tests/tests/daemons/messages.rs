@@ -49,7 +49,7 @@ fn lists_fit_80_columns_and_details_come_on_request() {
 fn rm_prints_the_command_that_undoes_it() {
     let (node, work) = (NODE.daemon().start(), ScratchDir::new("undo"));
     let root = node.add_random(&work.join("file"), 1, 2048);
-    let removed = node.run(["rm", &root]).ok();
+    let removed = node.run(["rm", "--now", &root]).ok();
     assert_eq!(removed.text(), format!("{root}\n"));
     assert!(removed.stderr.contains("Removed file on all machines. Until "), "{removed}");
     assert!(removed.stderr.ends_with(&format!(": p2p-node restore {root}\n")), "{removed}");

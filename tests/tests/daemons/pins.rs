@@ -215,7 +215,8 @@ fn pin_by_name_follows_new_versions_and_ends_on_removal() {
     wait_until_stored(&cluster[3], &third_chunks);
     wait_until_freed(&cluster[3], &second_chunks);
 
-    cluster[0].run(["rm", "site"]).ok();
+    cluster[0].run(["rm", "--now", "site"]).ok();
+    cluster[3].run(["rm", "--now", "site"]).ok();
     wait_until("the pin is removed", LONG_TIMEOUT, || {
         let pins = pinned(&cluster[3]);
         check(pins.is_empty(), format!("{pins:?}"))

@@ -241,8 +241,6 @@ fn rotation_excludes_a_lost_machine_but_not_an_offline_one() {
     let rotate = |node: &Daemon, file: &Path, without: &str| {
         node.run(["network", "rotate", "--json", "--without", without, "--recovery-file", utf8(file)])
     };
-    // While the machine is a member, only it can remove its entries.
-    second.run(["rm", "theirs"]).failure(6, "refused");
     let refused = rotate(&lost, &wrong, second.peer_id()).failure(6, "refused");
     assert!(refused.contains("recovery code"), "{refused}");
     rotate(&second, &right, "nobody").failure(2, "usage");
@@ -282,7 +280,7 @@ fn rotation_excludes_a_lost_machine_but_not_an_offline_one() {
         check(page["key_version"] == 2, page)
     });
     assert_eq!(lost.status()["peers"], 0);
-    // The remaining members can now remove the excluded machine's entries.
+    // The remaining members can remove the excluded machine's entries.
     next.run(["rm", "theirs"]).ok();
     for node in [&first, &second, &offline] {
         wait_until("the entry is removed everywhere", TIMEOUT, || {

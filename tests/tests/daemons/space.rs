@@ -98,7 +98,7 @@ fn gc_frees_expired_chunks_and_reports_those_in_grace() {
         wait_for_placement(&cluster.nodes, &all, K);
         let stays = cluster[1].json(["gc"]);
         assert_eq!((stays["chunks_freed"].as_u64(), stays["kept_in_grace"].as_u64()), (Some(0), Some(0)), "{stays}");
-        cluster[0].run(["rm", &root]).ok();
+        cluster[0].run(["rm", "--now", &root]).ok();
         wait_until("the removed chunks are in their grace period", LONG_TIMEOUT, || {
             let waits = cluster[1].json(["gc"]);
             assert_eq!((waits["chunks_freed"].as_u64(), waits["bytes_freed"].as_u64()), (Some(0), Some(0)), "{waits}");

@@ -11,7 +11,10 @@ use p2p_tests::process::{
     wait_until,
 };
 
-use super::NODE;
+use super::{
+    NODE,
+    shared_names::{save, wait_for_text},
+};
 
 const MIB: u64 = 1 << 20;
 
@@ -176,4 +179,27 @@ async fn machine_that_slept_through_the_switch_loses_nothing() {
     assert_no_bans(&cluster);
     cluster.nodes[..2].iter_mut().for_each(Daemon::kill);
     ["tree", "offline", "later", "by-old"].iter().for_each(|name| cluster[2].assert_serves(name, &work.join(name)));
+}
+
+#[test]
+#[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
+fn older_machine_goes_on_reading_names_that_others_share() {
+    let Some(older) = version_without_prefix_trees() else { return };
+    let (mut cluster, work) = (Cluster::start(older, 1), ScratchDir::new("older-names"));
+    (0..2).for_each(|_| _ = cluster.join(NODE.daemon()));
+    let (old, laptop, nas) = (&cluster[0], &cluster[1], &cluster[2]);
+    save(old, "documents", &work.join("old"), "first");
+    for (node, command) in [(laptop, "rm"), (nas, "restore")] {
+        node.run([command, "documents"]).ok();
+        assert_eq!(old.run(["cat", "documents/text"]).ok().text(), "first");
+    }
+    nas.get("documents", &work.join("nas"));
+    save(nas, "documents", &work.join("nas"), "second");
+    wait_for_text([laptop], "documents", "second");
+    // The older program has always needed the publisher of a name that two machines added.
+    wait_for_text([old], &format!("{}/documents", nas.peer_id()), "second");
+    laptop.run(["rm", "--now", "documents"]).ok();
+    old.run(["verify"]).ok();
+    assert!(!old.log().contains("ERROR"), "{}", old.log());
+    assert_no_bans(&cluster);
 }

@@ -57,10 +57,8 @@ fn messages_name_machines_by_label() {
     let assert_labels_used = |laptop: &Daemon| {
         let choice = laptop.run(["cat", "notes/x"]).failure(2, "usage");
         assert!(choice.contains("laptop/notes, nas/notes"), "{choice}");
-        for command in [["rm", "nas/notes"], ["restore", "nas"]] {
-            let refusal = laptop.run(command).failure(6, "refused");
-            assert!(refusal.contains("added on nas,") && !refusal.contains("12D3"), "{refusal}");
-        }
+        let trash = laptop.run(["ls", "--removed"]).ok().text();
+        assert!(trash.ends_with("by nas\n"), "{trash}");
     };
     assert_labels_used(&laptop);
     // Labels are remembered after a restart, even with the peer offline.

@@ -177,7 +177,7 @@ fn cluster_with_damage(work: &ScratchDir) -> (Cluster, PathBuf, String) {
 fn added_again() {
     let work = ScratchDir::new("again");
     let (mut cluster, file, root) = cluster_with_damage(&work);
-    let line = cluster[0].add(&file);
+    let line = cluster[0].json(["add", "--reread", utf8(&file)]);
     assert_eq!((text(&line["cid"]), line["replicas"]["min"].as_u64()), (root.clone(), Some(3)), "{line}");
     // The repaired node serves the whole file without its peers.
     cluster[0].kill();

@@ -345,6 +345,7 @@ async fn publish_content(node: &Services) -> Vec<ChunkRef> {
         listing: ChunkListing::Inline(entries.clone()),
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     };
     node.catalogue.publish(draft).await.expect("it is published");
     // The publication is indexed within this time.

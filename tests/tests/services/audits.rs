@@ -143,6 +143,7 @@ async fn add(node: &Services, content: Vec<u8>) {
         listing: added.listing,
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     };
     node.catalogue.publish(draft).await.expect("it is published");
 }

@@ -84,6 +84,7 @@ async fn start_with_chunks(seed: u64, chunks: u32) -> DriftFixture {
         listing: added.listing,
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     };
     let publication_id = services.catalogue.publish(draft).await.expect("it is published");
     assert!(matches!(publication_id.listing, ChunkListing::Manifest(_)));
@@ -126,6 +127,7 @@ async fn publish_again(node: &DriftFixture, referenced: Vec<ChunkRef>) {
         listing: ChunkListing::Inline(referenced),
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     };
     node.services.catalogue.publish(draft).await.expect("it is published");
 }
@@ -206,6 +208,7 @@ async fn publish_small(node: &DriftFixture, number: u64) -> (ChunkRef, u64) {
         listing: ChunkListing::Inline(vec![entry]),
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     };
     node.services.catalogue.publish(draft).await.expect("it is published");
     let named = || row(node, &entry.key()).and_then(|row| row.publications().next());

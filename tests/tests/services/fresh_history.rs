@@ -4,6 +4,8 @@
 //!
 //! - A fresh read on any node sees every write that settled before it began.
 //! - The fresh reads of one node are monotonic.
+//! - In a private network, which odd seeds run, all nodes continue each other's versions. A fresh read of the name then
+//!   gives no version that a settled write has replaced.
 //!
 //! The seed determines a run, except for hash map order. A failing trace is shrunk and printed. `P2P_TEST_SEED` sets
 //! the seed and `P2P_TEST_RUNS` the number of runs.
@@ -24,10 +26,11 @@ use p2p_node::{
 };
 use p2p_protocol::{
     ChunkRef, Cid, Codec,
-    catalogue::{ContentKind, EntryKey},
+    catalogue::{BaseVersion, ContentKind, EntryKey, Publication, VersionParent},
     fresh::write_quorum,
     manifest::ChunkListing,
 };
+use p2p_tests::process::default_join_code;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;
 
@@ -129,6 +132,8 @@ struct Event {
     began: u64,
     ended: u64,
     outcome: Outcome,
+    /// The version that a write published, or those that a read of the whole name gave.
+    versions: Vec<Publication>,
 }
 
 impl fmt::Display for Event {
@@ -164,6 +169,14 @@ impl History {
             });
             for earlier in before {
                 let Outcome::Done(version) = earlier.outcome else { continue };
+                let replaces = |new: &Publication| {
+                    read.versions
+                        .iter()
+                        .any(|given| new.continues(given) && !new.origins().is_disjoint(&given.origins()))
+                };
+                if earlier.write && earlier.versions.iter().any(replaces) {
+                    return Some(("a fresh read gives a replaced version".to_owned(), earlier.clone(), read.clone()));
+                }
                 let same_incarnation = (earlier.node, earlier.incarnation) == (read.node, read.incarnation);
                 if version > seen && (earlier.write || same_incarnation) {
                     let what = if earlier.write {
@@ -205,6 +218,7 @@ struct Run {
     /// Start number of each running node, used to discard results from before a crash.
     running: Arc<Mutex<BTreeMap<usize, u32>>>,
     starts: u32,
+    private: bool,
 }
 
 impl Run {
@@ -213,7 +227,8 @@ impl Run {
         // Gossip is disabled, because it would mask gaps in pushes and catch-up.
         self.fabric.mute(self.nodes[number].peer);
         self.apply_partition();
-        let config = ServiceConfig { replicas: K, ..ServiceConfig::new("simulation", u64::from(self.starts)) };
+        let keyring = self.private.then(|| default_join_code().membership().into());
+        let config = ServiceConfig { replicas: K, keyring, ..ServiceConfig::new("simulation", u64::from(self.starts)) };
         let store = self.nodes[number].store.clone();
         let services =
             Services::build(network, store, keypair(number as u64), config).await.expect("the services start");
@@ -358,18 +373,23 @@ impl Run {
                 began,
                 ended: u64::MAX,
                 outcome: Outcome::Pending,
+                versions: Vec::new(),
             }));
             first
         };
         tokio::spawn(async move {
+            let mut versions = Vec::new();
             let outcomes: Vec<Outcome> = if write {
-                vec![publish(&services, NAMES[name], first).await]
+                vec![publish(&services, NAMES[name], first, &mut versions).await]
             } else {
                 let reference = match publisher {
                     Some(publisher) => format!("{}/{}", peers[publisher], NAMES[name]),
                     None => NAMES[name].to_owned(),
                 };
                 let fresh = services.inspect.fresh_read(&reference).await.is_ok();
+                if publisher.is_none() {
+                    versions = services.catalogue.by_name(NAMES[name]);
+                }
                 let seen = |register: &usize| {
                     let publisher = peers[*register];
                     let current = services.catalogue.current(&publisher, &EntryKey::named(&publisher, NAMES[name]));
@@ -385,13 +405,15 @@ impl Run {
             for (event, outcome) in history.events[first..].iter_mut().zip(outcomes) {
                 event.ended = ended;
                 event.outcome = outcome;
+                event.versions.clone_from(&versions);
             }
         });
     }
 }
 
-/// Publishes `name` like an add whose chunks are already stored.
-async fn publish(services: &Services, name: &str, content: usize) -> Outcome {
+/// Publishes `name` like a get, an edit and an add whose chunks are already stored. Appends the new version.
+async fn publish(services: &Services, name: &str, content: usize, versions: &mut Vec<Publication>) -> Outcome {
+    let got = services.catalogue.writable(name).active().next().map(|line| BaseVersion::of(line.current()));
     let root = Cid::of(Codec::Raw, format!("{name} {content}").as_bytes());
     let draft = PublicationDraft {
         name: Some(name.to_owned()),
@@ -404,8 +426,10 @@ async fn publish(services: &Services, name: &str, content: usize) -> Outcome {
         listing: ChunkListing::Inline(vec![ChunkRef { cid: root, length: 1 }]),
         keep: 10,
         wrapped_key: None,
+        parent: got.map(VersionParent::Folder).unwrap_or_default(),
     };
     let Ok(published) = services.catalogue.publish(draft).await else { return Outcome::NoQuorum };
+    versions.push(published.clone());
     let candidates = services.locate.ranked(&published.key().address(), usize::from(K) + 4).await;
     let expected = K.min(u8::try_from(services.locate.seen()).expect("few"));
     let confirmed = services.catch_up.confirm(&published, candidates, expected).await;
@@ -424,6 +448,7 @@ fn run(trace: &Trace) -> History {
             partition: None,
             running: Arc::default(),
             starts: 0,
+            private: trace.seed % 2 == 1,
         };
         for op in &trace.ops {
             run.apply(*op).await;
@@ -469,13 +494,18 @@ struct OutcomeCounts {
     no_quorum: usize,
     /// Fresh reads that returned a version.
     non_empty: usize,
+    /// Settled writes that continue another node's version.
+    continuing: usize,
 }
 
 impl OutcomeCounts {
     fn count(&mut self, history: &History) {
         for event in &history.events {
             match (event.write, event.outcome) {
-                (true, Outcome::Done(_)) => self.settled += 1,
+                (true, Outcome::Done(_)) => {
+                    self.settled += 1;
+                    self.continuing += event.versions.iter().filter(|new| !new.lineage.continues.is_empty()).count();
+                }
                 (true, Outcome::NoQuorum) => self.unsettled += 1,
                 (false, Outcome::Done(seen)) => {
                     self.fresh += 1;
@@ -492,7 +522,7 @@ impl OutcomeCounts {
 fn a_fresh_read_never_misses_a_write_that_returned_before_it_began() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = number("P2P_TEST_SEED").unwrap_or(20_261_127);
-    let runs = number("P2P_TEST_RUNS").unwrap_or(if number("P2P_TEST_SEED").is_some() { 1 } else { 40 });
+    let runs = number("P2P_TEST_RUNS").unwrap_or(if number("P2P_TEST_SEED").is_some() { 1 } else { 60 });
     let mut counts = OutcomeCounts::default();
     for seed in first..first + runs {
         let trace = Trace::new(seed);
@@ -519,9 +549,9 @@ fn a_fresh_read_never_misses_a_write_that_returned_before_it_began() {
     }
     eprintln!("{runs} runs: {counts:?}");
     if runs >= 40 {
-        let OutcomeCounts { settled, fresh, non_empty, .. } = counts;
+        let OutcomeCounts { settled, fresh, non_empty, continuing, .. } = counts;
         assert!(
-            settled > 100 && fresh > 200 && non_empty > 100,
+            settled > 100 && fresh > 200 && non_empty > 100 && continuing > 30,
             "too few operations succeeded for a meaningful test: {counts:?}"
         );
     }

@@ -16,7 +16,7 @@ use tokio::{sync::watch, time::sleep};
 /// Timeout in simulated time.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Enough chunks that reading the manifest rounds to zero, and that the repair loop scans a range, not single keys.
-const CHUNKS: u32 = 300;
+const CHUNKS: u32 = 2100;
 
 async fn start(fabric: &SimulatedNetwork, seed: u64) -> Services {
     let keypair = keypair(seed);
@@ -60,6 +60,7 @@ async fn count_lookups(chunk_bytes: u32) -> [[u64; 2]; 2] {
         listing: added.listing,
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     };
     nodes[0].catalogue.publish(draft).await.expect("it is published");
     eventually("every chunk is referenced", TIMEOUT, || nodes.iter().all(is_indexed)).await;
@@ -69,8 +70,8 @@ async fn count_lookups(chunk_bytes: u32) -> [[u64; 2]; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_chunk_costs_four_lookups_at_the_adder_and_five_at_the_receiver() {
-    assert_eq!(count_lookups(1024).await, [[3, 4], [4, 5]]);
+async fn small_chunk_costs_five_lookups_at_the_adder_and_at_the_receiver() {
+    assert_eq!(count_lookups(1024).await, [[4, 4], [5, 5]]);
 }
 
 #[tokio::test(start_paused = true)]

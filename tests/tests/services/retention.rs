@@ -182,6 +182,7 @@ async fn publish(node: &Services, root: Cid, chunks: u64, listing: ChunkListing,
         listing,
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     };
     node.catalogue.publish(draft).await.expect("it is published")
 }
@@ -401,9 +402,12 @@ async fn repeated_add_during_eviction_reaches_all_k_holders() {
     let alone = RetentionCluster::start(8, 1, 1, |_| {}).await;
     alone.add(0, chunks).await;
     let capacity = alone.node(0).store.usage().bytes * 100 / 92;
-    // High latency makes adds and evictions overlap.
-    let fabric =
-        SimulatedNetwork::new(8, Topology::Full, LinkProfile { latency: Duration::from_secs(1), ..LinkProfile::LAN });
+    // High latency makes adds and evictions overlap. Any higher, and an offer would be given up for a substitute.
+    let fabric = SimulatedNetwork::new(
+        8,
+        Topology::Full,
+        LinkProfile { latency: Duration::from_millis(500), ..LinkProfile::LAN },
+    );
     let rare_audits = |settings: &mut replication::RepairConfig| {
         (settings.probation, settings.audit_interval) = (10 * MINUTE, 360 * MINUTE);
     };

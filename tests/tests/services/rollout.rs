@@ -102,6 +102,7 @@ impl MixedNetwork {
             listing: added.listing,
             keep: 1,
             wrapped_key: None,
+            parent: Default::default(),
         };
         node.catalogue.publish(draft).await.expect("it is published")
     }

@@ -188,6 +188,7 @@ fn draft(root: &Chunk, name: &str) -> PublicationDraft {
         listing: ChunkListing::Inline(vec![root.to_ref()]),
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     }
 }
 
@@ -520,6 +521,7 @@ async fn add(
         listing: added.listing,
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     };
     let publication = node.catalogue.publish(draft).await.expect("it is published");
     let hashes =

@@ -41,6 +41,7 @@ async fn add_file(node: &Services) {
         listing: added.listing,
         keep: 1,
         wrapped_key: None,
+        parent: Default::default(),
     };
     node.catalogue.publish(draft).await.expect("publish");
 }

@@ -107,6 +107,7 @@ fn draft(name: &str, chunk: &Chunk) -> PublicationDraft {
         listing: listing(*chunk.cid(), chunk.len() as u32),
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     }
 }
 
@@ -139,6 +140,7 @@ fn future_publications(by: &VersionedNode) -> (SignedPublication, Vec<u8>) {
         time_milliseconds: 1,
         removed: false,
         wrapped_key: None,
+        lineage: Default::default(),
     };
     let sign = |name| SignedPublication::sign_extended(&by.keypair, NETWORK, publication(name), b"from the future");
     let mut unknown = sign("of another format").expect("it is valid").bytes().to_vec();

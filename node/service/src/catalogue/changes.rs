@@ -27,6 +27,16 @@ pub enum ChangeKind {
     Removed,
 }
 
+impl ChangeKind {
+    pub(super) fn between(had_content: bool, has_content: bool) -> Self {
+        match (had_content, has_content) {
+            (_, false) => Self::Removed,
+            (true, true) => Self::Updated,
+            (false, true) => Self::Added,
+        }
+    }
+}
+
 /// A change of the catalogue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CatalogueChange {

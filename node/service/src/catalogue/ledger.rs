@@ -13,8 +13,8 @@ use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
     PeerId,
     catalogue::{
-        CatalogueLimits, CatalogueMap, EntryKey, MAX_SIGNED_BYTES, MergeOutcome, MergeReport, Publication,
-        PublicationId, PublisherClass, SignedBytesSource as _, SignedPublication, VersionKey,
+        CatalogueLimits, CatalogueMap, EntryKey, EntrySubject, MAX_SIGNED_BYTES, MergeOutcome, MergeReport,
+        Publication, PublicationId, PublisherClass, SignedBytesSource as _, SignedPublication, VersionKey,
     },
     wire::version::PREFIX_TREES,
 };
@@ -24,6 +24,7 @@ use super::{
     CatalogueChange, ChangeKind, LiveChange, PublishError,
     conflicts::VersionConflicts,
     gossip_payload,
+    load::{LoadedLog, load_map},
     lookup::{self, PublicationLookup, UnwrittenPublications},
     publish::removal_of,
     records::{self, NetworkTag, PublicationRecord},
@@ -76,6 +77,8 @@ pub(super) struct LedgerState {
     /// The last position assigned to a change.
     position: u64,
     known: HashSet<PeerId>,
+    /// Includes every subject that is in the trash. Bounded by the map, and pruned whenever the trash is listed.
+    pub(super) maybe_trashed: HashSet<EntrySubject>,
 }
 
 impl LedgerState {
@@ -117,7 +120,8 @@ impl Ledger {
         let mut map = CatalogueMap::with_limits(limits);
         map.set_class(&local, PublisherClass::Own);
         let network_tag = records::network_tag(network_name);
-        let (position, last_own, prefix_trees) = load_map(&store, network_tag, (&local, &mut map)).await?;
+        let LoadedLog { position, last_own, prefix_trees, marked } =
+            load_map(&store, network_tag, (&local, &mut map)).await?;
         let own = OwnPublications::load(&store, network_tag, (position, last_own)).await?;
         let conflicts = VersionConflicts::load(&store, network_tag)?;
         Ok(Self {
@@ -135,6 +139,7 @@ impl Ledger {
                 pending: UnwrittenPublications::default(),
                 position,
                 known: HashSet::new(),
+                maybe_trashed: marked,
             }),
             queued: Notify::new(),
             progress,
@@ -347,6 +352,11 @@ impl Ledger {
         self.keyring.as_ref().is_some_and(|keyring| keyring.current().is_excluded(publisher))
     }
 
+    /// Returns whether the network is private, so that every machine may change every name.
+    pub(crate) fn shares_names(&self) -> bool {
+        self.keyring.as_ref().is_some_and(|keyring| keyring.current().secret().is_some())
+    }
+
     /// Publishes the removal of the entry `key` of an [excluded](Self::is_excluded) publisher. Not cancel-safe.
     pub(super) async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication, PublishError> {
         let current = self.with_map(|map, stored| map.get(&publisher, &key, stored));
@@ -362,20 +372,19 @@ impl Ledger {
         Ok(removal)
     }
 
-    /// Publishes the version that `next` derives from the entry's current version and floor (0 for a new entry). `keep`
-    /// is the number of versions to retain (0: all). Not cancel-safe.
+    /// Publishes the version that `next` derives from the entry's current version. `keep` is the number of versions to
+    /// retain (0: all). Not cancel-safe.
     pub(super) async fn publish(
         &self,
         (key, keep): (EntryKey, u64),
-        next: impl FnOnce(Option<Publication>, u64) -> Result<PublishDecision, PublishError>,
+        next: impl FnOnce(Option<Publication>) -> Result<PublishDecision, PublishError>,
     ) -> Result<Publication, PublishError> {
         let mut unconfirmed = self.own.publishing.lock().await;
         if self.is_publishing_disabled() {
             return Err(PublishError::DuplicateIdentity);
         }
-        let (current, floor) =
-            self.with_map(|map, stored| (map.get(&self.local, &key, stored), map.floor(&self.local, &key)));
-        let publication = match next(current.clone(), floor)? {
+        let current = self.with_map(|map, stored| map.get(&self.local, &key, stored));
+        let publication = match next(current.clone())? {
             PublishDecision::Unchanged(publication) => {
                 self.record_repeated_add(&mut unconfirmed, &publication, keep).await;
                 return Ok(publication);
@@ -401,16 +410,16 @@ impl Ledger {
         {
             let mut state = self.state();
             let previous = state.map.get(&self.local, &publication.key(), &self.lookup(&state.pending));
-            let (position, event) = (state.position + 1, change_kind(&publication, previous.as_ref()));
+            let (position, event) = (state.position + 1, self.event_of(&state, &publication, previous.as_ref()));
             state.position = position;
             self.own.record_position(position);
             let value = PublicationRecord {
                 position,
-                event: Some(event),
+                event,
                 network: self.network_tag,
                 signed_bytes: Bytes::copy_from_slice(signed.bytes()),
             };
-            let change = CatalogueChange { position, event, publication: publication.clone() };
+            let change = event.map(|event| CatalogueChange { position, event, publication: publication.clone() });
             state.queue.push(QueuedChange {
                 write: Some((publication.version_key(), value)),
                 deleted: Vec::new(),
@@ -469,6 +478,7 @@ impl Ledger {
         let mut state = self.state();
         let (publisher, key) = (&signed.publication().publisher, signed.publication().key());
         let previous = state.map.get(publisher, &key, &self.lookup(&state.pending));
+        let event = self.event_of(&state, signed.publication(), previous.as_ref());
         let MergeEffects { outcome, deleted, live } = self.merge_into(&mut state, &signed);
         let signed_bytes = Bytes::copy_from_slice(signed.bytes());
         let publication = signed.into_parts().0;
@@ -477,7 +487,7 @@ impl Ledger {
         if let MergeOutcome::Accepted { current, .. } = &outcome {
             state.position += 1;
             let position = state.position;
-            let event = current.then(|| change_kind(&publication, previous.as_ref()));
+            let event = event.filter(|_| *current);
             write = Some((
                 key,
                 PublicationRecord { position, event, network: self.network_tag, signed_bytes: signed_bytes.clone() },
@@ -497,8 +507,29 @@ impl Ledger {
         (outcome, previous)
     }
 
+    /// Returns what a publication that is not merged yet means to watchers. `previous` is its entry's current version.
+    fn event_of(&self, state: &LedgerState, new: &Publication, previous: Option<&Publication>) -> Option<ChangeKind> {
+        if !self.shares_names() {
+            return Some(ChangeKind::between(previous.is_some_and(|previous| !previous.removed), !new.removed));
+        }
+        if previous.is_some_and(|previous| previous.version == new.version && previous.has_same_content(new)) {
+            return None;
+        }
+        let (stored, subject) = (self.lookup(&state.pending), new.subject());
+        let all = if new.lineage.continues.is_empty() && !new.removed {
+            Vec::new()
+        } else {
+            state.map.all_of(&subject, &stored)
+        };
+        let related = all.iter().flatten().chain(previous).filter(|old| !old.origins().is_disjoint(&new.origins()));
+        let last = related.max_by_key(|old| old.version);
+        // Emptying the trash removes nothing that watchers still know of.
+        let is_repeated = new.removed && last.is_some_and(|last| last.lineage.trash);
+        (!is_repeated).then(|| ChangeKind::between(last.is_some_and(Publication::is_content), new.is_content()))
+    }
+
     fn merge_into(&self, state: &mut LedgerState, signed: &SignedPublication) -> MergeEffects {
-        let LedgerState { map, pending, .. } = state;
+        let LedgerState { map, pending, maybe_trashed, .. } = state;
         let overflowed = map.has_overflowed();
         let MergeReport { outcome, dropped } = map.merge(signed, &self.lookup(pending));
         if !overflowed && map.has_overflowed() {
@@ -510,6 +541,9 @@ impl Ledger {
         let publication = signed.publication();
         if outcome.is_accepted() && publication.has_prefix_tree() {
             self.prefix_trees.send_if_modified(|retained| !std::mem::replace(retained, true));
+        }
+        if outcome.is_accepted() && self.shares_names() && map.is_shared(publication) {
+            maybe_trashed.insert(publication.subject());
         }
         // A record of the same version is overwritten, so it needs no deletion.
         let deleted = dropped.iter().map(|other| other.key).filter(|key| *key != publication.version_key()).collect();
@@ -535,70 +569,4 @@ pub(super) enum PublishDecision {
     Unchanged(Publication),
     /// This publication becomes the next version.
     Publish(Publication),
-}
-
-fn change_kind(publication: &Publication, previous: Option<&Publication>) -> ChangeKind {
-    match previous {
-        _ if publication.removed => ChangeKind::Removed,
-        Some(previous) if !previous.removed => ChangeKind::Updated,
-        _ => ChangeKind::Added,
-    }
-}
-
-/// Fills the map from the log. Returns the last assigned position, the last position of a publication by `local`,
-/// and whether any publication has a prefix tree.
-async fn load_map(
-    store: &Store,
-    network: NetworkTag,
-    (local, map): (&PeerId, &mut CatalogueMap),
-) -> Result<(u64, u64, bool), StoreError> {
-    let (mut last_own, mut prefix_trees) = (0, false);
-    let last = store.record(records::POSITION)?;
-    let mut position = last.and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes);
-    let pending = UnwrittenPublications::default();
-    let lookup = PublicationLookup { pending: &pending, store, network };
-    let mut deleted = Vec::new();
-    let mut after: Option<Bytes> = None;
-    loop {
-        let page = store.records(records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
-        let Some((last, _)) = page.last() else { break };
-        after = Some(last.clone());
-        tokio::task::yield_now().await;
-        for (key, value) in page {
-            let Some(value) = PublicationRecord::decode(&value) else {
-                tracing::debug!("skipped a catalogue record in a newer format");
-                continue;
-            };
-            position = position.max(value.position);
-            // A record of another network stays in the log for that network.
-            if value.network != network {
-                continue;
-            }
-            // The signature was verified before the record was written.
-            match SignedPublication::decode_trusted(&value.signed_bytes) {
-                Ok(signed) if records::is_key_of(&key, signed.publication()) => {
-                    if signed.publication().publisher == *local {
-                        last_own = last_own.max(value.position);
-                    }
-                    prefix_trees |= signed.publication().has_prefix_tree();
-                    let MergeReport { outcome, dropped } = map.merge(&signed, &lookup);
-                    deleted.extend(dropped.iter().map(|other| records::key(&other.key)));
-                    if !outcome.is_accepted() {
-                        deleted.push(key);
-                    }
-                }
-                Ok(_) => deleted.push(key),
-                // A newer release wrote this record and can read it again.
-                Err(error) => tracing::debug!(%error, "skipped an unreadable publication in the log"),
-            }
-        }
-    }
-    if !deleted.is_empty() {
-        let position = Bytes::copy_from_slice(&position.to_be_bytes());
-        store.tidy_records(vec![(Bytes::from_static(records::POSITION), Some(position))]).await?;
-        deleted.sort_unstable();
-        deleted.dedup();
-        store.tidy_records(deleted.into_iter().map(|key| (key, None)).collect()).await?;
-    }
-    Ok((position, last_own, prefix_trees))
 }

@@ -28,13 +28,14 @@ impl Catalogue {
         (count, self.fingerprint())
     }
 
-    /// Streams all current versions except removals. Up to 4,096 retained publications the order is by name (or label),
-    /// root and publisher; beyond that by key hash. Concurrent changes may or may not appear.
+    /// Streams the current version of every timeline that was not removed. Up to 4,096 retained publications the order
+    /// is by name (or label), root and publisher; beyond that by key hash. Concurrent changes may or may not appear.
     pub fn list(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
-        let all = pages(self.ledger.clone()).map(|page| {
+        let ledger = self.ledger.clone();
+        let all = pages(ledger.clone()).map(move |page| {
             page.map(|page| {
-                let current = page.into_iter().filter(|(entry, current)| *current && !entry.removed);
-                current.map(|(entry, _)| entry).collect::<Vec<_>>()
+                let highest = page.into_iter().filter(|(entry, current)| *current && !entry.removed);
+                highest.flat_map(|(entry, _)| current_versions(&ledger, entry)).collect::<Vec<_>>()
             })
         });
         if self.ledger.map().len() > MAX_SORTED {
@@ -60,6 +61,15 @@ impl Catalogue {
         };
         pages(self.ledger.clone()).map(move |page| page.map(live)).boxed()
     }
+}
+
+/// Returns the versions of an entry that are current in their timelines, given its highest version.
+fn current_versions(ledger: &Ledger, highest: Publication) -> Vec<Publication> {
+    if !ledger.shares_names() || !ledger.map().is_shared(&highest) {
+        return vec![highest];
+    }
+    let (name, _) = ledger.read_shared(&highest.subject());
+    name.active().map(|line| line.current()).filter(|current| current.publisher == highest.publisher).cloned().collect()
 }
 
 fn flatten_page<T>(page: Result<Vec<T>, StoreError>) -> Vec<Result<T, StoreError>> {

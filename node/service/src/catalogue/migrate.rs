@@ -125,7 +125,7 @@ impl<'a> RecordSigner<'a> {
     pub fn publication(&mut self, publication: &Publication, current: bool) -> Result<(Bytes, Bytes), PublishError> {
         let signed_bytes = sign(self.keypair, self.network, publication)?.into_parts().1.into();
         self.position += 1;
-        let event = (current && !publication.removed).then_some(ChangeKind::Added);
+        let event = (current && publication.is_content()).then_some(ChangeKind::Added);
         let value = PublicationRecord { position: self.position, event, network: self.tag, signed_bytes };
         Ok((records::key(&publication.version_key()), value.encode()))
     }

@@ -1,16 +1,22 @@
-//! Publishes, removes and restores this node's entries.
+//! Publishes and removes this node's entries.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use p2p_node_store::StoreError;
 use p2p_protocol::{
     Cid, PeerId,
-    catalogue::{ContentKind, EntryKey, MAX_TIME_MILLISECONDS, Publication, floor_of as floor, label_from},
+    catalogue::{
+        ContentKind, EntryKey, Lineage, MAX_TIME_MILLISECONDS, NextVersion, Publication, VersionParent,
+        floor_of as floor, label_from,
+    },
     manifest::ChunkListing,
     seal::WrappedKey,
 };
 
-use super::{Catalogue, ledger::PublishDecision};
+use super::{
+    Catalogue,
+    ledger::{Ledger, PublishDecision},
+};
 
 /// The content and options that an add publishes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,6 +41,8 @@ pub struct PublicationDraft {
     pub keep: u64,
     /// The content key, wrapped for the network's members.
     pub wrapped_key: Option<WrappedKey>,
+    /// What the content came from, which decides what it continues.
+    pub parent: VersionParent,
 }
 
 /// An error from publishing.
@@ -54,6 +62,9 @@ pub enum PublishError {
     /// The entry or version does not exist.
     #[error("that name or version no longer exists")]
     NotFound,
+    /// The version that was edited is no longer a head.
+    #[error("{0} was changed or removed in the meantime")]
+    Outdated(String),
     /// The entry to restore was not removed.
     #[error("{0} was not removed")]
     NotRemoved(String),
@@ -111,24 +122,12 @@ impl Catalogue {
     pub async fn publish(&self, draft: PublicationDraft) -> Result<Publication> {
         self.wait_for_first_catch_up().await;
         let (local, keep) = (self.ledger.local(), if draft.name.is_some() { draft.keep } else { 1 });
-        let publication = draft.into_publication(local);
-        let (key, ledger) = (publication.key(), self.ledger.clone());
-        let lowest = self.history(&local, &key).last().map_or(0, |lowest| lowest.version);
-        let next = move |current: Option<Publication>, current_floor| {
-            if let Some(current) = &current
-                && current.has_same_content(&publication)
-                && lowest >= floor(current.version, keep, current_floor)
-            {
-                return Ok(PublishDecision::Unchanged(current.clone()));
-            }
-            let version = version_after(current.as_ref(), &publication)?;
-            Ok(PublishDecision::Publish(Publication {
-                version,
-                floor: floor(version, keep, current_floor),
-                ..publication
-            }))
-        };
-        self.run_to_completion(async move { ledger.publish((key, keep), next).await }).await
+        let parent = draft.parent.clone();
+        let (content, ledger) = (draft.into_publication(local), self.ledger.clone());
+        self.run_to_completion(async move {
+            ledger.publish((content.key(), keep), |_| next_version(&ledger, content, &parent, keep)).await
+        })
+        .await
     }
 
     /// Removes this node's entry `key` by publishing a removal, which is stored and gossiped like any version.
@@ -139,7 +138,7 @@ impl Catalogue {
     pub async fn remove(&self, key: EntryKey) -> Result<Publication> {
         self.wait_for_first_catch_up().await;
         let ledger = self.ledger.clone();
-        let next = |current: Option<Publication>, _| removal_of(current).map(PublishDecision::Publish);
+        let next = |current| removal_of(current).map(PublishDecision::Publish);
         self.run_to_completion(async move { ledger.publish((key, 0), next).await }).await
     }
 
@@ -154,53 +153,41 @@ impl Catalogue {
         self.run_to_completion(async move { ledger.remove_on_behalf(publisher, key).await }).await
     }
 
-    /// Republishes the removed content of the entry `key`, or an earlier retained version, as the newest version.
-    ///
-    /// # Errors
-    ///
-    /// [`PublishError::NotRemoved`] if nothing was removed, [`PublishError::NotFound`] if there is no such version;
-    /// otherwise as [`publish`](Self::publish).
-    pub async fn restore(&self, key: EntryKey, version: Option<u64>) -> Result<Publication> {
-        self.wait_for_first_catch_up().await;
-        let (ledger, local) = (self.ledger.clone(), self.ledger.local());
-        let earlier = version.map(|version| self.version(&local, &key, version));
-        let next = move |current: Option<Publication>, current_floor| {
-            let current = current.ok_or(PublishError::NotFound)?;
-            let content = match earlier {
-                Some(earlier) => earlier.ok_or(PublishError::NotFound)?,
-                None if current.removed => current.clone(),
-                None => return Err(PublishError::NotRemoved(name_or_label(&current))),
-            };
-            if !current.removed && current.has_same_content(&content) {
-                return Ok(PublishDecision::Unchanged(current));
-            }
-            let version = version_after(Some(&current), &content)?;
-            let time_milliseconds = now_milliseconds();
-            Ok(PublishDecision::Publish(Publication {
-                version,
-                floor: current_floor,
-                time_milliseconds,
-                removed: false,
-                ..content
-            }))
-        };
-        self.run_to_completion(async move { ledger.publish((key, 0), next).await }).await
-    }
-
     /// Waits for connected peers to return this node's publications, because the data directory may be an older copy.
-    async fn wait_for_first_catch_up(&self) {
+    pub async fn wait_for_first_catch_up(&self) {
         if !self.ledger.has_compared(Duration::ZERO).await {
             self.caught_up().await;
         }
     }
 
     /// Runs `publishing` in its own task, because it must not be cancelled between the log write and the merge.
-    async fn run_to_completion(
+    pub(super) async fn run_to_completion(
         &self,
         publishing: impl Future<Output = Result<Publication>> + Send + 'static,
     ) -> Result<Publication> {
         let published = self.workers.graceful_task(publishing).await;
         published.ok().flatten().unwrap_or(Err(StoreError::Closed.into()))
+    }
+}
+
+fn next_version(ledger: &Ledger, content: Publication, parent: &VersionParent, keep: u64) -> Result<PublishDecision> {
+    let mut name = ledger.read_writable(&content.subject());
+    // Machines that add the same unnamed content have nothing to tell each other, until one removes it.
+    if content.name.is_none() && name.versions().all(|version| version.lineage.is_empty()) {
+        name = ledger.read_own(&content.subject());
+    }
+    if let VersionParent::Edit(edited) = parent
+        && !name
+            .active()
+            .flat_map(|line| line.heads())
+            .any(|head| head.version_key() == edited.version_key() && head.root == edited.root)
+    {
+        return Err(PublishError::Outdated(name_or_label(&content)));
+    }
+    match name.add(content.clone(), parent, keep) {
+        Some(NextVersion::New(next)) => Ok(PublishDecision::Publish(next)),
+        Some(NextVersion::Unchanged(last)) => Ok(PublishDecision::Unchanged(last)),
+        None => Err(no_number_left(&content)),
     }
 }
 
@@ -222,6 +209,7 @@ impl PublicationDraft {
             time_milliseconds: now_milliseconds(),
             removed: false,
             wrapped_key: self.wrapped_key,
+            lineage: Lineage::default(),
         }
     }
 }
@@ -242,7 +230,11 @@ pub(super) fn now_milliseconds() -> u64 {
 
 fn version_after(current: Option<&Publication>, publication: &Publication) -> Result<u64> {
     let version = current.map_or(0, |current| current.version).checked_add(1);
-    version.ok_or_else(|| PublishError::invalid(publication, "it has reached the highest version number".to_owned()))
+    version.ok_or_else(|| no_number_left(publication))
+}
+
+fn no_number_left(publication: &Publication) -> PublishError {
+    PublishError::invalid(publication, "it has reached the highest version number".to_owned())
 }
 
 pub(super) fn name_or_label(publication: &Publication) -> String {

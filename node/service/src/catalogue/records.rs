@@ -153,6 +153,7 @@ mod tests {
             time_milliseconds: 1,
             removed: false,
             wrapped_key: None,
+            lineage: Default::default(),
         };
         let body = publication.to_unsigned_bytes().expect("it is valid");
         let network = network_tag("main");

@@ -435,7 +435,11 @@ impl Ledger {
                 } else {
                     order
                 };
-                let publication = Publication { publisher: local, ..publication };
+                let mut publication = publication;
+                if publication.publisher != local && self.shares_names() {
+                    publication.lineage.origins = publication.origins();
+                }
+                publication.publisher = local;
                 entries.entry(publication.key()).or_default().push(DisplacedPublication { publication, order });
             }
         }

@@ -90,6 +90,7 @@ fn draft(name: &str) -> PublicationDraft {
         listing: ChunkListing::Inline(vec![ChunkRef { cid: root, length: name.len() as u32 }]),
         keep: 10,
         wrapped_key: None,
+        parent: Default::default(),
     }
 }
 

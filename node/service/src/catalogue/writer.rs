@@ -69,7 +69,7 @@ pub(super) enum AfterWrite {
 #[derive(Debug)]
 pub(super) struct PendingPublish {
     pub(super) signed: SignedPublication,
-    pub(super) change: CatalogueChange,
+    pub(super) change: Option<CatalogueChange>,
     /// Channel for the outcome.
     pub(super) reply: oneshot::Sender<Result<MergeOutcome, StoreError>>,
 }
@@ -217,7 +217,9 @@ fn on_written(ledger: &Ledger, item: QueuedChange) {
         AfterWrite::Merge(own) => {
             let PendingPublish { signed, change, reply } = *own;
             let outcome = ledger.merge_written(signed);
-            if matches!(outcome, MergeOutcome::Accepted { current: true, .. }) {
+            if matches!(outcome, MergeOutcome::Accepted { current: true, .. })
+                && let Some(change) = change
+            {
                 ledger.notify_change(change);
             }
             // The caller may have stopped waiting.

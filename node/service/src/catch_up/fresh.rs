@@ -38,6 +38,9 @@ const ORIGIN_RECORD: &[u8] = b"fresh/born";
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a whole fresh read.
 const READ_TIMEOUT: Duration = Duration::from_secs(12);
+/// Timeout for the fresh read before a change, which goes ahead without it.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Maximum time that a newly started node delays a response while waiting for its first catch-up.
 const FIRST_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of peers queried concurrently: enough for a quorum in any personal network.
@@ -295,6 +298,13 @@ impl CatchUpService {
             QuorumStatus::Fresh if self.ledger.flushed().await.is_ok() => Ok(()),
             QuorumStatus::Fresh | QuorumStatus::Pending => Err(NoQuorum { answered: 0, needed: 1, silent: Vec::new() }),
             QuorumStatus::NoQuorum { answered, needed, silent } => Err(NoQuorum { answered, needed, silent }),
+        }
+    }
+
+    /// Asks for the newest versions of a name before it is changed, and gives up quietly. Cancel-safe.
+    pub async fn refresh(&self, name: &str) {
+        if self.ledger.shares_names() && !capable_peers(&self.network.peers().borrow(), &self.protocol).is_empty() {
+            let _ = timeout(REFRESH_TIMEOUT, self.fresh_read(None, name)).await;
         }
     }
 

@@ -24,6 +24,15 @@ pub enum ReadError {
     Ambiguous { name: String, choices: Vec<String> },
     #[error("nothing is stored under the name {0}")]
     UnknownName(String),
+    #[error("{0} was removed, and is in the trash")]
+    InTrash(String),
+    #[error("{name} was added again after its removal")]
+    AddedAgain { name: String, version: u64 },
+    #[error(
+        "{reference} is both a path in a folder and a name of a machine: write {path} for the path, or \
+         {name} for the name"
+    )]
+    PathOrName { reference: String, path: String, name: String },
     #[error("nothing is stored under the name {name}: it is only the label of {}", format_roots(roots, *more))]
     OnlyLabel { name: String, roots: Vec<Cid>, more: usize },
     #[error("nothing is stored with the CID {0}")]
@@ -36,7 +45,7 @@ pub enum ReadError {
     FreshRoot(String),
     #[error("cannot determine the newest version of {name}: {}", describe_missing_quorum(*answered, *needed, silent))]
     NotFresh { name: String, answered: usize, needed: usize, silent: Vec<String> },
-    #[error("{0} is a path inside an added folder, which can only be removed or restored as a whole")]
+    #[error("{0} is a path inside a folder, which has versions only as a whole")]
     PathNotAllowed(String),
     #[error("{0} names one version, but a name can only be removed as a whole")]
     RemoveOneVersion(String),
@@ -44,7 +53,7 @@ pub enum ReadError {
     HistoryOfOneVersion { reference: String, name: String },
     #[error("{reference} was added on {}, and can be changed only there", publishers.join(", "))]
     OtherPublisher { reference: String, publishers: Vec<String> },
-    #[error("{reference} is not a current version on this machine: it exists only as {}", earlier.join(", "))]
+    #[error("{reference} is not a current version: it exists only as {}", earlier.join(", "))]
     OnlyEarlier { reference: String, earlier: Vec<String> },
     #[error("there is no {name} in {above}")]
     NoEntry { name: String, above: String },
@@ -81,6 +90,11 @@ pub enum ReadError {
 }
 
 impl ReadError {
+    /// Returns whether a catch-up may bring what was not found.
+    pub fn may_be_outdated(&self) -> bool {
+        matches!(self, Self::UnknownName(_) | Self::UnknownRoot(_) | Self::InTrash(_) | Self::NoVersion { .. })
+    }
+
     /// Describes the failure of a temporary file in `directory`.
     pub(crate) fn scratch(directory: &Path, why: &io::Error) -> Self {
         Self::Scratch { directory: directory.display().to_string(), why: reason(why) }

@@ -1,5 +1,4 @@
-//! Labels in references: a machine's label resolves to its id, and an unnamed entry's label yields an error with its
-//! CID.
+//! Labels in references: a machine's label resolves to its id, and the label of unnamed content to its CIDs.
 
 use futures::StreamExt as _;
 use p2p_node_util::plain_text;
@@ -7,7 +6,7 @@ use p2p_protocol::{Cid, PeerId};
 
 use super::{
     Inspect, ReadError, Result,
-    resolve::{ContentPath, ContentPathBase, parse, split_version},
+    resolve::{ContentPath, ContentPathBase, find_target, parse, split_version},
 };
 
 /// Maximum number of entries scanned for a label, as labels have no index. This is the default catalogue size, and
@@ -47,18 +46,54 @@ impl Inspect {
         Ok(parsed)
     }
 
+    /// Returns `PEER/NAME/path` for a reference whose start is both a name and the label of a machine that has NAME.
+    pub(super) fn machine_reading(&self, reference: &str) -> Option<String> {
+        let ContentPath { base: ContentPathBase::Name { peer: None, text }, path } = self.parse(reference).ok()? else {
+            return None;
+        };
+        let name = path.first().filter(|_| self.catalogue.shares_names())?;
+        let mut machines: Vec<_> =
+            plain_text::unicode_forms(&text).iter().flat_map(|form| self.locate.peers_with_label(form)).collect();
+        machines.retain(|peer| self.published_spelling(Some(*peer), name).is_some());
+        let [peer] = machines[..] else { return None };
+        Some(format!("{peer}/{}", path.join("/")))
+    }
+
+    /// Returns whether the first component of a reference's path exists.
+    pub(super) async fn has_first_component(&self, reference: &str) -> Result<bool> {
+        let mut parsed = self.parse(reference)?;
+        parsed.path.truncate(1);
+        match self.open(reference, find_target(parsed, self)?, None).await {
+            Err(ReadError::NoEntry { .. } | ReadError::InFile { .. } | ReadError::ThroughLink { .. }) => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+
+    /// Rewrites a reference so that it has one reading, for a command that changes something. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if it is both a path in a name and a name of a machine.
+    pub async fn disambiguate(&self, reference: &str) -> Result<String> {
+        let reading = self.machine_reading(reference).filter(|reading| self.find_version(reading).is_ok());
+        let Some(name) = reading else { return Ok(reference.to_owned()) };
+        if !self.has_first_component(reference).await? {
+            return Ok(name);
+        }
+        let path = format!("{}/{}", self.find_version(reference)?.0.publisher, self.normalise(reference));
+        Err(ReadError::PathOrName { reference: reference.to_owned(), path, name })
+    }
+
     /// Returns the machines that `label` denotes at the start of a reference.
     fn machines_with_label(&self, label: &str) -> Vec<PeerId> {
-        let private = self.keyring.as_ref().is_some_and(|keyring| keyring.current().secret().is_some());
         let forms = plain_text::unicode_forms(label);
-        if !private || forms.iter().any(|form| !self.catalogue.by_name(form).is_empty()) {
+        if !self.catalogue.shares_names() || forms.iter().any(|form| !self.catalogue.by_name(form).is_empty()) {
             return Vec::new();
         }
         forms.iter().flat_map(|form| self.locate.peers_with_label(form)).collect()
     }
 
     /// Returns the text that denotes `peer` in a reference: its label if unambiguous, otherwise its id.
-    pub(super) fn machine_in_reference(&self, peer: &PeerId) -> String {
+    pub fn machine_in_reference(&self, peer: &PeerId) -> String {
         let label = self.locate.label(peer).map(|label| label.to_string());
         let usable = label.filter(|label| !label.contains('/') && self.machines_with_label(label) == [*peer]);
         usable.unwrap_or_else(|| peer.to_string())
@@ -67,15 +102,16 @@ impl Inspect {
     /// Adds the matching CIDs to an unknown-name error if the name is the label of unnamed entries. Returns any other
     /// error unchanged. Cancel-safe.
     pub async fn suggest_by_label(&self, reference: &str, why: ReadError) -> ReadError {
-        let ReadError::UnknownName(name) = &why else { return why };
+        let (ReadError::UnknownName(name) | ReadError::InTrash(name)) = &why else { return why };
         let Ok(ContentPathBase::Name { peer, text }) = self.parse(reference).map(|parsed| parsed.base) else {
             return why;
         };
+        let forms = plain_text::unicode_forms(&text);
         let mut roots: Vec<Cid> = Vec::new();
         let mut listed = self.catalogue.list().take(MAX_SCANNED);
         // A read error ends the scan, since the suggestion is optional.
         while let Some(Ok(entry)) = listed.next().await {
-            let labelled = entry.name.is_none() && entry.label == text;
+            let labelled = entry.name.is_none() && forms.contains(&entry.label);
             if labelled && peer.is_none_or(|peer| entry.publisher == peer) && !roots.contains(&entry.root) {
                 roots.push(entry.root);
                 if roots.len() == MAX_COUNTED {

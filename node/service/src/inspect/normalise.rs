@@ -54,7 +54,7 @@ impl Inspect {
             for form in plain_text::unicode_forms(name) {
                 let mut entries = self.catalogue.current_with_name(&form);
                 entries.retain(|entry| peer.is_none_or(|peer| entry.publisher == peer));
-                if entries.iter().any(|entry| !entry.removed) {
+                if entries.iter().any(|entry| entry.is_content()) {
                     return Some(form + version);
                 }
                 removed = removed.or((!entries.is_empty()).then(|| form + version));

@@ -22,7 +22,7 @@ use crate::{
 /// The content that pinning a reference would keep.
 #[derive(Debug)]
 pub enum Pinnable {
-    /// A publisher's name, following its newest version.
+    /// A name, following its current version.
     Name(Box<Publication>),
     /// One fixed publication, possibly an earlier or recently removed version.
     Published(Box<Publication>),
@@ -101,7 +101,7 @@ impl Inspect {
             ContentPathBase::Name { peer, text } => match find_by_name(peer, &text, self) {
                 Ok(found) if found.name.as_deref() == Some(&text) => Some(Ok(Pinnable::Name(Box::new(found)))),
                 Ok(found) => Some(Ok(published(found))),
-                Err(ReadError::UnknownName(_) | ReadError::NoVersion { .. }) => None,
+                Err(ReadError::UnknownName(_) | ReadError::InTrash(_) | ReadError::NoVersion { .. }) => None,
                 Err(why) => Some(Err(why)),
             },
         }
@@ -143,6 +143,7 @@ impl Inspect {
             time_milliseconds: u64::try_from(now).unwrap_or(u64::MAX).min(MAX_TIME_MILLISECONDS),
             removed: false,
             wrapped_key: None,
+            lineage: Default::default(),
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Parses and resolves references: a CID or a published name, an optional version, and a path.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, ffi::OsStr, path::Path, sync::Arc};
 
 use p2p_node_util::plain_text;
 use p2p_protocol::{
     Chunk, Cid, CidError, Codec, PeerId,
-    catalogue::{ContentKind, MIN_ADDRESS_BYTES, Publication},
+    catalogue::{BaseVersion, ContentKind, MIN_ADDRESS_BYTES, Publication, SharedName, Timeline},
     dag::{DagError, DagNode, DirectoryEntry, NameLookup, NameLookupState, decode},
     seal::{RootKey, WrappedKey},
 };
@@ -22,8 +22,10 @@ pub struct ResolvedNode<S = FetchJob> {
     pub from: PeerId,
     /// A valid file name for the node: the last path component, the publication's name or label, or the CID.
     pub label: String,
-    /// `PUBLISHER/NAME/path`, which all versions of this node share. `None` if the reference is a CID.
+    /// `FOUNDER/NAME/path`, which all versions of this node share. `None` if the reference is a CID.
     pub origin: Option<String>,
+    /// The name and its version, if the reference is a whole name.
+    pub base: Option<(String, BaseVersion)>,
     /// Content size stated by the publisher, if the reference has no path. Used only for progress.
     pub stated_bytes: Option<u64>,
     /// Number of copies that the publisher wanted.
@@ -57,6 +59,7 @@ impl<S> ResolvedNode<S> {
             from,
             label,
             origin: None,
+            base: None,
             stated_bytes,
             wanted: None,
             source,
@@ -84,13 +87,18 @@ pub(super) struct ReferenceTarget {
     /// The content key, wrapped for the network's members.
     pub(super) wrapped_key: Option<WrappedKey>,
     label: String,
-    /// `PUBLISHER/NAME`, if the reference is a name.
+    /// `FOUNDER/NAME`, if the reference is a name.
     origin: Option<String>,
+    base: Option<(String, BaseVersion)>,
     stated_bytes: Option<u64>,
     path: Vec<String>,
 }
 
 impl ReferenceTarget {
+    pub(super) fn with_label(self, label: String) -> Self {
+        Self { label, ..self }
+    }
+
     /// Replaces the root's codec with the plaintext codec given by a decryption key.
     pub(super) fn with_codec(self, codec: Codec) -> Self {
         // The published size is that of the encrypted chunks, so it does not apply.
@@ -114,11 +122,9 @@ pub(super) fn split_key(reference: &str) -> (Cow<'_, str>, Option<RootKey>) {
 pub(super) trait CatalogueQueries {
     /// Returns the live publications of a root.
     fn by_root(&self, root: &Cid) -> Vec<Publication>;
-    /// Returns each publisher's current version of a name, except removals.
-    fn by_name(&self, name: &str) -> Vec<Publication>;
-    /// Returns all retained versions of the entry of `current`, newest first, including removals.
-    fn versions(&self, current: &Publication) -> Vec<Publication>;
-    /// Returns the text that denotes a publisher in `MACHINE_ID_PATH/NAME`.
+    /// Returns the versions of a name from all publishers.
+    fn named(&self, name: &str) -> SharedName;
+    /// Returns the text that denotes a publisher in `MACHINE/NAME`.
     fn machine(&self, publisher: &PeerId) -> String;
 }
 
@@ -127,12 +133,8 @@ impl CatalogueQueries for Inspect {
         self.catalogue.by_root(root)
     }
 
-    fn by_name(&self, name: &str) -> Vec<Publication> {
-        self.catalogue.by_name(name)
-    }
-
-    fn versions(&self, current: &Publication) -> Vec<Publication> {
-        self.catalogue.history(&current.publisher, &current.key())
+    fn named(&self, name: &str) -> SharedName {
+        self.catalogue.named(name)
     }
 
     fn machine(&self, publisher: &PeerId) -> String {
@@ -211,28 +213,37 @@ pub(super) fn find_target(
 
 /// Finds the publication for a name. An exact match takes precedence over reading the text as `NAME@VERSION`.
 pub(super) fn find_by_name(peer: Option<PeerId>, text: &str, names: &impl CatalogueQueries) -> Result<Publication> {
-    let published = |name: &str| -> Vec<Publication> {
-        let is_of_peer = |entry: &Publication| peer.is_none_or(|peer| entry.publisher == peer);
-        names.by_name(name).into_iter().filter(is_of_peer).collect()
+    let shared = names.named(text);
+    let exact: Vec<Publication> = match &peer {
+        None => shared.offered().into_iter().map(Timeline::current).cloned().collect(),
+        Some(peer) => shared.timeline_by(peer).and_then(|line| line.newest_by(peer)).into_iter().cloned().collect(),
     };
-    let exact = published(text);
     let (Some((name, version)), true) = (split_version(text), exact.is_empty()) else {
+        if exact.is_empty() && shared.timelines().iter().any(|line| line.is_in_trash() && has_publisher(line, peer)) {
+            return Err(ReadError::InTrash(text.to_owned()));
+        }
         return select_unique(peer, text, None, exact, names);
     };
-    let current = published(name);
-    let retained: Vec<Publication> = current.iter().flat_map(|current| names.versions(current)).collect();
-    let (removals, kept): (Vec<_>, Vec<_>) = retained.into_iter().partition(|entry| entry.removed);
+    let shared = names.named(name);
+    let retained =
+        shared.active().flat_map(Timeline::versions).filter(|entry| peer.is_none_or(|peer| entry.publisher == peer));
+    let (kept, removals): (Vec<_>, Vec<_>) = retained.cloned().partition(Publication::is_content);
     let versions: Vec<Publication> = kept.iter().filter(|entry| entry.version == version).cloned().collect();
     if versions.is_empty() && removals.iter().any(|entry| entry.version == version) {
         return Err(ReadError::Removal { name: name.to_owned(), version });
     }
-    if versions.is_empty() && !current.is_empty() {
+    if versions.is_empty() && !kept.is_empty() {
         let mut kept: Vec<u64> = kept.iter().map(|entry| entry.version).collect();
         kept.sort_unstable();
         kept.dedup();
         return Err(ReadError::NoVersion { name: name.to_owned(), version, kept });
     }
     select_unique(peer, name, Some(version), versions, names)
+}
+
+/// Returns whether a reference with this publisher, or without one, can mean the timeline.
+pub(super) fn has_publisher(line: &Timeline, peer: Option<PeerId>) -> bool {
+    peer.is_none_or(|peer| line.by(peer).next().is_some())
 }
 
 /// Returns the single matching publication, or an error if the name is unknown or ambiguous.
@@ -250,11 +261,23 @@ fn select_unique(
         [] => Err(ReadError::UnknownName(peer.map_or_else(|| format!("{name}{suffix}"), |peer| full(&peer)))),
         // Publications with the same root are not ambiguous.
         [first, rest @ ..] if rest.iter().all(|other| other.root == first.root) => Ok(first.clone()),
-        several => Err(ReadError::Ambiguous {
-            name: name.to_owned(),
-            choices: several.iter().map(|publication| full(&publication.publisher)).collect(),
-        }),
+        several => Err(ambiguous(name, several, version.is_some(), names)),
     }
+}
+
+/// Returns the error that lists a reference for each of `several` versions of a name.
+pub(super) fn ambiguous(
+    name: &str,
+    several: &[Publication],
+    numbered: bool,
+    names: &impl CatalogueQueries,
+) -> ReadError {
+    let choice = |version: &Publication| {
+        let plain = format!("{}/{name}", names.machine(&version.publisher));
+        let has_more = several.iter().filter(|other| other.publisher == version.publisher).count() > 1;
+        if numbered || has_more { format!("{plain}@{}", version.version) } else { plain }
+    };
+    ReadError::Ambiguous { name: name.to_owned(), choices: several.iter().map(choice).collect() }
 }
 
 fn target_of_root(root: Cid, names: &impl CatalogueQueries) -> ReferenceTarget {
@@ -269,24 +292,48 @@ fn target_of_root(root: Cid, names: &impl CatalogueQueries) -> ReferenceTarget {
         wrapped_key: None,
         label: first.map_or_else(|| root.to_string(), |publication| publication.label.clone()),
         origin: None,
+        base: None,
         stated_bytes: first.map(|publication| publication.size),
         path: Vec::new(),
     }
 }
 
 fn target_of_publication(publication: &Publication, names: &impl CatalogueQueries) -> ReferenceTarget {
-    let label = publication.name.clone().unwrap_or_else(|| publication.label.clone());
+    let label = file_name(publication).to_owned();
     // Other publishers of the same root are sources too.
     let mut target = ReferenceTarget { label, ..target_of_root(publication.root, names) };
     if !target.publishers.contains(&publication.publisher) {
         target.publishers.insert(0, publication.publisher);
     }
     target.wanted = target.wanted.max(Some(publication.replicas));
-    target.origin = publication.name.as_ref().map(|name| format!("{}/{name}", publication.publisher));
+    if let Some(name) = &publication.name {
+        let founder = publication.origins().first().map_or(0, |origin| u64::from_be_bytes(origin.founder.0));
+        target.origin = Some(format!("{founder:016x}/{name}"));
+        let mut base = BaseVersion::of(publication);
+        // Machines that began with equal content are continued together, or the name would become ambiguous.
+        let shared = names.named(name);
+        let equal = shared.offered().into_iter().filter(|line| !line.includes(publication)).map(Timeline::current);
+        equal.filter(|other| other.root == publication.root).for_each(|other| base.join(other));
+        target.base = Some((name.clone(), base));
+    }
     target.stated_bytes = Some(publication.size);
     target.sealed = publication.kind == ContentKind::Sealed;
     target.wrapped_key = publication.wrapped_key;
     target
+}
+
+/// Returns the name under which a version is written. A file gets its original name back if the published name lacks
+/// its extension, without which programs would not open it.
+fn file_name(version: &Publication) -> &str {
+    let Some(name) = &version.name else { return &version.label };
+    let extension = |text: &str| Path::new(text).extension().map(OsStr::to_ascii_lowercase);
+    let original = extension(&version.label).filter(|_| version.kind == ContentKind::File);
+    // A hidden file could take effect unnoticed, and the label is another machine's word.
+    if original.is_some() && original != extension(name) && !version.label.starts_with('.') {
+        &version.label
+    } else {
+        name
+    }
 }
 
 /// Returns whether `text` was probably meant as a CID: it starts like a base32 CIDv1 or a CIDv0.
@@ -312,6 +359,7 @@ pub(crate) async fn resolve_root<S: ChunkSource>(
         wrapped_key: None,
         label: label.to_owned(),
         origin: None,
+        base: None,
         stated_bytes: None,
         path,
     };
@@ -324,7 +372,8 @@ pub(super) async fn follow_path<S: ChunkSource>(
     target: ReferenceTarget,
     source: S,
 ) -> Result<ResolvedNode<S>> {
-    let ReferenceTarget { root, wanted, mut label, mut origin, mut stated_bytes, path, .. } = target;
+    let ReferenceTarget { root, wanted, mut label, mut origin, mut stated_bytes, path, base, .. } = target;
+    let base = base.filter(|_| path.is_empty());
     let mut at = fetch_node(reference, root, &source).await?;
     let (mut roots, mut path_chunks, mut entry_tsize) = (vec![root], Vec::new(), None);
     for (depth, name) in path.iter().enumerate() {
@@ -356,7 +405,20 @@ pub(super) async fn follow_path<S: ChunkSource>(
         stated_bytes = None;
     }
     let DecodedChunk { chunk, from, node } = at;
-    Ok(ResolvedNode { chunk, from, label, origin, stated_bytes, wanted, source, roots, path_chunks, entry_tsize, node })
+    Ok(ResolvedNode {
+        chunk,
+        from,
+        label,
+        origin,
+        base,
+        stated_bytes,
+        wanted,
+        source,
+        roots,
+        path_chunks,
+        entry_tsize,
+        node,
+    })
 }
 
 /// Finds the directory entry with exactly this name. Appends the shards that it reads to `path_chunks`.
@@ -409,6 +471,7 @@ pub(super) async fn resolve_child(
         from,
         label: entry.name,
         origin: None,
+        base: None,
         stated_bytes: None,
         wanted: parent.wanted,
         source,
@@ -420,159 +483,4 @@ pub(super) async fn resolve_child(
 }
 
 #[cfg(test)]
-mod tests {
-    use libp2p::identity::Keypair;
-    use p2p_protocol::{ChunkRef, Codec, catalogue::ContentKind, manifest::ChunkListing};
-
-    use super::*;
-
-    /// A catalogue stub with current and earlier versions.
-    struct StubCatalogue(Vec<Publication>);
-
-    fn read(reference: &str, names: &impl CatalogueQueries) -> Result<ReferenceTarget> {
-        find_target(parse(reference)?, names)
-    }
-
-    impl CatalogueQueries for StubCatalogue {
-        fn machine(&self, publisher: &PeerId) -> String {
-            publisher.to_string()
-        }
-
-        fn by_root(&self, root: &Cid) -> Vec<Publication> {
-            self.0.iter().filter(|publication| publication.root == *root).cloned().collect()
-        }
-
-        fn by_name(&self, name: &str) -> Vec<Publication> {
-            let named = self.0.iter().filter(|publication| publication.name.as_deref() == Some(name));
-            named.filter(|publication| self.versions(publication)[0] == **publication).cloned().collect()
-        }
-
-        fn versions(&self, current: &Publication) -> Vec<Publication> {
-            let mut versions: Vec<_> = self.0.iter().filter(|other| other.key() == current.key()).cloned().collect();
-            versions.sort_by_key(|version| std::cmp::Reverse(version.version));
-            versions
-        }
-    }
-
-    fn peer(seed: u8) -> PeerId {
-        Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes are a key").public().to_peer_id()
-    }
-
-    fn publication(seed: u8, name: Option<&str>, content: &[u8]) -> Publication {
-        Publication {
-            publisher: peer(seed),
-            name: name.map(str::to_owned),
-            label: "label".to_owned(),
-            root: Cid::of(Codec::Raw, content),
-            kind: ContentKind::File,
-            size: content.len() as u64,
-            replicas: 3,
-            chunks: 1,
-            listing: ChunkListing::Inline(vec![ChunkRef {
-                cid: Cid::of(Codec::Raw, content),
-                length: content.len() as u32,
-            }]),
-            version: 1,
-            floor: 1,
-            time_milliseconds: 0,
-            removed: false,
-            wrapped_key: None,
-        }
-    }
-
-    #[test]
-    fn cids_names_and_paths_resolve() {
-        let names = StubCatalogue(vec![
-            publication(1, Some("photos"), b"one"),
-            publication(2, Some("photos"), b"two"),
-            publication(3, Some("film"), b"three"),
-            publication(1, None, b"four"),
-        ]);
-        let root = Cid::of(Codec::Raw, b"four");
-        let target = read(&format!("{root}/a//b/"), &names).expect("a CID with a path");
-        assert_eq!((target.root, target.path.len(), target.label.as_str()), (root, 2, "label"));
-        assert_eq!(target.publishers, [peer(1)]);
-        assert_eq!(read(&format!("/ipfs/{root}"), &names).expect("a path of IPFS").root, root);
-        let other = Cid::of(Codec::Raw, b"unpublished");
-        let target = read(&other.to_string(), &names).expect("any CID will do");
-        assert_eq!((target.label, target.wanted), (other.to_string(), None));
-        let target = read("film/inside", &names).expect("a name");
-        assert_eq!((target.label.as_str(), target.path.as_slice()), ("film", &["inside".to_owned()][..]));
-        let target = read(&format!("{}/photos/x", peer(2)), &names).expect("a peer's name");
-        assert_eq!((target.root, target.path.len()), (Cid::of(Codec::Raw, b"two"), 1));
-    }
-
-    #[test]
-    fn version_suffix_selects_a_version() {
-        let version = |seed, name: &str, content: &[u8], version| Publication {
-            version,
-            ..publication(seed, Some(name), content)
-        };
-        let names = StubCatalogue(vec![
-            version(1, "site", b"one", 1),
-            version(1, "site", b"two", 2),
-            version(1, "site@2", b"three", 1),
-            version(1, "notes", b"four", 4),
-            version(1, "notes", b"five", 5),
-            version(2, "notes", b"six", 5),
-            version(2, "notes", b"seven", 6),
-        ]);
-        let root = |reference: &str| read(reference, &names).map(|target| target.root);
-        let of = |content: &[u8]| Cid::of(Codec::Raw, content);
-        assert_eq!(root("site"), Ok(of(b"two")));
-        assert_eq!(root("site@1"), Ok(of(b"one")));
-        assert_eq!(root("site@v1"), Ok(of(b"one")));
-        assert_eq!(read("site@1/inside", &names).expect("it is stored").path, ["inside".to_owned()]);
-        assert_eq!(root(&format!("{}/site@1", peer(1))), Ok(of(b"one")));
-        assert_eq!(root("site@2"), Ok(of(b"three")), "an exact name takes precedence");
-        assert_eq!(root("site@2@1"), Ok(of(b"three")));
-        assert_eq!(root("notes@4"), Ok(of(b"four")), "only one publisher has it");
-        assert!(
-            matches!(root("notes@5"), Err(ReadError::Ambiguous { choices, .. }) if choices[0].ends_with("/notes@5"))
-        );
-        let mut names = names;
-        names.0.push(Publication { removed: true, ..version(1, "back", b"eight", 2) });
-        names.0.push(version(1, "back", b"nine", 3));
-        let root = |reference: &str| read(reference, &names).map(|target| target.root);
-        assert_eq!(root("back@3"), Ok(of(b"nine")));
-        assert_eq!(root("back@2"), Err(ReadError::Removal { name: "back".to_owned(), version: 2 }));
-        let only_nine = ReadError::NoVersion { name: "back".to_owned(), version: 1, kept: vec![3] };
-        assert_eq!(root("back@1"), Err(only_nine), "a removal is not listed as a kept version");
-        let missing = ReadError::NoVersion { name: "site".to_owned(), version: 3, kept: vec![1, 2] };
-        assert_eq!(root("site@3"), Err(missing));
-        for unknown in ["site@", "site@x", "other@1", "site@99999999999999999999", "@1"] {
-            assert!(matches!(root(unknown), Err(ReadError::UnknownName(_))), "{unknown}");
-        }
-    }
-
-    #[test]
-    fn bad_references_fail_with_the_right_kind() {
-        let names = StubCatalogue(vec![publication(1, Some("photos"), b"one"), publication(2, Some("photos"), b"two")]);
-        let error_of = |reference: &str| read(reference, &names).expect_err("the reference is invalid");
-        let error = error_of("photos");
-        assert!(matches!(error, ReadError::Ambiguous { .. }), "{error:?}");
-        assert!(error.to_string().contains(&format!("{}/photos", peer(1))), "{error}");
-        assert!(error.to_string().contains(&format!("{}/photos", peer(2))), "{error}");
-        let good = Cid::of(Codec::Raw, b"x").to_string();
-        let error = error_of("");
-        assert!(matches!(error, ReadError::EmptyReference(_)), "{error:?}");
-        let error = error_of("/");
-        assert!(matches!(error, ReadError::EmptyReference(_)), "{error:?}");
-        let error = error_of(&good[..good.len() - 3]);
-        assert!(matches!(error, ReadError::NotCidOrName(_)), "{error:?}");
-        let error = error_of("bafynotacid");
-        assert!(matches!(error, ReadError::NotCidOrName(_)), "{error:?}");
-        let error = error_of("bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy");
-        assert!(matches!(error, ReadError::BadCid { .. }), "{error:?}");
-        let error = error_of(&format!("{good}/../x"));
-        assert!(matches!(error, ReadError::DotComponent { .. }), "{error:?}");
-        let error = error_of(&peer(1).to_string());
-        assert!(matches!(error, ReadError::OnlyPeer(_)), "{error:?}");
-        let error = error_of("holidays");
-        assert!(matches!(error, ReadError::UnknownName(_)), "{error:?}");
-        let error = error_of("11");
-        assert!(matches!(error, ReadError::UnknownName(_)), "{error:?}");
-        let error = error_of(&format!("{}/film", peer(1)));
-        assert!(matches!(error, ReadError::UnknownName(_)), "{error:?}");
-    }
-}
+mod tests;

@@ -12,7 +12,7 @@ use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
     PeerId,
     admission::Membership,
-    catalogue::{DisplacedPublication, EntryKey, Publication},
+    catalogue::{DisplacedPublication, EntryKey, Lineage, Publication},
 };
 
 use super::{
@@ -75,7 +75,10 @@ pub async fn stage(
             }
             let Some(name) = choose_name(&batch, current, local, labels.get(&current.publisher))? else { continue };
             for old in &versions {
-                let new = rewrapped(Publication { publisher: local, name: name.clone(), ..old.clone() });
+                let mut new = rewrapped(Publication { publisher: local, name: name.clone(), ..old.clone() });
+                if !own {
+                    new.lineage = Lineage { trash: old.lineage.trash, ..Lineage::default() };
+                }
                 let is_current = old.version == current.version;
                 batch.push(signer.publication(&new, is_current)?).await?;
                 if is_current && pinned_names.remove(&old.key()).is_some() && !new.removed {

@@ -94,7 +94,7 @@ impl RepairService {
 
     /// Catches up with all connected storing peers and returns the barrier: chunks unreferenced before it may be
     /// deleted.
-    async fn barrier(&self) -> Result<Option<LocalTime>, RepairError> {
+    pub(crate) async fn barrier(&self) -> Result<Option<LocalTime>, RepairError> {
         let (begun, began) = (self.deps.references.local_time(), Instant::now());
         let mut compared = self.deps.catch_up.subscribe();
         let mut waiting: Vec<_> = self.deps.locate.storing();

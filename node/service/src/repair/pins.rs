@@ -30,7 +30,7 @@ pub(crate) const PIN_PREFIX: &[u8] = b"pin/";
 pub enum PinTarget {
     /// Fixed content, kept until it is unpinned. Holds its description at the time of pinning.
     Root(Box<Publication>),
-    /// The newest version of a name, until the name is removed. Holds the named publication at the time of pinning.
+    /// The current version of a name. Holds the named publication at the time of pinning.
     Name(Box<Publication>),
 }
 
@@ -86,6 +86,12 @@ impl PinTarget {
     pub fn resolve(&self, catalogue: &Catalogue) -> PinContent {
         match self {
             Self::Root(content) => PinContent::Current(content.clone()),
+            Self::Name(content) if catalogue.shares_names() => {
+                match catalogue.named(name_of(content)).follow(content) {
+                    Some(current) => PinContent::Current(Box::new(Publication { removed: false, ..current.clone() })),
+                    None => PinContent::Unknown,
+                }
+            }
             Self::Name(content) => {
                 let publisher = &content.publisher;
                 match catalogue.current(publisher, &EntryKey::named(publisher, name_of(content))) {
@@ -99,7 +105,7 @@ impl PinTarget {
 
     fn follows(&self, publication: &Publication) -> bool {
         matches!(self, Self::Name(content)
-            if content.publisher == publication.publisher && content.name == publication.name)
+            if content.name == publication.name)
     }
 }
 
@@ -113,7 +119,7 @@ fn name_of(content: &Publication) -> &str {
 pub enum PinContent {
     /// The publication to keep.
     Current(Box<Publication>),
-    /// The name was removed, which ends the pin.
+    /// The name was removed in an open network, which ends the pin.
     Removed,
     /// The catalogue has overflowed or has not received the name again yet. The pin keeps its last content, or after a
     /// restart its original content.
@@ -332,6 +338,7 @@ mod tests {
             time_milliseconds: 1000,
             removed: false,
             wrapped_key: None,
+            lineage: Default::default(),
         }
     }
 

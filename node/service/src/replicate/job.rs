@@ -164,7 +164,8 @@ impl ReplicationJobState {
         let since = Instant::now();
         // A node without capacity, such as a laptop, stores its adds only on peers.
         let remote_only = !self.options.local && shared.store.usage().capacity_bytes == 0;
-        let may_exist = !missing || remote_only || shared.may_be_published(&chunk);
+        let may_exist =
+            !missing || remote_only || crate::transfer::is_offered_first(&chunk) || shared.may_be_published(&chunk);
         let put =
             if remote_only { Ok(PutOutcome::New) } else { shared.references.put_hinted(chunk.clone(), missing).await };
         let kept = match put {

@@ -38,6 +38,7 @@ fn copies() -> ConfirmedCopies {
 #[test]
 fn add_and_get() {
     let mut added = Added {
+        stored_as: None,
         cid: "c".into(),
         key: None,
         path: "a.txt".into(),
@@ -62,6 +63,7 @@ fn add_and_get() {
     golden(&added, &plain.replace("0.25}", r#"0.25,"skipped":[{"path":"a/b","reason":"r"}],"notes":["n"]}"#));
     golden(
         &Got {
+            others: Vec::new(),
             cid: "c".into(),
             path: "/p".into(),
             size: 1,
@@ -101,6 +103,7 @@ fn verify() {
 #[test]
 fn stat() {
     let mut stat = StatReport {
+        others: Vec::new(),
         cid: "c".into(),
         kind: EntryKind::Directory,
         size: 1,
@@ -238,6 +241,7 @@ fn status_and_peers() {
 #[test]
 fn ls_and_watch() {
     let mut line = CatalogueLine {
+        others: Vec::new(),
         name: "n".into(),
         cid: "c".into(),
         kind: EntryKind::File,
@@ -253,7 +257,7 @@ fn ls_and_watch() {
     line.pinned = Some(PinnedBy::Name);
     golden(&line, &plain.replace(r#"Z"}"#, r#"Z","pinned":"name"}"#));
     golden(
-        &DirectoryLine { name: "n".into(), cid: "c".into(), kind: EntryKind::Symlink, size: 1 },
+        &DirectoryLine { others: Vec::new(), name: "n".into(), cid: "c".into(), kind: EntryKind::Symlink, size: 1 },
         r#"{"name":"n","cid":"c","kind":"symlink","size":1}"#,
     );
     golden(
@@ -294,7 +298,7 @@ fn rm_restore_and_history() {
     golden(&line, plain);
     line.removed = true;
     golden(&line, &plain.replace(r#""}"#, r#"","removed":true}"#));
-    golden(&RmRequest { references: vec!["a".into(), "b".into()] }, r#"{"references":["a","b"]}"#);
+    golden(&RmRequest { now: false, references: vec!["a".into(), "b".into()] }, r#"{"references":["a","b"]}"#);
     golden(&WatchRequest { since: Some(7) }, r#"{"since":7}"#);
     assert_eq!(
         serde_json::from_str::<WatchRequest>("{}").expect("an older client's request parses"),

@@ -100,6 +100,7 @@ impl FakeNode {
 
 fn added(path: String, size: u64) -> Added {
     Added {
+        stored_as: None,
         cid: "bafy".to_owned(),
         key: None,
         path,
@@ -161,6 +162,7 @@ impl FakeNode {
             self.seen().get = Some(get.clone());
             let from = BTreeMap::new();
             return ready_items(vec![Got {
+                others: Vec::new(),
                 cid: "c".into(),
                 path: "/p".into(),
                 size: 1,
@@ -186,6 +188,7 @@ impl FakeNode {
         }
         if command.is::<LsRequest>() {
             let line = |n| CatalogueLine {
+                others: Vec::new(),
                 name: format!("n{n}"),
                 cid: "c".into(),
                 kind: EntryKind::File,

@@ -16,7 +16,10 @@ use crate::{
     error::{Error, Kind, Result},
     front::{
         api::{client::ApiClient, wire::WirePath},
-        commands::add::{AddRequest, AddStreamRequest, read_options},
+        commands::{
+            add::{AddRequest, AddStreamRequest, read_options},
+            add_into::PutStagedRequest,
+        },
     },
     plain_text,
     report::{AddOptions, Added, ChunkerChoice, Encryption, SkippedFile},
@@ -44,6 +47,13 @@ pub struct AddArgs {
     pub paths: Vec<PathBuf>,
     #[command(flatten)]
     pub publish: PublishArgs,
+    /// Put the PATHs into this stored folder, as one new version; files are replaced, and folders are merged
+    #[arg(long, value_name = "NAME/path")]
+    #[arg(conflicts_with_all = ["name", "keep", "replace", "replicas", "encrypt", "only_hash"])]
+    pub into: Option<String>,
+    /// With --into, number a file whose name is taken by other content, as in "image (2).jpg"
+    #[arg(long, requires = "into", conflicts_with = "name")]
+    pub keep_both: bool,
     /// How to split files: size-N cuts every N bytes (1KiB to 2MiB); fastcdc cuts by content, so that versions of a
     /// file share chunks
     #[arg(long, value_name = "size-N|fastcdc", value_parser = parse_chunker, default_value = "size-1048576")]
@@ -113,6 +123,9 @@ impl AddArgs {
             no_dereference: self.no_dereference,
             keep_going: self.keep_going.then_some(true),
             allow_empty: self.allow_empty,
+            into: self.into.clone(),
+            keep_both: self.keep_both,
+            stage: self.into.is_some(),
             ..self.publish.clone().options()
         })
     }
@@ -127,6 +140,9 @@ pub struct PublishArgs {
     /// Number of versions to keep, including this one; 0 keeps all [default: 10]
     #[arg(long, value_name = "N", requires = "name")]
     pub keep: Option<u64>,
+    /// Make this the next version of NAME, even if other machines have changed it or use it for something else
+    #[arg(long, requires = "name")]
+    pub replace: bool,
     /// Number of copies, 1 to 16 [default: the daemon's setting, normally 3]
     #[arg(long, value_name = "K", value_parser = copies_parser())]
     pub replicas: Option<u8>,
@@ -140,8 +156,8 @@ pub struct PublishArgs {
 
 impl PublishArgs {
     pub(super) fn options(self) -> AddOptions {
-        let Self { name, keep, replicas, local, wait } = self;
-        AddOptions { name, keep, replicas, local, wait, ..AddOptions::default() }
+        let Self { name, keep, replace, replicas, local, wait } = self;
+        AddOptions { name, keep, replace, replicas, local, wait, ..AddOptions::default() }
     }
 }
 
@@ -202,7 +218,7 @@ pub(super) async fn run(
         Some(client) => client.is_remote().await?,
         None => false,
     };
-    let mut first_error = None;
+    let (mut first_error, mut staged) = (None, Vec::new());
     for path in &args.paths {
         let shown = path.to_string_lossy();
         let failed = match &client {
@@ -215,6 +231,10 @@ pub(super) async fn run(
                 };
                 meter.finish();
                 match outcome {
+                    Ok(added) if options.stage => {
+                        staged.push(added);
+                        None
+                    }
                     Ok(added) => {
                         let failed = print_added(&added, global, output)?;
                         if failed.is_none() && !added.skipped.is_empty() {
@@ -236,7 +256,31 @@ pub(super) async fn run(
             first_error.get_or_insert(error.kind);
         }
     }
+    if let Some(client) = client.filter(|_| !staged.is_empty()) {
+        first_error = first_error.or(put_staged(&client, &staged, options, global, output).await?);
+    }
     first_error.map_or(Ok(()), |kind| Err(CliFailure::Reported(kind)))
+}
+
+/// Puts the staged adds into their folder and prints a line for each. Returns the kind of the first failure.
+async fn put_staged(
+    client: &ApiClient,
+    staged: &[Added],
+    options: AddOptions,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<Option<Kind>, CliFailure> {
+    let body = futures::stream::iter([Ok(output.encode(&staged)?.into())]);
+    let (mut lines, mut first_error) = (client.call_with(&PutStagedRequest { options }, body).await?, None);
+    while let Some(outcome) = lines.next(|_| {}).await? {
+        let (failed, is_incomplete) = match outcome {
+            Ok(added) => (print_added(&added, global, output)?, !added.skipped.is_empty()),
+            Err(error) => (Some(error), false),
+        };
+        failed.iter().try_for_each(|error| output.print_error(error))?;
+        first_error = first_error.or(failed.map(|error| error.kind)).or(is_incomplete.then_some(Kind::Incomplete));
+    }
+    Ok(first_error)
 }
 
 /// Whether `path` names standard input.
@@ -279,6 +323,9 @@ pub(super) fn print_added(
         output::warn(warning);
     }
     if global.quiet == 0 {
+        if let Some(reference) = added.stored_as.as_ref().filter(|_| !output.is_json()) {
+            output::note(&format!("Stored as {}", text::escape(reference)));
+        }
         added.notes.iter().for_each(|note| output::note(note));
     }
     if !added.skipped.is_empty() {

@@ -9,7 +9,9 @@ use super::{
     connect::ConnectArgs,
     daemon::DaemonArgs,
     drain::DrainArgs,
+    edit::{MkdirArgs, MvArgs},
     export::{ExportArgs, ImportArgs},
+    find::FindArgs,
     get::GetArgs,
     global::GlobalOptions,
     help::exit_codes,
@@ -93,10 +95,19 @@ pub enum CliCommand {
     /// List the stored files and folders, or the files in a folder
     #[command(after_help = exit_codes(), after_long_help = LS, aliases = ["list", "dir"])]
     Ls(LsArgs),
+    /// Find files and folders by a part of their name
+    #[command(after_help = exit_codes(), after_long_help = FIND, alias = "search")]
+    Find(FindArgs),
     /// Show the size of a file or folder and where its copies are
     #[command(after_help = exit_codes(), after_long_help = STAT)]
     Stat(StatArgs),
-    /// Remove files and folders that this machine added, on all machines
+    /// Make a folder
+    #[command(after_help = exit_codes(), after_long_help = MKDIR)]
+    Mkdir(MkdirArgs),
+    /// Move or rename stored files and folders
+    #[command(after_help = exit_codes(), after_long_help = MV, aliases = ["move", "rename"])]
+    Mv(MvArgs),
+    /// Remove files and folders on all machines
     #[command(after_help = exit_codes(), after_long_help = RM, aliases = ["remove", "delete"])]
     Rm(RmArgs),
     /// Undo a removal, or restore an earlier version
@@ -253,12 +264,14 @@ A PATH that fails does not stop the others; the exit code is that of the first f
 Examples:
   p2p-node add report.pdf
   p2p-node add --name laptop --keep 30 --replicas 4 ~/documents
+  p2p-node add a.pdf b.pdf --into documents/2026
   tar c src | p2p-node add - --name src.tar
   p2p-node add --encrypt taxes               (prints the CID#KEY needed to read it)
   p2p-node add --only-hash report.pdf        (needs no daemon)
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 5 stored and CID printed, but some copies were \
-not confirmed; 6 out of space, or this machine's share of the catalogue is full; \
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 the name of --into is unknown; \
+5 stored and CID printed, but some copies were not confirmed; \
+6 out of space, the folder may not be changed, or this machine's share of the catalogue is full; \
 7 stored, but some files could not be read (--keep-going).";
 
 const GET: &str = "\
@@ -393,23 +406,61 @@ Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 its key is mi
 it is too deep, or has too many chunks to \
 list each (--no-placement leaves them out).";
 
+const FIND: &str = "\
+Prints a REF for each match; that of a folder ends in a slash. Searches the current version of everything that is \
+stored, including encrypted names. The first search reads all folders, and later ones only those that have changed.
+
+Examples:
+  p2p-node find tax
+  p2p-node find .pdf documents/2026
+  p2p-node find letter documents@3           in an earlier version
+
+Exit codes: 0 done, with or without matches; 1 failed; 2 usage; 3 no daemon; 4 REF not found; 6 its key is missing \
+or wrong; 7 some folders could not be read, and standard error names them.";
+
+const MKDIR: &str = "\
+Makes one new version of each name, prints its CID, and returns once the copies are on disk.
+
+Examples:
+  p2p-node mkdir documents                   a new, empty name
+  p2p-node mkdir -p documents/2026/tax
+
+Exit codes: 0 done; 1 failed (also: it exists); 2 usage; 3 no daemon; 4 the folder above does not exist; 5 made, but \
+some copies were not confirmed; 6 another machine of an open network added the name, or its key cannot be used.";
+
+const MV: &str = "\
+Makes one new version of each name, prints its CID, and returns once the copies are on disk. No file is read or sent \
+again. If a whole NAME moves, the old name goes to the trash with its earlier versions.
+
+Examples:
+  p2p-node mv documents/draft.txt documents/letter.txt
+  p2p-node mv documents/a.pdf documents/b.pdf archive/2025/
+  p2p-node mv documents papers
+
+Exit codes: 0 done; 1 failed (also: DEST exists); 2 usage; 3 no daemon; 4 not found; 5 moved, but some copies were \
+not confirmed; 6 another machine of an open network added the name, its key cannot be used, or the names are not \
+encrypted alike.";
+
 const RM: &str = "\
 Prints the CID of each removed entry and returns once the machines responsible for the entry have \
 recorded the removal. The entry disappears on all machines; offline machines catch up when they return. \
-A NAME is removed with all its versions. A CID removes every entry of this machine that currently has it. \
-If one REF cannot be removed, none is. Data that no other entry or pin uses is freed on all machines after \
---gc-grace; until then, `restore` brings the newest version back. Content added on another machine must be \
-removed there.
+It stays in the trash for --trash-period, and `restore` on any machine brings it back with all its versions. \
+After that, data that no other entry or pin uses is freed. Where machines use one NAME or CID independently, \
+this machine's own is removed. If one REF cannot be removed, none is. An open network has no trash, and each \
+machine removes only what it added.
+Removing NAME/path makes a new version of NAME and prints its CID. The earlier versions still have the path.
 
 Examples:
   p2p-node rm laptop
+  p2p-node rm documents/old.txt
   p2p-node rm bafy... bafy...
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name or CID; 5 removed, but \
-too few machines confirmed it; 6 another machine added it.";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name, path or CID; 5 removed, but \
+too few machines confirmed it; 6 another machine of an open network added it.";
 
 const RESTORE: &str = "\
-Prints the CID. The removed content, or the earlier version, becomes the newest version of its name.
+Prints the CID. The removed content, or the earlier version, becomes the newest version of its name. Where machines \
+changed a name apart, NAME@VERSION chooses between them.
 
 Examples:
   p2p-node restore laptop            undoes p2p-node rm laptop
@@ -417,7 +468,7 @@ Examples:
 
 Exit codes: 0 done; 1 failed; 2 usage (also: it was not removed); 3 no daemon; 4 unknown name, \
 version or CID, or no reachable machine has it; 5 restored, but too few machines \
-confirmed it; 6 another machine added it.";
+confirmed it; 6 another machine of an open network added it.";
 
 const HISTORY: &str = "\
 Lists the newest first: version, size, local time and machine. Set the number of versions \

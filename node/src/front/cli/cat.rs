@@ -5,7 +5,7 @@ use std::io::Write as _;
 use clap::Args;
 
 use super::{
-    help,
+    help, others,
     output::{CliFailure, raw_stdout, warn_version_mismatch},
 };
 use crate::{
@@ -38,5 +38,6 @@ pub(super) async fn run(args: CatArgs, client: &ApiClient) -> Result<(), CliFail
     while let Some(bytes) = content.next().await? {
         stdout.write_all(&bytes).map_err(CliFailure::stdout)?;
     }
+    others::warn(&others::query(client, &request.reference).await);
     Ok(())
 }

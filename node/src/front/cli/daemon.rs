@@ -88,7 +88,10 @@ pub struct DaemonArgs {
     /// [default: 10m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub audit_interval: Option<Duration>,
-    /// How long removed content is kept before its space is freed [default: 24h]
+    /// How long removed files and folders stay in the trash, with all their versions [default: 30d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_period)]
+    pub trash_period: Option<Duration>,
+    /// How long data that nothing needs is kept before its space is freed [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub gc_grace: Option<Duration>,
     /// How often all local data is reread to detect disk damage; 0 disables this [default: 30d]
@@ -167,6 +170,7 @@ impl DaemonArgs {
             gc_grace: self.gc_grace,
             probation: None,
             scrub_period: self.scrub_period,
+            trash_period: self.trash_period,
             capacity_bytes: self.capacity,
             catalogue_entries: self.catalogue_entries,
             network: admission(self.network.as_deref(), join).map_err(Error::usage)?,

@@ -3,13 +3,16 @@
 use super::{
     global::GlobalOptions,
     local_time,
-    output::{CliFailure, Printer, single_result, warn_version_mismatch},
+    output::{CliFailure, Printer, note, single_result, warn_version_mismatch},
     progress::ProgressMeter,
 };
 use crate::{
     front::{
         api::client::ApiClient,
-        commands::gc::{GcRequest, GcResponse},
+        commands::{
+            gc::{GcRequest, GcResponse},
+            names::LsRemovedRequest,
+        },
     },
     settings::units::human_size,
 };
@@ -22,6 +25,12 @@ pub(super) async fn run(client: &ApiClient, global: &GlobalOptions, output: &mut
     let freed: Result<GcResponse, _> = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
     let freed = freed?;
+    if global.quiet == 0
+        && let Ok(mut trash) = client.call(&LsRemovedRequest {}).await
+        && let Ok(Some(_)) = trash.next(|_| {}).await
+    {
+        note("the trash is not freed: `p2p-node ls --removed` lists it, and `p2p-node rm --now NAME` ends the wait");
+    }
     if output.is_json() { output.json(&freed.report) } else { output.line(&summary(&freed)) }
 }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{
     add::format_skipped,
     global::{GlobalOptions, absolute},
-    help,
+    help, others,
     output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
     remote,
@@ -125,6 +125,7 @@ async fn stream_to_special(
             .into(),
         failure => failure,
     })?;
+    others::warn(&others::query(client, &reference).await);
     let Some(path) = special.path else { return Ok(()) };
     if !output.is_json() {
         return output.path(&path.to_string_lossy());
@@ -155,6 +156,7 @@ fn print_result(got: &Got, output: &mut Printer) -> Result<(), CliFailure> {
         output.path(&got.path)?;
     }
     output.flush()?;
+    others::warn(&got.others);
     if let Some(aside) = &got.aside {
         output::note(&format!("the files that this version replaced in {} were moved to {aside}", got.path));
     }

@@ -5,7 +5,7 @@ use clap::Args;
 use super::{
     columns::Columns,
     global::GlobalOptions,
-    help, local_time,
+    help, local_time, others,
     output::{CliFailure, Printer, note, warn_version_mismatch},
     text,
 };
@@ -15,6 +15,7 @@ use crate::{
         commands::{
             ApiCommand,
             ls::{LsInsideRequest, LsRequest},
+            names::LsRemovedRequest,
             pin::LsPinnedRequest,
         },
     },
@@ -34,6 +35,9 @@ pub struct LsArgs {
     /// List the content pinned on this machine
     #[arg(long, conflicts_with_all = ["reference", "fresh"])]
     pub pinned: bool,
+    /// List the trash
+    #[arg(long, conflicts_with_all = ["reference", "fresh", "pinned"])]
+    pub removed: bool,
     /// Show size, kind, CID, version, UTC time, machine with its id, and the full name
     #[arg(short, long)]
     pub long: bool,
@@ -49,8 +53,9 @@ pub(super) async fn run(
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
-    let LsArgs { reference, fresh, pinned, long, .. } = args;
+    let LsArgs { reference, fresh, pinned, removed, long, .. } = args;
     let mut columns = match reference {
+        None if removed => list_removed(long, client, output).await?,
         None if pinned => list_catalogue(&LsPinnedRequest {}, long, client, output).await?,
         None => list_catalogue(&LsRequest {}, long, client, output).await?,
         Some(reference) => list_directory(LsInsideRequest { reference, fresh }, long, client, output).await?,
@@ -76,6 +81,7 @@ where
     warn_version_mismatch(lines.version_difference());
     let mut columns = Columns::new(if long { &['>', '<', '<', '>', '<', '<', '<'] } else { &['~', '>', '>', '<'] });
     while let Some(line) = lines.next(|_| {}).await? {
+        others::warn(&line.others);
         if output.is_json() {
             output.json(&line)?;
         } else if long {
@@ -98,6 +104,30 @@ where
             ];
             columns.row(row, output)?;
         }
+    }
+    Ok(columns)
+}
+
+async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> Result<Columns, CliFailure> {
+    let mut lines = client.call(&LsRemovedRequest {}).await?;
+    warn_version_mismatch(lines.version_difference());
+    let mut columns = Columns::new(if long { &['<', '>', '<', '<', '<'] } else { &['~', '>', '<', '<'] });
+    while let Some(line) = lines.next(|_| {}).await? {
+        if output.is_json() {
+            output.json(&line)?;
+            continue;
+        }
+        let machines: Vec<_> =
+            line.waits_for.iter().map(|machine| text::machine(&machine.peer_id, machine.label.as_deref())).collect();
+        let state = if line.until.parse().is_ok_and(|until: jiff::Timestamp| until > jiff::Timestamp::now()) {
+            format!("kept until {} by {}", local_time::format(&line.until), machines.join(", "))
+        } else {
+            format!("waits for {}", machines.join(", "))
+        };
+        let mut row =
+            vec![marked_name(&line.name, line.kind), human_size(line.size), local_time::format(&line.updated), state];
+        row.extend(long.then(|| text::escape(&line.reference)));
+        columns.row(row, output)?;
     }
     Ok(columns)
 }
@@ -126,6 +156,7 @@ async fn list_directory(
             columns.row(vec![marked_name(&line.name, line.kind), human_size(line.size)], output)?;
         }
     }
+    others::warn(&others::query(client, &request.reference).await);
     Ok(columns)
 }
 

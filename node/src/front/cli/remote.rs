@@ -22,6 +22,7 @@ use tokio::{
 
 use super::{
     global::absolute,
+    others,
     output::{single_result, warn_version_mismatch},
     progress::ProgressMeter,
 };
@@ -31,6 +32,7 @@ use crate::{
         api::client::{ApiClient, ContentStream},
         commands::{
             add::read_options,
+            parent::{RememberRequest, identify},
             previous_version::{PreviousVersionRequest, PreviousVersionResponse},
             remote::{ForwardedAddRequest, OpenRequest, OpenResponse, ServedChunk, encode_chunk_request},
         },
@@ -82,11 +84,20 @@ async fn forward(
     options: &AddOptions,
     meter: &ProgressMeter,
 ) -> Result<Added> {
-    let (name, encrypts) = (options.name.clone(), options.encrypt.is_some());
-    let previous = RemotePreviousVersion { client: client.clone(), name };
-    let known = previous.query(Vec::new(), encrypts).await?;
+    let folder = identify(path).await;
+    let request = PreviousVersionRequest {
+        name: options.name.clone(),
+        path: Vec::new(),
+        key: options.encrypt.is_some(),
+        folder,
+        replace: options.replace,
+        local: options.local,
+        into: options.into.clone(),
+    };
+    let previous = RemotePreviousVersion { client: client.clone(), request };
+    let known = previous.query(Vec::new()).await?;
     let key = match options.encrypt {
-        None => None,
+        None => known.key,
         Some(Encryption::Random) => Some(known.key.unwrap_or_else(rand::random::<[u8; 32]>)),
         Some(Encryption::Convergent) => {
             let text = "Convergent encryption needs a secret that another user's daemon does not share";
@@ -96,7 +107,7 @@ async fn forward(
     let mut read = read_options(options, known.keep_going);
     read.key = key.map(ContentKey::new);
     let label = absolute(path)?.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
-    let request = ForwardedAddRequest { shown: shown.to_owned(), label, options: options.clone(), key };
+    let request = ForwardedAddRequest { shown: shown.to_owned(), label, options: options.clone(), key, folder };
 
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let (path, named, own_data) = (path.to_owned(), shown.to_owned(), client.data_dir().to_owned());
@@ -126,7 +137,7 @@ async fn forward(
                 scan.commit();
             }
             let skipped = skipped.into_iter().map(report::SkippedFile::of).collect();
-            Added { skipped, notes, ..added }
+            Added { skipped, notes: [notes, added.notes].concat(), ..added }
         }),
         Err(_) => answer,
     }
@@ -134,25 +145,27 @@ async fn forward(
 
 /// Whether the daemon has `keep-going` enabled; false if no daemon answers.
 pub(super) async fn keeps_going(client: ApiClient) -> bool {
-    RemotePreviousVersion { client, name: None }.query(Vec::new(), false).await.is_ok_and(|answer| answer.keep_going)
+    RemotePreviousVersion { client, request: PreviousVersionRequest::default() }
+        .query(Vec::new())
+        .await
+        .is_ok_and(|answer| answer.keep_going)
 }
 
 /// The previous version of a name, queried through the daemon.
 struct RemotePreviousVersion {
     client: ApiClient,
-    name: Option<String>,
+    request: PreviousVersionRequest,
 }
 
 impl RemotePreviousVersion {
-    async fn query(&self, path: Vec<String>, key: bool) -> Result<PreviousVersionResponse> {
-        single_result(self.client.call(&PreviousVersionRequest { name: self.name.clone(), path, key }).await?, |_| {})
-            .await
+    async fn query(&self, path: Vec<String>) -> Result<PreviousVersionResponse> {
+        single_result(self.client.call(&PreviousVersionRequest { path, ..self.request.clone() }).await?, |_| {}).await
     }
 }
 
 impl PreviousVersion for RemotePreviousVersion {
     fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
-        let asked = self.query(path, false);
+        let asked = self.query(path);
         async move { asked.await.map(|answer| answer.entry?.link()).map_err(|why| why.to_string()) }.boxed()
     }
 
@@ -206,7 +219,17 @@ pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, me
     answers.abort();
     // The daemon's error, if any, explains why the chunks stopped arriving.
     let written = written.map_err(|why| shared.state().failed.take().unwrap_or_else(|| why.into()))?;
-    Ok(Got::of(written, began.elapsed(), BTreeMap::new()))
+    if let Some((name, base)) = opened.base.filter(|_| written.skipped.is_empty())
+        && let Some(folder) = identify(&written.path).await
+        && let Ok(mut answer) = client.call(&RememberRequest { name, base, folder }).await
+    {
+        // The files are written, and without the record the next add only continues less.
+        let _ = answer.next(|_| {}).await;
+    }
+    Ok(Got {
+        others: others::query(client, &request.reference).await,
+        ..Got::of(written, began.elapsed(), BTreeMap::new())
+    })
 }
 
 /// Splits the daemon's response into records of `[length u32 LE][bytes]`.

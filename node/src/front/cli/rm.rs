@@ -26,9 +26,12 @@ use crate::{
 /// Arguments of `rm`.
 #[derive(Args, Clone, Debug)]
 pub struct RmArgs {
-    /// File or folder to remove: CID, NAME or PEER/NAME
+    /// File or folder to remove: CID, NAME, PEER/NAME or NAME/path
     #[arg(value_name = "REF", required = true)]
     pub references: Vec<String>,
+    /// Skip the trash for the versions that this machine added, and end its pin of the name
+    #[arg(long)]
+    pub now: bool,
     /// Ignored: folders are always removed recursively
     #[arg(short, long, hide = true)]
     pub recursive: bool,
@@ -53,7 +56,7 @@ pub(super) async fn run(
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
     let describe = |removed: RmResponse| (removal_note(&removed), removed.changed);
-    apply_change(&RmRequest { references: args.references }, describe, client, global, output).await
+    apply_change(&RmRequest { references: args.references, now: args.now }, describe, client, global, output).await
 }
 
 /// Restores the entries and prints a line for each.
@@ -67,7 +70,7 @@ pub(super) async fn restore(
     apply_change(&RestoreRequest { reference: args.reference }, describe, client, global, output).await
 }
 
-fn removal_note(RmResponse { changed, all_connected, undo }: &RmResponse) -> String {
+fn removal_note(RmResponse { changed, all_connected, undo, paths }: &RmResponse) -> String {
     let place = match (&changed.short, all_connected) {
         (Some(_), _) => "",
         (None, true) => " on all machines",
@@ -75,14 +78,20 @@ fn removal_note(RmResponse { changed, all_connected, undo }: &RmResponse) -> Str
     };
     let undo = undo.as_ref().map(|UndoHint { reference, until }| {
         let separator = if reference.starts_with('-') { "-- " } else { "" };
-        format!(" Until {}: p2p-node restore {separator}{}", local_time::format(until), shell_quote(reference.as_ref()))
+        let when = if until.is_empty() { "To undo".to_owned() } else { format!("Until {}", local_time::format(until)) };
+        format!(" {when}: p2p-node restore {separator}{}", shell_quote(reference.as_ref()))
     });
-    format!("Removed {}{place}.{}", changed.name, undo.unwrap_or_default())
+    let what = match &paths[..] {
+        [] => changed.name.clone(),
+        [path] => path.clone(),
+        _ => format!("{} items from {}", paths.len(), changed.name),
+    };
+    format!("Removed {what}{place}.{}", undo.unwrap_or_default())
 }
 
 /// Sends `request` and prints each change with the note from `describe`. Too few confirmations are reported as an error
 /// and set the exit code.
-async fn apply_change<V>(
+pub(super) async fn apply_change<V>(
     request: &V,
     describe: impl Fn(V::Answer) -> (String, Changed),
     client: &ApiClient,

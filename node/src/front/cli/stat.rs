@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::{
     columns::Columns,
-    help, ls,
+    help, ls, others,
     output::{CliFailure, Printer, warn_version_mismatch},
     text,
 };
@@ -49,6 +49,7 @@ pub(super) async fn run(args: StatArgs, client: &ApiClient, output: &mut Printer
     let Some(StatPart::Stat(stat)) = parts.next(|_| {}).await? else {
         return Err(Error::failed("The daemon's answer cannot be read: it lacks the summary").into());
     };
+    others::warn(&stat.others);
     if output.is_json() {
         print_json(&stat, &mut parts, output).await
     } else if args.chunks {

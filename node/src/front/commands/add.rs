@@ -5,8 +5,7 @@ use std::sync::Arc;
 use futures::{FutureExt as _, future::ready};
 use p2p_protocol::{
     Cid, Codec,
-    admission::Membership,
-    catalogue::{ContentKind, check_name},
+    catalogue::{ContentKind, VersionParent, check_name},
     chunker::ChunkerKind,
     seal::{ContentKey, RootKey},
 };
@@ -15,7 +14,9 @@ use tokio::time::Instant;
 
 use super::{
     ApiCommand, CommandContext, ResponseFuture,
-    previous_version::{self, LocalPreviousVersion},
+    add_into::TargetFolder,
+    parent::{AddParent, PublishedAdd, identify},
+    previous_version::LocalPreviousVersion,
     publish, single_item,
 };
 use crate::{
@@ -26,8 +27,9 @@ use crate::{
     report::{AddOptions, Added, ChunkerChoice, ConfirmedCopies, Encryption, SkippedFile},
     service::{
         catalogue::PublicationDraft,
-        ingest::{AddPlan, IngestOutcome, ReadOptions},
+        ingest::{AddPlan, IngestOutcome, NoPreviousVersion, ReadOptions},
         replicate::{ReplicationOptions, ReplicationReport},
+        tree::remember_keep,
     },
 };
 
@@ -54,17 +56,21 @@ impl ApiCommand for AddRequest {
         let Self { path: WirePath(path), shown, mut options } = self;
         async move {
             let (services, began) = (node.services(), Instant::now());
-            validate_options(services, &mut options)?;
             // A name that is not UTF-8 is rejected later, during reading.
             let label = path.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
             let mut read = read_options(&options, node.keeps_going());
-            let new_key = || ContentKey::new(rand::random());
+            if let Some(into) = TargetFolder::find(services, &options).await? {
+                read.key = into.key();
+                // Folders are merged, so unreadable files stay as they are.
+                let (plan, previous) = (into.plan(services, &label, &shown).await?, Arc::new(NoPreviousVersion));
+                let ingested = services.ingest.add_path(&path, &shown, plan, read, previous, &call.progress).await?;
+                return Ok(single_item(into.finish(services, ingested, label, shown).await?));
+            }
+            validate_options(services, &mut options)?;
+            let folder = if options.name.is_some() { identify(&path).await } else { None };
+            let parent = AddParent::find(services, &options, folder).await;
             read.key = match options.encrypt {
-                None => None,
-                Some(Encryption::Random) => {
-                    let known = previous_version::reusable_key(services, &node.membership(), options.name.as_deref());
-                    Some(known.unwrap_or_else(new_key))
-                }
+                None | Some(Encryption::Random) => parent.key(&node.membership(), options.encrypt.is_some()),
                 Some(Encryption::Convergent) => {
                     // The content is read twice, because the key is needed before the first chunk is built.
                     let root = services.ingest.root_of(&path, &shown, read.clone()).await?;
@@ -74,12 +80,10 @@ impl ApiCommand for AddRequest {
             let key = read.key.clone();
             let plan = plan_add(services, &options, &label).await;
             let ingested = {
-                let previous = Arc::new(LocalPreviousVersion::for_key(&node, options.name.as_deref(), key.as_ref()));
+                let previous = Arc::new(LocalPreviousVersion::for_key(&node, &parent, key.as_ref()));
                 services.ingest.add_path(&path, &shown, plan, read, previous, &call.progress).await?
             };
-            Ok(single_item(
-                publish_added(services, ingested, (key, &node.membership()), &options, label, shown, began).await?,
-            ))
+            Ok(single_item(publish_added(&node, ingested, (key, &parent), &options, label, shown, began).await?))
         }
         .boxed()
     }
@@ -105,9 +109,9 @@ impl ApiCommand for AddStreamRequest {
             let (services, began) = (node.services(), Instant::now());
             validate_options(services, &mut options)?;
             let mut read = read_options(&options, false);
+            let parent = AddParent::find(services, &options, None).await;
             read.key = match options.encrypt {
-                None => None,
-                Some(Encryption::Random) => Some(ContentKey::new(rand::random())),
+                None | Some(Encryption::Random) => parent.key(&node.membership(), options.encrypt.is_some()),
                 Some(Encryption::Convergent) => {
                     return Err(Error::usage(
                         "Convergent encryption reads the content twice, which is not possible with standard input",
@@ -121,16 +125,7 @@ impl ApiCommand for AddStreamRequest {
                 .add_stream(content, plan_add(services, &options, "").await, read, &call.progress)
                 .await?;
             Ok(single_item(
-                publish_added(
-                    services,
-                    ingested,
-                    (key, &node.membership()),
-                    &options,
-                    String::new(),
-                    "-".to_owned(),
-                    began,
-                )
-                .await?,
+                publish_added(&node, ingested, (key, &parent), &options, String::new(), "-".to_owned(), began).await?,
             ))
         }
         .boxed()
@@ -158,6 +153,9 @@ pub(in crate::front) fn read_options(options: &AddOptions, keep_going: bool) -> 
 
 /// Rejects an add that could not be published, before anything is read. Normalises the name to its [`published_form`].
 pub(super) fn validate_options(services: &Services, options: &mut AddOptions) -> Result<()> {
+    if options.into.is_some() {
+        return Err(Error::usage("A stream has no file name, which --into needs").hint("save it as a file first"));
+    }
     if let Some(name) = &mut options.name {
         *name = published_form(services, name);
     }
@@ -194,15 +192,16 @@ pub(super) async fn plan_add(services: &Services, options: &AddOptions, label: &
 
 /// Publishes the ingested content and reports how well it is replicated.
 pub(super) async fn publish_added(
-    services: &Services,
+    node: &Node,
     mut ingested: IngestOutcome,
-    (key, membership): (Option<ContentKey>, &Membership),
+    (key, parent): (Option<ContentKey>, &AddParent),
     options: &AddOptions,
     label: String,
     shown: String,
     began: Instant,
 ) -> Result<Added> {
-    check_not_emptied(services, &ingested, options, &shown)?;
+    let (services, membership) = (node.services(), node.membership());
+    check_not_emptied(parent, &ingested, options, &shown)?;
     let wanted = options.replicas.unwrap_or(services.replicas);
     let key = key.map(|key| RootKey { codec: ingested.root.codec, key });
     if key.is_some() {
@@ -212,6 +211,7 @@ pub(super) async fn publish_added(
     let label = match label.as_str() {
         // A file name would leak information about encrypted content.
         _ if key.is_some() => root.to_string(),
+        "" if options.name.is_some() => root.to_string(),
         "" => default_label(services, &root),
         _ => label,
     };
@@ -227,8 +227,13 @@ pub(super) async fn publish_added(
         keep: versions_to_keep(options),
         // All members can read named content; unnamed content needs the printed key.
         wrapped_key: key.as_ref().filter(|_| options.name.is_some()).and_then(|key| membership.wrap(key)),
+        parent: VersionParent::Unknown,
     };
-    let publication = services.catalogue.publish(draft).await?;
+    if let Some(name) = &options.name {
+        remember_keep(&services.catalogue, name, draft.keep).await?;
+    }
+    let PublishedAdd { publication, warning, note } = parent.publish(services, draft).await?;
+    ingested.notes.extend(note);
     if let Some(baseline) = &ingested.baseline {
         baseline.record(&publication, ingested.report.min).await;
     }
@@ -248,7 +253,7 @@ pub(super) async fn publish_added(
     let reasons = publish::format_failures(&ingested.report.failures, &services.locate.missing(), name);
     let (mut warnings, short) = assess_copies(&ingested.report, &reasons, wanted, options);
     let short = short.or(unconfirmed.short);
-    warnings.extend(unconfirmed.warning);
+    warnings.extend(unconfirmed.warning.into_iter().chain(warning));
     Ok(Added {
         cid: root.to_string(),
         key: key.map(|key| key.to_text().to_string()),
@@ -262,17 +267,17 @@ pub(super) async fn publish_added(
         short,
         skipped: ingested.skipped.into_iter().map(SkippedFile::of).collect(),
         notes: ingested.notes,
+        stored_as: None,
     })
 }
 
 /// Refuses to replace a name's content with empty content, unless allowed. Empty input usually means a failed producer,
 /// and an empty directory an unmounted disk.
-fn check_not_emptied(services: &Services, ingested: &IngestOutcome, options: &AddOptions, shown: &str) -> Result<()> {
+fn check_not_emptied(parent: &AddParent, ingested: &IngestOutcome, options: &AddOptions, shown: &str) -> Result<()> {
     let is_empty =
         ingested.size == 0 && (shown == "-" || ingested.kind == ContentKind::Directory && ingested.chunks == 1);
     let Some(name) = options.name.as_deref().filter(|_| is_empty && !options.allow_empty) else { return Ok(()) };
-    let local = services.network.local();
-    if !services.catalogue.by_name(name).iter().any(|entry| entry.publisher == local && entry.size > 0) {
+    if parent.previous.as_ref().is_none_or(|previous| previous.size == 0) {
         return Ok(());
     }
     let what = if shown == "-" { "Standard input was empty".to_owned() } else { format!("{shown} is empty") };
@@ -290,7 +295,7 @@ fn default_label(services: &Services, root: &Cid) -> String {
 
 /// Returns warnings about the copies, and the error for exit code 5, if any. `reasons` names the machines that did not
 /// take a copy.
-fn assess_copies(
+pub(super) fn assess_copies(
     report: &ReplicationReport,
     reasons: &str,
     wanted: u8,

@@ -6,12 +6,17 @@ use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{ApiCommand, CommandContext, ResponseFuture, ls::peer_label, single_item};
+use super::{
+    ApiCommand, CommandContext, ResponseFuture, ls::peer_label, names::others_of, parent::identify, single_item,
+};
 use crate::{
     front::api::wire::WirePath,
     node::Node,
     report::{Got, SkippedFile},
-    service::export::{ExportOutcome, GetOptions, OverwritePolicy},
+    service::{
+        export::{ExportOutcome, GetOptions, OverwritePolicy},
+        folder_base,
+    },
 };
 
 /// `get`.
@@ -56,11 +61,20 @@ impl ApiCommand for GetRequest {
             if fresh {
                 node.services().inspect.fresh_read(&options.reference).await?;
             }
+            let reference = options.reference.clone();
             let written = node.services().export.get(options, &call.progress).await?;
+            if let Some((name, base)) = &written.base
+                && let Some(folder) = identify(&written.path).await
+            {
+                folder_base::remember(&node.services().catalogue, name, &folder, base).await;
+            }
             let locate = &node.services().locate;
             let labels =
                 written.from.keys().filter_map(|peer| Some((peer.to_base58(), peer_label(locate, peer)?))).collect();
-            Ok(single_item(Got::of(written, began.elapsed(), labels)))
+            Ok(single_item(Got {
+                others: others_of(node.services(), &reference),
+                ..Got::of(written, began.elapsed(), labels)
+            }))
         }
         .boxed()
     }
@@ -86,6 +100,7 @@ impl Got {
             chunks: written.chunks,
             from: written.from.into_iter().map(|(peer, bytes)| (peer.to_base58(), bytes)).collect(),
             labels,
+            others: Vec::new(),
             skipped: written.skipped.into_iter().map(SkippedFile::of).collect(),
             aside: written.aside.map(|path| path.display().to_string()),
         }

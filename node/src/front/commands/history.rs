@@ -45,6 +45,6 @@ fn version_line(version: &Publication, locate: &LocateService) -> VersionLine {
         publisher: version.publisher.to_string(),
         publisher_label: peer_label(locate, &version.publisher),
         time: rfc3339(version.time_milliseconds),
-        removed: version.removed,
+        removed: !version.is_content(),
     }
 }

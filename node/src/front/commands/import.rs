@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::{
     ApiCommand, CommandContext, ResponseFuture,
     add::{plan_add, publish_added, validate_options},
+    parent::AddParent,
 };
 use crate::{
     error::{Error, Result},
@@ -40,6 +41,8 @@ impl ApiCommand for ImportRequest {
         async move {
             let services = node.services();
             validate_options(services, &mut options)?;
+            let parent = AddParent::find(services, &options, None).await;
+            parent.check_plain()?;
             let archive = services.import.read(content, &shown, &call.progress).await?;
             if options.name.is_some() && archive.roots.len() > 1 {
                 return Err(Error::usage(format!(
@@ -54,7 +57,8 @@ impl ApiCommand for ImportRequest {
                 roots.push_back(archive.complete_dag(*root).await?);
             }
             let label = if roots.len() == 1 { label(&shown) } else { String::new() };
-            let importing = ImportJob { node: node.clone(), archive, roots, label, options, progress: call.progress };
+            let importing =
+                ImportJob { node: node.clone(), archive, roots, label, options, parent, progress: call.progress };
             Ok(stream::try_unfold(importing, ImportJob::next).boxed())
         }
         .boxed()
@@ -73,6 +77,7 @@ struct ImportJob {
     archive: VerifiedCar,
     roots: VecDeque<CompleteDag>,
     label: String,
+    parent: AddParent,
     options: AddOptions,
     progress: tokio::sync::watch::Sender<crate::service::progress::JobProgress>,
 }
@@ -86,9 +91,8 @@ impl ImportJob {
             .ingest
             .add_dag(blocks, whole, plan_add(services, &self.options, &self.label).await, &self.progress)
             .await?;
-        let membership = self.node.membership();
         let added =
-            publish_added(services, ingested, (None, &membership), &self.options, self.label.clone(), shown, began)
+            publish_added(&self.node, ingested, (None, &self.parent), &self.options, self.label.clone(), shown, began)
                 .await?;
         Ok(Some((added, self)))
     }

@@ -7,10 +7,13 @@ use p2p_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
+use super::{
+    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    names::{other_version, others_of},
+};
 use crate::{
     node::Node,
-    report::{CatalogueLine, DirectoryLine, EntryKind},
+    report::{CatalogueLine, DirectoryLine, EntryKind, OtherVersion},
     service::{inspect::DirectoryItem, locate::LocateService},
 };
 
@@ -24,8 +27,11 @@ impl ApiCommand for LsRequest {
     type Answer = CatalogueLine;
 
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<CatalogueLine> {
-        let locate = node.services().locate.clone();
-        let lines = node.services().catalogue.list().map(move |entry| Ok(catalogue_line(&entry?, &locate)));
+        let lines = node.services().catalogue.list().map(move |entry| {
+            let (entry, services) = (entry?, node.services());
+            let others = services.catalogue.others(&entry).iter().map(|other| other_version(services, other)).collect();
+            Ok(CatalogueLine { others, ..catalogue_line(&entry, &services.locate) })
+        });
         ready(Ok(lines.boxed())).boxed()
     }
 }
@@ -50,14 +56,16 @@ impl ApiCommand for LsInsideRequest {
             if self.fresh {
                 node.services().inspect.fresh_read(&self.reference).await?;
             }
-            Ok(item_stream(node.services().inspect.list_path(&self.reference).await?.into_iter().map(directory_line)))
+            let items = node.services().inspect.list_path(&self.reference).await?;
+            let others = others_of(node.services(), &self.reference);
+            Ok(item_stream(items.into_iter().map(move |item| directory_line(item, others.clone()))))
         }
         .boxed()
     }
 }
 
-fn directory_line(line: DirectoryItem) -> DirectoryLine {
-    DirectoryLine { name: line.name, cid: line.cid.to_string(), kind: entry_kind(line.kind), size: line.size }
+fn directory_line(line: DirectoryItem, others: Vec<OtherVersion>) -> DirectoryLine {
+    DirectoryLine { name: line.name, cid: line.cid.to_string(), kind: entry_kind(line.kind), size: line.size, others }
 }
 
 pub(super) fn catalogue_line(publication: &Publication, locate: &LocateService) -> CatalogueLine {
@@ -71,6 +79,7 @@ pub(super) fn catalogue_line(publication: &Publication, locate: &LocateService) 
         version: publication.version,
         updated: rfc3339(publication.time_milliseconds),
         pinned: None,
+        others: Vec::new(),
     }
 }
 

@@ -1,24 +1,29 @@
-//! The previous version of a name, from which `add` reuses the encryption key and any files that are unreadable now.
+//! The previous version of a name, from which `add` takes any files that are unreadable now.
 
 use futures::{
     FutureExt as _,
     future::{BoxFuture, ready},
 };
-use p2p_protocol::{Cid, admission::Membership, catalogue::ContentKind, dag::DagLink, seal::ContentKey};
+use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink, seal::ContentKey};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, add::published_form, single_item};
+use super::{
+    ApiCommand, CommandContext, ResponseFuture, add::published_form, add_into::TargetFolder, ls::display_name,
+    parent::AddParent, single_item,
+};
 use crate::{
     error::{Error, Result},
-    node::{Node, Services},
+    node::Node,
+    report::AddOptions,
     service::{
         distinct_chunks::DistinctChunks,
+        folder_base::FolderId,
         ingest::PreviousVersion,
         inspect::{Inspect, ReadError},
     },
 };
 
-/// This node's newest version of a name.
+/// The version that an add changes.
 #[derive(Clone, Debug)]
 pub(super) struct LocalPreviousVersion {
     inspect: Inspect,
@@ -29,26 +34,16 @@ pub(super) struct LocalPreviousVersion {
 }
 
 impl LocalPreviousVersion {
-    /// Looks up this node's newest version of `name`, if any.
-    pub(super) fn of(services: &Services, name: Option<&str>) -> Self {
-        let local = services.network.local();
-        let published =
-            name.filter(|name| services.catalogue.by_name(name).iter().any(|entry| entry.publisher == local));
+    /// Opens the previous version for a new one that is encrypted with `key`, or unencrypted for `None`.
+    pub(super) fn for_key(node: &Node, parent: &AddParent, key: Option<&ContentKey>) -> Self {
+        let previous = parent.previous.as_ref();
+        let earlier = previous.and_then(|previous| node.membership().unwrap(&previous.wrapped_key?));
         Self {
-            inspect: services.inspect.clone(),
-            reference: published.map(|name| format!("{local}/{name}")),
-            key_differs: false,
+            inspect: node.services().inspect.clone(),
+            reference: previous
+                .map(|previous| format!("{}/{}@{}", previous.publisher, display_name(previous), previous.version)),
+            key_differs: earlier.as_ref().map(|root| &root.key) != key,
         }
-    }
-
-    /// Like `of`, for a new version that is encrypted with `key`, or unencrypted for `None`.
-    pub(super) fn for_key(node: &Node, name: Option<&str>, key: Option<&ContentKey>) -> Self {
-        let services = node.services();
-        let versions = name.map(|name| services.catalogue.by_name(name)).unwrap_or_default();
-        let own = versions.into_iter().find(|entry| entry.publisher == services.network.local());
-        let earlier = own.and_then(|entry| node.membership().unwrap(&entry.wrapped_key?));
-        let key_differs = earlier.as_ref().map(|root| root.key.bytes()) != key.map(ContentKey::bytes);
-        Self { key_differs, ..Self::of(services, name) }
     }
 }
 
@@ -70,25 +65,27 @@ impl PreviousVersion for LocalPreviousVersion {
     }
 }
 
-/// Returns the key of the newest version of `name`, unless the network key has been rotated since. Reusing it lets
-/// versions share chunks.
-pub(super) fn reusable_key(services: &Services, membership: &Membership, name: Option<&str>) -> Option<ContentKey> {
-    let local = services.network.local();
-    let versions = services.catalogue.by_name(name?);
-    let wrapped = versions.into_iter().find(|entry| entry.publisher == local)?.wrapped_key?;
-    let key = membership.unwrap(&wrapped)?;
-    (membership.wrap(&key) == Some(wrapped)).then_some(key.key)
-}
-
 /// Queries the previous version, for a client that reads the files of an `add` itself (see [`super::remote`]).
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct PreviousVersionRequest {
     /// The name being added to, if any.
     pub name: Option<String>,
     /// Path components to look up in the previous version; empty for no lookup.
     pub path: Vec<String>,
-    /// Whether to return the content key too.
+    /// Whether the user asked for encryption.
     pub key: bool,
+    /// The folder or file that is added.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<FolderId>,
+    /// Whether the add replaces all versions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace: bool,
+    /// Whether the add must not wait for other machines.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub local: bool,
+    /// The folder that the add goes into, in place of a name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub into: Option<String>,
 }
 
 /// The response to a `PreviousVersionRequest`.
@@ -98,7 +95,7 @@ pub struct PreviousVersionResponse {
     pub keep_going: bool,
     /// The entry at the requested path, if any.
     pub entry: Option<PreviousVersionEntry>,
-    /// The name's content key, if requested and reusable.
+    /// The content key, if encryption was requested or the name is encrypted.
     pub key: Option<[u8; 32]>,
     /// Seconds within which unchanged files are read again. Absent if the daemon needs the bytes of every chunk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,14 +131,25 @@ impl ApiCommand for PreviousVersionRequest {
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<PreviousVersionResponse> {
         async move {
             let name = self.name.map(|name| published_form(node.services(), &name));
-            let (name, services, keep_going) = (name.as_deref(), node.services(), node.keeps_going());
-            let key =
-                if self.key { reusable_key(services, &node.membership(), name).map(|key| *key.bytes()) } else { None };
+            let (services, keep_going) = (node.services(), node.keeps_going());
+            // Only the first request of an add, which has no path, asks the peers.
+            let options = AddOptions {
+                name,
+                into: self.into,
+                replace: self.replace,
+                local: self.local || !self.path.is_empty(),
+                ..AddOptions::default()
+            };
+            let parent = AddParent::find(services, &options, self.folder).await;
+            let into = TargetFolder::find(services, &options).await?;
+            let key = into.map_or_else(|| parent.key(&node.membership(), self.key), |into| into.key());
+            let key = key.map(|key| *key.bytes());
             let reread_period = services.ingest.reread_period().map(|period| period.as_secs_f64().ceil() as u64);
             if self.path.is_empty() {
                 return Ok(single_item(PreviousVersionResponse { keep_going, entry: None, key, reread_period }));
             }
-            let found = LocalPreviousVersion::of(services, name).entry(self.path).await.map_err(Error::failed)?;
+            let found =
+                LocalPreviousVersion::for_key(&node, &parent, None).entry(self.path).await.map_err(Error::failed)?;
             let entry = found.map(|(link, kind)| PreviousVersionEntry {
                 cid: link.cid.to_string(),
                 size: link.size,

@@ -15,6 +15,8 @@ use tokio::{
 use super::{
     ApiCommand, CommandContext, ResponseFuture,
     add::{plan_add, publish_added, validate_options},
+    add_into::TargetFolder,
+    parent::AddParent,
     previous_version::LocalPreviousVersion,
     single_item,
 };
@@ -23,7 +25,7 @@ use crate::{
     front::api::encoding::ContentPiece,
     node::Node,
     report::{AddOptions, Added},
-    service::{fetch::ChunkSource, inspect::fetch_error},
+    service::{fetch::ChunkSource, folder_base::FolderId, ingest::NoPreviousVersion, inspect::fetch_error},
 };
 
 /// Maximum concurrent chunk fetches per client.
@@ -40,6 +42,9 @@ pub struct ForwardedAddRequest {
     pub options: AddOptions,
     /// The content key, if the content is encrypted.
     pub key: Option<[u8; 32]>,
+    /// The folder or file that is added.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<FolderId>,
 }
 
 impl ApiCommand for ForwardedAddRequest {
@@ -48,14 +53,25 @@ impl ApiCommand for ForwardedAddRequest {
     type Answer = Added;
 
     fn execute(self, node: Node, call: CommandContext) -> ResponseFuture<Added> {
-        let Self { shown, label, mut options, key } = self;
+        let Self { shown, label, mut options, key, folder } = self;
         let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
         async move {
             let (services, began) = (node.services(), Instant::now());
-            validate_options(services, &mut options)?;
             let key = key.map(ContentKey::new);
+            if let Some(into) = TargetFolder::find(services, &options).await? {
+                into.check_key(key)?;
+                let plan = into.plan(services, &label, &shown).await?;
+                let ingested =
+                    services.ingest.add_forwarded(content, &shown, plan, &NoPreviousVersion, &call.progress).await?;
+                return Ok(single_item(into.finish(services, ingested, label, shown).await?));
+            }
+            validate_options(services, &mut options)?;
+            let parent = AddParent::find(services, &options, folder).await;
+            if key.is_none() {
+                parent.check_plain()?;
+            }
             let ingested = {
-                let previous = LocalPreviousVersion::for_key(&node, options.name.as_deref(), key.as_ref());
+                let previous = LocalPreviousVersion::for_key(&node, &parent, key.as_ref());
                 services
                     .ingest
                     .add_forwarded(
@@ -67,9 +83,7 @@ impl ApiCommand for ForwardedAddRequest {
                     )
                     .await?
             };
-            Ok(single_item(
-                publish_added(services, ingested, (key, &node.membership()), &options, label, shown, began).await?,
-            ))
+            Ok(single_item(publish_added(&node, ingested, (key, &parent), &options, label, shown, began).await?))
         }
         .boxed()
     }
@@ -93,6 +107,9 @@ pub struct OpenResponse {
     /// What all versions of the content share, if it has a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
+    /// The name and its encoded version, if the reference is a whole name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<(String, Vec<u8>)>,
     /// CID under which the root is stored.
     pub root: String,
     /// Content size in bytes, if known.
@@ -183,6 +200,7 @@ impl ApiCommand for OpenRequest {
             let opened = OpenResponse {
                 label: found.label.clone(),
                 origin: found.origin.clone(),
+                base: found.base.as_ref().map(|(name, base)| (name.clone(), base.to_bytes())),
                 root: found.source.stored_cid(*found.chunk.cid()).to_string(),
                 stated_bytes: found.node().file_size().or(found.stated_bytes),
                 decrypted: found.source.decrypts(),

@@ -6,15 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ApiCommand, CommandContext, ResponseFuture, publish,
-    rm::{change_report, find_after_catch_up},
+    rm::{change_report, find_after_catch_up, refresh},
 };
 use crate::{
     error::{Error, Kind, Result},
     node::{Node, Services},
+    plain_text,
     report::Changed,
     service::{
         catalogue::PublishError,
-        inspect::{PublicationChunks, SelectedEntry, fetch_error},
+        inspect::{PublicationChunks, RestoreChoice, fetch_error},
     },
 };
 
@@ -35,28 +36,39 @@ impl ApiCommand for RestoreRequest {
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<Changed> {
         async move {
             let services = node.services();
-            let named =
-                find_after_catch_up(services, &self.reference, || services.inspect.entries_to_restore(&self.reference))
-                    .await?;
-            Ok(stream::iter(named).then(move |named| restore(node.clone(), named)).boxed())
+            refresh(services, &self.reference).await;
+            let find = || services.inspect.entries_to_restore(&self.reference);
+            let versions = match find_after_catch_up(services, &self.reference, find).await {
+                Ok(RestoreChoice::Versions(versions)) => versions,
+                Ok(RestoreChoice::NotRemoved(name)) => return Err(PublishError::NotRemoved(name).into()),
+                Err(why) if why.kind == Kind::NotFound => {
+                    vec![find_by_label(services, &self.reference).await?.ok_or(why)?]
+                }
+                Err(why) => return Err(why),
+            };
+            Ok(stream::iter(versions).then(move |version| restore(node.clone(), version)).boxed())
         }
         .boxed()
     }
 }
 
-async fn restore(node: Node, named: SelectedEntry) -> Result<Changed> {
-    let services = node.services();
-    let SelectedEntry { current, version } = named;
-    let content = match version {
-        Some(version) => services.catalogue.version(&current.publisher, &current.key(), version),
-        None => Some(current.clone()),
-    };
-    let content = content.ok_or(PublishError::NotFound)?;
-    if version.is_none() && !current.removed {
-        return Err(PublishError::NotRemoved(super::ls::display_name(&current)).into());
+/// Finds unnamed content in the trash by the label that `ls --removed` shows.
+async fn find_by_label(services: &Services, label: &str) -> Result<Option<Publication>> {
+    let (forms, trashed) = (plain_text::unicode_forms(label), services.catalogue.trashed().await);
+    let mut marks =
+        trashed.iter().map(|line| line.current()).filter(|mark| mark.name.is_none() && forms.contains(&mark.label));
+    let Some(first) = marks.next() else { return Ok(None) };
+    if marks.any(|other| other.root != first.root) {
+        return Err(Error::usage(format!("Several files called {label} are in the trash"))
+            .hint("give the CID that `p2p-node ls --removed -l` shows"));
     }
+    Ok(Some(first.clone()))
+}
+
+async fn restore(node: Node, content: Publication) -> Result<Changed> {
+    let services = node.services();
     retain_chunks(services, &content).await.map_err(with_gc_hint)?;
-    let restored = services.catalogue.restore(content.key(), version).await?;
+    let restored = services.catalogue.restore(content).await?;
     let messages = publish::confirm(services, &restored, restored.replicas).await;
     Ok(change_report(&restored, messages))
 }
@@ -67,7 +79,7 @@ fn with_gc_hint(error: Error) -> Error {
         return error;
     }
     error.hint(
-        "removed content is freed after --gc-grace: add it again from the original files, or try again when a \
+        "it may have been freed: add it again from the original files, or try again when a \
          machine that may have it is back",
     )
 }

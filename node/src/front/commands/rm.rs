@@ -1,4 +1,5 @@
-//! `rm`: removes entries published by this node or by an excluded machine.
+//! `rm`: moves files and folders to the trash, or withdraws this node's versions at once. A path inside a folder is
+//! removed by an edit.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_protocol::catalogue::Publication;
@@ -6,14 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ApiCommand, CommandContext, ResponseFuture,
+    edit::{self, EditPlan},
     ls::{display_name, rfc3339_in},
+    names::exact_reference,
     publish,
 };
 use crate::{
-    error::Result,
+    error::{Error, Result},
     node::{Node, Services},
-    report::Changed,
-    service::inspect::{ReadError, SelectedEntry},
+    report::{AddOptions, Changed},
+    service::{
+        inspect::{ContentPathForm, ReadError},
+        tree::{EditableTree, TreeEdit, TreePath, join_path},
+    },
 };
 
 /// `rm REF…`.
@@ -21,6 +27,9 @@ use crate::{
 pub struct RmRequest {
     /// References to the entries to remove.
     pub references: Vec<String>,
+    /// Whether this machine's versions skip the trash.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub now: bool,
 }
 
 /// A removed entry, with the facts for the message about it.
@@ -32,17 +41,21 @@ pub struct RmResponse {
     /// Whether every machine of the network is connected.
     #[serde(default)]
     pub all_connected: bool,
-    /// `None` for the entry of an excluded machine, which cannot be restored.
+    /// How to bring it back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<UndoHint>,
+    /// The removed paths, unless the whole entry was removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
 }
 
 /// How to undo a removal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UndoHint {
-    /// The argument for `restore`: the name, or the CID of unnamed content.
+    /// The argument for `restore`: the name, the CID of unnamed content, or the version before an edit.
     pub reference: String,
-    /// End of this node's grace period.
+    /// End of this node's trash period, or of its grace period if nothing is in the trash. Empty after an edit.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub until: String,
 }
 
@@ -53,42 +66,112 @@ impl ApiCommand for RmRequest {
     fn execute(self, node: Node, _: CommandContext) -> ResponseFuture<RmResponse> {
         async move {
             let services = node.services();
-            let mut all: Vec<SelectedEntry> = Vec::new();
+            let mut all: Vec<Publication> = Vec::new();
+            let mut paths = Vec::new();
+            let is_inside =
+                |reference: &String| matches!(services.inspect.reference_form(reference), Ok(ContentPathForm::Inside));
+            let inside: Vec<_> = self.references.iter().filter(|reference| is_inside(reference)).cloned().collect();
+            if !inside.is_empty() {
+                services.tree.refresh(&inside).await;
+            }
             // All references are resolved first, so that nothing is removed if one fails.
             for reference in &self.references {
-                for named in
-                    find_after_catch_up(services, reference, || services.inspect.entries_to_remove(reference)).await?
-                {
-                    if all.iter().all(|other| other.key() != named.key()) {
-                        all.push(named);
+                let reference = &services.inspect.disambiguate(reference).await?;
+                refresh(services, reference).await;
+                let find = || services.inspect.entries_to_remove(reference, self.now);
+                if is_inside(reference) {
+                    match find_path(services, reference, self.now).await {
+                        Ok(found) => {
+                            paths.push(found);
+                            continue;
+                        }
+                        Err(why) if matches!(find(), Err(ReadError::PathNotAllowed(_))) => return Err(why),
+                        // It also reads as a machine and a name in the trash.
+                        Err(_) => {}
+                    }
+                }
+                for current in find_after_catch_up(services, reference, find).await? {
+                    if !all.contains(&current) {
+                        all.push(current);
                     }
                 }
             }
-            let lines = stream::iter(all).then(move |named| remove(node.clone(), named));
-            Ok(lines.boxed())
+            // What is inside a folder goes before the folder.
+            paths.sort_by(|(a, a_path), (b, b_path)| (&a.name, b_path).cmp(&(&b.name, a_path)));
+            paths.dedup();
+            let (mut plan, editor) = (EditPlan::default(), node.clone());
+            paths.into_iter().for_each(|(tree, path)| plan.push(&tree, TreeEdit::Remove { path, expected: None }));
+            let edited = stream::iter(plan.0).then(move |(tree, edits)| remove_paths(editor.clone(), tree, edits));
+            Ok(edited.chain(stream::iter(all).then(move |current| remove(node.clone(), current, self.now))).boxed())
         }
         .boxed()
     }
 }
 
-async fn remove(node: Node, named: SelectedEntry) -> Result<RmResponse> {
+async fn find_path(services: &Services, reference: &str, now: bool) -> Result<(EditableTree, TreePath)> {
+    let (tree, path) = services.tree.resolve(reference).await?;
+    let path = services.tree.entry(&tree, &path).await?.path;
+    if now {
+        return Err(Error::usage(format!("--now cannot remove {reference} from the earlier versions of its folder"))
+            .hint("leave --now out; `p2p-node add --keep` drops earlier versions"));
+    }
+    Ok((tree, path))
+}
+
+async fn remove_paths(node: Node, tree: EditableTree, edits: Vec<TreeEdit>) -> Result<RmResponse> {
     let services = node.services();
-    let (publisher, key) = (named.current.publisher, named.key());
-    let (local, until) = (services.network.local(), rfc3339_in(services.repair.grace_period()));
-    let removed = if publisher == local {
-        services.catalogue.remove(key).await?
-    } else {
-        services.catalogue.remove_on_behalf(publisher, key).await?
+    let shown = |edit: &TreeEdit| match edit {
+        TreeEdit::Remove { path, .. } => Some(join_path(&tree.name, path)),
+        _ => None,
     };
+    let paths = edits.iter().rev().filter_map(shown).collect();
+    let version = edit::apply(services, &tree, edits).await?;
+    let changed = edit::confirm(services, &version, &AddOptions::default()).await;
+    let undo = version.before.map(|old| UndoHint { reference: exact_reference(services, &old), until: String::new() });
+    Ok(RmResponse { changed, all_connected: all_connected(&node), undo, paths })
+}
+
+fn all_connected(node: &Node) -> bool {
+    let network = &node.services().network;
+    let table = network.peers().borrow().clone();
+    let is_connected = |peer| peer == network.local() || table.peers.get(&peer).is_some_and(|peer| peer.connected);
+    node.members().is_ok_and(|members| members.iter().all(|(peer, _)| is_connected(*peer)))
+}
+
+/// Removes the timeline of `current` as a whole.
+pub(super) async fn remove(node: Node, current: Publication, now: bool) -> Result<RmResponse> {
+    let services = node.services();
+    let removed = if !services.catalogue.shares_names() {
+        services.catalogue.remove(current.key()).await?
+    } else if now || services.trash_period.is_zero() {
+        services.catalogue.remove_now(current).await?
+    } else {
+        services.catalogue.move_to_trash(current).await?
+    };
+    if now {
+        services.pin.unpin_timeline(&removed).await?;
+    }
+    let kept_for = if removed.removed { services.repair.grace_period() } else { services.trash_period };
+    let until = rfc3339_in(kept_for);
     let messages = publish::confirm(services, &removed, removed.replicas).await;
-    let table = services.network.peers().borrow().clone();
-    let is_connected = |peer| peer == local || table.peers.get(&peer).is_some_and(|peer| peer.connected);
     let reference = removed.name.clone().unwrap_or_else(|| removed.root.to_string());
     Ok(RmResponse {
         changed: change_report(&removed, messages),
-        all_connected: node.members().is_ok_and(|members| members.iter().all(|(peer, _)| is_connected(*peer))),
-        undo: (publisher == local).then_some(UndoHint { reference, until }),
+        all_connected: all_connected(&node),
+        paths: Vec::new(),
+        undo: Some(UndoHint { reference, until }),
     })
+}
+
+/// Asks the peers for the newest versions of the name in `reference`, so that a change applies to them.
+pub(super) async fn refresh(services: &Services, reference: &str) {
+    if services.catalogue.shares_names() {
+        services.locate.discovered().await;
+        services.catalogue.wait_for_first_catch_up().await;
+        if let Ok(ContentPathForm::Name(_, name)) = services.inspect.reference_form(reference) {
+            services.catch_up.refresh(&name).await;
+        }
+    }
 }
 
 /// Runs `find`. If the entry is unknown, waits for the catalogue to catch up and tries again.
@@ -98,7 +181,7 @@ pub(super) async fn find_after_catch_up<T>(
     find: impl Fn() -> Result<T, ReadError>,
 ) -> Result<T> {
     match find() {
-        Err(ReadError::UnknownName(_) | ReadError::UnknownRoot(_) | ReadError::NoVersion { .. }) => {
+        Err(why) if why.may_be_outdated() => {
             services.inspect.wait_for_catalogue().await;
             match find() {
                 Ok(found) => Ok(found),

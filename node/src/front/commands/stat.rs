@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     ApiCommand, CommandContext, ResponseFuture, ResponseStream, item_stream,
     ls::{entry_kind, peer_label},
+    names::others_of,
 };
 use crate::{
     error::Error,
@@ -61,6 +62,7 @@ impl StatPart {
             size,
             chunks,
             replicas: StatCopies { wanted, min, max },
+            others: Vec::new(),
             holders: holders.into_iter().map(|(peer, chunks)| (peer.to_base58(), chunks)).collect(),
             placement: placement.as_ref().map(|_| Vec::new()),
         };
@@ -91,7 +93,11 @@ impl ApiCommand for StatRequest {
             }
             let survey = node.services().inspect.stat(&self.reference, self.placement).await?;
             let locate = node.services().locate.clone();
-            Ok(item_stream(StatPart::of(survey, move |peer| peer_label(&locate, peer))))
+            let others = others_of(node.services(), &self.reference);
+            Ok(item_stream(StatPart::of(survey, move |peer| peer_label(&locate, peer)).map(move |part| match part {
+                StatPart::Stat(stat) => StatPart::Stat(StatReport { others: others.clone(), ..stat }),
+                placement => placement,
+            })))
         }
         .boxed()
     }

@@ -35,6 +35,7 @@ pub(in crate::catalogue) fn publication(seed: u8) -> Publication {
         time_milliseconds: 1_700_000_000_123,
         removed: false,
         wrapped_key: None,
+        lineage: Default::default(),
     }
 }
 
@@ -465,6 +466,7 @@ fn any_publication() -> impl Strategy<Value = Publication> {
                     time_milliseconds,
                     removed,
                     wrapped_key: None,
+                    lineage: Default::default(),
                 }
             },
         )

@@ -55,6 +55,7 @@ async fn removal_and_restore_reach_every_node() {
     let two = a.catalogue.publish(named("two", 10)).await.expect("it is stored");
     wait_until_equal(&a, &b, 2).await;
     let mut changes = b.catalogue.changes(None).await.expect("subscribing succeeds");
+    let dropped = a.catalogue.history(&a.peer, &site(&a)).pop().expect("the first version");
     let removed = a.catalogue.remove(site(&a)).await.expect("it is stored");
     assert_eq!((removed.version, removed.floor, removed.removed, removed.root), (3, 3, true, two.root));
     let change = next(&mut changes).await;
@@ -62,20 +63,20 @@ async fn removal_and_restore_reach_every_node() {
     assert_eq!((entries(&b), b.catalogue.by_root(&two.root)), (vec![], vec![]));
     assert_eq!((versions(&b, &a), versions(&a, &a)), (vec![3], vec![3]));
     assert!(matches!(a.catalogue.remove(site(&a)).await, Err(PublishError::NotFound)));
-    assert!(matches!(a.catalogue.restore(site(&a), Some(2)).await, Err(PublishError::NotFound)));
+    assert!(matches!(a.catalogue.restore(dropped).await, Err(PublishError::NotFound)));
     // A node that was away receives the removal, but never the removed versions.
     fabric.connect(b.peer, c.peer);
     eventually("it caught up", || versions(&c, &a) == [3]).await;
     assert_eq!(entries(&c), vec![]);
 
-    let restored = a.catalogue.restore(site(&a), None).await.expect("it is stored");
+    let restored =
+        a.catalogue.restore(a.catalogue.current(&a.peer, &site(&a)).expect("the removal")).await.expect("it is stored");
     assert_eq!((restored.version, restored.root, restored.removed), (4, two.root, false));
     let change = next(&mut changes).await;
     assert_eq!((change.event, change.publication), (ChangeKind::Added, restored.clone()));
     for node in [&a, &b, &c] {
         eventually("it is back", || node.catalogue.by_name("site") == std::slice::from_ref(&restored)).await;
     }
-    assert!(matches!(a.catalogue.restore(site(&a), None).await, Err(PublishError::NotRemoved(_))));
 }
 
 #[tokio::test]
@@ -84,11 +85,21 @@ async fn earlier_version_is_restored_as_the_newest() {
     let a = node(&fabric, 1).await;
     let one = a.catalogue.publish(named("one", 10)).await.expect("it is stored");
     a.catalogue.publish(named("two", 10)).await.expect("it is stored");
-    let again = a.catalogue.restore(site(&a), Some(1)).await.expect("it is stored");
+    let again = a
+        .catalogue
+        .restore(a.catalogue.version(&a.peer, &site(&a), 1).expect("it is kept"))
+        .await
+        .expect("it is stored");
     assert_eq!((again.version, again.root, versions(&a, &a)), (3, one.root, vec![3, 2, 1]));
     // Restoring the current version changes nothing.
-    assert_eq!(a.catalogue.restore(site(&a), Some(3)).await.expect("the publication is retained").version, 3);
-    assert!(matches!(a.catalogue.restore(site(&a), Some(9)).await, Err(PublishError::NotFound)));
+    assert_eq!(
+        a.catalogue
+            .restore(a.catalogue.version(&a.peer, &site(&a), 3).expect("it is kept"))
+            .await
+            .expect("the publication is retained")
+            .version,
+        3
+    );
 }
 
 #[tokio::test]
@@ -263,7 +274,7 @@ async fn failed_write_requeues_in_order_and_fails_own_publications() {
     let own = Publication { version: 1, floor: 1, ..own };
     let publishing = ledger.clone();
     let publishing =
-        tokio::spawn(async move { publishing.publish((own.key(), 1), |_, _| Ok(PublishDecision::Publish(own))).await });
+        tokio::spawn(async move { publishing.publish((own.key(), 1), |_| Ok(PublishDecision::Publish(own))).await });
     eventually("it waits to be written", || ledger.position() == 2).await;
     fill(&a, 3, ["y".to_owned()]).await;
     let (done, progress) = watch::channel(writer::CatalogueWriteProgress::default());
@@ -328,7 +339,7 @@ async fn live_changes_track_the_live_set() {
     }
     a.catalogue.publish(draft("plain")).await.expect("it is stored");
     a.catalogue.remove(site(&a)).await.expect("it is stored");
-    a.catalogue.restore(site(&a), None).await.expect("it is stored");
+    a.catalogue.restore(a.catalogue.current(&a.peer, &site(&a)).expect("the removal")).await.expect("it is stored");
     // The eight changes are: three versions added, the first dropped, an unnamed entry, two removed, one restored.
     for (node, (received, live)) in [&a, &b].into_iter().zip(received.iter_mut().zip(&mut live)) {
         for _ in 0..8 {

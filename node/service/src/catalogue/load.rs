@@ -1,0 +1,86 @@
+//! Fills the catalogue's map from the log at startup.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use p2p_node_store::{Store, StoreError};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{CatalogueMap, EntrySubject, MergeReport, SignedPublication},
+};
+
+use super::{
+    ledger::PAGE_RECORDS,
+    lookup::{PublicationLookup, UnwrittenPublications},
+    records::{self, NetworkTag, PublicationRecord},
+};
+
+/// What the log says besides its publications.
+pub(super) struct LoadedLog {
+    /// The last assigned position.
+    pub(super) position: u64,
+    /// The last position of a publication of this node.
+    pub(super) last_own: u64,
+    /// Whether any publication has a prefix tree.
+    pub(super) prefix_trees: bool,
+    /// The subjects that have a mark.
+    pub(super) marked: HashSet<EntrySubject>,
+}
+
+/// Merges the records of `network` into `map`, and deletes the obsolete ones.
+pub(super) async fn load_map(
+    store: &Store,
+    network: NetworkTag,
+    (local, map): (&PeerId, &mut CatalogueMap),
+) -> Result<LoadedLog, StoreError> {
+    let (mut last_own, mut prefix_trees, mut marked) = (0, false, HashSet::new());
+    let last = store.record(records::POSITION)?;
+    let mut position = last.and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes);
+    let pending = UnwrittenPublications::default();
+    let lookup = PublicationLookup { pending: &pending, store, network };
+    let mut deleted = Vec::new();
+    let mut after: Option<Bytes> = None;
+    loop {
+        let page = store.records(records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
+        let Some((last, _)) = page.last() else { break };
+        after = Some(last.clone());
+        tokio::task::yield_now().await;
+        for (key, value) in page {
+            let Some(value) = PublicationRecord::decode(&value) else {
+                tracing::debug!("skipped a catalogue record in a newer format");
+                continue;
+            };
+            position = position.max(value.position);
+            // A record of another network stays in the log for that network.
+            if value.network != network {
+                continue;
+            }
+            // The signature was verified before the record was written.
+            match SignedPublication::decode_trusted(&value.signed_bytes) {
+                Ok(signed) if records::is_key_of(&key, signed.publication()) => {
+                    if signed.publication().publisher == *local {
+                        last_own = last_own.max(value.position);
+                    }
+                    prefix_trees |= signed.publication().has_prefix_tree();
+                    marked.extend(signed.publication().lineage.trash.then(|| signed.publication().subject()));
+                    let MergeReport { outcome, dropped } = map.merge(&signed, &lookup);
+                    deleted.extend(dropped.iter().map(|other| records::key(&other.key)));
+                    if !outcome.is_accepted() {
+                        deleted.push(key);
+                    }
+                }
+                Ok(_) => deleted.push(key),
+                // A newer release wrote this record and can read it again.
+                Err(error) => tracing::debug!(%error, "skipped an unreadable publication in the log"),
+            }
+        }
+    }
+    if !deleted.is_empty() {
+        let position = Bytes::copy_from_slice(&position.to_be_bytes());
+        store.tidy_records(vec![(Bytes::from_static(records::POSITION), Some(position))]).await?;
+        deleted.sort_unstable();
+        deleted.dedup();
+        store.tidy_records(deleted.into_iter().map(|key| (key, None)).collect()).await?;
+    }
+    Ok(LoadedLog { position, last_own, prefix_trees, marked })
+}

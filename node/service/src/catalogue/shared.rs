@@ -1,0 +1,236 @@
+//! Reads the entries of all publishers of a name as one, and removes and restores them. The rules are those of
+//! [`SharedName`]. In an open network each publisher's entry stands alone.
+
+use std::sync::atomic::Ordering;
+
+use futures::TryStreamExt as _;
+use p2p_protocol::{
+    PeerId,
+    catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline},
+};
+
+use super::{
+    Catalogue, PublishError,
+    ledger::{Ledger, PublishDecision},
+    publish::now_milliseconds,
+};
+
+type Result<T> = std::result::Result<T, PublishError>;
+
+impl Ledger {
+    /// Reads the versions of all publishers. Also returns whether all could be read.
+    pub(super) fn read_shared(&self, subject: &EntrySubject) -> (SharedName, bool) {
+        let read = self.with_map(|map, stored| map.all_of(subject, stored));
+        let is_whole = read.iter().all(Option::is_some);
+        let mut versions: Vec<_> = read.into_iter().flatten().collect();
+        if !self.shares_names() {
+            versions.iter_mut().for_each(|version| version.lineage = Lineage::default());
+        }
+        (SharedName::new(versions, |publisher| self.is_excluded(publisher)), is_whole)
+    }
+
+    /// Reads this node's versions alone.
+    pub(super) fn read_own(&self, subject: &EntrySubject) -> SharedName {
+        let local = self.local();
+        SharedName::new(self.with_map(|map, stored| map.history(&local, &subject.key(&local), stored)), |_| false)
+    }
+
+    /// Reads the versions that a new version of this node can continue.
+    pub(super) fn read_writable(&self, subject: &EntrySubject) -> SharedName {
+        if self.shares_names() { self.read_shared(subject).0 } else { self.read_own(subject) }
+    }
+}
+
+impl Catalogue {
+    /// Returns whether every machine may change every name, as in a private network.
+    pub fn shares_names(&self) -> bool {
+        self.ledger.shares_names()
+    }
+
+    /// Returns the versions of a name or unnamed root from all publishers.
+    pub fn shared(&self, subject: &EntrySubject) -> SharedName {
+        self.ledger.read_shared(subject).0
+    }
+
+    /// Returns the versions of a name (not a label) from all publishers.
+    pub fn named(&self, name: &str) -> SharedName {
+        self.shared(&EntrySubject::Name(name.to_owned()))
+    }
+
+    /// Returns the versions of a name that this node can continue.
+    pub fn writable(&self, name: &str) -> SharedName {
+        self.ledger.read_writable(&EntrySubject::Name(name.to_owned()))
+    }
+
+    /// Returns the heads that were changed apart from `current`.
+    pub fn others(&self, current: &Publication) -> Vec<Publication> {
+        if !self.shares_names() || !self.ledger.map().is_shared(current) {
+            return Vec::new();
+        }
+        self.shared(&current.subject()).timeline_of(current).into_iter().flat_map(Timeline::others).cloned().collect()
+    }
+
+    /// Returns the timelines in the trash, in no order. The cost is that of the trash and of recently shared names.
+    pub async fn trashed(&self) -> Vec<Timeline> {
+        let subjects: Vec<_> = self.ledger.state().maybe_trashed.iter().cloned().collect();
+        let mut trashed = Vec::new();
+        for subject in subjects {
+            let fingerprint = self.fingerprint();
+            let ((name, is_whole), before) = (self.ledger.read_shared(&subject), trashed.len());
+            trashed.extend(name.timelines().iter().filter(|line| line.is_in_trash()).cloned());
+            // A subject with an unused mark stays, because an exclusion can put it into the trash without a merge.
+            let has_mark = name.active().flat_map(Timeline::versions).any(|version| version.lineage.trash);
+            if is_whole && !has_mark && trashed.len() == before {
+                self.ledger.state().maybe_trashed.remove(&subject);
+                if self.fingerprint() != fingerprint {
+                    self.ledger.state().maybe_trashed.insert(subject);
+                }
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        trashed
+    }
+
+    /// Makes [`move_to_trash`](Self::move_to_trash) remove this node's unnamed content at once.
+    pub fn skip_trash_for_unnamed(&self) {
+        self.unnamed_skips_trash.store(true, Ordering::Relaxed);
+    }
+
+    /// Puts the timeline of `version` into the trash, and returns the mark.
+    ///
+    /// # Errors
+    /// [`PublishError::NotFound`] if it was removed already; otherwise as [`publish`](Self::publish).
+    pub async fn move_to_trash(&self, version: Publication) -> Result<Publication> {
+        let is_own_unnamed = version.name.is_none() && version.publisher == self.ledger.local();
+        if is_own_unnamed && self.unnamed_skips_trash.load(Ordering::Relaxed) {
+            return self.remove_now(version).await;
+        }
+        self.publish_derived(version.subject(), move |name, local| {
+            let line = name.timeline_of(&version).filter(|line| line.is_active())?;
+            name.supersede(reissued(line.current(), local), |other| other == line, true).map(PublishDecision::Publish)
+        })
+        .await
+    }
+
+    /// Removes the timeline of `version`, and at once withdraws what this node and excluded machines have of it. The
+    /// versions of other machines go into the trash. Returns the removal or mark.
+    ///
+    /// # Errors
+    /// As [`move_to_trash`](Self::move_to_trash).
+    pub async fn remove_now(&self, version: Publication) -> Result<Publication> {
+        let subject = version.subject();
+        let removing = self.publish_derived(subject.clone(), move |name, local| {
+            let line = name.timeline_of(&version)?;
+            let mut content = reissued(line.current(), local);
+            if !line.is_active() {
+                content.time_milliseconds = line.current().time_milliseconds;
+            }
+            let ended = |other: &Timeline| other == line || other.is_in_trash() && other.keepers().contains(&local);
+            let removal = name.withdraw(content.clone(), ended);
+            removal.or_else(|| name.supersede(content, |other| other == line, true)).map(PublishDecision::Publish)
+        });
+        let removal = removing.await?;
+        self.empty_trash(subject, vec![removal.clone()]).await?;
+        Ok(removal)
+    }
+
+    /// Withdraws what this node and excluded machines have of the timelines that are still in the trash by `marks`.
+    pub(crate) async fn empty_trash(&self, subject: EntrySubject, marks: Vec<Publication>) -> Result<()> {
+        // A removal repeats the time of its mark, whereas a mark after a restoration has another.
+        let is_ended = move |line: &Timeline| {
+            let time = line.current().time_milliseconds;
+            line.is_in_trash() && marks.iter().any(|mark| line.includes(mark) && mark.time_milliseconds == time)
+        };
+        let (name, is_whole) = self.ledger.read_shared(&subject);
+        if !is_whole {
+            // The version that cannot be read may be a restoration.
+            return Ok(());
+        }
+        for keeper in name.timelines().iter().filter(|line| is_ended(line)).flat_map(Timeline::keepers) {
+            if self.is_excluded(&keeper) && name.lowest_needed(keeper, &is_ended).is_none() {
+                unless_gone(self.remove_on_behalf(keeper, subject.key(&keeper)).await)?;
+            }
+        }
+        // Releases without prefix trees unlist a version's chunks if it is signed again with a higher floor.
+        let may_trim = *self.ledger.prefix_trees.borrow();
+        let withdrawing = self.publish_derived(subject, move |name, local| {
+            let is_own = |line: &Timeline| is_ended(line) && line.by(local).next().is_some();
+            let line = name.timelines().iter().find(|line| is_own(line) && line.keepers().contains(&local))?;
+            let removal = name.withdraw(Publication { publisher: local, ..line.current().clone() }, is_own);
+            removal.or_else(|| name.trim(local, is_own).filter(|_| may_trim)).map(PublishDecision::Publish)
+        });
+        unless_gone(withdrawing.await)
+    }
+
+    /// Makes the content of `version`, which may be a mark or removal, the only head of its timeline.
+    ///
+    /// # Errors
+    /// [`PublishError::NotFound`] if the version is no longer retained; otherwise as [`publish`](Self::publish).
+    pub async fn restore(&self, version: Publication) -> Result<Publication> {
+        self.publish_derived(version.subject(), move |name, local| {
+            let line =
+                name.timeline_of(&version).filter(|line| line.versions().iter().any(|of| of.root == version.root))?;
+            let selected = |other: &Timeline| other == line || name.successor_of(&version) == Some(other);
+            let restored = name.supersede(reissued(&version, local), selected, false)?;
+            Some(if line.heads().count() == 1 && line.current().has_same_content(&restored) {
+                PublishDecision::Unchanged(line.current().clone())
+            } else {
+                PublishDecision::Publish(restored)
+            })
+        })
+        .await
+    }
+
+    /// Publishes again the names and removals that `leaving` machines head, which their exclusion would undo.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn adopt_heads(&self, leaving: impl Fn(&PeerId) -> bool) -> Result<()> {
+        let names = self.list().try_filter(|head| std::future::ready(leaving(&head.publisher)));
+        let mut heads: Vec<_> = names.try_collect().await?;
+        let marks = self.trashed().await.into_iter().map(|line| line.current().clone());
+        heads.extend(marks.filter(|mark| leaving(&mark.publisher) && !mark.lineage.continues.is_empty()));
+        for head in heads.into_iter().filter(|head| head.name.is_some() || !head.lineage.is_empty()) {
+            let adopting = self.publish_derived(head.subject(), move |name, local| {
+                // A namesake of this node's own stays with its machine, where `PEER/NAME` still finds it.
+                if head.lineage.is_empty() && name.timeline_by(&local).is_some_and(|own| !own.includes(&head)) {
+                    return None;
+                }
+                let content = Publication { publisher: local, ..head.clone() };
+                let removal = name.withdraw(content, |line| line.includes(&head));
+                let keeps_none = name.timeline_of(&head).is_some_and(|line| !line.keepers().contains(&local));
+                let removal = removal.filter(|_| head.removed && keeps_none);
+                removal.or_else(|| name.adopt(local, &head)).map(PublishDecision::Publish)
+            });
+            unless_gone(adopting.await)?;
+        }
+        Ok(())
+    }
+
+    /// Publishes what `next` derives while no other publication of this node is under way. `None` means not found.
+    async fn publish_derived(
+        &self,
+        subject: EntrySubject,
+        next: impl FnOnce(&SharedName, PeerId) -> Option<PublishDecision> + Send + 'static,
+    ) -> Result<Publication> {
+        self.wait_for_first_catch_up().await;
+        let (ledger, local) = (self.ledger.clone(), self.ledger.local());
+        self.run_to_completion(async move {
+            let next = |_| next(&ledger.read_writable(&subject), local).ok_or(PublishError::NotFound);
+            ledger.publish((subject.key(&local), 0), next).await
+        })
+        .await
+    }
+}
+
+/// Returns the content of `version` as `local` would publish it now.
+fn reissued(version: &Publication, local: PeerId) -> Publication {
+    Publication { publisher: local, time_milliseconds: now_milliseconds(), ..version.clone() }
+}
+
+fn unless_gone(published: Result<Publication>) -> Result<()> {
+    match published {
+        Ok(_) | Err(PublishError::NotFound) => Ok(()),
+        Err(error) => Err(error),
+    }
+}

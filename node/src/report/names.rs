@@ -1,0 +1,50 @@
+//! The JSON about shared names and the trash.
+
+use serde::{Deserialize, Serialize};
+
+use super::{EntryKind, LabelledPeer};
+
+/// A version that was changed apart from the one that a name gives.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OtherVersion {
+    /// Peer id of the publishing machine.
+    pub publisher: String,
+    /// Label of the publishing machine; `null` if none is known.
+    pub label: Option<String>,
+    /// Version number.
+    pub version: u64,
+    /// CID of the content.
+    pub cid: String,
+    /// A reference that reads this version.
+    pub reference: String,
+}
+
+/// Output of `ls --removed --json`: one line per file or folder in the trash, the latest removal first.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RemovedLine {
+    /// The entry's name, or its label if it is unnamed.
+    pub name: String,
+    /// CID of the content.
+    pub cid: String,
+    /// Type of the content.
+    pub kind: EntryKind,
+    /// Content size in bytes.
+    pub size: u64,
+    /// Peer id of the machine that recorded the removal last.
+    pub publisher: String,
+    /// Label of that machine. Omitted if none is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub publisher_label: Option<String>,
+    /// Number of the version that records the removal.
+    pub version: u64,
+    /// Time of the removal.
+    pub updated: String,
+    /// End of the trash period, as set on this machine.
+    pub until: String,
+    /// Number of versions that a restoration brings back.
+    pub versions: u64,
+    /// The machines that have yet to free their versions.
+    pub waits_for: Vec<LabelledPeer>,
+    /// The argument for `restore`.
+    pub reference: String,
+}

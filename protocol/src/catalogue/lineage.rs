@@ -1,0 +1,191 @@
+//! What a version of a shared name continues, and its encoding (`SPEC.md`, "Shared names").
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    MAX_EXTENSION_BYTES, Publication,
+    body::{take, take_cid},
+};
+use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of, seal::WRAPPED_BYTES};
+
+/// Tag of a lineage in the extension area.
+const TAG: u8 = 3;
+const YIELDS: u8 = 1;
+const TRASH: u8 = 2;
+
+/// Maximum encoded size: the extension area without a wrapped key. It holds 42 publishers with numbers below 16,384.
+pub(super) const MAX_LINEAGE_BYTES: usize = MAX_EXTENSION_BYTES - 2 - WRAPPED_BYTES;
+
+/// The first 8 bytes of a publisher's public key.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
+pub struct ShortPublisher(pub [u8; 8]);
+
+impl From<&PeerId> for ShortPublisher {
+    fn from(peer: &PeerId) -> Self {
+        // Only a peer id that embeds its key can publish.
+        Self(public_key_of(peer).and_then(|key| key.first_chunk().copied()).unwrap_or_default())
+    }
+}
+
+/// Where a timeline began. Versions have a common past if they share an origin.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
+pub struct TimelineOrigin {
+    /// The publisher of the first version.
+    pub founder: ShortPublisher,
+    /// How often the name was added anew while it was in the trash.
+    pub generation: u64,
+}
+
+impl TimelineOrigin {
+    /// Returns the origin of a version that continues nothing of other publishers.
+    pub fn first(publisher: &PeerId) -> Self {
+        Self { founder: publisher.into(), generation: 0 }
+    }
+}
+
+/// A version's place among the versions of all publishers of its name. The default is what older releases publish.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Lineage {
+    /// The timelines that it descends from. Empty stands for the publisher's [first](TimelineOrigin::first).
+    pub origins: BTreeSet<TimelineOrigin>,
+    /// For each other publisher, the highest version that this one replaces.
+    pub continues: BTreeMap<ShortPublisher, u64>,
+    /// An earlier version of the same publisher that this one does not replace.
+    pub spares: Option<u64>,
+    /// Whether the publisher knew of a head that it did not continue, and which takes precedence.
+    pub yields: bool,
+    /// Whether this is a *mark*, which puts what it continues into the trash.
+    pub trash: bool,
+}
+
+impl Lineage {
+    /// Returns whether this is the default, which is not encoded.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        fn put_pairs(bytes: &mut Vec<u8>, pairs: impl ExactSizeIterator<Item = (ShortPublisher, u64)>) {
+            put_varint(bytes, pairs.len() as u64);
+            for (publisher, number) in pairs {
+                bytes.extend_from_slice(&publisher.0);
+                put_varint(bytes, number);
+            }
+        }
+        if self.is_empty() {
+            return Vec::new();
+        }
+        let mut bytes = vec![TAG, u8::from(self.yields) * YIELDS + u8::from(self.trash) * TRASH];
+        put_varint(&mut bytes, self.spares.unwrap_or(0));
+        put_pairs(&mut bytes, self.origins.iter().map(|origin| (origin.founder, origin.generation)));
+        put_pairs(&mut bytes, self.continues.iter().map(|(publisher, version)| (*publisher, *version)));
+        bytes
+    }
+
+    /// Splits a canonical lineage off the start of `bytes`. Anything else is an unknown extension and no error, because
+    /// older releases forward it unchecked.
+    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let mut rest = bytes.strip_prefix(&[TAG])?;
+        let [flags] = take(&mut rest).ok()?;
+        let spares = Some(take_varint(&mut rest)?).filter(|version| *version > 0);
+        let mut pairs = || -> Option<Vec<_>> {
+            (0..take_varint(&mut rest)?)
+                .map(|_| Some((ShortPublisher(take(&mut rest).ok()?), take_varint(&mut rest)?)))
+                .collect()
+        };
+        let origins = pairs()?.into_iter().map(|(founder, generation)| TimelineOrigin { founder, generation });
+        let (origins, continues) = (origins.collect(), pairs()?.into_iter().collect());
+        let lineage = Self { origins, continues, spares, yields: flags & YIELDS != 0, trash: flags & TRASH != 0 };
+        (lineage.encode() == bytes[..bytes.len() - rest.len()]).then_some((lineage, rest))
+    }
+}
+
+/// Reads a varint. The caller rejects overlong forms by encoding the result again.
+fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+    let (digits, tail) = rest.split_at(rest.iter().position(|byte| byte & 0x80 == 0)? + 1);
+    *rest = tail;
+    Some(digits.iter().rev().fold(0, |number, byte| number << 7 | u64::from(byte & 0x7f)))
+}
+
+impl Publication {
+    /// Returns whether this version offers content, being neither a removal nor a mark.
+    pub fn is_content(&self) -> bool {
+        !self.removed && !self.lineage.trash
+    }
+
+    /// Returns the origins of this version, at least one.
+    pub fn origins(&self) -> BTreeSet<TimelineOrigin> {
+        if self.lineage.origins.is_empty() {
+            return [TimelineOrigin::first(&self.publisher)].into();
+        }
+        self.lineage.origins.clone()
+    }
+
+    /// Returns what this version replaces of other publishers. Only lower numbers count, so no claim makes a cycle or
+    /// hides a version that is published in answer to it.
+    pub(super) fn continued(&self) -> impl Iterator<Item = (ShortPublisher, u64)> {
+        let own = ShortPublisher::from(&self.publisher);
+        let others = self.lineage.continues.iter().filter(move |(publisher, _)| **publisher != own);
+        others.map(|(publisher, version)| (*publisher, self.version.saturating_sub(1).min(*version)))
+    }
+
+    /// Returns whether this version directly replaces `other`, a version of the same timeline.
+    pub fn continues(&self, other: &Self) -> bool {
+        other.version < self.version
+            && if other.publisher == self.publisher {
+                self.lineage.spares != Some(other.version)
+            } else {
+                self.lineage.continues.get(&(&other.publisher).into()).is_some_and(|last| other.version <= *last)
+            }
+    }
+}
+
+/// The version that a folder was last in step with. It stays usable after that version is dropped.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BaseVersion {
+    /// The version's content.
+    pub root: Cid,
+    pub(super) origins: BTreeSet<TimelineOrigin>,
+    /// The version itself and what it continues.
+    pub(super) versions: BTreeMap<ShortPublisher, u64>,
+}
+
+impl BaseVersion {
+    /// Returns the base of a folder that has the content of `version`.
+    pub fn of(version: &Publication) -> Self {
+        let mut base = Self::empty(version.root, []);
+        base.join(version);
+        base
+    }
+
+    pub(super) fn empty(root: Cid, origins: impl IntoIterator<Item = TimelineOrigin>) -> Self {
+        Self { root, origins: origins.into_iter().collect(), versions: BTreeMap::new() }
+    }
+
+    /// Adds `version` and all that it continues.
+    pub fn join(&mut self, version: &Publication) {
+        self.origins.extend(version.origins());
+        for (publisher, number) in version.continued().chain([((&version.publisher).into(), version.version)]) {
+            let highest = self.versions.entry(publisher).or_default();
+            *highest = number.max(*highest);
+        }
+    }
+
+    /// Returns whether this base has all that `version` took over from other publishers.
+    pub(super) fn has_past_of(&self, version: &Publication) -> bool {
+        version.continued().all(|(publisher, number)| self.versions.get(&publisher).is_some_and(|last| number <= *last))
+    }
+
+    /// Encodes the base for a node's own records.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let lineage = Lineage { origins: self.origins.clone(), continues: self.versions.clone(), ..Lineage::default() };
+        [&self.root.to_bytes()[..], &lineage.encode()].concat()
+    }
+
+    /// Decodes the output of [`to_bytes`](Self::to_bytes).
+    pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
+        let root = take_cid(&mut bytes)?;
+        let (Lineage { origins, continues, .. }, _) = Lineage::decode(bytes)?;
+        Some(Self { root, origins, versions: continues })
+    }
+}

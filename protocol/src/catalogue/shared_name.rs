@@ -1,0 +1,223 @@
+//! What a name stands for when several machines publish it (`SPEC.md`, "Shared names").
+//!
+//! Everything here is a function of the retained versions and the excluded machines. The catalogue converges on both,
+//! so all nodes find the same heads. Nothing here drops a version: only its publisher's floor does.
+
+mod next;
+#[cfg(test)]
+mod property_tests;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+pub use self::next::{NextVersion, VersionParent};
+use super::{Publication, ShortPublisher, TimelineOrigin};
+use crate::PeerId;
+
+/// Versions above a larger gap in the numbers are not counted, so that one publisher cannot use the numbers up.
+const MAX_GAP: u64 = 1 << 32;
+
+/// The retained versions of one name, or of one unnamed root, from all publishers.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct SharedName {
+    /// Ordered by their highest version, descending.
+    timelines: Vec<Timeline>,
+    trust: VersionTrust,
+}
+
+/// Decides which versions may replace those of other publishers.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+struct VersionTrust {
+    /// The highest number that is counted.
+    highest: u64,
+    excluded: BTreeSet<PeerId>,
+}
+
+impl VersionTrust {
+    fn covers(&self, version: &Publication) -> bool {
+        version.version <= self.highest && !self.excluded.contains(&version.publisher)
+    }
+}
+
+/// Versions with a common past.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Timeline {
+    /// Newest first; never empty.
+    versions: Vec<Publication>,
+    origins: BTreeSet<TimelineOrigin>,
+    /// Indexes of the versions with content that nothing continues, the current one first.
+    heads: Vec<usize>,
+}
+
+impl SharedName {
+    /// Sorts `versions`, given in any order, into timelines. Takes O(n log n).
+    pub fn new(mut versions: Vec<Publication>, is_excluded: impl Fn(&PeerId) -> bool) -> Self {
+        versions.sort_unstable_by_key(|version| Reverse((version.version, version.publisher)));
+        let count = |highest, next: &Publication| if next.version - highest > MAX_GAP { highest } else { next.version };
+        let mut excluded: BTreeSet<PeerId> = versions.iter().map(|version| version.publisher).collect();
+        excluded.retain(is_excluded);
+        let trust = VersionTrust { highest: versions.iter().rev().fold(0, count), excluded };
+        let timelines = group_by_origin(versions).map(|versions| Timeline::new(versions, &trust)).collect();
+        Self { timelines, trust }
+    }
+
+    /// Returns all timelines, including removed ones.
+    pub fn timelines(&self) -> &[Timeline] {
+        &self.timelines
+    }
+
+    /// Returns all versions, including marks and removals.
+    pub fn versions(&self) -> impl Iterator<Item = &Publication> {
+        self.timelines.iter().flat_map(Timeline::versions)
+    }
+
+    /// Returns the timelines that have a head.
+    pub fn active(&self) -> impl Iterator<Item = &Timeline> {
+        self.timelines.iter().filter(|timeline| timeline.is_active())
+    }
+
+    /// Returns the timelines that the plain name stands for. Several with different content make it ambiguous.
+    pub fn offered(&self) -> Vec<&Timeline> {
+        let trusted: Vec<_> = self.active().filter(|timeline| self.trust.covers(timeline.current())).collect();
+        if trusted.is_empty() { self.active().collect() } else { trusted }
+    }
+
+    /// Returns the timeline that `version` belongs to, even if that version is no longer retained.
+    pub fn timeline_of(&self, version: &Publication) -> Option<&Timeline> {
+        self.timelines.iter().find(|timeline| timeline.includes(version))
+    }
+
+    /// Returns the active timeline in which `publisher` has content, preferring one that it founded.
+    pub fn timeline_by(&self, publisher: &PeerId) -> Option<&Timeline> {
+        let founded = [TimelineOrigin::first(publisher)].into();
+        let joined = self.active().filter(|timeline| timeline.newest_by(publisher).is_some());
+        joined.min_by_key(|timeline| !timeline.shares_founder(&founded))
+    }
+
+    /// Returns the active timeline of `version`, or else the one that was begun in its place after a removal.
+    pub fn successor_of(&self, version: &Publication) -> Option<&Timeline> {
+        self.successor(&version.origins())
+    }
+
+    fn successor(&self, origins: &BTreeSet<TimelineOrigin>) -> Option<&Timeline> {
+        let related = self.active().filter(|timeline| timeline.shares_founder(origins));
+        related.min_by_key(|timeline| timeline.origins.is_disjoint(origins))
+    }
+
+    /// Returns what a pin of `version` keeps: the current version of its successor, or else the content last removed.
+    pub fn follow(&self, version: &Publication) -> Option<&Publication> {
+        let origins = version.origins();
+        let removed = || self.timelines.iter().find(|timeline| timeline.shares_founder(&origins));
+        self.successor(&origins).or_else(removed).map(Timeline::current)
+    }
+}
+
+/// Splits versions into the groups that shared origins connect, keeping their order.
+fn group_by_origin(versions: Vec<Publication>) -> impl Iterator<Item = Vec<Publication>> {
+    let mut by_origin: BTreeMap<TimelineOrigin, Vec<usize>> = BTreeMap::new();
+    for (index, version) in versions.iter().enumerate() {
+        version.origins().into_iter().for_each(|origin| by_origin.entry(origin).or_default().push(index));
+    }
+    let mut group_of = vec![None; versions.len()];
+    for first in 0..versions.len() {
+        let mut open = vec![first];
+        while let Some(index) = open.pop() {
+            if group_of[index].is_none() {
+                group_of[index] = Some(first);
+                open.extend(versions[index].origins().iter().filter_map(|origin| by_origin.remove(origin)).flatten());
+            }
+        }
+    }
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    group_of.into_iter().zip(versions).for_each(|(group, version)| groups.entry(group).or_default().push(version));
+    groups.into_values()
+}
+
+impl Timeline {
+    fn new(versions: Vec<Publication>, trust: &VersionTrust) -> Self {
+        let mut continued: BTreeMap<ShortPublisher, u64> = BTreeMap::new();
+        // By publisher, the version that all its higher ones spare.
+        let mut spared: BTreeMap<ShortPublisher, Option<u64>> = BTreeMap::new();
+        let mut heads = Vec::new();
+        // One pass suffices, because a version continues only lower numbers.
+        for (index, version) in versions.iter().enumerate() {
+            let publisher = ShortPublisher::from(&version.publisher);
+            if version.is_content()
+                && spared.get(&publisher).is_none_or(|spared| *spared == Some(version.version))
+                && continued.get(&publisher).is_none_or(|last| *last < version.version)
+            {
+                heads.push(index);
+            }
+            let spares = version.lineage.spares;
+            spared.entry(publisher).or_insert(spares).take_if(|spared| Some(*spared) != spares);
+            for (other, number) in version.continued().filter(|_| trust.covers(version)) {
+                continued.entry(other).and_modify(|last| *last = number.max(*last)).or_insert(number);
+            }
+        }
+        if heads.iter().any(|head| trust.covers(&versions[*head])) {
+            heads.retain(|head| trust.covers(&versions[*head]));
+        }
+        heads.sort_by_key(|head| versions[*head].lineage.yields);
+        Self { origins: versions.iter().flat_map(Publication::origins).collect(), versions, heads }
+    }
+
+    /// Returns the versions, newest first, including marks and removals.
+    pub fn versions(&self) -> &[Publication] {
+        &self.versions
+    }
+
+    /// Returns the versions with content that nothing continues, the current one first.
+    pub fn heads(&self) -> impl Iterator<Item = &Publication> {
+        self.heads.iter().map(|head| &self.versions[*head])
+    }
+
+    /// Returns whether there is a head. A change that no mark continues therefore cancels a removal.
+    pub fn is_active(&self) -> bool {
+        !self.heads.is_empty()
+    }
+
+    /// Returns whether the timeline was removed, and some publisher still keeps content of it.
+    pub fn is_in_trash(&self) -> bool {
+        !self.is_active() && self.versions.iter().any(|version| !version.removed)
+    }
+
+    /// Returns the highest head that does not yield, or else the highest. Without a head, returns the highest mark or
+    /// removal, which describes the removed content.
+    pub fn current(&self) -> &Publication {
+        let mark = || self.versions.iter().find(|version| version.lineage.trash);
+        self.heads().next().or_else(mark).unwrap_or(&self.versions[0])
+    }
+
+    /// Returns the heads whose content differs from the current one's.
+    pub fn others(&self) -> impl Iterator<Item = &Publication> {
+        self.heads().filter(|head| head.root != self.current().root)
+    }
+
+    /// Returns the newest version with content of one publisher.
+    pub fn newest_by(&self, publisher: &PeerId) -> Option<&Publication> {
+        self.by(*publisher).find(|version| version.is_content())
+    }
+
+    /// Returns the publishers that have live versions.
+    pub fn keepers(&self) -> BTreeSet<PeerId> {
+        self.versions.iter().filter(|version| !version.removed).map(|version| version.publisher).collect()
+    }
+
+    /// Returns whether `version` has a common past with this timeline.
+    pub fn includes(&self, version: &Publication) -> bool {
+        !self.origins.is_disjoint(&version.origins())
+    }
+
+    /// Returns the versions of one publisher, newest first.
+    pub fn by(&self, publisher: PeerId) -> impl DoubleEndedIterator<Item = &Publication> {
+        self.versions.iter().filter(move |version| version.publisher == publisher)
+    }
+
+    fn shares_founder(&self, origins: &BTreeSet<TimelineOrigin>) -> bool {
+        self.origins.iter().any(|own| origins.iter().any(|other| own.founder == other.founder))
+    }
+}

@@ -1,0 +1,248 @@
+//! Derives the version that a machine publishes next: its number, its lineage and its floor.
+//!
+//! Each function takes the new content as a publication of that machine, and returns `None` if no number is left.
+
+use std::cmp::Reverse;
+
+use super::{SharedName, Timeline};
+use crate::{
+    PeerId,
+    catalogue::{BaseVersion, Lineage, Publication, ShortPublisher, TimelineOrigin, lineage::MAX_LINEAGE_BYTES},
+};
+
+/// Maximum number of origins in a new lineage, which leaves over half of its space to the publishers.
+const MAX_ORIGINS: usize = 20;
+
+/// What the content of an add came from.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub enum VersionParent {
+    /// Nothing is known, so the add carries on from its publisher's last version.
+    #[default]
+    Unknown,
+    /// A folder or file that was last in step with this version.
+    Folder(BaseVersion),
+    /// An edit of exactly this version.
+    Edit(Box<Publication>),
+    /// The user wants it to replace every head.
+    Everything,
+}
+
+/// The outcome of an add.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum NextVersion {
+    /// This retained version of the same publisher says the same.
+    Unchanged(Publication),
+    /// This version is to be published.
+    New(Publication),
+}
+
+impl SharedName {
+    /// Returns the version for an add that keeps `keep` of the versions it continues, itself included (0: all).
+    pub fn add(&self, content: Publication, parent: &VersionParent, keep: u64) -> Option<NextVersion> {
+        let local = content.publisher;
+        let mut base = self.starting_point(&content, parent);
+        let related: Vec<_> = self.timelines.iter().filter(|line| !line.origins.is_disjoint(&base.origins)).collect();
+        let trusted = || related.iter().flat_map(|line| line.versions()).filter(|other| self.trust.covers(other));
+
+        // A version with the same content adds nothing that the folder lacks: a restore, or an unchanged add elsewhere.
+        let same_as_base = trusted().filter(|other| other.root == base.root && !base.versions.is_empty());
+        let same_as_new = related.iter().flat_map(|line| line.heads()).filter(|head| head.root == content.root);
+        same_as_base.chain(same_as_new).collect::<Vec<_>>().into_iter().for_each(|same| base.join(same));
+
+        // An add replaces its publisher's own heads, unless that would hide work of other machines.
+        let mut spares = None;
+        for line in self.active() {
+            let is_related = !line.origins.is_disjoint(&base.origins);
+            for head in line.heads().filter(|head| head.publisher == local) {
+                let has_past = base.has_past_of(head);
+                if is_related && !has_past && head == line.current() {
+                    spares = Some(head.version);
+                } else if is_related || has_past && !matches!(parent, VersionParent::Edit(_)) {
+                    base.join(head);
+                }
+            }
+        }
+        // What a cancelled removal continued stays continued after its mark is dropped.
+        trusted().filter(|other| other.lineage.trash).for_each(|mark| base.join(mark));
+
+        let mut next = self.numbered(content, base, Lineage { spares, ..Lineage::default() })?;
+        let joined: Vec<_> = self.active().filter(|line| line.includes(&next)).collect();
+        next.lineage.yields =
+            joined.iter().any(|line| self.trust.covers(line.current()) && !next.continues(line.current()));
+        if let [line] = joined[..]
+            && let Some(last) = line.by(local).next()
+            && last.has_same_content(&next)
+            && (next.lineage.yields || line.current().root == next.root)
+            && line.heads().all(|head| head.root == next.root || !next.continues(head))
+            && self.lowest_by(local) >= Some(self.floor_for(last, keep))
+        {
+            return Some(NextVersion::Unchanged(last.clone()));
+        }
+        next.floor = self.floor_for(&next, keep);
+        Some(NextVersion::New(next))
+    }
+
+    /// Returns the retained version that an add by `local` is a change of, or else the nearest to it.
+    pub fn previous(&self, local: &PeerId, parent: &VersionParent) -> Option<&Publication> {
+        let own = || self.timeline_by(local)?.newest_by(local);
+        match parent {
+            VersionParent::Unknown => own(),
+            VersionParent::Folder(base) => match self.successor(&base.origins) {
+                Some(line) => {
+                    let same = line.versions.iter().find(|version| version.is_content() && version.root == base.root);
+                    Some(same.unwrap_or(line.current()))
+                }
+                None => own(),
+            },
+            VersionParent::Edit(edited) => self.versions().find(|version| *version == &**edited),
+            VersionParent::Everything => self.timeline_by(local).or(self.active().next()).map(Timeline::current),
+        }
+    }
+
+    /// Returns a version that continues all of the `selected` timelines and drops nothing: a mark if `trash` is set,
+    /// otherwise a restoration.
+    pub fn supersede(
+        &self,
+        content: Publication,
+        selected: impl Fn(&Timeline) -> bool,
+        trash: bool,
+    ) -> Option<Publication> {
+        let mut base = BaseVersion::empty(content.root, []);
+        self.timelines.iter().filter(|line| selected(line)).flat_map(Timeline::versions).for_each(|old| base.join(old));
+        self.numbered(content, base, Lineage { trash, ..Lineage::default() })
+    }
+
+    /// Returns a version that repeats `head` for `local`, so that it outlasts the exclusion of its publisher.
+    pub fn adopt(&self, local: PeerId, head: &Publication) -> Option<Publication> {
+        let own_head = self.timeline_of(head)?.heads().find(|other| other.publisher == local);
+        let flags =
+            Lineage { spares: own_head.map(|own| own.version), trash: head.lineage.trash, ..Lineage::default() };
+        self.numbered(Publication { publisher: local, ..head.clone() }, BaseVersion::of(head), flags)
+    }
+
+    /// Returns the removal that withdraws the publisher's entry, and goes on continuing the `ended` timelines. Returns
+    /// `None` if another timeline needs the entry.
+    pub fn withdraw(&self, content: Publication, ended: impl Fn(&Timeline) -> bool) -> Option<Publication> {
+        if self.lowest_needed(content.publisher, &ended).is_some() {
+            return None;
+        }
+        let mark = self.supersede(content, ended, true)?;
+        Some(Publication { removed: true, floor: mark.version, ..mark })
+    }
+
+    /// Returns the highest version of `local` with its floor raised over the `ended` timelines, if that drops any.
+    pub fn trim(&self, local: PeerId, ended: impl Fn(&Timeline) -> bool) -> Option<Publication> {
+        // Without its mark, the versions of a machine that is away would be heads again.
+        let is_awaited = |line: &&Timeline| line.versions.iter().any(|old| old.is_content() && old.publisher != local);
+        let awaited = self.timelines.iter().filter(|line| ended(line)).filter(is_awaited);
+        let marks = awaited.filter_map(|line| line.by(local).find(|own| own.lineage.trash));
+        let floor = marks.map(|mark| mark.version).fold(self.lowest_needed(local, &ended)?, u64::min);
+        let highest = self.by(local).max_by_key(|own| own.version)?;
+        (self.lowest_by(local)? < floor).then(|| Publication { floor, ..highest.clone() })
+    }
+
+    /// Returns the lowest version of `local` in a timeline that has content and has not `ended`.
+    pub fn lowest_needed(&self, local: PeerId, ended: impl Fn(&Timeline) -> bool) -> Option<u64> {
+        let staying = self.timelines.iter().filter(|line| !ended(line) && (line.is_active() || line.is_in_trash()));
+        staying.flat_map(|line| line.by(local)).map(|own| own.version).min()
+    }
+
+    /// Returns what an add continues for certain.
+    fn starting_point(&self, content: &Publication, parent: &VersionParent) -> BaseVersion {
+        let local = content.publisher;
+        let mut base = match parent {
+            VersionParent::Edit(edited) => return BaseVersion::of(edited),
+            VersionParent::Everything if self.active().next().is_some() => {
+                let mut base = BaseVersion::empty(content.root, []);
+                self.active().flat_map(Timeline::versions).for_each(|version| base.join(version));
+                return base;
+            }
+            VersionParent::Folder(base) => base.clone(),
+            VersionParent::Unknown | VersionParent::Everything => {
+                let last = self.previous(&local, parent).or_else(|| self.by(local).max_by_key(|own| own.version));
+                last.map_or_else(|| BaseVersion::empty(content.root, [TimelineOrigin::first(&local)]), BaseVersion::of)
+            }
+        };
+        // A copied data directory may have given the base's number to content that the folder never had.
+        if let Some((publisher, number)) = base.versions.iter_mut().max_by_key(|(_, number)| **number)
+            && self.versions().any(|other| {
+                other.version == *number && *publisher == (&other.publisher).into() && other.root != base.root
+            })
+        {
+            *number -= 1;
+        }
+        if let Some(line) = self.successor(&base.origins) {
+            let is_same = !line.origins.is_disjoint(&base.origins);
+            return if is_same { base } else { BaseVersion::empty(base.root, line.current().origins()) };
+        }
+        // A name that is added anew leaves the old one in the trash. Unnamed content is the same, so it comes back.
+        let related = || self.timelines.iter().filter(|line| line.shares_founder(&base.origins));
+        if content.name.is_none() || !related().any(Timeline::is_in_trash) {
+            return base;
+        }
+        let origins = || related().flat_map(|line| &line.origins);
+        let generation = origins().map(|origin| origin.generation).max().unwrap_or(0).saturating_add(1);
+        BaseVersion::empty(base.root, origins().map(|origin| TimelineOrigin { generation, ..*origin }))
+    }
+
+    /// Gives `content` the next number, the entry's present floor, and as much of `base` as fits into `lineage`.
+    fn numbered(&self, content: Publication, base: BaseVersion, mut lineage: Lineage) -> Option<Publication> {
+        let local = content.publisher;
+        let version = self.by(local).map(|own| own.version).fold(self.trust.highest, u64::max).checked_add(1)?;
+        if base.origins != [TimelineOrigin::first(&local)].into() {
+            // One origin of each timeline comes first, which is enough to join it.
+            let firsts = self.timelines.iter().filter_map(|line| line.origins.intersection(&base.origins).next());
+            for origin in firsts.chain(&base.origins) {
+                if lineage.origins.len() < MAX_ORIGINS {
+                    lineage.origins.insert(*origin);
+                }
+            }
+        }
+        lineage.continues = base.versions;
+        lineage.continues.remove(&(&local).into());
+        lineage.continues.values_mut().for_each(|number| *number = (*number).min(version - 1));
+        if lineage.encode().len() > MAX_LINEAGE_BYTES {
+            self.shorten(&mut lineage);
+        }
+        let floor = self.by(local).map(|own| own.floor).fold(1, u64::max);
+        Some(Publication { version, floor, lineage, removed: false, ..content })
+    }
+
+    /// Leaves out publishers without content first, then the lowest numbers, and heads last. Other retained versions
+    /// continue those that are no heads.
+    fn shorten(&self, lineage: &mut Lineage) {
+        let mut ranked: Vec<_> = lineage.continues.clone().into_iter().collect();
+        ranked.sort_by_cached_key(|(publisher, number)| {
+            let is_theirs =
+                |other: &Publication| other.is_content() && ShortPublisher::from(&other.publisher) == *publisher;
+            Reverse((self.active().flat_map(Timeline::heads).any(is_theirs), self.versions().any(is_theirs), *number))
+        });
+        while lineage.encode().len() > MAX_LINEAGE_BYTES
+            && let Some((publisher, _)) = ranked.pop()
+        {
+            lineage.continues.remove(&publisher);
+        }
+    }
+
+    /// Returns the floor with which `top` keeps `keep` versions. It passes no head and nothing in the trash.
+    fn floor_for(&self, top: &Publication, keep: u64) -> u64 {
+        let (own, foreign): (Vec<_>, Vec<_>) = self.timelines.iter().partition(|line| line.includes(top));
+        let continued =
+            own.iter().flat_map(|line| line.versions()).filter(|old| old.is_content() && top.continues(old));
+        let mut numbers: Vec<u64> = continued.chain([top]).map(|version| version.version).collect();
+        numbers.sort_unstable_by_key(|number| Reverse(*number));
+        let wanted = keep.checked_sub(1).and_then(|last| numbers.get(usize::try_from(last).ok()?).copied());
+
+        let holds = |line: &&Timeline| line.is_in_trash() || line.heads().any(|head| head.publisher == top.publisher);
+        let held = foreign.into_iter().filter(holds).flat_map(|line| line.by(top.publisher)).map(|old| old.version);
+        held.chain(top.lineage.spares).fold(wanted.unwrap_or(1), u64::min).max(top.floor)
+    }
+
+    fn by(&self, publisher: PeerId) -> impl Iterator<Item = &Publication> {
+        self.timelines.iter().flat_map(move |line| line.by(publisher))
+    }
+
+    fn lowest_by(&self, publisher: PeerId) -> Option<u64> {
+        self.by(publisher).map(|own| own.version).min()
+    }
+}
