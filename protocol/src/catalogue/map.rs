@@ -304,9 +304,7 @@ impl CatalogueMap {
 
     /// Returns whether a current version may mean more than its own entry says. Reads no bytes.
     pub fn is_shared(&self, current: &Publication) -> bool {
-        let entry = current.key().prefix();
-        let is_foreign = |handle| self.table.get(handle).is_some_and(|row| row.key().entry != entry);
-        !current.lineage.is_empty() || self.table.with_subject(&current.subject()).into_iter().any(is_foreign)
+        self.table.has_lineage(current)
     }
 
     /// Returns each publisher's current version of a name (not a label), including removals.

@@ -1,6 +1,6 @@
 //! The in-memory table of retained publications, addressed by handle and indexed by entry, root and name.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, collections::BTreeSet};
 
 use super::{
     EntryKey, EntrySubject, EntryVersions, Publication, RetainedVersion, VersionKey,
@@ -24,6 +24,7 @@ pub(super) struct VersionRow {
     /// Prefix of the name's hash, or 0 without a name.
     name: u32,
     named: bool,
+    has_lineage: bool,
 }
 
 impl VersionRow {
@@ -38,11 +39,16 @@ impl VersionRow {
             root: root_hash(&publication.root),
             name: publication.name.as_deref().map_or(0, name_hash),
             named: publication.name.is_some(),
+            has_lineage: !publication.lineage.is_empty(),
         }
     }
 
     pub(super) fn key(&self) -> VersionKey {
         VersionKey { entry: self.key_prefix, version: self.version }
+    }
+
+    fn subject_hash(&self) -> u32 {
+        if self.named { self.name } else { self.root }
     }
 
     /// Returns the sort key: publisher, entry, version.
@@ -61,6 +67,8 @@ pub(super) struct VersionTable {
     /// Sorted by hash prefix, then by handle. Callers must compare the full root or name.
     by_root: SortedHandles,
     by_name: SortedHandles,
+    /// The subject's hash and the handle of each row that has a lineage.
+    with_lineage: BTreeSet<(u32, u32)>,
 }
 
 impl VersionTable {
@@ -82,6 +90,7 @@ impl VersionTable {
         self.by_entry.insert(at, handle);
         let at = self.seek_hash(&self.by_root, |row| row.root, row.root, handle);
         self.by_root.insert(at, handle);
+        self.with_lineage.extend(row.has_lineage.then_some((row.subject_hash(), handle)));
         if row.named {
             let at = self.seek_hash(&self.by_name, |row| row.name, row.name, handle);
             self.by_name.insert(at, handle);
@@ -96,6 +105,7 @@ impl VersionTable {
         self.by_entry.remove(at);
         let at = self.seek_hash(&self.by_root, |row| row.root, row.root, handle);
         self.by_root.remove(at);
+        self.with_lineage.remove(&(row.subject_hash(), handle));
         if row.named {
             let at = self.seek_hash(&self.by_name, |row| row.name, row.name, handle);
             self.by_name.remove(at);
@@ -147,6 +157,12 @@ impl VersionTable {
                 self.with_root(root).filter(|handle| self.get(*handle).is_some_and(|row| !row.named)).collect()
             }
         }
+    }
+
+    /// Returns whether a row with the subject of `version` may have a lineage.
+    pub(super) fn has_lineage(&self, version: &Publication) -> bool {
+        let hash = version.name.as_deref().map_or_else(|| root_hash(&version.root), name_hash);
+        self.with_lineage.range((hash, 0)..=(hash, u32::MAX)).next().is_some()
     }
 
     fn seek_entry(&self, order: (u32, [u8; 16], u64)) -> HandlePosition {

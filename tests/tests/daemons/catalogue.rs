@@ -225,7 +225,7 @@ fn watch_since_replays_missed_updates() {
     assert!(position(&events[0]) < position(&events[1]));
 
     publish(&node, &file, "two", &["--name", "site"]);
-    node.json(["rm", "site"]);
+    node.json(["rm", "--now", "site"]);
     publish(&node, &file, "three", &["--name", "new"]);
     node.kill();
     node.restart();

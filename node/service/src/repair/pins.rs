@@ -377,7 +377,7 @@ mod tests {
         let ids = [id(&root, &content(Some("notes"))), id(&name, &content(Some("notes"))), id(&name, &later)];
         assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
         assert!(name.follows(&later) && !root.follows(&later));
-        assert!(!name.follows(&Publication { publisher: peer(2), ..later.clone() }));
+        assert!(name.follows(&Publication { publisher: peer(2), ..later.clone() }));
         assert!(!name.follows(&Publication { name: Some("other".to_owned()), ..later }));
     }
 }

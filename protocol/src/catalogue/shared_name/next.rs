@@ -63,7 +63,8 @@ impl SharedName {
             }
         }
         // What a cancelled removal continued stays continued after its mark is dropped.
-        trusted().filter(|other| other.lineage.trash).for_each(|mark| base.join(mark));
+        let marks = trusted().filter(|other| other.lineage.trash && spares.is_none());
+        marks.filter(|mark| !trusted().any(|later| later.continues(mark))).for_each(|mark| base.join(mark));
 
         let mut next = self.numbered(content, base, Lineage { spares, ..Lineage::default() })?;
         let joined: Vec<_> = self.active().filter(|line| line.includes(&next)).collect();
