@@ -4,7 +4,7 @@
 #   scripts/again.sh [-d DIVISOR] [tree] [million] [versions]
 #
 #   tree      20,000 files, 1.65 GB: nothing changed, one small file changed, and a get onto the last one
-#   million   a million small files: nothing changed, and the other machines' work for one change
+#   million   a million small files: nothing changed, the other machines' work for one change, find, and add --into
 #   versions  a hundred versions of 100,000 small files, with ten files changed in each
 #
 # Without a part, all three run. DIVISOR makes every tree that many times smaller. Figures are medians of five runs.
@@ -158,6 +158,21 @@ part_million() {
   runs 1 true
   row "one file changed" "$(column 1) s, $(column 2) KB"
   row "one file changed: computing on the busiest other machine" "$(column 3) ms" "50 ms"
+  first_and_repeated "add --into on another machine" add_into
+  first_and_repeated "find on another machine" find_needle "0.1 s"
+  [ "$(find_needle)" = tree/00/00/needle ] || fail "the file that was added is not found"
+}
+add_into() { echo "$EPOCHREALTIME" >"$work/input/needle" && on b add "$work/input/needle" --into tree/00/00; }
+find_needle() { on c find needle; }
+# first_and_repeated NAME COMMAND [GOAL]
+first_and_repeated() {
+  measure "$2" >"$work/runs"
+  row "first $1" "$(column 1) s, $(column 2) KB"
+  for _ in 1 2 3 4 5; do
+    measure "$2"
+    echo
+  done >"$work/runs"
+  row "repeated $1" "$(column 1) s, $(column 2) KB" "${3-}"
 }
 
 part_versions() {

@@ -482,7 +482,7 @@ pub struct Update {
     pub position: u64,
 }
 
-/// Output of `rm --json` and `restore --json`: one line per entry.
+/// Output of `rm --json`, `restore --json`, `mv --json` and `mkdir --json`: one line per entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Changed {
     /// CID of the content.

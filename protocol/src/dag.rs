@@ -6,6 +6,7 @@
 
 mod build_directory;
 mod build_file;
+mod edit_directory;
 mod error;
 mod hamt;
 mod lookup;
@@ -21,6 +22,7 @@ pub use build_directory::{DirectoryBuilder, MAX_ENTRIES, MAX_TARGET_BYTES, symli
 pub use build_file::FileBuilder;
 pub(crate) use build_file::node_bytes;
 use bytes::Bytes;
+pub use edit_directory::DirectoryEditor;
 pub use error::DagError;
 pub use lookup::{NameLookup, NameLookupState};
 pub use name::{MAX_NAME_BYTES, check_name};

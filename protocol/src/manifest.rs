@@ -20,7 +20,7 @@ mod write;
 
 pub use entry::ENTRY_BYTES;
 pub use leaf::ManifestLeaf;
-pub use prefix_tree::{ManifestChange, ManifestDiff};
+pub use prefix_tree::{ManifestChange, ManifestDiff, ManifestEditStep, ManifestEditor};
 pub use read::ManifestReader;
 pub use shape::{LEAF_BYTES, LEAF_ENTRIES, MAX_ENTRIES, ManifestLink, ManifestShape, TreePosition};
 pub use walk::ManifestWalker;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    DagError, DagLink, DagProfile, FileMetadata, MAX_NAME_BYTES, check_name, hamt,
+    ChildLink, DagError, DagLink, DagProfile, FileMetadata, MAX_NAME_BYTES, check_name, hamt,
     pb::{framed_data_bytes, framed_link_bytes, put_data, put_link},
     unixfs::{MURMUR3_X64_64, UnixFsData, UnixFsType},
 };
@@ -47,11 +47,7 @@ impl DirectoryBuilder {
     /// Adds an entry, in any order. An error leaves the builder unchanged. Duplicate names are detected by
     /// [`finish`](Self::finish).
     pub fn add_entry(&mut self, name: String, link: DagLink) -> Result<(), DagError> {
-        check_name(name.as_bytes())?;
-        if name.len() > MAX_NAME_BYTES {
-            let name = String::from_utf8_lossy(&name.as_bytes()[..MAX_NAME_BYTES]).into_owned();
-            return Err(DagError::Name { name, why: "it is over 1024 bytes long" });
-        }
+        check_new_name(&name)?;
         if self.entries.len() == MAX_ENTRIES {
             return Err(DagError::TooManyEntries(MAX_ENTRIES));
         }
@@ -90,6 +86,16 @@ impl DirectoryBuilder {
     }
 }
 
+/// Checks a name that is about to be written.
+pub(super) fn check_new_name(name: &str) -> Result<(), DagError> {
+    check_name(name.as_bytes())?;
+    if name.len() > MAX_NAME_BYTES {
+        let name = String::from_utf8_lossy(&name.as_bytes()[..MAX_NAME_BYTES]).into_owned();
+        return Err(DagError::Name { name, why: "it is over 1024 bytes long" });
+    }
+    Ok(())
+}
+
 /// Builds the shard for `entries` and its child shards. The entries are sorted by hash and share their first `level`
 /// slots. Recursion ends at level 8, where the hash runs out of bits.
 fn build_shard(
@@ -104,12 +110,8 @@ fn build_shard(
         return Err(DagError::TooDeep(level));
     }
     let slot_of = |entry: &NamedLink| fanout.slot(hamt::hash(&entry.name), level);
-    let mut slots = Vec::new();
-    let mut bytes = Vec::new();
-    let mut children_tsize = 0_u64;
+    let mut links = Vec::new();
     for group in entries.chunk_by(|a, b| slot_of(a) == slot_of(b)) {
-        let slot = slot_of(&group[0]);
-        let prefix = fanout.prefix(slot);
         let (cid, tsize, name) = match group {
             [only] => (only.cid, only.tsize, &*only.name),
             _ => {
@@ -117,19 +119,32 @@ fn build_shard(
                 (cid, tsize, "")
             }
         };
-        put_link(&mut bytes, &cid, &[&prefix, name], tsize);
-        children_tsize = children_tsize.saturating_add(tsize);
-        slots.push(slot);
+        links.push((slot_of(&group[0]), name, ChildLink { cid, tsize }));
+    }
+    Ok(emit_shard(profile, &links, metadata, out))
+}
+
+/// Emits one shard, given each link with its slot and name. A child shard has an empty name.
+pub(super) fn emit_shard(
+    profile: &DagProfile,
+    links: &[(usize, &str, ChildLink)],
+    metadata: FileMetadata,
+    out: &mut dyn FnMut(Chunk),
+) -> (Cid, u64) {
+    let (fanout, mut bytes, mut children_tsize) = (hamt::STANDARD, Vec::new(), 0_u64);
+    for (slot, name, link) in links {
+        put_link(&mut bytes, &link.cid, &[&fanout.prefix(*slot), name], link.tsize);
+        children_tsize = children_tsize.saturating_add(link.tsize);
     }
     let message = UnixFsData {
-        data: Some(fanout.bitfield(slots.into_iter()).into()),
+        data: Some(fanout.bitfield(links.iter().map(|(slot, ..)| *slot)).into()),
         hash_type: Some(MURMUR3_X64_64),
         fanout: Some(fanout.slots() as u64),
         metadata,
         ..UnixFsData::new(UnixFsType::HamtShard)
     };
     put_data(&mut bytes, &message.encode());
-    Ok(emit(profile, bytes, children_tsize, out))
+    emit(profile, bytes, children_tsize, out)
 }
 
 fn emit(profile: &DagProfile, bytes: Vec<u8>, children_tsize: u64, out: &mut dyn FnMut(Chunk)) -> (Cid, u64) {

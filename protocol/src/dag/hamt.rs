@@ -83,11 +83,11 @@ impl Fanout {
 }
 
 /// Position of a shard in the trie: the hash prefix shared by all names under it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ShardPosition {
     pub(super) level: usize,
     /// The hash prefix, in the most significant bits.
-    path: u64,
+    pub(super) path: u64,
 }
 
 impl ShardPosition {

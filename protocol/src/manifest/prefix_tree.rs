@@ -5,12 +5,14 @@
 //! of level j − 1 in that region, so a set of entries has exactly one tree.
 
 mod diff;
+mod edit;
 mod node;
 #[cfg(test)]
 mod tests;
 mod write;
 
 pub use diff::{ManifestChange, ManifestDiff};
+pub use edit::{ManifestEditStep, ManifestEditor};
 pub(super) use write::PrefixTreeWriter;
 
 use crate::{Key, replication::KeyRange};

@@ -1,0 +1,65 @@
+//! `mkdir REF…` and `mv SOURCE… DEST`.
+
+use clap::Args;
+
+use super::{
+    global::GlobalOptions,
+    output::{CliFailure, Printer},
+    rm::apply_change,
+};
+use crate::{
+    front::{
+        api::client::ApiClient,
+        commands::edit::{MkdirRequest, MvRequest},
+    },
+    report::Changed,
+};
+
+/// Arguments of `mkdir`.
+#[derive(Args, Clone, Debug)]
+pub struct MkdirArgs {
+    /// Folder to make: NAME/path, or a new NAME
+    #[arg(value_name = "REF", required = true)]
+    pub references: Vec<String>,
+    /// Also make missing folders above it, and accept a folder that exists
+    #[arg(short, long)]
+    pub parents: bool,
+}
+
+/// Arguments of `mv`.
+#[derive(Args, Clone, Debug)]
+pub struct MvArgs {
+    /// File or folder to move: NAME/path, or a whole NAME
+    #[arg(value_name = "SOURCE", required = true)]
+    pub sources: Vec<String>,
+    /// An existing folder to move into, or else the new path or name
+    #[arg(value_name = "DEST")]
+    pub destination: String,
+    /// Let a file replace a file
+    #[arg(short, long)]
+    pub force: bool,
+}
+
+/// Makes the folders and prints a line for each name.
+pub(super) async fn mkdir(
+    MkdirArgs { references, parents }: MkdirArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    apply_change(&MkdirRequest { references, parents }, describe, client, global, output).await
+}
+
+/// Moves the sources and prints a line for each name.
+pub(super) async fn mv(
+    MvArgs { sources, destination, force }: MvArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    apply_change(&MvRequest { sources, destination, force }, describe, client, global, output).await
+}
+
+fn describe(changed: Changed) -> (String, Changed) {
+    (format!("Recorded in version {} of {}.", changed.version, changed.name), changed)
+}

@@ -1,0 +1,162 @@
+//! Changes single entries of a flat or sharded directory, reading only the shards that hold them.
+
+use std::collections::BTreeMap;
+
+use super::{
+    ChildLink, DagError, DagLink, DagNode, DagProfile, DirectoryBuilder, FileMetadata, MAX_SHARD_REQUESTS, ShardLink,
+    build_directory::{check_new_name, emit_shard},
+    decode,
+    hamt::{self, Fanout, ShardPosition},
+    pb::framed_link_bytes,
+    walk_directory::{check_fanout, check_slot},
+};
+use crate::{Chunk, Cid};
+
+/// A partly read directory. Its result equals that of a [`DirectoryBuilder`] with the same entries.
+///
+/// Before a name is used, [`supply`](Self::supply) its shards until [`shard_for`](Self::shard_for) returns `None`.
+#[derive(Default, Debug)]
+pub struct DirectoryEditor {
+    /// Mode and time of the directory.
+    pub metadata: FileMetadata,
+    fanout: Option<Fanout>,
+    entries: BTreeMap<String, ChildLink>,
+    unread: BTreeMap<ShardPosition, ChildLink>,
+    /// Size in a flat directory of the entries that were read, before any change.
+    read_bytes: usize,
+}
+
+/// An entry, or an unread shard with its level.
+struct ShardItem<'a> {
+    hash: u64,
+    name: &'a str,
+    level: Option<usize>,
+    link: ChildLink,
+}
+
+impl DirectoryEditor {
+    /// Opens the directory at `root`.
+    pub fn new(root: &Chunk) -> Result<Self, DagError> {
+        let node = decode(root)?;
+        let mut editor = Self { metadata: node.metadata(), ..Self::default() };
+        match node {
+            DagNode::Directory { entries, .. } => {
+                let links = entries.into_iter().map(|of| (of.name, ChildLink { cid: of.cid, tsize: of.tsize }));
+                editor.entries = links.collect();
+            }
+            DagNode::Shard { fanout, links, .. } => editor.add_shard(ShardPosition::ROOT, fanout, links)?,
+            _ => return Err(DagError::NotADirectory(*root.cid())),
+        }
+        Ok(editor)
+    }
+
+    /// Returns the unread shard in which `name` belongs.
+    pub fn shard_for(&self, name: &str) -> Option<Cid> {
+        let (fanout, hash, mut position) = (self.fanout?, hamt::hash(name), ShardPosition::ROOT);
+        loop {
+            position = position.child(fanout, fanout.slot(hash, position.level)).ok()?;
+            if let Some(link) = self.unread.get(&position) {
+                return Some(link.cid);
+            }
+        }
+    }
+
+    /// Returns the next few unread shards, or none if all entries are known.
+    pub fn unread_shards(&self) -> Vec<Cid> {
+        self.unread.values().take(MAX_SHARD_REQUESTS).map(|link| link.cid).collect()
+    }
+
+    /// Takes an unread shard. An error leaves the editor unchanged.
+    pub fn supply(&mut self, chunk: &Chunk) -> Result<(), DagError> {
+        let found = self.unread.iter().find(|(_, link)| link.cid == *chunk.cid());
+        let position = *found.ok_or(DagError::Unrequested(*chunk.cid()))?.0;
+        match decode(chunk)? {
+            DagNode::Shard { fanout, links, .. } if !links.is_empty() => self.add_shard(position, fanout, links),
+            _ => Err(DagError::Shard("its child is empty or not a shard")),
+        }
+    }
+
+    fn add_shard(&mut self, position: ShardPosition, fanout: u64, links: Vec<ShardLink>) -> Result<(), DagError> {
+        let fanout = check_fanout(&mut self.fanout, fanout)?;
+        let (mut entries, mut shards) = (Vec::new(), Vec::new());
+        for ShardLink { slot, cid, tsize, name } in links {
+            match name {
+                Some(name) => {
+                    check_slot(position, fanout, slot, &name)?;
+                    entries.push((name, ChildLink { cid, tsize }));
+                }
+                None => shards.push((position.child(fanout, slot)?, ChildLink { cid, tsize })),
+            }
+        }
+        self.read_bytes += entries.iter().map(|(name, link)| framed_link_bytes(name.len(), link.tsize)).sum::<usize>();
+        self.entries.extend(entries);
+        self.unread.remove(&position);
+        self.unread.extend(shards);
+        Ok(())
+    }
+
+    /// Returns the entries outside unread shards.
+    pub fn entries(&self) -> &BTreeMap<String, ChildLink> {
+        &self.entries
+    }
+
+    /// Adds or replaces an entry, or removes it for `None`.
+    pub fn set(&mut self, name: &str, link: Option<ChildLink>) -> Result<(), DagError> {
+        match link {
+            Some(link) => check_new_name(name).map(|()| self.entries.insert(name.to_owned(), link))?,
+            None => self.entries.remove(name),
+        };
+        Ok(())
+    }
+
+    /// Returns whether more [shards](Self::unread_shards) must be read before [`finish`](Self::finish). A directory
+    /// that shrank is read until it is known to be too large for one chunk.
+    pub fn needs_shards(&self, profile: &DagProfile) -> bool {
+        let known: usize = self.entries.iter().map(|(name, link)| framed_link_bytes(name.len(), link.tsize)).sum();
+        // A shard holds at least two entries.
+        let least = known + self.unread.len() * 2 * framed_link_bytes(1, 0);
+        let may_be_flat = known < self.read_bytes && least <= profile.shard_threshold;
+        !self.unread.is_empty() && (may_be_flat || self.fanout != Some(hamt::STANDARD))
+    }
+
+    /// Passes the directory's chunks to `out`, except unread shards, and returns the link to the root.
+    pub fn finish(self, profile: &DagProfile, out: &mut dyn FnMut(Chunk)) -> Result<ChildLink, DagError> {
+        if self.unread.is_empty() {
+            let mut builder = DirectoryBuilder::with_profile(self.metadata, profile.clone());
+            for (name, ChildLink { cid, tsize }) in self.entries {
+                builder.add_entry(name, DagLink { cid, size: 0, tsize })?;
+            }
+            return builder.finish(out).map(|link| ChildLink { cid: link.cid, tsize: link.tsize });
+        }
+        let entries =
+            self.entries.iter().map(|(name, &link)| ShardItem { hash: hamt::hash(name), name, level: None, link });
+        let shards =
+            self.unread.iter().map(|(at, &link)| ShardItem { hash: at.path, name: "", level: Some(at.level), link });
+        let mut items: Vec<_> = entries.chain(shards).collect();
+        items.sort_unstable_by_key(|item| item.hash);
+        rebuild_shard(profile, &items, 0, self.metadata, out)
+    }
+}
+
+/// Builds the shard for `items`, which are sorted by hash and share their first `level` slots.
+fn rebuild_shard(
+    profile: &DagProfile,
+    items: &[ShardItem],
+    level: usize,
+    metadata: FileMetadata,
+    out: &mut dyn FnMut(Chunk),
+) -> Result<ChildLink, DagError> {
+    if level == hamt::STANDARD.levels() {
+        return Err(DagError::TooDeep(level));
+    }
+    let (slot_of, mut links) = (|item: &ShardItem| hamt::STANDARD.slot(item.hash, level), Vec::new());
+    for group in items.chunk_by(|a, b| slot_of(a) == slot_of(b)) {
+        let (name, link) = match group {
+            [only] if only.level.is_none_or(|own| own == level + 1) => (only.name, only.link),
+            _ => ("", rebuild_shard(profile, group, level + 1, FileMetadata::default(), out)?),
+        };
+        links.push((slot_of(&group[0]), name, link));
+    }
+    let (cid, tsize) = emit_shard(profile, &links, metadata, out);
+    Ok(ChildLink { cid, tsize })
+}
