@@ -183,12 +183,21 @@ impl Browser {
         });
     }
 
-    /// Selects `file` in the file input that matches `selector`.
+    /// Presses and releases each of `keys` in the focused element. WebDriver gives special keys private-use characters.
     #[track_caller]
-    pub fn choose_file(&self, selector: &str, file: &Path) {
+    pub fn press(&self, keys: &str) {
+        let strokes = keys.chars().flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key})));
+        let keyboard = json!({"type": "key", "id": "keyboard", "actions": strokes.collect::<Vec<_>>()});
+        self.send_command("POST", "/actions", &json!({"actions": [keyboard]}));
+    }
+
+    /// Selects `files` in the file input that matches `selector`.
+    #[track_caller]
+    pub fn choose_files(&self, selector: &str, files: &[&Path]) {
+        let paths: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
         let found = self.send_command("POST", "/element", &json!({"using": "css selector", "value": selector}));
         let element = found[ELEMENT_KEY].as_str().expect("an element");
-        self.send_command("POST", &format!("/element/{element}/value"), &json!({"text": file.display().to_string()}));
+        self.send_command("POST", &format!("/element/{element}/value"), &json!({"text": paths.join("\n")}));
     }
 
     /// Returns a screenshot as base64-encoded PNG.

@@ -9,6 +9,7 @@ mod api;
 mod archive;
 mod content;
 mod diagnostics;
+mod entry;
 mod events;
 mod gateway;
 mod guard;
@@ -85,6 +86,7 @@ fn router(node: Node, machine: MachineInfo, stop: &ServerShutdown, guard: Arc<Da
         .merge(diagnostics::routes(machine))
         .merge(join_qr::routes(api.clone()))
         .merge(Gateway { api: api.clone(), audience: Audience::Owner, first_byte_timeout: FIRST_BYTE_TIMEOUT }.routes())
+        .merge(entry::routes(api.clone()))
         .merge(events::routes(api.clone(), jobs.clone()))
         .merge(upload::routes(api.clone(), jobs))
         .merge(api::routes(api))

@@ -235,3 +235,19 @@ fn probes_service_workers_and_other_formats_get_the_status_of_the_specification(
     let car = gateway.get("/ipfs/bafkqaaa?format=car").body;
     assert_eq!((usize::from(car[0]), &car[13..17]), (car.len() - 1, &[1, 0x55, 0, 0][..]), "a header with the root");
 }
+
+#[test]
+fn gateway_never_decrypts() {
+    let node = NODE.daemon().arguments(["--json", "--gateway", "127.0.0.1:0"]).start();
+    let work = ScratchDir::new("sealed");
+    let file = work.join("diary");
+    fs::write(&file, "Dear diary").expect("write file");
+    let added = node.json(["add", "--encrypt", "--name", "diary", utf8(&file)]);
+    let (cid, key) = (text(&added["cid"]), text(&added["key"]));
+    for path in ["/content/diary", "/ipfs/diary", &format!("/ipfs/{cid}"), &format!("/ipfs/{cid}%23{key}")] {
+        for format in ["", "?format=raw", "?format=tar"] {
+            let refused = GatewayClient::new(&node).request(&format!("{path}{format}"), &[]);
+            assert!(refused.status >= 400 && !refused.text().contains("Dear"), "{path}{format}: {}", refused.text());
+        }
+    }
+}

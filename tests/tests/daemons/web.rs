@@ -2,8 +2,9 @@
 
 use std::{
     fs,
-    io::Write as _,
+    io::{BufRead as _, BufReader, Write as _},
     net::{SocketAddr, TcpListener, TcpStream},
+    thread,
 };
 
 use p2p_tests::{
@@ -39,6 +40,27 @@ impl DashboardClient {
         let response = self.request("GET", path, &[], b"");
         assert!(response.status == 200 && response.complete, "{path}: {} {}", response.status, response.text());
         response
+    }
+
+    /// Uploads one file or folder, and returns the line of the response.
+    #[track_caller]
+    fn upload(&self, query: &str, path: &str, content: &str) -> Value {
+        let sent = archive(&[(path, content.as_bytes())]);
+        let response = self.request("POST", &format!("/api/v1/upload?{query}"), &[], &sent);
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json_lines().remove(0)
+    }
+
+    /// Sends a request, and leaves the response unread.
+    fn begin(&self, method_and_path: &str, body: &[u8]) -> TcpStream {
+        let (Self { address, token }, length) = (self, body.len());
+        let head = format!(
+            "{method_and_path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\
+             Content-Length: {length}\r\n\r\n"
+        );
+        let mut stream = TcpStream::connect(address).expect("connect");
+        stream.write_all(&[head.as_bytes(), body].concat()).expect("write");
+        stream
     }
 }
 
@@ -206,6 +228,77 @@ fn upload_gives_the_same_cid_as_add() {
         let left = fs::read_dir(cluster[1].data_dir().join("tmp")).expect("read dir").count();
         check(left == 0, format!("{left} entries"))
     });
+}
+
+#[test]
+fn uploads_with_one_file_name_are_all_kept_once() {
+    let cluster = Cluster::start(NODE, 2);
+    let [client, other] = &[0, 1].map(|index| DashboardClient::new(&cluster[index]));
+    client.upload("job=1&named=true", "album/first", "first");
+    for (place, folder) in [("named=true", ""), ("into=album", "album/")] {
+        let upload = |job: usize| client.upload(&format!("job={job}&{place}"), "image.jpg", &(job % 3).to_string());
+        let mut stored = thread::scope(|scope| {
+            let uploads = [0, 1, 2, 3, 4, 5].map(|job| scope.spawn(move || upload(job)));
+            uploads.map(|upload| text(&upload.join().expect("an upload")["stored_as"]))
+        });
+        assert_eq!(stored[..3], stored[3..], "the same content has one name");
+        for (content, name) in stored[..3].iter().enumerate() {
+            assert_eq!(cluster[1].run(["cat", name]).ok().text().trim(), content.to_string());
+            let again = other.upload(&format!("job=1&{place}&ask=60"), "image.jpg", &content.to_string());
+            assert_eq!((&text(&again["stored_as"]), &again["unchanged"]), (name, &true.into()));
+            assert_eq!(again["replicas"]["min"], 2);
+        }
+        stored[..3].sort();
+        assert_eq!(stored[..3], ["image (2).jpg", "image (3).jpg", "image.jpg"].map(|name| format!("{folder}{name}")));
+    }
+    assert_eq!([cluster[1].json_lines(["ls"]).len(), cluster[1].json_lines(["ls", "album"]).len()], [4, 4]);
+}
+
+#[test]
+fn any_file_name_becomes_a_name() {
+    let node = NODE.daemon().start();
+    let client = DashboardClient::new(&node);
+    let stored = |path: &str, content| text(&client.upload("job=1&named=true", path, content)["stored_as"]);
+    assert_eq!([stored("u\u{308}.txt", "a"), stored("ü.txt", "b")], ["ü.txt", "ü (2).txt"]);
+    assert_eq!(stored("two\tparts", "a"), "two_parts");
+    assert_eq!(stored(node.peer_id(), "a"), format!("{} (2)", node.peer_id()));
+    let long = format!("{}.jpg", "ä".repeat(125));
+    assert_eq!(stored(&long, "a"), long);
+    assert!(stored(&long, "b").ends_with("ä (2).jpg"));
+
+    // Without `named` an upload has no name, and it is recognised when it is sent again.
+    assert_eq!(client.upload("job=1", "old.txt", "old")["stored_as"], Value::Null);
+    assert_eq!(client.get("/api/v1/entry?name=old.txt").text(), "");
+    assert_eq!(client.upload("job=1&named=true", "old.txt", "old")["unchanged"], true);
+    client.upload("job=1&name=letter", "letter.docx", "Dear all");
+    assert!(client.get("/content/letter?download=true").header("content-disposition").contains("\"letter.docx\""));
+    for query in ["name=a&named=true", "name=a&into=b", "batch=true", "batch=true&into=b", "named=true&ask=9999"] {
+        let refused = client.request("POST", &format!("/api/v1/upload?job=1&{query}"), &[], &archive(&[("a", b"a")]));
+        assert_eq!(refused.status, 400, "{query}");
+    }
+}
+
+#[test]
+fn unanswered_question_keeps_both_even_if_the_page_is_closed() {
+    let node = NODE.daemon().start();
+    let client = DashboardClient::new(&node);
+    client.upload("job=1&named=true", "image.jpg", "one");
+    assert_eq!(client.upload("job=1&named=true&ask=1", "image.jpg", "two")["stored_as"], "image (2).jpg");
+    let json = [("Content-Type", "application/json")];
+    assert_eq!(client.request("POST", "/api/v1/upload/answer", &json, br#"{"job":"1","replace":true}"#).status, 404);
+
+    let page = client.begin("POST /api/v1/upload?job=2&named=true&ask=120", &archive(&[("image.jpg", b"three")]));
+    let mut events = BufReader::new(client.begin("GET /api/v1/live", b"")).lines();
+    wait_until("the question is asked", TIMEOUT, || {
+        let line = events.next().expect("an event").expect("read");
+        check(line.contains(r#""questions":["2"]"#), line)
+    });
+    drop(page);
+    wait_until("both are kept", TIMEOUT, || {
+        let content = client.request("GET", "/content/image%20(3).jpg", &[], b"").text();
+        check(content == "three", content)
+    });
+    assert_eq!(client.get("/content/image.jpg").text(), "one");
 }
 
 /// At most eight uploads run at once, however long they last, and their data is streamed to disk.

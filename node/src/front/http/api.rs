@@ -33,6 +33,8 @@ use crate::{
 
 /// Response pieces buffered for a slow client before the command is blocked.
 const QUEUE_CAPACITY: usize = 4;
+/// Maximum size of a request that lists the page's selection: about 30,000 paths.
+const MAX_SELECTION_BYTES: usize = 4 << 20;
 
 struct HttpRoutes(Router<ApiState<Node>>);
 
@@ -44,14 +46,15 @@ impl CommandRegistry for HttpRoutes {
         let path = ["/api/v1/", V::PATH].concat();
         let methods =
             if V::READ_ONLY { post(handle_post::<V>).merge(get(handle_get::<V>)) } else { post(handle_post::<V>) };
-        self.0 = std::mem::take(&mut self.0).route(&path, methods);
+        let limit = if matches!(V::PATH, "rm" | "mv") { MAX_SELECTION_BYTES } else { MAX_REQUEST_BYTES };
+        self.0 = std::mem::take(&mut self.0).route(&path, methods.layer(DefaultBodyLimit::max(limit)));
     }
 }
 
 pub(super) fn routes(api: ApiState<Node>) -> Router {
     let mut routes = HttpRoutes(Router::new());
     commands::register_all(&mut routes);
-    routes.0.layer(DefaultBodyLimit::max(MAX_REQUEST_BYTES)).with_state(api)
+    routes.0.with_state(api)
 }
 
 async fn handle_get<V: ApiCommand>(State(api): State<ApiState<Node>>, request: Request) -> Response {

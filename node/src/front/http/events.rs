@@ -51,6 +51,8 @@ struct LiveSnapshot {
     /// The storing peers, including this node, with their keyspace position and share, both from 0 to 1.
     ring: Vec<KeyspaceShare>,
     uploads: BTreeMap<String, ProgressReport>,
+    /// The uploads that wait for an answer.
+    questions: Vec<String>,
 }
 
 #[derive(Clone, Serialize)]
@@ -107,7 +109,13 @@ async fn take_snapshot(api: &ApiState<Node>, jobs: &UploadJobs, ring: &mut Keysp
         storing.push(services.network.local());
     }
     let status = status.remove(0);
-    Ok(LiveSnapshot { ring: ring.get(storing, status.replication.factor), status, peers, uploads: jobs.progress() })
+    Ok(LiveSnapshot {
+        ring: ring.get(storing, status.replication.factor),
+        status,
+        peers,
+        uploads: jobs.progress(),
+        questions: jobs.questions(),
+    })
 }
 
 async fn collect_results<V: ApiCommand>(api: &ApiState<Node>, command: V) -> Result<Vec<V::Answer>> {

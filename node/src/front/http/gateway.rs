@@ -39,7 +39,10 @@ use crate::{
         commands::ResponseStream,
     },
     node::Node,
-    service::inspect::{ReadError, ResolvedNode},
+    service::{
+        fetch::ChunkSource as _,
+        inspect::{ReadError, ResolvedNode},
+    },
 };
 
 /// Cache policy of directory listings. They are not immutable, because their layout may change.
@@ -200,6 +203,10 @@ impl Gateway {
             Err(why @ ReadError::Missing { .. }) => return Ok(content_unavailable(&why.into())),
             found => found?,
         };
+        let (public, decrypts) = (self.audience == Audience::Public, found.source.decrypts());
+        if public && decrypts {
+            return Err(Error::refused("The gateway does not decrypt").hint("use the dashboard or `p2p-node get`"));
+        }
         let roots = found.roots.iter().map(Cid::to_string).collect::<Vec<_>>().join(",");
         let (path, immutable) = (request.uri.path().to_owned(), request.root.is_some());
         let mut response = match self.respond_in_format(request, found, format).await {
@@ -216,11 +223,12 @@ impl Gateway {
         for (name, value) in [(PATH, path), (ROOTS, roots)] {
             headers.extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
         }
-        let public = self.audience == Audience::Public;
         if !public {
             headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
         }
         let cache_control = match (immutable, public) {
+            // Plaintext stays out of the browser's cache on disk.
+            _ if decrypts => "no-store",
             (true, true) => "public, max-age=29030400, immutable",
             (true, false) => "private, max-age=29030400, immutable",
             (false, _) => "no-cache",

@@ -1,103 +1,125 @@
 // The page of one file or folder: preview, versions, copies and actions.
-import { byId, contentUrl, copiesText, formatSize, formatTime, get, h, icon, machineName, post, tableRow } from './node.js';
-import { address, currentRoute, parentLink } from './route.js';
+import { actionButton, notify } from './dialog.js';
+import { entryEdits, folderListing } from './folder.js';
+import { byId, contentUrl, copiesText, errorText, formatSize, formatTime, get, h, machineName, post, publisherName, tableRow } from './node.js';
+import { currentRoute, parentLink } from './route.js';
+import { removeEntry, removeInside } from './trash.js';
+import { entryAddress, findEntry, ownerOf, versionBanner, versionList } from './versions.js';
 
 const PREVIEW_BYTES = 65536;
 
-/** Address and version on display. An unrelated change of the catalogue must not restart a video. */
-let displayed;
+/** The page on display: its address, its parts, and the state of the catalogue that it was last loaded for. */
+let page;
 
 const table = (rows) => h('table', {}, h('tbody', {}, rows));
-const errorText = (error) => h('p', { class: 'bad', role: 'alert' }, error.message);
-
-/** Returns the address of a catalogue entry. It follows new versions, unless only the CID tells the entry from another. */
-export function entryAddress(entry, entries) {
-  const query = new URLSearchParams({ machine: entry.publisher.slice(-8) });
-  if (entries.some((other) => other !== entry && other.name === entry.name && other.publisher === entry.publisher)) query.set('cid', entry.cid);
-  return address([entry.name], query.toString());
-}
-
-/** Finds the oldest match, so that a later file with the same name does not take over an address. */
-function findEntry(route, entries) {
-  const { machine = '', cid = '' } = Object.fromEntries(new URLSearchParams(route.query));
-  return entries.findLast((entry) => entry.name === route.path[0] && entry.publisher.endsWith(machine) && entry.cid.endsWith(cid));
-}
 
 /** Shows the file or folder at the current address. `entries` is the catalogue, newest first. */
 export function showEntry(entries) {
   const route = currentRoute();
+  if (page?.hash !== location.hash) page = createPage(route);
+  if (!page) return;
+  const namesakes = entries.filter(({ name }) => name.normalize() === route.path[0].normalize());
+  const state = JSON.stringify(namesakes, ['publisher', 'version', 'cid', 'others']);
+  if (page.state === state) return;
+  const loading = Object.assign(page, { state });
+  const isLatest = () => page === loading && page.state === state;
+  loadItem(route, namesakes).then((loaded) => isLatest() && fillPage(route, loaded)).catch((error) => {
+    if (!isLatest()) return;
+    page = createPage(route);
+    const link = (line) => h('p', {}, h('a', { href: entryAddress(line) }, `${line.name} from ${machineName(...ownerOf(line))}`));
+    page.preview.replaceChildren(errorText(error), ...namesakes.map(link), h('a', { href: '#trash' }, 'Look in the trash'));
+  });
+}
+
+function createPage(route) {
   const { path } = route;
-  const entry = findEntry(route, entries);
-  const key = `${location.hash} ${entry?.cid} ${entry?.version}`;
-  if (displayed === key) return;
-  displayed = key;
   byId('entry').replaceChildren();
-  if (!path.length) return;
+  if (!path.length) return undefined;
   const parents = ['Files', ...path.slice(0, -1)].flatMap((name, depth) => [h('a', parentLink(route, depth), name), ' / ']);
-  const actions = h('div', { class: 'actions' });
-  const body = h('div', {}, h('p', { class: 'muted' }, 'Loading …'));
+  const [actions, above, below] = [h('div', { class: 'actions' }), h('div'), h('div')];
+  const preview = h('div', { class: 'preview', tabindex: -1 }, h('p', { class: 'muted' }, 'Loading …'));
   byId('entry').append(
     h('div', { class: 'toolbar' },
       h('a', { id: 'back', class: 'button', ...parentLink(route, path.length - 1) }, '‹ Back'),
       h('div', { class: 'title' }, h('div', { class: 'breadcrumbs' }, parents), h('h2', { id: 'entry-title' }, path.at(-1))),
       actions),
-    body);
-  fillEntry(route, entry, actions, body).catch((error) => body.replaceChildren(errorText(error)));
+    above, preview, below);
+  const { hash } = location;
+  return { hash, actions, above, preview, below, leave: () => location.hash === hash && history.back() };
 }
 
-async function fillEntry(route, entry, actions, body) {
+/** Loads the entry, the file or folder in it, and a folder's lines or else the error that they gave. */
+async function loadItem(route, namesakes) {
+  const missing = new Error('There is no such file or folder. It may have been removed.');
+  const entry = await findEntry(route, namesakes);
+  if (!entry) throw missing;
   const inside = route.path.slice(1);
+  // Only a name gives the key and the original file name. A CID can be cached, and outlasts its version.
+  const base = inside.length && entry.kind !== 'encrypted' ? entry.cid : entry.source;
+  const list = (path) => get('ls-inside', { reference: [base, ...path].join('/') });
   let item = entry;
-  if (entry && inside.length) {
-    const siblings = await get('ls-inside', { reference: [entry.cid, ...inside.slice(0, -1)].join('/') });
-    item = siblings.find(({ name }) => name === inside.at(-1));
+  if (inside.length) {
+    const siblings = await list(inside.slice(0, -1));
+    item = siblings.find(({ name }) => name === inside.at(-1)) ?? siblings.find(({ name }) => name.normalize() === inside.at(-1).normalize());
   }
-  if (!item) throw new Error('There is no such file or folder. It may have been removed.');
-  const reference = [entry.cid, ...inside].join('/');
-  if (item.kind === 'file') actions.append(h('a', { class: 'button primary', href: contentUrl(reference, { download: true }) }, 'Download'));
-  if (item.kind === 'directory') actions.append(h('a', { class: 'button primary', href: contentUrl(reference, { format: 'tar' }) }, 'Download .tar'));
-  const preview = h('div', { class: 'preview' }, h('p', { class: 'muted' }, 'Loading …'));
-  const versions = h('div');
-  body.replaceChildren(
-    h('p', { class: 'muted' }, `${formatSize(item.size)} · added on ${machineName(entry.publisher, entry.publisher_label)}, ${formatTime(entry.updated)}`),
-    preview, versions, h('h3', {}, 'Copies'), copiesSection(reference),
-    h('details', {}, h('summary', {}, 'Details'), h('p', {}, 'CID: ', h('code', {}, item.cid))));
-  if (!inside.length) addEntryActions(entry, actions, versions);
-  preview.replaceChildren(await renderPreview(route, reference, item).catch(errorText));
-}
-
-/** Adds the actions and versions, which apply only to a whole entry. */
-function addEntryActions(entry, actions, versions) {
-  const name = `${entry.publisher}/${entry.name}`;
-  // An unnamed entry is listed under its file name, but is identified by its CID.
-  const lines = get('history', { reference: name }).then((all) => (all[0]?.cid === entry.cid ? all : []), () => []);
-  const remove = async ({ target }) => {
-    if (!confirm(`Remove ${entry.name} from every machine?`)) return;
-    const { hash } = location;
-    const removed = await runAction(target, 'rm', { references: [(await lines).length ? name : entry.cid] }, 'Removed.');
-    if (removed && location.hash === hash) history.back();
-  };
-  const pin = ({ target }) => runAction(target, 'pin', { reference: entry.cid }, 'Pinned.');
-  actions.append(h('button', { onclick: pin, title: 'Keep a whole copy on the machine that serves this page' }, 'Pin'), h('button', { class: 'danger', onclick: remove }, 'Remove'));
-  const restore = (line) => ({ target }) => runAction(target, 'restore', { reference: `${name}@${line.version}` }, 'Restored.');
-  const row = (line, index) => tableRow(`Version ${line.version}`, formatTime(line.time), line.removed ? 'removed' : formatSize(line.size),
-    index === 0 ? 'current' : line.removed ? '' : h('button', { onclick: restore(line) }, 'Restore'));
-  lines.then((all) => all.length > 1 && versions.append(h('h3', {}, 'Versions'), table(all.map(row))));
-}
-
-/** Runs a button's command and shows the outcome in its place. Returns whether it succeeded. */
-async function runAction(button, command, body, success) {
-  button.disabled = true;
-  button.parentNode.querySelector('.bad')?.remove();
+  if (!item) throw missing;
+  const reference = [base, ...inside].join('/');
+  const hasKey = item.kind === 'encrypted' && entry.source !== entry.cid;
+  if (item.kind !== 'directory' && !hasKey) return { entry, item, reference };
   try {
-    await post(command, body);
-    button.replaceWith(h('span', { class: 'good', role: 'status' }, success));
-    return true;
+    const lines = await list(inside);
+    // A file is listed as itself.
+    return { entry, reference, lines, item: lines[0]?.cid === item.cid ? lines[0] : { ...item, kind: 'directory' } };
   } catch (error) {
-    button.disabled = false;
-    button.parentNode.append(errorText(error));
-    return false;
+    // What cannot be read can still be removed, or replaced by an earlier version.
+    return { entry, item, reference, error };
   }
+}
+
+function fillPage(route, loaded) {
+  const { entry, item, reference } = loaded;
+  const inside = route.path.slice(1);
+  const focused = document.activeElement;
+  page.actions.replaceChildren(...actionsFor(inside, loaded));
+  const facts = `${formatSize(item.size)}${entry.kind === 'encrypted' ? ' · encrypted' : ''} · added on ${publisherName(entry)}, ${formatTime(entry.time)}`;
+  page.above.replaceChildren(h('p', { class: 'muted' }, facts), versionBanner(entry) ?? '');
+  fillPreview(route, loaded);
+  const edits = entry.editable && !inside.length ? [h('h3', {}, item.kind === 'directory' ? 'This folder' : 'This file'), entryEdits(entry, page.leave)] : [];
+  page.below.replaceChildren(...edits, (!inside.length && versionList(entry)) || '', h('h3', {}, 'Copies'), copiesSection(reference),
+    h('details', {}, h('summary', {}, 'Details'), h('p', {}, 'CID: ', h('code', {}, item.cid))));
+  if (focused.isConnected) return;
+  const successor = [...page.preview.querySelectorAll('[data-focus]')].find(({ dataset }) => dataset.focus === focused.dataset.focus);
+  (successor?.offsetParent ? successor : page.preview).focus({ preventScroll: true });
+}
+
+function fillPreview(route, { entry, item, reference, lines, error }) {
+  const own = page;
+  const file = item.kind === 'file' && item.cid;
+  // A change to another file must not restart a video.
+  if (file && own.file === file) return;
+  own.file = file;
+  const show = (content) => own.file === file && own.preview.replaceChildren(content);
+  if (error) show(errorText(error));
+  else if (file) filePreview(reference, item).catch(errorText).then(show);
+  else if (item.kind === 'directory') show(folderListing(route, entry, lines));
+  else show(h('p', {}, item.kind === 'encrypted' ? 'This is encrypted and has no name. Read it with p2p-node get and its key.' : 'This is a symbolic link.'));
+}
+
+function actionsFor(inside, { entry, item, reference }) {
+  const download = (text, query) => h('a', { class: 'button primary', href: contentUrl(reference, query) }, text);
+  const pin = async () => notify(`Pinned ${entry.name}.`, await post('pin', { reference: entry.cid }));
+  const remove = async () => {
+    const { leave } = page;
+    await (inside.length ? removeInside(entry, inside.slice(0, -1), [item.name]) : removeEntry(entry));
+    leave();
+  };
+  return [
+    item.kind === 'file' && download('Download', { download: true }),
+    item.kind === 'directory' && download('Download .tar', { format: 'tar' }),
+    !inside.length && actionButton('Pin', pin, { title: 'Keep a whole copy on the machine that serves this page' }),
+    (inside.length ? entry.editable : entry.changeable && entry.isCurrent)
+      && actionButton(item.kind === 'directory' ? 'Remove folder' : 'Remove', remove, { class: 'danger' }),
+  ].filter(Boolean);
 }
 
 /** Counts copies only on request, because that asks the machines about every chunk. */
@@ -116,15 +138,6 @@ function copiesSection(reference) {
   };
   section.append(h('button', { onclick: check }, 'Check the copies'));
   return section;
-}
-
-async function renderPreview({ path, query }, reference, item) {
-  if (item.kind === 'file') return filePreview(reference, item);
-  if (item.kind !== 'directory') return h('p', {}, item.kind === 'encrypted' ? 'This is encrypted. Read it with p2p-node get.' : 'This is a symbolic link.');
-  const lines = await get('ls-inside', { reference });
-  lines.sort((a, b) => (b.kind === 'directory') - (a.kind === 'directory'));
-  const link = (line) => h('a', { href: address([...path, line.name], query) }, icon(line.kind), h('span', {}, line.name), h('span', { class: 'muted' }, formatSize(line.size)));
-  return lines.length ? h('div', { class: 'listing' }, lines.map(link)) : h('p', { class: 'muted' }, 'This folder is empty.');
 }
 
 /** Shows an image, video, audio or text, by the content type that the daemon sends. */

@@ -46,7 +46,7 @@ function onSnapshot(snapshot) {
   const causes = [status.alone, status.wrong_clock].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);
   showVerdict(level, summary, [...explanation, ...causes]);
   showNetwork(snapshot);
-  showProgress(snapshot.uploads);
+  showProgress(snapshot);
 }
 
 function connect() {

@@ -9,11 +9,13 @@ export function h(tag, attributes = {}, ...children) {
     if (name.startsWith('on')) element.addEventListener(name.slice(2), value);
     else element.setAttribute(name, value === true ? '' : value);
   }
-  element.append(...children.flat().filter((child) => child !== null && child !== undefined));
+  for (const child of children.flat()) if (child !== null && child !== undefined) element.append(child);
   return element;
 }
 
 export const byId = (id) => document.getElementById(id);
+
+export const errorText = (error) => h('p', { class: 'bad', role: 'alert' }, error.message);
 
 export const tableRow = (...cells) => h('tr', {}, cells.map((cell) => h('td', {}, cell)));
 
@@ -44,8 +46,8 @@ async function parseLines(response) {
 }
 
 /** Runs a read-only command. */
-export async function get(command, query = {}) {
-  return parseLines(await fetch(`/api/v1/${command}?${new URLSearchParams(query)}`));
+export async function get(command, query = {}, signal = undefined) {
+  return parseLines(await fetch(`/api/v1/${command}?${new URLSearchParams(query)}`, { signal }));
 }
 
 /** Runs a command that changes something. */
@@ -91,6 +93,11 @@ export function formatTime(text) {
 
 export const plural = (count, noun) => `${count} ${noun}${count === 1 ? '' : 's'}`;
 
+export const itemsText = (names) => (names.length === 1 ? names[0] : plural(names.length, 'item'));
+
+/** Joins the warnings in a command's lines, except that about fresh reads: the page makes none, and its header says who is away. */
+export const warningsText = (lines) => [...new Set(lines.flatMap((line) => line.short ?? line.warnings ?? []))].filter((text) => !text.includes('--fresh')).join(' ');
+
 /** Returns a sentence and a CSS class for the confirmed copies of one file or folder. */
 export function copiesText({ min, wanted }) {
   if (min === 0) return ['Some of it has no confirmed copy', 'bad'];
@@ -109,3 +116,5 @@ export const icon = (kind) => h('svg', { viewBox: '0 0 16 16', class: 'icon', ro
 
 /** Returns a machine's label, or else the end of its id. */
 export const machineName = (id, label) => label || `…${id.slice(-8)}`;
+
+export const publisherName = (line) => machineName(line.publisher, line.publisher_label);

@@ -1,7 +1,7 @@
-// Page addresses: `#content/NAME/folder/file?machine=…`, `#network` and `#machine`.
+// Page addresses: `#content/NAME/folder/file?machine=…`, `#trash`, `#network` and `#machine`.
 //
 // The history entries before a file or folder are always its parents, so the browser's Back goes up one level.
-const VIEWS = ['content', 'network', 'machine'];
+const VIEWS = ['content', 'trash', 'network', 'machine'];
 
 let previous;
 
@@ -14,7 +14,7 @@ function decode(part) {
   }
 }
 
-/** Parses the current address. `query` distinguishes entries with the same name. */
+/** Parses the current address. `query` distinguishes entries with the same name, and may choose a version. */
 export function currentRoute() {
   const [text, query = ''] = location.hash.slice(1).split('?');
   const [first, ...path] = text.split('/').filter(Boolean).map(decode);

@@ -1,8 +1,15 @@
 // Uploads files as a tar archive. The browser reads them while it sends, so no file is held in memory.
-import { byId, copiesText, formatSize, h } from './node.js';
+import { actionButton, notifyError } from './dialog.js';
+import { byId, copiesText, formatSize, h, post, warningsText } from './node.js';
 
 const BLOCK = 512;
+/** A browser has six connections to a host, and the page needs some for itself. */
+const MAX_RUNNING = 3;
+/** How long the daemon waits for an answer before it keeps both. */
+const ASK_SECONDS = 30;
 const running = new Map();
+/** Functions that start the uploads that wait for their turn. */
+const waiting = new Set();
 const encoder = new TextEncoder();
 
 /** Builds a tar header (POSIX ustar). */
@@ -45,66 +52,116 @@ function archive(items) {
   return new Blob([...items.flatMap(({ path, file }) => entry(path, file)), new Uint8Array(2 * BLOCK)]);
 }
 
-/** Uploads one file or folder, and shows progress until all copies are confirmed. */
-function send(name, items) {
-  const job = `${Date.now()}-${running.size}-${name.slice(0, 16).replace(/[^\w]/g, '')}`;
+function startWaiting() {
+  for (const start of waiting) {
+    if (running.size >= MAX_RUNNING) return;
+    waiting.delete(start);
+    start();
+  }
+}
+
+/** Returns a sentence and a CSS class for the daemon's response to an upload. */
+function outcomeText({ responseText, status }) {
+  let lines;
+  try {
+    lines = responseText.trim().split('\n').map((text) => JSON.parse(text));
+  } catch {
+    // A proxy, or the check of the login, answers in its own way.
+    return [`The upload failed with status ${status}.`, 'bad'];
+  }
+  const [{ error, short, replicas, unchanged }] = lines;
+  if (error) return [[error.message, error.hint].filter(Boolean).join('; '), 'bad'];
+  const numbered = lines.map((line) => line.stored_as.split('/').at(-1)).filter((name, index) => name.normalize() !== lines[index].path.normalize());
+  const renamed = numbered.length ? (lines.length > 1 ? `, ${numbered.length} under a numbered name` : ` as ${numbered[0]}`) : '';
+  const place = unchanged ? `Already there${renamed}. ` : renamed && `Added${renamed}. `;
+  const warnings = warningsText(lines);
+  const [text, style] = warnings ? [warnings, short ? 'bad' : 'warning'] : copiesText(replicas);
+  return [place + text, style];
+}
+
+/** Uploads a file, a folder or a batch, and shows progress until all copies are confirmed. */
+function send(name, items, query) {
+  const job = crypto.getRandomValues(new Uint32Array(2)).join('-');
   const total = items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0);
   const request = new XMLHttpRequest();
-  const [state, bar] = [h('span', { class: 'muted' }, 'sending'), h('progress', { max: 1, value: 0, 'aria-label': name })];
-  const cancel = h('button', { onclick: () => request.abort() }, 'Cancel');
-  const line = h('li', {}, h('span', {}, `${name} `, state), cancel, bar);
+  const [state, bar] = [h('span', { class: 'muted' }, 'waiting'), h('progress', { max: 1, value: 0, 'aria-label': name })];
+  const cancelled = () => end('Cancelled; nothing was added.', 'muted');
+  const buttons = h('div', { class: 'buttons' }, h('button', { onclick: () => (waiting.delete(start) ? cancelled() : request.abort()) }, 'Cancel'));
+  const line = h('li', {}, h('span', {}, `${name} `, state), buttons, bar);
   byId('uploads').append(line);
-  running.set(job, { state, bar, total });
   const end = (text, style) => {
     running.delete(job);
     state.textContent = text;
     state.className = style;
+    line.className = style === 'bad' ? '' : 'done';
     bar.remove();
-    cancel.replaceWith(h('button', { 'aria-label': 'Dismiss', onclick: () => line.remove() }, '✕'));
+    buttons.replaceChildren(h('button', { 'aria-label': 'Dismiss', onclick: () => (style === 'bad' ? line.remove() : dismissDone()) }, '✕'));
+    startWaiting();
+  };
+  const start = () => {
+    running.set(job, { line, state, bar, buttons, total, batch: query.batch, merges: query.into && items[0].path.includes('/') });
+    request.open('POST', `/api/v1/upload?${new URLSearchParams({ job, ...query })}`);
+    request.setRequestHeader('content-type', 'application/x-tar');
+    request.send(archive(items));
   };
   request.upload.addEventListener('progress', (event) => {
     bar.value = event.loaded / event.total / 2;
     state.textContent = `sending: ${formatSize(event.loaded)} of ${formatSize(event.total)}`;
   });
-  request.addEventListener('load', () => {
-    const lines = request.responseText.split('\n').filter(Boolean).map((text) => JSON.parse(text));
-    const failed = lines.find((item) => item.error)?.error;
-    const short = lines.find((item) => item.short)?.short;
-    if (failed) end([failed.message, failed.hint].filter(Boolean).join('; '), 'bad');
-    else if (short) end(short, 'bad');
-    else {
-      const [{ replicas, warnings }] = lines;
-      const [text, style] = copiesText(replicas);
-      end(warnings?.join(' ') ?? text, warnings ? 'warning' : style);
-    }
-  });
+  request.addEventListener('load', () => end(...outcomeText(request)));
   request.addEventListener('error', () => end('The upload failed. Check that the machine is running and has space.', 'bad'));
-  request.addEventListener('abort', () => end('Cancelled; nothing was added.', 'muted'));
-  request.open('POST', `/api/v1/upload?${new URLSearchParams({ job })}`);
-  request.setRequestHeader('content-type', 'application/x-tar');
-  request.send(archive(items));
+  request.addEventListener('abort', cancelled);
+  waiting.add(start);
+  startWaiting();
 }
 
-/** Shows the daemon's progress on uploads that it has received completely. */
-export function showProgress(uploads) {
-  for (const [job, { state, bar, total }] of running) {
-    const current = uploads[job];
+/** Dismisses all finished uploads at once, except the failed ones. */
+function dismissDone() {
+  for (const line of byId('uploads').querySelectorAll('.done')) line.remove();
+}
+
+/** Shows or withdraws the question whether an upload is the next version. */
+function showQuestion(job, { line, state, buttons, merges }, open) {
+  if (line.classList.contains('question') === open) return;
+  line.classList.toggle('question', open);
+  const question = merges ? 'Replace the files in it that differ?' : 'Is this its next version?';
+  state.textContent = open ? `exists with other content. ${question} Without an answer both are kept.` : 'making copies';
+  const answer = (text, replace) => actionButton(text, () => post('upload/answer', { job, replace }));
+  buttons.replaceChildren(...(open ? [answer('Keep both', false), answer(merges ? 'Replace' : 'Next version', true)] : []));
+  if (open && !document.activeElement.matches('input')) buttons.firstChild.focus();
+}
+
+/** Shows the daemon's progress on uploads that it has received completely, and its questions about them. */
+export function showProgress({ uploads, questions }) {
+  for (const [job, upload] of running) {
+    showQuestion(job, upload, questions.includes(job));
+    const [{ state, bar, total }, current] = [upload, uploads[job]];
     if (!current?.bytes) continue;
+    // The daemon counts each item of a batch anew.
+    if (upload.batch) {
+      bar.removeAttribute('value');
+      state.textContent = 'making copies';
+      continue;
+    }
     bar.value = 0.5 + current.bytes / Math.max(1, total) / 2;
     state.textContent = `making copies: ${formatSize(current.bytes)} of ${formatSize(total)}`;
   }
 }
 
-/** Starts one upload for each top-level file or folder. */
-function add(items) {
-  const groups = new Map();
-  for (const item of items) {
-    const top = item.path.split('/')[0];
-    groups.set(top, [...(groups.get(top) ?? []), item]);
+/** Returns the reference of the open folder, if it can be changed. */
+const openFolder = () => document.querySelector('[data-into]')?.dataset.into;
+
+/** Uploads groups, each a file or a folder's items: into a folder as one version, or else each under its own name. */
+function add(groups, into) {
+  if (groups.length && !into && byId('content').hidden) location.hash = '#content';
+  dismissDone();
+  if (into && groups.length > 1) {
+    const wrapped = groups.flatMap((items, index) => items.map(({ path, file }) => ({ path: `${String(index).padStart(6, '0')}/${path}`, file })));
+    send(`${groups.length} items`, wrapped, { into, batch: true });
+    return;
   }
-  // Progress is shown above the list of all files.
-  if (byId('content').hidden) location.hash = '#content';
-  for (const [top, inside] of groups) send(top, inside);
+  const query = { ...(into ? { into } : { named: true }), ask: groups.length === 1 ? ASK_SECONDS : 0 };
+  for (const items of groups) send(items[0].path.split('/')[0], items, query);
 }
 
 /** Lists a dropped entry recursively. Folders are included, so that empty ones are kept. */
@@ -124,7 +181,9 @@ byId('add-files').addEventListener('click', () => byId('files').click());
 byId('add-folder').addEventListener('click', () => byId('folder').click());
 for (const input of [byId('files'), byId('folder')]) {
   input.addEventListener('change', () => {
-    add([...input.files].map((file) => ({ path: file.webkitRelativePath || file.name, file })));
+    const items = [...input.files].map((file) => ({ path: file.webkitRelativePath || file.name, file }));
+    // Files are not grouped by name, because a phone gives all its pictures the same.
+    add(items[0]?.path.includes('/') ? [items] : items.map((item) => [item]), openFolder());
     input.value = '';
   });
 }
@@ -133,9 +192,10 @@ addEventListener('dragover', (event) => {
   byId('drop').hidden = false;
 });
 addEventListener('dragleave', (event) => { byId('drop').hidden = event.relatedTarget === null; });
-addEventListener('drop', async (event) => {
+addEventListener('drop', (event) => {
   event.preventDefault();
   byId('drop').hidden = true;
   const dropped = [...event.dataTransfer.items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
-  for (const item of dropped) add(await walk(item));
+  const into = openFolder();
+  Promise.all(dropped.map((item) => walk(item))).then((groups) => add(groups, into), notifyError);
 });

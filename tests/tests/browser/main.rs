@@ -1,5 +1,7 @@
 //! Tests of the dashboard in a real browser. They are reported as ignored without Chromium and chromedriver.
 
+mod editing;
+
 use std::{env, fs, process::ExitCode};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
@@ -25,6 +27,12 @@ fn main() -> ExitCode {
         trial("files_machines_and_verdict_are_shown", browse_catalogue),
         trial("phone_has_an_address_for_each_file_and_keeps_actions_in_view", phone_navigation),
         trial("file_can_be_uploaded_and_removed", upload_and_remove),
+        trial("name_is_one_row_and_versions_changed_apart_can_be_chosen", editing::shared_name),
+        trial("removal_on_any_machine_can_be_undone_or_restored", editing::trash),
+        trial("upload_asks_about_a_taken_name_or_keeps_both", editing::taken_names),
+        trial("encrypted_names_open_for_members", editing::encrypted),
+        trial("folder_is_edited_by_keyboard_at_a_phones_width", editing::edit_folder),
+        trial("search_finds_files_within_folders", editing::search),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
     ];
@@ -113,7 +121,7 @@ fn browse_catalogue() {
     browser.click("#copies button", "Check the copies");
     browser.wait_for_text("#copies .good", "Safe on 3 machines");
     browser.wait_for_text("#state", "Safe on 3 machines");
-    browser.set_viewport(1100, 700);
+    browser.set_viewport(1100, 830);
     save_screenshot(&browser, "entry");
     browser.set_viewport(390, 780);
     save_screenshot(&browser, "phone");
@@ -297,7 +305,7 @@ fn upload_and_remove() {
     browser.click("button", "Add another machine");
     browser.wait_for_text(".join code", "p2p-node daemon --join ");
     browser.wait("the QR code is shown", "document.querySelector('.join img')?.naturalWidth > 0");
-    browser.choose_file("#files", &file);
+    browser.choose_files("#files", &[&file]);
     browser.wait(
         "the upload is shown as safe",
         "document.querySelector('#uploads .good')?.textContent.startsWith('Safe on 3 machines')",
@@ -306,7 +314,7 @@ fn upload_and_remove() {
     let listed = cluster[2].json_lines(["ls"]);
     assert_eq!((listed.len(), &listed[0]["name"]), (1, &"a film.bin".into()));
     cluster[2].assert_serves(&text(&listed[0]["cid"]), &file);
-    browser.run("document.querySelector('.row').click(); window.confirm = () => true");
+    browser.click(".row", "a film.bin");
     browser.click("#entry button", "Remove");
     wait_until("the entry is removed on the peer", TIMEOUT, || {
         let listed = cluster[2].json_lines(["ls"]);
