@@ -267,7 +267,8 @@ impl SortedChunks {
         Ok(taken)
     }
 
-    /// Builds the listing and passes any chunks of its flat manifest to `put`. Also returns the number of listed chunks.
+    /// Builds the listing and passes any chunks of its flat manifest to `put`. Also returns the number of listed
+    /// chunks.
     pub(crate) async fn into_listing<T, E: From<BlockingError>, F: Future<Output = Result<T, E>>>(
         self,
         blocking: &BlockingPool,

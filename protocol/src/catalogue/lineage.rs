@@ -50,8 +50,8 @@ pub struct Lineage {
     pub origins: BTreeSet<TimelineOrigin>,
     /// For each other publisher, the highest version that this one replaces.
     pub continues: BTreeMap<ShortPublisher, u64>,
-    /// An earlier version of the same publisher that this one does not replace.
-    pub spares: Option<u64>,
+    /// Heads that this version does not replace, although it replaces higher versions of their publishers.
+    pub spares: BTreeSet<(ShortPublisher, u64)>,
     /// Whether the publisher knew of a head that it did not continue, and which takes precedence.
     pub yields: bool,
     /// Whether this is a *mark*, which puts what it continues into the trash.
@@ -76,7 +76,7 @@ impl Lineage {
             return Vec::new();
         }
         let mut bytes = vec![TAG, u8::from(self.yields) * YIELDS + u8::from(self.trash) * TRASH];
-        put_varint(&mut bytes, self.spares.unwrap_or(0));
+        put_pairs(&mut bytes, self.spares.iter().copied());
         put_pairs(&mut bytes, self.origins.iter().map(|origin| (origin.founder, origin.generation)));
         put_pairs(&mut bytes, self.continues.iter().map(|(publisher, version)| (*publisher, *version)));
         bytes
@@ -87,12 +87,12 @@ impl Lineage {
     pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = bytes.strip_prefix(&[TAG])?;
         let [flags] = take(&mut rest).ok()?;
-        let spares = Some(take_varint(&mut rest)?).filter(|version| *version > 0);
         let mut pairs = || -> Option<Vec<_>> {
             (0..take_varint(&mut rest)?)
                 .map(|_| Some((ShortPublisher(take(&mut rest).ok()?), take_varint(&mut rest)?)))
                 .collect()
         };
+        let spares = pairs()?.into_iter().collect();
         let origins = pairs()?.into_iter().map(|(founder, generation)| TimelineOrigin { founder, generation });
         let (origins, continues) = (origins.collect(), pairs()?.into_iter().collect());
         let lineage = Self { origins, continues, spares, yields: flags & YIELDS != 0, trash: flags & TRASH != 0 };
@@ -131,12 +131,18 @@ impl Publication {
 
     /// Returns whether this version directly replaces `other`, a version of the same timeline.
     pub fn continues(&self, other: &Self) -> bool {
-        other.version < self.version
-            && if other.publisher == self.publisher {
-                self.lineage.spares != Some(other.version)
-            } else {
-                self.lineage.continues.get(&(&other.publisher).into()).is_some_and(|last| other.version <= *last)
-            }
+        other.version < self.version && self.includes(other.place())
+    }
+
+    /// Returns the publisher and number, as lineages refer to them.
+    pub(super) fn place(&self) -> (ShortPublisher, u64) {
+        ((&self.publisher).into(), self.version)
+    }
+
+    /// Returns whether `place` is this version or one that it replaces.
+    fn includes(&self, place: (ShortPublisher, u64)) -> bool {
+        (place == self.place() || !self.lineage.spares.contains(&place))
+            && self.continued().chain([self.place()]).any(|(publisher, last)| publisher == place.0 && place.1 <= last)
     }
 }
 
@@ -148,6 +154,8 @@ pub struct BaseVersion {
     pub(super) origins: BTreeSet<TimelineOrigin>,
     /// The version itself and what it continues.
     pub(super) versions: BTreeMap<ShortPublisher, u64>,
+    /// The exceptions to `versions`.
+    pub(super) spares: BTreeSet<(ShortPublisher, u64)>,
 }
 
 impl BaseVersion {
@@ -159,13 +167,16 @@ impl BaseVersion {
     }
 
     pub(super) fn empty(root: Cid, origins: impl IntoIterator<Item = TimelineOrigin>) -> Self {
-        Self { root, origins: origins.into_iter().collect(), versions: BTreeMap::new() }
+        Self { root, origins: origins.into_iter().collect(), versions: BTreeMap::new(), spares: BTreeSet::new() }
     }
 
     /// Adds `version` and all that it continues.
     pub fn join(&mut self, version: &Publication) {
         self.origins.extend(version.origins());
-        for (publisher, number) in version.continued().chain([((&version.publisher).into(), version.version)]) {
+        self.spares.retain(|spared| !version.includes(*spared));
+        let is_new = |(publisher, number): &&(ShortPublisher, u64)| self.versions.get(publisher) < Some(number);
+        self.spares.extend(version.lineage.spares.iter().filter(is_new).filter(|spared| spared.1 < version.version));
+        for (publisher, number) in version.continued().chain([version.place()]) {
             let highest = self.versions.entry(publisher).or_default();
             *highest = number.max(*highest);
         }
@@ -178,14 +189,19 @@ impl BaseVersion {
 
     /// Encodes the base for a node's own records.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let lineage = Lineage { origins: self.origins.clone(), continues: self.versions.clone(), ..Lineage::default() };
+        let lineage = Lineage {
+            origins: self.origins.clone(),
+            continues: self.versions.clone(),
+            spares: self.spares.clone(),
+            ..Lineage::default()
+        };
         [&self.root.to_bytes()[..], &lineage.encode()].concat()
     }
 
     /// Decodes the output of [`to_bytes`](Self::to_bytes).
     pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
         let root = take_cid(&mut bytes)?;
-        let (Lineage { origins, continues, .. }, _) = Lineage::decode(bytes)?;
-        Some(Self { root, origins, versions: continues })
+        let (Lineage { origins, continues, spares, .. }, _) = Lineage::decode(bytes)?;
+        Some(Self { root, origins, versions: continues, spares })
     }
 }

@@ -75,7 +75,8 @@ pub fn republish(retained: &[Publication], floor: u64, mut displaced: Vec<Displa
             None => publication.removed,
         };
         if !is_redundant {
-            // Numbers count the versions only of a name that one machine writes. Otherwise the next add drops the excess.
+            // Numbers count the versions only of a name that one machine writes. Otherwise the next add drops the
+            // excess.
             let is_plain = retained.iter().chain([publication]).all(|version| version.lineage.is_empty())
                 && retained.windows(2).all(|pair| pair[0].version - 1 == pair[1].version);
             plan.push(publication, if is_plain { *keep } else { 0 });

@@ -54,7 +54,7 @@ pub struct Timeline {
 }
 
 impl SharedName {
-    /// Sorts `versions`, given in any order, into timelines. Takes O(n log n).
+    /// Sorts `versions`, given in any order, into timelines.
     pub fn new(mut versions: Vec<Publication>, is_excluded: impl Fn(&PeerId) -> bool) -> Self {
         versions.sort_unstable_by_key(|version| Reverse((version.version, version.publisher)));
         let count = |highest, next: &Publication| if next.version - highest > MAX_GAP { highest } else { next.version };
@@ -139,23 +139,18 @@ fn group_by_origin(versions: Vec<Publication>) -> impl Iterator<Item = Vec<Publi
 
 impl Timeline {
     fn new(versions: Vec<Publication>, trust: &VersionTrust) -> Self {
-        let mut continued: BTreeMap<ShortPublisher, u64> = BTreeMap::new();
-        // By publisher, the version that all its higher ones spare.
-        let mut spared: BTreeMap<ShortPublisher, Option<u64>> = BTreeMap::new();
+        // By publisher, the versions that may continue some of its own. The first normally decides.
+        let mut later: BTreeMap<ShortPublisher, Vec<&Publication>> = BTreeMap::new();
         let mut heads = Vec::new();
         // One pass suffices, because a version continues only lower numbers.
         for (index, version) in versions.iter().enumerate() {
-            let publisher = ShortPublisher::from(&version.publisher);
             if version.is_content()
-                && spared.get(&publisher).is_none_or(|spared| *spared == Some(version.version))
-                && continued.get(&publisher).is_none_or(|last| *last < version.version)
+                && !later.get(&version.place().0).into_iter().flatten().any(|new| new.continues(version))
             {
                 heads.push(index);
             }
-            let spares = version.lineage.spares;
-            spared.entry(publisher).or_insert(spares).take_if(|spared| Some(*spared) != spares);
-            for (other, number) in version.continued().filter(|_| trust.covers(version)) {
-                continued.entry(other).and_modify(|last| *last = number.max(*last)).or_insert(number);
+            for (publisher, _) in version.continued().filter(|_| trust.covers(version)).chain([version.place()]) {
+                later.entry(publisher).or_default().push(version);
             }
         }
         if heads.iter().any(|head| trust.covers(&versions[*head])) {

@@ -42,7 +42,8 @@ impl<'a> HistoryJob<'a> {
         Self { deps, source, ranges, touched: TouchedKeys::default(), removed: false, needs_sweep: false }
     }
 
-    /// Indexes the live versions, from scratch with `rebuild`. Returns `false` if one of them could not be read in full.
+    /// Indexes the live versions, from scratch with `rebuild`. Returns `false` if one of them could not be read in
+    /// full.
     pub(super) async fn update(&mut self, rebuild: bool) -> Result<bool, StoreError> {
         let (id, catalogue, source) = (self.source.publication, self.deps.catalogue.clone(), self.source.clone());
         let read = move |table: &ReferenceTable| Ok((table.indexed_history(id)?, live_versions(&catalogue, &source)));

@@ -209,7 +209,8 @@ impl IndexerDriver {
     }
 
     /// Re-indexes the publications of a root that is no longer pinned. Outside the assigned ranges, only chunks stored
-    /// at indexing time get a reference, so a chunk fetched for the pin would be deleted, though it may be the last copy.
+    /// at indexing time get a reference, so a chunk fetched for the pin would be deleted, though it may be the last
+    /// copy.
     fn verify_unpinned(&mut self, root: &Cid) {
         let listing = self.deps.catalogue.by_root(root);
         self.inputs.push_back(IndexerInput::Verify(listing.iter().map(reference_id).collect()));

@@ -2,7 +2,7 @@
 //!
 //! Each function takes the new content as a publication of that machine, and returns `None` if no number is left.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use super::{SharedName, Timeline};
 use crate::{
@@ -10,8 +10,9 @@ use crate::{
     catalogue::{BaseVersion, Lineage, Publication, ShortPublisher, TimelineOrigin, lineage::MAX_LINEAGE_BYTES},
 };
 
-/// Maximum number of origins in a new lineage, which leaves over half of its space to the publishers.
-const MAX_ORIGINS: usize = 20;
+/// Maximum numbers of origins and spared heads in a new lineage. Together they fit even with the longest numbers.
+const MAX_ORIGINS: usize = 16;
+const MAX_SPARES: usize = 8;
 
 /// What the content of an add came from.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -42,29 +43,44 @@ impl SharedName {
         let local = content.publisher;
         let mut base = self.starting_point(&content, parent);
         let related: Vec<_> = self.timelines.iter().filter(|line| !line.origins.is_disjoint(&base.origins)).collect();
-        let trusted = || related.iter().flat_map(|line| line.versions()).filter(|other| self.trust.covers(other));
+        let trusted = related.iter().flat_map(|line| line.versions()).filter(|other| self.trust.covers(other));
 
         // A version with the same content adds nothing that the folder lacks: a restore, or an unchanged add elsewhere.
-        let same_as_base = trusted().filter(|other| other.root == base.root && !base.versions.is_empty());
+        let same_as_base = trusted.filter(|other| other.root == base.root && !base.versions.is_empty());
         let same_as_new = related.iter().flat_map(|line| line.heads()).filter(|head| head.root == content.root);
         same_as_base.chain(same_as_new).collect::<Vec<_>>().into_iter().for_each(|same| base.join(same));
 
-        // An add replaces its publisher's own heads, unless that would hide work of other machines.
-        let mut spares = None;
+        // Unnamed content that is added again comes out of the trash.
+        related.iter().filter(|line| !line.is_active()).flat_map(|line| line.versions()).for_each(|old| base.join(old));
+
+        // An add replaces its publisher's own heads, unless that would hide work of other machines. An edit does not.
+        let is_edit = matches!(parent, VersionParent::Edit(_));
+        let mut spares = BTreeSet::new();
         for line in self.active() {
             let is_related = !line.origins.is_disjoint(&base.origins);
             for head in line.heads().filter(|head| head.publisher == local) {
                 let has_past = base.has_past_of(head);
-                if is_related && !has_past && head == line.current() {
-                    spares = Some(head.version);
-                } else if is_related || has_past && !matches!(parent, VersionParent::Edit(_)) {
+                let is_apart = if is_edit {
+                    ![base.root, content.root].contains(&head.root)
+                } else {
+                    base.spares.contains(&head.place()) || !has_past && head == line.current()
+                };
+                if is_related && is_apart {
+                    spares.insert(head.place());
+                } else if is_related || has_past && !is_edit {
                     base.join(head);
                 }
             }
         }
-        // What a cancelled removal continued stays continued after its mark is dropped.
-        let marks = trusted().filter(|other| other.lineage.trash && spares.is_none());
-        marks.filter(|mark| !trusted().any(|later| later.continues(mark))).for_each(|mark| base.join(mark));
+        // What this publisher's marks and replaced versions continue must stay continued once they are dropped.
+        for line in self.timelines.iter().filter(|line| !line.origins.is_disjoint(&base.origins)).collect::<Vec<_>>() {
+            for old in line.by(local).filter(|old| !spares.contains(&old.place())) {
+                let carries = |new: &Publication| new.continues(old) && BaseVersion::of(new).has_past_of(old);
+                if !line.versions.iter().any(carries) {
+                    base.join(old);
+                }
+            }
+        }
 
         let mut next = self.numbered(content, base, Lineage { spares, ..Lineage::default() })?;
         let joined: Vec<_> = self.active().filter(|line| line.includes(&next)).collect();
@@ -115,9 +131,12 @@ impl SharedName {
 
     /// Returns a version that repeats `head` for `local`, so that it outlasts the exclusion of its publisher.
     pub fn adopt(&self, local: PeerId, head: &Publication) -> Option<Publication> {
-        let own_head = self.timeline_of(head)?.heads().find(|other| other.publisher == local);
-        let flags =
-            Lineage { spares: own_head.map(|own| own.version), trash: head.lineage.trash, ..Lineage::default() };
+        let own_heads = self.timeline_of(head)?.heads().filter(|other| other.publisher == local);
+        let flags = Lineage {
+            spares: own_heads.map(Publication::place).collect(),
+            trash: head.lineage.trash,
+            ..Lineage::default()
+        };
         self.numbered(Publication { publisher: local, ..head.clone() }, BaseVersion::of(head), flags)
     }
 
@@ -199,6 +218,14 @@ impl SharedName {
                 }
             }
         }
+        // A spared version that is not retained here may still be on its way.
+        let is_settled = |spared: &(ShortPublisher, u64)| {
+            self.versions().any(|old| old.place() == *spared || old.place().0 == spared.0 && old.floor > spared.1)
+                && !self.active().flat_map(Timeline::heads).any(|head| head.place() == *spared)
+        };
+        let inherited = base.spares.into_iter().filter(|spared| !is_settled(spared));
+        lineage.spares =
+            std::mem::take(&mut lineage.spares).into_iter().rev().chain(inherited).take(MAX_SPARES).collect();
         lineage.continues = base.versions;
         lineage.continues.remove(&(&local).into());
         lineage.continues.values_mut().for_each(|number| *number = (*number).min(version - 1));
@@ -236,7 +263,8 @@ impl SharedName {
 
         let holds = |line: &&Timeline| line.is_in_trash() || line.heads().any(|head| head.publisher == top.publisher);
         let held = foreign.into_iter().filter(holds).flat_map(|line| line.by(top.publisher)).map(|old| old.version);
-        held.chain(top.lineage.spares).fold(wanted.unwrap_or(1), u64::min).max(top.floor)
+        let spared = top.lineage.spares.iter().filter(|spared| spared.0 == top.place().0).map(|spared| spared.1);
+        held.chain(spared).fold(wanted.unwrap_or(1), u64::min).max(top.floor)
     }
 
     fn by(&self, publisher: PeerId) -> impl Iterator<Item = &Publication> {

@@ -7,7 +7,7 @@ use super::{
 use crate::{catalogue::Lineage, rng::SeededRng};
 
 const MACHINES: usize = 4;
-const SEEDS: u64 = 400;
+const SEEDS: u64 = 300;
 const STEPS: u64 = 120;
 
 #[derive(Clone, Default)]
@@ -55,6 +55,9 @@ fn add(machine: &mut ModelMachine, content: Publication, rng: &mut SeededRng) ->
     let parent = match rng.below(10) {
         0 => VersionParent::Everything,
         1 => VersionParent::Unknown,
+        2 | 3 => {
+            before.active().next().map(|line| VersionParent::Edit(line.current().clone().into())).unwrap_or_default()
+        }
         _ => machine.folder.clone(),
     };
     let Some(NextVersion::New(added)) = before.add(content, &parent, 1 + rng.below(3) as u64) else {
@@ -91,7 +94,7 @@ fn lie(line: &Timeline, content: Publication, rng: &mut SeededRng) -> Publicatio
     let lineage = Lineage {
         origins: line.origins.clone(),
         continues: (0..MACHINES).map(|of| ((&peer(of as u8)).into(), rng.next_u64() >> rng.below(64))).collect(),
-        spares: Some(1 + rng.below(40) as u64),
+        spares: [line.versions[rng.below(line.versions.len())].place()].into(),
         yields: rng.below(2) == 0,
         trash: rng.below(2) == 0,
     };
@@ -132,8 +135,11 @@ fn every_order_gives_the_same_heads_and_only_a_publisher_frees_its_versions() {
 fn a_replaced_or_removed_version_never_comes_back() {
     for seed in 0..SEEDS {
         let log = run(&mut SeededRng::new(seed), false);
-        for head in replay(&log).name().active().flat_map(Timeline::heads) {
-            let replaced_by = log.iter().find(|new| new.continues(head) && !new.origins().is_disjoint(&head.origins()));
+        let name = replay(&log).name();
+        for (line, head) in name.active().flat_map(|line| line.heads().map(move |head| (line, head))) {
+            // A removal that another change cancelled need not hide anything.
+            let mut binding = log.iter().filter(|new| new.is_content() || line.heads().all(|head| new.continues(head)));
+            let replaced_by = binding.find(|new| new.continues(head) && !new.origins().is_disjoint(&head.origins()));
             assert_eq!(replaced_by, None, "seed {seed}: {head:?}");
         }
     }

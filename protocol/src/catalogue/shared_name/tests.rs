@@ -119,6 +119,19 @@ fn an_outdated_folder_spares_what_its_machine_restored() {
 }
 
 #[test]
+fn a_change_made_apart_stays_a_head_through_the_edits_of_all_machines() {
+    let (mut node, first, mut current) = shared();
+    node.add(LAPTOP, 3, from(&first));
+    for size in 10..40 {
+        let parent = if size % 4 == 3 { from(&current) } else { VersionParent::Edit(Box::new(current)) };
+        current = node.add(LAPTOP + size as u8 % 3, size, parent);
+        assert_eq!(node.heads(), [[size, 3]]);
+    }
+    node.add(SERVER, 40, VersionParent::Everything);
+    assert_eq!(node.heads(), [[40]]);
+}
+
+#[test]
 fn unrelated_machines_keep_ten_versions_each() {
     let mut node = NameReplica::default();
     let added: Vec<_> = (0..100).map(|size| node.add(size as u8 % 5, size, VersionParent::Unknown)).collect();
@@ -208,11 +221,11 @@ fn lineage_has_one_encoding() {
     let lineage = Lineage {
         origins: [TimelineOrigin { founder: one, generation: 1 }].into(),
         continues: [(one, 5), (two, 300)].into(),
-        spares: Some(4),
+        spares: [(two, 4)].into(),
         yields: true,
         trash: false,
     };
-    let golden = [&[3, 1, 4, 1][..], &[1; 8], &[1, 2], &[1; 8], &[5], &[2; 8], &[0xac, 2]].concat();
+    let golden = [&[3, 1, 1][..], &[2; 8], &[4, 1], &[1; 8], &[1, 2], &[1; 8], &[5], &[2; 8], &[0xac, 2]].concat();
     assert_eq!(lineage.encode(), golden);
     assert_eq!(Lineage::decode(&[&golden[..], b"later"].concat()), Some((lineage, &b"later"[..])));
     for odd in [&golden[..20], &[3, 0, 0, 0, 0], &[3, 5, 0, 0, 0], &[3, 1, 0x80, 0, 0, 0], &[3, 1, 0, 0xff, 0x7f]] {
