@@ -76,7 +76,7 @@ fn refusal_distinguishes_same_named_networks_and_keep_content_works() {
         assert!(refused.contains(expected) && !refused.contains(&code), "{refused}");
     }
     let moved = laptop.run(["network", "join", &code, "--keep-content"]).ok();
-    assert!(moved.stderr.contains("3 entries with 5 versions"), "{moved}");
+    assert!(moved.stderr.contains("4 entries with 6 versions"), "the trash comes along: {moved}");
     assert_eq!(laptop.json(["network", "join", &code, "--keep-content"]).get("content"), None);
     laptop.restart();
     assert_eq!(queries.map(|command| laptop.json_lines(command)), before);

@@ -294,7 +294,7 @@ fn damaged_unassigned_copy_is_dropped_and_not_fetched() {
     let cached = roots.iter().position(|root| role(root).as_deref() == Some("cache"));
     let own = roots.iter().position(|root| role(root).as_deref() == Some("replica"));
     let (cached, own) = (cached.expect("a cached chunk"), own.expect("an assigned chunk"));
-    cluster[0].run(["rm", &roots[own]]).ok();
+    cluster[0].run(["rm", "--now", &roots[own]]).ok();
     wait_until("the chunk is unreferenced", TIMEOUT, || {
         check(role(&roots[own]).as_deref() == Some("pending"), "still referenced")
     });

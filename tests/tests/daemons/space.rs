@@ -64,7 +64,8 @@ fn machine_labels_appear_in_output_and_qualify_names() {
     });
     for node in &cluster.nodes {
         assert_eq!(node.run(["cat", "laptop/film"]).ok().text(), "of the laptop");
-        assert_eq!(node.run(["cat", "Ann's NAS/film@1"]).ok().text(), "of the NAS");
+        // The machines take their version numbers from one sequence.
+        assert_eq!(node.run(["cat", "Ann's NAS/film@2"]).ok().text(), "of the NAS");
         node.run(["history", "laptop/film"]).ok();
         node.run(["cat", "phone/film"]).failure(4, "not_found");
     }

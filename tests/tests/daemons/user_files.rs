@@ -258,16 +258,23 @@ fn a_name_that_is_not_utf8_is_skipped_or_excluded() {
 #[test]
 fn keep_going_does_not_reuse_differently_encrypted_files() {
     let node = NODE.daemon().start();
-    for (name, first, second) in
-        [("a", "-q", "--encrypt"), ("b", "--encrypt", "-q"), ("c", "--encrypt=convergent", "--encrypt=convergent")]
-    {
+    // An encrypted name keeps its key for the next add, so that add can take files over.
+    for (name, first, second, same_key) in [
+        ("a", "-q", "--encrypt", false),
+        ("b", "--encrypt", "-q", true),
+        ("c", "--encrypt=convergent", "--encrypt=convergent", false),
+    ] {
         let work = ScratchDir::new("keys");
         fs::create_dir(work.join("notes")).expect("create dir");
         fs::write(work.join("notes/a"), "kept").expect("write file");
         let add = |options| node.run_json(["add", "--keep-going", "--name", name, options, utf8(work.path())]);
         add(first).ok();
         make_unreadable(&work.join("notes"));
-        assert!(add(second).failure(1, "failed").contains("encrypted differently"));
+        if same_key {
+            assert_eq!(add(second).code, 7);
+        } else {
+            assert!(add(second).failure(1, "failed").contains("encrypted differently"));
+        }
         assert_eq!(node.run(["cat", &format!("{name}/notes/a")]).ok().text(), "kept");
     }
 }

@@ -35,7 +35,7 @@ pub enum KeepContent {
 /// Summary of the content migrated to another network.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct MigratedContent {
-    /// Number of names and unnamed roots.
+    /// Number of names and unnamed roots, including those in the trash.
     pub entries: u64,
     /// Number of versions of these entries.
     pub versions: u64,
@@ -99,7 +99,7 @@ pub async fn survey(
         }
         content.entries += 1;
         content.adopted += u64::from(current.publisher != local && !filter.former.contains(&current.publisher));
-        for publication in versions.iter().filter(|publication| !publication.removed) {
+        for publication in versions.iter().filter(|publication| publication.is_content()) {
             content.versions += 1;
             if !is_complete(store, publication).await? {
                 content.incomplete += 1;

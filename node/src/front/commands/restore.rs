@@ -79,8 +79,8 @@ fn with_gc_hint(error: Error) -> Error {
         return error;
     }
     error.hint(
-        "it may have been freed: add it again from the original files, or try again when a \
-         machine that may have it is back",
+        "removed content is freed after the trash and --gc-grace: add it again from the original files, or try again \
+         when a machine that may have it is back",
     )
 }
 
