@@ -6,6 +6,7 @@
 mod names;
 mod network;
 mod status;
+mod sync;
 
 use std::collections::BTreeMap;
 
@@ -24,6 +25,7 @@ pub use self::{
         MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusReport, TaskReport,
         TransferTotals,
     },
+    sync::{SyncLine, SyncState},
 };
 
 /// The type of an entry.
@@ -573,4 +575,7 @@ pub struct VersionLine {
     /// True if this version records the removal of the content. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
+    /// True if it is kept as the last version of its day or month. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub snapshot: bool,
 }

@@ -69,6 +69,8 @@ pub struct Settings {
     pub replicas: u8,
     /// Whether `add` skips unreadable files by default.
     pub keep_going: bool,
+    /// Whether restic may delete nothing but its locks.
+    pub append_only: bool,
     /// Settings of repair, audits and garbage collection.
     pub duty: replication::RepairConfig,
     /// Period within which every local chunk is reread; zero disables scrubbing.
@@ -182,6 +184,8 @@ pub struct PartialSettings {
     pub replicas: Option<u8>,
     /// As [`Settings::keep_going`].
     pub keep_going: Option<bool>,
+    /// As [`Settings::append_only`].
+    pub append_only: Option<bool>,
     /// As [`replication::RepairConfig::repair_delay`].
     pub repair_delay: Option<Duration>,
     /// As [`replication::RepairConfig::repair_bytes_per_second`].
@@ -233,6 +237,7 @@ impl PartialSettings {
             relay: self.relay.or(other.relay),
             replicas: self.replicas.or(other.replicas),
             keep_going: self.keep_going.or(other.keep_going),
+            append_only: self.append_only.or(other.append_only),
             repair_delay: self.repair_delay.or(other.repair_delay),
             repair_rate: self.repair_rate.or(other.repair_rate),
             audit_interval: self.audit_interval.or(other.audit_interval),
@@ -313,6 +318,7 @@ impl Settings {
             relay: partial.relay,
             replicas: partial.replicas.unwrap_or(DEFAULT_REPLICAS),
             keep_going: partial.keep_going.unwrap_or(false),
+            append_only: partial.append_only.unwrap_or(false),
             capacity_bytes: partial.capacity_bytes,
             catalogue_entries: partial.catalogue_entries,
             network: partial.network,

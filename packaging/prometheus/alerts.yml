@@ -81,3 +81,10 @@ groups:
         annotations:
           summary: The catalogue of {{ $labels.instance }} is full
           description: Restart every daemon with a higher value for --catalogue-entries.
+      - alert: P2pNodeChangesWait
+        expr: p2p_node_sync_attention + p2p_node_unpublished_names > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Changes on {{ $labels.instance }} are not saved
+          description: Run `p2p-node status` there to see why.

@@ -174,3 +174,18 @@ tests:
               summary: "The catalogue of nas is full"
               description: "Restart every daemon with a higher value for --catalogue-entries."
       - {alertname: P2pNodeCatalogueFull, eval_time: 101m}
+  - name: the deletions of a synced folder wait until they are confirmed
+    interval: 1m
+    input_series:
+      - {series: 'p2p_node_sync_attention{instance="nas"}', values: "0x9 1x89 0x60"}
+      - {series: 'p2p_node_unpublished_names{instance="nas"}', values: "0x160"}
+    alert_rule_test:
+      - {alertname: P2pNodeChangesWait, eval_time: 69m}
+      - alertname: P2pNodeChangesWait
+        eval_time: 71m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: nas}
+            exp_annotations:
+              summary: "Changes on nas are not saved"
+              description: "Run `p2p-node status` there to see why."
+      - {alertname: P2pNodeChangesWait, eval_time: 101m}

@@ -27,7 +27,7 @@ mod map_tests;
 pub(crate) use body::public_key_bytes;
 pub use body::{FORMAT_VERSION, MAX_CHUNKS, MAX_EXTENSION_BYTES, MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS};
 pub use error::InvalidPublication;
-pub use lineage::{BaseVersion, Lineage, ShortPublisher, TimelineOrigin};
+pub use lineage::{BaseVersion, Lineage, ShortPublisher, SoleWriter, TimelineOrigin, WriterKind};
 pub use map::{CatalogueMap, DroppedPublication, MergeOutcome, MergeReport, SignedBytesSource};
 pub use name::{MAX_NAME_BYTES, MIN_ADDRESS_BYTES, NameError, check_label, check_name, label_from};
 pub use quotas::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES, PublisherClass};
@@ -139,7 +139,10 @@ impl Publication {
     /// what they continue.
     pub fn has_same_content(&self, other: &Self) -> bool {
         let content = |of: &Self| (of.root, of.kind, of.size, of.replicas, of.chunks, of.removed, of.is_content());
-        content(self) == content(other) && self.listing == other.listing && self.label == other.label
+        content(self) == content(other)
+            && self.listing == other.listing
+            && self.label == other.label
+            && self.writer_kind() == other.writer_kind()
     }
 
     /// Encodes the body without a signature, for a node's own records.

@@ -4,6 +4,7 @@
 //! Builders are pure and streaming: they take leaves and entries and emit finished inner nodes. Decoding never panics:
 //! invalid bytes yield a [`DagError`]. Walkers do no I/O; they request chunks from the caller.
 
+mod annotate;
 mod build_directory;
 mod build_file;
 mod edit_directory;
@@ -18,6 +19,7 @@ mod walk_chunks;
 mod walk_directory;
 mod walk_file;
 
+pub use annotate::{FileAnnotation, MAX_ATTRIBUTE_BYTES};
 pub use build_directory::{DirectoryBuilder, MAX_ENTRIES, MAX_TARGET_BYTES, symlink, symlink_with_profile};
 pub use build_file::FileBuilder;
 pub(crate) use build_file::node_bytes;

@@ -43,7 +43,7 @@ impl Response {
     }
 }
 
-/// Sends a request and reads the whole response. Adds only `HostTrust`, `Connection` and `Content-Length` to `headers`.
+/// Sends a request and reads the whole response. Adds only `Host`, `Connection` and `Content-Length` to `headers`.
 ///
 /// # Panics
 /// If the connection fails or no response arrives.
@@ -55,7 +55,7 @@ pub fn request(to: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)
     if headers.iter().all(|(name, _)| !name.eq_ignore_ascii_case("host")) {
         head.push_str(&format!("Host: {to}\r\n"));
     }
-    if !body.is_empty() {
+    if !body.is_empty() && headers.iter().all(|(name, _)| !name.eq_ignore_ascii_case("transfer-encoding")) {
         head.push_str(&format!("Content-Length: {}\r\n", body.len()));
     }
     headers.iter().for_each(|(name, value)| head.push_str(&format!("{name}: {value}\r\n")));

@@ -4,6 +4,7 @@ pub mod allocations;
 pub mod browser;
 pub mod chaos;
 pub mod contract;
+pub mod drive;
 pub mod http;
 pub mod process;
 pub mod sessions;

@@ -24,6 +24,7 @@ pub mod routers;
 pub mod seccomp;
 pub mod segments;
 pub mod sybil;
+mod synced;
 pub mod timing;
 pub mod tree;
 pub mod wait;

@@ -16,6 +16,7 @@ mod rate_limit;
 mod records;
 mod recovery;
 mod shared;
+mod snapshots;
 mod writer;
 
 #[cfg(test)]
@@ -52,6 +53,7 @@ pub use self::{
     publish::{PublicationDraft, PublishError},
     recovery::retire_identity,
 };
+pub(crate) use self::{publish::now_milliseconds, snapshots::local_date};
 use super::worker::{TaskGroup, WorkerHandle, Workers};
 
 /// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any

@@ -20,6 +20,7 @@ mod patterns;
 mod previous_version;
 mod read_failures;
 mod scan;
+mod stage;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -65,6 +66,10 @@ pub use self::{
     forwarded::{ForwardedTree, archive, forward_path},
     previous_version::{NoPreviousVersion, PreviousVersion},
     scan::{ScanOptions, TreeScan},
+};
+pub(crate) use self::{
+    patterns::PATTERN_FILE,
+    stage::{StagedFolder, WalkGuide},
 };
 use super::{
     baseline::BaselineQuery,
@@ -302,10 +307,10 @@ impl IngestService {
         self.replicate.check_disk().map_err(|why| store_error(shown, &why))?;
         let job = self.replicate.begin(plan.replication).await;
         let scratch = scratch(self.data_dir.as_deref());
-        let (distinct, blocking) = (DistinctChunks::new(&scratch), &self.blocking);
-        let read = submit_content(reader, &job, distinct, (shown, previous), progress, blocking).await?;
+        let (chunk_set, blocking) = (IngestChunkSet::new(DistinctChunks::new(&scratch)), &self.blocking);
+        let read = submit_content(reader, &job, chunk_set, (shown, previous), progress, blocking).await?;
         let SubmittedContent { outcome, distinct, chunks_new, has_unsent } = read;
-        let ReaderOutcome { link, kind, skipped, notes, scan } = outcome;
+        let ReaderOutcome { link, kind, skipped, notes, scan, .. } = outcome;
         let query = plan.baseline.as_ref();
         // Unchanged content keeps its manifest, or it would become a new version.
         let form = query.and_then(|query| query.published_form(link.cid)).unwrap_or(plan.form);
@@ -452,13 +457,15 @@ struct ReaderOutcome {
     kind: ContentKind,
     skipped: Vec<SkippedEntry>,
     notes: Vec<String>,
+    /// Number of files that a walk visited.
+    files: u64,
     scan: Option<TreeScan>,
 }
 
 impl ReaderOutcome {
     /// Creates an outcome with nothing skipped.
     fn complete(link: DagLink, kind: ContentKind) -> Self {
-        Self { link, kind, skipped: Vec::new(), notes: Vec::new(), scan: None }
+        Self { link, kind, skipped: Vec::new(), notes: Vec::new(), files: 0, scan: None }
     }
 }
 
@@ -476,7 +483,7 @@ struct SubmittedContent {
 async fn submit_content<R: BatchReader, S: ChunkSink>(
     reader: R,
     sink: &S,
-    distinct: DistinctChunks,
+    chunk_set: IngestChunkSet,
     (shown, previous): (&str, &dyn PreviousVersion),
     progress: &watch::Sender<JobProgress>,
     blocking: &BlockingPool,
@@ -486,7 +493,7 @@ async fn submit_content<R: BatchReader, S: ChunkSink>(
     let (mut chunks_new, mut has_unsent) = (0, false);
     // The reader and the chunk set are `None` while a running step owns them.
     let mut idle = Some(reader);
-    let mut counting = Some(IngestChunkSet::new(distinct));
+    let mut counting = Some(chunk_set);
     let mut reading = None;
     loop {
         let has_space = in_flight_bytes < IN_FLIGHT_BYTES && in_flight.len() < IN_FLIGHT_CHUNKS;

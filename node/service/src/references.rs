@@ -90,6 +90,8 @@ struct ReferenceTableState {
     checkpoint: CheckpointCache,
     /// Held while a note with an epoch is read and replaced.
     epochs: Mutex<()>,
+    /// The local time at which grace periods stand still, or `u64::MAX`.
+    frozen_at: AtomicU64,
 }
 
 impl ReferenceTable {
@@ -133,6 +135,7 @@ impl ReferenceTable {
             new_chunks,
             checkpoint,
             epochs: Mutex::default(),
+            frozen_at: AtomicU64::new(u64::MAX),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -141,6 +144,12 @@ impl ReferenceTable {
     pub fn local_time(&self) -> LocalTime {
         let (started, time) = self.inner.started;
         LocalTime(time.0 + now().saturating_duration_since(started).as_secs())
+    }
+
+    /// Keeps every chunk whose grace period had not ended at `time`, until the next call. This protects acknowledged
+    /// writes that wait for their publication, however long that takes.
+    pub(crate) fn freeze_grace(&self, time: Option<LocalTime>) {
+        self.inner.frozen_at.store(time.map_or(u64::MAX, |time| time.0), Ordering::Release);
     }
 
     /// Returns whether the table exists.
@@ -404,7 +413,7 @@ impl ReferenceTable {
         }
         // The lock blocks acknowledgements during the deletion.
         let _exclusive = self.inner.gc_lock.write().await;
-        let time = self.local_time();
+        let time = self.local_time().min(LocalTime(self.inner.frozen_at.load(Ordering::Acquire)));
         let (mut to_delete, mut edits) = (Vec::new(), Vec::new());
         for entry in entries {
             let key = entry.key();

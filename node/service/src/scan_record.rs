@@ -169,6 +169,11 @@ impl ScanRecord {
         Ok(())
     }
 
+    /// Keeps all directories that are recorded, for a scan that visits only some.
+    pub(crate) fn keep_all(&mut self) {
+        self.blocks.values_mut().for_each(|block| block.live = true);
+    }
+
     /// Makes the saved directories visible to the next scan. Other directories are dropped sooner or later.
     pub(crate) fn commit(mut self, scanned_at: u64) {
         self.scanned_at = scanned_at;

@@ -2,15 +2,18 @@
 //!
 //! Each name has a queue, and the requests that wait in it share a version. A [`draft`] rewrites the directories above
 //! the edits. [`uses`] finds the chunks that come and go, and [`commit`] stores them, changes the manifest and
-//! publishes. No file content is read.
+//! publishes. No file content is read. A name can have a sole [`writer`], which alone edits it.
 
 mod commit;
 mod draft;
 mod error;
+mod open;
+mod removed;
 mod retention;
 #[cfg(test)]
 mod tests;
 mod uses;
+mod writer;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -31,7 +34,8 @@ use self::{
     draft::{DraftNodes, TreeDraft},
     uses::UseCache,
 };
-pub use self::{error::TreeError, retention::remember_keep};
+pub use self::{error::TreeError, retention::remember_keep, writer::WholeFolder};
+pub(crate) use self::{open::OpenTree, removed::RemovedEntries};
 use crate::{
     blocking::BlockingPool,
     catalogue::Catalogue,
@@ -39,6 +43,7 @@ use crate::{
     fetch::{FetchJob, FetchService},
     inspect::{Inspect, ReadError},
     locate::LocateService,
+    references::ReferenceTable,
     replicate::{ReplicateService, ReplicationReport},
     rollout::ManifestRollout,
     worker::TaskGroup,
@@ -96,7 +101,8 @@ impl EditableTree {
         self.key.as_ref().map(|root| root.key.clone())
     }
 
-    fn root(&self) -> Cid {
+    /// Returns the CID of the root's plaintext.
+    pub(crate) fn root(&self) -> Cid {
         self.key.as_ref().map_or(self.head.root, |key| Cid { codec: key.codec, ..self.head.root })
     }
 }
@@ -158,6 +164,7 @@ pub struct TreeDeps {
     pub inspect: Inspect,
     pub locate: LocateService,
     pub fetch: FetchService,
+    pub references: ReferenceTable,
     pub replicate: ReplicateService,
     pub rollout: ManifestRollout,
     pub keyring: Option<Keyring>,
@@ -226,6 +233,7 @@ impl TreeService {
             return Err(ReadError::OtherPublisher { reference: reference.to_owned(), publishers }.into());
         }
         let tree = self.follow(&version)?;
+        self.check_writer(&tree.head, None)?;
         // The second lookup tells an old version from a name that has just moved on.
         if tree.head.root != version.root && inspect.find_version(&plain)?.0 == version {
             let machine = inspect.machine_in_reference(&tree.head.publisher);
@@ -242,7 +250,12 @@ impl TreeService {
         let line = shared.timeline_of(version).filter(|line| line.is_active());
         let line = line.ok_or_else(|| TreeError::Changed(name.clone()))?;
         let head = line.heads().find(|head| head.version_key() == version.version_key() || head.continues(version));
-        let head = head.unwrap_or(line.current()).clone();
+        self.open_version(head.unwrap_or(line.current()).clone())
+    }
+
+    /// Finds the key of a version, which need not be a head.
+    pub(crate) fn open_version(&self, head: Publication) -> Result<EditableTree> {
+        let name = head.name.clone().ok_or_else(|| TreeError::Unnamed(head.label.clone()))?;
         let key = head.wrapped_key.and_then(|wrapped| self.deps.keyring.as_ref()?.current().unwrap(&wrapped));
         if head.kind == ContentKind::Sealed && key.is_none() {
             return Err(TreeError::NoKey(name));
@@ -318,7 +331,7 @@ impl TreeService {
 
     async fn run_batch(&self, batch: Vec<QueuedEdits>) {
         let groups: Vec<_> = batch.iter().flat_map(|request| request.groups.clone()).collect();
-        let (mut all, is_alone) = (self.commit(&batch[0].tree, &groups, batch[0].wait).await, batch.len() == 1);
+        let (mut all, is_alone) = (self.commit(&batch[0].tree, &groups, batch[0].wait, None).await, batch.len() == 1);
         for QueuedEdits { tree, groups, wait, reply } in batch {
             let outcome = match &mut all {
                 Ok(all) => {
@@ -326,7 +339,7 @@ impl TreeService {
                 }
                 Err(why) if is_alone => Err(why.clone()),
                 // The content of another request may be the cause.
-                Err(_) => self.commit(&tree, &groups, wait).await,
+                Err(_) => self.commit(&tree, &groups, wait, None).await,
             };
             let _cancelled = reply.send(outcome);
         }
@@ -336,12 +349,19 @@ impl TreeService {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns what the service is built on.
+    pub(crate) fn deps(&self) -> &TreeDeps {
+        &self.deps
+    }
+
+    /// Starts reading the plaintext of a tree's chunks.
+    pub(crate) fn source(&self, tree: &EditableTree) -> FetchJob {
+        let job = self.deps.fetch.begin(tree.head.root, vec![tree.head.publisher], tree.head.replicas);
+        tree.content_key().into_iter().fold(job, |job, key| job.with_key(key, self.deps.blocking.clone()))
+    }
+
     fn nodes(&self, tree: &EditableTree) -> DraftNodes<FetchJob> {
-        let mut job = self.deps.fetch.begin(tree.head.root, vec![tree.head.publisher], tree.head.replicas);
-        if let Some(key) = tree.content_key() {
-            job = job.with_key(key, self.deps.blocking.clone());
-        }
-        DraftNodes::new(job, &tree.name, DagProfile::STANDARD, tree.content_key())
+        DraftNodes::new(self.source(tree), &tree.name, DagProfile::STANDARD, tree.content_key())
     }
 }
 

@@ -42,6 +42,7 @@ mod rm;
 mod special_file;
 mod stat;
 mod status;
+mod sync;
 mod verify;
 mod watch;
 mod web;
@@ -132,6 +133,8 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
         let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
         let outcome = match command {
             CliCommand::Add(arguments) => add::run(arguments, client, global, &mut output).await,
+            CliCommand::Sync(arguments) => sync::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Release(arguments) => edit::release(arguments, &client()?, global, &mut output).await,
             CliCommand::Get(arguments) => get::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Cat(arguments) => cat::run(arguments, &client()?).await,
             CliCommand::Export(arguments) => export::run(arguments, &client()?).await,

@@ -3,11 +3,12 @@
 //! On the dashboard's listener, everything except `/health/live` and `/health/ready` needs the
 //! [token](crate::identity::web); [`guard`] has the other checks. [`api`] offers the commands, except those that access
 //! files by path: browsers send files through [`upload`]. [`gateway`] serves files and directories, [`events`] streams
-//! changes, and [`page`] serves the static files.
+//! changes, and [`page`] serves the static files. [`dav`] and [`restic`] let other programs write to names.
 
 mod api;
 mod archive;
 mod content;
+mod dav;
 mod diagnostics;
 mod entry;
 mod events;
@@ -18,7 +19,9 @@ mod listen;
 mod metrics;
 mod page;
 mod range;
+mod restic;
 mod upload;
+mod volume;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -83,6 +86,8 @@ fn router(node: Node, machine: MachineInfo, stop: &ServerShutdown, guard: Arc<Da
         .route("/login", get(guard::login))
         .with_state(guard.clone())
         .merge(page::routes())
+        .merge(dav::routes(api.clone()))
+        .merge(restic::routes(api.clone(), machine.append_only))
         .merge(diagnostics::routes(machine))
         .merge(join_qr::routes(api.clone()))
         .merge(Gateway { api: api.clone(), audience: Audience::Owner, first_byte_timeout: FIRST_BYTE_TIMEOUT }.routes())

@@ -2,7 +2,7 @@
 //!
 //! The services describe what failed and why. Only this module decides how that is presented to the user.
 
-use p2p_protocol::admission::InvalidRotation;
+use p2p_protocol::{admission::InvalidRotation, catalogue::WriterKind};
 
 use crate::{
     error::{Error, Kind},
@@ -19,6 +19,7 @@ use crate::{
         pin::PinError,
         repair::RepairError,
         scrub::VerifyError,
+        sync::FolderSyncError,
         tree::TreeError,
     },
     store::StoreError,
@@ -77,7 +78,9 @@ impl From<ReadError> for Error {
                 "try again when they are back; for PEER/NAME only that machine has to answer; without --fresh the \
                  newest version known on this machine is used",
             ),
-            ReadError::NoVersion { .. } => Self::not_found(message).hint("`p2p-node history` shows which are kept"),
+            ReadError::NoVersion { .. } | ReadError::BeforeFirstVersion { .. } => {
+                Self::not_found(message).hint("`p2p-node history` shows which are kept")
+            }
             ReadError::PathNotAllowed(_) => Self::usage(message).hint("give its name as `p2p-node ls` shows it"),
             ReadError::RemoveOneVersion(_) => Self::usage(message)
                 .hint("drop earlier versions with `p2p-node add --keep`, or remove all with `p2p-node rm NAME`"),
@@ -131,10 +134,36 @@ impl From<TreeError> for Error {
             TreeError::Changed(_) | TreeError::Busy => Self::failed(message).hint("try again"),
             TreeError::Unavailable(_) => Self::not_found(message).hint("try again when a machine with a copy is back"),
             TreeError::TooLarge(_) => Self::refused(message).hint("change less at once, or add the whole folder again"),
+            TreeError::OtherWriter { kind: WriterKind::Sync, is_local: true, .. } => {
+                Self::refused(message).hint("change the folder itself, which `p2p-node sync` names")
+            }
+            TreeError::OtherWriter { name, .. } => {
+                let name = super::system_service::shell_quote(name.as_ref());
+                Self::refused(message).hint(format!("if that is over, run `p2p-node release {name}`"))
+            }
+            TreeError::Add(why) => why.into(),
             TreeError::Read(why) => why.into(),
             TreeError::Publish(why) => why.into(),
             TreeError::Store(why) => why.into(),
             TreeError::Blocking(why) => why.into(),
+        }
+    }
+}
+
+impl From<FolderSyncError> for Error {
+    fn from(error: FolderSyncError) -> Self {
+        let message = error.to_string();
+        match error {
+            FolderSyncError::Unreadable { .. } | FolderSyncError::Stopped => Self::failed(message),
+            FolderSyncError::NotFolder(_) => Self::usage(message).hint("sync the folder that it is in"),
+            FolderSyncError::Unknown(_) => Self::not_found(message).hint("`p2p-node sync` lists the folders"),
+            FolderSyncError::Taken { .. } => Self::refused(message)
+                .hint("a folder has one name, and a name one folder; `p2p-node sync --stop` ends that"),
+            FolderSyncError::TooMany => Self::refused(message).hint("sync a folder that contains several of them"),
+            FolderSyncError::NewKey(_) => {
+                Self::failed(message).hint("`p2p-node sync --confirm` saves the folder without them")
+            }
+            FolderSyncError::Tree(why) => why.into(),
         }
     }
 }

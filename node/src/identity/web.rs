@@ -24,6 +24,14 @@ pub struct DashboardAccess {
     pub origins: Vec<String>,
 }
 
+impl DashboardAccess {
+    /// Returns a password that opens restic's repositories and nothing else. It does not reveal the token.
+    pub fn restic_password(&self) -> Zeroizing<String> {
+        let derived = blake3::derive_key("p2p-node 2026 restic password", self.token.as_bytes());
+        Zeroizing::new(blake3::Hash::from(derived).to_hex().to_string())
+    }
+}
+
 impl fmt::Debug for DashboardAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("DashboardAccess").field("address", &self.address).finish_non_exhaustive()

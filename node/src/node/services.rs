@@ -36,9 +36,11 @@ use crate::{
         scan_record::SCANS,
         scrub::ScrubService,
         search::SearchService,
+        sync::SyncService,
         transfer::TransferService,
         trash,
         tree::{TreeDeps, TreeService},
+        volume::{self, VolumeService},
         worker::{TaskGroup, WorkerHandle, Workers},
     },
     settings::DEFAULT_REPLICAS,
@@ -134,6 +136,10 @@ pub struct Services {
     pub export: ExportService,
     /// Edits named folders in place.
     pub tree: TreeService,
+    /// Serves named folders to restic and WebDAV clients.
+    pub volumes: VolumeService,
+    /// Keeps local folders in the store.
+    pub sync: SyncService,
     /// Finds files and folders by name.
     pub search: SearchService,
     /// Default number of copies for an add.
@@ -167,6 +173,7 @@ impl Services {
         let blocking = BlockingPool::new(workers.group());
         let scratch = ingest::scratch(data_dir);
         let references = ReferenceTable::open_with(store.clone(), replication.grace)?;
+        volume::protect_unpublished(&store, &references)?;
         let tasks = workers.group();
         let transfer =
             TransferService::start(network.clone(), store.clone(), references.clone(), network_name, storing, &tasks)
@@ -210,7 +217,7 @@ impl Services {
         let audit = AuditService::start(network.clone(), audit_deps, network_name, &workers.group()).await?;
         let repair_deps = RepairDeps {
             store: store.clone(),
-            references,
+            references: references.clone(),
             locate: locate.clone(),
             transfer: transfer.clone(),
             fetch: fetch.for_background(),
@@ -255,6 +262,7 @@ impl Services {
             inspect: inspect.clone(),
             locate: locate.clone(),
             fetch: fetch.clone(),
+            references,
             replicate: replicate.clone(),
             rollout: rollout.clone(),
             keyring,
@@ -264,6 +272,8 @@ impl Services {
         });
         let pin = PinService::new(store.clone(), repair.clone(), fetch.clone(), inspect.clone(), blocking.clone());
         let export = ExportService::new(inspect.clone(), scratch, data_dir.map(|data| data.join(SCANS)), blocking);
+        let volumes = VolumeService::start(tree.clone(), ingest.clone(), export.clone(), workers.group())?;
+        let sync = SyncService::start(tree.clone(), ingest.clone(), replicas, workers.group())?;
         let top_tasks = workers.group();
         if catalogue.shares_names() {
             top_tasks.spawn("trash", |work| trash::run(repair.clone(), trash_period, work));
@@ -291,6 +301,8 @@ impl Services {
             inspect,
             export,
             tree,
+            volumes,
+            sync,
             search,
             replicas,
             trash_period,

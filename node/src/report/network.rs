@@ -89,6 +89,12 @@ pub struct DashboardLink {
     pub url: String,
     /// All login links: `url` first, then the links for other machines.
     pub urls: Vec<String>,
+    /// The password for WebDAV and restic, with any user name.
+    #[serde(default)]
+    pub token: String,
+    /// A password for restic alone.
+    #[serde(default)]
+    pub restic_password: String,
 }
 
 /// Output of `network new-identity --json`.

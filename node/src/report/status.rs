@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::IdentityFault;
+use super::{IdentityFault, SyncLine};
 use crate::store::DiskStatus;
 
 /// Output of `status --json`.
@@ -72,6 +72,12 @@ pub struct StatusReport {
     /// Human-readable problem with this machine's clock. Omitted if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wrong_clock: Option<String>,
+    /// The folders that this machine syncs. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<SyncLine>,
+    /// For each name with writes of restic or WebDAV that cannot be published: why. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unpublished: BTreeMap<String, String>,
     /// Whether the files are safe, and what to do. Present with `--check`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub safety: Option<SafetyReport>,

@@ -33,6 +33,7 @@ impl Settings {
             ("relay", self.relay.and_then(text)),
             ("replicas", text(self.replicas)),
             ("keep-going", text(self.keep_going)),
+            ("append-only", text(self.append_only)),
             ("capacity", self.capacity_bytes.map(write_size)),
             ("repair-delay", text(write_duration(self.duty.repair_delay))),
             ("repair-rate", text(write_size(self.duty.repair_bytes_per_second))),

@@ -30,6 +30,7 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
             text.trim().parse().map_err(|_| format!("\"{}\" is not a number from 1 to 16", text.escape_debug()))
         })?,
         keep_going: value(variable, "P2P_NODE_KEEP_GOING", parse_bool)?,
+        append_only: value(variable, "P2P_NODE_APPEND_ONLY", parse_bool)?,
         repair_delay: value(variable, "P2P_NODE_REPAIR_DELAY", parse_duration)?,
         repair_rate: value(variable, "P2P_NODE_REPAIR_RATE", parse_size)?,
         audit_interval: value(variable, "P2P_NODE_AUDIT_INTERVAL", parse_duration)?,

@@ -35,6 +35,8 @@ struct SettingsFile {
     replicas: Option<u8>,
     #[serde(alias = "keep_going")]
     keep_going: Option<bool>,
+    #[serde(alias = "append_only")]
+    append_only: Option<bool>,
     capacity: Option<SizeValue>,
     #[serde(alias = "repair_delay")]
     repair_delay: Option<String>,
@@ -139,6 +141,7 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         relay: file.relay,
         replicas: file.replicas,
         keep_going: file.keep_going,
+        append_only: file.append_only,
         repair_delay: duration("repair-delay", file.repair_delay)?,
         repair_rate: size("repair-rate", file.repair_rate)?,
         audit_interval: duration("audit-interval", file.audit_interval)?,

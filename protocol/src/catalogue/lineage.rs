@@ -12,6 +12,9 @@ use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of, seal::WRAPPED_
 const TAG: u8 = 3;
 const YIELDS: u8 = 1;
 const TRASH: u8 = 2;
+/// Position of the two bits that hold the kind of a sole writer.
+const WRITER_SHIFT: u8 = 2;
+const SNAPSHOT: u8 = 16;
 
 /// Maximum encoded size: the extension area without a wrapped key. It holds 42 publishers with numbers below 16,384.
 pub(super) const MAX_LINEAGE_BYTES: usize = MAX_EXTENSION_BYTES - 2 - WRAPPED_BYTES;
@@ -43,6 +46,33 @@ impl TimelineOrigin {
     }
 }
 
+/// The program through which one machine alone writes a name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WriterKind {
+    /// The name follows a local folder.
+    Sync = 1,
+    /// The name is a restic repository.
+    Restic = 2,
+    /// The name is written as a network drive.
+    Drive = 3,
+}
+
+impl WriterKind {
+    /// Decodes a kind from its number.
+    pub fn from_code(code: u8) -> Option<Self> {
+        [Self::Sync, Self::Restic, Self::Drive].into_iter().find(|kind| *kind as u8 == code)
+    }
+}
+
+/// Says that other machines must not edit a version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SoleWriter {
+    /// How its publisher writes.
+    pub kind: WriterKind,
+    /// The last of the publisher's own numbered writes that the version contains. It means nothing to other machines.
+    pub sequence: u64,
+}
+
 /// A version's place among the versions of all publishers of its name. The default is what older releases publish.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Lineage {
@@ -56,9 +86,19 @@ pub struct Lineage {
     pub yields: bool,
     /// Whether this is a *mark*, which puts what it continues into the trash.
     pub trash: bool,
+    /// Set if only the publisher edits this version.
+    pub writer: Option<SoleWriter>,
+    /// Set if this is a *snapshot*: the number of the version, of another name, whose content it keeps.
+    pub snapshot_of: Option<u64>,
 }
 
 impl Lineage {
+    /// Returns the part that does not relate this version to those of other publishers.
+    #[must_use]
+    pub fn own_part(&self) -> Self {
+        Self { writer: self.writer, snapshot_of: self.snapshot_of, ..Self::default() }
+    }
+
     /// Returns whether this is the default, which is not encoded.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -75,10 +115,17 @@ impl Lineage {
         if self.is_empty() {
             return Vec::new();
         }
-        let mut bytes = vec![TAG, u8::from(self.yields) * YIELDS + u8::from(self.trash) * TRASH];
+        let flags = u8::from(self.yields) * YIELDS
+            + u8::from(self.trash) * TRASH
+            + self.writer.map_or(0, |writer| (writer.kind as u8) << WRITER_SHIFT)
+            + u8::from(self.snapshot_of.is_some()) * SNAPSHOT;
+        let mut bytes = vec![TAG, flags];
         put_pairs(&mut bytes, self.spares.iter().copied());
         put_pairs(&mut bytes, self.origins.iter().map(|origin| (origin.founder, origin.generation)));
         put_pairs(&mut bytes, self.continues.iter().map(|(publisher, version)| (*publisher, *version)));
+        for number in self.writer.map(|writer| writer.sequence).into_iter().chain(self.snapshot_of) {
+            put_varint(&mut bytes, number);
+        }
         bytes
     }
 
@@ -95,7 +142,13 @@ impl Lineage {
         let spares = pairs()?.into_iter().collect();
         let origins = pairs()?.into_iter().map(|(founder, generation)| TimelineOrigin { founder, generation });
         let (origins, continues) = (origins.collect(), pairs()?.into_iter().collect());
-        let lineage = Self { origins, continues, spares, yields: flags & YIELDS != 0, trash: flags & TRASH != 0 };
+        let writer = match WriterKind::from_code(flags >> WRITER_SHIFT & 3) {
+            Some(kind) => Some(SoleWriter { kind, sequence: take_varint(&mut rest)? }),
+            None => None,
+        };
+        let snapshot_of = if flags & SNAPSHOT == 0 { None } else { Some(take_varint(&mut rest)?) };
+        let (yields, trash) = (flags & YIELDS != 0, flags & TRASH != 0);
+        let lineage = Self { origins, continues, spares, yields, trash, writer, snapshot_of };
         (lineage.encode() == bytes[..bytes.len() - rest.len()]).then_some((lineage, rest))
     }
 }
@@ -111,6 +164,11 @@ impl Publication {
     /// Returns whether this version offers content, being neither a removal nor a mark.
     pub fn is_content(&self) -> bool {
         !self.removed && !self.lineage.trash
+    }
+
+    /// Returns how the publisher writes this version, if it alone may edit it.
+    pub fn writer_kind(&self) -> Option<WriterKind> {
+        self.lineage.writer.map(|writer| writer.kind)
     }
 
     /// Returns the origins of this version, at least one.
@@ -180,6 +238,11 @@ impl BaseVersion {
             let highest = self.versions.entry(publisher).or_default();
             *highest = number.max(*highest);
         }
+    }
+
+    /// Makes an add from this base leave `head` standing, even if it is the adding machine's own.
+    pub fn spare(&mut self, head: &Publication) {
+        self.spares.insert(head.place());
     }
 
     /// Returns whether this base has all that `version` took over from other publishers.

@@ -108,8 +108,8 @@ pub(super) fn put_number(out: &mut Vec<u8>, field: u8, number: u64) {
 }
 
 /// Appends a field of bytes.
-pub(super) fn put_bytes(out: &mut Vec<u8>, field: u8, bytes: &[u8]) {
-    out.push(field << 3 | LENGTH);
+pub(super) fn put_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
+    put_varint(out, field << 3 | u64::from(LENGTH));
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }

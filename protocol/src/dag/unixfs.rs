@@ -12,6 +12,9 @@ use super::{
 /// Multicodec code of murmur3-x64-64, the only hash function for directory shards.
 pub(super) const MURMUR3_X64_64: u64 = 0x22;
 
+/// Number of this program's own field, far from those that the specification assigns.
+const ATTRIBUTES_FIELD: u64 = 2026;
+
 /// Type of a UnixFS node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum UnixFsType {
@@ -57,6 +60,7 @@ pub(super) struct UnixFsData {
     pub(super) hash_type: Option<u64>,
     pub(super) fanout: Option<u64>,
     pub(super) metadata: FileMetadata,
+    pub(super) attributes: Bytes,
 }
 
 impl UnixFsData {
@@ -70,6 +74,7 @@ impl UnixFsData {
             hash_type: None,
             fanout: None,
             metadata: FileMetadata::default(),
+            attributes: Bytes::new(),
         }
     }
 
@@ -103,6 +108,9 @@ impl UnixFsData {
             }
             pb::put_bytes(&mut out, 8, &time);
         }
+        if !self.attributes.is_empty() {
+            pb::put_bytes(&mut out, ATTRIBUTES_FIELD, &self.attributes);
+        }
         out
     }
 
@@ -135,6 +143,7 @@ impl UnixFsData {
                 // The field is a uint32, so longer values are truncated.
                 (7, PbValue::Varint(mode)) => message.metadata.mode = Some(mode as u32 & MODE_BITS),
                 (8, PbValue::Bytes(time)) => message.metadata.mtime = Some(decode_time(time)?),
+                (ATTRIBUTES_FIELD, PbValue::Bytes(data)) => message.attributes = bytes.slice_ref(data),
                 (1..=8, _) => return Err(DagError::UnixFs("a field has the wrong type")),
                 _ => {}
             }

@@ -318,3 +318,37 @@ pub(super) fn search() {
         browser.click("nav a", "Files");
     }
 }
+
+pub(super) fn synced_folder() {
+    let home = PhoneAtHome::start();
+    (0..25).for_each(|number| drop(home.write(&format!("docs/old/{number}"), "text")));
+    home.cluster[NAS].json(["sync", utf8(&home.work.join("docs"))]);
+    home.browser.wait_for_text("#synced", "in step since");
+    fs::remove_dir_all(home.work.join("docs/old")).expect("remove dir");
+    home.browser.wait_for_text("#synced", "25 files vanished");
+    home.assert_fits();
+    home.browser.click("#synced button", "Remove them");
+    home.browser.wait_for_text("#synced", "in step since");
+    home.cluster[LAPTOP].wait_for_file("docs/old/0", None);
+}
+
+pub(super) fn photos() {
+    let home = PhoneAtHome::start();
+    let pictures: Vec<_> =
+        (0..300).map(|number| home.write(&format!("IMG_{number}.jpg"), &format!("picture {number}"))).collect();
+    // A locked screen breaks the connection: the third request before it is sent, the fifth before its answer is read.
+    home.browser.run(
+        "const send = XMLHttpRequest.prototype.send;
+        let count = 0;
+        XMLHttpRequest.prototype.send = function (body) {
+            if (++count === 5) this.addEventListener('readystatechange', () => this.readyState === 2 && this.abort());
+            send.call(this, body);
+            if (count === 3) this.abort();
+        };",
+    );
+    home.browser.choose_files("#photos", &pictures.iter().map(PathBuf::as_path).collect::<Vec<_>>());
+    home.browser.wait_for_text(".batch .good", "300 of 300 files safe in Photos");
+    home.assert_fits();
+    assert_eq!(home.cluster[LAPTOP].json_lines(["ls", "Photos"]).len(), 300, "no picture is there twice");
+    assert_eq!(home.read("Photos/IMG_299.jpg"), "picture 299");
+}

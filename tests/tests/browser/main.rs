@@ -33,6 +33,8 @@ fn main() -> ExitCode {
         trial("encrypted_names_open_for_members", editing::encrypted),
         trial("folder_is_edited_by_keyboard_at_a_phones_width", editing::edit_folder),
         trial("search_finds_files_within_folders", editing::search),
+        trial("synced_folder_shows_its_state_and_asks_before_deleting", editing::synced_folder),
+        trial("hundreds_of_photos_outlast_broken_connections", editing::photos),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
     ];

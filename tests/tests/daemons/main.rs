@@ -43,12 +43,14 @@ mod shared_names;
 mod space;
 mod status;
 mod sybil;
+mod sync;
 mod trash;
 mod upgrade;
 mod user_files;
 mod user_input;
 mod wan;
 mod web;
+mod webdav;
 
 /// The binary under test.
 const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));

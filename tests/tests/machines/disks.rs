@@ -27,7 +27,7 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// Mounts a new ext4 image, which unlike a tmpfs can be made read-only under a running daemon.
-fn ext4(work: &ScratchDir, name: &str, mebibytes: u64) -> Result<SmallDisk, String> {
+pub fn ext4(work: &ScratchDir, name: &str, mebibytes: u64) -> Result<SmallDisk, String> {
     let image = work.join(name);
     fs::File::create(&image).and_then(|file| file.set_len(mebibytes * MIB)).map_err(|error| error.to_string())?;
     let mkfs = Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image).output();

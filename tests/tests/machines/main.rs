@@ -3,6 +3,7 @@
 
 mod addresses;
 mod alerts;
+mod clients;
 mod clocks;
 mod disks;
 mod faults;
@@ -13,13 +14,23 @@ mod namespaces;
 mod nat;
 #[cfg(target_os = "linux")]
 mod service;
+mod sync;
+mod writer_faults;
 
 use std::process::ExitCode;
 
-use libtest_mimic::Arguments;
-use p2p_tests::process::Program;
+use libtest_mimic::{Arguments, Completion, Trial};
+use p2p_tests::{drive::missing_program, process::Program};
 
 const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));
+
+/// Creates a test that is ignored if one of `programs` is missing, or if `body` returns another reason.
+fn trial_with(name: &str, programs: &'static [&str], body: fn() -> Result<(), String>) -> Trial {
+    Trial::ignorable_test(name, move || {
+        let outcome = missing_program(programs).map_or_else(body, |program| Err(format!("{program} is not installed")));
+        Ok(outcome.map_or_else(Completion::ignored_with, |()| Completion::Completed))
+    })
+}
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
@@ -31,6 +42,9 @@ fn main() -> ExitCode {
         alerts::trials(),
         full_disks::trials(),
         disks::trials(),
+        clients::trials(),
+        writer_faults::trials(),
+        sync::trials(),
         namespaces::trials(),
         faults::trials(),
         clocks::trials(),

@@ -12,6 +12,7 @@ mod lookups;
 mod retention;
 mod rollout;
 mod simulation;
+mod snapshots;
 mod swarm;
 mod throttle;
 mod versions;

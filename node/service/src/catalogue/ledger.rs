@@ -509,6 +509,9 @@ impl Ledger {
 
     /// Returns what a publication that is not merged yet means to watchers. `previous` is its entry's current version.
     fn event_of(&self, state: &LedgerState, new: &Publication, previous: Option<&Publication>) -> Option<ChangeKind> {
+        if previous.into_iter().chain([new]).any(|version| version.lineage.snapshot_of.is_some()) {
+            return None;
+        }
         if !self.shares_names() {
             return Some(ChangeKind::between(previous.is_some_and(|previous| !previous.removed), !new.removed));
         }

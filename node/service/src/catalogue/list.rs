@@ -28,13 +28,16 @@ impl Catalogue {
         (count, self.fingerprint())
     }
 
-    /// Streams the current version of every timeline that was not removed. Up to 4,096 retained publications the order
-    /// is by name (or label), root and publisher; beyond that by key hash. Concurrent changes may or may not appear.
+    /// Streams the current version of every timeline that was not removed, except snapshots. Up to 4,096 retained
+    /// publications the order is by name (or label), root and publisher; beyond that by key hash. Concurrent changes
+    /// may or may not appear.
     pub fn list(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
         let ledger = self.ledger.clone();
         let all = pages(ledger.clone()).map(move |page| {
             page.map(|page| {
-                let highest = page.into_iter().filter(|(entry, current)| *current && !entry.removed);
+                let highest = page
+                    .into_iter()
+                    .filter(|(entry, current)| *current && !entry.removed && entry.lineage.snapshot_of.is_none());
                 highest.flat_map(|(entry, _)| current_versions(&ledger, entry)).collect::<Vec<_>>()
             })
         });

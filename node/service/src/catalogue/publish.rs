@@ -120,10 +120,20 @@ impl Catalogue {
     /// [`PublishError::QuotaExceeded`] at the per-publisher limit, [`PublishError::Invalid`] for an invalid name or
     /// replica count, or a store error.
     pub async fn publish(&self, draft: PublicationDraft) -> Result<Publication> {
+        self.publish_marked(draft, Lineage::default(), now_milliseconds()).await
+    }
+
+    /// Like [`publish`](Self::publish), with the [own part](Lineage::own_part) of `lineage` and a given time.
+    pub(crate) async fn publish_marked(
+        &self,
+        draft: PublicationDraft,
+        lineage: Lineage,
+        time_milliseconds: u64,
+    ) -> Result<Publication> {
         self.wait_for_first_catch_up().await;
         let (local, keep) = (self.ledger.local(), if draft.name.is_some() { draft.keep } else { 1 });
-        let parent = draft.parent.clone();
-        let (content, ledger) = (draft.into_publication(local), self.ledger.clone());
+        let (parent, ledger) = (draft.parent.clone(), self.ledger.clone());
+        let content = Publication { lineage, time_milliseconds, ..draft.into_publication(local) };
         self.run_to_completion(async move {
             ledger.publish((content.key(), keep), |_| next_version(&ledger, content, &parent, keep)).await
         })
@@ -139,7 +149,9 @@ impl Catalogue {
         self.wait_for_first_catch_up().await;
         let ledger = self.ledger.clone();
         let next = |current| removal_of(current).map(PublishDecision::Publish);
-        self.run_to_completion(async move { ledger.publish((key, 0), next).await }).await
+        let removal = self.run_to_completion(async move { ledger.publish((key, 0), next).await }).await?;
+        self.drop_snapshots(&removal.subject()).await?;
+        Ok(removal)
     }
 
     /// Removes the entry `key` of an excluded machine. Any member may do so.
@@ -192,6 +204,13 @@ fn next_version(ledger: &Ledger, content: Publication, parent: &VersionParent, k
 }
 
 impl PublicationDraft {
+    /// Returns the draft that publishes the content of `version` again, keeping `keep` versions.
+    pub(crate) fn repeating(version: &Publication, keep: u64) -> Self {
+        let Publication { name, label, root, kind, size, replicas, chunks, listing, wrapped_key, .. } = version.clone();
+        let parent = VersionParent::Unknown;
+        Self { name, label, root, kind, size, replicas, chunks, listing, keep, wrapped_key, parent }
+    }
+
     /// Converts the draft to a publication. The caller sets the version and floor.
     pub(super) fn into_publication(self, publisher: PeerId) -> Publication {
         Publication {
@@ -223,7 +242,7 @@ pub(super) fn removal_of(current: Option<Publication>) -> Result<Publication> {
 }
 
 /// Returns the Unix time in milliseconds, clamped to the representable years 1970 to 9999.
-pub(super) fn now_milliseconds() -> u64 {
+pub(crate) fn now_milliseconds() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     u64::try_from(now).unwrap_or(u64::MAX).min(MAX_TIME_MILLISECONDS)
 }

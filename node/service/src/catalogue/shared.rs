@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use futures::TryStreamExt as _;
 use p2p_protocol::{
     PeerId,
-    catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline},
+    catalogue::{EntrySubject, NextVersion, Publication, SharedName, Timeline, VersionParent},
 };
 
 use super::{
@@ -24,7 +24,7 @@ impl Ledger {
         let is_whole = read.iter().all(Option::is_some);
         let mut versions: Vec<_> = read.into_iter().flatten().collect();
         if !self.shares_names() {
-            versions.iter_mut().for_each(|version| version.lineage = Lineage::default());
+            versions.iter_mut().for_each(|version| version.lineage = version.lineage.own_part());
         }
         (SharedName::new(versions, |publisher| self.is_excluded(publisher)), is_whole)
     }
@@ -153,13 +153,14 @@ impl Catalogue {
         }
         // Releases without prefix trees unlist a version's chunks if it is signed again with a higher floor.
         let may_trim = *self.ledger.prefix_trees.borrow();
-        let withdrawing = self.publish_derived(subject, move |name, local| {
+        let withdrawing = self.publish_derived(subject.clone(), move |name, local| {
             let is_own = |line: &Timeline| is_ended(line) && line.by(local).next().is_some();
             let line = name.timelines().iter().find(|line| is_own(line) && line.keepers().contains(&local))?;
             let removal = name.withdraw(Publication { publisher: local, ..line.current().clone() }, is_own);
             removal.or_else(|| name.trim(local, is_own).filter(|_| may_trim)).map(PublishDecision::Publish)
         });
-        unless_gone(withdrawing.await)
+        unless_gone(withdrawing.await)?;
+        self.drop_snapshots(&subject).await
     }
 
     /// Makes the content of `version`, which may be a mark or removal, the only head of its timeline.
@@ -168,14 +169,31 @@ impl Catalogue {
     /// [`PublishError::NotFound`] if the version is no longer retained; otherwise as [`publish`](Self::publish).
     pub async fn restore(&self, version: Publication) -> Result<Publication> {
         self.publish_derived(version.subject(), move |name, local| {
-            let line =
-                name.timeline_of(&version).filter(|line| line.versions().iter().any(|of| of.root == version.root))?;
+            let is_snapshot = version.lineage.snapshot_of.is_some();
+            let is_kept = |line: &&Timeline| is_snapshot || line.versions().iter().any(|of| of.root == version.root);
+            let line = name.timeline_of(&version).filter(is_kept)?;
             let selected = |other: &Timeline| other == line || name.successor_of(&version) == Some(other);
             let restored = name.supersede(reissued(&version, local), selected, false)?;
             Some(if line.heads().count() == 1 && line.current().has_same_content(&restored) {
                 PublishDecision::Unchanged(line.current().clone())
             } else {
                 PublishDecision::Publish(restored)
+            })
+        })
+        .await
+    }
+
+    /// Repeats `head` without its sole writer, so that every machine may edit the name again.
+    ///
+    /// # Errors
+    /// [`PublishError::NotFound`] if it is no longer a head; otherwise as [`publish`](Self::publish).
+    pub async fn release(&self, head: Publication) -> Result<Publication> {
+        self.publish_derived(head.subject(), move |name, local| {
+            name.timeline_of(&head)?.heads().find(|other| other.version_key() == head.version_key())?;
+            let content = Publication { lineage: Default::default(), ..reissued(&head, local) };
+            Some(match name.add(content, &VersionParent::Edit(Box::new(head)), 0)? {
+                NextVersion::Unchanged(same) => PublishDecision::Unchanged(same),
+                NextVersion::New(next) => PublishDecision::Publish(next),
             })
         })
         .await
@@ -193,7 +211,9 @@ impl Catalogue {
         for head in heads.into_iter().filter(|head| head.name.is_some() || !head.lineage.is_empty()) {
             let adopting = self.publish_derived(head.subject(), move |name, local| {
                 // A namesake of this node's own stays with its machine, where `PEER/NAME` still finds it.
-                if head.lineage.is_empty() && name.timeline_by(&local).is_some_and(|own| !own.includes(&head)) {
+                if head.lineage == head.lineage.own_part()
+                    && name.timeline_by(&local).is_some_and(|own| !own.includes(&head))
+                {
                     return None;
                 }
                 let content = Publication { publisher: local, ..head.clone() };
@@ -208,7 +228,7 @@ impl Catalogue {
     }
 
     /// Publishes what `next` derives while no other publication of this node is under way. `None` means not found.
-    async fn publish_derived(
+    pub(super) async fn publish_derived(
         &self,
         subject: EntrySubject,
         next: impl FnOnce(&SharedName, PeerId) -> Option<PublishDecision> + Send + 'static,
@@ -228,7 +248,7 @@ fn reissued(version: &Publication, local: PeerId) -> Publication {
     Publication { publisher: local, time_milliseconds: now_milliseconds(), ..version.clone() }
 }
 
-fn unless_gone(published: Result<Publication>) -> Result<()> {
+pub(super) fn unless_gone(published: Result<Publication>) -> Result<()> {
     match published {
         Ok(_) | Err(PublishError::NotFound) => Ok(()),
         Err(error) => Err(error),

@@ -65,15 +65,25 @@ pub(super) struct IngestChunkSet {
     unfinished: Option<DistinctChunks>,
     /// Roots of entries taken from the previous version.
     pub(super) previous_roots: Vec<Cid>,
+    /// Whether nothing is recorded, because the caller needs no listing.
+    is_unused: bool,
 }
 
 impl IngestChunkSet {
     pub(super) fn new(all: DistinctChunks) -> Self {
-        Self { all, unfinished: None, previous_roots: Vec::new() }
+        Self { all, unfinished: None, previous_roots: Vec::new(), is_unused: false }
+    }
+
+    /// Creates a set that stays empty.
+    pub(super) fn unused() -> Self {
+        Self { is_unused: true, ..Self::new(DistinctChunks::new(std::path::Path::new(""))) }
     }
 
     /// Records the chunks and markers of a batch.
     pub(super) fn record(&mut self, batch: &IngestBatch) -> io::Result<()> {
+        if self.is_unused {
+            return Ok(());
+        }
         let mut marks = batch.marks.iter().peekable();
         for (at, chunk) in batch.seen.iter().enumerate() {
             while let Some((_, mark)) = marks.next_if(|(before, _)| *before <= at) {

@@ -39,6 +39,12 @@ pub(super) fn list(directory: &OwnedFd) -> rustix::io::Result<Vec<(CString, File
     Ok(entries)
 }
 
+/// Returns whether a directory with this identity is on another device than its parent.
+pub(super) fn is_mount_point(directory: &OwnedFd, own: InodeId) -> Result<bool, String> {
+    let parent = rustix::fs::statat(directory, "..", rustix::fs::AtFlags::empty()).map_err(errno_text)?;
+    Ok(identity(&parent).device != own.device)
+}
+
 /// Reads a directory's pattern file.
 pub(super) fn read_patterns(directory: &OwnedFd) -> Result<String, String> {
     // `NONBLOCK` avoids a hang if the file is a pipe.

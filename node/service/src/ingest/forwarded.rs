@@ -58,7 +58,7 @@ pub fn forward_path(
 ) -> Result<ForwardedTree> {
     let reader = TreeReader::open(path, shown, options, Some(own_data))?.with_scan(scan);
     if send(car::header(&[]).into())
-        && let Some(ReaderOutcome { link, kind, skipped, notes, scan }) =
+        && let Some(ReaderOutcome { link, kind, skipped, notes, scan, .. }) =
             send_blocks(reader, Some(previous), &mut send)?
     {
         let failed = |why| AddError::Failed { shown: shown.to_owned(), why };

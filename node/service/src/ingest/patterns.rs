@@ -11,7 +11,7 @@ use ignore::{
 use p2p_node_util::plain_text::composed;
 
 /// Name of a directory's pattern file.
-pub(super) const PATTERN_FILE: &str = ".p2pignore";
+pub(crate) const PATTERN_FILE: &str = ".p2pignore";
 
 /// The patterns that apply to the current directory.
 #[derive(Debug)]

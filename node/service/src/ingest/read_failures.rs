@@ -34,6 +34,11 @@ impl ReadFailures {
         Self { tree, can_skip, ..self }
     }
 
+    /// Returns why the first entry could not be read.
+    pub(crate) fn first_reason(&self) -> String {
+        self.skipped.entries.first().map(|entry| entry.reason.clone()).unwrap_or_default()
+    }
+
     pub(super) fn into_skipped(self) -> Vec<SkippedEntry> {
         self.skipped.entries
     }

@@ -41,6 +41,10 @@ pub struct TreeScan {
     reading: Option<ScanReading>,
     /// Files counted towards [`RENUMBERED_FILES`], or `None` once only an inode has revealed a change.
     renumbered: Option<u32>,
+    /// Whether the walk leaves directories out. The turns to read files again then wait for a whole walk.
+    pub(super) is_partial: bool,
+    /// Whether the chunks of directories are submitted even if they are recorded.
+    pub(super) resends_directories: bool,
 }
 
 /// An entry whose chunks are being made.
@@ -72,6 +76,8 @@ impl TreeScan {
             began: (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default()),
             reading: None,
             renumbered: Some(0),
+            is_partial: false,
+            resends_directories: false,
         })
     }
 
@@ -108,11 +114,19 @@ impl TreeScan {
         Some(link)
     }
 
+    /// Keeps what is recorded of an entry that the walk leaves out.
+    pub(super) fn keep(&mut self, name: &str) {
+        let id = self.id_of(name);
+        if let Some((entry, directory)) = self.recorded(id).zip(self.directories.last_mut()) {
+            directory.put(id, &entry);
+        }
+    }
+
     /// Begins an entry. Only a file has a `stat`, which must be from before it is read.
     pub(super) fn begin(&mut self, name: &str, stat: Option<&Stat>) {
         let id = self.id_of(name);
         let stamp = stat.and_then(|stat| ScanStamp::settled(stat, self.began.1 + self.began.0.elapsed()));
-        let entry = self.recorded(id);
+        let entry = self.recorded(id).filter(|_| stat.is_some() || !self.resends_directories);
         let renumbered = entry.as_ref().and_then(|entry| {
             let (before, stamp) = entry.stamp.zip(stamp)?;
             (before.attributes == stamp.attributes && before.inode != stamp.inode).then_some(entry.link)
@@ -149,7 +163,12 @@ impl TreeScan {
     /// recorded chunk is nowhere. Blocks.
     pub fn commit(mut self) {
         self.leave();
-        self.record.commit(self.began.1.as_secs());
+        let mut scanned_at = self.began.1.as_secs();
+        if self.is_partial {
+            self.record.keep_all();
+            scanned_at = self.record.scanned_at();
+        }
+        self.record.commit(scanned_at);
     }
 
     fn id_of(&self, name: &str) -> ScanId {
@@ -164,7 +183,9 @@ impl TreeScan {
     fn is_due(&self, id: ScanId) -> bool {
         let period = self.reread_period.as_secs().max(1);
         let round = |time: u64| time.saturating_add(id.number() % period) / period;
-        !self.reread_period.is_zero() && round(self.record.scanned_at()) != round(self.began.1.as_secs())
+        !self.is_partial
+            && !self.reread_period.is_zero()
+            && round(self.record.scanned_at()) != round(self.began.1.as_secs())
     }
 }
 

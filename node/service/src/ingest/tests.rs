@@ -50,7 +50,9 @@ async fn submit_all(
     progress: &watch::Sender<JobProgress>,
     blocking: &BlockingPool,
 ) -> Result<SubmittedDag> {
-    let read = submit_content(reader, sink, distinct, (shown, previous), progress, blocking).await?;
+    let read =
+        submit_content(reader, sink, super::IngestChunkSet::new(distinct), (shown, previous), progress, blocking)
+            .await?;
     let (listing, chunks) = super::listing::list(read.distinct, ManifestForm::Flat, sink, shown, blocking).await?;
     Ok(SubmittedDag { outcome: read.outcome, chunks, chunks_new: read.chunks_new, listing })
 }

@@ -12,6 +12,7 @@ use std::{
         unix::ffi::OsStrExt as _,
     },
     path::{Component, Path, PathBuf},
+    sync::Arc,
     vec,
 };
 
@@ -28,11 +29,12 @@ use rustix::{
 use super::{
     AddError, BatchPosition, IngestBatch, ReadOptions, ReaderOutcome, Result, SCRATCH,
     chunk_set::IngestMarker,
-    file_system::{errno_text, identity, list, mtime, permissions, read_patterns},
+    file_system::{errno_text, identity, is_mount_point, list, mtime, permissions, read_patterns},
     open_file::{FileReadStep, InodeId, OpenFile},
     patterns::{ExcludePatterns, PATTERN_FILE},
     read_failures::ReadFailures,
     scan::{ScanOptions, TreeScan},
+    stage::WalkGuide,
     walk_stats::WalkStats,
 };
 use crate::scan_record::{GUEST_SCANS, MARKER};
@@ -71,13 +73,19 @@ pub(super) struct TreeReader {
     names: Vec<String>,
     root: Option<(DagLink, ContentKind)>,
     pub(super) scan: Option<TreeScan>,
+    pub(super) guide: Option<Arc<dyn WalkGuide>>,
+    /// A directory to enter next against the guide's advice, because the previous version lacks it.
+    forced: Option<(CString, String)>,
 }
 
-/// An entry that cannot be read.
+/// An entry that is taken from the previous version.
 #[derive(Debug)]
 struct UnreadableEntry {
     name: String,
-    why: String,
+    /// `None` if that is no failure.
+    why: Option<String>,
+    /// Its name on disk, if it is a directory to be read in case there is no previous version.
+    otherwise: Option<CString>,
 }
 
 /// A directory that is being read.
@@ -135,6 +143,8 @@ impl TreeReader {
             names: Vec::new(),
             root: None,
             scan: None,
+            guide: None,
+            forced: None,
         })
     }
 
@@ -159,6 +169,7 @@ impl TreeReader {
                 kind,
                 skipped: self.failures.into_skipped(),
                 notes: self.stats.notes(),
+                files: self.stats.files,
                 scan: self.scan,
             }),
             root if !whole => Err(AddError::Unreadable(self.failures.with_context(self.shown, root.is_some()))),
@@ -176,15 +187,19 @@ impl TreeReader {
     /// Replaces the [unreadable](Self::next_unreadable) entry with its previous version, if any, and records the
     /// failure.
     pub(super) fn supply(&mut self, previous: Option<(DagLink, ContentKind)>, batch: &mut IngestBatch) {
-        let Some(UnreadableEntry { name, why }) = self.unreadable.pop() else { return };
-        let display_path = self.display_path(&name);
-        match previous {
-            None => self.failures.add(&display_path, why),
-            Some((link, kind)) => {
-                self.failures.add(&display_path, format!("{why}; its previous version is kept"));
-                batch.mark(IngestMarker::Previous(link.cid));
-                self.finish_entry(name, link, kind);
-            }
+        let Some(UnreadableEntry { name, why, otherwise }) = self.unreadable.pop() else { return };
+        if let (None, Some(raw)) = (previous, otherwise) {
+            self.forced = Some((raw, name));
+            return;
+        }
+        if let Some(why) = why {
+            let kept = if previous.is_some() { "; its previous version is kept" } else { "" };
+            self.failures.add(&self.display_path(&name), why + kept);
+        }
+        if let Some((link, kind)) = previous {
+            self.scan.iter_mut().for_each(|scan| scan.keep(&name));
+            batch.mark(IngestMarker::Previous(link.cid));
+            self.finish_entry(name, link, kind);
         }
     }
 
@@ -221,6 +236,8 @@ impl TreeReader {
             }
             if let Some((name, kind)) = self.start.take() {
                 self.begin(name, kind, batch);
+            } else if let Some((raw, name)) = self.forced.take() {
+                self.enter(&raw, name.clone(), true).unwrap_or_else(|why| self.record_failure(&name, why));
             } else if self.file.is_some() {
                 self.read_file(batch);
             } else {
@@ -265,10 +282,14 @@ impl TreeReader {
 
     fn record_failure(&mut self, name: &str, why: impl std::fmt::Display) {
         if self.options.keep_going && !self.frames.is_empty() && dag::check_name(name.as_bytes()).is_ok() {
-            return self.unreadable.push(UnreadableEntry { name: name.to_owned(), why: why.to_string() });
+            return self.take_previous(name.to_owned(), Some(why.to_string()), None);
         }
         let display_path = self.display_path(name);
         self.failures.add(&display_path, why);
+    }
+
+    fn take_previous(&mut self, name: String, why: Option<String>, otherwise: Option<&CString>) {
+        self.unreadable.push(UnreadableEntry { name, why, otherwise: otherwise.cloned() });
     }
 
     fn next_entry(&mut self, batch: &mut IngestBatch) {
@@ -300,6 +321,9 @@ impl TreeReader {
             && self.patterns.is_excluded(&self.path(&name), kind == FileType::Directory)
         {
             self.stats.excluded += 1;
+            if self.guide.is_some() {
+                self.take_previous(name, None, None);
+            }
             return;
         }
         let started = match kind {
@@ -307,7 +331,10 @@ impl TreeReader {
                 return self.failures.add(&self.display_path(&name), NOT_UTF8);
             }
             FileType::RegularFile => self.begin_file(&raw, name.clone(), batch),
-            FileType::Directory => self.enter(&raw, name.clone()),
+            FileType::Directory if !is_top && self.guide.as_ref().is_some_and(|of| of.skips(&self.path(&name))) => {
+                return self.take_previous(name, None, Some(&raw));
+            }
+            FileType::Directory => self.enter(&raw, name.clone(), false),
             FileType::Symlink => self.read_link(&raw, name.clone(), batch),
             FileType::Fifo if is_top => Err("it is a named pipe; add its content through standard input".into()),
             FileType::Socket if is_top => Err("it is a socket, which has no content".into()),
@@ -366,6 +393,10 @@ impl TreeReader {
             return Err(CHANGED.into());
         }
         self.stats.files += 1;
+        if self.guide.as_ref().is_some_and(|guide| guide.postpones(&self.path(&name), &stat)) {
+            self.take_previous(name, None, None);
+            return Ok(());
+        }
         if self.options.dry_run {
             self.stats.bytes += u64::try_from(stat.st_size).unwrap_or(0);
             let display_path = self.display_path(&name);
@@ -441,7 +472,7 @@ impl TreeReader {
         false
     }
 
-    fn enter(&mut self, raw: &CString, name: String) -> Result<(), String> {
+    fn enter(&mut self, raw: &CString, name: String, is_new: bool) -> Result<(), String> {
         // The data directory of another user's node, or a mount point, is left out even if it cannot be opened.
         let directory = self.open_at(raw, OFlags::RDONLY | OFlags::DIRECTORY);
         let stat = match &directory {
@@ -465,6 +496,15 @@ impl TreeReader {
             Err(_) if mounted => return Ok(()),
             directory => directory.map_err(errno_text)?,
         };
+        if let Some(guide) = &self.guide
+            && let Err(why) = guide.enter(&self.path(&name), is_mount_point(&directory, identity)?, is_new)
+        {
+            if self.frames.is_empty() {
+                return Err(why);
+            }
+            self.take_previous(name, Some(why), Some(raw));
+            return Ok(());
+        }
         let entries = if mounted { Vec::new() } else { list(&directory).map_err(errno_text)? };
         if entries.len() > dag::MAX_ENTRIES {
             return Err(format!("it has {} entries, and a directory has at most {}", entries.len(), dag::MAX_ENTRIES));

@@ -4,30 +4,52 @@
 
 use std::borrow::Cow;
 
+use jiff::civil::Date;
 use p2p_node_util::plain_text;
-use p2p_protocol::{Cid, PeerId};
+use p2p_protocol::{Cid, PeerId, catalogue::Publication};
 use percent_encoding::percent_decode_str;
 
 use super::{
-    Inspect, Result,
-    resolve::{ContentPath, ContentPathBase, split_key, split_version},
+    Inspect, ReadError, Result,
+    resolve::{ContentPath, ContentPathBase, find_by_name, split_key, split_version},
 };
+use crate::catalogue::local_date;
 
 const LATEST: &str = "@latest";
 
 impl Inspect {
-    /// Parses a reference and replaces its name with the published spelling.
+    /// Parses a reference and replaces its name with the published spelling, and a date with its version.
     ///
     /// # Errors
-    /// As [`parse_labelled`](Self::parse_labelled).
+    /// As [`parse_labelled`](Self::parse_labelled). Also fails if no version is as old as the date.
     pub(super) fn parse(&self, reference: &str) -> Result<ContentPath> {
         let mut parsed = self.parse_labelled(&self.normalise(reference))?;
         if let ContentPathBase::Name { peer, text } = &mut parsed.base
             && let Some(spelling) = self.published_spelling(*peer, text)
         {
             *text = spelling;
+        } else if let ContentPathBase::Name { peer, text } = &mut parsed.base
+            && let Some(version) = self.version_of_date(*peer, text)?
+        {
+            (*peer, *text) =
+                (Some(version.publisher), format!("{}@{}", version.name.unwrap_or_default(), version.version));
         }
         Ok(parsed)
+    }
+
+    /// Returns the last kept version up to the end of the day in `NAME@2026-05-03`, or `None` for any other text.
+    fn version_of_date(&self, peer: Option<PeerId>, text: &str) -> Result<Option<Publication>> {
+        let Some((name, date)) = split_date(text) else { return Ok(None) };
+        let Some(name) = self.published_spelling(peer, name) else { return Ok(None) };
+        let (current, shared) = (find_by_name(peer, &name, self)?, self.catalogue.named(&name));
+        let Some(line) = shared.timeline_of(&current) else { return Ok(None) };
+        let mut kept = [line.versions(), &self.catalogue.snapshots(line)].concat();
+        kept.retain(|version| version.is_content() && peer.is_none_or(|peer| version.publisher == peer));
+        let day = |version: &Publication| local_date(version.time_milliseconds);
+        let first = kept.iter().map(day).min().unwrap_or(date);
+        let found = kept.into_iter().filter(|version| day(version) <= date);
+        let found = found.max_by_key(|version| (day(version), !version.lineage.yields, version.version));
+        found.map(Some).ok_or(ReadError::BeforeFirstVersion { name, date, first })
     }
 
     /// Strips quotes, whitespace and URL parts from a reference, unless it already resolves as written.
@@ -62,6 +84,12 @@ impl Inspect {
         }
         removed
     }
+}
+
+/// Splits `NAME@2026-05-03` into name and date.
+fn split_date(text: &str) -> Option<(&str, Date)> {
+    let (name, date) = text.rsplit_once('@').filter(|(_, date)| date.len() == "2026-05-03".len())?;
+    Some((name, date.parse().ok()?))
 }
 
 /// Returns the name in `NAME@latest`.

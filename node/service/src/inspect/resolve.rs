@@ -124,6 +124,10 @@ pub(super) trait CatalogueQueries {
     fn by_root(&self, root: &Cid) -> Vec<Publication>;
     /// Returns the versions of a name from all publishers.
     fn named(&self, name: &str) -> SharedName;
+    /// Returns the versions of a timeline that only snapshots keep.
+    fn snapshots(&self, _line: &Timeline) -> Vec<Publication> {
+        Vec::new()
+    }
     /// Returns the text that denotes a publisher in `MACHINE/NAME`.
     fn machine(&self, publisher: &PeerId) -> String;
 }
@@ -135,6 +139,10 @@ impl CatalogueQueries for Inspect {
 
     fn named(&self, name: &str) -> SharedName {
         self.catalogue.named(name)
+    }
+
+    fn snapshots(&self, line: &Timeline) -> Vec<Publication> {
+        self.catalogue.snapshots(line)
     }
 
     fn machine(&self, publisher: &PeerId) -> String {
@@ -225,9 +233,9 @@ pub(super) fn find_by_name(peer: Option<PeerId>, text: &str, names: &impl Catalo
         return select_unique(peer, text, None, exact, names);
     };
     let shared = names.named(name);
-    let retained =
-        shared.active().flat_map(Timeline::versions).filter(|entry| peer.is_none_or(|peer| entry.publisher == peer));
-    let (kept, removals): (Vec<_>, Vec<_>) = retained.cloned().partition(Publication::is_content);
+    let retained = shared.active().flat_map(|line| line.versions().iter().cloned().chain(names.snapshots(line)));
+    let retained = retained.filter(|entry| peer.is_none_or(|peer| entry.publisher == peer));
+    let (kept, removals): (Vec<_>, Vec<_>) = retained.partition(Publication::is_content);
     let versions: Vec<Publication> = kept.iter().filter(|entry| entry.version == version).cloned().collect();
     if versions.is_empty() && removals.iter().any(|entry| entry.version == version) {
         return Err(ReadError::Removal { name: name.to_owned(), version });

@@ -149,7 +149,8 @@ impl Inspect {
         // A mark stands for the content that it put into the trash.
         let kept =
             lines.iter().flat_map(|line| line.versions().iter().filter(|old| old.is_content() || line.is_in_trash()));
-        let kept: Vec<_> = kept.filter(|old| peer.is_none_or(|peer| old.publisher == peer)).collect();
+        let snapshots: Vec<_> = lines.iter().flat_map(|line| self.catalogue.snapshots(line)).collect();
+        let kept: Vec<_> = kept.chain(&snapshots).filter(|old| peer.is_none_or(|peer| old.publisher == peer)).collect();
         let mut found: Vec<_> = kept.iter().copied().filter(|old| old.version == version).collect();
         if lines.len() > 1 {
             prefer(&mut found, |old| old.publisher == self.network.local());
@@ -164,7 +165,8 @@ impl Inspect {
         }
     }
 
-    /// Returns the versions of the timeline with this name or CID, newest first, including marks and removals.
+    /// Returns the versions of the timeline with this name or CID, newest first, including marks and removals. Its
+    /// snapshots follow.
     ///
     /// # Errors
     /// Fails if the reference is malformed, has a path or version, matches nothing, or matches several timelines.
@@ -197,7 +199,10 @@ impl Inspect {
                 }
             }
         }
-        lines.first().map(|line| line.versions().to_vec()).ok_or_else(|| self.not_found(reference, &base))
+        lines
+            .first()
+            .map(|line| [line.versions(), &self.catalogue.snapshots(line)].concat())
+            .ok_or_else(|| self.not_found(reference, &base))
     }
 
     /// Parses a reference that must not have a path.
@@ -212,7 +217,8 @@ impl Inspect {
             ContentPathBase::Name { text, .. } => vec![self.catalogue.named(text)],
             ContentPathBase::Root(root) => {
                 let mut seen = HashSet::new();
-                let subjects = self.catalogue.all_with_root(root).into_iter().map(|version| version.subject());
+                let versions = self.catalogue.all_with_root(root).into_iter();
+                let subjects = versions.filter(|of| of.lineage.snapshot_of.is_none()).map(|version| version.subject());
                 subjects
                     .filter(|subject| seen.insert(subject.clone()))
                     .map(|subject| self.catalogue.shared(&subject))

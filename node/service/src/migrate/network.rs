@@ -77,7 +77,11 @@ pub async fn stage(
             for old in &versions {
                 let mut new = rewrapped(Publication { publisher: local, name: name.clone(), ..old.clone() });
                 if !own {
-                    new.lineage = Lineage { trash: old.lineage.trash, ..Lineage::default() };
+                    new.lineage = Lineage {
+                        trash: old.lineage.trash,
+                        snapshot_of: old.lineage.snapshot_of,
+                        ..Lineage::default()
+                    };
                 }
                 let is_current = old.version == current.version;
                 batch.push(signer.publication(&new, is_current)?).await?;

@@ -7,7 +7,7 @@ use std::io;
 use futures::{StreamExt as _, future::try_join_all, stream};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Key, MAX_CHUNK_BYTES,
-    catalogue::{ContentKind, Publication, VersionParent},
+    catalogue::{ContentKind, SoleWriter, VersionParent},
     dag::{DagProfile, DirectoryEditor},
     manifest::{ChunkListing, MAX_INLINE_ENTRIES, ManifestEditStep, ManifestEditor, ManifestRef},
     seal::{ContentKey, RootKey},
@@ -20,7 +20,7 @@ use super::{
     uses::add_difference,
 };
 use crate::{
-    catalogue::{PublicationDraft, PublishError},
+    catalogue::{PublicationDraft, PublishError, now_milliseconds},
     distinct_chunks::DistinctChunks,
     fetch::FetchJob,
     inspect::ReadError,
@@ -55,18 +55,42 @@ impl TreeService {
         replicas: u8,
         key: Option<ContentKey>,
     ) -> Result<EditedVersion> {
-        let TreeDeps { fetch, keyring, .. } = &*self.deps;
-        // All nodes are new, so the source is never asked.
-        let source = fetch.begin(Cid::of(Codec::Raw, &[]), Vec::new(), replicas);
-        let mut nodes = DraftNodes::new(source, name, DagProfile::STANDARD, key.clone());
+        let mut nodes = self.new_nodes(name, replicas, key.clone());
         let empty = nodes.write(DirectoryEditor::default()).await?.cid;
-        let (nodes, root, results) = apply_groups(&nodes, empty, &[edits], vec![Ok(Vec::new())]).await?;
+        let (draft, report) = self.store_folder(&nodes, (None, empty), edits, (replicas, key)).await?;
+        self.publish_new(name, draft, report).await
+    }
+
+    /// Returns the nodes of a tree that is not published yet.
+    pub(super) fn new_nodes(&self, name: &str, replicas: u8, key: Option<ContentKey>) -> DraftNodes<FetchJob> {
+        // Without a root there are no provider records, so only the replica sets are asked.
+        let job = self.deps.fetch.begin(Cid::of(Codec::Raw, &[]), Vec::new(), replicas);
+        let job = key.iter().cloned().fold(job, |job, key| job.with_key(key, self.deps.blocking.clone()));
+        DraftNodes::new(job, name, DagProfile::STANDARD, key)
+    }
+
+    /// Applies `edits` to the folder at `root`, and stores what the result has beyond `old`.
+    pub(super) async fn store_folder(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        (old, root): (Option<&EditableTree>, Cid),
+        edits: Vec<TreeEdit>,
+        (replicas, key): (u8, Option<ContentKey>),
+    ) -> Result<(PublicationDraft, ReplicationReport)> {
+        let (nodes, root, results) = apply_groups(nodes, root, &[edits], vec![Ok(Vec::new())]).await?;
         results.into_iter().try_for_each(|result| result.map(drop))?;
         let job = self.begin(replicas, EditWait::default()).await?;
-        let StoredTree { listing, chunks, size } = self.store(&nodes, None, root, &job).await?;
+        let StoredTree { listing, chunks, size } = match old.filter(|old| old.root() == root) {
+            Some(EditableTree { head, .. }) => {
+                confirm_root(&nodes, root, &job).await?;
+                StoredTree { listing: head.listing.clone(), chunks: head.chunks, size: head.size }
+            }
+            None => self.store(&nodes, old, root, &job).await?,
+        };
+        let wrap = |key| self.deps.keyring.as_ref()?.current().wrap(&RootKey { codec: root.codec, key });
         let draft = PublicationDraft {
-            name: Some(name.to_owned()),
-            label: name.to_owned(),
+            name: Some(nodes.name.clone()),
+            label: nodes.name.clone(),
             root: nodes.stored(root, 0).0,
             kind: if key.is_some() { ContentKind::Sealed } else { ContentKind::Directory },
             size,
@@ -74,10 +98,10 @@ impl TreeService {
             chunks,
             listing,
             keep: MIN_KEEP,
-            wrapped_key: key.and_then(|key| keyring.as_ref()?.current().wrap(&RootKey { codec: root.codec, key })),
+            wrapped_key: key.and_then(wrap),
             parent: VersionParent::Unknown,
         };
-        self.publish_new(name, draft, job.finish().await?).await
+        Ok((draft, job.finish().await?))
     }
 
     /// Publishes the content of `tree` as the first version of another name.
@@ -87,7 +111,8 @@ impl TreeService {
     pub async fn copy_as(&self, tree: &EditableTree, name: &str) -> Result<EditedVersion> {
         let job = self.begin(tree.head.replicas, EditWait::default()).await?;
         confirm_root(&self.nodes(tree), tree.root(), &job).await?;
-        let mut draft = PublicationDraft { name: Some(name.to_owned()), ..draft_of(&tree.head) };
+        let mut draft =
+            PublicationDraft { name: Some(name.to_owned()), ..PublicationDraft::repeating(&tree.head, MIN_KEEP) };
         // A file keeps its original name only for an extension that the new name lacks.
         if draft.kind != ContentKind::File || name.contains('.') {
             name.clone_into(&mut draft.label);
@@ -108,19 +133,24 @@ impl TreeService {
         Ok(EditedVersion { before: None, publication: self.deps.catalogue.publish(draft).await?, report })
     }
 
-    /// Applies `groups` to the head that continues `seen`, and again if another version comes first.
-    pub(super) async fn commit(
+    /// Applies `groups` to the head that continues `seen`, and again if another version comes first. A `writer`
+    /// has checked its right when it accepted the edits. Without one, the new version has that of the head.
+    pub(crate) async fn commit(
         &self,
         seen: &EditableTree,
         groups: &[Vec<TreeEdit>],
         wait: EditWait,
+        writer: Option<SoleWriter>,
     ) -> Result<EditOutcome> {
         for _ in 0..MAX_ATTEMPTS {
             let tree = self.follow(&seen.head)?;
             if tree.content_key() != seen.content_key() {
                 break;
             }
-            match self.commit_to(tree, groups, wait).await {
+            if writer.is_none() {
+                self.check_writer(&tree.head, None)?;
+            }
+            match self.commit_to(tree, groups, wait, writer).await {
                 Err(TreeError::Publish(PublishError::Outdated(_))) => {}
                 outcome => return outcome,
             }
@@ -128,13 +158,22 @@ impl TreeService {
         Err(TreeError::Changed(seen.name.clone()))
     }
 
-    async fn commit_to(&self, tree: EditableTree, groups: &[Vec<TreeEdit>], wait: EditWait) -> Result<EditOutcome> {
+    async fn commit_to(
+        &self,
+        tree: EditableTree,
+        groups: &[Vec<TreeEdit>],
+        wait: EditWait,
+        writer: Option<SoleWriter>,
+    ) -> Result<EditOutcome> {
         let TreeDeps { catalogue, catch_up, .. } = &*self.deps;
         let usable_key = self.check_key(&tree).map(|()| Vec::new());
         // A removal seals nothing that the holder of an old key could not read before.
         let only_removes = |group: &[TreeEdit]| group.iter().all(|edit| matches!(edit, TreeEdit::Remove { .. }));
-        let allowed =
-            groups.iter().map(|group| if only_removes(group) { Ok(Vec::new()) } else { usable_key.clone() }).collect();
+        // A writer's edits were sealed and acknowledged before any rotation that came since.
+        let allowed = groups
+            .iter()
+            .map(|group| if writer.is_some() || only_removes(group) { Ok(Vec::new()) } else { usable_key.clone() })
+            .collect();
         let (nodes, root, groups) = apply_groups(&self.nodes(&tree), tree.root(), groups, allowed).await?;
         let (job, before) = (self.begin(tree.head.replicas, wait).await?, Some(tree.head.clone()));
         if root == tree.root() {
@@ -159,8 +198,20 @@ impl TreeService {
         }
         let (keep, parent) = (versions_to_keep(catalogue, &tree)?, VersionParent::Edit(Box::new(tree.head.clone())));
         let root = nodes.stored(root, 0).0;
-        let draft = PublicationDraft { root, size, chunks, listing, keep, parent, ..draft_of(&tree.head) };
-        let publication = catalogue.publish(draft).await?;
+        let draft = PublicationDraft {
+            root,
+            size,
+            chunks,
+            listing,
+            keep,
+            parent,
+            ..PublicationDraft::repeating(&tree.head, MIN_KEEP)
+        };
+        let inherited = tree.head.lineage.writer.filter(|_| tree.head.publisher == self.deps.locate.local());
+        let publication = match writer.or(inherited) {
+            Some(writer) => self.publish_as_writer(draft, writer, now_milliseconds()).await?,
+            None => catalogue.publish(draft).await?,
+        };
         Ok(EditOutcome { version: EditedVersion { before, publication, report }, groups })
     }
 
@@ -277,10 +328,4 @@ async fn confirm(chunks: Vec<ChunkRef>, name: &str, job: &ReplicationJob) -> Res
 async fn confirm_root(nodes: &DraftNodes<FetchJob>, root: Cid, job: &ReplicationJob) -> Result<()> {
     let (cid, length) = nodes.stored(root, nodes.read(root).await?.len() as u64);
     confirm(vec![ChunkRef { cid, length }], &nodes.name, job).await
-}
-
-fn draft_of(version: &Publication) -> PublicationDraft {
-    let Publication { name, label, root, kind, size, replicas, chunks, listing, wrapped_key, .. } = version.clone();
-    let (keep, parent) = (MIN_KEEP, VersionParent::Unknown);
-    PublicationDraft { name, label, root, kind, size, replicas, chunks, listing, keep, wrapped_key, parent }
 }

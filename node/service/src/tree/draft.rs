@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use p2p_node_util::plain_text::unicode_forms;
 use p2p_protocol::{
     Chunk, Cid, Codec, Multihash,
-    dag::{ChildLink, DagError, DagProfile, DirectoryEditor, decode, links},
+    dag::{ChildLink, DagError, DagProfile, DirectoryEditor, MAX_ENTRIES, decode, links},
     seal::{ContentKey, OVERHEAD_BYTES},
 };
 
@@ -77,10 +77,22 @@ impl<S: ChunkSource> DraftNodes<S> {
     /// Makes the chunks of a directory.
     pub(super) async fn write(&mut self, mut directory: DirectoryEditor) -> Result<ChildLink> {
         while directory.needs_shards(&self.profile) {
-            self.read_shards(&mut directory).await?;
+            self.read_shards(&mut directory, MAX_OPEN_ENTRIES).await?;
         }
         let link = directory.finish(&self.profile, &mut |chunk| drop(self.made.insert(chunk.cid().hash, chunk)));
         self.valid(link)
+    }
+
+    /// Returns all entries of a directory, or `None` if `cid` is none.
+    pub(super) async fn entries(&self, cid: Cid) -> Result<Option<BTreeMap<String, ChildLink>>> {
+        let mut directory = match self.open(cid, &[]).await {
+            Err(TreeError::NotFolder(_)) => return Ok(None),
+            opened => opened?,
+        };
+        while !directory.unread_shards().is_empty() {
+            self.read_shards(&mut directory, MAX_ENTRIES).await?;
+        }
+        Ok(Some(directory.entries().clone()))
     }
 
     async fn is_directory(&self, cid: Cid) -> Result<bool> {
@@ -95,8 +107,8 @@ impl<S: ChunkSource> DraftNodes<S> {
         }
     }
 
-    async fn read_shards(&self, directory: &mut DirectoryEditor) -> Result<()> {
-        if directory.entries().len() > MAX_OPEN_ENTRIES {
+    async fn read_shards(&self, directory: &mut DirectoryEditor, max_entries: usize) -> Result<()> {
+        if directory.entries().len() > max_entries {
             return Err(TreeError::TooLarge(self.name.clone()));
         }
         let shards = try_join_all(directory.unread_shards().into_iter().map(|cid| self.read(cid))).await?;
@@ -162,7 +174,35 @@ impl<S: ChunkSource> TreeDraft<S> {
         Ok(LocatedEntry { path, link, is_directory: self.nodes.is_directory(link.cid).await? })
     }
 
-    async fn apply(&mut self, edit: &TreeEdit) -> Result<TreePath> {
+    /// Returns the link at `path`. That of a changed directory is stale.
+    pub(super) async fn link(&mut self, path: &[String]) -> Result<ChildLink> {
+        if path.is_empty() { self.nodes.link_to(self.root, None).await } else { Ok(self.existing(path).await?.1) }
+    }
+
+    /// Returns the entries of a directory, with links as for [`link`](Self::link).
+    pub(super) async fn list(&mut self, path: &[String]) -> Result<&BTreeMap<String, ChildLink>> {
+        let path = self.open_directory(path, false).await?;
+        let editor = &mut self.open.entry(path).or_default().editor;
+        while !editor.unread_shards().is_empty() {
+            let known = editor.entries().len();
+            self.nodes.read_shards(editor, MAX_OPEN_ENTRIES / 2).await?;
+            self.open_entries += editor.entries().len() - known;
+        }
+        Ok(editor.entries())
+    }
+
+    /// Returns whether `cid` is a directory that only this draft has.
+    pub(super) fn has_made(&self, cid: Cid) -> bool {
+        cid.codec != Codec::Raw && self.nodes.made.contains_key(&cid.hash)
+    }
+
+    /// Returns whether so much is open that the next listing may not fit.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.open_entries + self.open.len() > MAX_OPEN_ENTRIES / 4
+    }
+
+    /// Applies one edit. After an error it may be half made.
+    pub(super) async fn apply(&mut self, edit: &TreeEdit) -> Result<TreePath> {
         match edit {
             TreeEdit::Put { path, link, taken } => self.put(path, *link, *taken).await,
             TreeEdit::Remove { path, expected } => {
@@ -206,7 +246,7 @@ impl<S: ChunkSource> TreeDraft<S> {
         while let Some((path, cid)) = merges.pop() {
             let mut incoming = self.nodes.open(cid, &path).await?;
             while !incoming.unread_shards().is_empty() {
-                self.nodes.read_shards(&mut incoming).await?;
+                self.nodes.read_shards(&mut incoming, MAX_OPEN_ENTRIES).await?;
             }
             self.open_directory(&path, false).await?;
             if !incoming.metadata.is_empty() {
@@ -274,7 +314,7 @@ impl<S: ChunkSource> TreeDraft<S> {
     }
 
     /// Opens the directories along `path`, and returns it as the tree spells it.
-    async fn open_directory(&mut self, path: &[String], make: bool) -> Result<TreePath> {
+    pub(super) async fn open_directory(&mut self, path: &[String], make: bool) -> Result<TreePath> {
         let (mut at, mut cid, mut rest) = (Vec::new(), self.root, path.iter());
         loop {
             if !self.open.contains_key(&at) {

@@ -1,8 +1,9 @@
 //! Errors from editing a tree.
 
 use p2p_node_store::StoreError;
+use p2p_protocol::catalogue::WriterKind;
 
-use crate::{blocking::BlockingError, catalogue::PublishError, inspect::ReadError};
+use crate::{blocking::BlockingError, catalogue::PublishError, ingest::AddError, inspect::ReadError};
 
 /// Why an edit was not made. The texts are names, or paths that start with their name.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -16,6 +17,8 @@ pub enum TreeError {
     NoKey(String),
     #[error("{0} is encrypted with a key from before the last key rotation, which an excluded machine may know")]
     OldKey(String),
+    #[error("{name} is {} on {machine}, and can be changed only {}", role(*kind), if *is_local { "in that way" } else { "there" })]
+    OtherWriter { name: String, kind: WriterKind, machine: String, is_local: bool },
     #[error("there is no {0}")]
     NotFound(String),
     #[error("there is no folder {0}")]
@@ -39,6 +42,8 @@ pub enum TreeError {
     #[error("too many changes are waiting")]
     Busy,
     #[error(transparent)]
+    Add(#[from] AddError),
+    #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
     Publish(#[from] PublishError),
@@ -46,4 +51,12 @@ pub enum TreeError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Blocking(#[from] BlockingError),
+}
+
+fn role(kind: WriterKind) -> &'static str {
+    match kind {
+        WriterKind::Sync => "kept in step with a folder",
+        WriterKind::Restic => "written by restic",
+        WriterKind::Drive => "written as a drive",
+    }
 }

@@ -149,6 +149,8 @@ fn gc_and_drain() {
 fn status_and_peers() {
     golden(
         &StatusReport {
+            folders: Vec::new(),
+            unpublished: Default::default(),
             peer_id: "12D3".into(),
             label: Some("nas".into()),
             listen: vec!["/ip4/127.0.0.1/tcp/1/p2p/12D3".into()],
@@ -283,6 +285,7 @@ fn rm_restore_and_history() {
     changed.short = Some("s".into());
     golden(&changed, r#"{"cid":"c","name":"n","version":2,"short":"s"}"#);
     let mut line = VersionLine {
+        snapshot: false,
         name: "n".into(),
         version: 2,
         cid: "c".into(),

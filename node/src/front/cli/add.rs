@@ -33,7 +33,7 @@ use crate::{
 /// Size of the pieces in which standard input is sent.
 pub(super) const PIECE_BYTES: usize = 256 * 1024;
 /// Maximum number of skipped paths to print. The JSON output has more.
-const SKIPPED_SHOWN: usize = 20;
+pub(super) const SKIPPED_SHOWN: usize = 20;
 /// Maximum total size of the exclude patterns, which are sent with the request.
 const MAX_PATTERN_BYTES: usize = 16 * 1024;
 /// Allowed range of a fixed chunk size, in bytes.
@@ -100,24 +100,11 @@ pub struct AddArgs {
 impl AddArgs {
     /// Returns the options for the daemon, reading any pattern files.
     fn options(&self) -> Result<AddOptions> {
-        let mut exclude = Vec::new();
-        for file in &self.exclude_from {
-            let cannot =
-                |why: &str| Error::usage(format!("The patterns in {} cannot be used: {why}", text::path(file)));
-            let bytes = std::fs::read(file).map_err(|why| cannot(&reason(&why)))?;
-            let text = plain_text::decode(&bytes).ok_or_else(|| cannot("it is not UTF-8 or UTF-16 text"))?;
-            exclude.extend(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned));
-        }
-        // The last match wins, so the command line overrides the files, as in git.
-        exclude.extend_from_slice(&self.exclude);
-        if exclude.iter().map(String::len).sum::<usize>() > MAX_PATTERN_BYTES {
-            return Err(Error::usage("The exclude patterns exceed 16 KiB").hint("put them into .p2pignore files"));
-        }
         Ok(AddOptions {
             chunker: self.chunker,
             preserve: self.preserve,
             encrypt: self.encrypt,
-            exclude,
+            exclude: exclude_patterns(&self.exclude, &self.exclude_from)?,
             one_file_system: self.one_file_system,
             reread: self.reread,
             no_dereference: self.no_dereference,
@@ -129,6 +116,23 @@ impl AddArgs {
             ..self.publish.clone().options()
         })
     }
+}
+
+/// Returns the patterns in `files`, followed by those `given` on the command line.
+pub(super) fn exclude_patterns(given: &[String], files: &[PathBuf]) -> Result<Vec<String>> {
+    let mut exclude = Vec::new();
+    for file in files {
+        let cannot = |why: &str| Error::usage(format!("The patterns in {} cannot be used: {why}", text::path(file)));
+        let bytes = std::fs::read(file).map_err(|why| cannot(&reason(&why)))?;
+        let text = plain_text::decode(&bytes).ok_or_else(|| cannot("it is not UTF-8 or UTF-16 text"))?;
+        exclude.extend(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned));
+    }
+    // The last match wins, so the command line overrides the files, as in git.
+    exclude.extend_from_slice(given);
+    if exclude.iter().map(String::len).sum::<usize>() > MAX_PATTERN_BYTES {
+        return Err(Error::usage("The exclude patterns exceed 16 KiB").hint("put them into .p2pignore files"));
+    }
+    Ok(exclude)
 }
 
 /// Naming and replication options shared by `add` and `import`.

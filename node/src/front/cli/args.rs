@@ -9,7 +9,7 @@ use super::{
     connect::ConnectArgs,
     daemon::DaemonArgs,
     drain::DrainArgs,
-    edit::{MkdirArgs, MvArgs},
+    edit::{MkdirArgs, MvArgs, ReleaseArgs},
     export::{ExportArgs, ImportArgs},
     find::FindArgs,
     get::GetArgs,
@@ -22,6 +22,7 @@ use super::{
     pin::{PinArgs, UnpinArgs},
     rm::{RestoreArgs, RmArgs},
     stat::StatArgs,
+    sync::SyncArgs,
     verify::VerifyArgs,
     watch::WatchArgs,
     web::WebArgs,
@@ -30,7 +31,7 @@ use super::{
 /// Footer of the top-level help.
 const EXAMPLES: &str = "\
 A REF is a NAME, or the CID (content id) that add prints; either can be followed by /path/inside. \
-NAME@VERSION selects an earlier version. If two machines use the same name, write PEER/NAME, where PEER is a \
+NAME@VERSION or NAME@2026-05-03 selects an earlier version. If two machines use the same name, write PEER/NAME, where PEER is a \
 machine's name or id.
 A SIZE is a number of bytes, optionally with a unit such as KiB, MiB, GiB or TiB (10GiB).
 Results go to standard output; progress, hints and logs go to standard error.
@@ -38,6 +39,7 @@ Results go to standard output; progress, hints and logs go to standard error.
 Examples:
   p2p-node daemon                     start; run this on each machine
   p2p-node add --name photos photos/  keep a folder on three machines
+  p2p-node sync documents/            keep a folder there as it changes
   p2p-node ls                         list the stored files and folders
   p2p-node get photos                 download the folder on any machine
   p2p-node status                     check that everything is safe
@@ -80,6 +82,9 @@ pub enum CliCommand {
     /// Add files and folders, and copy them to other machines
     #[command(after_help = exit_codes(), after_long_help = ADD, aliases = ["put", "upload"])]
     Add(AddArgs),
+    /// Keep a folder in the store as it changes, or list such folders
+    #[command(after_help = exit_codes(), after_long_help = SYNC)]
+    Sync(SyncArgs),
     /// Download and verify a file or folder
     #[command(after_help = exit_codes(), after_long_help = GET, aliases = ["download", "fetch"])]
     Get(GetArgs),
@@ -107,6 +112,9 @@ pub enum CliCommand {
     /// Move or rename stored files and folders
     #[command(after_help = exit_codes(), after_long_help = MV, aliases = ["move", "rename"])]
     Mv(MvArgs),
+    /// Let any machine change a name that one machine has been writing
+    #[command(after_help = exit_codes(), after_long_help = RELEASE)]
+    Release(ReleaseArgs),
     /// Remove files and folders on all machines
     #[command(after_help = exit_codes(), after_long_help = RM, aliases = ["remove", "delete"])]
     Rm(RmArgs),
@@ -150,7 +158,7 @@ pub enum CliCommand {
     /// Check and repair the data on this machine, or check a REF across the network
     #[command(after_help = exit_codes(), after_long_help = VERIFY)]
     Verify(VerifyArgs),
-    /// Print the login link for the dashboard
+    /// Print the login link for the dashboard, or the password for WebDAV and restic
     #[command(after_help = exit_codes(), after_long_help = WEB)]
     Web(WebArgs),
     /// Print a completion script for a shell
@@ -185,9 +193,11 @@ Keep the link secret: it gives the same access as this command line. The browser
 The link works on this machine. If the daemon listens on the network (--http 0.0.0.0:4280) or is behind a \
 proxy (--http-origin), links for other machines are printed on standard error; JSON has all links in \"urls\".
 Otherwise, run ssh -L 4280:localhost:4280 THIS_MACHINE on the other machine and open the link there.
+The same address serves WebDAV at /dav/ and restic at /restic/NAME, for any user name.
 
 Examples:
   p2p-node web --open
+  p2p-node web --password
   p2p-node web --json
 
 Exit codes: 0 printed; 1 the daemon serves no dashboard; 3 no daemon.";
@@ -198,7 +208,7 @@ standard output:
   ready peer=PEER listen=MULTIADDR[,MULTIADDR...]
 
 Each option can be set by an environment variable: P2P_NODE_LISTEN and \
-P2P_NODE_BOOTSTRAP (comma-separated addresses), P2P_NODE_NO_MDNS, P2P_NODE_RELAY, P2P_NODE_REPLICAS, P2P_NODE_KEEP_GOING, \
+P2P_NODE_BOOTSTRAP (comma-separated addresses), P2P_NODE_NO_MDNS, P2P_NODE_RELAY, P2P_NODE_REPLICAS, P2P_NODE_KEEP_GOING, P2P_NODE_APPEND_ONLY, \
 P2P_NODE_CAPACITY, P2P_NODE_REPAIR_DELAY, P2P_NODE_REPAIR_RATE, P2P_NODE_AUDIT_INTERVAL, \
 P2P_NODE_TRASH_PERIOD, P2P_NODE_GC_GRACE, P2P_NODE_SCRUB_PERIOD, P2P_NODE_LABEL, P2P_NODE_HTTP, P2P_NODE_HTTP_ORIGIN, P2P_NODE_GATEWAY, P2P_NODE_GATEWAY_TIMEOUT, P2P_NODE_METRICS, P2P_NODE_LOG_FORMAT, P2P_NODE_GROUP, P2P_NODE_MOUNT_CHECK, P2P_NODE_CATALOGUE_ENTRIES, P2P_NODE_JOIN, \
 P2P_NODE_JOIN_FILE, P2P_NODE_NETWORK and P2P_NODE_CONFIG. Each option except --config is also a key in the settings file:
@@ -273,6 +283,33 @@ Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 the name of --into is unkn
 5 stored and CID printed, but some copies were not confirmed; \
 6 out of space, the folder may not be changed, or this machine's share of the catalogue is full; \
 7 stored, but some files could not be read (--keep-going).";
+
+const SYNC: &str = "\
+Saves the folder now and prints its state. From then on the daemon saves each change within seconds, also after a \
+restart. It works one way, and never changes the folder. Every version stays for a day, then one a day for 31 days with \
+changes, then one a month. What cannot be read, or is excluded later, stays as it was. If many files vanish, they stay \
+in the store until --confirm. The options are remembered.
+
+Examples:
+  p2p-node sync ~/Documents --preserve
+  p2p-node sync                              the state of each folder
+  p2p-node get Documents@2026-05-03 old      as it was on that day
+  p2p-node sync --stop ~/Documents
+
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 saved, but some copies were not confirmed; \
+6 out of space, the name is removed or has another writer, or the daemon runs as another user; 7 saved, but some files \
+could not be read.";
+
+const RELEASE: &str = "\
+A name that is synced, or written by restic or as a drive, can be changed only on that machine. Release it when that \
+machine is lost, or before you write on another. The content stays as it is. A machine that goes on writing takes the \
+name back.
+
+Example:
+  p2p-node release backups
+
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 released, but too few machines confirmed it; \
+6 another machine of an open network added it.";
 
 const GET: &str = "\
 Prints the path that was written. All data is verified. To resume an interrupted download, repeat the \

@@ -75,6 +75,9 @@ pub struct DaemonArgs {
     /// Make every `add` skip unreadable files, as with `add --keep-going`
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub keep_going: Option<bool>,
+    /// Let restic delete nothing but its locks; give its clients the password from `p2p-node web --password restic`
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub append_only: Option<bool>,
     /// Maximum disk space for stored content [default: 80 % of the free space, adjusted as that changes]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub capacity: Option<u64>,
@@ -114,8 +117,8 @@ pub struct DaemonArgs {
     /// Join the open network NAME; anyone who can reach this machine can read its content and store data on it
     #[arg(long, value_name = "NAME")]
     pub network: Option<String>,
-    /// Address of the dashboard, or off; log in with the link from `p2p-node web` [default: 127.0.0.1:4280, or a free
-    /// port]
+    /// Address of the dashboard, WebDAV and restic, or off; log in with the link from `p2p-node web` [default:
+    /// 127.0.0.1:4280, or a free port]
     #[arg(long, value_name = "ADDR|off")]
     pub http: Option<ListenSetting>,
     /// Additional URL of the dashboard, such as `https://nas.example.org` behind a TLS proxy; may be repeated [default:
@@ -164,6 +167,7 @@ impl DaemonArgs {
             relay: self.relay,
             replicas: self.replicas,
             keep_going: self.keep_going,
+            append_only: self.append_only,
             repair_delay: self.repair_delay,
             repair_rate: self.repair_rate,
             audit_interval: self.audit_interval,
@@ -425,7 +429,8 @@ async fn serve_all(
             Err(error) => return tracing::warn!("there is no dashboard: {error}"),
         };
         let names = DashboardNames::new([host_name().as_str(), settings.label.as_str()], settings.http_origin.clone());
-        let machine = MachineInfo { settings: settings.shown(), log: recent.clone() };
+        let machine =
+            MachineInfo { settings: settings.shown(), log: recent.clone(), append_only: settings.append_only };
         http::serve(dashboard, (&web, names), node.clone(), machine, stop.for_one_listener(), COMMANDS_GRACE).await;
     };
     let reading = async {

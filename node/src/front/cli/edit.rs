@@ -1,4 +1,4 @@
-//! `mkdir REF…` and `mv SOURCE… DEST`.
+//! `mkdir REF…`, `mv SOURCE… DEST` and `release NAME`.
 
 use clap::Args;
 
@@ -10,7 +10,10 @@ use super::{
 use crate::{
     front::{
         api::client::ApiClient,
-        commands::edit::{MkdirRequest, MvRequest},
+        commands::{
+            edit::{MkdirRequest, MvRequest},
+            release::ReleaseRequest,
+        },
     },
     report::Changed,
 };
@@ -38,6 +41,25 @@ pub struct MvArgs {
     /// Let a file replace a file
     #[arg(short, long)]
     pub force: bool,
+}
+
+/// Arguments of `release`.
+#[derive(Args, Clone, Debug)]
+pub struct ReleaseArgs {
+    /// Name that one machine syncs, or writes for restic or as a drive
+    #[arg(value_name = "NAME")]
+    pub reference: String,
+}
+
+/// Releases the name and prints its CID.
+pub(super) async fn release(
+    ReleaseArgs { reference }: ReleaseArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let describe = |changed: Changed| (format!("Any machine can change {} now.", changed.name), changed);
+    apply_change(&ReleaseRequest { reference }, describe, client, global, output).await
 }
 
 /// Makes the folders and prints a line for each name.

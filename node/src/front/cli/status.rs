@@ -59,6 +59,10 @@ fn format_status(status: &StatusReport) -> String {
     if status.machines.len() > MAX_MACHINES {
         page += &format!("and {} more: `p2p-node network show` lists all\n", status.machines.len() - MAX_MACHINES);
     }
+    if !status.folders.is_empty() {
+        page += "\nFolders\n";
+        page.extend(status.folders.iter().map(|folder| wrap("", &super::sync::describe(folder))));
+    }
     page += "\nDetails\n";
     page.extend(details(status).iter().map(|(key, value)| wrap(&format!("{key:<12}"), value)));
     page

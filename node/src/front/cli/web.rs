@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use super::output::{self, CliFailure, Printer, single_result};
 use crate::{
@@ -17,6 +17,18 @@ pub struct WebArgs {
     /// Also open the link in a browser
     #[arg(long)]
     pub open: bool,
+    /// Print a password instead of the link
+    #[arg(long, value_name = "FOR", num_args = 0..=1, default_missing_value = "all", conflicts_with = "open")]
+    pub password: Option<PasswordScope>,
+}
+
+/// What a password opens.
+#[derive(ValueEnum, Clone, Copy, Debug)]
+pub enum PasswordScope {
+    /// WebDAV, restic and everything else: the token
+    All,
+    /// Only restic's repositories
+    Restic,
 }
 
 /// Prints the link.
@@ -34,7 +46,11 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
     if output.is_json() {
         return output.json(&link);
     }
-    output.line(&link.url)?;
+    match args.password {
+        Some(PasswordScope::All) => return output.line(&link.token),
+        Some(PasswordScope::Restic) => return output.line(&link.restic_password),
+        None => output.line(&link.url)?,
+    }
     for url in link.urls.iter().skip(1) {
         output::note(&format!("from another machine: {url}"));
     }

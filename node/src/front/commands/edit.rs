@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use p2p_protocol::catalogue::Publication;
+use p2p_protocol::catalogue::{Publication, WriterKind};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -79,6 +79,9 @@ pub(super) async fn confirm(services: &Services, version: &EditedVersion, option
         let own = exact_reference(services, publication);
         format!("{} was also changed apart on another machine. This change is only in {own}.", changed.name)
     }));
+    if publication.writer_kind() == Some(WriterKind::Sync) {
+        warnings.push(format!("{} follows a folder on this machine: its next scan undoes what differs.", changed.name));
+    }
     Changed { warnings, short: short.or(changed.short), ..changed }
 }
 
@@ -87,12 +90,12 @@ async fn apply_and_confirm(services: &Services, tree: &EditableTree, edits: Vec<
 }
 
 /// Returns whether a lookup failed because nothing has that name.
-pub(super) fn is_unused_name(why: &TreeError) -> bool {
+pub(in crate::front) fn is_unused_name(why: &TreeError) -> bool {
     matches!(why, TreeError::Read(ReadError::UnknownName(_) | ReadError::InTrash(_) | ReadError::NotCidOrName(_)))
 }
 
 /// Returns the name in `text` as it will be published, if it can be.
-fn new_name(services: &Services, text: &str) -> Result<String> {
+pub(in crate::front) fn new_name(services: &Services, text: &str) -> Result<String> {
     let mut options = AddOptions { name: Some(text.trim().to_owned()), ..AddOptions::default() };
     validate_options(services, &mut options)?;
     Ok(options.name.unwrap_or_default())
@@ -148,7 +151,8 @@ impl ApiCommand for MkdirRequest {
     }
 }
 
-async fn create(node: Node, name: String, edits: Vec<TreeEdit>) -> Result<Changed> {
+/// Publishes a new folder under `name`.
+pub(in crate::front) async fn create(node: Node, name: String, edits: Vec<TreeEdit>) -> Result<Changed> {
     let (services, options) = (node.services(), AddOptions { name: Some(name.clone()), ..AddOptions::default() });
     // As with an add, a name that is encrypted in the trash stays encrypted.
     let key = AddParent::find(services, &options, None).await.key(&node.membership(), false);
@@ -265,7 +269,10 @@ impl MvRequest {
 }
 
 /// Refuses to move a name that has other heads, and returns a warning if it has earlier versions. Neither moves along.
-fn check_whole_move(services: &Services, EditableTree { name, head, .. }: &EditableTree) -> Result<Option<String>> {
+pub(in crate::front) fn check_whole_move(
+    services: &Services,
+    EditableTree { name, head, .. }: &EditableTree,
+) -> Result<Option<String>> {
     if !services.catalogue.others(head).is_empty() {
         return Err(Error::refused(format!("{name} was changed apart on several machines, and cannot be moved"))
             .hint("first choose a version with `p2p-node restore NAME@VERSION`"));

@@ -46,5 +46,6 @@ fn version_line(version: &Publication, locate: &LocateService) -> VersionLine {
         publisher_label: peer_label(locate, &version.publisher),
         time: rfc3339(version.time_milliseconds),
         removed: !version.is_content(),
+        snapshot: version.lineage.snapshot_of.is_some(),
     }
 }

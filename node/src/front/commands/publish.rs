@@ -4,9 +4,6 @@ use p2p_protocol::{PeerId, catalogue::Publication};
 
 use crate::{node::Services, service::catch_up::Confirmation};
 
-/// Extra peers to try when others fail, as many as for a chunk.
-const SPARE_PEERS: usize = p2p_protocol::placement::EXTRA_CANDIDATES;
-
 /// Maximum number of unreachable peers named in a message.
 const MAX_NAMED: usize = 16;
 
@@ -19,14 +16,9 @@ pub(super) struct ConfirmMessages {
     pub(super) warning: Option<String>,
 }
 
-/// Stores the publication on the `wanted` storing peers nearest to its entry, or on all if there are fewer. A named
-/// entry also goes to enough peers for every fresh read to see it.
+/// Has `wanted` peers confirm the publication, and says what is missing.
 pub(super) async fn confirm(services: &Services, publication: &Publication, wanted: u8) -> ConfirmMessages {
-    let address = publication.key().address();
-    let candidates = services.locate.ranked(&address, usize::from(wanted) + SPARE_PEERS).await;
-    let available = u8::try_from(services.locate.seen()).unwrap_or(u8::MAX);
-    let expected = wanted.min(available);
-    let confirmed = services.catch_up.confirm(publication, candidates, expected).await;
+    let (confirmed, expected) = services.tree.confirm(publication, wanted).await;
     let away = services.locate.missing();
     let details = format_failures(&confirmed.failures, &away, |peer| services.locate.display_name(peer));
     ConfirmMessages {
@@ -48,7 +40,7 @@ fn quorum_warning(confirmed: &Confirmation, away: usize) -> Option<String> {
 
 /// Lists in parentheses the peers that did not take a copy, with reasons; empty if there are none. `missing` are
 /// recently seen storing peers that are unreachable and were not asked.
-pub(super) fn format_failures<R: std::fmt::Display>(
+pub(in crate::front) fn format_failures<R: std::fmt::Display>(
     failures: &[(PeerId, R)],
     missing: &[PeerId],
     name: impl Fn(&PeerId) -> String,

@@ -139,7 +139,7 @@ fn all_connected(node: &Node) -> bool {
 }
 
 /// Removes the timeline of `current` as a whole.
-pub(super) async fn remove(node: Node, current: Publication, now: bool) -> Result<RmResponse> {
+pub(in crate::front) async fn remove(node: Node, current: Publication, now: bool) -> Result<RmResponse> {
     let services = node.services();
     let removed = if !services.catalogue.shares_names() {
         services.catalogue.remove(current.key()).await?

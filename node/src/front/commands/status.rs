@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, ls::peer_label, single_item};
+use super::{ApiCommand, CommandContext, ResponseFuture, ls::peer_label, single_item, sync::sync_line};
 use crate::{
     front::isolation,
     node::{Node, Services},
@@ -18,6 +18,8 @@ use crate::{
 
 /// Cap on the count of damaged chunks. More than this means a failing disk anyway.
 const MAX_DAMAGED_COUNT: usize = 10_000;
+/// Unreadable files that are listed for each synced folder.
+const MAX_SKIPPED: usize = 20;
 
 /// `status`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -106,6 +108,8 @@ pub(in crate::front) fn status(node: &Node) -> StatusReport {
         identity: identity_fault(node),
         alone: isolation::isolation_reason(node),
         wrong_clock: isolation::wrong_clock(node),
+        folders: services.sync.list().into_iter().map(|folder| sync_line(services, folder, MAX_SKIPPED)).collect(),
+        unpublished: services.volumes.stuck().into_iter().map(|(name, why)| (name, why.to_string())).collect(),
         safety: None,
         machines: Vec::new(),
     }

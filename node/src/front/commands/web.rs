@@ -30,10 +30,10 @@ impl ApiCommand for LinkRequest {
 
 fn link(node: &Node) -> Result<DashboardLink> {
     let web = web::load(node.data_dir())?.filter(|web| web.served);
-    let urls = web.and_then(|web| Some(http::links(web.address?, &web))).unwrap_or_default();
-    let url = urls.first().cloned().ok_or_else(|| {
+    let (address, web) = web.and_then(|web| Some((web.address?, web))).ok_or_else(|| {
         Error::failed("The daemon serves no dashboard")
             .hint("start it without `--http off`, or see its log for the cause")
     })?;
-    Ok(DashboardLink { url, urls })
+    let (urls, restic_password) = (http::links(address, &web), web.restic_password().to_string());
+    Ok(DashboardLink { url: urls[0].clone(), urls, token: web.token.to_string(), restic_password })
 }

@@ -13,6 +13,8 @@ pub struct MachineInfo {
     pub settings: Vec<DisplayedSetting>,
     /// The log's last lines.
     pub log: LogBuffer,
+    /// Whether restic may delete nothing but its locks.
+    pub append_only: bool,
 }
 
 pub(super) fn routes(machine: MachineInfo) -> Router {

@@ -9,7 +9,7 @@ use axum::{
     routing::get,
 };
 use futures::{StreamExt as _, stream};
-use p2p_protocol::catalogue::Publication;
+use p2p_protocol::catalogue::{Publication, Timeline};
 use serde::{Deserialize, Serialize};
 
 use super::api::stream_response;
@@ -72,7 +72,11 @@ fn find(services: &Services, name: &str, query: &EntryQuery) -> Option<EntryTime
             && version.publisher.to_string().ends_with(&query.machine)
             && version.root.to_string().ends_with(&query.cid)
     };
-    let candidates = shared.active().filter_map(|line| Some((line, line.versions().iter().find(matches)?)));
+    let find = |line: &Timeline| {
+        let snapshot = || services.catalogue.snapshots(line).iter().find(matches).cloned();
+        line.versions().iter().find(matches).cloned().or_else(snapshot)
+    };
+    let candidates = shared.active().filter_map(|line| Some((line, find(line)?)));
     let (line, _) = candidates.min_by_key(|(line, version)| shared.timeline_by(&version.publisher) != Some(line))?;
     let head = |head: &Publication| EntryHead {
         publisher: head.publisher.to_string(),

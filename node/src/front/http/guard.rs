@@ -14,10 +14,11 @@ use std::{
 
 use axum::{
     extract::{Query, Request, State},
-    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, uri::Authority},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, uri::Authority},
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::Deserialize;
 
 use crate::{identity::web::DashboardAccess, settings::HttpOrigin};
@@ -52,6 +53,8 @@ impl DashboardNames {
 pub(super) struct DashboardGuard {
     /// Hash of the token. `blake3::Hash` compares in constant time.
     token: blake3::Hash,
+    /// Hash of the password that opens only restic's repositories.
+    restic_password: blake3::Hash,
     /// Cookie name. It includes the port, because browsers share cookies across ports.
     cookie: String,
     listen_ip: IpAddr,
@@ -62,6 +65,7 @@ impl DashboardGuard {
     pub(super) fn new(web: &DashboardAccess, address: SocketAddr, names: DashboardNames) -> Self {
         Self {
             token: blake3::hash(web.token.as_bytes()),
+            restic_password: blake3::hash(web.restic_password().as_bytes()),
             cookie: format!("p2p-node-{}", address.port()),
             listen_ip: address.ip(),
             names,
@@ -84,6 +88,17 @@ impl DashboardGuard {
         };
         let cookie = cookies.iter().flat_map(|line| line.split(';')).find_map(own);
         bearer.is_some_and(|token| self.is_token(token)) || cookie.is_some_and(|token| self.is_token(&token))
+    }
+
+    /// Whether a request for `path` carries a password that opens it, with any user name (RFC 7617). Browsers send such
+    /// a password by themselves, so it opens neither the page nor the commands.
+    fn has_password(&self, headers: &HeaderMap, path: &str) -> bool {
+        let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+        let encoded = value.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
+        let pair = encoded.and_then(|(_, encoded)| BASE64_STANDARD.decode(encoded.trim()).ok()).unwrap_or_default();
+        let password = blake3::hash(pair.rsplit(|byte| *byte == b':').next().unwrap_or_default());
+        takes_password(path)
+            && (password == self.token || password == self.restic_password && path.starts_with("/restic/"))
     }
 
     /// Whether `host` is this machine's address or a name that cannot resolve elsewhere. A listener on all addresses
@@ -136,6 +151,14 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
         )
     } else if !headers.get_all(header::ORIGIN).iter().all(own_origin) {
         forbidden("requests from other sites are not allowed\n")
+    } else if request.method() == Method::OPTIONS && request.uri().path() == "/" {
+        // Explorer asks this first, and without a password.
+        super::dav::capabilities()
+    } else if guard.has_password(headers, request.uri().path()) {
+        next.run(request).await
+    } else if takes_password(request.uri().path()) && !guard.is_authenticated(headers) {
+        let why = "Any user name works. `p2p-node web --password` prints the password.\n";
+        (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Basic realm=\"p2p-node\"")], why).into_response()
     } else if !public && !guard.is_authenticated(headers) {
         let why = "To log in, run `p2p-node web` on this machine and open the link that it prints.\n";
         (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], why).into_response()
@@ -156,6 +179,11 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
         headers.entry(name).or_insert(HeaderValue::from_static(value));
     }
     response
+}
+
+/// Returns whether `path` is served to programs that know only a user name and a password.
+fn takes_password(path: &str) -> bool {
+    matches!(path.split('/').nth(1), Some("dav" | "restic"))
 }
 
 fn host(headers: &HeaderMap) -> &str {

@@ -22,7 +22,7 @@ use prometheus_client::{
 use crate::{
     front::{api::request_tracing, commands::status},
     node::Node,
-    report::StatusReport,
+    report::{StatusReport, SyncLine, SyncState},
     service::audit::AuditStats,
     timing::DurationHistogram,
 };
@@ -215,6 +215,18 @@ impl Collector for MetricsSnapshot {
         )?;
         writer.gauge("cautious", "1 if over a third of the storing peers are offline", status.cautious.into())?;
         writer.gauge("draining", "1 if this node is draining", status.draining.into())?;
+        let folders = |counts: fn(&SyncLine) -> bool| status.folders.iter().filter(|of| counts(of)).count() as u64;
+        writer.gauge("sync_folders", "Folders that this node syncs", folders(|_| true))?;
+        writer.gauge("sync_attention", "Synced folders that need attention", folders(SyncLine::needs_attention))?;
+        let waiting = folders(|folder| folder.state == SyncState::DeletionsWait);
+        writer.gauge("sync_deletions_waiting", "Synced folders whose deletions wait for a confirmation", waiting)?;
+        writer.gauge(
+            "sync_unreadable",
+            "Synced folders with unreadable files",
+            folders(|of| !of.skipped.is_empty()),
+        )?;
+        let unpublished = status.unpublished.len() as u64;
+        writer.gauge("unpublished_names", "Names whose acknowledged writes cannot be published", unpublished)?;
         let gossip = self.gossip.map(ConstCounter::new);
         let verdicts: [(&str, &dyn EncodeMetric); 3] =
             [("accepted", &gossip[0]), ("ignored", &gossip[1]), ("rejected", &gossip[2])];

@@ -17,7 +17,7 @@ const STYLE: &str = include_str!("page/style.css");
 const ICON: &str = include_str!("page/icon.svg");
 
 /// Path, content type and content of every file except the HTML page.
-const FILES: [(&str, &str, &str); 14] = [
+const FILES: [(&str, &str, &str); 17] = [
     ("/icon.svg", "image/svg+xml", ICON),
     ("/start.js", SCRIPT, include_str!("page/start.js")),
     ("/main.js", SCRIPT, include_str!("page/main.js")),
@@ -28,6 +28,9 @@ const FILES: [(&str, &str, &str); 14] = [
     ("/entry.js", SCRIPT, include_str!("page/entry.js")),
     ("/dialog.js", SCRIPT, include_str!("page/dialog.js")),
     ("/folder.js", SCRIPT, include_str!("page/folder.js")),
+    ("/synced.js", SCRIPT, include_str!("page/synced.js")),
+    ("/tar.js", SCRIPT, include_str!("page/tar.js")),
+    ("/batch.js", SCRIPT, include_str!("page/batch.js")),
     ("/trash.js", SCRIPT, include_str!("page/trash.js")),
     ("/versions.js", SCRIPT, include_str!("page/versions.js")),
     ("/route.js", SCRIPT, include_str!("page/route.js")),

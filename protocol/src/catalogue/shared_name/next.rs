@@ -38,7 +38,8 @@ pub enum NextVersion {
 }
 
 impl SharedName {
-    /// Returns the version for an add that keeps `keep` of the versions it continues, itself included (0: all).
+    /// Returns the version for an add that keeps `keep` of the versions it continues, itself included (0: all). The
+    /// [own part](Lineage::own_part) of the content's lineage stays.
     pub fn add(&self, content: Publication, parent: &VersionParent, keep: u64) -> Option<NextVersion> {
         let local = content.publisher;
         let mut base = self.starting_point(&content, parent);
@@ -82,7 +83,8 @@ impl SharedName {
             }
         }
 
-        let mut next = self.numbered(content, base, Lineage { spares, ..Lineage::default() })?;
+        let lineage = Lineage { spares, ..content.lineage.own_part() };
+        let mut next = self.numbered(content, base, lineage)?;
         let joined: Vec<_> = self.active().filter(|line| line.includes(&next)).collect();
         next.lineage.yields =
             joined.iter().any(|line| self.trust.covers(line.current()) && !next.continues(line.current()));

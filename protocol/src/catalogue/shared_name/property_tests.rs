@@ -97,6 +97,7 @@ fn lie(line: &Timeline, content: Publication, rng: &mut SeededRng) -> Publicatio
         spares: [line.versions[rng.below(line.versions.len())].place()].into(),
         yields: rng.below(2) == 0,
         trash: rng.below(2) == 0,
+        ..Lineage::default()
     };
     Publication { version: line.current().version + rng.below(3) as u64, floor: 1, lineage, ..content }
 }

@@ -224,6 +224,7 @@ fn lineage_has_one_encoding() {
         spares: [(two, 4)].into(),
         yields: true,
         trash: false,
+        ..Lineage::default()
     };
     let golden = [&[3, 1, 1][..], &[2; 8], &[4, 1], &[1; 8], &[1, 2], &[1; 8], &[5], &[2; 8], &[0xac, 2]].concat();
     assert_eq!(lineage.encode(), golden);

@@ -97,6 +97,16 @@ fn faults(status: &StatusReport) -> Vec<SafetyReport> {
                 .advise("Start the daemon with a higher --catalogue-entries."),
         );
     }
+    for folder in status.folders.iter().filter(|folder| folder.needs_attention()) {
+        let finding = report(Warning, format!("The folder {} needs attention", folder.name));
+        found.push(finding.advise("Run `p2p-node sync` to see why."));
+    }
+    for (name, why) in &status.unpublished {
+        found.push(
+            report(Warning, format!("The latest changes to {name} are only on this machine"))
+                .note(format!("The cause: {why}.")),
+        );
+    }
     if status.draining {
         found.push(
             report(Warning, "This machine is handing its copies to the others")

@@ -4,6 +4,7 @@ import { showNetwork } from './network.js';
 import { scheduleLoad, load, showContent } from './content.js';
 import { showProgress } from './upload.js';
 import { showMachine } from './machine.js';
+import { showSynced } from './synced.js';
 import { currentRoute, recordParents } from './route.js';
 
 /** Maximum number of absences described below the verdict. The table of machines has all. */
@@ -47,6 +48,7 @@ function onSnapshot(snapshot) {
   showVerdict(level, summary, [...explanation, ...causes]);
   showNetwork(snapshot);
   showProgress(snapshot);
+  showSynced(snapshot);
 }
 
 function connect() {

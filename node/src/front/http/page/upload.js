@@ -1,56 +1,20 @@
-// Uploads files as a tar archive. The browser reads them while it sends, so no file is held in memory.
+// Uploads the files and folders that are chosen or dropped.
+import { sendBatch } from './batch.js';
 import { actionButton, notifyError } from './dialog.js';
 import { byId, copiesText, formatSize, h, post, warningsText } from './node.js';
+import { archive, wrap } from './tar.js';
 
-const BLOCK = 512;
 /** A browser has six connections to a host, and the page needs some for itself. */
 const MAX_RUNNING = 3;
 /** How long the daemon waits for an answer before it keeps both. */
 const ASK_SECONDS = 30;
+/** More items than this at once are sent as a batch, which survives interruptions. */
+const MAX_SINGLE = 16;
+/** The name that photos go into if no folder is open. */
+const PHOTOS = 'Photos';
 const running = new Map();
 /** Functions that start the uploads that wait for their turn. */
 const waiting = new Set();
-const encoder = new TextEncoder();
-
-/** Builds a tar header (POSIX ustar). */
-function tarHeader(name, length, type, modified = 0) {
-  const block = new Uint8Array(BLOCK);
-  const put = (at, text) => block.set(encoder.encode(text), at);
-  put(0, name);
-  put(100, '0000644\0');
-  put(108, '0000000\0');
-  put(116, '0000000\0');
-  put(124, `${length.toString(8).padStart(11, '0').slice(-11)}\0`);
-  put(136, `${Math.max(0, Math.floor(modified / 1000)).toString(8).padStart(11, '0')}\0`);
-  put(148, '        ');
-  put(156, type);
-  put(257, 'ustar\0' + '00');
-  put(148, `${block.reduce((sum, byte) => sum + byte, 0).toString(8).padStart(6, '0')}\0 `);
-  return block;
-}
-
-const padding = (length) => new Uint8Array((BLOCK - (length % BLOCK)) % BLOCK);
-
-/** Builds a record of an extended header, which starts with its own length. */
-function paxRecord(name, value) {
-  const bytes = encoder.encode(` ${name}=${value}\n`).length;
-  let length = bytes + 1;
-  while (String(length).length + bytes !== length) length = String(length).length + bytes;
-  return `${length} ${name}=${value}\n`;
-}
-
-/** Builds an archive entry. The extended header holds the path and size, which may exceed the plain header's limits. */
-function entry(path, file) {
-  const extended = encoder.encode(paxRecord('path', path) + (file ? paxRecord('size', file.size) : ''));
-  const parts = [tarHeader('./PaxHeaders/entry', extended.length, 'x'), extended, padding(extended.length)];
-  parts.push(tarHeader('entry', file?.size ?? 0, file ? '0' : '5', file?.lastModified));
-  if (file) parts.push(file, padding(file.size));
-  return parts;
-}
-
-function archive(items) {
-  return new Blob([...items.flatMap(({ path, file }) => entry(path, file)), new Uint8Array(2 * BLOCK)]);
-}
 
 function startWaiting() {
   for (const start of waiting) {
@@ -155,9 +119,12 @@ const openFolder = () => document.querySelector('[data-into]')?.dataset.into;
 function add(groups, into) {
   if (groups.length && !into && byId('content').hidden) location.hash = '#content';
   dismissDone();
+  if (groups.length > MAX_SINGLE) {
+    sendBatch(groups, into);
+    return;
+  }
   if (into && groups.length > 1) {
-    const wrapped = groups.flatMap((items, index) => items.map(({ path, file }) => ({ path: `${String(index).padStart(6, '0')}/${path}`, file })));
-    send(`${groups.length} items`, wrapped, { into, batch: true });
+    send(`${groups.length} items`, wrap(groups), { into, batch: true });
     return;
   }
   const query = { ...(into ? { into } : { named: true }), ask: groups.length === 1 ? ASK_SECONDS : 0 };
@@ -179,6 +146,12 @@ async function walk(dropped, path = '') {
 
 byId('add-files').addEventListener('click', () => byId('files').click());
 byId('add-folder').addEventListener('click', () => byId('folder').click());
+byId('add-photos').addEventListener('click', () => byId('photos').click());
+byId('photos').addEventListener('change', ({ target }) => {
+  const [groups, into] = [[...target.files].map((file) => [{ path: file.name, file }]), openFolder()];
+  target.value = '';
+  if (groups.length) sendBatch(groups, into ?? PHOTOS, () => into ?? post('mkdir', { references: [PHOTOS], parents: true }));
+});
 for (const input of [byId('files'), byId('folder')]) {
   input.addEventListener('change', () => {
     const items = [...input.files].map((file) => ({ path: file.webkitRelativePath || file.name, file }));

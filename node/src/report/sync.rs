@@ -1,0 +1,63 @@
+//! The JSON about synced folders.
+
+use serde::{Deserialize, Serialize};
+
+use super::SkippedFile;
+
+/// Output of `sync --json`: one line per folder.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncLine {
+    /// Absolute path of the folder.
+    pub path: String,
+    /// Its name in the store.
+    pub name: String,
+    /// How it relates to the store.
+    pub state: SyncState,
+    /// Since when it is in that state.
+    pub since: String,
+    /// The version that has its content; `null` before the first.
+    pub version: Option<u64>,
+    /// What could not be read, and stays as the version before had it. `status` lists the first 20.
+    pub skipped: Vec<SkippedFile>,
+    /// The state in one sentence, without the time.
+    pub summary: String,
+    /// What `sync --confirm` does in this state. Omitted if there is no question.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirm: Option<String>,
+    /// Why changes are found only by scanning. Omitted if the folder is watched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unwatched: Option<String>,
+    /// Human-readable warnings of `sync DIR`. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// Why the version that `sync DIR` made has too few copies (exit code 5). Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub short: Option<String>,
+}
+
+/// How a synced folder relates to the store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SyncState {
+    /// It is being scanned, or has changes that are about to be saved.
+    Saving,
+    /// The store has what the folder had at the last look.
+    InStep,
+    /// Many files vanished, and stay in the store until `sync --confirm`. Other changes are saved.
+    DeletionsWait,
+    /// It is saved, but its name gives a version that did not come from it.
+    Apart,
+    /// Its name was removed, and nothing is saved until `restore` or `sync --confirm`.
+    Removed,
+    /// It cannot be read or stored. The daemon tries again.
+    Failed,
+    /// `sync --stop` has ended it.
+    Stopped,
+}
+
+impl SyncLine {
+    /// Returns whether a person should look at the folder.
+    pub fn needs_attention(&self) -> bool {
+        !matches!(self.state, SyncState::Saving | SyncState::InStep | SyncState::Stopped)
+    }
+}

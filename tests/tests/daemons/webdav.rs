@@ -1,0 +1,155 @@
+//! WebDAV, request by request. The sequences are written after the documented behaviour of each client.
+
+use p2p_tests::{
+    drive::DriveClient,
+    http::request,
+    process::{Daemon, text},
+};
+
+use super::{
+    NODE,
+    shared_names::{machines, versions},
+};
+
+const LOCK: &str = r#"<?xml version="1.0" encoding="utf-8"?><D:lockinfo xmlns:D="DAV:">
+    <D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype>
+    <D:owner><D:href>someone</D:href></D:owner></D:lockinfo>"#;
+const DEPTH_0: (&str, &str) = ("Depth", "0");
+
+/// Starts a daemon whose drive has the empty folder `docs`.
+fn drive() -> (Daemon, DriveClient) {
+    let node = NODE.daemon().arguments(["--replicas", "1"]).start();
+    let client = DriveClient::new(&node);
+    client.dav("MKCOL docs", &[], "", 201);
+    (node, client)
+}
+
+/// Locks a path, and returns the token and an `If` header with it.
+#[track_caller]
+fn lock(client: &DriveClient, path: &str, status: u16) -> (String, String) {
+    let response = client.dav(&format!("LOCK {path}"), &[DEPTH_0, ("Timeout", "Second-600")], LOCK, status);
+    (response.header("lock-token").to_owned(), format!("({})", response.header("lock-token")))
+}
+
+/// Waits until a file in `docs` has this content, and checks that no version has it empty.
+#[track_caller]
+fn assert_never_empty(node: &Daemon, file: &str, content: &str) {
+    node.wait_for_file(&format!("docs/{file}"), Some(content));
+    for version in versions(node, "docs") {
+        let read = node.run(["cat", &format!("docs@{version}/{file}")]);
+        assert!(read.code == 4 || !read.text().is_empty(), "{read}");
+    }
+}
+
+#[test]
+fn finder_puts_an_empty_file_first_which_makes_no_version() {
+    let (node, client) = drive();
+    assert_eq!(client.dav("OPTIONS ", &[], "", 200).header("dav"), "1, 2");
+    let quota = r#"<D:propfind xmlns:D="DAV:"><D:prop><D:quota-available-bytes/><D:quota/></D:prop></D:propfind>"#;
+    assert!(client.dav("PROPFIND ", &[DEPTH_0], quota, 207).text().contains("quota-available-bytes>"));
+    // Finder decomposes accents.
+    let path = "docs/Re%CC%81sume%CC%81.txt";
+    client.dav(&format!("PROPFIND {path}"), &[DEPTH_0], "", 404);
+    client.dav(&format!("PUT {path}"), &[("Content-Length", "0")], "", 201);
+    client.dav("PUT docs/._Re%CC%81sume%CC%81.txt", &[], "attributes", 201);
+    let (token, condition) = lock(&client, path, 200);
+    client.dav(&format!("PUT {path}"), &[], "another client's", 423);
+    let headers = [("If", &*condition), ("Transfer-Encoding", "chunked"), ("X-Expected-Entity-Length", "7")];
+    client.dav(&format!("PUT {path}"), &headers, "3\r\ncon\r\n0\r\n\r\n", 400);
+    client.dav(&format!("PUT {path}"), &headers, "7\r\ncontent\r\n0\r\n\r\n", 204);
+    client.dav(&format!("UNLOCK {path}"), &[("Lock-Token", &token)], "", 204);
+    assert_eq!(client.dav("GET docs/R%C3%A9sum%C3%A9.txt", &[("Range", "bytes=3-")], "", 206).text(), "tent");
+    assert_never_empty(&node, "Résumé.txt", "content");
+}
+
+#[test]
+fn explorer_sets_the_times_of_what_it_copies() {
+    let (node, client) = drive();
+    assert_eq!(request(client.address, "OPTIONS", "/", &[], b"").header("ms-author-via"), "DAV");
+    client.dav("PUT docs/photo.jpg", &[("Content-Length", "0")], "", 201);
+    let (token, condition) = lock(&client, "docs/photo.jpg", 200);
+    let times = r#"<?xml version="1.0" encoding="utf-8" ?>
+        <D:propertyupdate xmlns:D="DAV:" xmlns:Z="urn:schemas-microsoft-com:"><D:set><D:prop>
+        <Z:Win32LastModifiedTime>Sun, 03 May 2020 10:00:00 GMT</Z:Win32LastModifiedTime>
+        <Z:Win32FileAttributes>00000020</Z:Win32FileAttributes></D:prop></D:set></D:propertyupdate>"#;
+    client.dav("PROPPATCH docs/photo.jpg", &[("If", &condition)], times, 207);
+    client.dav("HEAD docs/photo.jpg", &[], "", 200);
+    client.dav("PUT docs/photo.jpg", &[("If", &condition)], "picture", 204);
+    assert!(!client.dav("PROPPATCH docs/photo.jpg", &[("If", &condition)], times, 207).text().contains("HTTP/1.1 4"));
+    client.dav("UNLOCK docs/photo.jpg", &[("Lock-Token", &token)], "", 204);
+    assert_never_empty(&node, "photo.jpg", "picture");
+    assert!(client.dav("PROPFIND docs", &[("Depth", "1")], "", 207).text().contains("03 May 2020 10:00:00"));
+}
+
+#[test]
+fn an_office_program_saves_aside_and_moves_over() {
+    let (node, client) = drive();
+    let tag = client.dav("PUT docs/letter.docx", &[], "first", 201).header("etag").to_owned();
+    node.wait_for_file("docs/letter.docx", Some("first"));
+    let (_, condition) = lock(&client, "docs/letter.docx", 200);
+    let to = |file: &str| format!("http://{}/dav/docs/{file}", client.address);
+    client.dav("PUT docs/~$letter.docx", &[], "owner", 201);
+    client.dav("PUT docs/~WRD0001.tmp", &[], "second", 201);
+    client.dav("MOVE docs/~WRD0001.tmp", &[("Destination", &to("letter.docx"))], "", 423);
+    client.dav("MOVE docs/letter.docx", &[("Destination", &to("~WRL0002.tmp")), ("If", &condition)], "", 201);
+    client.dav("MOVE docs/~WRD0001.tmp", &[("Destination", &to("letter.docx")), ("Overwrite", "F")], "", 201);
+    client.dav("DELETE docs/~WRL0002.tmp", &[], "", 204);
+    client.dav("DELETE docs/~$letter.docx", &[], "", 204);
+    client.dav("PUT docs/letter.docx", &[("If-Match", &tag)], "based on the first", 412);
+    assert_never_empty(&node, "letter.docx", "second");
+    node.wait_for_file("docs/~$letter.docx", None);
+}
+
+#[test]
+fn one_machine_writes_a_name_until_it_is_released() {
+    let cluster = machines(2, &["--replicas", "2"]);
+    let [laptop, nas] = [0, 1].map(|index| DriveClient::new(&cluster[index]));
+    laptop.dav("MKCOL docs", &[], "", 201);
+    laptop.dav("PUT docs/file", &[], "text", 201);
+    cluster[1].wait_for_file("docs/file", Some("text"));
+    assert_eq!(nas.dav("GET docs/file", &[], "", 200).text(), "text");
+    assert!(nas.dav("PUT docs/file", &[], "other", 403).text().contains("laptop"));
+    cluster[1].run(["release", "docs"]).ok();
+    nas.dav("PUT docs/file", &[], "other", 204);
+    cluster[0].wait_for_file("docs/file", Some("other"));
+    assert!(laptop.dav("DELETE docs/file", &[], "", 403).text().contains("nas"));
+
+    nas.dav("MOVE docs", &[("Destination", "/dav/papers")], "", 201);
+    nas.dav("DELETE papers", &[], "", 204);
+    cluster[0].run(["restore", "papers"]).ok();
+    cluster[0].wait_for_file("papers/file", Some("other"));
+}
+
+#[test]
+fn unpublished_writes_are_applied_once_after_a_kill() {
+    let (mut node, client) = drive();
+    client.dav("PUT docs/a", &[], "first", 201);
+    client.dav("MOVE docs/a", &[("Destination", "/dav/docs/b")], "", 201);
+    client.dav("PUT docs/a", &[], "second", 201);
+    for _ in 0..2 {
+        node.kill();
+        node.restart();
+        let client = DriveClient::new(&node);
+        assert_eq!(
+            ["a", "b"].map(|file| client.dav(&format!("GET docs/{file}"), &[], "", 200).text()),
+            ["second", "first"]
+        );
+        node.wait_for_file("docs/a", Some("second"));
+    }
+}
+
+#[test]
+fn each_password_opens_only_its_part() {
+    let (node, mut client) = drive();
+    let statuses = |client: &DriveClient| {
+        ["/dav/docs", "/restic/backup/config", "/api/v1/status"]
+            .map(|path| client.request("GET", path, &[], b"").status)
+    };
+    assert_eq!(statuses(&client), [200, 404, 401]);
+    client.password = text(&node.json(["web"])["restic_password"]);
+    assert_eq!(statuses(&client), [401, 404, 401]);
+    assert_eq!(client.request("GET", "/restic/../dav/docs", &[], b"").status, 400);
+    client.password = "wrong".into();
+    assert_eq!(statuses(&client), [401, 401, 401]);
+    assert!(client.dav("PROPFIND ", &[], "", 401).header("www-authenticate").starts_with("Basic"));
+}
