@@ -26,38 +26,16 @@ for part; do [[ $part = @(tree|million|versions) && $divisor =~ ^([1-9][0-9]?|10
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # The trees are made with coreutils, so the program for inputs is not built.
 P2P_REFERENCE=/dev/null source scripts/daemons.sh
-has() { command -v "$1" >/dev/null; }
-has ss || fail "ss is missing; it is in the package iproute2"
+source scripts/figures.sh
 machines=(a b c d e)
 tree=$work/input/tree
 export RESTIC_REPOSITORY=$work/input/restic RESTIC_CACHE_DIR=$work/input/cache RESTIC_PASSWORD=benchmark
-
-median() { sort -g | awk '{ all[NR] = $1 } END { print all[int((NR + 1) / 2)] }'; }
-# column N: prints the median of a column of $work/runs
-column() { cut -d' ' -f"$1" "$work/runs" | median; }
-# row NAME FIGURE [GOAL]
-row() { printf '%-58s %-28s %s\n' "$1" "$2" "${3:+goal: at most $3}"; }
-ratio() { awk -v a="$1" -v b="$2" 'BEGIN { printf "%s s / %s s = %.2f", a, b, a / b }'; }
-sent_bytes() {
-  ss -HtinpO | awk -v pids="pid=($(IFS='|' && echo "${pids[*]}"))," '
-    $0 ~ pids && match($0, /bytes_acked:[0-9]+/) { sum += substr($0, RSTART + 12, RLENGTH - 12) }
-    END { printf "%.0f", sum }'
-}
-cpu_ms() { cpu_seconds "$@" | awk '{ printf "%.0f", $1 * 1000 }'; }
-# settle SECONDS: waits until the daemons together use at most 20 ms in that time
-settle() {
-  local before=-100 now
-  while now=$(cpu_ms "${machines[@]}") && ((now - before > 20)); do
-    before=$now
-    sleep "$1"
-  done
-}
 
 # folder N: sets $folder to the path of the Nth folder
 folder() { printf -v folder '%s/%02d/%02d' "$tree" $(($1 / 100)) $(($1 % 100)); }
 # begin FOLDERS SMALL_FILES SMALL_BYTES LARGE_FILES: makes a tree with those files in each folder, and adds it
 begin() {
-  local number name
+  local number
   folders=$(($1 / divisor))
   for ((number = 0; number < folders; number++)); do
     folder "$number"
@@ -67,11 +45,7 @@ begin() {
   done
   printf '\n%s files, %s\n' $((folders * ($2 + $4))) "$(du -s --si --apparent-size "$tree" | cut -f1)B"
   sync -f "$work"
-  # The first node founds the network, as in normal use.
-  P2P_NODE_JOIN=$(on a network create 2>/dev/null | sed -n 1p)
-  start a
-  for name in "${machines[@]:1}"; do start "$name" --bootstrap "${address[a]}"; done
-  for name in "${machines[@]}"; do wait_for_peers "$name" 4; done
+  found_network
   first=$(timed add)
   row "first add" "$first s"
   settle 2
@@ -158,6 +132,8 @@ part_million() {
   runs 1 true
   row "one file changed" "$(column 1) s, $(column 2) KB"
   row "one file changed: computing on the busiest other machine" "$(column 3) ms" "50 ms"
+  runs 0 true
+  row "of that, its work at rest while the add scans" "$(column 3) ms"
   first_and_repeated "add --into on another machine" add_into
   first_and_repeated "find on another machine" find_needle "0.1 s"
   [ "$(find_needle)" = tree/00/00/needle ] || fail "the file that was added is not found"
