@@ -131,7 +131,10 @@ fn lost_index() {
     let root = node.add_random(&file, 201, 5 << 20);
     tree::generate(&named, 202, 20);
     let tree_root = text(&node.json(["add", utf8(&named), "--name", "kept"])["cid"]);
-    let before = placement::local_chunks(&node);
+    let before = wait_until("both adds are indexed", TIMEOUT, || {
+        let held = placement::local_chunks(&node);
+        check(held.values().all(|role| role == "replica"), format!("{held:?}")).map(|()| held)
+    });
     for damage in ["removed", "garbage", "truncated"] {
         node.kill();
         let index = index_dir(&node);
