@@ -52,7 +52,7 @@ remote() {
 }
 # calm COMMAND...: times a command once the work of earlier ones is over
 calm() {
-  settle 3
+  sleep 3 && settle 1
   sync -f "$work"
   timed "$@"
 }
@@ -65,7 +65,7 @@ part_sync() {
   done
   row "first sync of $((1000000 / divisor)) files" "$(timed on a sync "$input/tree") s"
   for number in 1 2 3 4 5; do
-    settle 10
+    sleep 10 && settle 1
     began=$EPOCHREALTIME bytes=$(sent_bytes)
     echo "$began" >"$input/tree/00/00/saved"
     # A version is published after its chunks are on all three. Asking for it by name would cause traffic.
