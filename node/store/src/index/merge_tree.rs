@@ -333,7 +333,8 @@ impl MergeTree {
                     return Ok(());
                 }
             }
-            start = upto;
+            // A block that was split after it was found can have all these successors before `start`.
+            start = start.max(upto);
         }
         Ok(())
     }

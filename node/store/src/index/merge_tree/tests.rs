@@ -133,6 +133,46 @@ fn concurrent_readers_see_all_unchanged_keys_in_order() {
     });
 }
 
+/// An index whose next predecessor lookup can be answered as if no block had been written yet.
+#[derive(Default)]
+struct OvertakenIndex(MemoryIndex, AtomicBool);
+
+impl Index for OvertakenIndex {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.0.get(key)
+    }
+
+    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<IndexPair>, StoreError> {
+        self.0.range(start, end, limit)
+    }
+
+    fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
+        self.0.apply(writes)
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
+impl PredecessorIndex for OvertakenIndex {
+    fn last_in(&self, start: &[u8], key: &[u8]) -> Result<Option<IndexPair>, StoreError> {
+        if self.1.swap(false, Relaxed) { Ok(None) } else { self.0.last_in(start, key) }
+    }
+}
+
+#[test]
+fn read_that_a_merge_overtakes_stays_in_its_range() {
+    let inner = Arc::new(OvertakenIndex::default());
+    let tree = MergeTree::open_with(inner.clone(), SMALL_LIMIT).expect("it is empty");
+    for number in 0..4000 {
+        tree.apply(vec![(key(number), Some(vec![0; 40]))]).expect("it is in memory");
+    }
+    let expected = all(&tree, &[7], &[8], 100);
+    inner.1.store(true, Relaxed);
+    assert!(all(&tree, &[7], &[8], 100) == expected);
+}
+
 /// An index that fails after some writes, and remembers the largest.
 struct FailingIndex {
     index: Arc<MemoryIndex>,
