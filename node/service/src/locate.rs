@@ -469,6 +469,11 @@ impl LocateService {
         self.shared.table().missing(now())
     }
 
+    /// Returns the connected peers of this network.
+    pub(crate) fn connected_peers(&self) -> Vec<PeerId> {
+        self.shared.connected_peers()
+    }
+
     /// Returns all known storing peers, including draining peers, with whether each is connected and its reported
     /// status.
     pub fn storing(&self) -> Vec<(PeerId, bool, PeerFlags)> {

@@ -60,7 +60,9 @@ fn drained_machine_is_not_missed_and_a_spare_machine_gives_a_repair_time() {
     let work = ScratchDir::new("spare");
     cluster[0].add_random_best_effort(&work.join("file"), 3, 1000);
     cluster[3].json(["drain"]);
-    wait_until("the drain is known", TIMEOUT, || check(cluster[0].known_peers() == 2, "not yet"));
+    for node in &cluster.nodes[..3] {
+        wait_until("the drain is known", TIMEOUT, || check(node.known_peers() == 2, "not yet"));
+    }
     cluster[3].terminate();
     assert!(!wait_for_summary(&cluster[0], "Safe on 2 machines").contains("away"));
     cluster[2].kill();

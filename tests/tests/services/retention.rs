@@ -332,6 +332,18 @@ async fn drain_rechecks_copies_when_their_new_holder_drains_too() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn all_peers_know_of_a_drain_that_had_nothing_to_hand_over() {
+    let net = RetentionCluster::start(7, 4, 2, |_| {}).await;
+    let draining = net.node(3);
+    draining.repair.set_draining(true).await.expect("the store is writable");
+    draining.repair.hand_over(&progress()).await.expect("the drain succeeds");
+    for number in 0..3 {
+        let known = net.node(number).locate.storing();
+        assert!(known.iter().any(|(peer, _, flags)| *peer == net.order[3] && flags.draining), "node {number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn drain_waits_for_copies_on_a_new_peer() {
     let mut net =
         RetentionCluster::start(6, 5, 3, |settings| settings.repair_bytes_per_second = CHUNK_BYTES as u64).await;

@@ -84,7 +84,8 @@ impl RepairService {
         self.deps.transfer.is_draining()
     }
 
-    /// Waits until the nearest peers report a copy of every published chunk stored here. Cancel-safe.
+    /// Waits until the nearest peers report a copy of every published chunk stored here, and all peers know of the
+    /// drain. Cancel-safe.
     ///
     /// # Errors
     /// Fails if there is no other storing peer, the drain is cancelled, or the store fails.
@@ -111,6 +112,8 @@ impl RepairService {
             }
             // A peer that joined or left may have changed the replica sets of chunks already checked.
             if self.successors() == others {
+                // A peer that missed the announcement would wait for this machine to return.
+                deps.transfer.announce_and_wait(deps.locate.connected_peers()).await;
                 return Ok(done);
             }
         }

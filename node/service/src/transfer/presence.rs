@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use p2p_protocol::{Label, PeerId, wire::transfer::Greeting};
 use tokio::{sync::mpsc, time::timeout};
 
@@ -93,6 +93,14 @@ impl TransferService {
         };
         let announcements = futures::stream::iter(peers).map(|peer| timeout(ANNOUNCE_TIMEOUT, announce(peer)));
         announcements.buffer_unordered(CONCURRENT_ANNOUNCEMENTS).for_each(|_| std::future::ready(())).await;
+    }
+
+    /// Like [`announce`](Self::announce), but returns only when the peers have read the greeting.
+    pub(crate) async fn announce_and_wait(&self, peers: Vec<PeerId>) {
+        self.announce(peers.iter().copied()).await;
+        // A peer reads a session in order, so its answer to a later request confirms the greeting.
+        let confirm = |peer| timeout(ANNOUNCE_TIMEOUT, self.refresh(peer)).map(drop);
+        futures::stream::iter(peers).for_each_concurrent(CONCURRENT_ANNOUNCEMENTS, confirm).await;
     }
 }
 
