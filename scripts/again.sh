@@ -11,21 +11,8 @@
 # Bytes are all that the daemons write to TCP. Needs bash, awk, coreutils, ss, Linux's /proc and 15 GB of disk space.
 set -euo pipefail
 
-usage() { sed -n '2,11p' "$0" | cut -c3-; exit 2; }
-divisor=1
-while getopts 'd:h' option; do
-  case "$option" in
-    d) divisor=$OPTARG ;;
-    *) usage ;;
-  esac
-done
-shift $((OPTIND - 1))
-[ $# -gt 0 ] || set -- tree million versions
-for part; do [[ $part = @(tree|million|versions) && $divisor =~ ^([1-9][0-9]?|100)$ ]] || usage; done
-
+parts=(tree million versions)
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# The trees are made with coreutils, so the program for inputs is not built.
-P2P_REFERENCE=/dev/null source scripts/daemons.sh
 source scripts/figures.sh
 machines=(a b c d e)
 tree=$work/input/tree
@@ -58,20 +45,25 @@ change() {
     echo "$EPOCHREALTIME" >>"$folder/small-$((10 + RANDOM % 70))"
   done
 }
-# measure COMMAND...: prints the seconds, the KB sent by all machines, and the most CPU milliseconds of any but the first
+# Prints each thread of the other machines with its nanoseconds on a CPU. A process's own count has steps of 10 ms.
+thread_times() {
+  local name
+  for name in "${machines[@]:1}"; do grep -sH . "/proc/${pids[$name]}"/task/*/schedstat || true; done
+}
+# measure COMMAND...: prints the seconds, the KB sent by all machines, and the CPU milliseconds of each but the first
 measure() {
-  local name bytes seconds used most=0
-  local -A cpu
+  local bytes seconds
   bytes=$(sent_bytes)
-  for name in "${machines[@]:1}"; do cpu[$name]=$(cpu_ms "$name"); done
+  thread_times >"$work/threads"
   seconds=$(timed "$@") || exit
   settle 0.5
-  for name in "${machines[@]:1}"; do
-    used=$(($(cpu_ms "$name") - ${cpu[$name]}))
-    most=$((used > most ? used : most))
-  done
-  printf '%s %s %s ' "$seconds" $((($(sent_bytes) - bytes + 999) / 1000)) "$most"
+  printf '%s %s ' "$seconds" $((($(sent_bytes) - bytes + 999) / 1000))
+  thread_times | awk -F '[/: ]' 'NR == FNR { before[$5] = $7; next }
+    !($3 in used) { order[++count] = $3 } { used[$3] += $7 - before[$5] }
+    END { for (at = 1; at <= count; at++) printf "%.0f ", used[order[at]] / 1e6 }' "$work/threads" -
 }
+# Prints the median CPU milliseconds of each other machine.
+cpu_medians() { for number in 3 4 5 6; do column "$number"; done; }
 # runs FILES COMMAND...: five times, changes that many files, measures an add, and times the command if it is installed
 runs() {
   for _ in 1 2 3 4 5; do
@@ -84,7 +76,7 @@ runs() {
 # time_row NAME PROGRAM [GOAL]
 time_row() {
   if has "${2%% *}"; then
-    row "$1: time / $2" "$(ratio "$(column 1)" "$(column 4)")" "${3-}"
+    row "$1: time / $2" "$(ratio "$(column 1)" "$(column 7)")" "${3-}"
   else
     row "$1: time (${2%% *} is not installed)" "$(column 1) s"
   fi
@@ -131,9 +123,11 @@ part_million() {
   fill_history
   runs 1 true
   row "one file changed" "$(column 1) s, $(column 2) KB"
-  row "one file changed: computing on the busiest other machine" "$(column 3) ms" "50 ms"
+  cpu_medians >"$work/changed"
+  # The others also work at rest, for as long as the add scans.
   runs 0 true
-  row "of that, its work at rest while the add scans" "$(column 3) ms"
+  row "one file changed: computing on the busiest other machine" "$(cpu_medians | paste "$work/changed" - |
+    awk '{ print $1 - $2 " ms, and " $2 " at rest" }' | sort -g | tail -n 1)" "50 ms"
   first_and_repeated "add --into on another machine" add_into
   first_and_repeated "find on another machine" find_needle "0.1 s"
   [ "$(find_needle)" = tree/00/00/needle ] || fail "the file that was added is not found"
@@ -152,24 +146,28 @@ first_and_repeated() {
 }
 
 part_versions() {
-  local last name format='%-10s %8s %8s %18s %18s %18s\n'
+  local last name format='%-10s %8s %8s %18s %16s %16s %16s\n'
+  # What a dropped version frees stays for the grace period, which must therefore pass during the run.
+  local -x P2P_NODE_GC_GRACE=20s
   begin 1000 100 1000 0
   # shellcheck disable=SC2059  # the format is a constant
   line() { printf "$format" "$@"; }
-  line versions seconds "KB sent" "ms, other machine" "MiB memory, all" "MiB disk, all"
+  line versions seconds "KB sent" "ms, other machine" "MiB memory, all" "MiB stored, all" "MiB disk, all"
   for last in $(seq 10 10 100); do
     for _ in $(seq $((last == 10 ? 9 : 10))); do
       change 10
       measure add
       echo
     done >"$work/runs"
-    line "to $last" "$(column 1)" "$(column 2)" "$(column 3)" \
+    line "to $last" "$(column 1)" "$(column 2)" "$(cpu_medians | sort -g | tail -n 1)" \
       "$(for name in "${machines[@]}"; do memory "$name" VmRSS && echo; done | awk '{ sum += $1 } END { print sum }')" \
+      "$(for name in "${machines[@]}"; do on "$name" status --json | grep -o '"bytes":[0-9]*' | head -n 1; done |
+        awk -F: '{ sum += $2 } END { printf "%.1f", sum / 2^20 }')" \
       "$(cd "$work" && du -smc "${machines[@]}" | tail -n 1 | cut -f1)"
   done
 }
 
-for part; do
+for part in "${parts[@]}"; do
   "part_$part"
   stop "${machines[@]}"
   rm -rf "$work/input"

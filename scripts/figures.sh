@@ -1,5 +1,20 @@
-# shellcheck shell=bash disable=SC2154  # the variables are those of daemons.sh and the caller
-# Functions that measure the daemons named in the array `machines`, and print figures. Source it after daemons.sh.
+# shellcheck shell=bash disable=SC2154  # the variables are those of the caller
+# Functions that measure the daemons named in the array `machines`, and print figures. Sourcing this file from the
+# project root reads the caller's arguments: it sets $divisor, and narrows the array `parts` to those that are named.
+
+usage() { sed -n '2,/^set /s/^# \?//p' "scripts/$(basename "$0")"; exit 2; }
+divisor=1
+while getopts 'd:h' option; do
+  [[ $option = d && $OPTARG =~ ^([1-9][0-9]?|100)$ ]] || usage
+  # shellcheck disable=SC2034  # for the caller
+  divisor=$OPTARG
+done
+shift $((OPTIND - 1))
+for part; do [[ " ${parts[*]} " = *" $part "* ]] || usage; done
+[ $# = 0 ] || parts=("$@")
+
+# The inputs are made with coreutils, so the program for inputs is not built.
+P2P_REFERENCE=/dev/null source scripts/daemons.sh
 
 has() { command -v "$1" >/dev/null; }
 has ss || fail "ss is missing; it is in the package iproute2"

@@ -12,21 +12,8 @@
 # /proc, restic, rest-server, rclone and 35 GB of disk space.
 set -euo pipefail
 
-usage() { sed -n '2,12p' "$0" | cut -c3-; exit 2; }
-divisor=1
-while getopts 'd:h' option; do
-  case "$option" in
-    d) divisor=$OPTARG ;;
-    *) usage ;;
-  esac
-done
-shift $((OPTIND - 1))
-[ $# -gt 0 ] || set -- sync restic webdav whole
-for part; do [[ $part = @(sync|restic|webdav|whole) && $divisor =~ ^([1-9][0-9]?|100)$ ]] || usage; done
-
+parts=(sync restic webdav whole)
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# The inputs are made with coreutils, so the program for inputs is not built.
-P2P_REFERENCE=/dev/null source scripts/daemons.sh
 source scripts/figures.sh
 machines=(a b c)
 input=$work/input
@@ -111,7 +98,11 @@ part_webdav() {
     for run in 1 2 3; do
       if [ $kind = small ]; then files "$input/files" $((2000 / divisor)) 4096; else files "$input/files" 1 $((2 ** 30 / divisor)); fi
       for side in ours theirs; do
-        printf '%s ' "$(calm rclone copy "$input/files" "$side:$kind$run")" "$(calm rclone copy "$side:$kind$run" "$input/copy")"
+        printf '%s ' "$(calm rclone copy "$input/files" "$side:$kind$run")"
+        settle 3
+        # Both servers read from the page cache.
+        rclone cat --discard "$side:$kind$run"
+        printf '%s ' "$(timed rclone copy "$side:$kind$run" "$input/copy")"
         diff -r "$input/files" "$input/copy"
         rm -rf "$input/copy"
       done
@@ -135,7 +126,7 @@ part_whole() {
   diff -r "$input/files" "$input/copy" && row "compared" identical
 }
 
-for part; do
+for part in "${parts[@]}"; do
   found_network
   "part_$part"
   stop "${!pids[@]}"

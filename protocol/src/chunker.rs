@@ -25,6 +25,8 @@ pub const FASTCDC_MAX_BYTES: usize = MAX_CHUNK_BYTES;
 /// FastCDC buffer size. At twice the maximum chunk size, at least half is consumed before the remainder is moved, so no
 /// byte moves twice.
 const FASTCDC_BUFFER_BYTES: usize = 2 * FASTCDC_MAX_BYTES;
+/// Zeroing a whole buffer takes longer than storing a file of this size.
+const SMALL_BUFFER_BYTES: usize = 32 * 1024;
 
 /// Chunking algorithm.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -134,6 +136,12 @@ impl Chunker {
             }
         };
         Ok(Self { rule, buffer: BytesMut::new(), filled: 0 })
+    }
+
+    /// Makes the first buffer of a new chunker small, for input that is often short.
+    #[must_use]
+    pub fn starting_small(self) -> Self {
+        Self { buffer: BytesMut::zeroed(SMALL_BUFFER_BYTES.min(self.rule.window())), filled: 0, ..self }
     }
 
     /// Returns the next chunk's length if it is fixed and nothing is buffered. A caller that has that many bytes can

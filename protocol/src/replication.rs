@@ -144,6 +144,19 @@ pub struct ScannedRow {
     pub held: bool,
 }
 
+/// A change of one row's references.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RowEdit {
+    /// The key of the row's chunk.
+    pub key: Key,
+    /// The row before the change, if there was one.
+    pub before: Option<ReferenceRow>,
+    /// The row after the change.
+    pub after: ReferenceRow,
+    /// Whether the chunk is referenced and not in this node's store.
+    pub is_lacking: bool,
+}
+
 /// Result of fetching a missing chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PullOutcome {
@@ -226,6 +239,8 @@ pub enum RepairInput {
     CaughtUp(PeerId, Instant),
     /// Rows or stored chunks changed in this range, so it must be rescanned.
     Changed(KeyRange),
+    /// A few rows changed, none before the given time. Unlike [`Changed`](Self::Changed), this usually needs no scan.
+    Edited(Instant, Vec<RowEdit>),
     /// Stored chunks lost their references, or unreferenced chunks arrived.
     Unreferenced,
     /// Pauses garbage collection until the given time because of unindexed publications. `None` resumes it.

@@ -9,7 +9,7 @@ mod serve;
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use std::{
 
 use p2p_node_net::{BAN_DURATION, NetError, Network};
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::lock;
 use p2p_protocol::{
     ChunkRef, Key, Multihash, PeerId,
     audit::{AuditChallenge, CommonRange, OVERFLOWED, PROOF_BYTES},
@@ -244,11 +245,6 @@ impl AuditService {
             table_scans: self.shared.references.scan_count(),
         }
     }
-}
-
-/// Locks `mutex`, ignoring poisoning: no code under these locks panics.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl AuditState {

@@ -34,8 +34,9 @@ const MIN_CHUNKS: u64 = 64;
 const MAX_COMPARED: usize = 20;
 /// Timeout of the comparisons. Without a result there is no baseline.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout grows by a second for this many chunks, which is about what asking for each would take.
-const CHUNKS_PER_SECOND: u64 = 30_000;
+/// The timeout grows by a second for this many chunks, which is about what asking for each would take: 230 s for a
+/// million on five machines that share two cores. Waiting for a busy indexer is cheaper than that.
+const CHUNKS_PER_SECOND: u64 = 5_000;
 /// Delay before a comparison is repeated. Catalogues and views differ for a moment after each change.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long acknowledgements and comparisons need no further comparison, unless a peer comes or goes. Right after an

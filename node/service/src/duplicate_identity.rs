@@ -7,7 +7,7 @@
 use std::{
     collections::{HashMap, HashSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use futures::{
 use libp2p::{PeerId, identity::Keypair};
 use p2p_node_net::{InboundStream, NetError, Network, Stream, protocol_name};
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::lock;
 use p2p_protocol::wire::duplicate_identity::{DuplicateProof, FRAME_BYTES, IdentityFrame, IdentityInstance, RunId};
 use tokio::{
     sync::{mpsc, watch},
@@ -77,11 +78,6 @@ impl std::fmt::Debug for DuplicateDetectorState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("DuplicateDetector").field("protocol", &self.protocol).finish_non_exhaustive()
     }
-}
-
-/// Locks `mutex`, ignoring poison: no code panics while holding these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl DuplicateDetector {

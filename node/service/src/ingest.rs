@@ -66,6 +66,7 @@ pub use self::{
     forwarded::{ForwardedTree, archive, forward_path},
     previous_version::{NoPreviousVersion, PreviousVersion},
     scan::{ScanOptions, TreeScan},
+    stream::AnnotationMaker,
 };
 pub(crate) use self::{
     patterns::PATTERN_FILE,

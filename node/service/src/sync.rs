@@ -14,10 +14,11 @@ mod worker;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use p2p_node_store::StoreError;
+use p2p_node_util::lock;
 use p2p_protocol::catalogue::{Publication, WriterKind};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -287,9 +288,4 @@ async fn check_folder(path: &Path) -> Result<()> {
         Ok(_) => Err(FolderSyncError::NotFolder(path.to_owned())),
         Err(why) => Err(FolderSyncError::Unreadable { path: path.to_owned(), why: reason(&why) }),
     }
-}
-
-/// Locks `mutex`, ignoring poisoning: no code under these locks panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

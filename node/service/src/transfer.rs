@@ -18,12 +18,13 @@ mod want_batch;
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
     time::Duration,
 };
 
 use p2p_node_net::{BAN_DURATION, NetError, Network, StreamAcceptor};
 use p2p_node_store::Store;
+use p2p_node_util::lock;
 pub use p2p_protocol::wire::transfer::{Greeting, HeldChunk};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Multihash, PeerId,
@@ -177,11 +178,6 @@ impl TransferSlot {
     fn usable_session(&self, epoch: Option<u64>) -> Option<Arc<TransferSession>> {
         self.session().as_ref().filter(|session| session.is_usable(epoch)).cloned()
     }
-}
-
-/// No code under these locks panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl TransferInner {

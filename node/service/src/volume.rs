@@ -10,17 +10,19 @@ mod publish;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    pin::pin,
+    sync::{Arc, Mutex},
 };
 
+use futures::{future::maybe_done, poll};
 use p2p_node_store::StoreError;
-use p2p_node_util::plain_text::composed;
+use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::{
     catalogue::{Publication, WriterKind},
     reconcile::Fingerprint,
     replication::LocalTime,
 };
-use tokio::{sync::OwnedMutexGuard, time::Instant};
+use tokio::{sync::OwnedMutexGuard, task::coop::unconstrained, time::Instant};
 
 use self::journal::JournalEntry;
 pub use self::{
@@ -293,7 +295,7 @@ impl VolumeGuard {
     /// even if the caller is cancelled.
     ///
     /// # Errors
-    /// Fails if an edit does, or the store.
+    /// Fails if an edit does, or the store. In the latter case the write may still be published.
     pub async fn write(self, kind: WriterKind, edits: Vec<TreeEdit>, placeholder: bool) -> Result<()> {
         let (tasks, name) = (self.volume.deps.tasks.clone(), self.volume.name.clone());
         let written = tasks.graceful_task(self.append(kind, edits, placeholder)).await;
@@ -302,10 +304,11 @@ impl VolumeGuard {
 
     async fn append(mut self, kind: WriterKind, edits: Vec<TreeEdit>, is_placeholder: bool) -> Result<()> {
         self.view().await?;
-        // The view is dropped unless the write succeeds.
+        // The view is dropped unless all edits succeed.
         let mut view = self.state.view.take().ok_or(TreeError::Busy)?;
         view.apply(&edits).await?;
-        let TreeDeps { catalogue, references, .. } = self.volume.services();
+        let volume = self.volume.clone();
+        let TreeDeps { catalogue, references, .. } = volume.services();
         // The date keeps a data directory from a backup from using a number that counts as published.
         self.state.last = now_milliseconds().max(self.state.last + 1);
         let entry = JournalEntry {
@@ -319,7 +322,9 @@ impl VolumeGuard {
             at: Instant::now(),
             is_placeholder,
         };
-        catalogue.ledger().store().put_record(entry.key(), entry.encode()).await?;
+        // The record is queued under the lock, which keeps the order. The sync is awaited without it, and so is shared.
+        let mut saving = pin!(maybe_done(catalogue.ledger().store().put_record(entry.key(), entry.encode())));
+        let _queued = poll!(unconstrained(saving.as_mut()));
         self.state.view = Some(view);
         self.state.journal.push_back(entry);
         if self.state.journal.len() == 1 {
@@ -328,11 +333,8 @@ impl VolumeGuard {
         if !std::mem::replace(&mut self.state.has_publisher_task, true) {
             drop(self.volume.deps.tasks.task(self.volume.clone().run_publisher()));
         }
-        Ok(())
+        drop(self);
+        saving.as_mut().await;
+        Ok(saving.take_output().unwrap_or(Ok(()))?)
     }
-}
-
-/// Locks `mutex`, ignoring poisoning: no code under these locks panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,12 +9,13 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use p2p_node_util::lock;
 use tokio::{
     task::JoinHandle,
     time::{Instant, timeout_at},
@@ -234,11 +235,6 @@ impl Drop for WorkerHandle {
             lock(&self.inner.statuses).remove(&self.id);
         }
     }
-}
-
-/// No code under these locks panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Scans are aligned to prefixes of [`PREFIX_BITS`] bits (`range_scan`), so a change recounts only its own prefix and
 //! need not wait for a full scan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use super::key_range::{KeyRange, before};
 use crate::{key::Key, placement::MAX_REPLICAS};
@@ -55,6 +55,27 @@ impl PrefixCounts {
         alike.max_by_key(|(_, count)| **count).map(|((_, copies), _)| *copies)
     }
 
+    /// Moves a chunk between numbers of wanted copies, where `None` is not assigned. Returns `false`, and changes
+    /// nothing, if no chunk of its prefix was counted with `before`.
+    pub(super) fn recount(&mut self, key: &Key, before: Option<u8>, after: Option<u8>) -> bool {
+        if let Some(copies) = before.map(|copies| copies.min(MAX_REPLICAS)) {
+            let Entry::Occupied(mut count) = self.by_prefix.entry((prefix(key), copies)) else { return false };
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+            self.total[usize::from(copies)] -= 1;
+        }
+        after.into_iter().for_each(|copies| self.add(key, copies));
+        true
+    }
+
+    fn add(&mut self, key: &Key, copies: u8) {
+        let copies = copies.min(MAX_REPLICAS);
+        *self.by_prefix.entry((prefix(key), copies)).or_default() += 1;
+        self.total[usize::from(copies)] += 1;
+    }
+
     /// Replaces the counts of a range with the scanned keys and their wanted copies. A scan that starts inside a prefix
     /// adds to the previous scan's count for it.
     pub(super) fn record_scan(&mut self, range: &KeyRange, found: impl IntoIterator<Item = (Key, u8)>) {
@@ -71,11 +92,7 @@ impl PrefixCounts {
                 self.total[usize::from(group.1)] -= u64::from(count);
             }
         }
-        for (key, copies) in found {
-            let copies = copies.min(MAX_REPLICAS);
-            *self.by_prefix.entry((prefix(&key), copies)).or_default() += 1;
-            self.total[usize::from(copies)] += 1;
-        }
+        found.into_iter().for_each(|(key, copies)| self.add(&key, copies));
     }
 }
 

@@ -9,7 +9,7 @@ use libp2p_identity::PeerId;
 
 use super::{
     AuditOutcome, EXTRA, KeyRange, LocalTime, MAX_AUDIT_INTERVAL, PeerView, PullOutcome, ReferenceRow, RepairConfig,
-    RepairInput, RepairOutput, ScannedRow,
+    RepairInput, RepairOutput, RowEdit, ScannedRow,
     audit_schedule::AuditSchedule,
     copy_counts::{CopyCounter, CopyCounts},
     evictions::Evictions,
@@ -57,6 +57,8 @@ pub struct RepairLoop {
     refused: Option<(Instant, f64)>,
     draining: bool,
     scanner: RangeScanner,
+    /// When the last scan returned its rows.
+    scanned_at: Instant,
     queue: RepairQueue,
     audits: AuditSchedule,
     evictions: Evictions,
@@ -87,6 +89,7 @@ impl RepairLoop {
             refused: None,
             draining: false,
             scanner: RangeScanner::new(now),
+            scanned_at: now,
             queue: RepairQueue::new(now, settings.repair_bytes_per_second),
             audits: AuditSchedule::new(settings.audit_interval, settings.repair_delay),
             evictions: Evictions::default(),
@@ -209,6 +212,7 @@ impl RepairLoop {
     fn on_rows(&mut self, now: Instant, scan: u64, rows: &[ScannedRow], ended: bool) {
         let last = rows.last().map(|row| row.key);
         let Some(covered) = self.scanner.finish(scan, last, ended) else { return };
+        self.scanned_at = now;
         let (mut free, mut assigned) = (Vec::new(), Vec::new());
         let time = self.local_time(now);
         // The barrier costs O(peers), and most scans do not need it.
@@ -237,6 +241,22 @@ impl RepairLoop {
         self.queue.on_scanned(&covered);
         if !free.is_empty() {
             self.outputs.push_back(RepairOutput::Free(free));
+        }
+    }
+
+    /// Counts edited rows without the two index reads of a scan, unless there is more to do for them.
+    fn on_edited(&mut self, now: Instant, begun: Instant, edits: Vec<RowEdit>) {
+        // A scan that overlapped the edits may have counted them already.
+        let is_countable = self.scanner.is_idle() && self.scanned_at < begun && !self.needs_space();
+        for RowEdit { key, before, after, is_lacking } in edits {
+            let wanted =
+                |row: &ReferenceRow| (self.role(now, &key, row) == ChunkRole::Assigned).then(|| row.copies().max(1));
+            let (before, after) = (before.as_ref().and_then(wanted), wanted(&after));
+            if is_countable && !(is_lacking && after.is_some()) && self.counts.recount(&key, before, after) {
+                self.queue.remove(&key);
+            } else {
+                self.scanner.mark(KeyRange::single(key));
+            }
         }
     }
 
@@ -492,6 +512,7 @@ impl StateMachine for RepairLoop {
             RepairInput::Audited(peer, outcome) => self.on_audit(now, peer, outcome),
             RepairInput::CaughtUp(peer, begun) => self.gc.on_caught_up(peer, begun),
             RepairInput::Changed(range) => self.scanner.mark(range),
+            RepairInput::Edited(begun, edits) => self.on_edited(now, begun, edits),
             RepairInput::Unreferenced => self.gc.on_unreferenced(now),
             RepairInput::PauseGc(until) => self.gc.set_pause(until),
             RepairInput::Draining(draining) => {

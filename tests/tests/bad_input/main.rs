@@ -82,6 +82,19 @@ fn unreadable() -> Result<Completion, Failed> {
         assert!(message.contains(name), "{name} is not named: {message}");
     }
     assert_nothing_published(&node);
+
+    // A synced folder keeps the last content of a directory that can no longer be listed.
+    let (synced, closed) = (work.join("docs"), work.join("docs/closed"));
+    fs::create_dir_all(&closed).expect("create dir");
+    fs::write(closed.join("file"), "kept").expect("write file");
+    node.run(["sync", utf8(&synced)]).ok();
+    fs::set_permissions(&closed, fs::Permissions::from_mode(0o000)).expect("chmod");
+    fs::write(synced.join("new"), "new").expect("write file");
+    let output = node.run_json(["sync", utf8(&synced)]);
+    fs::set_permissions(&closed, fs::Permissions::from_mode(0o700)).expect("chmod");
+    assert!(text(&output.expect_code(7).json()["skipped"][0]["path"]).ends_with("closed"));
+    let read = |file: &str| node.run(["cat", &format!("docs/{file}")]).ok().text();
+    assert_eq!(["new", "closed/file"].map(read), ["new", "kept"]);
     // Restoring the mode lets a non-root user delete the directory.
     fs::set_permissions(directory.join(".hidden"), fs::Permissions::from_mode(0o700)).expect("chmod");
     Ok(Completion::Completed)

@@ -1,4 +1,7 @@
-//! WebDAV, request by request. The sequences are written after the documented behaviour of each client.
+//! WebDAV, request by request. A link above a test leads to a recording of that client, whose order of requests the test
+//! follows. Recordings have few headers, so most are as RFC 4918 requires them.
+
+use std::collections::HashMap;
 
 use p2p_tests::{
     drive::DriveClient,
@@ -14,6 +17,10 @@ use super::{
 const LOCK: &str = r#"<?xml version="1.0" encoding="utf-8"?><D:lockinfo xmlns:D="DAV:">
     <D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype>
     <D:owner><D:href>someone</D:href></D:owner></D:lockinfo>"#;
+const TIMES: &str = r#"<?xml version="1.0" encoding="utf-8" ?>
+    <D:propertyupdate xmlns:D="DAV:" xmlns:Z="urn:schemas-microsoft-com:"><D:set><D:prop>
+    <Z:Win32LastModifiedTime>Sun, 03 May 2020 10:00:00 GMT</Z:Win32LastModifiedTime>
+    <Z:Win32FileAttributes>00000020</Z:Win32FileAttributes></D:prop></D:set></D:propertyupdate>"#;
 const DEPTH_0: (&str, &str) = ("Depth", "0");
 
 /// Starts a daemon whose drive has the empty folder `docs`.
@@ -41,6 +48,49 @@ fn assert_never_empty(node: &Daemon, file: &str, content: &str) {
     }
 }
 
+/// Sends requests such as `MOVE from to = 201` for files in `docs`, as a client does that remembers its locks. The third
+/// word of a `PUT` is its content. Like Explorer, it gives a lock no depth.
+#[track_caller]
+fn replay(client: &DriveClient, requests: &str) {
+    let mut tokens = HashMap::<&str, String>::new();
+    for request in requests.split(';') {
+        let (words, status) = request.split_once('=').expect("a status");
+        let words: Vec<_> = words.split_whitespace().collect();
+        let (method, file, argument) = (words[0], words[1], words.get(2).copied().unwrap_or_default());
+        let (header, body) = match method {
+            "LOCK" => (("Timeout", "Second-3600".to_owned()), LOCK),
+            "UNLOCK" => (("Lock-Token", tokens.remove(file).expect("a lock")), ""),
+            "MOVE" => (("Destination", format!("http://{}/dav/docs/{argument}", client.address)), ""),
+            "PROPFIND" => (("Depth", "0".to_owned()), ""),
+            "PROPPATCH" => (("Translate", "f".to_owned()), TIMES),
+            _ => (("Translate", "f".to_owned()), argument),
+        };
+        let condition = tokens.get(file).map(|token| format!("({token})"));
+        let headers = [(header.0, &*header.1)].into_iter().chain(condition.as_deref().map(|text| ("If", text)));
+        let status = status.trim().parse().expect("a number");
+        let response = client.dav(&format!("{method} docs/{file}"), &headers.collect::<Vec<_>>(), body, status);
+        match method {
+            "LOCK" => drop(tokens.insert(file, response.header("lock-token").to_owned())),
+            "MOVE" | "DELETE" => drop(tokens.remove(file)),
+            "PROPPATCH" => assert!(!response.text().contains("HTTP/1.1 4"), "{}", response.text()),
+            _ => {}
+        }
+    }
+}
+
+/// <https://github.com/owncloud/core/issues/24753> and <https://github.com/pydio/pydio-core/issues/581>
+#[test]
+fn finder_writes_attributes_into_a_file_beside() {
+    let (node, client) = drive();
+    replay(
+        &client,
+        "PROPFIND a.jpg = 404; PUT a.jpg = 201; PROPFIND ._a.jpg = 404; LOCK a.jpg = 200; PROPFIND ._. = 404;
+         PUT ._a.jpg = 201; LOCK ._a.jpg = 200; UNLOCK ._a.jpg = 204; LOCK ._a.jpg = 200; GET ._a.jpg = 200;
+         PUT a.jpg picture = 204; PUT ._a.jpg attributes = 204; UNLOCK ._a.jpg = 204; UNLOCK a.jpg = 204",
+    );
+    assert_never_empty(&node, "a.jpg", "picture");
+}
+
 #[test]
 fn finder_puts_an_empty_file_first_which_makes_no_version() {
     let (node, client) = drive();
@@ -62,23 +112,35 @@ fn finder_puts_an_empty_file_first_which_makes_no_version() {
     assert_never_empty(&node, "Résumé.txt", "content");
 }
 
+/// <https://github.com/mar10/wsgidav/issues/112>, and for the second file <https://github.com/haiwen/seafdav/pull/99>
 #[test]
 fn explorer_sets_the_times_of_what_it_copies() {
     let (node, client) = drive();
     assert_eq!(request(client.address, "OPTIONS", "/", &[], b"").header("ms-author-via"), "DAV");
-    client.dav("PUT docs/photo.jpg", &[("Content-Length", "0")], "", 201);
-    let (token, condition) = lock(&client, "docs/photo.jpg", 200);
-    let times = r#"<?xml version="1.0" encoding="utf-8" ?>
-        <D:propertyupdate xmlns:D="DAV:" xmlns:Z="urn:schemas-microsoft-com:"><D:set><D:prop>
-        <Z:Win32LastModifiedTime>Sun, 03 May 2020 10:00:00 GMT</Z:Win32LastModifiedTime>
-        <Z:Win32FileAttributes>00000020</Z:Win32FileAttributes></D:prop></D:set></D:propertyupdate>"#;
-    client.dav("PROPPATCH docs/photo.jpg", &[("If", &condition)], times, 207);
-    client.dav("HEAD docs/photo.jpg", &[], "", 200);
-    client.dav("PUT docs/photo.jpg", &[("If", &condition)], "picture", 204);
-    assert!(!client.dav("PROPPATCH docs/photo.jpg", &[("If", &condition)], times, 207).text().contains("HTTP/1.1 4"));
-    client.dav("UNLOCK docs/photo.jpg", &[("Lock-Token", &token)], "", 204);
-    assert_never_empty(&node, "photo.jpg", "picture");
+    replay(
+        &client,
+        "PROPFIND a.jpg = 404; PUT a.jpg = 201; LOCK a.jpg = 200; PROPPATCH a.jpg = 207; HEAD a.jpg = 200;
+         PUT a.jpg picture = 204; PROPPATCH a.jpg = 207; UNLOCK a.jpg = 204;
+         PUT b.jpg = 201; LOCK b.jpg = 200; DELETE b.jpg = 204; PUT b.jpg other = 201; LOCK b.jpg = 200",
+    );
+    assert_never_empty(&node, "a.jpg", "picture");
+    assert_never_empty(&node, "b.jpg", "other");
     assert!(client.dav("PROPFIND docs", &[("Depth", "1")], "", 207).text().contains("03 May 2020 10:00:00"));
+}
+
+/// <https://github.com/nextcloud/server/issues/9790>, as far as the last lock; the moves complete the save.
+#[test]
+fn excel_locks_every_file_that_it_writes_or_moves() {
+    let (node, client) = drive();
+    replay(
+        &client,
+        "PUT a.xlsx first = 201; LOCK a.xlsx = 200; PROPFIND ~$a.xlsx = 404; PUT ~$a.xlsx = 201; LOCK ~$a.xlsx = 200;
+         PROPPATCH ~$a.xlsx = 207; PROPFIND a.xlsx = 207; PUT new.tmp = 201; LOCK new.tmp = 200;
+         PUT new.tmp second = 204; PROPPATCH new.tmp = 207; UNLOCK new.tmp = 204; UNLOCK a.xlsx = 204;
+         PROPFIND old.tmp = 404; PROPFIND new.tmp = 207; LOCK new.tmp = 200;
+         MOVE a.xlsx old.tmp = 201; MOVE new.tmp a.xlsx = 201; LOCK a.xlsx = 200; DELETE old.tmp = 204",
+    );
+    assert_never_empty(&node, "a.xlsx", "second");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{
     io,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     task::{Context, Poll, Wake, Waker, ready},
@@ -22,6 +22,7 @@ use super::{
     frame::{HEADER_BYTES, SYN, YamuxFrameKind, YamuxHeader},
     stream::StreamEntry,
 };
+use p2p_node_util::lock;
 
 /// Reading pauses while this many bytes of control frames are queued.
 const MAX_CONTROL_BYTES: usize = 64 * 1024;
@@ -37,11 +38,6 @@ const MAX_PRIORITY_QUEUE_BYTES: usize = 128 * 1024;
 const RTT_MAX_AGE: Duration = Duration::from_secs(10);
 /// Maximum total growth of a connection's receive windows.
 const MAX_WINDOW_GROWTH: u32 = 64 << 20;
-
-/// Locks `mutex`, ignoring poisoning: nothing under these locks panics.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Connection state shared by all streams.
 pub(super) struct SharedConnection<C> {

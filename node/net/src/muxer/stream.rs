@@ -13,12 +13,12 @@ use std::{
 };
 
 use futures::{AsyncRead, AsyncWrite};
-use p2p_node_util::{buffers::Buffer, runner::now};
+use p2p_node_util::{buffers::Buffer, lock, runner::now};
 
 use super::{
     frame::{FIN, RST, SYN, YamuxFrameKind, YamuxHeader},
     protocol_error,
-    shared::{SharedConnection, lock},
+    shared::SharedConnection,
 };
 
 /// The window of each side of a new stream.

@@ -4,13 +4,11 @@
 //! publications, and only the publisher can renumber the other ([`recovery`](super::recovery)). The two can collide on
 //! any node, so each node saves the publication it had and returns it in its next catch-up with the publisher.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Mutex};
 
 use bytes::Bytes;
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::lock;
 use p2p_protocol::{
     PeerId,
     catalogue::{MAX_VERSIONS, Publication},
@@ -40,11 +38,6 @@ impl VersionConflicts {
         let saved = store.records(&[records::CONFLICT, &network].concat(), None, MAX_TOTAL)?.into_iter().collect();
         Ok(Self { saved: Mutex::new(saved), latest: Mutex::default(), found: Notify::new() })
     }
-}
-
-/// Locks `mutex`, ignoring poison: no code panics while holding these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Ledger {

@@ -2,12 +2,12 @@
 
 use std::{fmt::Debug, path::Path, sync::Arc};
 
-use p2p_protocol::dag::{DagLink, FileAnnotation};
+use p2p_protocol::dag::DagLink;
 use rustix::fs::Stat;
 use tokio::{io::AsyncRead, sync::watch};
 
 use super::{
-    AddError, FallbackReader, IngestChunkSet, IngestService, NoPreviousVersion, PreviousVersion, ReadOptions,
+    AnnotationMaker, FallbackReader, IngestChunkSet, IngestService, NoPreviousVersion, PreviousVersion, ReadOptions,
     ReaderOutcome, Result, StreamReader, store_error, submit_content,
 };
 use crate::{
@@ -68,27 +68,18 @@ impl IngestService {
         Ok(StagedFolder { link, files, skipped })
     }
 
-    /// Stores all bytes of `reader` as one file, which gets the `annotation` if there is one. That is made after
-    /// the last byte, so it can hold a checksum.
+    /// Stores all bytes of `reader` as one file, which gets the `annotation` if there is one.
     pub(crate) async fn stage_stream(
         &self,
         reader: Box<dyn AsyncRead + Send + Unpin>,
         shown: &str,
         (options, replication): (ReadOptions, ReplicationOptions),
-        annotation: Option<&(dyn Fn() -> FileAnnotation + Sync)>,
+        annotation: Option<AnnotationMaker>,
     ) -> Result<(DagLink, ReplicationReport)> {
-        let (profile, progress) = (options.profile(), watch::Sender::default());
-        let (reader, job) = (StreamReader::new(reader, options)?, self.replicate.begin(replication).await);
-        let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
+        let (mut reader, job) = (StreamReader::new(reader, options)?, self.replicate.begin(replication).await);
+        reader.annotation = annotation;
+        let (context, progress) = ((shown, &NoPreviousVersion as &dyn PreviousVersion), watch::Sender::default());
         let read = submit_content(reader, &job, IngestChunkSet::unused(), context, &progress, &self.blocking).await?;
-        let mut link = read.outcome.link;
-        if let Some(annotation) = annotation {
-            let too_long =
-                || AddError::Failed { shown: shown.to_owned(), why: "its properties are too long".to_owned() };
-            let root;
-            (root, link) = annotation().wrap(link, &profile).ok_or_else(too_long)?;
-            job.submit(root).await.map_err(|why| store_error(shown, &why))?;
-        }
-        Ok((link, job.finish().await.map_err(|why| store_error(shown, &why))?))
+        Ok((read.outcome.link, job.finish().await.map_err(|why| store_error(shown, &why))?))
     }
 }

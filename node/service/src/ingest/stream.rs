@@ -7,12 +7,15 @@ use p2p_protocol::{
     Cid,
     catalogue::ContentKind,
     chunker::Chunker,
-    dag::{DagLink, DagProfile, FileMetadata},
+    dag::{DagLink, DagProfile, FileAnnotation, FileMetadata},
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::{AddError, BatchReader, IngestBatch, ReadOptions, ReaderOutcome, Result, leaves::LeafHasher};
 use crate::{blocking::BlockingPool, io_reason::reason};
+
+/// Makes the annotation of a file after its last byte, so that it can hold a checksum.
+pub type AnnotationMaker = Box<dyn FnOnce() -> FileAnnotation + Send>;
 
 /// Reads a stream in batches.
 pub(super) struct StreamReader {
@@ -21,13 +24,15 @@ pub(super) struct StreamReader {
     profile: DagProfile,
     leaves: Option<LeafHasher>,
     root: Option<DagLink>,
+    /// The annotated root is in the last batch, so that a small file takes one sync.
+    pub(super) annotation: Option<AnnotationMaker>,
 }
 
 impl StreamReader {
     pub(super) fn new(reader: Box<dyn AsyncRead + Send + Unpin>, options: ReadOptions) -> Result<Self> {
         let profile = options.profile();
         let leaves = Some(LeafHasher::new(FileMetadata::default(), profile.clone()));
-        Ok(Self { reader, chunker: chunker(&options)?, profile, leaves, root: None })
+        Ok(Self { reader, chunker: chunker(&options)?.starting_small(), profile, leaves, root: None, annotation: None })
     }
 
     async fn read(mut self, blocking: BlockingPool) -> Result<(Self, IngestBatch)> {
@@ -49,14 +54,21 @@ impl StreamReader {
         }
         let step = move || {
             if ended {
-                self.root = Some(leaves.finish(&mut batch));
+                let mut link = leaves.finish(&mut batch);
+                if let Some(annotation) = self.annotation.take() {
+                    let too_long = || AddError::Stream("its properties are too long".to_owned());
+                    let root;
+                    (root, link) = annotation().wrap(link, &self.profile).ok_or_else(too_long)?;
+                    batch.push(root);
+                }
+                self.root = Some(link);
             } else {
                 leaves.flush(&mut batch);
                 self.leaves = Some(leaves);
             }
-            (self, batch)
+            Ok((self, batch))
         };
-        Ok(blocking.run(step).await?)
+        blocking.run(step).await?
     }
 }
 

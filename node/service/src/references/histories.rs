@@ -14,7 +14,7 @@ use p2p_protocol::{
     Cid,
     manifest::{ManifestChange, ManifestRef},
     replication::{
-        KeyRange, KeyRangeSet, Referrer, SpanReference,
+        KeyRange, KeyRangeSet, ReferenceRow, Referrer, RowEdit, SpanReference,
         history::{HistoryVersions, VersionSpan},
         references::RowChange,
     },
@@ -82,6 +82,33 @@ impl ReferenceTable {
             let span = SpanReference { epoch: epoch.number, is_node, versions };
             (key, if added { RowChange::Include(chunk, by, span, now) } else { RowChange::Exclude(by, span, now) })
         }))
+    }
+
+    /// Like [`change_spans`](Self::change_spans) for a few changes, and returns those that can matter to repair: a
+    /// chunk that leaves one version usually stays in others.
+    pub(crate) fn edit_spans(
+        &self,
+        by: Referrer,
+        epoch: HistoryEpoch,
+        versions: VersionSpan,
+        changes: &[ManifestChange],
+    ) -> Result<Vec<RowEdit>, StoreError> {
+        // Two histories that share a chunk must not both report its first reference.
+        let _guard = self.lock_epochs();
+        let mut rows = BTreeMap::new();
+        for change in changes {
+            rows.entry(change.key).or_insert((self.row(&change.key)?, false)).1 |= change.added;
+        }
+        self.change_spans(by, epoch, versions, changes)?;
+        let (mut edits, claims) = (Vec::new(), |row: &ReferenceRow| (row.copies(), row.is_pinned()));
+        for (key, (before, is_added)) in rows {
+            let Some(after) = self.row(&key)? else { continue };
+            if is_added || before.as_ref().map(claims) != Some(claims(&after)) {
+                let is_lacking = after.is_referenced() && !self.holds(&after.entry)?;
+                edits.push(RowEdit { key, before, after, is_lacking });
+            }
+        }
+        Ok(edits)
     }
 
     /// Records that the rows of an invalidated history now match `versions` within `covered`. Blocks.

@@ -5,14 +5,20 @@
 //! 65,536 buckets of 24 bytes, plus 88 per number of copies in a non-empty bucket; at most 8 MiB if all publications
 //! want the same number.
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::atomic::Ordering};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    sync::atomic::Ordering,
+};
 
 use p2p_node_store::StoreError;
 use p2p_protocol::{
     ChunkRef, Key,
     audit::CommonRange,
+    placement::MAX_REPLICAS,
     reconcile::{self, Fingerprint, IdBound, IdRanges, IdSum, ItemId},
-    replication::{KeyRange, ReferenceRow, SCAN_ROWS, key_range},
+    replication::{KeyRange, KeyRangeSet, ReferenceRow, SCAN_ROWS, key_range},
 };
 
 use super::ReferenceTable;
@@ -204,16 +210,31 @@ impl RowSet<'_> {
         let ends_inside = asked.to.is_none_or(|end| span.to.is_some_and(|to| to <= end));
         let inside = asked.from <= span.from && ends_inside;
         let covers = |part: &BucketSum| self.common.for_copies(part.copies).and_then(|spans| spans.covers(&span));
-        let mut sum = IdSum::default();
         if inside && parts.iter().all(|part| covers(part) != Some(false)) {
-            for part in parts.iter().filter(|part| covers(part) == Some(true)) {
-                sum.join(if self.filter == RowFilter::Published { &part.published } else { &part.held });
-            }
-        } else {
-            let rows = self.rows(bucket)?;
-            rows.iter().filter(|found| self.matches(asked, found)).for_each(|found| sum.add(&found.key.0));
+            return Ok(self.join(parts.iter().filter(|part| covers(part) == Some(true))));
         }
+        let (rows, mut sum) = (self.rows(bucket)?, IdSum::default());
+        rows.iter().filter(|found| self.matches(asked, found)).for_each(|found| sum.add(&found.key.0));
         Ok(sum)
+    }
+
+    fn join<'p>(&self, parts: impl Iterator<Item = &'p BucketSum>) -> IdSum {
+        let mut sum = IdSum::default();
+        parts.for_each(|part| sum.join(if self.filter == RowFilter::Published { &part.published } else { &part.held }));
+        sum
+    }
+
+    /// Returns the buckets from the start of `asked` on in which it, or a common range, begins or ends.
+    fn edge_buckets(&self, asked: &KeyRange) -> BTreeSet<u16> {
+        let common = (1..=MAX_REPLICAS).filter_map(|copies| self.common.for_copies(copies)).flat_map(KeyRangeSet::iter);
+        let bounds = common.chain([*asked]).flat_map(|range| [Some(range.from), range.to]).flatten();
+        bounds.map(|key| bucket_of(&key)).filter(|bucket| *bucket >= bucket_of(&asked.from)).collect()
+    }
+
+    /// Returns a bit for each number of copies whose common range contains the start of `bucket`.
+    fn included_copies(&self, bucket: u16) -> u32 {
+        let start = bucket_range(bucket).from;
+        (1..=MAX_REPLICAS).filter(|copies| self.common.contains(&start, *copies)).map(|copies| 1 << copies).sum()
     }
 
     /// Visits the non-empty buckets of a range until `visit` returns `false`.
@@ -236,9 +257,19 @@ impl RowSet<'_> {
             for prefix in self.table.inner.keys.take_changed()? {
                 sums.stale[usize::from(prefix)] = true;
             }
+            // The buckets between two edges are alike, so keys are compared only once for all of them.
+            let mut edges = self.edge_buckets(&asked).into_iter().peekable();
+            let mut included = None;
             for bucket in bucket_of(&asked.from)..=last {
                 self.table.refresh_sums(&mut sums, bucket, last)?;
-                let sum = self.sum(&sums, bucket, &asked)?;
+                let sum = if edges.next_if_eq(&bucket).is_some() {
+                    included = None;
+                    self.sum(&sums, bucket, &asked)?
+                } else {
+                    let included = *included.get_or_insert_with(|| self.included_copies(bucket));
+                    let is_included = |part: &&BucketSum| included.unbounded_shr(part.copies.into()) & 1 == 1;
+                    self.join(sums.buckets[usize::from(bucket)].iter().filter(is_included))
+                };
                 if sum.count() > 0 && !visit(bucket, &asked, &sum)? {
                     break;
                 }
@@ -252,7 +283,8 @@ impl RowSet<'_> {
 }
 
 fn sum_rows(rows: &[PublishedRow]) -> Vec<BucketSum> {
-    let mut parts: Vec<BucketSum> = Vec::new();
+    // Most buckets have one part, and a first push would reserve four.
+    let mut parts: Vec<BucketSum> = Vec::with_capacity(rows.len().min(1));
     for found in rows {
         let at = parts.iter().position(|part| part.copies == found.copies).unwrap_or_else(|| {
             parts.push(BucketSum { copies: found.copies, ..BucketSum::default() });

@@ -7,7 +7,7 @@ use p2p_node_store::StoreError;
 use p2p_protocol::{
     manifest::{ManifestChange, ManifestDiff},
     replication::{
-        KeyRange, KeyRangeSet, PIN, Referrer,
+        KeyRange, KeyRangeSet, PIN, Referrer, RowEdit,
         history::{HistoryStep, HistoryUpdate, HistoryVersions, StepOutcome, VersionSpan},
         indexer::IndexerSource,
     },
@@ -30,6 +30,8 @@ pub(super) struct HistoryJob<'a> {
     source: &'a IndexerSource,
     /// Key ranges to index. Stored chunks outside them are indexed too.
     ranges: Arc<KeyRangeSet>,
+    /// The first [`WRITE_CHANGES`] changes at most. The keys of the others are `touched`.
+    pub(super) edits: Vec<RowEdit>,
     pub(super) touched: TouchedKeys,
     /// Whether a reference may have ended.
     pub(super) removed: bool,
@@ -39,7 +41,8 @@ pub(super) struct HistoryJob<'a> {
 
 impl<'a> HistoryJob<'a> {
     pub(super) fn new(deps: &'a RepairDeps, source: &'a IndexerSource, ranges: Arc<KeyRangeSet>) -> Self {
-        Self { deps, source, ranges, touched: TouchedKeys::default(), removed: false, needs_sweep: false }
+        let (edits, touched) = (Vec::new(), TouchedKeys::default());
+        Self { deps, source, ranges, edits, touched, removed: false, needs_sweep: false }
     }
 
     /// Indexes the live versions, from scratch with `rebuild`. Returns `false` if one of them could not be read in
@@ -143,7 +146,7 @@ impl<'a> HistoryJob<'a> {
         changes: Vec<ManifestChange>,
     ) -> Result<(), StoreError> {
         let by = Referrer { publication: self.source.publication, copies: self.source.copies };
-        let ranges = self.ranges.clone();
+        let (ranges, is_small) = (self.ranges.clone(), self.edits.len() + changes.len() < WRITE_CHANGES);
         let write = move |table: &ReferenceTable| {
             let mut selected = Vec::with_capacity(changes.len());
             for change in changes {
@@ -151,10 +154,15 @@ impl<'a> HistoryJob<'a> {
                     selected.push(change);
                 }
             }
-            table.change_spans(by, epoch, span, &selected).map(|()| selected)
+            if is_small {
+                return Ok((table.edit_spans(by, epoch, span, &selected)?, Vec::new()));
+            }
+            table.change_spans(by, epoch, span, &selected).map(|()| (Vec::new(), selected))
         };
-        let written = self.with_table(write).await?;
+        let (edits, written) = self.with_table(write).await?;
         self.removed |= written.iter().any(|change| !change.added);
+        self.removed |= edits.iter().any(|edit| !edit.after.is_referenced());
+        self.edits.extend(edits);
         self.touched.record(written.iter().map(|change| change.key));
         Ok(())
     }

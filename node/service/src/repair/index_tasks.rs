@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use p2p_node_store::StoreError;
+use p2p_node_util::runner::now;
 use p2p_protocol::replication::{
     self, KeyRange, KeyRangeSet,
     indexer::{IndexerInput, IndexerSource},
@@ -25,12 +26,14 @@ pub(super) async fn index_history(
     covers: Option<Arc<KeyRangeSet>>,
 ) -> Option<IndexerInput> {
     let indexed = covers.as_ref().unwrap_or(&ranges);
-    let mut job = HistoryJob::new(&deps, &source, indexed.clone());
+    let (mut job, begun) = (HistoryJob::new(&deps, &source, indexed.clone()), now());
     let complete =
         warn_on_error(if covers.is_some() { job.update(!ranges.is_empty()).await } else { job.remove().await });
     if job.needs_sweep {
         sweep_due.notify_one();
     }
+    // The repair loop lives as long as the senders.
+    let _ = repair_tx.send(replication::RepairInput::Edited(begun, job.edits)).await;
     notify_repair(&repair_tx, !job.removed, job.touched.changed(indexed).iter()).await;
     Some(IndexerInput::Done { publication: source.publication, complete })
 }

@@ -19,7 +19,7 @@ use super::{Result, Volume, VolumeGuard, lock};
 use crate::{
     export::ExportError,
     fetch::{ChunkSource, FetchJob},
-    ingest::ReadOptions,
+    ingest::{AnnotationMaker, ReadOptions},
     inspect::{ResolvedNode, dag_error, fetch_error},
     replicate::{ReplicationOptions, ReplicationReport},
     tree::{EditableTree, TreeEdit, TreeError, TreePath, WhenTaken, join_path},
@@ -213,7 +213,7 @@ impl Volume {
         (tree, kind): (&EditableTree, WriterKind),
         path: &[String],
         reader: Box<dyn AsyncRead + Send + Unpin>,
-        annotation: Option<&(dyn Fn() -> FileAnnotation + Sync)>,
+        annotation: Option<AnnotationMaker>,
     ) -> Result<StagedFile> {
         lock(&self.uploads).push(path.to_vec());
         let (upload, key) = (UploadNote(self.clone(), path.to_vec()), tree.content_key());

@@ -1,7 +1,7 @@
 //! `PUT`, `MKCOL`, `DELETE`, `COPY` and `MOVE`. Within a name each is one write, made wholly or not at all.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::UNIX_EPOCH,
 };
 
@@ -10,6 +10,7 @@ use axum::{
     http::{HeaderValue, StatusCode},
     response::IntoResponse as _,
 };
+use p2p_node_util::lock;
 use p2p_protocol::{
     catalogue::{ContentKind, WriterKind::Drive},
     dag::{FileAnnotation, FileMetadata},
@@ -35,11 +36,6 @@ fn created_or_replaced(existed: bool) -> HttpResult {
 
 fn only_folders() -> HttpFailure {
     failure(StatusCode::FORBIDDEN, "the top of the drive has only folders: make one there, and put things into it")
-}
-
-/// Locks `mutex`, ignoring poisoning: no code under this lock panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn removal(path: &[String]) -> TreeEdit {
@@ -98,18 +94,19 @@ impl DavCall {
             mtime: Some((seconds, 0)),
         };
         // rclone sends SHA-1 and compares MD5, because ownCloud computes that too.
-        let (checksum, md5) = (self.header("oc-checksum"), Arc::new(Mutex::new(md5::Context::new())));
+        let (checksum, md5) =
+            (self.header("oc-checksum").map(str::to_owned), Arc::new(Mutex::new(md5::Context::new())));
         let mut reader = self.body.reader(self.claims());
         if checksum.is_some() {
             let md5 = md5.clone();
             reader = Box::new(InspectReader::new(reader, move |bytes| lock(&md5).consume(bytes)));
         }
-        let annotation = || {
-            let mut attributes = existing.as_ref().map(DavAttributes::of).unwrap_or_default();
+        let mut attributes = existing.as_ref().map(DavAttributes::of).unwrap_or_default();
+        let annotation = move || {
             attributes.checksum = checksum.map(|given| format!("{given} MD5:{:x}", lock(&md5).clone().finalize()));
             FileAnnotation { metadata, attributes: attributes.encode() }
         };
-        let file = volume.stage((&tree, Drive), inside, reader, Some(&annotation)).await?;
+        let file = volume.stage((&tree, Drive), inside, reader, Some(Box::new(annotation))).await?;
 
         self.check_if().await?;
         let mut guard = self.lock_volume(&volume).await?;
