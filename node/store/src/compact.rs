@@ -12,6 +12,7 @@ use p2p_protocol::{Chunk, Multihash};
 use super::{
     StoreError,
     disk::Disk,
+    index::table::IndexTable,
     log::{SealedSegment, io_error},
     read::BlockingMode,
     record::{HEADER_BYTES, LogRecord, RecordHeader, body_checksum},
@@ -31,8 +32,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(200);
 /// Index entries per page when searching for the live records of a damaged segment.
 const PAGE: usize = 1024;
 
-/// Steps per sweep job, so that other jobs wait only a few seconds.
-const SWEEP_STEPS: usize = 512;
+/// Steps per sweep or trim job, so that other jobs wait only a few seconds.
+const INDEX_STEPS: usize = 512;
 /// Key table entries deleted per sweep step. They fit in one index batch.
 const SWEEP_ENTRIES: usize = 64;
 
@@ -43,6 +44,8 @@ pub(super) enum CompactionJob {
     Segment(u32, SealedSegment),
     /// Delete some entries of stale key table generations.
     Sweep,
+    /// Merge some of the index's log into its blocks.
+    Trim,
 }
 
 /// Stop signal for the compaction thread. It also interrupts a pause.
@@ -83,7 +86,10 @@ impl Compactor {
         while let Ok(job) = jobs.recv() {
             let (outcome, number) = match job {
                 CompactionJob::Segment(number, sealed) => (self.compact(number, sealed), Some(number)),
-                CompactionJob::Sweep => (self.sweep().map(|()| true), None),
+                CompactionJob::Sweep => {
+                    (self.tidy_index(|table| table.keys().sweep(SWEEP_ENTRIES)).map(|()| true), None)
+                }
+                CompactionJob::Trim => (self.tidy_index(|table| table.backend().trim()).map(|()| true), None),
             };
             let done = match outcome {
                 Ok(done) => done,
@@ -100,13 +106,13 @@ impl Compactor {
         }
     }
 
-    /// Deletes some entries of stale key table generations.
-    fn sweep(&self) -> Result<(), StoreError> {
-        for _ in 0..SWEEP_STEPS {
+    /// Repeats `step` while it returns `true`, for a few seconds at most.
+    fn tidy_index(&self, step: fn(&IndexTable) -> Result<bool, StoreError>) -> Result<(), StoreError> {
+        for _ in 0..INDEX_STEPS {
             let started = Instant::now();
-            match self.shared.with_index(|table| table.keys().sweep(SWEEP_ENTRIES)) {
+            match self.shared.with_index(step) {
                 Ok(true) => {}
-                // The writer rebuilds a failed index, which leaves nothing to sweep.
+                // The writer rebuilds a failed index, which leaves nothing to do.
                 Ok(false) | Err(StoreError::Index(_)) => break,
                 Err(error) => return Err(error),
             }

@@ -46,6 +46,14 @@ pub(super) trait Index: Send + Sync {
     fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError>;
     /// Makes all applied writes durable.
     fn sync(&self) -> Result<(), StoreError>;
+    /// Returns whether the index has a long log of changes, and had few since the last call.
+    fn poll_trim(&self) -> bool {
+        false
+    }
+    /// Takes a short step of the trim that `poll_trim` asked for. Returns `false` when done, or when the index is busy.
+    fn trim(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
 }
 
 /// An index with predecessor lookup.

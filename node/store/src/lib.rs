@@ -24,6 +24,7 @@ mod prefix_scan;
 mod range_read;
 mod read;
 mod read_only;
+mod reclaim;
 mod record;
 mod recover;
 mod replay;
@@ -93,6 +94,8 @@ pub use self::{
 
 /// Segment size: small enough to compact in seconds, large enough to keep the file count low.
 const SEGMENT_BYTES: u64 = 256 * 1024 * 1024;
+/// Dead bytes below which a segment is sealed only when it is full.
+const MIN_DEAD_BYTES: u64 = 4 * 1024 * 1024;
 /// Disk space that puts leave free for deletions, the index and compaction.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// Maximum bytes of puts in flight: two batches.
@@ -115,6 +118,7 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug)]
 struct StoreTuning {
     segment_bytes: u64,
+    min_dead_bytes: u64,
     reserve_bytes: u64,
     /// Time between disk checks. An idle disk can still fail, recover or change size.
     check_interval: Duration,
@@ -122,7 +126,12 @@ struct StoreTuning {
 
 impl Default for StoreTuning {
     fn default() -> Self {
-        Self { segment_bytes: SEGMENT_BYTES, reserve_bytes: RESERVE_BYTES, check_interval: DISK_CHECK_INTERVAL }
+        Self {
+            segment_bytes: SEGMENT_BYTES,
+            min_dead_bytes: MIN_DEAD_BYTES,
+            reserve_bytes: RESERVE_BYTES,
+            check_interval: DISK_CHECK_INTERVAL,
+        }
     }
 }
 

@@ -182,7 +182,7 @@ impl SegmentLog {
     }
 
     /// Seals the active segment and starts the next.
-    fn roll_over(&mut self) -> Result<(), StoreError> {
+    pub(super) fn roll_over(&mut self) -> Result<(), StoreError> {
         let ActiveSegment { number, salt, synced, .. } = self.active;
         // The end offset may reach the disk even if sealing fails, so nothing more may be appended.
         self.active.poisoned = true;

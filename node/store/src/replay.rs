@@ -25,7 +25,8 @@ pub(super) fn replay(table: &IndexTable, log: &mut SegmentLog, from: Option<LogP
         // Indexed records must be durable, because a repeated put is acknowledged without another sync.
         log.rewrite_tail(from.filter(|from| from.segment == *number).map_or(SEGMENT_HEADER_BYTES, |from| from.offset))?;
     }
-    let mut changed = from.is_none();
+    // A position in a sealed segment moves on, because compaction may delete that segment.
+    let mut changed = from.is_none_or(|from| from.segment != log.position().segment);
     for (index, (number, salt, length)) in segments.iter().copied().enumerate() {
         let head = index + 1 == segments.len();
         let start = match from {

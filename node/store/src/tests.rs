@@ -11,6 +11,7 @@ mod key_table;
 mod model;
 mod power;
 mod range_read;
+mod reclaim;
 mod records;
 mod recovery;
 mod scrub;
@@ -27,8 +28,12 @@ use p2p_protocol::{Chunk, ChunkRef, Codec};
 use super::{Store, StoreTuning};
 
 /// Small segments, so that tests roll over and compact, and no reserve, so that they run on any disk.
-const SMALL: StoreTuning =
-    StoreTuning { segment_bytes: 16 * 1024, reserve_bytes: 0, check_interval: Duration::from_millis(50) };
+const SMALL: StoreTuning = StoreTuning {
+    segment_bytes: 16 * 1024,
+    min_dead_bytes: u64::MAX,
+    reserve_bytes: 0,
+    check_interval: Duration::from_millis(50),
+};
 
 /// Returns a chunk of `length` bytes derived from `seed`.
 fn chunk(seed: u64, length: usize) -> Chunk {

@@ -3,7 +3,7 @@
 //! append → fdatasync the segment → apply to the index → flush it → fdatasync its file → acknowledge.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     path::Path,
     sync::{
@@ -24,7 +24,7 @@ use super::{
     health::{DiskHealth, DiskState, WriteFault},
     index::table::{IndexTable, LogPosition, ValueInfo},
     key_table::TableChange,
-    log::{RecordLog, SealedSegment, SegmentLog},
+    log::RecordLog,
     opening::{DiskBackend, OpenedStore, StoreDisk},
     range_read::OutboardCache,
     read::{PayloadSource, SegmentFileCache},
@@ -446,49 +446,6 @@ impl StoreWriter {
             }
         }
         Ok(())
-    }
-
-    /// Deletes a sealed segment that has no live records.
-    pub(super) fn retire(&mut self, number: u32) -> WriteResult {
-        if let Some(fault) = self.backend.as_ref().and_then(|backend| backend.read_only.as_ref()) {
-            return Err(fault.to_error(0));
-        }
-        let Some(segments) = self.log.segments() else { return Ok(WriteReply::Done) };
-        if self.live.get(&number).is_some_and(|live| *live > 0) {
-            return Err(StoreError::Index(format!("segment {number} still has live records")));
-        }
-        segments.remove(number)?;
-        self.live.remove(&number);
-        self.deletions.remove(&number);
-        self.shared.source.evict(number);
-        Ok(WriteReply::Done)
-    }
-
-    /// Returns the sealed segment with the fewest live bytes among those that are under `percent` live, fit in the free
-    /// space, and are not in `except`.
-    pub(super) fn next_to_compact(&mut self, percent: u64, except: &BTreeSet<u32>) -> Option<(u32, SealedSegment)> {
-        if self.backend.as_ref().is_some_and(|backend| backend.read_only.is_some()) {
-            return None;
-        }
-        let free = self.log.free_bytes();
-        let (live, deletions) = (&self.live, &self.deletions);
-        let segments: &SegmentLog = self.log.segments()?;
-        let candidates = segments.sealed().iter().filter_map(|(number, sealed)| {
-            // A segment cannot be read without its salt, so its live records stay in place.
-            sealed.salt?;
-            if except.contains(number) {
-                return None;
-            }
-            let bytes = |of: &BTreeMap<u32, u64>| of.get(number).copied().unwrap_or(0);
-            let live = (bytes(live) + bytes(deletions)).min(sealed.length);
-            (live * 100 < sealed.length * percent && (live == 0 || live < free)).then_some((live, *number, *sealed))
-        });
-        candidates.min_by_key(|(live, number, _)| (*live, *number)).map(|(_, number, sealed)| (number, sealed))
-    }
-
-    /// Returns whether the key table may have stale generations.
-    pub(super) fn has_garbage(&self) -> bool {
-        self.shared.with_index(|table| Ok(table.keys().has_garbage())).unwrap_or(false)
     }
 
     /// Closes the index and writes the clean-shutdown record.

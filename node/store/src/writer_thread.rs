@@ -45,10 +45,15 @@ impl WriterThread {
     pub(super) fn run(mut self) {
         let mut last = 0;
         let mut last_check = Instant::now();
-        self.schedule_compaction();
+        self.schedule_compaction(false);
         let close = loop {
             if last_check.elapsed() >= self.check_interval {
+                if let Err(error) = self.writer.seal_if_wasteful() {
+                    tracing::debug!(%error, "cannot seal a data file");
+                }
                 self.writer.check_disk();
+                let trim = self.writer.poll_index_trim();
+                self.schedule_compaction(trim);
                 last_check = Instant::now();
             }
             let first = match self.receiver.recv_timeout(self.check_interval.saturating_sub(last_check.elapsed())) {
@@ -71,7 +76,7 @@ impl WriterThread {
                 }
                 _ => {}
             }
-            self.schedule_compaction();
+            self.schedule_compaction(false);
         };
         let Self { mut writer, receiver, jobs, stop, compaction, layout, .. } = self;
         // Dropping the channels fails all waiting requests with `Closed`, including the compactor's.
@@ -126,14 +131,15 @@ impl WriterThread {
         }
     }
 
-    /// Gives an idle compactor its next job: a sparse segment, or else a key table sweep.
-    fn schedule_compaction(&mut self) {
+    /// Gives an idle compactor its next job: a sparse segment, or else a key table sweep, or else the `trim`.
+    fn schedule_compaction(&mut self, trim: bool) {
         if self.compacting {
             return;
         }
         let segment = self.writer.next_to_compact(LIVE_PERCENT, &self.stuck);
         let job = segment.map(|(number, sealed)| CompactionJob::Segment(number, sealed));
-        if let Some(job) = job.or_else(|| self.writer.has_garbage().then_some(CompactionJob::Sweep)) {
+        let job = job.or_else(|| self.writer.has_garbage().then_some(CompactionJob::Sweep));
+        if let Some(job) = job.or(trim.then_some(CompactionJob::Trim)) {
             self.compacting = self.jobs.try_send(job).is_ok();
         }
     }

@@ -8,7 +8,8 @@
 //!
 //! Unmerged changes are also kept in a sorted memtable, which overrides the blocks. Once it exceeds [`MEMTABLE_BYTES`],
 //! each batch merges as much as it adds. A cursor cycles through the keys, so a block is written once per cycle. Rows
-//! record the cursor (`checkpoint.rs`) and are deleted once merged.
+//! record the cursor (`checkpoint.rs`) and are deleted once merged. While changes are few, a *trim* merges them all, so
+//! that the rows and the memtable of a small index stay small.
 
 mod block;
 mod bloom;
@@ -41,6 +42,10 @@ const MEMTABLE_BYTES: usize = 12 * 1024 * 1024;
 /// Key count above which the memtable may grow, up to double, to limit write amplification. Measured: adding a million
 /// 1 KiB chunks takes 23 s instead of 29 s.
 const LARGE_INDEX_KEYS: usize = 1 << 20;
+/// A trim starts at this many bytes of changes per key. It then writes about four times as many bytes of blocks.
+const TRIM_BYTES_PER_KEY: usize = 16;
+/// Bytes of changes that a step of a trim merges. Each may be in a block of its own.
+const TRIM_STEP_BYTES: usize = 16 * 1024;
 /// Map overhead per memtable entry.
 const CHANGE_BYTES: usize = 64;
 /// Size at which a row is closed. sled keeps up to 16 rows in one leaf.
@@ -83,6 +88,10 @@ struct MergeProgress {
     logged_bytes: usize,
     /// All rows before this number are merged.
     done: u64,
+    /// Bytes of changes since the last `poll_trim`.
+    recent_bytes: usize,
+    /// A trim is under way while rows before this number remain.
+    trim_to: u64,
 }
 
 /// Consecutive blocks, and the lower bound of the next block if there is one in the requested range.
@@ -156,6 +165,11 @@ impl MergeTree {
         Arc::clone(&self.bloom.read().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Returns whether changes arrive too fast for a trim: over 2 MiB between two polls.
+    fn is_busy(&self, progress: &MergeProgress) -> bool {
+        progress.recent_bytes > self.memtable_limit / 6
+    }
+
     /// Adds the keys of a few more blocks to the Bloom filter. Missed lookups, which benefit, pay this cost.
     fn fill_bloom(&self, known: &BloomFilter) -> Result<(), StoreError> {
         // Concurrent lookups skip the work instead of waiting.
@@ -175,7 +189,7 @@ impl MergeTree {
         Ok(())
     }
 
-    /// Applies `changes`, together with raw `writes` to the underlying index.
+    /// Applies `changes`, together with raw `writes` to the underlying index. No changes make a step of a trim.
     fn change(&self, changes: Vec<IndexWrite>, mut writes: Vec<IndexWrite>) -> Result<(), StoreError> {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = progress.clone();
@@ -185,11 +199,16 @@ impl MergeTree {
             *self.bloom.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(known);
         }
         let new_bytes = changes.iter().map(|(key, value)| change_bytes(key, value.as_deref())).sum();
-        let merged = self.merge_step(&mut next, new_bytes, &mut writes)?;
+        let trims = changes.is_empty();
+        let merged = self.merge_step(&mut next, new_bytes, trims, &mut writes)?;
         let mut row = Vec::new();
         // The first row of a cycle also gets a checkpoint, so that every later row has one before it.
-        if next.next == next.cycle_start || next.cursor != progress.cursor {
+        if trims || next.next == next.cycle_start || next.cursor != progress.cursor {
             checkpoint::write(&mut row, &next)?;
+        }
+        if trims {
+            writes.push((row_key(next.next), Some(std::mem::take(&mut row))));
+            next.next += 1;
         }
         for (number, (key, value)) in changes.iter().enumerate() {
             push_entry(&mut row, key, value.as_deref())?;
@@ -199,7 +218,8 @@ impl MergeTree {
             }
         }
         // Up to twice as many rows are deleted as added, so the backlog shrinks.
-        let first_kept = next.done.min(next.first + 2 * (next.next - progress.next));
+        let deletions = if trims { MAX_BATCH as u64 / 2 } else { 2 * (next.next - progress.next) };
+        let first_kept = next.done.min(next.first + deletions);
         writes.extend((next.first..first_kept).map(|number| (row_key(number), None)));
         next.first = first_kept;
         self.index.apply(writes)?;
@@ -218,22 +238,25 @@ impl MergeTree {
         Ok(())
     }
 
-    /// Adds block merges to `writes` if `new_bytes` overfill the memtable. Returns the merged keys.
+    /// Adds block merges to `writes` if `new_bytes` overfill the memtable, or for a trim. Returns the merged keys.
     fn merge_step(
         &self,
         progress: &mut MergeProgress,
         new_bytes: usize,
+        trims: bool,
         writes: &mut Vec<IndexWrite>,
     ) -> Result<Vec<MemtableKey>, StoreError> {
         let memtable = self.memtable();
         let (mut merged, mut bytes) = (Vec::new(), 0);
         progress.logged_bytes += new_bytes;
+        progress.recent_bytes = progress.recent_bytes.saturating_add(new_bytes);
         let memtable_limit = self.memtable_limit / 4 * (self.bloom().keys() * 4 / LARGE_INDEX_KEYS).clamp(4, 8);
         // Repeated changes of a few keys keep the memtable small while rows pile up. With distinct keys, a cycle logs
         // only twice the memtable's size.
-        let log_is_long = progress.logged_bytes > 4 * memtable_limit;
+        let log_is_long = progress.logged_bytes > 4 * memtable_limit || trims && progress.done < progress.trim_to;
         // A batch merges at most twice its size, so it never waits for an earlier process's whole backlog.
-        while (log_is_long || progress.memtable_bytes + new_bytes > memtable_limit + bytes) && bytes < 2 * new_bytes {
+        let budget = if trims { TRIM_STEP_BYTES.min(self.memtable_limit / 4) } else { 2 * new_bytes };
+        while (log_is_long || progress.memtable_bytes + new_bytes > memtable_limit + bytes) && bytes < budget {
             let mut left = memtable.range::<[u8], _>((Bound::Included(&progress.cursor[..]), Bound::Unbounded));
             let Some((first, _)) = left.next() else {
                 // The cycle is complete. Merging stops here, because this batch's blocks are not readable yet.
@@ -252,7 +275,7 @@ impl MergeTree {
                 let start = Ord::max(&from[..], &lower[1..]);
                 // Sequential inserts all land in one block, so the cursor may stop inside it.
                 for (key, value) in memtable.range::<[u8], _>((Bound::Included(start), Bound::Excluded(&upper[..]))) {
-                    if bytes >= 2 * new_bytes {
+                    if bytes >= budget {
                         progress.cursor = key.to_vec();
                         break;
                     }
@@ -266,7 +289,7 @@ impl MergeTree {
                 writes.push((lower.to_vec(), parts.next().map(|(_, block)| block)));
                 writes.extend(parts.map(|(first, block)| (block_key(&first), Some(block))));
                 merged.extend(changes.into_iter().map(|(key, _)| MemtableKey::from(key)));
-                if bytes >= 2 * new_bytes {
+                if bytes >= budget {
                     break;
                 }
             }
@@ -344,6 +367,10 @@ impl MergeTree {
 type MergeTreeVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, StoreError> + 'a;
 
 impl MergeProgress {
+    fn is_trimming(&self) -> bool {
+        self.first < self.trim_to
+    }
+
     fn set(&mut self, memtable: &mut Memtable, key: MemtableKey, value: Option<Box<[u8]>>) {
         let (key_bytes, bytes) = (key.len(), change_bytes(&key, value.as_deref()));
         let before = memtable.insert(key, value);
@@ -392,11 +419,30 @@ impl Index for MergeTree {
     }
 
     fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
-        self.change(writes, Vec::new())
+        if writes.is_empty() { Ok(()) } else { self.change(writes, Vec::new()) }
     }
 
     fn sync(&self) -> Result<(), StoreError> {
         self.index.sync()
+    }
+
+    fn poll_trim(&self) -> bool {
+        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_busy = self.is_busy(&progress);
+        progress.recent_bytes = 0;
+        let allowed_bytes = (self.bloom().keys() * TRIM_BYTES_PER_KEY).max(self.memtable_limit / 12);
+        if !is_busy && progress.logged_bytes.max(progress.memtable_bytes) > allowed_bytes {
+            progress.trim_to = progress.next;
+        }
+        !is_busy && progress.is_trimming()
+    }
+
+    fn trim(&self) -> Result<bool, StoreError> {
+        let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if self.is_busy(&progress) || !progress.is_trimming() {
+            return Ok(false);
+        }
+        self.change(Vec::new(), Vec::new()).map(|()| true)
     }
 }
 

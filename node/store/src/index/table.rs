@@ -81,17 +81,18 @@ pub(crate) struct LogPosition {
 #[derive(Clone)]
 pub(crate) struct IndexTable {
     index: Arc<ChangeTracker>,
+    backend: Arc<dyn Index>,
     keys: Arc<KeyTableIndex>,
     /// Whether the index had damage marks when it was opened.
     had_damage: bool,
 }
 
 impl IndexTable {
-    pub(crate) fn new(index: Arc<dyn Index>) -> Result<Self, StoreError> {
-        let index = Arc::new(ChangeTracker::new(Arc::new(CompactLocations::open(index)?)));
+    pub(crate) fn new(backend: Arc<dyn Index>) -> Result<Self, StoreError> {
+        let index = Arc::new(ChangeTracker::new(Arc::new(CompactLocations::open(backend.clone())?)));
         let keys = Arc::new(KeyTableIndex::open(index.clone())?);
         let had_damage = !index.range(&[DAMAGED], &[DAMAGED + 1], 1)?.is_empty();
-        Ok(Self { index, keys, had_damage })
+        Ok(Self { index, backend, keys, had_damage })
     }
 
     /// See [`ChangeTracker::take_changed`].
@@ -110,6 +111,11 @@ impl IndexTable {
 
     pub(crate) fn index(&self) -> &dyn Index {
         &*self.index
+    }
+
+    /// Returns the lowest layer, for maintenance that changes no entry.
+    pub(crate) fn backend(&self) -> &dyn Index {
+        &*self.backend
     }
 
     pub(crate) fn position(&self) -> Result<Option<LogPosition>, StoreError> {

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{compact::LIVE_PERCENT, writer};
 
-const TUNING: StoreTuning = StoreTuning { segment_bytes: 6 * 1024, ..SMALL };
+const TUNING: StoreTuning = StoreTuning { segment_bytes: 6 * 1024, min_dead_bytes: 1000, ..SMALL };
 const ROOT: &str = "/store";
 const NAMES: u8 = 16;
 /// Too small for all chunks, so that some puts are refused.
@@ -94,6 +94,24 @@ pub(super) fn compact(store: &Store, disk: &Arc<dyn Disk>, root: &Path) -> Resul
             stuck.insert(number);
         }
     }
+}
+
+/// Does what a quiet store does at a disk check: seals a wasteful segment, compacts, and trims the index's log.
+fn reclaim(store: &Store, disk: &Arc<dyn Disk>) -> Result<(), StoreError> {
+    let mut locked = writer(store);
+    let open = locked.as_mut().expect("it is open");
+    let sealed = open.seal_if_wasteful();
+    open.recover_index()?;
+    drop(locked);
+    sealed?;
+    compact(store, disk, Path::new(ROOT))?;
+    // The second poll finds the index quiet.
+    for _ in 0..2 {
+        if writer(store).as_ref().expect("it is open").poll_index_trim() {
+            while store.with_index(|table| table.backend().trim())? {}
+        }
+    }
+    Ok(())
 }
 
 /// Returns a record key. Odd names get the publication prefix, to cover `CompactLocations`.
@@ -315,9 +333,13 @@ fn run_workload(seed: u64, faults: bool) {
             disk.fail(fault, rng.random_range(0..2));
             now().index_durable &= fault != InjectedFault::IndexSync;
         }
-        match rng.random_range(0..14) {
+        match rng.random_range(0..16) {
+            14.. => {
+                let reclaimed = reclaim(&store, &(Arc::new(disk.clone()) as Arc<dyn Disk>));
+                assert!(faults || reclaimed.is_ok(), "{reclaimed:?}");
+            }
             // A scrub pass erases removed chunks.
-            12.. => {
+            12..14 => {
                 let mut position = None;
                 loop {
                     let step = block_on(store.scrub_step(position, 700));

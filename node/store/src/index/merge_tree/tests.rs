@@ -69,6 +69,10 @@ fn matches_a_plain_index() {
                 plain.apply(writes.clone()).expect("it is in memory");
                 tree.apply(writes).expect("it is in memory");
                 let dice = reopen_bits >> (number % 64) & 15;
+                // A trim takes some steps, and later batches interrupt it.
+                if dice % 4 < 2 && (tree.poll_trim() || tree.poll_trim()) {
+                    (0..number % 9).for_each(|_| _ = tree.trim().expect("it is in memory"));
+                }
                 if dice == 0 {
                     same(&tree)?;
                     let waiting = tree.memtable().clone();
@@ -91,6 +95,28 @@ fn matches_a_plain_index() {
             Ok(())
         })
         .unwrap();
+}
+
+#[test]
+fn trims_keep_a_quiet_index_flat_and_yield_to_a_busy_one() {
+    let inner = Arc::new(MemoryIndex::default());
+    let tree = MergeTree::open_with(inner.clone(), 20 * SMALL_LIMIT).expect("it is empty");
+    let numbered = |number: u32| [&[1], &blake3::hash(&number.to_be_bytes()).as_bytes()[..]].concat();
+    let put = |number| tree.apply(vec![(numbered(number), Some(vec![0; 40]))]).expect("it is in memory");
+    let row_bytes = || all(&*inner, &[ROW], &[ROW + 1], usize::MAX).iter().map(|(_, row)| row.len()).sum::<usize>();
+    (0..500).for_each(put);
+    assert!(!tree.poll_trim(), "the index is busy");
+    assert!(tree.poll_trim());
+    (500..1000).for_each(put);
+    assert!(!tree.trim().expect("it is in memory") && !tree.poll_trim(), "the index is busy again");
+    for number in 1000..3000 {
+        put(number);
+        tree.apply(vec![(numbered(number), None)]).expect("it is in memory");
+        if tree.poll_trim() {
+            while tree.trim().expect("it is in memory") {}
+        }
+        assert!(number < 1002 || row_bytes() < 30_000, "{} bytes of rows after key {number}", row_bytes());
+    }
 }
 
 #[test]
