@@ -384,13 +384,14 @@ impl Daemon {
         // The daemon gets its own process group. Otherwise a SIGSTOPped daemon causes a SIGHUP when the shell that
         // started the tests in the background exits (POSIX, "orphaned process group").
         command.process_group(0);
-        // The seccomp filter would break wrappers that enter namespaces or switch users.
-        #[cfg(target_os = "linux")]
-        if options.prefix.is_empty() {
-            super::seccomp::confine(&mut command);
-        }
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(|error| ("not started".to_owned(), error.to_string()))?;
+        let spawned = match options.prefix.is_empty() {
+            // The seccomp filter would break wrappers that enter namespaces or switch users.
+            #[cfg(target_os = "linux")]
+            true => super::seccomp::spawn_confined(&mut command),
+            _ => command.spawn(),
+        };
+        let mut child = spawned.map_err(|error| ("not started".to_owned(), error.to_string()))?;
         reaper::register_process(child.id());
 
         let pipe = child.stderr.take();

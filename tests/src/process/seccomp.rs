@@ -3,7 +3,13 @@
 //!
 //! `systemd-analyze` expands groups such as `@system-service`. If it is not installed, daemons run unfiltered.
 
-use std::{collections::BTreeSet, io, os::unix::process::CommandExt as _, process::Command, sync::LazyLock};
+use std::{
+    collections::BTreeSet,
+    io,
+    process::{Child, Command},
+    sync::LazyLock,
+    thread,
+};
 
 use seccompiler::{BpfProgram, TargetArch, apply_filter, compile_from_json};
 use serde_json::json;
@@ -12,14 +18,17 @@ const UNIT: &str = include_str!("../../../packaging/systemd/p2p-node.service");
 
 static FILTER: LazyLock<Result<BpfProgram, String>> = LazyLock::new(|| compile_filter(&allowed_calls(UNIT)?));
 
-/// Makes `command` run under the filter.
-pub fn confine(command: &mut Command) {
-    let Ok(filter) = &*FILTER else { return };
-    // SAFETY: between fork and exec the closure makes two system calls and allocates nothing.
-    #[allow(unsafe_code)]
-    unsafe {
-        command.pre_exec(move || apply_filter(filter).map_err(|_| io::Error::last_os_error()));
-    }
+/// Starts `command` under the filter.
+///
+/// # Errors
+/// Fails if the filter cannot be applied or the command cannot be started.
+pub fn spawn_confined(command: &mut Command) -> io::Result<Child> {
+    let Ok(filter) = &*FILTER else { return command.spawn() };
+    // A child inherits the filter of the thread that starts it. `pre_exec` would need a fork of the whole test process.
+    thread::scope(|scope| {
+        let spawner = scope.spawn(|| apply_filter(filter).map_err(io::Error::other).and_then(|()| command.spawn()));
+        spawner.join().expect("spawning does not panic")
+    })
 }
 
 /// Returns the reason why the filter is unavailable, if it is.

@@ -9,13 +9,18 @@ use std::{
 /// peer alone can take 72 s.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Calls `poll` until it returns `Ok`.
+/// Calls `poll` until it returns `Ok`. Polls become rarer, down to two a second, because most of them start a process.
 ///
 /// # Panics
 /// After `timeout`, with `what` and the last error.
 #[track_caller]
 pub fn wait_until<T, E: Display>(what: &str, timeout: Duration, poll: impl FnMut() -> Result<T, E>) -> T {
-    poll_until(what, timeout, Duration::from_millis(50), poll)
+    poll_with_pauses(
+        what,
+        timeout,
+        |waited| (waited / 5).clamp(Duration::from_millis(50), Duration::from_millis(500)),
+        poll,
+    )
 }
 
 /// Calls `poll` every `interval` until it returns `Ok`, for example to catch a short-lived state.
@@ -27,16 +32,27 @@ pub fn poll_until<T, E: Display>(
     what: &str,
     timeout: Duration,
     interval: Duration,
+    poll: impl FnMut() -> Result<T, E>,
+) -> T {
+    poll_with_pauses(what, timeout, |_| interval, poll)
+}
+
+/// `pause` maps the time waited so far to the next pause.
+#[track_caller]
+fn poll_with_pauses<T, E: Display>(
+    what: &str,
+    timeout: Duration,
+    pause: impl Fn(Duration) -> Duration,
     mut poll: impl FnMut() -> Result<T, E>,
 ) -> T {
-    let deadline = Instant::now() + timeout;
+    let began = Instant::now();
     loop {
         match poll() {
             Ok(found) => return found,
-            Err(reason) if Instant::now() >= deadline => {
+            Err(reason) if began.elapsed() >= timeout => {
                 panic!("timed out after {} s waiting until {what}: {reason}", timeout.as_secs())
             }
-            Err(_) => std::thread::sleep(interval),
+            Err(_) => std::thread::sleep(pause(began.elapsed())),
         }
     }
 }

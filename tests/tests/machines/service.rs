@@ -30,7 +30,7 @@ fn filtered() -> Result<Completion, Failed> {
 
     let mut forbidden = Command::new("chroot");
     forbidden.args(["/", "true"]);
-    seccomp::confine(&mut forbidden);
-    assert_eq!(forbidden.status()?.signal(), Some(rustix::process::Signal::SYS.as_raw()), "the filter allowed chroot");
+    let status = seccomp::spawn_confined(&mut forbidden)?.wait()?;
+    assert_eq!(status.signal(), Some(rustix::process::Signal::SYS.as_raw()), "the filter allowed chroot");
     Ok(Completion::Completed)
 }
