@@ -37,7 +37,11 @@ begin() {
   row "first add" "$first s"
   settle 2
 }
-add() { on a add --name tree "$tree"; }
+# Each add's duration is recorded, because a median would hide a slow one.
+add() {
+  local began=$EPOCHREALTIME
+  on a add --name tree "$tree" && { since "$began" && echo; } >>"$work/input/adds"
+}
 # change FILES: appends to that many small files
 change() {
   for _ in $(seq "$1"); do
@@ -169,6 +173,7 @@ part_versions() {
 
 for part in "${parts[@]}"; do
   "part_$part"
+  row "slowest add after the first" "$(tail -n +2 "$work/input/adds" | sort -g | tail -n 1) s"
   stop "${machines[@]}"
   rm -rf "$work/input"
 done

@@ -157,7 +157,16 @@ impl BaselineQuery {
         let mut lacking: BTreeSet<Key> = damaged.iter().map(ChunkRef::key).collect();
         if !self.baselines.fresh_checks().contains_key(&self.record_key) {
             let limit = COMPARE_TIMEOUT + Duration::from_secs(publication.chunks / CHUNKS_PER_SECOND);
-            lacking.extend(timeout(limit, self.compare(publication)).await.ok()??);
+            let Ok(compared) = timeout(limit, self.compare(publication)).await else {
+                let indexed = self.baselines.repair.has_indexed(publication);
+                tracing::info!(
+                    chunks = publication.chunks,
+                    indexed,
+                    "cannot confirm the last version's copies in time; this add checks every chunk"
+                );
+                return None;
+            };
+            lacking.extend(compared?);
         }
         Some(lacking)
     }

@@ -84,8 +84,8 @@ impl RepairService {
         self.deps.transfer.is_draining()
     }
 
-    /// Waits until the nearest peers report a copy of every published chunk stored here, and all peers know of the
-    /// drain. Cancel-safe.
+    /// Waits until the nearest peers report a copy of every published chunk stored here, and each connected peer
+    /// has heard of the drain or has timed out. Cancel-safe.
     ///
     /// # Errors
     /// Fails if there is no other storing peer, the drain is cancelled, or the store fails.
