@@ -29,10 +29,7 @@ use p2p_protocol::{
         version::{Hello, ProtocolNames},
     },
 };
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, timeout},
-};
+use tokio::{sync::Semaphore, time::timeout};
 
 use super::{
     blocking::BlockingPool,
@@ -310,11 +307,5 @@ impl AuditState {
                 None
             }
         }
-    }
-
-    /// Returns the milliseconds since `began`, at least 1.
-    fn elapsed_ms(began: Instant) -> u32 {
-        // The cast overflows only after seven weeks, long after the request has timed out.
-        (began.elapsed().as_millis() as u32).max(1)
     }
 }

@@ -124,9 +124,10 @@ async fn serve_session(
         let answer = match request {
             Ok(AuditFrame::Compare { catalogue, range, message }) => {
                 let began = Instant::now();
-                let answer = handle_compare(shared, peer, catalogue, range, &message).await?;
-                // The time is charged afterwards, so a peer over its budget waits for the response.
-                let owed = lock(&budget.cpu).take(now(), AuditState::elapsed_ms(began));
+                let (answer, upkeep) = handle_compare(shared, peer, catalogue, range, &message).await?;
+                // The time is charged afterwards, so a peer over its budget waits for the response. Upkeep is free:
+                // after a large add it takes seconds, and the peer would wait ten times as long.
+                let owed = lock(&budget.cpu).take(now(), cost_ms(began.elapsed().saturating_sub(upkeep)));
                 wait(owed).await;
                 answer
             }
@@ -143,15 +144,16 @@ async fn serve_session(
     Ok(())
 }
 
+/// Returns the response, and how much of its time was [upkeep](RowSet::upkeep).
 async fn handle_compare(
     shared: &Arc<AuditState>,
     peer: PeerId,
     catalogue: Fingerprint,
     range: Fingerprint,
     message: &bytes::Bytes,
-) -> Result<AuditFrame, SessionError> {
+) -> Result<(AuditFrame, Duration), SessionError> {
     let missing = shared.missing.load(std::sync::atomic::Ordering::Relaxed);
-    let incomparable = AuditFrame::Compared { missing, message: None };
+    let incomparable = (AuditFrame::Compared { missing, message: None }, Duration::ZERO);
     let Some(view) = shared.view() else { return Ok(incomparable) };
     if !is_comparable(shared.catalogue_fingerprint(), catalogue) {
         return Ok(incomparable);
@@ -160,9 +162,9 @@ async fn handle_compare(
         return Ok(incomparable);
     };
     let message = message.clone();
-    let answer = move |set: &RowSet<'_>| respond(set, &message, MAX_MESSAGE_BYTES);
-    let response = shared.query_range(&common, RowFilter::Held, answer).await??;
-    Ok(AuditFrame::Compared { missing, message: Some(response.into()) })
+    let answer = move |set: &RowSet<'_>| (respond(set, &message, MAX_MESSAGE_BYTES), set.upkeep());
+    let (response, upkeep) = shared.query_range(&common, RowFilter::Held, answer).await?;
+    Ok((AuditFrame::Compared { missing, message: Some(response?.into()) }, upkeep))
 }
 
 /// Computes proofs for as long a prefix of `hashes` as the read limit of one response allows.
@@ -189,6 +191,11 @@ async fn handle_prove(
         });
     }
     Ok(proofs)
+}
+
+/// Returns `time` in milliseconds, at least 1.
+fn cost_ms(time: Duration) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX).max(1)
 }
 
 async fn wait(time: Duration) {

@@ -6,10 +6,11 @@
 //! want the same number.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
     sync::atomic::Ordering,
+    time::{Duration, Instant},
 };
 
 use p2p_node_store::StoreError;
@@ -72,7 +73,14 @@ impl Default for SumCache {
 impl ReferenceTable {
     /// Returns the chunks of a range as a set for reconciliation. Queries on the set block.
     pub fn in_range<'a>(&'a self, common: &'a CommonRange, filter: RowFilter) -> RowSet<'a> {
-        RowSet { table: self, common, filter, rows: RefCell::default(), failed: RefCell::default() }
+        RowSet {
+            table: self,
+            common,
+            filter,
+            rows: RefCell::default(),
+            upkeep: Cell::default(),
+            failed: RefCell::default(),
+        }
     }
 
     /// Returns the number of bucket scans since the start.
@@ -111,11 +119,8 @@ impl ReferenceTable {
         }
     }
 
-    /// Recomputes `bucket` if it is stale, along with the stale buckets up to `last` that the same scan reaches.
+    /// Recomputes the stale `bucket`, along with the stale buckets up to `last` that the same scan reaches.
     fn refresh_sums(&self, sums: &mut SumCache, bucket: u16, last: u16) -> Result<(), StoreError> {
-        if !sums.stale[usize::from(bucket)] {
-            return Ok(());
-        }
         let (mut upto, mut between) = (bucket, 0);
         for next in bucket..=last.min(bucket.saturating_add(LOOKAHEAD_BUCKETS)) {
             if sums.stale[usize::from(next)] {
@@ -157,6 +162,7 @@ pub struct RowSet<'a> {
     common: &'a CommonRange,
     filter: RowFilter,
     rows: RefCell<BTreeMap<u16, Rc<Vec<PublishedRow>>>>,
+    upkeep: Cell<Duration>,
     /// The first read error. All results after it are invalid.
     failed: RefCell<Option<StoreError>>,
 }
@@ -168,6 +174,19 @@ impl RowSet<'_> {
     /// Returns the first index error since the set was created.
     pub fn check(self) -> Result<(), StoreError> {
         self.failed.into_inner().map_or(Ok(()), Err)
+    }
+
+    /// Returns the time spent waiting for the cache and refreshing it. Changes to the table cause that work, once, so
+    /// it says nothing about the cost of a query.
+    pub(crate) fn upkeep(&self) -> Duration {
+        self.upkeep.get()
+    }
+
+    fn as_upkeep<T>(&self, work: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        let done = work();
+        self.upkeep.set(self.upkeep.get() + began.elapsed());
+        done
     }
 
     /// Returns the chunk at position `skip` in key order.
@@ -253,7 +272,7 @@ impl RowSet<'_> {
         };
         let asked = KeyRange { from: Key(from), to };
         let mut through = || {
-            let mut sums = self.table.sums();
+            let mut sums = self.as_upkeep(|| self.table.sums());
             for prefix in self.table.inner.keys.take_changed()? {
                 sums.stale[usize::from(prefix)] = true;
             }
@@ -261,7 +280,9 @@ impl RowSet<'_> {
             let mut edges = self.edge_buckets(&asked).into_iter().peekable();
             let mut included = None;
             for bucket in bucket_of(&asked.from)..=last {
-                self.table.refresh_sums(&mut sums, bucket, last)?;
+                if sums.stale[usize::from(bucket)] {
+                    self.as_upkeep(|| self.table.refresh_sums(&mut sums, bucket, last))?;
+                }
                 let sum = if edges.next_if_eq(&bucket).is_some() {
                     included = None;
                     self.sum(&sums, bucket, &asked)?
