@@ -24,7 +24,7 @@ fn history(node: &Daemon, name: &str) -> usize {
 #[test]
 fn flood_of_new_publishers_does_not_evict_known_publishers() {
     const FLOOD: u64 = 65_700;
-    let cluster = Cluster::start(NODE, 2);
+    let cluster = Cluster::start(NODE, 3);
     let work = ScratchDir::new("flood");
     let file = work.join("file");
     // Each node publishes several versions, because the unknown publisher with the most is evicted first.
@@ -49,7 +49,7 @@ fn flood_of_new_publishers_does_not_evict_known_publishers() {
     wait_for_versions(2);
 
     let evil = EvilPeer::start("main", &[&cluster[0]], Tactic::Serve, Chunks::new());
-    evil.wait_until_known_by(&cluster[0], 1);
+    evil.wait_until_known_by(&cluster[0], 2);
     let keys = (0..FLOOD).map(|number| {
         let mut seed = [7; 32];
         seed[..8].copy_from_slice(&number.to_be_bytes());
@@ -74,7 +74,7 @@ fn flood_of_new_publishers_does_not_evict_known_publishers() {
     publish("three");
     wait_for_versions(3);
     // The content is still readable.
-    let content = cluster[1].run(["cat", "of 0"]).ok().text();
+    let content = cluster[2].run(["cat", "of 0"]).ok().text();
     assert_eq!(content, "three 0");
 }
 
