@@ -22,7 +22,7 @@ pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
         panic::set_hook(Box::new(move |panic| {
             let flagged = QUIET.try_with(Cell::get).unwrap_or(false);
             let current = thread::current();
-            let in_sled = current.name().is_some_and(|name| name.starts_with("sled-io") || name == "log flusher");
+            let in_sled = current.name().is_some_and(|name| name.starts_with("sled-io"));
             if !flagged && !in_sled {
                 previous_hook(panic);
             }

@@ -21,8 +21,6 @@ use super::{
     writer::WriteRequest,
 };
 
-/// A segment is compacted when its share of live bytes drops below this.
-pub(super) const LIVE_PERCENT: u64 = 75;
 /// Bytes copied per step: two maximum-size chunks, which bounds the wait of a put.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Records copied per step.

@@ -1,6 +1,6 @@
 //! Overwrites removed chunks, so that their bytes do not stay readable on the disk.
 //!
-//! Compaction only deletes sealed segments that are over a quarter dead. For the others, the scrub (`scrub.rs`)
+//! Compaction leaves segments with few dead bytes in place (`reclaim.rs`). In those, the scrub (`scrub.rs`)
 //! overwrites the payload of each chunk record that the index does not point to. Removed bytes are therefore gone after
 //! the next full pass. Dead payloads are read in every pass and written once.
 //!

@@ -94,8 +94,8 @@ pub use self::{
 
 /// Segment size: small enough to compact in seconds, large enough to keep the file count low.
 const SEGMENT_BYTES: u64 = 256 * 1024 * 1024;
-/// Dead bytes below which a segment is sealed only when it is full.
-const MIN_DEAD_BYTES: u64 = 4 * 1024 * 1024;
+/// Dead bytes that even a small log may keep, in the active segment and in the sealed ones.
+const MIN_DEAD_BYTES: u64 = 1024 * 1024;
 /// Disk space that puts leave free for deletions, the index and compaction.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 /// Maximum bytes of puts in flight: two batches.

@@ -1,11 +1,11 @@
 //! The writer's part in reclaiming disk space: it seals, selects and deletes the segments that `compact.rs` empties.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{
     StoreError,
     index::table::position_write,
-    log::{RecordLog as _, SealedSegment, SegmentLog},
+    log::{RecordLog as _, SealedSegment},
     segment::SEGMENT_HEADER_BYTES,
     writer::{StoreWriter, WriteReply, WriteResult},
 };
@@ -13,6 +13,25 @@ use super::{
 /// The active segment may hold dead bytes up to this fraction of the log. A segment that is sealed early and stays is
 /// four times as large, so there are fewer than a hundred of them, and none after the log has reached 4 GiB.
 const DEAD_FRACTION: u64 = 64;
+/// A segment is compacted at once when its share of needed bytes drops below this.
+const LIVE_PERCENT: u64 = 75;
+/// Sealed segments may hold dead records, and deletion records, up to this fraction of their size each. Freeing a byte
+/// thus copies twenty at most.
+const WASTE_FRACTION: u64 = 20;
+
+/// A sealed segment, and how much of it a compaction would copy.
+struct SegmentUse {
+    number: u32,
+    sealed: SealedSegment,
+    /// Bytes of live records and deletion records.
+    needed: u64,
+}
+
+impl SegmentUse {
+    fn dead(&self) -> u64 {
+        self.sealed.length.saturating_sub(SEGMENT_HEADER_BYTES + self.needed)
+    }
+}
 
 impl StoreWriter {
     /// Seals the active segment if much of it is dead. A small store would otherwise free nothing until it is full.
@@ -61,26 +80,45 @@ impl StoreWriter {
         Ok(WriteReply::Done)
     }
 
-    /// Returns the sealed segment with the fewest live bytes among those that are under `percent` live, fit in the free
-    /// space, and are not in `except`.
-    pub(super) fn next_to_compact(&mut self, percent: u64, except: &BTreeSet<u32>) -> Option<(u32, SealedSegment)> {
-        if self.backend.as_ref().is_some_and(|backend| backend.read_only.is_some()) {
-            return None;
-        }
+    /// Returns the segment with the fewest needed bytes among those under [`LIVE_PERCENT`].
+    pub(super) fn next_to_compact(&mut self, except: &BTreeSet<u32>) -> Option<(u32, SealedSegment)> {
+        let sparse = self.movable(except).into_iter().filter(|at| at.needed * 100 < at.sealed.length * LIVE_PERCENT);
+        sparse.min_by_key(|at| at.needed).map(|at| (at.number, at.sealed))
+    }
+
+    /// Returns a segment to compact if dead records, or deletion records, exceed their share of the log. This copies
+    /// many bytes for each one freed, so it is meant to be called at intervals.
+    pub(super) fn next_to_tidy(&mut self, except: &BTreeSet<u32>) -> Option<(u32, SealedSegment)> {
+        let min_dead_bytes = self.backend.as_ref().filter(|_| self.can_reclaim())?.storage.tuning.min_dead_bytes;
+        let sealed = self.log.segments()?.sealed();
+        let oldest = *sealed.keys().next()?;
+        let allowed = min_dead_bytes.max(sealed.values().map(|sealed| sealed.length).sum::<u64>() / WASTE_FRACTION);
+        let movable = self.movable(except);
+        let chosen = if movable.iter().map(SegmentUse::dead).sum::<u64>() > allowed {
+            movable.iter().max_by_key(|at| (at.dead() << 20) / at.sealed.length.max(1))
+        } else {
+            // A deletion record is needed until all older segments are gone. Damage marks count as deletions but are
+            // always copied, so with them the copying might never end.
+            let deletions: u64 = movable.iter().filter_map(|at| self.deletions.get(&at.number)).sum();
+            let is_undamaged =
+                || self.shared.with_index(|table| table.all_damaged(None, 1)).is_ok_and(|of| of.is_empty());
+            movable.first().filter(|at| at.number == oldest && deletions > allowed && is_undamaged())
+        };
+        chosen.map(|at| (at.number, at.sealed))
+    }
+
+    /// Returns the sealed segments, oldest first, whose needed records can be read and fit in the free space.
+    fn movable(&mut self, except: &BTreeSet<u32>) -> Vec<SegmentUse> {
+        let is_read_only = self.backend.as_ref().is_some_and(|backend| backend.read_only.is_some());
         let free = self.log.free_bytes();
-        let (live, deletions) = (&self.live, &self.deletions);
-        let segments: &SegmentLog = self.log.segments()?;
-        let candidates = segments.sealed().iter().filter_map(|(number, sealed)| {
-            // A segment cannot be read without its salt, so its live records stay in place.
-            sealed.salt?;
-            if except.contains(number) {
-                return None;
-            }
-            let bytes = |of: &BTreeMap<u32, u64>| of.get(number).copied().unwrap_or(0);
-            let live = (bytes(live) + bytes(deletions)).min(sealed.length);
-            (live * 100 < sealed.length * percent && (live == 0 || live < free)).then_some((live, *number, *sealed))
+        let Some(segments) = self.log.segments().filter(|_| !is_read_only) else { return Vec::new() };
+        // A segment cannot be read without its salt, so its live records stay in place.
+        let readable = segments.sealed().iter().filter(|(number, at)| at.salt.is_some() && !except.contains(number));
+        let uses = readable.map(|(&number, &sealed)| {
+            let needed = [&self.live, &self.deletions].into_iter().filter_map(|of| of.get(&number)).sum::<u64>();
+            SegmentUse { number, sealed, needed: needed.min(sealed.length) }
         });
-        candidates.min_by_key(|(live, number, _)| (*live, *number)).map(|(_, number, sealed)| (number, sealed))
+        uses.filter(|at| at.needed == 0 || at.needed < free).collect()
     }
 
     /// Returns whether the key table may have stale generations.

@@ -79,7 +79,7 @@ fn mark_unclean(path: &Path) {
 }
 
 /// Waits until `done` returns `true`. Panics after a generous timeout.
-async fn until(what: &str, mut done: impl FnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !done() {
         assert!(started.elapsed() < Duration::from_secs(60), "{what}: timed out");
@@ -88,7 +88,7 @@ async fn until(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 /// Runs `future` on a multi-threaded runtime, as the daemon does.
-fn run<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn run<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{
-    compact::{CompactionJob, CompactionStop, LIVE_PERCENT},
+    compact::{CompactionJob, CompactionStop},
     layout::StoreLayout,
     writer::{StoreWriter, WriteOp, WriteReply, WriteRequest},
 };
@@ -45,15 +45,16 @@ impl WriterThread {
     pub(super) fn run(mut self) {
         let mut last = 0;
         let mut last_check = Instant::now();
-        self.schedule_compaction(false);
+        self.schedule_compaction(None);
         let close = loop {
             if last_check.elapsed() >= self.check_interval {
                 if let Err(error) = self.writer.seal_if_wasteful() {
                     tracing::debug!(%error, "cannot seal a data file");
                 }
                 self.writer.check_disk();
-                let trim = self.writer.poll_index_trim();
-                self.schedule_compaction(trim);
+                let trim = self.writer.poll_index_trim().then_some(CompactionJob::Trim);
+                let tidy = self.writer.next_to_tidy(&self.stuck);
+                self.schedule_compaction(trim.or(tidy.map(|(number, sealed)| CompactionJob::Segment(number, sealed))));
                 last_check = Instant::now();
             }
             let first = match self.receiver.recv_timeout(self.check_interval.saturating_sub(last_check.elapsed())) {
@@ -76,7 +77,7 @@ impl WriterThread {
                 }
                 _ => {}
             }
-            self.schedule_compaction(false);
+            self.schedule_compaction(None);
         };
         let Self { mut writer, receiver, jobs, stop, compaction, layout, .. } = self;
         // Dropping the channels fails all waiting requests with `Closed`, including the compactor's.
@@ -131,15 +132,15 @@ impl WriterThread {
         }
     }
 
-    /// Gives an idle compactor its next job: a sparse segment, or else a key table sweep, or else the `trim`.
-    fn schedule_compaction(&mut self, trim: bool) {
+    /// Gives an idle compactor its next job: a sparse segment, or else a key table sweep, or else `periodic`.
+    fn schedule_compaction(&mut self, periodic: Option<CompactionJob>) {
         if self.compacting {
             return;
         }
-        let segment = self.writer.next_to_compact(LIVE_PERCENT, &self.stuck);
+        let segment = self.writer.next_to_compact(&self.stuck);
         let job = segment.map(|(number, sealed)| CompactionJob::Segment(number, sealed));
         let job = job.or_else(|| self.writer.has_garbage().then_some(CompactionJob::Sweep));
-        if let Some(job) = job.or(trim.then_some(CompactionJob::Trim)) {
+        if let Some(job) = job.or(periodic) {
             self.compacting = self.jobs.try_send(job).is_ok();
         }
     }

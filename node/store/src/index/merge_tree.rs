@@ -153,7 +153,11 @@ impl MergeTree {
                 return Ok(tree);
             }
             let removals = page.iter().map(|(key, _)| (key.to_vec(), None)).collect();
-            tree.change(page.iter().map(|(key, value)| (key.to_vec(), Some(value.to_vec()))).collect(), removals)?;
+            tree.change(
+                page.iter().map(|(key, value)| (key.to_vec(), Some(value.to_vec()))).collect(),
+                removals,
+                false,
+            )?;
         }
     }
 
@@ -189,8 +193,8 @@ impl MergeTree {
         Ok(())
     }
 
-    /// Applies `changes`, together with raw `writes` to the underlying index. No changes make a step of a trim.
-    fn change(&self, changes: Vec<IndexWrite>, mut writes: Vec<IndexWrite>) -> Result<(), StoreError> {
+    /// Applies `changes`, together with raw `writes` to the underlying index. With `trims`, takes a step of a trim.
+    fn change(&self, changes: Vec<IndexWrite>, mut writes: Vec<IndexWrite>, trims: bool) -> Result<(), StoreError> {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = progress.clone();
         // The filter is replaced under the lock, while no keys are moving into blocks.
@@ -199,7 +203,6 @@ impl MergeTree {
             *self.bloom.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(known);
         }
         let new_bytes = changes.iter().map(|(key, value)| change_bytes(key, value.as_deref())).sum();
-        let trims = changes.is_empty();
         let merged = self.merge_step(&mut next, new_bytes, trims, &mut writes)?;
         let mut row = Vec::new();
         // The first row of a cycle also gets a checkpoint, so that every later row has one before it.
@@ -419,7 +422,7 @@ impl Index for MergeTree {
     }
 
     fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
-        if writes.is_empty() { Ok(()) } else { self.change(writes, Vec::new()) }
+        if writes.is_empty() { Ok(()) } else { self.change(writes, Vec::new(), false) }
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -442,7 +445,7 @@ impl Index for MergeTree {
         if self.is_busy(&progress) || !progress.is_trimming() {
             return Ok(false);
         }
-        self.change(Vec::new(), Vec::new()).map(|()| true)
+        self.change(Vec::new(), Vec::new(), true).map(|()| true)
     }
 }
 

@@ -2,12 +2,20 @@
 //!
 //! sled's `flush` is not durable: it lost acknowledged entries in every simulated power cut. Its `db` file is therefore
 //! synced as well. sled panics on a damaged file, so every call catches panics.
+//!
+//! sled's background thread is off. Once the file has been twice as large as its contents, that thread moves pages to
+//! shrink it, and each move causes the next: an idle index of a million chunks was rewritten at 200 KB/s, without end.
+//! Without the thread, sled moves one page for each page that a write replaces.
 
 use std::{
     fs::{File, OpenOptions},
     path::Path,
-    sync::atomic::{AtomicUsize, Ordering},
-    thread,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
@@ -19,8 +27,8 @@ use crate::catch_panic::catch_panic;
 /// Size of sled's page cache in on-disk bytes; it takes four times as much memory. Enough for the inner nodes of
 /// millions of entries. Leaves are read from the system's cache.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
-/// Interval of sled's background thread, which flushes unsynced writes and is the only cleaner of its file.
-const FLUSH_MILLISECONDS: u64 = 1000;
+/// Time after which changes reach the file without a `sync`, so that they outlive the process.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Changes after which `apply` waits for a flush. With many 512 KiB buffers pending, sled's I/O threads can deadlock on
 /// a queued file truncation (spacejam/sled#1269). The limit also bounds memory.
@@ -35,17 +43,15 @@ pub(crate) struct SledIndex {
     tree: Option<sled::Db>,
     file: File,
     /// Changes since the last flush.
-    unflushed: AtomicUsize,
+    unflushed: Arc<AtomicUsize>,
+    /// The thread that flushes at intervals. It ends when the sender is dropped.
+    flusher: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
 }
 
 impl SledIndex {
     /// Opens or creates the index in `directory`.
     pub(crate) fn open(directory: &Path) -> Result<Self, StoreError> {
-        let config = sled::Config::new()
-            .path(directory)
-            .cache_capacity(CACHE_BYTES)
-            .mode(sled::Mode::LowSpace)
-            .flush_every_ms(Some(FLUSH_MILLISECONDS));
+        let config = sled::Config::new().path(directory).cache_capacity(CACHE_BYTES).flush_every_ms(None);
         // sled's threads release the file shortly after the database is dropped.
         let started = Instant::now();
         let tree = loop {
@@ -64,7 +70,26 @@ impl SledIndex {
             .write(true)
             .open(directory.join("db"))
             .map_err(|error| StoreError::Index(format!("its file cannot be opened: {error}")))?;
-        Ok(Self { tree: Some(tree), file, unflushed: AtomicUsize::new(0) })
+        let mut index = Self { tree: Some(tree), file, unflushed: Arc::default(), flusher: None };
+        index.start_flusher()?;
+        Ok(index)
+    }
+
+    fn start_flusher(&mut self) -> Result<(), StoreError> {
+        let (tree, unflushed) = (self.tree()?.clone(), Arc::clone(&self.unflushed));
+        let (stop, stopped) = mpsc::channel();
+        let run = move || {
+            while stopped.recv_timeout(FLUSH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                // sled remembers a failure and returns it from the next call.
+                if unflushed.swap(0, Ordering::Relaxed) > 0 && call_sled(|| tree.flush()).is_err() {
+                    return;
+                }
+            }
+        };
+        let thread = thread::Builder::new().name("index-flush".into()).spawn(run);
+        let thread = thread.map_err(|error| StoreError::Index(format!("its thread cannot be started: {error}")))?;
+        self.flusher = Some((stop, thread));
+        Ok(())
     }
 
     fn tree(&self) -> Result<&sled::Db, StoreError> {
@@ -81,6 +106,11 @@ impl SledIndex {
 
 impl Drop for SledIndex {
     fn drop(&mut self) {
+        if let Some((stop, thread)) = self.flusher.take() {
+            drop(stop);
+            // The thread catches sled's panics.
+            let _ = thread.join();
+        }
         let tree = self.tree.take();
         // A damaged sled may panic in its final flush. The index can be rebuilt from the segments.
         if let Err(panic) = catch_panic(move || drop(tree)) {
@@ -129,7 +159,7 @@ impl Index for SledIndex {
 
     fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
         let tree = self.tree()?;
-        let unflushed = self.unflushed.fetch_add(writes.len(), Ordering::Relaxed) + writes.len();
+        let count = writes.len();
         call_sled(|| {
             let mut batch = sled::Batch::default();
             for (key, value) in writes {
@@ -140,6 +170,8 @@ impl Index for SledIndex {
             }
             tree.apply_batch(batch)
         })?;
+        // Counted afterwards, so that a concurrent flush cannot clear the count and miss the changes.
+        let unflushed = self.unflushed.fetch_add(count, Ordering::Relaxed) + count;
         if unflushed >= MAX_UNFLUSHED { self.flush() } else { Ok(()) }
     }
 
@@ -169,6 +201,21 @@ fn call_sled<T>(work: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError>
 mod tests {
     use super::*;
     use crate::index::memory::MemoryIndex;
+
+    /// Returns the bytes of the database file.
+    fn image(directory: &Path) -> Vec<u8> {
+        std::fs::read(directory.join("db")).expect("it reads")
+    }
+
+    #[test]
+    fn change_reaches_the_file_without_a_sync() {
+        let directory = tempfile::tempdir().expect("enough space");
+        let index = SledIndex::open(directory.path()).expect("it opens");
+        let value = b"a value that no sync follows";
+        index.apply(vec![(b"key".to_vec(), Some(value.to_vec()))]).expect("it writes");
+        let is_written = || image(directory.path()).windows(value.len()).any(|bytes| bytes == value);
+        crate::tests::run(crate::tests::until("the value is in the file", is_written));
+    }
 
     #[test]
     fn walk_matches_range_and_stops_on_error() {

@@ -20,7 +20,7 @@ use super::{
     SMALL, all_chunks, chunk,
     disk::{InjectedFault, Survives, TestDisk, TestDiskState},
 };
-use crate::{compact::LIVE_PERCENT, writer};
+use crate::writer;
 
 const TUNING: StoreTuning = StoreTuning { segment_bytes: 6 * 1024, min_dead_bytes: 1000, ..SMALL };
 const ROOT: &str = "/store";
@@ -76,7 +76,9 @@ pub(super) fn batch(store: &Store, requests: Vec<WriteRequest>) -> Vec<WriteResu
 pub(super) fn compact(store: &Store, disk: &Arc<dyn Disk>, root: &Path) -> Result<(), StoreError> {
     let mut stuck = BTreeSet::new();
     loop {
-        let job = writer(store).as_mut().expect("it is open").next_to_compact(LIVE_PERCENT, &stuck);
+        let choose =
+            |open: &mut writer::StoreWriter| open.next_to_compact(&stuck).or_else(|| open.next_to_tidy(&stuck));
+        let job = choose(writer(store).as_mut().expect("it is open"));
         let Some((number, sealed)) = job else { return Ok(()) };
         let handle = store.clone();
         let submit = move |request| match request {
