@@ -532,10 +532,12 @@ impl SimulatedState {
 
 /// Waits until `condition` holds. Panics after `limit` of simulated time.
 pub async fn eventually(what: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + limit;
+    let began = Instant::now();
     while !condition() {
-        assert!(Instant::now() < deadline, "not within {limit:?} of simulated time: {what}");
-        sleep_until(Instant::now() + Duration::from_millis(50)).await;
+        assert!(began.elapsed() < limit, "not within {limit:?} of simulated time: {what}");
+        // Checks become rarer, because those of a wait of hours would otherwise take minutes.
+        let interval = (began.elapsed() / 100).clamp(Duration::from_millis(50), Duration::from_secs(2));
+        sleep_until(Instant::now() + interval).await;
     }
 }
 

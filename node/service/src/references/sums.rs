@@ -61,12 +61,41 @@ struct PublishedRow {
 pub(super) struct SumCache {
     buckets: Vec<Vec<BucketSum>>,
     stale: Vec<bool>,
+    /// A bit for each bucket that is stale or has sums, so that a small table is quick to walk.
+    in_use: Vec<u64>,
 }
 
 impl Default for SumCache {
     fn default() -> Self {
         let count = 1 << 16;
-        Self { buckets: vec![Vec::new(); count], stale: vec![true; count] }
+        Self { buckets: vec![Vec::new(); count], stale: vec![true; count], in_use: vec![u64::MAX; count / 64] }
+    }
+}
+
+impl SumCache {
+    fn mark_stale(&mut self, bucket: u16) {
+        self.stale[usize::from(bucket)] = true;
+        self.in_use[usize::from(bucket / 64)] |= 1 << (bucket % 64);
+    }
+
+    fn set(&mut self, bucket: u16, parts: Vec<BucketSum>) {
+        let word = &mut self.in_use[usize::from(bucket / 64)];
+        *word = *word & !(1 << (bucket % 64)) | u64::from(!parts.is_empty()) << (bucket % 64);
+        self.buckets[usize::from(bucket)] = parts;
+        self.stale[usize::from(bucket)] = false;
+    }
+
+    /// Returns the first bucket of `from..=last` that is stale or has sums.
+    fn next_in_use(&self, mut from: u16, last: u16) -> Option<u16> {
+        while from <= last {
+            let bits = self.in_use[usize::from(from / 64)] >> (from % 64);
+            if bits != 0 {
+                // The cast is safe: the count is under 64.
+                return Some(from + bits.trailing_zeros() as u16).filter(|bucket| *bucket <= last);
+            }
+            from = (from | 63).checked_add(1)?;
+        }
+        None
     }
 }
 
@@ -136,8 +165,7 @@ impl ReferenceTable {
         let mut rows = &rows[..];
         for next in bucket..=upto {
             let (here, after) = rows.split_at(rows.partition_point(|row| bucket_of(&row.key) <= next));
-            sums.buckets[usize::from(next)] = sum_rows(here);
-            sums.stale[usize::from(next)] = false;
+            sums.set(next, sum_rows(here));
             rows = after;
         }
         Ok(())
@@ -274,12 +302,16 @@ impl RowSet<'_> {
         let mut through = || {
             let mut sums = self.as_upkeep(|| self.table.sums());
             for prefix in self.table.inner.keys.take_changed()? {
-                sums.stale[usize::from(prefix)] = true;
+                sums.mark_stale(prefix);
             }
             // The buckets between two edges are alike, so keys are compared only once for all of them.
             let mut edges = self.edge_buckets(&asked).into_iter().peekable();
-            let mut included = None;
-            for bucket in bucket_of(&asked.from)..=last {
+            let (mut included, mut from) = (None, Some(bucket_of(&asked.from)));
+            while let Some(bucket) = from.and_then(|from| sums.next_in_use(from, last)) {
+                from = bucket.checked_add(1);
+                while edges.next_if(|edge| *edge < bucket).is_some() {
+                    included = None;
+                }
                 if sums.stale[usize::from(bucket)] {
                     self.as_upkeep(|| self.table.refresh_sums(&mut sums, bucket, last))?;
                 }
