@@ -4,7 +4,7 @@
 //! synced as well. sled panics on a damaged file, so every call catches panics.
 //!
 //! sled's background thread is off. Once the file has been twice as large as its contents, that thread moves pages to
-//! shrink it, and each move causes the next: an idle index of a million chunks was rewritten at 200 KB/s, without end.
+//! shrink it, and each move causes the next: it rewrites an idle index of a million chunks at 200 KB/s.
 //! Without the thread, sled moves one page for each page that a write replaces.
 
 use std::{
@@ -161,6 +161,10 @@ impl Index for SledIndex {
         let tree = self.tree()?;
         let count = writes.len();
         call_sled(|| {
+            // One insert is atomic by itself. A batch costs two more writes to the file, each waking sled's threads.
+            if let [(key, Some(value))] = &writes[..] {
+                return tree.insert(key, &value[..]).map(drop);
+            }
             let mut batch = sled::Batch::default();
             for (key, value) in writes {
                 match value {
