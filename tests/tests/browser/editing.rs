@@ -176,7 +176,14 @@ pub(super) fn taken_names() {
     home.add(LAPTOP, "image.jpg", "image.jpg", "one");
     browser.choose_files("#files", &[&picture("one")]);
     browser.wait_for_text("#uploads", "Already there. Safe on 2 machines");
+    browser.run(
+        "const { send } = XMLHttpRequest.prototype;
+        XMLHttpRequest.prototype.send = function (body) { window.lastUpload = this.upload; send.call(this, body); };",
+    );
     browser.choose_files("#files", &[&picture("two")]);
+    browser.wait_for_text("#uploads", "Is this its next version?");
+    // A late report of progress must not replace the question.
+    browser.run("lastUpload.dispatchEvent(new ProgressEvent('progress', { loaded: 1, total: 1 }))");
     browser.wait_for_text("#uploads", "Is this its next version?");
     home.assert_fits();
     browser.click("#uploads button", "Next version");

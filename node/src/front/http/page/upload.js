@@ -69,6 +69,8 @@ function send(name, items, query) {
     request.send(archive(items));
   };
   request.upload.addEventListener('progress', (event) => {
+    // The browser may report the last bytes after the daemon has asked its question.
+    if (line.classList.contains('question')) return;
     bar.value = event.loaded / event.total / 2;
     state.textContent = `sending: ${formatSize(event.loaded)} of ${formatSize(event.total)}`;
   });
