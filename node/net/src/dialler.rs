@@ -62,6 +62,13 @@ impl Dialler<'_> {
         }
     }
 
+    /// Opens one more connection to a connected peer. No caller waits for it.
+    pub fn dial_again(self, peer: PeerId) {
+        let options = DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(self.peers.addresses(&peer));
+        let dialled = self.swarm.dial(options.allocate_new_port().build());
+        tracing::debug!(%peer, ?dialled, "retrying hole punching");
+    }
+
     /// Dials a peer at its known addresses.
     pub fn dial_peer(self, peer: PeerId, reply: DialReply) {
         // Bans are checked first, because a banned peer's connection may still be closing.

@@ -32,7 +32,7 @@ use super::{
     gossip::{Gossip, ValidatedMessage},
     listen,
     liveness::LivenessTracker,
-    peers::{IdentifyOutcome, PeerTracker, PingConfig},
+    peers::{IdentifyOutcome, PeerTracker, PingConfig, PunchRetry},
     pending_dials::{self, DialReply, PendingDials},
     port_mapping::PortMapper,
     reachability::ReachabilityDriver,
@@ -301,7 +301,7 @@ impl SwarmLoop {
             | BehaviourEvent::Limits(never)
             | BehaviourEvent::Blocked(never)
             | BehaviourEvent::Unsolicited(never) => match never {},
-            BehaviourEvent::Relayed(event) => self.reachability.on_relay(&event),
+            BehaviourEvent::Relayed(event) => self.reachability.on_relay(&mut self.swarm, &self.peers, &event),
             BehaviourEvent::RelayServer(event) => tracing::debug!(?event, "relay server event"),
             BehaviourEvent::HolePunch(dcutr::Event { remote_peer_id: peer, result }) => {
                 tracing::debug!(%peer, ?result, "hole punching finished");
@@ -407,6 +407,12 @@ impl SwarmLoop {
         }
         for (peer, id) in overdue.ping {
             self.swarm.behaviour_mut().ping.ping(peer, id);
+        }
+        for step in self.peers.punch_retries(&self.local, now) {
+            match step {
+                PunchRetry::Dial(peer) => self.dialler().dial_again(peer),
+                PunchRetry::Close(id) => drop(self.swarm.close_connection(id)),
+            }
         }
         if self.peers.has_surplus() {
             let near = self.discovery.machine().mesh_peers().chain(self.reachability.relays()).collect();

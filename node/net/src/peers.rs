@@ -1,6 +1,7 @@
 //! Tracks connections and identify results, and publishes the peer table that services watch.
 
 mod idle_connections;
+mod punch_retry;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use std::{
 use libp2p::{Multiaddr, PeerId, core::ConnectedPoint, identify, swarm::ConnectionId};
 use tokio::sync::watch;
 
+pub(super) use self::punch_retry::PunchRetry;
 use super::{
     NetTuning, PeerInfo, PeerSource, PeerTable, address,
     liveness::{Liveness, LivenessTracker},
@@ -62,6 +64,8 @@ struct OpenPeer {
     since: Instant,
     identified: bool,
     close_at: Option<Instant>,
+    /// Retries of hole punching so far.
+    punch_retries: usize,
     liveness: Liveness,
 }
 
@@ -154,6 +158,7 @@ impl PeerTracker {
             since: now,
             identified: false,
             close_at: None,
+            punch_retries: 0,
             liveness: self.liveness.get_or_create(&peer),
         });
         open.connections.push(connection);
@@ -381,6 +386,12 @@ impl PeerTracker {
     /// Returns whether the peer has a connection that is not relayed.
     pub fn is_direct(&self, peer: &PeerId) -> bool {
         self.open.get(peer).is_some_and(|open| open.connections.iter().any(|connection| !connection.relayed))
+    }
+
+    /// Returns whether this node has dialled a QUIC connection to the peer, which then reports its NAT mapping.
+    pub fn has_dialled_quic(&self, peer: &PeerId) -> bool {
+        let is_quic = |c: &PeerConnection| c.dialled && !c.relayed && address::is_udp(&c.remote);
+        self.open.get(peer).is_some_and(|open| open.connections.iter().any(is_quic))
     }
 
     /// Returns whether this node dialled connection `id`.

@@ -16,7 +16,10 @@ use libp2p::{
     identify,
     multiaddr::Protocol,
     relay::{self, HOP_PROTOCOL_NAME},
-    swarm::ConnectionId,
+    swarm::{
+        ConnectionId,
+        dial_opts::{DialOpts, PeerCondition},
+    },
 };
 use p2p_node_util::runner::Runner;
 use p2p_protocol::reachability::{Reachability, ReachabilityInput, ReachabilityOutput, is_global};
@@ -165,10 +168,11 @@ impl ReachabilityDriver {
     }
 
     /// Handles an event of the relay client.
-    pub fn on_relay(&mut self, event: &relay::client::Event) {
+    pub fn on_relay(&mut self, swarm: &mut Swarm<Behaviour>, peers: &PeerTracker, event: &relay::client::Event) {
         if let relay::client::Event::ReservationReqAccepted { relay_peer_id: relay, .. } = event {
             tracing::debug!(%relay, "relay reservation accepted");
             self.runner.handle(ReachabilityInput::Reserved { relay: *relay });
+            ensure_quic(swarm, peers, *relay);
         }
     }
 
@@ -213,6 +217,19 @@ impl ReachabilityDriver {
                 }
             }
         }
+    }
+}
+
+/// Dials a public relay over QUIC too, if TCP won the first dial. Hole punching needs the address that the relay observes,
+/// and fails if one side knows only its TCP address and the other only its QUIC address.
+fn ensure_quic(swarm: &mut Swarm<Behaviour>, peers: &PeerTracker, relay: PeerId) {
+    let is_quic = |address: &Multiaddr| address::is_udp(address) && !address::is_relayed(address);
+    let mut addresses = peers.addresses(&relay);
+    addresses.retain(|address| is_quic(address) && address::ip(address).is_some_and(|ip| is_global(&ip)));
+    if !addresses.is_empty() && !peers.has_dialled_quic(&relay) && swarm.listeners().any(is_quic) {
+        let options = DialOpts::peer_id(relay).condition(PeerCondition::Always).addresses(addresses);
+        let dialled = swarm.dial(options.allocate_new_port().build());
+        tracing::debug!(%relay, ?dialled, "dialling a relay over QUIC");
     }
 }
 

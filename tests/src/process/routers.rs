@@ -367,6 +367,16 @@ impl Machine {
         options.prefix(["ip", "netns", "exec", &self.namespace].map(OsString::from))
     }
 
+    /// Makes the outermost router drop all packets to `other`, or with `None` pass them again.
+    #[track_caller]
+    pub fn block(&self, other: Option<&Self>) {
+        let rules = other.map_or("delete table ip outage".to_owned(), |other| {
+            let rule = format!("ip daddr {} drop;", other.public_address());
+            format!("table ip outage {{ chain pass {{ type filter hook forward priority -10; {rule} }}\n}}")
+        });
+        load_rules(&self.routers[0], &rules).unwrap_or_else(|reason| panic!("nft: {reason}"));
+    }
+
     /// Changes the machine's local address, as if it had moved to another network.
     #[track_caller]
     pub fn change_local_address(&self) {

@@ -30,6 +30,8 @@ pub fn trials() -> Vec<Trial> {
     };
     use Nat::{FullCone, PortRestricted, Symmetric};
     vec![
+        trial("nat::hole_punching_is_retried_after_an_outage", retry_after_outage),
+        trial("nat::pair_that_reaches_the_hub_by_tcp_and_by_quic_is_direct", mixed_transports),
         pair("nat::port_restricted_pair_is_direct", &[PortRestricted], &[PortRestricted], "direct"),
         pair("nat::full_cone_and_symmetric_are_direct", &[FullCone], &[Symmetric], "direct"),
         pair("nat::double_nat_and_port_restricted_are_direct", &[PortRestricted; 2], &[PortRestricted], "direct"),
@@ -135,6 +137,37 @@ fn port_mapping(nat: Nat) {
     other.get(&text(&added["cid"]), &copy);
     tree::assert_same(&file, &copy);
     println!("forwarded={nat:?} met_seconds={:.2}", connect_time.as_secs_f64());
+}
+
+/// A dial races TCP and QUIC. Here each machine has another winner.
+fn mixed_transports() {
+    let mut internet = Internet::new();
+    let server = internet.add_server(AddressFamily::DualStack);
+    let _hub = start(&server, None, "2GiB");
+    let [one, other] = ["tcp/4242", "udp/4242/quic-v1"].map(|transport| {
+        let options = internet.add_behind(&[Nat::PortRestricted]).on(NODE.daemon().listen::<String>([]));
+        options.bootstrap_address(format!("/ip4/{}/{transport}", server.public_address())).start()
+    });
+    wait_for_path(&one, &other, "direct");
+}
+
+/// Blocks the direct path until libp2p has given up hole punching.
+fn retry_after_outage() {
+    let mut internet = Internet::new();
+    let hub = start(&internet.add_server(AddressFamily::DualStack), None, "2GiB");
+    let homes = [(); 2].map(|()| internet.add_behind(&[Nat::PortRestricted]));
+    homes[0].block(Some(&homes[1]));
+    let [one, other] = [&homes[0], &homes[1]].map(|home| {
+        let options = NODE.daemon().listen::<String>([]).environment("RUST_LOG", "p2p_node_net::driver=debug");
+        home.on(options).bootstrap(&hub).start()
+    });
+    wait_for_path(&one, &other, "relayed");
+    wait_until("hole punching has failed", TIMEOUT, || {
+        let log = one.log() + &other.log();
+        check(log.contains("hole punching finished"), log)
+    });
+    homes[0].block(None);
+    wait_for_path(&one, &other, "direct");
 }
 
 fn reboot() {

@@ -1,0 +1,102 @@
+//! Decides when hole punching gets another chance.
+//!
+//! libp2p's DCUtR tries only when a relayed connection opens, and only with the addresses known at that moment. A late
+//! address or a short outage would leave two machines on the relay for as long as they run. A retry is therefore a new
+//! relayed connection, which the machine with the lesser peer id opens.
+
+use std::time::{Duration, Instant};
+
+use libp2p::{PeerId, swarm::ConnectionId};
+
+use super::PeerTracker;
+
+/// DCUtR has given up on a connection of this age: it makes three attempts of ten seconds.
+const ATTEMPTS_TIME: Duration = Duration::from_secs(35);
+/// Times of the retries, from when the peer connected. They are few, because some routers never allow a direct path.
+const RETRY_TIMES: [Duration; 2] = [ATTEMPTS_TIME, Duration::from_secs(10 * 60)];
+/// Each step waits for this much silence, because closing a connection interrupts its transfers.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+
+/// A step of a retry.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum PunchRetry {
+    /// Open another connection to the peer.
+    Dial(PeerId),
+    /// Close a connection that a failed retry has made redundant.
+    Close(ConnectionId),
+}
+
+impl PeerTracker {
+    /// Returns the steps that are due for peers with only relayed connections.
+    pub fn punch_retries(&mut self, local: &PeerId, now: Instant) -> Vec<PunchRetry> {
+        let (mut steps, since) = (Vec::new(), |at: Instant| now.saturating_duration_since(at));
+        for (peer, open) in &mut self.open {
+            let Some((newest, older)) = open.connections.split_last() else { continue };
+            let has_failed = open.connections.iter().all(|c| c.relayed) && since(newest.since) >= ATTEMPTS_TIME;
+            if !has_failed || !open.identified || local > peer || since(open.liveness.last_seen()) < QUIET_TIME {
+                continue;
+            }
+            if open.punch_retries > 0 && !older.is_empty() {
+                steps.extend(older.iter().map(|connection| PunchRetry::Close(connection.id)));
+            } else if RETRY_TIMES.get(open.punch_retries).is_some_and(|time| since(open.since) >= *time) {
+                open.punch_retries += 1;
+                steps.push(PunchRetry::Dial(*peer));
+            }
+        }
+        steps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use libp2p::core::{ConnectedPoint, Endpoint, transport::PortUse};
+
+    use super::{
+        super::tests::{endpoint, identify_info, table},
+        *,
+    };
+
+    fn relayed() -> ConnectedPoint {
+        let address = format!("/ip4/10.0.0.9/tcp/4242/p2p/{}/p2p-circuit", PeerId::random());
+        let address = address.parse().expect("a multiaddr");
+        ConnectedPoint::Dialer { address, role_override: Endpoint::Dialer, port_use: PortUse::New }
+    }
+
+    /// Returns the steps of an hour with their seconds. The peer sends data for `busy_seconds`, and all retries fail.
+    fn steps(first: &ConnectedPoint, local: PeerId, peer: PeerId, busy_seconds: u64) -> Vec<(u64, PunchRetry)> {
+        let ((mut peers, _watch), start, mut taken) = (table(), Instant::now(), Vec::new());
+        peers.on_established(peer, ConnectionId::new_unchecked(0), first, start);
+        peers.on_identify(peer, &identify_info("a"), None, start);
+        for second in 1..3600 {
+            let now = start + Duration::from_secs(second);
+            if second <= busy_seconds {
+                peers.liveness(&peer).record_received(now);
+            }
+            for step in peers.punch_retries(&local, now) {
+                match step {
+                    PunchRetry::Dial(_) => {
+                        peers.on_established(peer, ConnectionId::new_unchecked(second as usize), &relayed(), now);
+                    }
+                    PunchRetry::Close(id) => assert!(!peers.on_closed(peer, id, now), "a connection remains"),
+                }
+                taken.push((second, step));
+            }
+        }
+        taken
+    }
+
+    #[test]
+    fn lesser_peer_retries_twice_when_quiet() {
+        let mut ids = [PeerId::random(), PeerId::random()];
+        ids.sort_unstable();
+        let [lesser, greater] = ids;
+        let (dial, close) = (|| PunchRetry::Dial(greater), |id| PunchRetry::Close(ConnectionId::new_unchecked(id)));
+        assert_eq!(
+            steps(&relayed(), lesser, greater, 0),
+            [(35, dial()), (70, close(0)), (600, dial()), (635, close(35))]
+        );
+        assert_eq!(steps(&relayed(), lesser, greater, 100)[0], (102, dial()));
+        assert_eq!(steps(&relayed(), greater, lesser, 0), []);
+        assert_eq!(steps(&endpoint(), lesser, greater, 0), []);
+    }
+}
