@@ -15,6 +15,7 @@ use p2p_protocol::{
 
 use super::{
     RepairDeps,
+    diff_cache::{DiffCache, DiffQuery},
     index_job::{TouchedKeys, begin_fetch},
     index_source::live_versions,
 };
@@ -27,6 +28,7 @@ const WRITE_CHANGES: usize = 1024;
 #[derive(Debug)]
 pub(super) struct HistoryJob<'a> {
     deps: &'a RepairDeps,
+    diffs: &'a DiffCache,
     source: &'a IndexerSource,
     /// Key ranges to index. Stored chunks outside them are indexed too.
     ranges: Arc<KeyRangeSet>,
@@ -40,9 +42,14 @@ pub(super) struct HistoryJob<'a> {
 }
 
 impl<'a> HistoryJob<'a> {
-    pub(super) fn new(deps: &'a RepairDeps, source: &'a IndexerSource, ranges: Arc<KeyRangeSet>) -> Self {
+    pub(super) fn new(
+        deps: &'a RepairDeps,
+        diffs: &'a DiffCache,
+        source: &'a IndexerSource,
+        ranges: Arc<KeyRangeSet>,
+    ) -> Self {
         let (edits, touched) = (Vec::new(), TouchedKeys::default());
-        Self { deps, source, ranges, edits, touched, removed: false, needs_sweep: false }
+        Self { deps, diffs, source, ranges, edits, touched, removed: false, needs_sweep: false }
     }
 
     /// Indexes the live versions, from scratch with `rebuild`. Returns `false` if one of them could not be read in
@@ -115,6 +122,11 @@ impl<'a> HistoryJob<'a> {
         let Some(manifest) = step.new.or(step.old).filter(|_| !ranges.is_empty()) else {
             return Ok(StepOutcome::Applied);
         };
+        let query = DiffQuery { old: step.old, new: step.new, ranges: ranges.clone() };
+        // A rebuild reads the manifests, so that it notices a lost one.
+        if !rebuild && let Some(changes) = self.diffs.take(&query) {
+            return self.write(epoch, step.span, changes).await.map(|()| StepOutcome::Applied);
+        }
         let job = &begin_fetch(self.deps, self.source, manifest.root);
         let (mut diff, mut changes, mut started) = (ManifestDiff::new(step.old, step.new, ranges), Vec::new(), false);
         while let Some(wanted) = diff.wanted() {
@@ -131,6 +143,10 @@ impl<'a> HistoryJob<'a> {
                 started = true;
                 self.write(epoch, step.span, std::mem::take(&mut changes)).await?;
             }
+        }
+        let follows_latest = step.span.first > 0 && step.span.last == u64::MAX;
+        if follows_latest && !started && !diff.has_gaps() {
+            self.diffs.insert(query, &changes);
         }
         self.write(epoch, step.span, changes).await?;
         if diff.is_malformed() {

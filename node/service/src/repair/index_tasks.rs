@@ -12,6 +12,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::{
     RepairDeps,
+    diff_cache::DiffCache,
     history_job::{HistoryJob, sweep},
     index_job::{IndexMode, InlineJob},
 };
@@ -21,12 +22,13 @@ pub(super) async fn index_history(
     deps: RepairDeps,
     repair_tx: mpsc::Sender<replication::RepairInput>,
     sweep_due: Arc<Notify>,
+    diffs: Arc<DiffCache>,
     source: IndexerSource,
     ranges: Arc<KeyRangeSet>,
     covers: Option<Arc<KeyRangeSet>>,
 ) -> Option<IndexerInput> {
     let indexed = covers.as_ref().unwrap_or(&ranges);
-    let (mut job, begun) = (HistoryJob::new(&deps, &source, indexed.clone()), now());
+    let (mut job, begun) = (HistoryJob::new(&deps, &diffs, &source, indexed.clone()), now());
     let complete =
         warn_on_error(if covers.is_some() { job.update(!ranges.is_empty()).await } else { job.remove().await });
     if job.needs_sweep {

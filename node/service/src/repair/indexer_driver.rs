@@ -34,6 +34,7 @@ use tokio::{
 
 use super::{
     RepairDeps,
+    diff_cache::DiffCache,
     index_job::{IndexMode, IndexerJob, InlineJob, TouchedKeys},
     index_source::{index_source, is_still_live, reference_id},
     index_tasks::{index_history, index_inline, notify_repair, purge, run_sweeps, warn_on_error},
@@ -121,6 +122,7 @@ pub(super) struct IndexerDriver {
     /// Sweeps the rows after rebuilds of histories, which notify `sweep_due`.
     sweeper: BoxFuture<'static, ()>,
     sweep_due: Arc<Notify>,
+    diffs: Arc<DiffCache>,
     max_copies: u8,
     /// Assigned key ranges as last saved, by wanted copies.
     ranges: BTreeMap<u8, Arc<KeyRangeSet>>,
@@ -167,6 +169,7 @@ impl IndexerDriver {
             running: FuturesUnordered::new(),
             sweeper,
             sweep_due,
+            diffs: Arc::default(),
             max_copies: 0,
             ranges: BTreeMap::new(),
         };
@@ -400,8 +403,10 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 let root = match source.listing {
                     ChunkListing::Manifest(root) => root,
                     ChunkListing::PrefixTree(_) => {
-                        let (sweep_due, covers) = (self.sweep_due.clone(), add.then_some(covers));
-                        self.running.push(index_history(deps, repair_tx, sweep_due, source, ranges, covers).boxed());
+                        let (sweep_due, diffs) = (self.sweep_due.clone(), self.diffs.clone());
+                        let covers = add.then_some(covers);
+                        let job = index_history(deps, repair_tx, sweep_due, diffs, source, ranges, covers);
+                        self.running.push(job.boxed());
                         return;
                     }
                     ChunkListing::Inline(entries) => {
