@@ -42,7 +42,7 @@ pub(super) enum CompactionJob {
     Segment(u32, SealedSegment),
     /// Delete some entries of stale key table generations.
     Sweep,
-    /// Merge some of the index's log into its blocks.
+    /// Merge some of the index's log into its blocks, or vacuum its file.
     Trim,
 }
 

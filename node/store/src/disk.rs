@@ -15,7 +15,7 @@ use std::{
 use super::{
     StoreError,
     health::DiskSpace,
-    index::{Index, merge_tree::MergeTree, sled::SledIndex},
+    index::{Index, merge_tree::MergeTree, vacuum::VacuumedIndex},
     read_only::ReadOnlyDisk,
 };
 
@@ -157,7 +157,7 @@ impl Disk for SystemDisk {
     }
 
     fn open_index(&self, directory: &Path) -> Result<Arc<dyn Index>, StoreError> {
-        Ok(Arc::new(MergeTree::open(Arc::new(SledIndex::open(directory)?))?))
+        Ok(Arc::new(MergeTree::open(Arc::new(VacuumedIndex::open(directory)?))?))
     }
 
     fn read_only(&self, root: &Path) -> io::Result<Arc<dyn Disk>> {

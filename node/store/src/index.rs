@@ -10,6 +10,7 @@ pub(super) mod merge_tree;
 mod recent_writes;
 pub(super) mod sled;
 pub(super) mod table;
+pub(super) mod vacuum;
 
 use bytes::Bytes;
 
@@ -46,7 +47,7 @@ pub(super) trait Index: Send + Sync {
     fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError>;
     /// Makes all applied writes durable.
     fn sync(&self) -> Result<(), StoreError>;
-    /// Returns whether the index has a long log of changes, and had few since the last call.
+    /// Returns whether the index has space to give back, and had few changes since the last call.
     fn poll_trim(&self) -> bool {
         false
     }

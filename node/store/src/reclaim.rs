@@ -54,7 +54,7 @@ impl StoreWriter {
         })
     }
 
-    /// Returns whether the index's log should be trimmed now. Call it at regular intervals.
+    /// Returns whether the index should be trimmed now. Call it at regular intervals.
     pub(super) fn poll_index_trim(&self) -> bool {
         self.can_reclaim() && self.shared.with_index(|table| Ok(table.backend().poll_trim())).unwrap_or(false)
     }
@@ -82,7 +82,7 @@ impl StoreWriter {
 
     /// Returns the segment with the fewest needed bytes among those under [`LIVE_PERCENT`].
     pub(super) fn next_to_compact(&mut self, except: &BTreeSet<u32>) -> Option<(u32, SealedSegment)> {
-        let sparse = self.movable(except).into_iter().filter(|at| at.needed * 100 < at.sealed.length * LIVE_PERCENT);
+        let sparse = self.movable(except).filter(|at| at.needed * 100 < at.sealed.length * LIVE_PERCENT);
         sparse.min_by_key(|at| at.needed).map(|at| (at.number, at.sealed))
     }
 
@@ -93,7 +93,7 @@ impl StoreWriter {
         let sealed = self.log.segments()?.sealed();
         let oldest = *sealed.keys().next()?;
         let allowed = min_dead_bytes.max(sealed.values().map(|sealed| sealed.length).sum::<u64>() / WASTE_FRACTION);
-        let movable = self.movable(except);
+        let movable: Vec<_> = self.movable(except).collect();
         let chosen = if movable.iter().map(SegmentUse::dead).sum::<u64>() > allowed {
             movable.iter().max_by_key(|at| (at.dead() << 20) / at.sealed.length.max(1))
         } else {
@@ -108,17 +108,17 @@ impl StoreWriter {
     }
 
     /// Returns the sealed segments, oldest first, whose needed records can be read and fit in the free space.
-    fn movable(&mut self, except: &BTreeSet<u32>) -> Vec<SegmentUse> {
+    fn movable(&mut self, except: &BTreeSet<u32>) -> impl Iterator<Item = SegmentUse> {
         let is_read_only = self.backend.as_ref().is_some_and(|backend| backend.read_only.is_some());
         let free = self.log.free_bytes();
-        let Some(segments) = self.log.segments().filter(|_| !is_read_only) else { return Vec::new() };
+        let sealed = self.log.segments().filter(|_| !is_read_only).into_iter().flat_map(|segments| segments.sealed());
         // A segment cannot be read without its salt, so its live records stay in place.
-        let readable = segments.sealed().iter().filter(|(number, at)| at.salt.is_some() && !except.contains(number));
+        let readable = sealed.filter(|(number, at)| at.salt.is_some() && !except.contains(number));
         let uses = readable.map(|(&number, &sealed)| {
             let needed = [&self.live, &self.deletions].into_iter().filter_map(|of| of.get(&number)).sum::<u64>();
             SegmentUse { number, sealed, needed: needed.min(sealed.length) }
         });
-        uses.filter(|at| at.needed == 0 || at.needed < free).collect()
+        uses.filter(move |at| at.needed == 0 || at.needed < free)
     }
 
     /// Returns whether the key table may have stale generations.

@@ -50,6 +50,9 @@ const TRIM_STEP_BYTES: usize = 16 * 1024;
 const CHANGE_BYTES: usize = 64;
 /// Size at which a row is closed. sled keeps up to 16 rows in one leaf.
 const ROW_BYTES: usize = 2048;
+/// Changes of up to this size share one row, which spares sled a batch. A leaf must stay under 128 KiB, or sled moves it
+/// to a file that is not synced.
+const SINGLE_ROW_BYTES: usize = 6 * 1024;
 /// Blocks read at a time. One more is fetched for its lower bound.
 const BLOCKS_PER_READ: usize = 8;
 /// Memtable entries that a walk copies at a time.
@@ -202,7 +205,7 @@ impl MergeTree {
             add_to_bloom(&known, &self.memtable());
             *self.bloom.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(known);
         }
-        let new_bytes = changes.iter().map(|(key, value)| change_bytes(key, value.as_deref())).sum();
+        let new_bytes: usize = changes.iter().map(|(key, value)| change_bytes(key, value.as_deref())).sum();
         let merged = self.merge_step(&mut next, new_bytes, trims, &mut writes)?;
         let mut row = Vec::new();
         // The first row of a cycle also gets a checkpoint, so that every later row has one before it.
@@ -213,9 +216,11 @@ impl MergeTree {
             writes.push((row_key(next.next), Some(std::mem::take(&mut row))));
             next.next += 1;
         }
+        let encoded_bytes = new_bytes - changes.len() * (CHANGE_BYTES - block::HEADER_BYTES);
+        let is_small = encoded_bytes <= SINGLE_ROW_BYTES;
         for (number, (key, value)) in changes.iter().enumerate() {
             push_entry(&mut row, key, value.as_deref())?;
-            if row.len() >= ROW_BYTES || number + 1 == changes.len() {
+            if row.len() >= ROW_BYTES && !is_small || number + 1 == changes.len() {
                 writes.push((row_key(next.next), Some(std::mem::take(&mut row))));
                 next.next += 1;
             }
@@ -437,15 +442,18 @@ impl Index for MergeTree {
         if !is_busy && progress.logged_bytes.max(progress.memtable_bytes) > allowed_bytes {
             progress.trim_to = progress.next;
         }
-        !is_busy && progress.is_trimming()
+        !is_busy && (progress.is_trimming() || self.index.poll_trim())
     }
 
     fn trim(&self) -> Result<bool, StoreError> {
         let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if self.is_busy(&progress) || !progress.is_trimming() {
-            return Ok(false);
+        if self.is_busy(&progress) {
+            Ok(false)
+        } else if progress.is_trimming() {
+            self.change(Vec::new(), Vec::new(), true).map(|()| true)
+        } else {
+            self.index.trim()
         }
-        self.change(Vec::new(), Vec::new(), true).map(|()| true)
     }
 }
 

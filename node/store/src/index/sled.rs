@@ -92,6 +92,12 @@ impl SledIndex {
         Ok(())
     }
 
+    /// Returns the length of the database file.
+    pub(super) fn file_bytes(&self) -> Result<u64, StoreError> {
+        let metadata = self.file.metadata();
+        Ok(metadata.map_err(|error| StoreError::Index(format!("its file cannot be examined: {error}")))?.len())
+    }
+
     fn tree(&self) -> Result<&sled::Db, StoreError> {
         self.tree.as_ref().ok_or(StoreError::Closed)
     }
@@ -161,9 +167,11 @@ impl Index for SledIndex {
         let tree = self.tree()?;
         let count = writes.len();
         call_sled(|| {
-            // One insert is atomic by itself. A batch costs two more writes to the file, each waking sled's threads.
-            if let [(key, Some(value))] = &writes[..] {
-                return tree.insert(key, &value[..]).map(drop);
+            // One write is atomic by itself. A batch costs two more writes to the file, each waking sled's threads.
+            match &writes[..] {
+                [(key, Some(value))] => return tree.insert(key, &value[..]).map(drop),
+                [(key, None)] => return tree.remove(key).map(drop),
+                _ => {}
             }
             let mut batch = sled::Batch::default();
             for (key, value) in writes {

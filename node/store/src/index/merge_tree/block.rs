@@ -8,7 +8,7 @@ use crate::{StoreError, record::array};
 /// takes 11 s, against 14 to 17 s with 1 KiB blocks.
 const BLOCK_BYTES: usize = 4096;
 /// Entry header: key length (2 bytes) and value length (4 bytes).
-const HEADER_BYTES: usize = 6;
+pub(super) const HEADER_BYTES: usize = 6;
 /// Value length that marks a deletion.
 const TOMBSTONE: u32 = u32::MAX;
 
