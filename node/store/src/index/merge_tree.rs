@@ -9,7 +9,8 @@
 //! Unmerged changes are also kept in a sorted memtable, which overrides the blocks. Once it exceeds [`MEMTABLE_BYTES`],
 //! each batch merges as much as it adds. A cursor cycles through the keys, so a block is written once per cycle. Rows
 //! record the cursor (`checkpoint.rs`) and are deleted once merged. While changes are few, a *trim* merges them all, so
-//! that the rows and the memtable of a small index stay small.
+//! that the rows and the memtable of a small index stay small. In a large index it merges only enough to make room, so
+//! that a small change needs no merge of its own.
 
 mod block;
 mod bloom;
@@ -46,6 +47,10 @@ const LARGE_INDEX_KEYS: usize = 1 << 20;
 const TRIM_BYTES_PER_KEY: usize = 16;
 /// Bytes of changes that a step of a trim merges. Each may be in a block of its own.
 const TRIM_STEP_BYTES: usize = 16 * 1024;
+/// A trim frees this fraction of the memtable once half as much is left. Merging in bulk is several times cheaper.
+const ROOM_FRACTION: usize = 8;
+/// Number of single-row writes that share one deletion of merged rows, because a deletion turns a write into a batch.
+const ROWS_PER_DELETION: u64 = 32;
 /// Map overhead per memtable entry.
 const CHANGE_BYTES: usize = 64;
 /// Size at which a row is closed. sled keeps up to 16 rows in one leaf.
@@ -177,6 +182,17 @@ impl MergeTree {
         progress.recent_bytes > self.memtable_limit / 6
     }
 
+    /// Returns the memtable size at which each change has to merge.
+    fn limit(&self) -> usize {
+        self.memtable_limit / 4 * (self.bloom().keys() * 4 / LARGE_INDEX_KEYS).clamp(4, 8)
+    }
+
+    /// Returns whether less than the `fraction`th part of the memtable is free.
+    fn lacks_room(&self, progress: &MergeProgress, fraction: usize) -> bool {
+        let limit = self.limit();
+        progress.memtable_bytes + limit / fraction > limit
+    }
+
     /// Adds the keys of a few more blocks to the Bloom filter. Missed lookups, which benefit, pay this cost.
     fn fill_bloom(&self, known: &BloomFilter) -> Result<(), StoreError> {
         // Concurrent lookups skip the work instead of waiting.
@@ -226,7 +242,12 @@ impl MergeTree {
             }
         }
         // Up to twice as many rows are deleted as added, so the backlog shrinks.
-        let deletions = if trims { MAX_BATCH as u64 / 2 } else { 2 * (next.next - progress.next) };
+        let deletions = match writes.len() {
+            _ if trims => MAX_BATCH as u64 / 2,
+            1 if next.next.is_multiple_of(ROWS_PER_DELETION) => 2 * ROWS_PER_DELETION,
+            1 => 0,
+            _ => 2 * (next.next - progress.next),
+        };
         let first_kept = next.done.min(next.first + deletions);
         writes.extend((next.first..first_kept).map(|number| (row_key(number), None)));
         next.first = first_kept;
@@ -258,13 +279,14 @@ impl MergeTree {
         let (mut merged, mut bytes) = (Vec::new(), 0);
         progress.logged_bytes += new_bytes;
         progress.recent_bytes = progress.recent_bytes.saturating_add(new_bytes);
-        let memtable_limit = self.memtable_limit / 4 * (self.bloom().keys() * 4 / LARGE_INDEX_KEYS).clamp(4, 8);
+        let limit = self.limit();
         // Repeated changes of a few keys keep the memtable small while rows pile up. With distinct keys, a cycle logs
         // only twice the memtable's size.
-        let log_is_long = progress.logged_bytes > 4 * memtable_limit || trims && progress.done < progress.trim_to;
+        let log_is_long = progress.logged_bytes > 4 * limit || trims && progress.done < progress.trim_to;
         // A batch merges at most twice its size, so it never waits for an earlier process's whole backlog.
         let budget = if trims { TRIM_STEP_BYTES.min(self.memtable_limit / 4) } else { 2 * new_bytes };
-        while (log_is_long || progress.memtable_bytes + new_bytes > memtable_limit + bytes) && bytes < budget {
+        let room = if trims { limit / ROOM_FRACTION } else { new_bytes };
+        while (log_is_long || progress.memtable_bytes + room > limit + bytes) && bytes < budget {
             let mut left = memtable.range::<[u8], _>((Bound::Included(&progress.cursor[..]), Bound::Unbounded));
             let Some((first, _)) = left.next() else {
                 // The cycle is complete. Merging stops here, because this batch's blocks are not readable yet.
@@ -442,14 +464,14 @@ impl Index for MergeTree {
         if !is_busy && progress.logged_bytes.max(progress.memtable_bytes) > allowed_bytes {
             progress.trim_to = progress.next;
         }
-        !is_busy && (progress.is_trimming() || self.index.poll_trim())
+        !is_busy && (progress.is_trimming() || self.lacks_room(&progress, 2 * ROOM_FRACTION) || self.index.poll_trim())
     }
 
     fn trim(&self) -> Result<bool, StoreError> {
         let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if self.is_busy(&progress) {
             Ok(false)
-        } else if progress.is_trimming() {
+        } else if progress.is_trimming() || self.lacks_room(&progress, ROOM_FRACTION) {
             self.change(Vec::new(), Vec::new(), true).map(|()| true)
         } else {
             self.index.trim()

@@ -1,4 +1,4 @@
-//! Copies the index into a fresh file once its file is many times as large as its contents.
+//! Copies the index into a fresh file once its file is much larger than its contents.
 //!
 //! sled rarely shrinks its file. A burst of writes also leaves it with pages that never change again, and each of them
 //! keeps a 512 KiB segment from being reused.
@@ -25,10 +25,10 @@ use bytes::Bytes;
 use super::{Index, IndexPair, IndexVisitor, IndexWrite, PredecessorIndex, StoreError, sled::SledIndex};
 use crate::disk::{Disk as _, SystemDisk};
 
-/// A file is copied when it exceeds this multiple of its contents plus [`SLACK_BYTES`]. sled settles at about three.
-const MAX_AMPLIFICATION: u64 = 4;
+/// A file is copied when it exceeds this share of its contents plus [`SLACK_BYTES`]. A fresh file has about 190 %.
+const MAX_FILE_PERCENT: u64 = 250;
 /// sled's own overhead in a small file.
-const SLACK_BYTES: u64 = 16 * 1024 * 1024;
+const SLACK_BYTES: u64 = 8 * 1024 * 1024;
 /// Pairs per step: 256 KiB of blocks.
 const STEP_PAIRS: usize = 64;
 /// Keys written during a copy, above which it is abandoned. Bounds memory.
@@ -134,7 +134,7 @@ impl VacuumedIndex {
     /// Starts a copy if the file is wasteful and the disk has ample space.
     fn begin_copy(&self, live_bytes: u64) -> Result<Option<VacuumPhase>, StoreError> {
         let file_bytes = self.with_current(SledIndex::file_bytes)?;
-        if file_bytes <= MAX_AMPLIFICATION * live_bytes + self.slack_bytes
+        if file_bytes <= live_bytes / 100 * MAX_FILE_PERCENT + self.slack_bytes
             || SystemDisk.space(&self.directory).map_err(vacuum_error)?.free_bytes < 2 * file_bytes
         {
             return Ok(None);

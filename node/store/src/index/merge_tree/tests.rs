@@ -120,6 +120,27 @@ fn trims_keep_a_quiet_index_flat_and_yield_to_a_busy_one() {
 }
 
 #[test]
+fn small_changes_of_a_large_index_write_one_row_after_a_trim() {
+    let inner = Arc::new(MemoryIndex::default());
+    let tree = MergeTree::open_with(inner.clone(), 10 * SMALL_LIMIT).expect("it is empty");
+    let numbered = |number: u32| [&[1], &blake3::hash(&number.to_be_bytes()).as_bytes()[..]].concat();
+    let put = |numbers: std::ops::Range<u32>| {
+        tree.apply(numbers.map(|number| (numbered(number), Some(vec![0; 40]))).collect()).expect("it is in memory");
+    };
+    let stored = |space: u8| all(&*inner, &[space], &[space + 1], usize::MAX);
+    (0..300).for_each(|batch| put(batch * 50..(batch + 1) * 50));
+    assert!(!tree.poll_trim() && tree.poll_trim(), "the index was busy, and its memtable is full");
+    while tree.trim().expect("it is in memory") {}
+    assert!(!tree.poll_trim() && tree.memtable().len() > 300, "only a part is merged");
+    let (blocks, next_row) = (stored(BLOCK), || tree.progress.lock().expect("not poisoned").next);
+    let first_row = next_row();
+    put(20_000..20_040);
+    assert!(stored(BLOCK) == blocks, "no block is written");
+    assert_eq!(next_row(), first_row + 1);
+    assert_eq!(all(&tree, &[1], &[2], usize::MAX).len(), 15_040);
+}
+
+#[test]
 fn concurrent_readers_see_all_unchanged_keys_in_order() {
     let tree = MergeTree::open_with(Arc::new(MemoryIndex::default()), SMALL_LIMIT).expect("it is empty");
     let numbered = |number: u32| [&[1], &blake3::hash(&number.to_be_bytes()).as_bytes()[..]].concat();

@@ -112,7 +112,7 @@ fn other_threads_read_their_writes_throughout_a_vacuum() {
 #[test]
 fn file_in_proportion_is_not_copied() {
     let mut wasteful = WastefulIndex::new();
-    (0..4000).for_each(|number| wasteful.set(number, Some(vec![1; 4000])));
+    wasteful.index.slack_bytes = wasteful.file_bytes() - 1;
     assert!(wasteful.index.poll_trim());
     while wasteful.step() {
         assert!(!wasteful.index.copy_path().exists());
