@@ -84,11 +84,13 @@ fn scrub_overwrites_freed_chunks_in_live_segments() {
     let mut cluster = Cluster::start_with(NODE, 2, |_, options| options.arguments(settings));
     let work = ScratchDir::new("erased");
     let (removed_file, kept_file) = (work.join("gone"), work.join("stays"));
-    let root = cluster[0].add_random(&removed_file, 803, MIB + 1000);
+    // Less than 1 MiB is freed, or a compaction would delete the segment before the scrub gets to it.
+    tree::write_random(&removed_file, 803, MIB / 2 + 1000);
+    let root = text(&cluster[0].json(["add", "--chunker", "size-524288", utf8(&removed_file)])["cid"]);
     let kept = cluster[0].add_random(&kept_file, 804, 6 * MIB);
     let bytes = fs::read(&removed_file).expect("read");
     // The needles are from the file's first and second chunk.
-    let needles = [&bytes[500_000..500_064], &bytes[MIB as usize + 500..][..64]];
+    let needles = [&bytes[500_000..500_064], &bytes[MIB as usize / 2 + 500..][..64]];
     let left = |node: &Daemon| needles.iter().filter(|needle| segments::find(node, needle).is_some()).count();
     assert_eq!(left(&cluster[1]), 2, "the peer must hold both chunks");
     cluster[0].run(["rm", &root]).ok();
