@@ -118,7 +118,7 @@ impl VacuumedIndex {
                     drop(copy);
                     return Ok(Some(VacuumPhase::CatchingUp { copy: SledIndex::open(&self.copy_path())? }));
                 }
-                // Nobody reads the copy yet, and single writes cost sled less than a batch.
+                // The copy has no readers yet, and single writes cost sled less than a batch.
                 page.iter().try_for_each(|(key, value)| copy.apply(vec![(key.to_vec(), Some(value.to_vec()))]))?;
                 Ok(Some(VacuumPhase::Copying { from, copy }))
             }
