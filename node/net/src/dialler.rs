@@ -19,6 +19,11 @@ use super::{
     pending_dials::{DialAttempt, DialReply, PendingDials, describe_error},
 };
 
+/// Returns a dial that goes ahead even if `peer` is connected or being dialled.
+pub(super) fn new_connection(peer: PeerId, addresses: Vec<Multiaddr>) -> DialOpts {
+    DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addresses).allocate_new_port().build()
+}
+
 /// The driver state that a dial needs.
 pub(super) struct Dialler<'a> {
     pub swarm: &'a mut Swarm<Behaviour>,
@@ -43,11 +48,7 @@ impl Dialler<'_> {
             Some(peer) if peer == *self.swarm.local_peer_id() => {
                 return reply.send(Err(unreachable(&address, SELF_DIAL_REASON)));
             }
-            Some(peer) => DialOpts::peer_id(peer)
-                .condition(PeerCondition::Always)
-                .addresses(vec![bare.clone()])
-                .allocate_new_port()
-                .build(),
+            Some(peer) => new_connection(peer, vec![bare.clone()]),
             None => DialOpts::unknown_peer_id().address(bare.clone()).allocate_new_port().build(),
         };
         let attempt = DialAttempt { id: options.connection_id(), address: bare, source };
@@ -64,8 +65,7 @@ impl Dialler<'_> {
 
     /// Opens one more connection to a connected peer. No caller waits for it.
     pub fn dial_again(self, peer: PeerId) {
-        let options = DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(self.peers.addresses(&peer));
-        let dialled = self.swarm.dial(options.allocate_new_port().build());
+        let dialled = self.swarm.dial(new_connection(peer, self.peers.addresses(&peer)));
         tracing::debug!(%peer, ?dialled, "retrying hole punching");
     }
 

@@ -16,15 +16,12 @@ use libp2p::{
     identify,
     multiaddr::Protocol,
     relay::{self, HOP_PROTOCOL_NAME},
-    swarm::{
-        ConnectionId,
-        dial_opts::{DialOpts, PeerCondition},
-    },
+    swarm::ConnectionId,
 };
 use p2p_node_util::runner::Runner;
 use p2p_protocol::reachability::{Reachability, ReachabilityInput, ReachabilityOutput, is_global};
 
-use super::{address, behaviour::Behaviour, peers::PeerTracker, port_mapping::PortMappings};
+use super::{address, behaviour::Behaviour, dialler::new_connection, peers::PeerTracker, port_mapping::PortMappings};
 
 /// Maximum reservations granted: equal to the connection limit.
 const MAX_RESERVATIONS: usize = 1024;
@@ -220,15 +217,14 @@ impl ReachabilityDriver {
     }
 }
 
-/// Dials a public relay over QUIC too, if TCP won the first dial. Hole punching needs the address that the relay observes,
+/// Dials a public relay over QUIC too, if TCP won the first dial. Hole punching needs the address that the relay sees,
 /// and fails if one side knows only its TCP address and the other only its QUIC address.
 fn ensure_quic(swarm: &mut Swarm<Behaviour>, peers: &PeerTracker, relay: PeerId) {
     let is_quic = |address: &Multiaddr| address::is_udp(address) && !address::is_relayed(address);
     let mut addresses = peers.addresses(&relay);
     addresses.retain(|address| is_quic(address) && address::ip(address).is_some_and(|ip| is_global(&ip)));
     if !addresses.is_empty() && !peers.has_dialled_quic(&relay) && swarm.listeners().any(is_quic) {
-        let options = DialOpts::peer_id(relay).condition(PeerCondition::Always).addresses(addresses);
-        let dialled = swarm.dial(options.allocate_new_port().build());
+        let dialled = swarm.dial(new_connection(relay, addresses));
         tracing::debug!(%relay, ?dialled, "dialling a relay over QUIC");
     }
 }
