@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    io::ErrorKind,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
@@ -16,7 +17,12 @@ const NEEDLE_BYTES: usize = 64;
 pub fn find(node: &Daemon, needle: &[u8]) -> Option<(PathBuf, u64)> {
     fs::read_dir(node.data_dir().join("segments")).expect("read dir").find_map(|entry| {
         let path = entry.expect("dir entry").path();
-        let offset = fs::read(&path).expect("read").windows(needle.len()).position(|window| window == needle)?;
+        let bytes = match fs::read(&path) {
+            // Compaction removed the segment after it was listed.
+            Err(error) if error.kind() == ErrorKind::NotFound => return None,
+            read => read.expect("read"),
+        };
+        let offset = bytes.windows(needle.len()).position(|window| window == needle)?;
         Some((path, offset as u64))
     })
 }
