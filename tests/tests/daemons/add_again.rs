@@ -191,6 +191,22 @@ fn an_unchanged_add_makes_the_copies_that_are_missing() {
 }
 
 #[test]
+fn dropping_a_version_reuses_the_difference_to_its_successor() {
+    let cluster = Cluster::start_with(NODE, 3, |_, node| node.environment("RUST_LOG", "p2p_node_service=debug"));
+    let (node, work) = (&cluster[1], ScratchDir::new("reused"));
+    let root = make_tree(&work, "docs");
+    let mut versions = Vec::new();
+    // The first versions are flat if a greeting is late.
+    wait_until("a difference is reused", TIMEOUT, || {
+        write(&root, 0, 1000 + versions.len() as u64);
+        add(&cluster[0], &root, &["--keep", "2"]);
+        versions.push(placement::chunks(&cluster[0], "docs"));
+        wait_for_references(node, &versions[versions.len().saturating_sub(2)..]);
+        check(node.log().contains("reusing the difference"), format!("{} versions", versions.len()))
+    });
+}
+
+#[test]
 fn rows_follow_many_versions_also_on_a_machine_that_slept_through_them() {
     let (mut cluster, work) = (NODE.fast_cluster(3, "8s"), ScratchDir::new("versions"));
     let root = make_tree(&work, "docs");

@@ -325,6 +325,9 @@ fn space_input(deps: &RepairDeps) -> RepairInput {
 }
 
 async fn scan_rows(deps: RepairDeps, scan: u64, range: KeyRange) -> Option<RepairInput> {
+    if range == KeyRange::ALL {
+        tracing::debug!("scanning all rows");
+    }
     let references = deps.references.clone();
     let step = move || references.scan(&range);
     match deps.run_throttled(step).await.unwrap_or_else(|unfinished| Err(unfinished.into())) {

@@ -125,6 +125,7 @@ impl<'a> HistoryJob<'a> {
         let query = DiffQuery { old: step.old, new: step.new, ranges: ranges.clone() };
         // A rebuild reads the manifests, so that it notices a lost one.
         if !rebuild && let Some(changes) = self.diffs.take(&query) {
+            tracing::debug!(changes = changes.len(), "reusing the difference of two versions");
             return self.write(epoch, step.span, changes).await.map(|()| StepOutcome::Applied);
         }
         let job = &begin_fetch(self.deps, self.source, manifest.root);

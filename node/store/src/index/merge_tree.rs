@@ -55,8 +55,8 @@ const ROWS_PER_DELETION: u64 = 32;
 const CHANGE_BYTES: usize = 64;
 /// Size at which a row is closed. sled keeps up to 16 rows in one leaf.
 const ROW_BYTES: usize = 2048;
-/// Changes of up to this size share one row, which spares sled a batch. A leaf must stay under 128 KiB, or sled moves it
-/// to a file that is not synced.
+/// Changes of up to this size share one row, which spares sled a batch. A leaf must stay under 128 KiB, or sled moves
+/// it to a file that is not synced.
 const SINGLE_ROW_BYTES: usize = 6 * 1024;
 /// Blocks read at a time. One more is fetched for its lower bound.
 const BLOCKS_PER_READ: usize = 8;

@@ -110,12 +110,17 @@ fn other_threads_read_their_writes_throughout_a_vacuum() {
 }
 
 #[test]
-fn file_in_proportion_is_not_copied() {
-    let mut wasteful = WastefulIndex::new();
-    wasteful.index.slack_bytes = wasteful.file_bytes() - 1;
-    assert!(wasteful.index.poll_trim());
-    while wasteful.step() {
-        assert!(!wasteful.index.copy_path().exists());
+fn file_is_copied_only_above_two_and_a_half_times_its_contents() {
+    for (percent, is_copied) in [(240, false), (260, true)] {
+        let mut wasteful = WastefulIndex::new();
+        let live_bytes: usize = wasteful.expected.iter().map(|(key, value)| key.len() + value.len()).sum();
+        wasteful.index.slack_bytes = wasteful.file_bytes() - live_bytes as u64 * percent / 100;
+        assert!(wasteful.index.poll_trim());
+        let mut has_copy = false;
+        while wasteful.step() {
+            has_copy |= wasteful.index.copy_path().exists();
+        }
+        assert_eq!(has_copy, is_copied, "at {percent} %");
     }
 }
 
