@@ -8,7 +8,7 @@
 #   versions  a hundred versions of 100,000 small files, with ten files changed in each
 #
 # Without a part, all three run. DIVISOR makes every tree that many times smaller. Figures are medians of five runs.
-# Bytes are all that the daemons write to TCP. Needs bash, awk, coreutils, ss, Linux's /proc and 15 GB of disk space.
+# Bytes are all that the daemons write to TCP. Needs bash, awk, coreutils, find, ss, Linux's /proc and 15 GB of disk.
 set -euo pipefail
 
 parts=(tree million versions)
@@ -68,6 +68,12 @@ measure() {
 }
 # Prints the median CPU milliseconds of each other machine.
 cpu_medians() { for number in 3 4 5 6; do column "$number"; done; }
+# Prints the least and the mean CPU milliseconds of the other machines. The mean includes periodic work, such as scans
+# for expired chunks. A median would jump, because that work falls into up to half of the runs.
+cpu_least_and_mean() {
+  cut -d' ' -f3-6 "$work/runs" | tr ' ' '\n' | sort -g |
+    awk 'NR == 1 { least = $1 } { sum += $1 } END { printf "%d, mean %.0f", least, sum / NR }'
+}
 # runs FILES COMMAND...: five times, changes that many files, measures an add, and times the command if it is installed
 runs() {
   for _ in 1 2 3 4 5; do
@@ -150,20 +156,23 @@ first_and_repeated() {
 }
 
 part_versions() {
-  local last name format='%-10s %8s %8s %18s %16s %16s %16s\n'
+  local last name format='%-8s %8s %8s %8s %20s %16s %16s %14s\n'
   # What a dropped version frees stays for the grace period, which must therefore pass during the run.
   local -x P2P_NODE_GC_GRACE=20s
   begin 1000 100 1000 0
   # shellcheck disable=SC2059  # the format is a constant
   line() { printf "$format" "$@"; }
-  line versions seconds "KB sent" "ms, other machine" "MiB memory, all" "MiB stored, all" "MiB disk, all"
+  line versions seconds "/ find" "KB sent" "ms, another machine" "MiB memory, all" "MiB stored, all" "MiB disk, all"
   for last in $(seq 10 10 100); do
     for _ in $(seq $((last == 10 ? 9 : 10))); do
       change 10
       measure add
+      # A walk over the tree is the same work each time, so it shows when the host slows down.
+      timed find "$tree" -size 0
       echo
     done >"$work/runs"
-    line "to $last" "$(column 1)" "$(column 2)" "$(cpu_medians | sort -g | tail -n 1)" \
+    line "to $last" "$(column 1)" "$(awk '{ printf "%.1f\n", $1 / $7 }' "$work/runs" | median)" "$(column 2)" \
+      "$(cpu_least_and_mean)" \
       "$(for name in "${machines[@]}"; do memory "$name" VmRSS && echo; done | awk '{ sum += $1 } END { print sum }')" \
       "$(for name in "${machines[@]}"; do on "$name" status --json | grep -o '"bytes":[0-9]*' | head -n 1; done |
         awk -F: '{ sum += $2 } END { printf "%.1f", sum / 2^20 }')" \
