@@ -16,34 +16,42 @@
 //! ```
 //!
 //! `examples/embed.rs` is a complete program. Only the items in the crate root are public API. The modules are
-//! internals of `p2p-node`, may change, and are documented for contributors. Their imports go one way:
-//! `front → node → service → {store, net} → p2p_protocol`.
+//! internals of `p2p-node`, may change, and are documented for contributors.
+//! `docs/dev/architecture.md` has their layers.
 
 #[cfg_attr(docsrs, doc(hidden))]
-pub mod error;
-#[cfg_attr(docsrs, doc(hidden))]
-pub mod front;
-#[cfg_attr(docsrs, doc(hidden))]
-pub mod identity;
-#[cfg_attr(docsrs, doc(hidden))]
-pub mod node;
-#[cfg_attr(docsrs, doc(hidden))]
-pub mod report;
-#[cfg_attr(docsrs, doc(hidden))]
-pub mod settings;
+pub mod cli;
+mod library;
 
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_api as api;
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_cluster as cluster;
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_content as content;
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_folder as folder;
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_fs as fs;
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_local as local;
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_local::{error, identity, node, report, settings};
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_net as net;
 #[cfg_attr(docsrs, doc(hidden))]
-pub use p2p_node_service as service;
-#[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_store as store;
 #[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_util as util;
+#[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_util::{buffers, plain_text, runner, timing};
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_web as web;
 
 pub use self::{
     error::{Error, Kind},
-    node::{Node, NodeError},
+    library::Node,
+    node::NodeError,
     report::{AddOptions, Added, Changed, Got, Update},
     settings::Settings,
 };

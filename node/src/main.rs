@@ -19,7 +19,7 @@ fn main() -> ExitCode {
     unsafe {
         libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MILLISECONDS);
     }
-    p2p_node::front::cli::main()
+    p2p_node::cli::main()
 }
 
 #[cfg(test)]

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use libp2p::identity::Keypair;
 use p2p_node::{
-    service::{references::ReferenceTable, transfer::TransferService, worker::Workers},
+    cluster::copies::{references::ReferenceTable, transfer::TransferService},
     store::Store,
+    util::worker::Workers,
 };
 use p2p_protocol::{
     Chunk, Codec, Key,

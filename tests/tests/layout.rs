@@ -76,7 +76,7 @@ fn defined_type(line: &str) -> Option<&str> {
 /// The product's crates share one set of names, because they import each other's types.
 #[test]
 fn no_two_types_share_a_name() {
-    assert_eq!(defined_type("    pub(in crate::front) struct Page<T>(T);"), Some("Page"));
+    assert_eq!(defined_type("    pub struct Page<T>(T);"), Some("Page"));
     assert_eq!(defined_type("    type Item = u8;"), None);
 
     let mut definitions = BTreeMap::<_, Vec<_>>::new();
@@ -112,17 +112,9 @@ fn names_command_line(code: &str) -> bool {
 fn lower_layers_name_no_option_or_command() {
     assert!(["\"a larger --capacity\"", "\"with -o\"", "\"`p2p-node ls` shows\""].into_iter().all(names_command_line));
     assert!(!["\"cannot add -: it\"", "\"well-known\", a - b"].into_iter().any(names_command_line));
-    for folder in ["node/service", "node/store", "node/net"] {
+    for folder in ["node/folder", "node/fs", "node/content", "node/cluster", "node/store", "node/net"] {
         assert_none(&matching_lines(folder, names_command_line));
     }
-}
-
-/// The fronts share a crate with `Node`, because they implement its public methods.
-#[test]
-fn nothing_below_the_fronts_imports_them() {
-    let mut uses = matching_lines("node/src", |code| code.contains("front::"));
-    uses.retain(|line| !line.starts_with("node/src/front") && !line.starts_with("node/src/main.rs"));
-    assert_none(&uses);
 }
 
 fn uses_io_or_entropy(code: &str) -> bool {

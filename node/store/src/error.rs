@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use p2p_node_util::blocking::BlockingError;
+
 /// Failure of a store operation.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
@@ -53,4 +55,11 @@ pub enum StoreError {
 
 fn no_space(needed: u64, reason: &str) -> String {
     if needed == 0 { reason.to_owned() } else { format!("no space for {needed} bytes: {reason}") }
+}
+
+/// An aborted store operation counts as a closed store, because its outcome is unknown.
+impl From<BlockingError> for StoreError {
+    fn from(_: BlockingError) -> Self {
+        Self::Closed
+    }
 }

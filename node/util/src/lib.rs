@@ -1,9 +1,13 @@
-//! Small utilities that the store, the network and the services share.
+//! Small utilities that all layers share.
 
+pub mod blocking;
 pub mod buffers;
+pub mod io_reason;
 pub mod plain_text;
+pub mod progress;
 pub mod runner;
 pub mod timing;
+pub mod worker;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

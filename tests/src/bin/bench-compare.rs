@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, error::Error, path::Path, process::ExitCode, ti
 
 use futures::{StreamExt as _, stream};
 use libp2p::{PeerId, identity::Keypair};
-use p2p_node::{service::references::ReferenceTable, store::Store};
+use p2p_node::{cluster::copies::references::ReferenceTable, store::Store};
 use p2p_protocol::{
     Chunk, ChunkRef, Codec, Key,
     replication::{PeerFlags, Referrer, RepairConfig, RepairInput, RepairLoop, RepairOutput},

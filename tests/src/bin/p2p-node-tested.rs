@@ -11,7 +11,7 @@ use p2p_tests::allocations::CountingAllocator;
 static ALLOCATOR: CountingAllocator<mimalloc::MiMalloc> = CountingAllocator::new(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
-    let code = p2p_node::front::cli::main();
+    let code = p2p_node::cli::main();
     if let Some(path) = std::env::var_os("P2P_TEST_ALLOCATED") {
         std::fs::write(path, ALLOCATOR.bytes().to_string()).expect("it can be written");
     }

@@ -192,7 +192,9 @@ fn an_unchanged_add_makes_the_copies_that_are_missing() {
 
 #[test]
 fn dropping_a_version_reuses_the_difference_to_its_successor() {
-    let cluster = Cluster::start_with(NODE, 3, |_, node| node.environment("RUST_LOG", "p2p_node_service=debug"));
+    let cluster = Cluster::start_with(NODE, 3, |_, node| {
+        node.environment("RUST_LOG", "p2p_node_cluster=debug,p2p_node_content=debug")
+    });
     let (node, work) = (&cluster[1], ScratchDir::new("reused"));
     let root = make_tree(&work, "docs");
     let mut versions = Vec::new();

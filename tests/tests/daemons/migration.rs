@@ -2,12 +2,7 @@
 
 use std::fs;
 
-use p2p_node::{
-    identity::{self, network},
-    report::KeepContent,
-    service::migrate,
-    store::Store,
-};
+use p2p_node::{content::migrate, identity, identity::network, report::KeepContent, store::Store};
 use p2p_tests::process::{
     CommandOutput, Daemon, DaemonOptions, ScratchDir, TIMEOUT, fixture::FormatFixture, text, utf8, wait::check,
     wait_until,

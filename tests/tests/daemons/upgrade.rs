@@ -2,7 +2,7 @@
 
 use std::{env, fs, path::Path};
 
-use p2p_node::{service::peer_cache, store::Store};
+use p2p_node::{cluster::peers::peer_cache, store::Store};
 use p2p_tests::process::{
     Cluster, Daemon, Program, ScratchDir, TIMEOUT,
     placement::{chunks_by_node, stored_chunks, wait_for_gc_cycle},

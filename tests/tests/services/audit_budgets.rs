@@ -15,12 +15,12 @@ use bytes::Bytes;
 use futures::future::join_all;
 use libp2p::PeerId;
 use p2p_node::{
+    cluster::names::catalogue::PublicationDraft,
     net::{
         Network, Stream,
         simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, keypair},
     },
     node::{ServiceConfig, Services},
-    service::catalogue::PublicationDraft,
     store::Store,
 };
 use p2p_protocol::{

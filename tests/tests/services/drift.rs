@@ -5,18 +5,22 @@ use std::{io::Cursor, time::Duration};
 
 use bytes::Bytes;
 use p2p_node::{
-    net::simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, keypair},
-    node::{ServiceConfig, Services},
-    service::{
-        catalogue::PublicationDraft,
+    cluster::{
+        copies::{
+            references::{IndexerCheckpoint, InlineUpdate, ReferenceTable},
+            repair::{CopyKind, TableDrift},
+            replicate::ReplicationOptions,
+        },
+        names::catalogue::PublicationDraft,
+    },
+    content::{
         ingest::ReadOptions,
         inspect::{DagCheck, ListingDiff},
-        progress::JobProgress,
-        references::{IndexerCheckpoint, InlineUpdate, ReferenceTable},
-        repair::{CopyKind, TableDrift},
-        replicate::ReplicationOptions,
     },
+    net::simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, keypair},
+    node::{ServiceConfig, Services},
     store::Store,
+    util::progress::JobProgress,
 };
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Key,

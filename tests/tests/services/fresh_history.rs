@@ -19,9 +19,9 @@ use std::{
 
 use libp2p::PeerId;
 use p2p_node::{
+    cluster::names::{catalogue::PublicationDraft, catch_up::record_log_origin},
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
-    service::{catalogue::PublicationDraft, catch_up::record_log_origin},
     store::Store,
 };
 use p2p_protocol::{

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use libp2p::PeerId;
 use p2p_node::{
+    cluster::names::catch_up::record_log_origin,
     net::{
         Network,
         simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, keypair},
     },
     node::{ServiceConfig, Services},
-    service::catch_up::record_log_origin,
     store::Store,
 };
 use p2p_protocol::{

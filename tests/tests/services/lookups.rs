@@ -3,11 +3,13 @@
 use std::{io::Cursor, time::Duration};
 
 use p2p_node::{
+    cluster::{
+        copies::{references::ReferenceTable, replicate::ReplicationOptions},
+        names::catalogue::PublicationDraft,
+    },
+    content::ingest::ReadOptions,
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, keypair},
     node::{ServiceConfig, Services},
-    service::{
-        catalogue::PublicationDraft, ingest::ReadOptions, references::ReferenceTable, replicate::ReplicationOptions,
-    },
     store::Store,
 };
 use p2p_protocol::{catalogue::ContentKind, chunker::ChunkerKind, replication::ReferenceRow};

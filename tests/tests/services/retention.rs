@@ -9,16 +9,18 @@ use std::{
 use futures::{FutureExt as _, future::BoxFuture};
 use libp2p::PeerId;
 use p2p_node::{
+    cluster::{
+        copies::{
+            repair::{RepairError, RepairService, drain::DrainOutcome, gc::GcOutcome},
+            replicate::ReplicationOptions,
+        },
+        names::catalogue::PublicationDraft,
+    },
+    content::ingest::ReadOptions,
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, expected_replica_set, keypair},
     node::{ServiceConfig, Services},
-    service::{
-        catalogue::PublicationDraft,
-        ingest::ReadOptions,
-        progress::JobProgress,
-        repair::{RepairError, RepairService, drain::DrainOutcome, gc::GcOutcome},
-        replicate::ReplicationOptions,
-    },
     store::Store,
+    util::progress::JobProgress,
 };
 use p2p_protocol::{
     Cid, Codec, Multihash,

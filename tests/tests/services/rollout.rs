@@ -5,14 +5,13 @@ use std::{collections::BTreeMap, fs, time::Duration};
 
 use libp2p::PeerId;
 use p2p_node::{
+    cluster::{
+        copies::replicate::ReplicationOptions,
+        names::{catalogue::PublicationDraft, catch_up::record_log_origin},
+    },
+    content::ingest::{AddPlan, ReadOptions},
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, keypair},
     node::{ServiceConfig, Services},
-    service::{
-        catalogue::PublicationDraft,
-        catch_up::record_log_origin,
-        ingest::{AddPlan, ReadOptions},
-        replicate::ReplicationOptions,
-    },
     store::Store,
 };
 use p2p_protocol::{

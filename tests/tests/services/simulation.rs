@@ -9,13 +9,15 @@ use std::{
 use bytes::Bytes;
 use libp2p::PeerId;
 use p2p_node::{
+    cluster::{copies::replicate::ReplicationOptions, names::catalogue::PublicationDraft},
+    content::ingest::ReadOptions,
     net::{
         Network,
         simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, expected_replica_set, keypair},
     },
     node::{ServiceConfig, Services},
-    service::{catalogue::PublicationDraft, ingest::ReadOptions, progress::JobProgress, replicate::ReplicationOptions},
     store::Store,
+    util::progress::JobProgress,
 };
 use p2p_protocol::{
     Chunk, ChunkRef, Codec, Multihash,

@@ -3,13 +3,10 @@
 use std::time::Duration;
 
 use p2p_node::{
+    cluster::{copies::references::ReferenceTable, names::catch_up::record_log_origin},
+    fs::tree::{EditableTree, TreeEdit, WholeFolder},
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
-    service::{
-        catch_up::record_log_origin,
-        references::ReferenceTable,
-        tree::{EditableTree, TreeEdit, WholeFolder},
-    },
     store::Store,
 };
 use p2p_protocol::{

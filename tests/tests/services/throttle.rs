@@ -3,10 +3,12 @@
 use std::{io::Cursor, time::Duration};
 
 use p2p_node::{
+    cluster::{copies::replicate::ReplicationOptions, names::catalogue::PublicationDraft},
+    content::ingest::ReadOptions,
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
-    service::{catalogue::PublicationDraft, ingest::ReadOptions, progress::JobProgress, replicate::ReplicationOptions},
     store::Store,
+    util::progress::JobProgress,
 };
 use p2p_protocol::{Chunk, Codec, catalogue::ContentKind, chunker::ChunkerKind};
 use tokio::{

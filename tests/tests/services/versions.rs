@@ -7,9 +7,9 @@ use bytes::Bytes;
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use libp2p::{PeerId, identity::Keypair};
 use p2p_node::{
+    cluster::{copies::replicate::ReplicationOptions, names::catalogue::PublicationDraft},
     net::{NetDriver, Network, protocol_name},
     node::{ServiceConfig, Services},
-    service::{catalogue::PublicationDraft, replicate::ReplicationOptions},
     store::Store,
 };
 use p2p_protocol::{

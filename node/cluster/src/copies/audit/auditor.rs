@@ -1,0 +1,286 @@
+//! Auditor side: finds chunks that a neighbour should hold but lacks, and verifies the chunks it claims.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
+
+use p2p_protocol::{
+    ChunkRef, Key, Multihash, PeerId,
+    audit::{AuditChallenge, CommonRange, OVERFLOWED, PROOF_BYTES},
+    reconcile::{IdBound, IdRanges as _, Initiator, ReconcileLimits, ReconcileStep},
+    replication::{AuditOutcome, EXTRA},
+    wire::audit::{AuditFrame, MAX_MESSAGE_BYTES, MAX_PROOFS},
+};
+
+use super::{AuditSession, AuditState, ViewSnapshot};
+use crate::{
+    copies::references::{RowFilter, RowSet},
+    sessions::{SessionError, unexpected_frame},
+};
+
+/// Chunks proved per audit. A peer that holds half of its claimed chunks passes only one audit in 256.
+const PROOFS_PER_AUDIT: usize = 8;
+/// Maximum number of other holders asked in turn to confirm a proof.
+const MAX_WITNESSES: usize = 3;
+/// This many "not here" answers for chunks just claimed count as a lie, if they are over half of the sample. A disk
+/// that fails so often is no more reliable than a liar.
+const ABSENT_THRESHOLD: usize = 3;
+
+/// This node has no peer view yet, or has lost the chunk in question.
+const NOT_READY: SessionError = SessionError::NotReady("this node is not ready for an audit");
+
+type PossessionProof = [u8; PROOF_BYTES];
+
+/// Result of reconciling the two chunk sets.
+enum SetDifference {
+    /// The two sides have different catalogues or ranges.
+    Incomparable,
+    /// The keys that the peer lacks, and the number of missing chunks that it reports itself.
+    Lacks(Vec<Key>, u32),
+}
+
+/// Opens a session and audits `peer`.
+pub(super) async fn compare(shared: &Arc<AuditState>, peer: PeerId) -> Result<AuditOutcome, SessionError> {
+    let view = shared.view().ok_or(NOT_READY)?;
+    let common = Arc::new(view.common_range(&shared.network.local(), &peer));
+    let mut session = shared.open(peer).await?;
+    let outcome = audit(shared, peer, &view, &common, &mut session).await?;
+    session.close().await;
+    Ok(outcome)
+}
+
+/// Opens a session and only compares the chunk sets. Returns the keys that the peer lacks and its own count of
+/// missing chunks, or `None` if the sets are incomparable.
+pub(super) async fn lacking(shared: &Arc<AuditState>, peer: PeerId) -> Result<Option<(Vec<Key>, u32)>, SessionError> {
+    let common = Arc::new(shared.view().ok_or(NOT_READY)?.common_range(&shared.network.local(), &peer));
+    let mut session = shared.open(peer).await?;
+    let difference = find_missing(shared, &common, &mut session).await?;
+    session.close().await;
+    Ok(match difference {
+        SetDifference::Incomparable => None,
+        SetDifference::Lacks(keys, missing) => Some((keys, missing)),
+    })
+}
+
+/// Asks for the peer's count of missing chunks, with a range that matches none so that nothing is compared.
+pub(super) async fn missing_count(shared: &Arc<AuditState>, peer: PeerId) -> Result<u32, SessionError> {
+    let mut session = shared.open(peer).await?;
+    let skip_all = bytes::Bytes::from_static(&[0xff, 0]);
+    let request = AuditFrame::Compare { catalogue: OVERFLOWED, range: OVERFLOWED, message: skip_all };
+    let AuditFrame::Compared { missing, .. } = session.request(&request).await? else { return Err(unexpected_frame()) };
+    session.close().await;
+    Ok(missing)
+}
+
+async fn audit(
+    shared: &Arc<AuditState>,
+    peer: PeerId,
+    view: &ViewSnapshot,
+    common: &Arc<CommonRange>,
+    session: &mut AuditSession,
+) -> Result<AuditOutcome, SessionError> {
+    match find_missing(shared, common, session).await? {
+        SetDifference::Incomparable => return Ok(AuditOutcome::Incomparable),
+        SetDifference::Lacks(keys, missing) if !keys.is_empty() => {
+            return Ok(AuditOutcome::Lacks { keys, filling: missing > 0 });
+        }
+        SetDifference::Lacks(..) => {}
+    }
+    let picked = sample_chunks(shared, common).await?;
+    if picked.is_empty() {
+        return Ok(AuditOutcome::Equal);
+    }
+    let (mut lied, absent) = verify_sample(shared, peer, view, session, &picked).await?;
+    if absent.len() >= ABSENT_THRESHOLD && absent.len() * 2 > picked.len() {
+        lied.extend(absent);
+    } else if !absent.is_empty() {
+        match find_missing(shared, common, session).await? {
+            // The peer may have deleted the chunk legitimately.
+            SetDifference::Incomparable if lied.is_empty() => return Ok(AuditOutcome::Incomparable),
+            SetDifference::Lacks(keys, missing) => {
+                let still_referenced = shared.query_range(common, RowFilter::Published, {
+                    let claimed: Vec<Key> = absent.into_iter().filter(|key| !keys.contains(key)).collect();
+                    move |set| claimed.into_iter().filter(|key| set.contains(key)).collect::<Vec<_>>()
+                });
+                lied.extend(still_referenced.await?);
+                if lied.is_empty() && !keys.is_empty() {
+                    return Ok(AuditOutcome::Lacks { keys, filling: missing > 0 });
+                }
+            }
+            SetDifference::Incomparable => {}
+        }
+    }
+    Ok(if lied.is_empty() { AuditOutcome::Equal } else { AuditOutcome::Lied(lied) })
+}
+
+/// Finds the chunks of the common range that the peer lacks, by set reconciliation.
+async fn find_missing(
+    shared: &Arc<AuditState>,
+    common: &Arc<CommonRange>,
+    session: &mut AuditSession,
+) -> Result<SetDifference, SessionError> {
+    let range = common.fingerprint();
+    let limits = ReconcileLimits { message_bytes: MAX_MESSAGE_BYTES, ..ReconcileLimits::default() };
+    let begin = move |set: &RowSet<'_>| {
+        let mut initiator = Initiator::new(limits);
+        let message = initiator.initiate(set);
+        (initiator, message)
+    };
+    let (mut initiator, mut message) = shared.query_range(common, RowFilter::Published, begin).await?;
+    loop {
+        let catalogue = shared.catalogue_fingerprint();
+        let answer = session.request(&AuditFrame::Compare { catalogue, range, message: message.into() }).await?;
+        shared.compared_bytes.fetch_add(session.take_bytes(), Ordering::Relaxed);
+        let AuditFrame::Compared { missing, message: response } = answer else { return Err(unexpected_frame()) };
+        let Some(response) = response else { return Ok(SetDifference::Incomparable) };
+        let handle = move |set: &RowSet<'_>| {
+            let step = initiator.handle(set, &response);
+            (initiator, step)
+        };
+        let (advanced, step) = shared.query_range(common, RowFilter::Published, handle).await?;
+        initiator = advanced;
+        match step? {
+            ReconcileStep::Send(next) => message = next,
+            ReconcileStep::Done => {
+                let lacking = initiator.have().to_vec();
+                // Chunks that became unreferenced during the session are ignored.
+                let still_referenced = move |set: &RowSet<'_>| -> Vec<Key> {
+                    lacking.into_iter().map(Key).filter(|key| set.contains(key)).collect()
+                };
+                return Ok(SetDifference::Lacks(
+                    shared.query_range(common, RowFilter::Published, still_referenced).await?,
+                    missing,
+                ));
+            }
+        }
+    }
+}
+
+/// Picks up to `PROOFS_PER_AUDIT` distinct random chunks of the range.
+async fn sample_chunks(shared: &Arc<AuditState>, common: &Arc<CommonRange>) -> Result<Vec<ChunkRef>, SessionError> {
+    let pick = |set: &RowSet<'_>| {
+        let count = set.count(&(IdBound::START..IdBound::End));
+        let mut indices: Vec<usize> = (0..PROOFS_PER_AUDIT.min(count)).map(|_| rand::random_range(0..count)).collect();
+        indices.sort_unstable();
+        indices.dedup();
+        indices.into_iter().filter_map(|index| set.pick(index)).collect()
+    };
+    shared.query_range(common, RowFilter::Published, pick).await
+}
+
+/// Requests proofs of `picked`. Returns the keys with a wrong proof and the keys that the peer reports absent.
+async fn verify_sample(
+    shared: &Arc<AuditState>,
+    peer: PeerId,
+    view: &ViewSnapshot,
+    session: &mut AuditSession,
+    picked: &[ChunkRef],
+) -> Result<(Vec<Key>, Vec<Key>), SessionError> {
+    let challenge = AuditChallenge { nonce: rand::random(), auditor: shared.network.local() };
+    let hashes: Vec<Multihash> = picked.iter().map(|entry| entry.cid.hash).collect();
+    let mut proofs: Vec<Option<PossessionProof>> = Vec::with_capacity(hashes.len());
+    while proofs.len() < hashes.len() {
+        proofs.extend(request_proofs(shared, session, challenge, &hashes[proofs.len()..]).await?);
+    }
+    let (mut lied, mut absent, mut unverified) = (Vec::new(), Vec::new(), Vec::new());
+    for (entry, proof) in picked.iter().zip(proofs) {
+        let Some(proof) = proof else {
+            absent.push(entry.key());
+            continue;
+        };
+        match shared.local_proof(challenge, &entry.cid.hash).await? {
+            Some(own) if own == proof => {}
+            Some(_) => lied.push(entry.key()),
+            None => unverified.push((*entry, proof)),
+        }
+    }
+    lied.extend(verify_with_witnesses(shared, peer, view, challenge, unverified).await);
+    Ok((lied, absent))
+}
+
+/// Returns the wrong proofs among chunks without a local copy. Another holder gets the same challenge; if its proof
+/// differs, the chunk is fetched. A proof that no other holder can check is accepted.
+async fn verify_with_witnesses(
+    shared: &Arc<AuditState>,
+    peer: PeerId,
+    view: &ViewSnapshot,
+    challenge: AuditChallenge,
+    mut unverified: Vec<(ChunkRef, PossessionProof)>,
+) -> Vec<Key> {
+    let mut lied = Vec::new();
+    let local = shared.network.local();
+    for round in 0..MAX_WITNESSES {
+        let mut asked: BTreeMap<PeerId, Vec<(ChunkRef, PossessionProof)>> = BTreeMap::new();
+        for (entry, proof) in std::mem::take(&mut unverified) {
+            let near = view.ranking.nearest(&entry.key(), usize::from(view.max_copies) + EXTRA);
+            let witness = near.into_iter().filter(|other| *other != peer && *other != local).nth(round);
+            if let Some(witness) = witness {
+                asked.entry(witness).or_default().push((entry, proof));
+            }
+        }
+        for (witness, claims) in asked {
+            let hashes: Vec<Multihash> = claims.iter().map(|(entry, _)| entry.cid.hash).collect();
+            let answers = async {
+                let mut session = shared.open(witness).await?;
+                let answers = request_proofs(shared, &mut session, challenge, &hashes).await?;
+                session.close().await;
+                Ok(answers)
+            };
+            let answers = shared.finish_session(witness, answers.await).await.unwrap_or_default();
+            // After a partial answer, the remaining chunks are left to the next witness.
+            let answers = answers.into_iter().chain(std::iter::repeat(None));
+            for ((entry, proof), other) in claims.into_iter().zip(answers) {
+                match other {
+                    Some(other) if other == proof => {}
+                    Some(_) => match shared.transfer.fetch(witness, entry.cid).await {
+                        Ok(Some(chunk)) if challenge.proof(chunk.bytes()) == proof => {}
+                        Ok(Some(_)) => lied.push(entry.key()),
+                        Ok(None) | Err(_) => unverified.push((entry, proof)),
+                    },
+                    None => unverified.push((entry, proof)),
+                }
+            }
+        }
+    }
+    lied
+}
+
+/// Requests proofs of `hashes`. The peer answers for a non-empty prefix.
+async fn request_proofs(
+    shared: &AuditState,
+    session: &mut AuditSession,
+    challenge: AuditChallenge,
+    hashes: &[Multihash],
+) -> Result<Vec<Option<PossessionProof>>, SessionError> {
+    let hashes = &hashes[..hashes.len().min(MAX_PROOFS)];
+    let question = AuditFrame::Prove { nonce: challenge.nonce, hashes: hashes.to_vec() };
+    let AuditFrame::Proofs(proofs) = session.request(&question).await? else { return Err(unexpected_frame()) };
+    shared.proved_bytes.fetch_add(session.take_bytes(), Ordering::Relaxed);
+    if proofs.len() > hashes.len() {
+        return Err(SessionError::Hostile("it sent more proofs than were requested".to_owned()));
+    }
+    Ok(proofs)
+}
+
+/// Verifies the peer's proofs against the local copies, with a fresh nonce for each request.
+pub(super) async fn prove(
+    shared: &Arc<AuditState>,
+    peer: PeerId,
+    entries: &[ChunkRef],
+) -> Result<Vec<bool>, SessionError> {
+    let mut session = shared.open(peer).await?;
+    let hashes: Vec<Multihash> = entries.iter().map(|entry| entry.cid.hash).collect();
+    let mut proved = Vec::with_capacity(hashes.len());
+    while proved.len() < hashes.len() {
+        let challenge = AuditChallenge { nonce: rand::random(), auditor: shared.network.local() };
+        let rest = &hashes[proved.len()..];
+        let proofs = request_proofs(shared, &mut session, challenge, rest).await?;
+        for (hash, proof) in rest.iter().zip(proofs) {
+            let own = shared.local_proof(challenge, hash).await?.ok_or(NOT_READY)?;
+            proved.push(proof == Some(own));
+        }
+    }
+    session.close().await;
+    Ok(proved)
+}

@@ -1,0 +1,246 @@
+//! The baseline of an add: the last version of the same name that holders acknowledged in enough copies.
+//!
+//! While that version is live, no machine frees its chunks and repair maintains their copies, so the next add need not
+//! ask about them. Being listed would not suffice: a local add publishes chunks that no other machine has. Disks can
+//! still lose chunks, so the nearest peers are compared as in an audit, and the baseline does not vouch for what they
+//! lack.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use p2p_protocol::{
+    ChunkRef, Cid, Codec, Key,
+    catalogue::{EntryKey, Publication},
+    manifest::ManifestForm,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    fetch::FetchJob,
+    repair::{RepairDeps, RepairService},
+    replicate::ReplicationOptions,
+};
+
+/// Key prefix of the records, followed by the network tag and the hash of the name or label.
+const RECORD_PREFIX: &[u8] = b"baseline/";
+/// Content of up to this many chunks is no baseline. Asking about all of them costs under 8 KB for three copies.
+const MIN_CHUNKS: u64 = 64;
+/// Number of nearest peers that are compared.
+const MAX_COMPARED: usize = 20;
+/// Timeout of the comparisons. Without a result there is no baseline.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout grows by a second for this many chunks, which is about what asking for each would take: 230 s for a
+/// million on five machines that share two cores. Waiting for a busy indexer is cheaper than that.
+const CHUNKS_PER_SECOND: u64 = 5_000;
+/// Delay before a comparison is repeated. Catalogues and views differ for a moment after each change.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long acknowledgements and comparisons need no further comparison, unless a peer comes or goes. Right after an
+/// add, peers that are still indexing it would seem to lack its chunks.
+const FRESH_FOR: Duration = Duration::from_secs(60);
+/// Number of damaged local chunks from which no baseline is used.
+const MAX_DAMAGED: usize = 4096;
+
+/// Finds and records baselines. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Baselines {
+    repair: RepairService,
+    /// By record key: when the copies were last checked, and the count of peer changes then. Bounded by `FRESH_FOR`.
+    checked: Arc<Mutex<HashMap<Bytes, (Instant, u64)>>>,
+}
+
+/// One add's access to its baseline.
+#[derive(Clone, Debug)]
+pub struct BaselineQuery {
+    baselines: Baselines,
+    name: Option<String>,
+    record_key: Bytes,
+    replication: ReplicationOptions,
+    /// The count of peer changes when the add began.
+    peer_changes: u64,
+}
+
+/// A live version whose chunks need not be sent again.
+#[derive(Debug)]
+pub struct Baseline {
+    deps: RepairDeps,
+    /// The version.
+    pub publication: Publication,
+    /// Acknowledged copies of each chunk, but no more than the reachable machines can hold.
+    pub copies: u8,
+    /// Chunks of any publication of which a copy is known to be missing.
+    lacking: BTreeSet<Key>,
+}
+
+impl Baselines {
+    /// Creates the service.
+    pub fn new(repair: RepairService) -> Self {
+        Self { repair, checked: Arc::default() }
+    }
+
+    /// Begins an add under `name`. Without a name, the baseline is the last add with the same `label`.
+    pub fn query(&self, name: Option<&str>, label: &str, replication: ReplicationOptions) -> BaselineQuery {
+        let deps = self.repair.deps();
+        // A name has no slash.
+        let slot = blake3::hash(name.map_or_else(|| format!("/{label}"), str::to_owned).as_bytes());
+        let record_key =
+            [RECORD_PREFIX, &deps.catalogue.ledger().network_tag(), &slot.as_bytes()[..16]].concat().into();
+        let peer_changes = *deps.locate.changes().borrow();
+        BaselineQuery { baselines: self.clone(), name: name.map(str::to_owned), record_key, replication, peer_changes }
+    }
+
+    /// Returns the checks that are still fresh.
+    fn fresh_checks(&self) -> MutexGuard<'_, HashMap<Bytes, (Instant, u64)>> {
+        let peer_changes = *self.repair.deps().locate.changes().borrow();
+        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        checked.retain(|_, (at, changes)| *changes == peer_changes && at.elapsed() < FRESH_FOR);
+        checked
+    }
+}
+
+impl BaselineQuery {
+    /// Returns the form of the entry's manifest, if its current version already has the DAG `root`.
+    pub fn published_form(&self, root: Cid) -> Option<ManifestForm> {
+        let (catalogue, local) = (&self.deps().catalogue, self.deps().locate.local());
+        // An encrypted root is published as raw.
+        [root, Cid { codec: Codec::Raw, ..root }].into_iter().find_map(|root| {
+            let key = self.name.as_ref().map_or(EntryKey::unnamed(&local, &root), |name| EntryKey::named(&local, name));
+            let current = catalogue.current(&local, &key).filter(|current| current.root == root && !current.removed)?;
+            Some(current.listing.manifest()?.0)
+        })
+    }
+
+    /// Returns the baseline, if there is one that has the copies which this add waits for.
+    pub async fn find(&self) -> Option<Baseline> {
+        let deps = self.deps();
+        let record = deps.store.record(&self.record_key).ok()?.filter(|_| !self.replication.local)?;
+        let (&[copies], rest) = record.split_first_chunk()?;
+        let (entry, rest) = rest.split_first_chunk()?;
+        // A data directory from a backup does not know that the version was removed since.
+        if deps.locate.reachable() > 0 && !deps.catalogue.ledger().has_compared(COMPARE_TIMEOUT).await {
+            return None;
+        }
+        let version = u64::from_be_bytes(*rest.first_chunk()?);
+        let publication = deps.catalogue.version(&deps.locate.local(), &EntryKey(*entry), version)?;
+        let is_recorded = encode_record(&publication, copies).is_some_and(|expected| expected == record);
+        let suffices = publication.replicas >= self.replication.wanted && self.is_enough(copies);
+        // No comparison reveals a chunk whose holders are all away, or whose only holder is this node.
+        let may_be_lost = deps.locate.missing().len() >= usize::from(copies)
+            || copies.min(self.available()) <= 1 && self.baselines.repair.health().missing > 0;
+        if !is_recorded || !suffices || may_be_lost || self.available() == 0 {
+            return None;
+        }
+        let lacking = self.find_lacking(&publication).await?;
+        Some(Baseline { deps: deps.clone(), publication, copies: copies.min(self.available()), lacking })
+    }
+
+    /// Makes the add's publication the next baseline, if each chunk was acknowledged in enough `copies`.
+    pub async fn record(&self, publication: &Publication, copies: u8) {
+        let qualifies = !self.replication.local && publication.chunks > MIN_CHUNKS && self.is_enough(copies);
+        let Some(record) = encode_record(publication, copies).filter(|_| qualifies) else { return };
+        let (store, key) = (&self.deps().store, self.record_key.clone());
+        self.baselines.fresh_checks().entry(key.clone()).or_insert((Instant::now(), self.peer_changes));
+        if store.record(&key).ok().flatten().as_ref() != Some(&record)
+            && let Err(error) = store.put_record(key, record).await
+        {
+            tracing::debug!(%error, "cannot record a baseline");
+        }
+    }
+
+    /// Returns the chunks that have lost a copy, or `None` if that cannot be determined.
+    async fn find_lacking(&self, publication: &Publication) -> Option<BTreeSet<Key>> {
+        let damaged =
+            self.deps().store.damaged(None, MAX_DAMAGED).ok().filter(|damaged| damaged.len() < MAX_DAMAGED)?;
+        let mut lacking: BTreeSet<Key> = damaged.iter().map(ChunkRef::key).collect();
+        if !self.baselines.fresh_checks().contains_key(&self.record_key) {
+            let limit = COMPARE_TIMEOUT + Duration::from_secs(publication.chunks / CHUNKS_PER_SECOND);
+            let Ok(compared) = timeout(limit, self.compare(publication)).await else {
+                let indexed = self.baselines.repair.has_indexed(publication);
+                tracing::info!(
+                    chunks = publication.chunks,
+                    indexed,
+                    "cannot confirm the last version's copies in time; this add checks every chunk"
+                );
+                return None;
+            };
+            lacking.extend(compared?);
+        }
+        Some(lacking)
+    }
+
+    /// Returns the chunks that the nearest peers lack. Repeats comparisons until they are conclusive.
+    async fn compare(&self, publication: &Publication) -> Option<Vec<Key>> {
+        let RepairDeps { locate, audit, .. } = self.deps();
+        let nearest = locate.ranked_cached(&Key::from(&locate.local()), MAX_COMPARED);
+        let peers = nearest.iter().copied().filter(|peer| *peer != locate.local());
+        // A node that stores nothing has no rows to compare, so it relies on the peers' own counts.
+        if !nearest.contains(&locate.local()) {
+            let counts = join_all(peers.map(|peer| audit.missing_count(peer))).await;
+            return counts.iter().all(|count| *count == Some(0)).then(Vec::new);
+        }
+        let compare = |peer| async move {
+            loop {
+                if self.baselines.repair.has_indexed(publication)
+                    && let Some((keys, _)) = audit.lacking(peer).await
+                {
+                    return keys;
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        Some(join_all(peers.map(compare)).await.concat())
+    }
+
+    /// Returns how many of the wanted copies the reachable machines can hold.
+    fn available(&self) -> u8 {
+        self.deps().locate.ranked_cached(&Key([0; 32]), self.replication.wanted.into()).len() as u8
+    }
+
+    fn is_enough(&self, copies: u8) -> bool {
+        copies >= self.available().min(self.replication.wait.unwrap_or(u8::MAX)).max(1)
+    }
+
+    fn deps(&self) -> &RepairDeps {
+        self.baselines.repair.deps()
+    }
+}
+
+impl Baseline {
+    /// Returns the form of its manifest, if it has one.
+    pub fn form(&self) -> Option<ManifestForm> {
+        Some(self.publication.listing.manifest()?.0)
+    }
+
+    /// Returns whether no copy is known to be missing.
+    pub fn is_whole(&self) -> bool {
+        self.lacking.is_empty()
+    }
+
+    /// Returns whether a copy of `chunk` is known to be missing.
+    pub fn lacks(&self, chunk: &ChunkRef) -> bool {
+        !self.is_whole() && self.lacking.contains(&chunk.key())
+    }
+
+    /// Returns whether the catalogue still has this version.
+    pub fn is_live(&self) -> bool {
+        let own = &self.publication;
+        self.deps.catalogue.version(&own.publisher, &own.key(), own.version).as_ref() == Some(own)
+    }
+
+    /// Starts reading the version's manifest.
+    pub fn fetch(&self) -> FetchJob {
+        self.deps.fetch.begin(self.publication.root, Vec::new(), self.publication.replicas)
+    }
+}
+
+/// Encodes the copies, the entry key, the version and the manifest's root. A removal has no record.
+fn encode_record(publication: &Publication, copies: u8) -> Option<Bytes> {
+    let (_, manifest) = publication.listing.manifest().filter(|_| !publication.removed)?;
+    Some(
+        [&[copies][..], &publication.key().0, &publication.version.to_be_bytes(), &manifest.to_bytes()].concat().into(),
+    )
+}

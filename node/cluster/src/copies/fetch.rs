@@ -1,0 +1,400 @@
+//! Fetches chunks from the local store, or else from several holders in parallel.
+//!
+//! [`p2p_protocol::fetch`] makes the decisions; [`mod@driver`] connects it to the services. One driver task serves all
+//! requests of a reader, so that it can balance them across peers. The task starts at the first local miss and ends
+//! with the last clone of its job.
+
+mod driver;
+mod manifest_diff;
+mod node_cache;
+mod prefetch;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    future::ready,
+    ops::Range,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use p2p_node_net::Network;
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
+use p2p_protocol::{
+    Chunk, ChunkRef, Cid, Codec, Multihash, PeerId,
+    dag::DagNode,
+    seal::{ContentKey, OVERHEAD_BYTES},
+};
+use tokio::{sync::Mutex, time::Instant};
+
+pub use self::prefetch::ManifestPrefetcher;
+use self::{
+    driver::{FetchPeers, FetchQueue, PeerFetchError, driver},
+    node_cache::NodeCache,
+};
+use super::{
+    locate::LocateService,
+    transfer::{TransferError, TransferService},
+};
+
+/// How long a DHT provider lookup is cached. A reader's requests run out of holders in bursts.
+const PROVIDERS_TTL: Duration = Duration::from_secs(10);
+/// Timeout of a DHT provider lookup.
+const PROVIDERS_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Failure to fetch a chunk.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum FetchError {
+    /// No reachable peer has the chunk.
+    #[error("no reachable machine has {cid} (asked {asked})")]
+    NotFound {
+        /// The chunk.
+        cid: Cid,
+        /// How many peers were asked.
+        asked: usize,
+    },
+    /// The local store failed, and no peer has the chunk.
+    #[error("{0}")]
+    Store(String),
+    /// The local store failed because its disk is full, and no peer has the chunk.
+    #[error("{0}")]
+    NoSpace(String),
+    /// The chunk could not be decrypted.
+    #[error("{0} does not decrypt with this key")]
+    WrongKey(Cid),
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopped,
+}
+
+impl From<StoreError> for FetchError {
+    fn from(why: StoreError) -> Self {
+        let text = why.to_string();
+        if matches!(why, StoreError::NoSpace { .. }) { Self::NoSpace(text) } else { Self::Store(text) }
+    }
+}
+
+/// A source of verified chunks, such as a [`FetchJob`] or a map in a test.
+pub trait ChunkSource: Clone + Send + Sync + 'static {
+    /// Returns a verified chunk and the peer that supplied it. `bytes` is a size hint. Cancel-safe.
+    fn chunk(&self, cid: Cid, bytes: u64) -> impl Future<Output = Result<(Chunk, PeerId), FetchError>> + Send;
+
+    /// Returns a chunk without decrypting it, so that the caller can decrypt on a blocking thread.
+    fn sealed(
+        &self,
+        cid: Cid,
+        bytes: u64,
+    ) -> impl Future<Output = Result<(MaybeSealedChunk, PeerId), FetchError>> + Send {
+        async move { self.chunk(cid, bytes).await.map(|(chunk, from)| (MaybeSealedChunk { cid, chunk, key: None }, from)) }
+    }
+
+    /// Returns the verified `range` of a chunk of `length` bytes, if that is cheaper than reading the whole chunk.
+    fn read_range(&self, _cid: Cid, _length: u64, _range: Range<usize>) -> impl Future<Output = Option<Bytes>> + Send {
+        ready(None)
+    }
+
+    /// Returns whether `bytes` are the content of `cid`. Blocks.
+    fn matches(&self, cid: Cid, bytes: Vec<u8>) -> bool {
+        Chunk::verify(cid, bytes).is_ok()
+    }
+
+    /// Maps the CID in a link to the CID under which holders store the chunk.
+    fn stored_cid(&self, cid: Cid) -> Cid {
+        cid
+    }
+
+    /// Returns whether the source decrypts chunks, whose CIDs then do not match their bytes.
+    fn decrypts(&self) -> bool {
+        false
+    }
+
+    /// Returns the node for `cid` if it is still [cached](Self::cache_node).
+    fn cached_node(&self, _cid: &Cid) -> Option<DecodedChunk> {
+        None
+    }
+
+    /// Caches a decoded node for later reads, if the source has a cache.
+    fn cache_node(&self, _decoded: &DecodedChunk) {}
+}
+
+/// A chunk with its decoded DAG node.
+#[derive(Clone, Debug)]
+pub struct DecodedChunk {
+    /// The verified chunk.
+    pub chunk: Chunk,
+    /// The peer that supplied it.
+    pub from: PeerId,
+    /// The decoded node.
+    pub node: Arc<DagNode>,
+}
+
+/// A verified chunk that may have to be decrypted before it is read.
+#[derive(Debug)]
+pub struct MaybeSealedChunk {
+    cid: Cid,
+    chunk: Chunk,
+    key: Option<ContentKey>,
+}
+
+impl MaybeSealedChunk {
+    /// Returns the plaintext length.
+    pub fn content_bytes(&self) -> u64 {
+        let overhead = if self.key.is_some() { OVERHEAD_BYTES } else { 0 };
+        self.chunk.len().saturating_sub(overhead) as u64
+    }
+
+    /// Returns the plaintext chunk. Blocks if it is encrypted.
+    ///
+    /// # Errors
+    /// [`FetchError::WrongKey`].
+    pub fn open(self) -> Result<Chunk, FetchError> {
+        let Some(key) = self.key else { return Ok(self.chunk) };
+        key.open(self.cid, self.chunk).map_err(|_| FetchError::WrongKey(self.cid))
+    }
+}
+
+/// Fetches chunks from the local store and from peers. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct FetchService {
+    network: Network,
+    store: Store,
+    locate: LocateService,
+    transfer: TransferService,
+    workers: TaskGroup,
+    node_cache: Arc<NodeCache>,
+    /// Whether fetches are background work that no user waits for.
+    background: bool,
+}
+
+/// One reader's fetches for a root and its publishers. Cheap to clone; the driver task ends with the last clone.
+#[derive(Clone, Debug)]
+pub struct FetchJob {
+    inner: Arc<FetchJobInner>,
+    /// The decryption key and the pool on which decryption runs.
+    key: Option<(ContentKey, BlockingPool)>,
+}
+
+/// State shared by the clones of a `FetchJob`.
+#[derive(Debug)]
+struct FetchJobInner {
+    fetch: FetchService,
+    root: Cid,
+    publishers: Vec<PeerId>,
+    replicas: u8,
+    /// Request queue of the driver, once that has started.
+    queue: OnceLock<FetchQueue>,
+}
+
+impl FetchJobInner {
+    /// Returns the queue of chunks to fetch from peers. Starts the driver task on first use.
+    fn queue(&self) -> &FetchQueue {
+        self.queue.get_or_init(|| {
+            let (fetch, publishers) = (self.fetch.clone(), self.publishers.clone());
+            let deps = FetchDeps { fetch, root: self.root, publishers, providers: Mutex::new(None) };
+            let (queue, serving) = driver(Arc::new(deps), self.replicas);
+            drop(self.fetch.workers.task(serving));
+            queue
+        })
+    }
+}
+
+impl FetchService {
+    /// Creates the service. Its tasks run in the group `workers`.
+    pub fn new(
+        network: Network,
+        store: Store,
+        locate: LocateService,
+        transfer: TransferService,
+        workers: TaskGroup,
+    ) -> Self {
+        Self { network, store, locate, transfer, workers, node_cache: Arc::default(), background: false }
+    }
+
+    /// Returns a handle for background work, whose fetches do not activate the background throttle.
+    #[must_use]
+    pub fn for_background(&self) -> Self {
+        Self { background: true, ..self.clone() }
+    }
+
+    /// Starts a read of `root`. The `replicas` nearest peers are asked first; `publishers` are a fallback.
+    pub fn begin(&self, root: Cid, publishers: Vec<PeerId>, replicas: u8) -> FetchJob {
+        let inner = FetchJobInner { fetch: self.clone(), root, publishers, replicas, queue: OnceLock::new() };
+        FetchJob { inner: Arc::new(inner), key: None }
+    }
+}
+
+impl FetchJob {
+    /// Makes this job decrypt the chunks that it returns as a `ChunkSource`.
+    #[must_use]
+    pub fn with_key(self, key: ContentKey, blocking: BlockingPool) -> Self {
+        Self { key: Some((key, blocking)), ..self }
+    }
+
+    /// Returns a verified chunk and the peer that supplied it (this node for a local read). Callers must bound their
+    /// concurrency. Cancel-safe.
+    pub async fn chunk(&self, cid: Cid) -> Result<(Chunk, PeerId), FetchError> {
+        self.sized_chunk(cid, 256 * 1024).await
+    }
+
+    /// Fetches the chunk of a manifest entry, or a chunk of the manifest itself.
+    pub async fn entry_chunk(&self, entry: ChunkRef) -> Result<Chunk, FetchError> {
+        self.sized_chunk(entry.cid, entry.length.into()).await.map(|(chunk, _)| chunk)
+    }
+
+    /// Like [`chunk`](Self::chunk), with a size hint that is charged to the peer's window.
+    pub async fn sized_chunk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
+        let FetchService { network, store, transfer, background, .. } = &self.inner.fetch;
+        if !background {
+            transfer.throttle().record_activity();
+        }
+        let failure = match store.get(&cid.hash).await {
+            Ok(Some(chunk)) => match with_cid(cid, chunk) {
+                Some(chunk) => return Ok((chunk, network.local())),
+                None => None,
+            },
+            Ok(None) => None,
+            Err(why) => {
+                tracing::warn!("cannot read {cid} from the local store, trying other machines: {why}");
+                Some(why.into())
+            }
+        };
+        match self.inner.queue().request(cid, bytes).await {
+            Err(FetchError::NotFound { .. }) if failure.is_some() => Err(failure.unwrap_or(FetchError::Stopped)),
+            answer => answer,
+        }
+    }
+}
+
+impl ChunkSource for FetchJob {
+    async fn chunk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
+        let (sealed, from) = self.sealed(cid, bytes).await?;
+        let opened = match &self.key {
+            Some((_, blocking)) => blocking.run(move || sealed.open()).await.map_err(|_| FetchError::Stopped)?,
+            None => sealed.open(),
+        };
+        Ok((opened?, from))
+    }
+
+    async fn sealed(&self, cid: Cid, bytes: u64) -> Result<(MaybeSealedChunk, PeerId), FetchError> {
+        let key = self.key.as_ref().map(|(key, _)| key.clone());
+        let overhead = if self.decrypts() { OVERHEAD_BYTES as u64 } else { 0 };
+        let (chunk, from) = self.sized_chunk(self.stored_cid(cid), bytes.saturating_add(overhead)).await?;
+        Ok((MaybeSealedChunk { cid, chunk, key }, from))
+    }
+
+    async fn read_range(&self, cid: Cid, length: u64, range: Range<usize>) -> Option<Bytes> {
+        // Encrypted chunks can only be decrypted whole. Errors are dropped, because the fallback to a full read reports
+        // them.
+        if self.decrypts() { None } else { self.inner.fetch.store.get_range(&cid.hash, length, range).await.ok()? }
+    }
+
+    fn matches(&self, cid: Cid, bytes: Vec<u8>) -> bool {
+        match &self.key {
+            // Encryption is deterministic: the same bytes and key produce the same chunk.
+            Some((key, _)) => key.seal(cid.codec, &bytes).is_some_and(|(made, _)| made == cid),
+            None => Chunk::verify(cid, bytes).is_ok(),
+        }
+    }
+
+    fn stored_cid(&self, cid: Cid) -> Cid {
+        if self.decrypts() { Cid { codec: Codec::Raw, ..cid } } else { cid }
+    }
+
+    fn decrypts(&self) -> bool {
+        self.key.is_some()
+    }
+
+    fn cached_node(&self, cid: &Cid) -> Option<DecodedChunk> {
+        let FetchService { store, node_cache: cache, .. } = &self.inner.fetch;
+        // Decrypted nodes are not cached, so plaintext does not outlive the read.
+        if self.decrypts() { None } else { cache.get(cid, store) }
+    }
+
+    fn cache_node(&self, decoded: &DecodedChunk) {
+        let FetchService { network, node_cache: cache, .. } = &self.inner.fetch;
+        if !self.decrypts() && decoded.from == network.local() {
+            cache.insert(decoded);
+        }
+    }
+}
+
+/// Returns the chunk under the requested CID. The same bytes may have been stored under another codec.
+fn with_cid(cid: Cid, chunk: Chunk) -> Option<Chunk> {
+    if *chunk.cid() == cid { Some(chunk) } else { Chunk::verify(cid, chunk.into_bytes()).ok() }
+}
+
+/// The services through which a driver reaches peers.
+struct FetchDeps {
+    fetch: FetchService,
+    root: Cid,
+    publishers: Vec<PeerId>,
+    /// Time and result of the last DHT provider lookup for the root.
+    providers: Mutex<Option<(Instant, Vec<PeerId>)>>,
+}
+
+impl FetchDeps {
+    /// Returns the first `limit` peers, excluding this node.
+    fn without_local(&self, mut peers: Vec<PeerId>, limit: usize) -> Vec<PeerId> {
+        peers.retain(|peer| *peer != self.fetch.network.local());
+        peers.truncate(limit);
+        peers
+    }
+
+    async fn providers(&self) -> Vec<PeerId> {
+        let mut cache = self.providers.lock().await;
+        if let Some((at, providers)) = &*cache
+            && at.elapsed() < PROVIDERS_TTL
+        {
+            return providers.clone();
+        }
+        let lookup = self.fetch.network.providers(self.root.hash.to_bytes().to_vec());
+        let providers = match tokio::time::timeout(PROVIDERS_TIMEOUT, lookup).await {
+            Ok(Ok(providers)) => providers,
+            Ok(Err(why)) => {
+                tracing::debug!("no providers of {}: {why}", self.root);
+                Vec::new()
+            }
+            Err(_) => Vec::new(),
+        };
+        *cache = Some((Instant::now(), providers.clone()));
+        providers
+    }
+}
+
+impl FetchPeers for FetchDeps {
+    async fn ranked(&self, hash: Multihash, limit: usize) -> Vec<PeerId> {
+        // The list may include this node, so one extra peer is requested.
+        let ranked = self.fetch.locate.first_sources(&hash, limit.saturating_add(1)).await;
+        self.without_local(ranked, limit)
+    }
+
+    fn nearest(&self, hash: &Multihash, limit: usize) -> Option<Vec<PeerId>> {
+        let nearest = self.fetch.locate.try_sources(hash, limit.saturating_add(1))?;
+        Some(self.without_local(nearest, limit))
+    }
+
+    async fn fallbacks(&self, hash: Multihash) -> Vec<PeerId> {
+        // Peers may still be undiscovered just after startup, so a miss on all known peers proves nothing.
+        self.fetch.locate.discovered().await;
+        let mut others = self.publishers.clone();
+        others.extend(self.providers().await);
+        // More peers may have connected since the first lookup.
+        others.extend(self.fetch.locate.sources(&hash, usize::MAX).await);
+        others.retain(|peer| *peer != self.fetch.network.local());
+        others
+    }
+
+    async fn ask(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, PeerFetchError> {
+        match self.fetch.transfer.fetch_all(peer, cids).await {
+            Ok(chunks) => Ok(chunks),
+            // The session has already banned the peer.
+            Err(TransferError::Violation { .. }) => Err(PeerFetchError::Violation),
+            Err(why) => {
+                tracing::debug!("fetching chunks of {} from {peer} failed: {why}", self.root);
+                Err(PeerFetchError::Failed)
+            }
+        }
+    }
+}

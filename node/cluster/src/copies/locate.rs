@@ -1,0 +1,510 @@
+//! Tracks storing peers and ranks them by distance to a key.
+//!
+//! [`p2p_protocol::locate::LocateTable`] holds the peers and the greeter schedules greetings; this module performs
+//! them. If the network is too large to know every peer, one lookup per region (`p2p_protocol::placement`) finds the
+//! relevant peers, which are dialled and greeted before ranking.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use p2p_node_net::{Network, PeerInfo, PeerTable};
+use p2p_node_util::{
+    runner::{self, StateMachineIo, now},
+    worker::{TaskGroup, WorkerHandle},
+};
+use p2p_protocol::{
+    Key, Label, Multihash, PeerId,
+    locate::{
+        LocateTable,
+        greeter::{GreetRequest, Greeter, GreeterInput},
+    },
+    replication::PeerFlags,
+    wire::version::PREFIX_TREES,
+};
+use tokio::{
+    sync::{mpsc, watch},
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use super::transfer::{Greeting, TransferService};
+
+/// Maximum wait for the first discovery round.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// At startup, online peers appear in quick succession. After this long without a new peer, the rest are assumed
+/// offline (a guess: several round trips on most links).
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
+/// Timeout of a lookup, and separately of greeting its results. After it the known peers are ranked.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between checks of whether the local store has become full or has space again.
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Concurrent dials to the peers from one lookup.
+const CONCURRENT_DIALS: usize = 8;
+/// Maximum buffered greetings from peers whose network is not known yet. Equals the number of concurrent handshakes.
+const MAX_EARLY_GREETINGS: usize = 128;
+/// Lifetime of a buffered greeting; longer than a handshake takes.
+const EARLY_GREETING_TTL: Duration = Duration::from_secs(10);
+/// Number of peers' abilities at which those of disconnected peers are forgotten: four times the most members.
+const MAX_ABILITIES: usize = 4096;
+
+/// What a peer offered in its last greeting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PeerAbilities {
+    pub(crate) storing: bool,
+    pub(crate) prefix_trees: bool,
+}
+
+/// The abilities of the peers that greeted in this run or an earlier one.
+pub(crate) type AbilitiesByPeer = BTreeMap<PeerId, PeerAbilities>;
+
+/// Finds the storing peers nearest to a chunk. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct LocateService {
+    shared: Arc<LocateInner>,
+    settled: watch::Receiver<bool>,
+    changes: watch::Receiver<u64>,
+}
+
+#[derive(Debug)]
+struct LocateInner {
+    network: Network,
+    transfer: TransferService,
+    started: Instant,
+    table: Mutex<LocateTable>,
+    /// Labels from earlier runs, for peers that have not been greeted in this one.
+    remembered_labels: OnceLock<BTreeMap<PeerId, Label>>,
+    /// Serialises lookups, because most chunks of a burst need the same few regions.
+    lookup_lock: tokio::sync::Mutex<()>,
+    changes: watch::Sender<u64>,
+    /// Locked after `table` where both are needed.
+    abilities: watch::Sender<AbilitiesByPeer>,
+    /// Whether peers that cannot read prefix trees count as draining. Accessed under the lock of `table`.
+    requires_trees: AtomicBool,
+}
+
+impl LocateInner {
+    fn table(&self) -> MutexGuard<'_, LocateTable> {
+        // Nothing under this lock panics.
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn notify_if(&self, changed: bool) {
+        if changed {
+            self.changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Records a peer's greeting, received on the connection with this `epoch`.
+    fn record_greeting(&self, peer: PeerId, epoch: u64, greeting: Greeting) {
+        let connected = self.network.peers().borrow().peers.get(&peer).is_some_and(|row| row.connected);
+        let Greeting { hello, storing, full, draining, label, .. } = greeting;
+        let abilities = PeerAbilities { storing, prefix_trees: hello.features & PREFIX_TREES != 0 };
+        let mut table = self.table();
+        self.abilities.send_if_modified(|known| {
+            if known.len() >= MAX_ABILITIES && !known.contains_key(&peer) {
+                known.retain(|other, _| table.is_connected(other));
+            }
+            known.insert(peer, abilities) != Some(abilities)
+        });
+        let outdated = !abilities.prefix_trees && self.requires_trees.load(Ordering::Relaxed);
+        let reported = PeerFlags { storing, full, draining: draining || outdated };
+        let changed = table.on_greeting(now(), (peer, label), epoch, connected, reported);
+        drop(table);
+        self.notify_if(changed);
+    }
+
+    /// Returns the connection epoch of a peer that advertises this network's transfer protocol. Unsolicited greetings
+    /// from other peers are not trusted.
+    fn epoch(&self, peer: &PeerId) -> Option<u64> {
+        let (table, protocol) = (self.network.peers(), self.transfer.protocol());
+        let table = table.borrow();
+        let is_usable = |row: &&Arc<PeerInfo>| row.connected && protocol.is_supported_by(&row.protocols);
+        table.peers.get(peer).filter(is_usable).map(|row| row.epoch)
+    }
+
+    /// Returns the connected peers that support the transfer protocol.
+    fn connected_peers(&self) -> Vec<PeerId> {
+        let (table, protocol) = (self.network.peers(), self.transfer.protocol());
+        let table = table.borrow();
+        let connected = table.peers.iter().filter(|(_, row)| row.connected && protocol.is_supported_by(&row.protocols));
+        connected.map(|(peer, _)| *peer).collect()
+    }
+
+    /// Ensures that the peers nearest to `hash` are known, with one lookup per region.
+    async fn look_up(&self, hash: &Multihash) {
+        let key = Key::from(hash);
+        if self.table().covers(now(), &key) {
+            return;
+        }
+        let _guard = self.lookup_lock.lock().await;
+        if self.table().covers(now(), &key) {
+            return;
+        }
+        let answer = match timeout(LOOKUP_TIMEOUT, self.network.closest_peers(hash.to_bytes().to_vec())).await {
+            Ok(Ok(answer)) => answer,
+            _ => Vec::new(),
+        };
+        let dials =
+            futures::stream::iter(&answer).for_each_concurrent(CONCURRENT_DIALS, |peer| self.dial_and_greet(*peer));
+        // Peers that connect late are still greeted by the worker that watches the peer table.
+        let _ = timeout(LOOKUP_TIMEOUT, dials).await;
+        self.table().on_lookup(now(), &key, &answer);
+    }
+
+    /// Dials and greets a peer, unless it is already greeted and connected.
+    async fn dial_and_greet(&self, peer: PeerId) {
+        if peer == self.network.local() || self.table().is_connected(&peer) {
+            return;
+        }
+        if self.network.dial_peer(peer).await.is_err() {
+            return;
+        }
+        let epoch = |table: &PeerTable| table.peers.get(&peer).filter(|row| row.connected).map(|row| row.epoch);
+        let mut table = self.network.peers();
+        let epoch = match table.wait_for(|table| epoch(table).is_some()).await {
+            Ok(table) => epoch(&table),
+            Err(_) => None,
+        };
+        if let (Some(epoch), Ok(greeting)) = (epoch, self.transfer.greeting(peer).await) {
+            self.record_greeting(peer, epoch, greeting);
+        }
+    }
+}
+
+/// Performs the greeter's I/O: watches the peer table and runs greetings.
+struct GreeterDriver {
+    shared: Arc<LocateInner>,
+    peers: watch::Receiver<Arc<PeerTable>>,
+    incoming: mpsc::Receiver<(PeerId, Greeting)>,
+    /// The latest greeting, with its arrival time, of each peer whose network is not known yet.
+    early: Vec<(Instant, PeerId, Greeting)>,
+    /// Pending inputs for the greeter, bounded by the number of early greetings.
+    inputs: VecDeque<GreeterInput>,
+    /// Greetings in flight, bounded by the greeter.
+    running: FuturesUnordered<BoxFuture<'static, GreeterInput>>,
+    settled: watch::Sender<bool>,
+    worker: WorkerHandle,
+}
+
+impl GreeterDriver {
+    /// Handles an unsolicited greeting. It supersedes any buffered greeting from that peer.
+    fn on_greeting(&mut self, peer: PeerId, greeting: Greeting) {
+        self.forget_early(&peer);
+        if let Some(epoch) = self.shared.epoch(&peer) {
+            self.shared.record_greeting(peer, epoch, greeting);
+            self.inputs.push_back(GreeterInput::Received { peer, epoch });
+        } else if self.early.len() < MAX_EARLY_GREETINGS {
+            // If the buffer is full, the greeter contacts the peer shortly afterwards.
+            self.early.push((Instant::now(), peer, greeting));
+        }
+    }
+
+    /// Drops a peer's buffered greeting, because a newer one has arrived.
+    fn forget_early(&mut self, peer: &PeerId) {
+        self.early.retain(|(_, other, _)| other != peer);
+    }
+
+    /// Applies the current peer table and returns it as an input for the greeter.
+    fn on_peers_changed(&mut self) -> GreeterInput {
+        self.early.retain(|(reported, _, _)| reported.elapsed() < EARLY_GREETING_TTL);
+        let known = |(_, peer, _): &mut (Instant, PeerId, Greeting)| self.shared.epoch(peer).is_some();
+        let known: Vec<_> = self.early.extract_if(.., known).collect();
+        // These inputs are queued, so the greeter first receives the table that lists the peers as connected.
+        known.into_iter().for_each(|(_, peer, greeting)| self.on_greeting(peer, greeting));
+        let table = self.peers.borrow_and_update().clone();
+        let is_connected = |peer: &PeerId| table.peers.get(peer).is_some_and(|row| row.connected);
+        let changed = self.shared.table().update_connected(now(), is_connected);
+        self.shared.notify_if(changed);
+        let protocol = self.shared.transfer.protocol();
+        let connected = table.peers.iter().filter(|(_, row)| row.connected && protocol.is_supported_by(&row.protocols));
+        GreeterInput::Peers {
+            connected: connected.map(|(peer, row)| (*peer, row.epoch)).collect(),
+            discovered: table.discovered,
+        }
+    }
+}
+
+impl StateMachineIo<Greeter> for GreeterDriver {
+    fn execute(&mut self, GreetRequest { peer, epoch, refresh }: GreetRequest) {
+        let shared = self.shared.clone();
+        let greeting = async move {
+            let reported =
+                if refresh { shared.transfer.refresh(peer).await } else { shared.transfer.greeting(peer).await };
+            match reported {
+                Ok(greeting) => {
+                    shared.record_greeting(peer, epoch, greeting);
+                    GreeterInput::Greeted { peer, epoch }
+                }
+                Err(error) => {
+                    tracing::debug!(%peer, %error, "a peer could not be greeted");
+                    GreeterInput::Failed { peer, epoch }
+                }
+            }
+        };
+        self.running.push(greeting.boxed());
+    }
+
+    async fn next_input(&mut self) -> Option<GreeterInput> {
+        loop {
+            if let Some(input) = self.inputs.pop_front() {
+                return Some(input);
+            }
+            tokio::select! {
+                changed = self.peers.changed() => return changed.is_ok().then(|| self.on_peers_changed()),
+                Some(answer) = self.running.next() => {
+                    // The request was sent after the peer was identified, so its reply is newer than any buffered
+                    // greeting.
+                    if let GreeterInput::Greeted { peer, .. } = &answer {
+                        self.forget_early(&peer.clone());
+                    }
+                    return Some(answer);
+                }
+                Some((peer, greeting)) = self.incoming.recv() => self.on_greeting(peer, greeting),
+            }
+        }
+    }
+
+    fn on_idle(&mut self, machine: &Greeter) {
+        self.settled.send_if_modified(|settled| std::mem::replace(settled, machine.is_settled()) != *settled);
+        let (connected, greeted) = machine.counts();
+        if connected == greeted {
+            self.worker.idle();
+        } else {
+            self.worker.working(greeted as u64, Some(connected as u64));
+        }
+    }
+}
+
+/// Sends this node's greeting to its peers whenever it changes.
+async fn announce_changes(shared: Arc<LocateInner>, _worker: WorkerHandle) {
+    let transfer = &shared.transfer;
+    let mut announced = None;
+    loop {
+        let reported = Some(transfer.greeting_revision());
+        if announced != reported {
+            transfer.announce(shared.connected_peers()).await;
+            announced = reported;
+        }
+        // Announcements are limited to one per second, however often the state changes.
+        let changed = async { tokio::join!(transfer.presence_changed(), sleep(Duration::from_secs(1))) };
+        let _ = timeout(FULL_CHECK_INTERVAL, changed).await;
+    }
+}
+
+impl LocateService {
+    /// Starts watching the peer table and greets each peer that supports the transfer protocol.
+    pub fn start(network: Network, transfer: TransferService, storing: bool, workers: &TaskGroup) -> Self {
+        let (settled, settled_seen) = watch::channel(false);
+        let (changes, changes_seen) = watch::channel(0);
+        let mut peers = network.peers();
+        peers.mark_changed();
+        let table = Mutex::new(LocateTable::new(network.local(), storing));
+        let (started, lookup_lock) = (Instant::now(), tokio::sync::Mutex::default());
+        let incoming = transfer.subscribe_greetings();
+        let shared = Arc::new(LocateInner {
+            network,
+            transfer,
+            started,
+            table,
+            remembered_labels: OnceLock::new(),
+            lookup_lock,
+            changes,
+            abilities: watch::Sender::default(),
+            requires_trees: AtomicBool::new(false),
+        });
+        let (world, announcer) = (shared.clone(), shared.clone());
+        workers.spawn("greeting", |worker| {
+            let (early, inputs, running) = (Vec::new(), VecDeque::new(), FuturesUnordered::new());
+            let greeter = Greeter::new(world.network.local());
+            runner::run(
+                greeter,
+                GreeterDriver { shared: world, peers, incoming, early, inputs, running, settled, worker },
+            )
+        });
+        workers.spawn("telling of itself", |worker| announce_changes(announcer, worker));
+        Self { shared, settled: settled_seen, changes: changes_seen }
+    }
+
+    /// Returns this node's peer id.
+    pub fn local(&self) -> PeerId {
+        self.shared.network.local()
+    }
+
+    /// Returns up to `limit` connected, greeted storing peers that can accept the chunk, nearest first. Includes this
+    /// node if it stores. If not all peers are known, a cached region lookup runs first.
+    pub async fn ranked(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
+        let complete = self.shared.network.peers().borrow().complete;
+        if !complete {
+            self.shared.look_up(hash).await;
+        }
+        let ranking = self.shared.table().ranking();
+        ranking.nearest(&Key::from(hash), limit)
+    }
+
+    /// Returns the `limit` known peers nearest to `key` that can accept a chunk, without a lookup.
+    pub fn ranked_cached(&self, key: &Key, limit: usize) -> Vec<PeerId> {
+        self.shared.table().ranking().nearest(key, limit)
+    }
+
+    /// Like [`sources`](Self::sources), but returns `None` unless discovery has finished and all peers are known.
+    pub fn try_sources(&self, hash: &Multihash, limit: usize) -> Option<Vec<PeerId>> {
+        let known = *self.settled.borrow() && self.shared.network.peers().borrow().complete;
+        known.then(|| self.shared.table().sources().nearest(&Key::from(hash), limit))
+    }
+
+    /// Like [`sources`](Self::sources), but at startup waits only until peers stop appearing. An offline machine
+    /// prolongs discovery, and a read need not wait for it.
+    pub async fn first_sources(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
+        let mut changes = self.changes();
+        let pause = async {
+            // The sender lives as long as `self`.
+            while self.reachable() == 0 && changes.changed().await.is_ok() {}
+            while timeout(QUIET_PERIOD, changes.changed()).await.is_ok() {}
+        };
+        tokio::select! {
+            biased;
+            () = self.discovered() => self.sources(hash, limit).await,
+            () = pause => self.shared.table().sources().nearest(&Key::from(hash), limit),
+        }
+    }
+
+    /// Like [`ranked`](Self::ranked), but for reading, so it includes peers that are draining.
+    pub async fn sources(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
+        let complete = self.shared.network.peers().borrow().complete;
+        if !complete {
+            self.shared.look_up(hash).await;
+        }
+        let sources = self.shared.table().sources();
+        sources.nearest(&Key::from(hash), limit)
+    }
+
+    /// Sets whether this node is draining and accepts no more chunks, and notifies its peers.
+    pub fn set_draining(&self, draining: bool) {
+        self.shared.transfer.set_draining(draining);
+        let changed = self.shared.table().set_draining(draining);
+        self.shared.notify_if(changed);
+    }
+
+    /// Treats peers that cannot read prefix trees as draining from now on, which takes them out of all replica sets.
+    pub(crate) fn require_prefix_trees(&self) {
+        let mut table = self.shared.table();
+        if self.shared.requires_trees.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let abilities = &self.shared.abilities;
+        let changed = table.mark_draining(|peer| abilities.borrow().get(peer).is_some_and(|known| !known.prefix_trees));
+        drop(table);
+        self.shared.notify_if(changed);
+    }
+
+    /// Subscribes to the peers' abilities. Call no other method of this service while they are borrowed.
+    pub(crate) fn abilities(&self) -> watch::Receiver<AbilitiesByPeer> {
+        self.shared.abilities.subscribe()
+    }
+
+    /// Restores abilities from earlier runs, for peers that have not been greeted in this one.
+    pub(crate) fn restore_abilities(&self, earlier: AbilitiesByPeer) {
+        self.shared.abilities.send_modify(|known| {
+            let greeted = std::mem::replace(known, earlier);
+            known.extend(greeted);
+        });
+    }
+
+    /// Returns the connected peers of this network, whether or not they store or have greeted.
+    pub fn connected(&self) -> Vec<PeerId> {
+        self.shared.connected_peers()
+    }
+
+    /// Returns the label of a peer or of this node, if known.
+    pub fn label(&self, peer: &PeerId) -> Option<Label> {
+        if *peer == self.local() {
+            return Some(self.shared.transfer.own_label()).filter(|label| !label.is_empty());
+        }
+        self.shared.table().label(peer).or_else(|| self.shared.remembered_labels.get()?.get(peer).cloned())
+    }
+
+    /// Returns the peers with this label, possibly including this node.
+    pub fn peers_with_label(&self, label: &str) -> Vec<PeerId> {
+        let mut peers = self.shared.table().peers_with_label(label);
+        peers.push(self.local());
+        peers.extend(self.shared.remembered_labels.get().into_iter().flat_map(BTreeMap::keys));
+        peers.retain(|peer| self.label(peer).is_some_and(|own| own.as_str() == label));
+        peers.sort_unstable();
+        peers.dedup();
+        peers
+    }
+
+    /// A peer in a message: its label, with its id where the label is missing or shared.
+    pub fn display_name(&self, peer: &PeerId) -> String {
+        match self.label(peer) {
+            Some(label) if self.peers_with_label(label.as_str()) == [*peer] => label.to_string(),
+            Some(label) => format!("{label} ({peer})"),
+            None => peer.to_string(),
+        }
+    }
+
+    /// Restores labels from earlier runs. Only the first call has an effect.
+    pub fn restore_labels(&self, labels: BTreeMap<PeerId, Label>) {
+        self.shared.remembered_labels.get_or_init(|| labels);
+    }
+
+    /// Storing peers connected now, this node not counted.
+    pub fn reachable(&self) -> usize {
+        self.shared.table().reachable()
+    }
+
+    /// Storing peers seen within the last hour, reachable or not, this node included if it stores.
+    pub fn seen(&self) -> usize {
+        self.shared.table().recent_count(now())
+    }
+
+    /// Storing peers seen within the last hour that are not reachable now.
+    pub fn missing(&self) -> Vec<PeerId> {
+        self.shared.table().missing(now())
+    }
+
+    /// Returns the connected peers of this network.
+    pub(crate) fn connected_peers(&self) -> Vec<PeerId> {
+        self.shared.connected_peers()
+    }
+
+    /// Returns all known storing peers, including draining peers, with whether each is connected and its reported
+    /// status.
+    pub fn storing(&self) -> Vec<(PeerId, bool, PeerFlags)> {
+        self.shared.table().all_storing().collect()
+    }
+
+    /// Returns the storing peers that this run saw within the last hour, with the time since each was last seen.
+    pub fn last_seen(&self) -> BTreeMap<PeerId, Duration> {
+        self.shared.table().recently_greeted(now())
+    }
+
+    /// Restores storing peers from an earlier run, each with the time since it was last seen. They count as
+    /// [`seen`](Self::seen) until that reaches an hour.
+    pub fn restore_peers(&self, storing: impl IntoIterator<Item = (PeerId, Duration)>) {
+        self.shared.table().restore(now(), storing);
+    }
+
+    /// Waits until the first discovery round has finished and its peers are greeted: at most 10 s, and never beyond 20
+    /// s after startup.
+    pub async fn discovered(&self) {
+        let mut settled = self.settled.clone();
+        let until = (Instant::now() + DISCOVERY_TIMEOUT).min(self.shared.started + 2 * DISCOVERY_TIMEOUT);
+        // After a timeout the caller proceeds with the peers known so far.
+        let _ = timeout_at(until, settled.wait_for(|settled| *settled)).await;
+    }
+
+    /// Returns a counter that changes when a storing peer connects, disconnects or reports a new status.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests;

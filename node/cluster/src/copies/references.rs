@@ -1,0 +1,569 @@
+//! The on-disk reference table: which chunks are referenced or stored, and how long unreferenced chunks are protected.
+//!
+//! Each chunk has a row ([`p2p_protocol::replication::references`]) in the store's key table. A lost table is rebuilt
+//! from the store and the catalogue. Every acknowledgement is recorded with the local time, in the same commit and
+//! before the reply, so an acknowledged chunk is never deleted a moment later.
+
+mod backfill;
+mod checkpoint;
+mod coverage;
+mod histories;
+mod quotas;
+mod sums;
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, Store, StoreError, TableChange, TableEdit};
+use p2p_node_util::runner::now;
+use p2p_protocol::{
+    Chunk, ChunkRef, Key, Multihash,
+    replication::{
+        KeyRange, KeyRangeSet, LocalTime, ReferenceRow, Referrer, RepairConfig, SCAN_ROWS, ScannedRow, key_range,
+        references::{RowChange, merge},
+    },
+};
+use tokio::sync::{Notify, RwLock};
+
+pub(crate) use self::histories::HistoryEpoch;
+use self::{
+    checkpoint::CheckpointCache,
+    coverage::{covered_name, covered_note},
+    quotas::UploadQuotas,
+    sums::SumCache,
+};
+pub use self::{
+    checkpoint::IndexerCheckpoint,
+    sums::{RowFilter, RowSet},
+};
+
+/// Name of the note that holds the local clock: eight bytes, in seconds.
+const CLOCK: &[u8] = b"clock";
+/// Chunks listed per store scan during a rebuild.
+const PAGE: usize = 4096;
+
+/// A page of rows, in key order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RowPage {
+    /// At most [`SCAN_ROWS`] rows.
+    pub rows: Vec<ScannedRow>,
+    /// The remaining key range, or `None` on the last page.
+    pub rest: Option<KeyRange>,
+}
+
+/// Handle to the reference table. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ReferenceTable {
+    inner: Arc<ReferenceTableState>,
+}
+
+#[derive(Debug)]
+struct ReferenceTableState {
+    store: Store,
+    keys: KeyTable,
+    /// When this node started, and its local time then.
+    started: (Instant, LocalTime),
+    /// Generation of the current table, or 0 if there is none.
+    generation: AtomicU64,
+    /// Held shared while chunks are acknowledged, and exclusively while chunks are deleted.
+    gc_lock: RwLock<()>,
+    lost: Notify,
+    /// Last saved local time in seconds, or `u64::MAX` before the first save.
+    saved_clock: AtomicU64,
+    sums: Mutex<SumCache>,
+    /// Number of scans made for sums since the start.
+    scans: AtomicU64,
+    /// Unpublished bytes uploaded by each peer.
+    quotas: UploadQuotas,
+    /// How long after its removal a chunk may still be renewed.
+    grace: Duration,
+    /// Set when a new chunk is stored.
+    new_chunks: AtomicBool,
+    /// In-memory copy of the saved indexer checkpoint.
+    checkpoint: CheckpointCache,
+    /// Held while a note with an epoch is read and replaced.
+    epochs: Mutex<()>,
+    /// The local time at which grace periods stand still, or `u64::MAX`.
+    frozen_at: AtomicU64,
+}
+
+impl ReferenceTable {
+    /// Opens the table of `store` with the default grace period. A lost table needs a [`rebuild`](Self::rebuild).
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub fn open(store: Store) -> Result<Self, StoreError> {
+        Self::open_with(store, RepairConfig::default().grace)
+    }
+
+    /// Opens the table with the given grace period for unreferenced chunks.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub fn open_with(store: Store, grace: Duration) -> Result<Self, StoreError> {
+        let keys = store.key_table();
+        let note = keys.note(CLOCK)?;
+        let clock = note.and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
+        let generation = keys.generation()?.unwrap_or(0);
+        let started = (now(), LocalTime(clock.unwrap_or(0)));
+        let (generation, gc_lock, lost) = (AtomicU64::new(generation), RwLock::default(), Notify::new());
+        let (saved, sums) = (AtomicU64::new(u64::MAX), Mutex::default());
+        // The first full scan finds the chunks that an earlier run left.
+        let new_chunks = AtomicBool::new(false);
+        let quotas = UploadQuotas::default();
+        let scans = AtomicU64::new(0);
+        let checkpoint = CheckpointCache::read(&keys)?;
+        let inner = ReferenceTableState {
+            store,
+            keys,
+            started,
+            generation,
+            gc_lock,
+            lost,
+            saved_clock: saved,
+            sums,
+            scans,
+            quotas,
+            grace,
+            new_chunks,
+            checkpoint,
+            epochs: Mutex::default(),
+            frozen_at: AtomicU64::new(u64::MAX),
+        };
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Returns the time on this node's local clock.
+    pub fn local_time(&self) -> LocalTime {
+        let (started, time) = self.inner.started;
+        LocalTime(time.0 + now().saturating_duration_since(started).as_secs())
+    }
+
+    /// Keeps every chunk whose grace period had not ended at `time`, until the next call. This protects acknowledged
+    /// writes that wait for their publication, however long that takes.
+    pub fn freeze_grace(&self, time: Option<LocalTime>) {
+        self.inner.frozen_at.store(time.map_or(u64::MAX, |time| time.0), Ordering::Release);
+    }
+
+    /// Returns whether the table exists.
+    pub fn is_built(&self) -> bool {
+        self.inner.generation.load(Ordering::Acquire) != 0
+    }
+
+    /// Rebuilds the table from the stored chunks, as if each had just arrived. Returns `false` if the index was lost in
+    /// the meantime, which leaves no table. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub fn rebuild(&self) -> Result<bool, StoreError> {
+        let mut rebuild = self.inner.keys.rebuild()?;
+        let (time, generation) = (self.local_time(), rebuild.generation());
+        let mut after = None;
+        loop {
+            let page = self.inner.store.scan(after, PAGE)?;
+            let Some(last) = page.last() else { break };
+            after = Some(last.key());
+            for held in page {
+                let row = ReferenceRow::new(held, time);
+                if !rebuild.push(held.key(), row.to_bytes().into())? {
+                    return Ok(false);
+                }
+            }
+        }
+        let clock = (Bytes::from_static(CLOCK), Bytes::copy_from_slice(&time.0.to_be_bytes()));
+        let applied = rebuild.finish(&[clock])?;
+        if applied {
+            self.inner.checkpoint.clear();
+            self.inner.generation.store(generation, Ordering::Release);
+        }
+        Ok(applied)
+    }
+
+    /// Waits until the table is found to be lost and needs a rebuild. Cancel-safe; supports one waiter.
+    pub async fn lost(&self) {
+        self.inner.lost.notified().await;
+    }
+
+    /// Like [`Store::put`], but records the acknowledgement in the same commit.
+    ///
+    /// # Errors
+    /// Fails if the store fails or is full.
+    pub async fn put(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        self.put_hinted(chunk, false).await
+    }
+
+    /// Like [`put`](Self::put). `missing` is as for [`Store::put_with`].
+    pub(crate) async fn put_hinted(&self, chunk: Chunk, missing: bool) -> Result<PutOutcome, StoreError> {
+        let _guard = self.inner.gc_lock.read().await;
+        if !self.is_built() {
+            return self.inner.store.put(chunk).await;
+        }
+        let entry = chunk.to_ref();
+        let (change, clock) = self.build_change(vec![self.renewal(&entry)], Vec::new());
+        let (put, saved) = self.inner.store.put_with(chunk, change, missing).await?;
+        self.after_change(clock, saved);
+        if put == PutOutcome::New {
+            self.inner.new_chunks.store(true, Ordering::Relaxed);
+        }
+        Ok(put)
+    }
+
+    /// Returns whether new chunks were stored since the last call. They may never be referenced.
+    pub fn take_new_chunks(&self) -> bool {
+        self.inner.new_chunks.swap(false, Ordering::Relaxed)
+    }
+
+    /// Restarts the grace period of the stored chunks among `hashes` and returns which are stored. Durable on return,
+    /// and atomic with respect to deletion.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub async fn renew(&self, hashes: &[Multihash]) -> Result<Vec<bool>, StoreError> {
+        let _guard = self.inner.gc_lock.read().await;
+        let held = hashes.iter().map(|hash| self.inner.store.lookup(hash)).collect::<Result<Vec<_>, _>>()?;
+        let stored: Vec<_> = held.iter().flatten().collect();
+        if self.is_built() {
+            for batch in stored.chunks(MAX_TABLE_CHANGES - 1) {
+                let edits = batch.iter().map(|entry| self.renewal(entry)).collect();
+                let (change, clock) = self.build_change(edits, Vec::new());
+                let saved = self.inner.keys.commit(change).await?;
+                self.after_change(clock, saved);
+            }
+        }
+        Ok(held.iter().map(Option::is_some).collect())
+    }
+
+    /// Returns the missing `entries` and the number that are stored but not pinned. No chunk is evicted or deleted
+    /// during the check.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub async fn pin_backlog(&self, entries: &[ChunkRef]) -> Result<(Vec<ChunkRef>, usize), StoreError> {
+        let _guard = self.inner.gc_lock.read().await;
+        let (mut missing, mut unpinned) = (Vec::new(), 0);
+        for entry in entries {
+            if !self.holds(entry)? {
+                missing.push(*entry);
+            } else if !self.row(&entry.key())?.is_some_and(|row| row.is_pinned()) {
+                unpinned += 1;
+            }
+        }
+        Ok((missing, unpinned))
+    }
+
+    /// Returns up to [`SCAN_ROWS`] rows of a range in key order, and whether the range is exhausted. Also deletes rows
+    /// whose chunk is neither referenced nor stored. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub fn scan(&self, range: &KeyRange) -> Result<(Vec<ScannedRow>, bool), StoreError> {
+        let found = match range.to {
+            Some(to) => self.inner.keys.range(range.from..to, SCAN_ROWS)?,
+            None => self.inner.keys.range(range.from.., SCAN_ROWS)?,
+        };
+        let ended = found.len() < SCAN_ROWS;
+        let (mut rows, mut unused) = (Vec::with_capacity(found.len()), Vec::new());
+        let present = self.inner.store.present(&found.iter().map(|(key, _)| *key).collect::<Vec<_>>())?;
+        for ((key, bytes), held) in found.into_iter().zip(present) {
+            let Some(row) = ReferenceRow::from_bytes(&bytes) else { continue };
+            if !held && !row.is_referenced() {
+                unused.push((key, TableEdit::Merge(merge, RowChange::DeleteIfEqual(bytes.to_vec()).to_bytes().into())));
+            }
+            rows.push(ScannedRow { key, row, held });
+        }
+        for batch in unused.chunks(MAX_TABLE_CHANGES - 1) {
+            self.apply(batch.to_vec(), Vec::new())?;
+        }
+        Ok((rows, ended))
+    }
+
+    /// Like [`scan`](Self::scan), but returns the remaining range with the rows. Blocks.
+    ///
+    /// # Errors
+    /// As [`scan`](Self::scan).
+    pub fn rows(&self, range: &KeyRange) -> Result<RowPage, StoreError> {
+        let (rows, ended) = self.scan(range)?;
+        let from = rows.last().filter(|_| !ended).and_then(|last| key_range::after(&last.key));
+        Ok(RowPage { rows, rest: from.map(|from| KeyRange { from, to: range.to }) })
+    }
+
+    /// Returns the row of a chunk.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub fn row(&self, key: &Key) -> Result<Option<ReferenceRow>, StoreError> {
+        Ok(self.inner.keys.get(key)?.and_then(|bytes| ReferenceRow::from_bytes(&bytes)))
+    }
+
+    /// Adds `reference` to the rows of `entries`. Blocks.
+    ///
+    /// An empty coverage is saved before the first row, so that a node killed half-way finds the publication at its
+    /// next start, even if it is no longer live.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written. Partial writes remain, and a retry repeats them.
+    pub fn add_references(&self, reference: Referrer, entries: &[(Key, ChunkRef)]) -> Result<(), StoreError> {
+        if !entries.is_empty() && self.inner.keys.note(&covered_name(reference.publication))?.is_none() {
+            self.set_covered(reference.publication, Some(&KeyRangeSet::new()))?;
+        }
+        let now = self.local_time();
+        let change = |entry: &ChunkRef| RowChange::AddReference(*entry, reference, now);
+        if !entries.is_empty() {
+            self.before_add()?;
+        }
+        self.apply_all(entries.iter().map(|(key, entry)| (*key, change(entry))))
+    }
+
+    /// Batched [`add_references`](Self::add_references) and [`remove_references`](Self::remove_references) for inline
+    /// listings. Each publication stays within one batch. The [checkpoint](Self::save_checkpoint) takes the place of
+    /// their coverage. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub fn apply_inline(&self, all: impl IntoIterator<Item = InlineUpdate>) -> Result<(), StoreError> {
+        let now = self.local_time();
+        let (mut edits, mut notes) = (Vec::new(), Vec::new());
+        for InlineUpdate { reference, entries, add } in all {
+            // One change is reserved for the clock.
+            if edits.len() + notes.len() + entries.len() + 1 >= MAX_TABLE_CHANGES {
+                self.apply(std::mem::take(&mut edits), std::mem::take(&mut notes))?;
+            }
+            if !add {
+                self.before_remove([reference.publication])?;
+                notes.push(covered_note(reference.publication, None));
+            } else if !entries.is_empty() {
+                self.before_add()?;
+            }
+            for (key, entry) in entries {
+                let change = match add {
+                    true => RowChange::AddReference(entry, reference, now),
+                    false => RowChange::RemoveReference(reference.publication, now),
+                };
+                edits.push((key, TableEdit::Merge(merge, change.to_bytes().into())));
+            }
+        }
+        if edits.is_empty() && notes.is_empty() { Ok(()) } else { self.apply(edits, notes) }
+    }
+
+    /// Removes a publication's references from the rows of `keys`. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub fn remove_references(&self, publication: u64, keys: impl IntoIterator<Item = Key>) -> Result<(), StoreError> {
+        let now = self.local_time();
+        self.before_remove([publication])?;
+        self.apply_all(keys.into_iter().map(|key| (key, RowChange::RemoveReference(publication, now))))
+    }
+
+    /// Removes all references of `publications` by scanning every row. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub fn purge(&self, publications: &BTreeSet<u64>) -> Result<(), StoreError> {
+        let now = self.local_time();
+        self.before_remove(publications.iter().copied())?;
+        publications.iter().try_for_each(|id| self.forget_history(*id))?;
+        let mut next = Some(KeyRange::ALL);
+        while let Some(range) = next {
+            let page = self.rows(&range)?;
+            let matching = page.rows.iter().flat_map(|scanned| {
+                let matching = scanned.row.publications().filter(|publication| publications.contains(publication));
+                matching.map(|publication| (scanned.key, RowChange::RemoveReference(publication, now)))
+            });
+            self.apply_all(matching)?;
+            next = page.rest;
+        }
+        Ok(())
+    }
+
+    /// Deletes the rows outside `ranges` whose chunks are neither stored nor pinned. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub fn narrow(&self, ranges: &KeyRangeSet) -> Result<(), StoreError> {
+        self.before_range_change()?;
+        for outside in KeyRangeSet::all().difference(ranges).iter() {
+            let mut next = Some(outside);
+            while let Some(range) = next {
+                let page = self.rows(&range)?;
+                let unused = page.rows.iter().filter(|scanned| !scanned.held && !scanned.row.is_pinned());
+                self.apply_all(unused.map(|scanned| (scanned.key, RowChange::DeleteIfEqual(scanned.row.to_bytes()))))?;
+                next = page.rest;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the `entries` that are still unreferenced and whose grace period has expired: removed content and
+    /// leftovers of unfinished adds.
+    ///
+    /// # Errors
+    /// Fails if the index or the log cannot be read or written. Chunks already deleted stay deleted.
+    pub async fn free(&self, entries: &[ChunkRef], grace: Duration) -> Result<u64, StoreError> {
+        // Publications of format 1 reference no chunks until they are published again.
+        if self.inner.store.record(p2p_node_store::format_1::CONVERTED)?.is_some() {
+            return Ok(0);
+        }
+        // The lock blocks acknowledgements during the deletion.
+        let _exclusive = self.inner.gc_lock.write().await;
+        let time = self.local_time().min(LocalTime(self.inner.frozen_at.load(Ordering::Acquire)));
+        let (mut to_delete, mut edits) = (Vec::new(), Vec::new());
+        for entry in entries {
+            let key = entry.key();
+            let Some(row) = self.row(&key)? else { continue };
+            if row.grace_ends(grace).is_some_and(|ends| ends <= time) {
+                to_delete.push(entry.cid.hash);
+                edits.push((key, TableEdit::Merge(merge, RowChange::DeleteIfEqual(row.to_bytes()).to_bytes().into())));
+            }
+        }
+        let freed = to_delete.len() as u64;
+        self.inner.store.remove(to_delete).await?;
+        for batch in edits.chunks(MAX_TABLE_CHANGES - 1) {
+            self.apply(batch.to_vec(), Vec::new())?;
+        }
+        Ok(freed)
+    }
+
+    /// Evicts the `entries` that are published, not pinned, and accepted by `may_evict` (given the key and wanted
+    /// copies).
+    ///
+    /// # Errors
+    /// As [`free`](Self::free).
+    pub async fn evict(&self, entries: &[ChunkRef], may_evict: impl Fn(&Key, u8) -> bool) -> Result<u64, StoreError> {
+        // The lock blocks acknowledgements during the deletion.
+        let _exclusive = self.inner.gc_lock.write().await;
+        let mut to_delete = Vec::new();
+        for entry in entries {
+            let key = entry.key();
+            let cached = |row: &ReferenceRow| row.is_published() && !row.is_pinned();
+            if self.row(&key)?.is_some_and(|row| cached(&row) && may_evict(&key, row.copies())) {
+                to_delete.push(entry.cid.hash);
+            }
+        }
+        let evicted = to_delete.len() as u64;
+        self.inner.store.remove(to_delete).await?;
+        Ok(evicted)
+    }
+
+    fn sums(&self) -> MutexGuard<'_, SumCache> {
+        // A panic under the lock only leaves a stale bucket, which is recomputed.
+        self.inner.sums.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Saves the local clock.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub fn save_clock(&self) -> Result<(), StoreError> {
+        self.apply(Vec::new(), Vec::new())
+    }
+
+    /// Returns the gaps between `ranges` that contain stored chunks.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub fn occupied_gaps(&self, ranges: &KeyRangeSet) -> Result<KeyRangeSet, StoreError> {
+        let outside = KeyRangeSet::all().difference(ranges);
+        let mut strays = KeyRangeSet::new();
+        for range in outside.iter() {
+            let before = key_range::before(&range.from);
+            let first = self.inner.store.scan(before, 1)?;
+            if first.iter().any(|held| range.contains(&held.key())) {
+                strays.insert(range);
+            }
+        }
+        Ok(strays)
+    }
+
+    /// Returns whether a chunk is stored locally.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub fn holds(&self, entry: &ChunkRef) -> Result<bool, StoreError> {
+        Ok(self.inner.store.lookup(&entry.cid.hash)?.is_some())
+    }
+
+    fn apply_all(&self, changes: impl Iterator<Item = (Key, RowChange)>) -> Result<(), StoreError> {
+        let mut edits = Vec::with_capacity(MAX_TABLE_CHANGES);
+        for (key, change) in changes {
+            edits.push((key, TableEdit::Merge(merge, change.to_bytes().into())));
+            if edits.len() == MAX_TABLE_CHANGES - 1 {
+                self.apply(std::mem::take(&mut edits), Vec::new())?;
+            }
+        }
+        if edits.is_empty() { Ok(()) } else { self.apply(edits, Vec::new()) }
+    }
+
+    /// Applies the edits, and releases the quota of each charged row that they reference or delete.
+    fn apply(&self, entries: Vec<(Key, TableEdit)>, notes: Vec<NoteUpdate>) -> Result<(), StoreError> {
+        let (change, clock) = self.build_change(entries, notes);
+        let charged = |bytes: &[u8]| ReferenceRow::from_bytes(bytes).filter(|row| row.uploader().is_some());
+        let (has_charges, mut released) = (!self.inner.quotas.is_empty(), Vec::new());
+        let saved = self.inner.keys.apply_observed(&change, |old, new| {
+            if has_charges {
+                released.extend(charged(old).filter(|_| new.and_then(charged).is_none()));
+            }
+        })?;
+        released.iter().for_each(|row| self.inner.quotas.release(row));
+        self.after_change(clock, saved);
+        Ok(())
+    }
+
+    fn renewal(&self, entry: &ChunkRef) -> (Key, TableEdit) {
+        edit(entry, RowChange::Renew(*entry, self.local_time()))
+    }
+
+    /// Builds a change for the current generation. The first change of each second also saves the clock and returns
+    /// that time, so no row on disk is ahead of the saved clock (except by a second, if changes are reordered).
+    fn build_change(
+        &self,
+        entries: Vec<(Key, TableEdit)>,
+        mut notes: Vec<NoteUpdate>,
+    ) -> (TableChange, Option<LocalTime>) {
+        let time = self.local_time();
+        let due = (self.inner.saved_clock.load(Ordering::Acquire) != time.0).then_some(time);
+        if due.is_some() {
+            notes.push((Bytes::from_static(CLOCK), Some(Bytes::copy_from_slice(&time.0.to_be_bytes()))));
+        }
+        (TableChange { generation: self.inner.generation.load(Ordering::Acquire), entries, notes }, due)
+    }
+
+    /// Records the `clock` saved with an applied change, or marks the table as lost if the change was rejected.
+    fn after_change(&self, clock: Option<LocalTime>, applied: bool) {
+        if let Some(LocalTime(seconds)) = clock.filter(|_| applied) {
+            self.inner.saved_clock.store(seconds, Ordering::Release);
+        }
+        if !applied && self.is_built() {
+            self.inner.generation.store(0, Ordering::Release);
+            self.inner.lost.notify_one();
+        }
+    }
+}
+
+/// References to add or remove for a publication with an inline listing.
+#[derive(Clone, Debug)]
+pub struct InlineUpdate {
+    /// The publication's id and wanted copies.
+    pub reference: Referrer,
+    /// The referenced chunks: fewer than [`MAX_TABLE_CHANGES`] − 2.
+    pub entries: Vec<(Key, ChunkRef)>,
+    /// Whether the references are added or removed.
+    pub add: bool,
+}
+
+/// A note's name and new value. `None` deletes the note.
+type NoteUpdate = (Bytes, Option<Bytes>);
+
+fn edit(entry: &ChunkRef, change: RowChange) -> (Key, TableEdit) {
+    (entry.key(), TableEdit::Merge(merge, change.to_bytes().into()))
+}
+
+#[cfg(test)]
+mod tests;

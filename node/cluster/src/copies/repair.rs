@@ -1,0 +1,273 @@
+//! Repair service: fetches the chunks assigned to this node and deletes unreferenced chunks.
+//!
+//! [`p2p_protocol::replication`] makes the decisions, in two state machines that share the [`ReferenceTable`]. The
+//! indexer (`indexer_driver.rs`) reads manifests so that the rows match the catalogue. The repair loop (`driver.rs`)
+//! compares rows, store and peers. If the table is lost, it is rebuilt and both restart.
+
+mod diff_cache;
+pub mod drain;
+mod driver;
+pub mod gc;
+mod history_job;
+mod index_job;
+mod index_source;
+mod index_tasks;
+mod indexer_driver;
+pub mod pins;
+mod query;
+mod table_check;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::{
+    blocking::{BlockingError, BlockingPool},
+    runner::{self, now},
+    worker::{TaskGroup, WorkerHandle},
+};
+use p2p_protocol::{
+    PeerId,
+    catalogue::Publication,
+    replication::{self, CopyHistogram, KeyRange, RepairConfig, RepairLoop, indexer::ManifestIndexer},
+    rng::SeededRng,
+    state_machine::StateMachine as _,
+};
+use tokio::{
+    sync::{broadcast, mpsc, watch},
+    time::Duration,
+};
+
+use self::{driver::RepairDriver, indexer_driver::IndexerDriver, query::RepairQuery, table_check::RepairSenders};
+pub use self::{
+    query::{CopyKind, RepairOverview},
+    table_check::{MissingReplicas, TableDrift},
+};
+use super::{
+    audit::AuditService,
+    fetch::FetchService,
+    locate::LocateService,
+    references::{ReferenceTable, RowPage},
+    transfer::TransferService,
+};
+use crate::names::{catalogue::Catalogue, catch_up::CatchUpService};
+
+/// Capacity of the repair loop's input queue. Inputs are small, and senders wait when it is full.
+const INPUT_QUEUE: usize = 256;
+/// Capacity of the query queue. A user sends one query at a time, for at most a page of rows.
+const QUERY_QUEUE: usize = 8;
+/// Delay before the table is reopened after a store failure.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Initial pause of garbage collection: longer than any replay of the live publications takes.
+const INITIAL_GC_PAUSE: Duration = Duration::from_secs(365 * 86_400);
+
+/// State of this node's assigned chunks, for status reports.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct RepairHealth {
+    /// Chunks assigned to this node, whether stored or not.
+    pub assigned: u64,
+    /// Missing chunks in the repair queue.
+    pub missing: usize,
+    /// Missing chunks that are being fetched.
+    pub fetching: usize,
+    /// Chunks that an assigned peer was found to lack.
+    pub missing_on_peers: usize,
+    /// Assigned chunks by number of existing copies, from [`RepairLoop::copies`]. May be some seconds old.
+    pub copies: CopyHistogram,
+    /// Assigned chunks with fewer copies than wanted.
+    pub under_replicated: u64,
+    /// Whether over a third of the storing peers are away, which makes the repair delay eight times as long.
+    pub cautious: bool,
+    /// Bytes of missing chunks fetched since the node started, excluding pinned chunks.
+    pub repaired_bytes: u64,
+}
+
+/// Handle to the repair service. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct RepairService {
+    health: Arc<Mutex<RepairHealth>>,
+    deps: RepairDeps,
+    settings: RepairConfig,
+    queries: mpsc::Sender<RepairQuery>,
+    /// Channels to the state machines, set once they run.
+    senders: Arc<Mutex<Option<RepairSenders>>>,
+    /// Incremented whenever the pin records change.
+    pins: Arc<watch::Sender<u64>>,
+}
+
+/// Errors of the repair service.
+#[derive(Debug, thiserror::Error)]
+pub enum RepairError {
+    /// The index was lost, and the reference table is being rebuilt.
+    #[error("this machine is rebuilding its list of the data that it should hold")]
+    NoTable,
+    /// No other storing peer is connected.
+    #[error("no other machine that stores data is connected to take over the copies")]
+    NoPeers,
+    /// The drain was cancelled.
+    #[error("the drain was cancelled")]
+    DrainCancelled,
+    /// The pin limit is reached.
+    #[error("this machine already has the maximum of {} pins", pins::MAX_PINS)]
+    TooManyPins,
+    /// The content to pin is not a valid publication.
+    #[error("this content cannot be pinned: its metadata is not valid")]
+    Unpinnable,
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Dependencies of the repair service.
+#[derive(Clone, Debug)]
+pub struct RepairDeps {
+    /// The local chunk store.
+    pub store: Store,
+    /// The reference table.
+    pub references: ReferenceTable,
+    /// Tracks the storing peers.
+    pub locate: LocateService,
+    /// Transfer sessions with peers.
+    pub transfer: TransferService,
+    /// Fetches chunks from any holder.
+    pub fetch: FetchService,
+    /// The catalogue of publications.
+    pub catalogue: Catalogue,
+    /// Runs catch-ups with peers.
+    pub catch_up: CatchUpService,
+    /// Audits neighbours and requests proofs.
+    pub audit: AuditService,
+    /// Runs blocking work.
+    pub blocking: BlockingPool,
+}
+
+impl RepairDeps {
+    /// Runs blocking background work, then pauses if the node is busy with foreground work.
+    async fn run_throttled<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BlockingError> {
+        let began = now();
+        let done = self.blocking.run(work).await;
+        self.transfer.throttle().pause_if_busy(now().saturating_duration_since(began)).await;
+        done
+    }
+
+    /// Reads the first page of rows in a key range.
+    async fn rows(&self, range: KeyRange) -> Result<RowPage, StoreError> {
+        let references = self.references.clone();
+        self.blocking.run(move || references.rows(&range)).await?
+    }
+}
+
+impl RepairService {
+    /// Starts the service. `storing` is whether this node accepts chunks; `seed` seeds the random generator.
+    pub fn start(deps: RepairDeps, settings: RepairConfig, storing: bool, seed: u64, workers: &TaskGroup) -> Self {
+        let health = Arc::<Mutex<RepairHealth>>::default();
+        let (task_health, task_deps) = (health.clone(), deps.clone());
+        let (queries, mut query_rx) = mpsc::channel(QUERY_QUEUE);
+        let senders = Arc::<Mutex<Option<RepairSenders>>>::default();
+        let task_senders = senders.clone();
+        let pins = Arc::new(watch::Sender::new(0));
+        let task_pins = pins.clone();
+        workers.spawn("upkeep", |work| async move {
+            let (deps, mut rng) = (task_deps, SeededRng::new(seed));
+            loop {
+                let channels = (&task_health, &*task_senders, &*task_pins);
+                let ended = run_until_lost(&deps, settings, storing, &mut rng, channels, &mut query_rx, &work).await;
+                if let Err(error) = ended {
+                    tracing::warn!(%error, "cannot check which copies this machine should hold; trying again");
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        });
+        Self { health, deps, settings, queries, senders, pins }
+    }
+
+    /// Returns how long fetching `bytes` takes at the repair rate limit.
+    pub fn fetch_time(&self, bytes: u64) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.settings.repair_bytes_per_second as f64)
+    }
+
+    /// Returns whether the rows reference the chunks of a publication that has a manifest.
+    pub(crate) fn has_indexed(&self, publication: &Publication) -> bool {
+        let (table, id) = (&self.deps.references, index_source::reference_id(publication));
+        if !publication.has_prefix_tree() {
+            return table.is_covered(id).unwrap_or(false);
+        }
+        matches!(table.indexed_history(id), Ok(Some((_, versions))) if versions.contains_key(&publication.version))
+    }
+
+    /// Returns what the service is built on.
+    pub fn deps(&self) -> &RepairDeps {
+        &self.deps
+    }
+
+    fn senders(&self) -> Option<RepairSenders> {
+        self.senders.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the latest state of the assigned chunks.
+    pub fn health(&self) -> RepairHealth {
+        *self.health.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Marks long-standing storing peers from an earlier run as established, which gives each its own upload quota.
+    pub fn restore_established(&self, peers: impl IntoIterator<Item = PeerId>) {
+        self.deps.references.restore_established(peers);
+    }
+}
+
+/// Runs both state machines until the reference table is lost.
+async fn run_until_lost(
+    deps: &RepairDeps,
+    settings: RepairConfig,
+    storing: bool,
+    rng: &mut SeededRng,
+    (health, senders, pins): (&Arc<Mutex<RepairHealth>>, &Mutex<Option<RepairSenders>>, &watch::Sender<u64>),
+    queries: &mut mpsc::Receiver<RepairQuery>,
+    work: &WorkerHandle,
+) -> Result<(), StoreError> {
+    let RepairDeps { references, locate, catalogue, blocking, .. } = deps;
+    if !references.is_built() {
+        tracing::debug!("rebuilding the reference table");
+        let table = references.clone();
+        if !blocking.run(move || table.rebuild()).await?? {
+            // Repair needs the table, so the rebuild is retried until the index is back.
+            tokio::time::sleep(RETRY_DELAY).await;
+            return Ok(());
+        }
+        // Chunks stored during the rebuild have no rows yet.
+        table_check::backfill_rows(deps).await?;
+    }
+    let (local, time) = (locate.local(), references.local_time());
+    let mut repair_loop = RepairLoop::new(local, storing, settings, now(), time, SeededRng::new(rng.next_u64()));
+    // Unindexed publications may reference any chunk, so garbage collection waits for the indexer.
+    repair_loop.handle(now(), replication::RepairInput::PauseGc(Some(now() + INITIAL_GC_PAUSE)));
+    let ranges: BTreeMap<_, _> =
+        references.ranges()?.into_iter().map(|(copies, part)| (copies, Arc::new(part))).collect();
+    let previous =
+        references.checkpoint()?.map(|checkpoint| indexer_driver::PreviousIndex { checkpoint, ranges: ranges.clone() });
+    let salt = previous.as_ref().map_or_else(|| rng.next_u64(), |previous| previous.checkpoint.digest.salt());
+    let indexer = ManifestIndexer::new(settings.grace, ranges).with_salt(salt);
+    let (inputs, incoming) = mpsc::channel(INPUT_QUEUE);
+    let (rank, ranks) = watch::channel(None);
+    // The subscription precedes the catalogue read so that no change is missed.
+    let liveness: broadcast::Receiver<_> = catalogue.subscribe_live();
+    let (check_tx, checks) = mpsc::channel(table_check::CHECK_QUEUE);
+    *senders.lock().unwrap_or_else(PoisonError::into_inner) =
+        Some(RepairSenders { repair_loop: inputs.clone(), indexer: check_tx });
+    let receivers = indexer_driver::IndexerReceivers { liveness, ranks, checks, pins: pins.subscribe() };
+    let indexer_driver = IndexerDriver::new(deps.clone(), inputs.clone(), receivers, previous)?;
+    let channels = (inputs, incoming);
+    let driver = RepairDriver::new(deps.clone(), settings, channels, rank, health.clone(), queries, work);
+    // Both state machines are dropped together, so the repair loop's channel is open while the indexer runs.
+    tokio::select! {
+        () = runner::run(indexer, indexer_driver) => {}
+        () = runner::run(repair_loop, driver) => {}
+        () = references.lost() => tracing::debug!("the reference table was lost"),
+    }
+    Ok(())
+}

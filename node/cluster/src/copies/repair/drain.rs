@@ -1,0 +1,271 @@
+//! Drain: peers take over this node's replicas while it can still serve them.
+//!
+//! A draining node announces that it is draining. Peers treat it as gone and fetch their newly assigned chunks at their
+//! own pace; nothing is pushed. This node only polls their progress. The drain persists until it is cancelled.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::progress::JobProgress;
+use p2p_protocol::{
+    Key, Multihash, PeerId,
+    replication::{EXTRA, KeyRange, ReferenceRow, ScannedRow},
+};
+use tokio::{sync::watch, time::sleep};
+
+use super::{RepairError, RepairService};
+use crate::copies::references::RowPage;
+
+/// Key of the log record that marks this node as draining.
+const RECORD: &[u8] = b"setting/draining";
+/// Initial interval between polls of the peers. It doubles up to `MAX_POLL_INTERVAL`.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(8);
+/// Maximum number of peers queried concurrently.
+const MAX_CONCURRENT_QUERIES: usize = 8;
+
+/// Summary of the copies that peers hold of this node's chunks.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct DrainOutcome {
+    /// Number of published chunks handed over.
+    pub chunks: u64,
+    /// Bytes handed over.
+    pub bytes: u64,
+    /// Copies that peers hold of the most under-replicated chunk. Below `wanted` if there are too few peers or some are
+    /// full.
+    pub copies: u8,
+    /// Wanted copies of the most under-replicated chunk.
+    pub wanted: u8,
+}
+
+impl DrainOutcome {
+    fn add(&mut self, row: &ReferenceRow, copies: u8) {
+        self.chunks += 1;
+        self.bytes += u64::from(row.entry.length);
+        // The largest shortfall sorts first, then the fewest copies.
+        let order = |copies: u8, wanted: u8| (Reverse(wanted.saturating_sub(copies)), copies);
+        if self.wanted == 0 || order(copies, row.copies()) < order(self.copies, self.wanted) {
+            (self.copies, self.wanted) = (copies, row.copies());
+        }
+    }
+}
+
+/// Returns whether an earlier run left this node draining.
+///
+/// # Errors
+/// Fails if the log's records cannot be read.
+pub fn was_draining(store: &Store) -> Result<bool, StoreError> {
+    Ok(store.record(RECORD)?.is_some())
+}
+
+impl RepairService {
+    /// Starts or cancels a drain. Durable on return.
+    ///
+    /// # Errors
+    /// Fails without changing anything if the record cannot be written.
+    pub async fn set_draining(&self, draining: bool) -> Result<(), StoreError> {
+        let key = Bytes::from_static(RECORD);
+        if draining {
+            self.deps.store.put_record(key, Bytes::from_static(b"yes")).await?;
+        } else {
+            self.deps.store.remove_record(key).await?;
+        }
+        self.deps.locate.set_draining(draining);
+        Ok(())
+    }
+
+    /// Returns whether this node is draining.
+    pub fn is_draining(&self) -> bool {
+        self.deps.transfer.is_draining()
+    }
+
+    /// Waits until the nearest peers report a copy of every published chunk stored here, and each connected peer
+    /// has heard of the drain or has timed out. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if there is no other storing peer, the drain is cancelled, or the store fails.
+    pub async fn hand_over(&self, progress: &watch::Sender<JobProgress>) -> Result<DrainOutcome, RepairError> {
+        let deps = &self.deps;
+        loop {
+            let others = self.successors();
+            if others.is_empty() {
+                return Err(RepairError::NoPeers);
+            }
+            let total = deps.store.usage().bytes;
+            let (mut done, mut next) = (DrainOutcome::default(), Some(KeyRange::ALL));
+            while let Some(range) = next {
+                let RowPage { mut rows, rest } = deps.rows(range).await?;
+                rows.retain(|scanned| scanned.held && scanned.row.copies() > 0);
+                self.wait_until_copied(rows, |scanned, copies| {
+                    done.add(&scanned.row, copies);
+                    progress.send_modify(|now| {
+                        (now.bytes, now.total_bytes, now.chunks) = (done.bytes, Some(total), done.chunks);
+                    });
+                })
+                .await?;
+                next = rest;
+            }
+            // A peer that joined or left may have changed the replica sets of chunks already checked.
+            if self.successors() == others {
+                // A peer that missed the announcement would wait for this machine to return.
+                deps.transfer.announce_and_wait(deps.locate.connected_peers()).await;
+                return Ok(done);
+            }
+        }
+    }
+
+    /// Returns the connected storing peers that are not draining, and whether each is full.
+    fn successors(&self) -> BTreeMap<PeerId, bool> {
+        let storing = self.deps.locate.storing().into_iter();
+        let staying = storing.filter(|(_, connected, flags)| *connected && !flags.draining);
+        staying.map(|(peer, _, flags)| (peer, flags.full)).collect()
+    }
+
+    /// Waits until peers hold all `rows`, calling `copied` with each row's number of copies.
+    async fn wait_until_copied(
+        &self,
+        mut rows: Vec<ScannedRow>,
+        mut copied: impl FnMut(&ScannedRow, u8),
+    ) -> Result<(), RepairError> {
+        let mut wait = POLL_INTERVAL;
+        loop {
+            if !self.is_draining() {
+                return Err(RepairError::DrainCancelled);
+            }
+            let elsewhere = self.query_copies(&rows).await;
+            rows.retain(|row| match elsewhere.get(&row.key) {
+                Some(copies) => {
+                    copied(row, *copies);
+                    false
+                }
+                None => true,
+            });
+            // No peer fetches chunks that were removed in the meantime.
+            let mut pending = Vec::with_capacity(rows.len());
+            for row in rows {
+                let now = self.deps.references.row(&row.key)?;
+                if now.is_some_and(|now| now.copies() > 0) && self.deps.references.holds(&row.row.entry)? {
+                    pending.push(row);
+                }
+            }
+            rows = pending;
+            if rows.is_empty() {
+                return Ok(());
+            }
+            sleep(wait).await;
+            wait = (wait * 2).min(MAX_POLL_INTERVAL);
+        }
+    }
+
+    /// Queries the assigned peers and returns the rows that are handed over, with their number of copies.
+    async fn query_copies(&self, rows: &[ScannedRow]) -> BTreeMap<Key, u8> {
+        let others = self.successors();
+        let mut queries: BTreeMap<PeerId, Vec<(Key, Multihash)>> = BTreeMap::new();
+        let mut members: BTreeMap<Key, Vec<PeerId>> = BTreeMap::new();
+        for ScannedRow { key, row, .. } in rows {
+            let k = usize::from(row.copies());
+            // The next nearest peer replaces a full peer.
+            let (mut asked, mut with_space) = (Vec::new(), 0);
+            for peer in self.deps.locate.ranked_cached(key, k + EXTRA) {
+                if with_space == k {
+                    break;
+                }
+                let Some(full) = others.get(&peer) else { continue };
+                with_space += usize::from(!full);
+                asked.push(peer);
+                queries.entry(peer).or_default().push((*key, row.entry.cid.hash));
+            }
+            members.insert(*key, asked);
+        }
+        let answers = stream::iter(queries).map(|(peer, asked)| async move {
+            let hashes = asked.iter().map(|(_, hash)| *hash).collect();
+            let held = self.deps.transfer.holdings(peer, hashes).await.unwrap_or_default();
+            let has = asked.into_iter().zip(held).filter(|(_, held)| held.is_some());
+            has.map(|((key, _), _)| (key, peer)).collect::<Vec<_>>()
+        });
+        let has: BTreeSet<(Key, PeerId)> =
+            answers.buffer_unordered(MAX_CONCURRENT_QUERIES).flat_map(stream::iter).collect().await;
+        let copies = |scanned: &ScannedRow| {
+            let asked = members.get(&scanned.key).map(Vec::as_slice).unwrap_or_default();
+            let copies = confirmed_copies(asked, scanned.row.copies(), others.len(), |peer| {
+                (has.contains(&(scanned.key, *peer)), others.get(peer).copied().unwrap_or(false))
+            });
+            Some((scanned.key, copies?))
+        };
+        rows.iter().filter_map(copies).collect()
+    }
+}
+
+/// Returns the number of copies among `asked` (nearest first) once it reaches `wanted` or every peer with space has a
+/// copy. Only full peers may lack it. `state_of` returns whether a peer has the chunk and whether it is full.
+fn confirmed_copies(
+    asked: &[PeerId],
+    wanted: u8,
+    others: usize,
+    state_of: impl Fn(&PeerId) -> (bool, bool),
+) -> Option<u8> {
+    let mut copies = 0;
+    for peer in asked {
+        match state_of(peer) {
+            (true, _) => copies += 1,
+            (false, true) => {}
+            (false, false) => return None,
+        }
+        if copies == wanted {
+            return Some(copies);
+        }
+    }
+    // Fewer copies are enough only if every peer was asked.
+    (copies > 0 && asked.len() >= others).then_some(copies)
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_protocol::{
+        ChunkRef, Cid, Codec,
+        replication::{LocalTime, Referrer},
+    };
+
+    use super::*;
+    use crate::fixture::peer;
+
+    #[test]
+    fn chunk_is_handed_over_once_nearest_peers_with_space_hold_it() {
+        let all: Vec<PeerId> = (1..=5).map(peer).collect();
+        let found = |wanted, others: usize, has: &[u8], full: &[u8]| {
+            let one_of = |peers: &[u8], one: &PeerId| peers.iter().any(|seed| peer(*seed) == *one);
+            confirmed_copies(&all[..others.min(5)], wanted, others, |one| (one_of(has, one), one_of(full, one)))
+        };
+        assert_eq!(found(3, 5, &[1, 2, 3], &[]), Some(3));
+        assert_eq!(found(3, 5, &[1, 2, 4, 5], &[]), None, "the third nearest lacks it");
+        assert_eq!(found(3, 5, &[1, 2, 4], &[3]), Some(3), "the third nearest is full");
+        assert_eq!(found(3, 5, &[1, 2, 3], &[1, 2, 3]), Some(3), "copies on full peers count");
+        assert_eq!(found(3, 5, &[1, 4], &[2, 3]), None, "another peer could take it");
+        assert_eq!(found(3, 2, &[1, 2], &[]), Some(2), "there are only two peers");
+        assert_eq!(found(3, 3, &[1, 2], &[3]), Some(2), "only two peers have space");
+        assert_eq!((found(3, 2, &[1], &[]), found(3, 2, &[], &[1, 2])), (None, None));
+    }
+
+    #[test]
+    fn outcome_reports_the_most_under_replicated_chunk() {
+        let row = |copies, name: &str| {
+            let entry = ChunkRef { cid: Cid::of(Codec::Raw, name.as_bytes()), length: 10 };
+            let mut row = ReferenceRow::new(entry, LocalTime(0));
+            row.add_reference(Referrer { publication: 1, copies });
+            row
+        };
+        let mut done = DrainOutcome::default();
+        done.add(&row(3, "two"), 3);
+        done.add(&row(1, "one"), 1);
+        assert_eq!((done.copies, done.wanted), (1, 1), "nothing is lacking");
+        done.add(&row(3, "three"), 2);
+        done.add(&row(3, "four"), 3);
+        assert_eq!(done, DrainOutcome { chunks: 4, bytes: 40, copies: 2, wanted: 3 });
+    }
+}

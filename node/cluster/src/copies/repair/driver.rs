@@ -1,0 +1,479 @@
+//! Drives the repair loop: feeds it peer changes and runs its scans, requests, fetches and deletions.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, OptionFuture, ready},
+    stream::FuturesUnordered,
+};
+use p2p_node_store::{StoreError, space_needed};
+use p2p_node_util::{
+    runner::{StateMachineIo, now},
+    worker::WorkerHandle,
+};
+use p2p_protocol::{
+    ChunkRef, Key, PeerId,
+    replication::{
+        CopyCounts, KeyRange, PeerFlags, PullOutcome, ReferenceRow, RepairConfig, RepairInput, RepairLoop,
+        RepairOutput, UploaderId, peer_rank::PeerRank,
+    },
+};
+use tokio::{
+    sync::{
+        broadcast::{self, error::RecvError},
+        mpsc, watch,
+    },
+    time::{Interval, MissedTickBehavior, interval},
+};
+
+use super::{RepairDeps, RepairHealth, query::RepairQuery};
+use crate::{copies::audit::ViewSnapshot, names::catch_up::CompletedCatchUp};
+
+/// Interval at which the local clock is saved.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval at which the store is polled for space, damaged chunks and new chunks. A poll takes microseconds.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum interval between counts of copies.
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
+/// Known holders tried for a chunk before falling back to a general fetch.
+const MAX_SOURCES: usize = 3;
+/// Damaged chunks handled per poll. The next full scan finds the rest missing.
+const MAX_DAMAGED: usize = 4096;
+
+/// Executes the repair loop's outputs and queues its inputs.
+pub(super) struct RepairDriver<'a> {
+    deps: RepairDeps,
+    settings: RepairConfig,
+    /// Keeps the input channel open while the repair loop runs.
+    _inputs: mpsc::Sender<RepairInput>,
+    incoming: mpsc::Receiver<RepairInput>,
+    catch_ups: broadcast::Receiver<CompletedCatchUp>,
+    topology: watch::Receiver<u64>,
+    rank: watch::Sender<Option<PeerRank>>,
+    /// Storing peers as last reported to the repair loop: whether connected, and their flags.
+    peers: BTreeMap<PeerId, (bool, PeerFlags)>,
+    pending: VecDeque<RepairInput>,
+    /// Operations in flight, bounded by the state machine.
+    running: FuturesUnordered<BoxFuture<'static, Option<RepairInput>>>,
+    /// Bytes reserved for chunks that are being fetched.
+    reserved: Arc<AtomicU64>,
+    /// Bytes fetched by repair since the node started.
+    repaired: Arc<AtomicU64>,
+    clock_timer: Interval,
+    poll_timer: Interval,
+    /// The first discovery round, while it runs. This node's rank is unknown until it ends.
+    discovering: Option<BoxFuture<'static, ()>>,
+    /// Outputs deferred until discovery ends, because a node with a partial view would fetch other peers' chunks.
+    /// Bounded by the few scans and requests that the state machine keeps in flight.
+    deferred: Vec<RepairOutput>,
+    health: Arc<Mutex<RepairHealth>>,
+    queries: &'a mut mpsc::Receiver<RepairQuery>,
+    /// Queries to answer once the state machine has no more outputs.
+    pending_queries: Vec<RepairQuery>,
+    /// Whether this node is draining, as last reported to the repair loop.
+    draining: bool,
+    /// View version and maximum copies last passed to the audit service.
+    audit_view: Option<(u64, u8)>,
+    /// Cached copy counts, refreshed at `next_count`.
+    copies: CopyCounts,
+    next_count: Instant,
+    work: &'a WorkerHandle,
+}
+
+impl<'a> RepairDriver<'a> {
+    pub(super) fn new(
+        deps: RepairDeps,
+        settings: RepairConfig,
+        (inputs, incoming): (mpsc::Sender<RepairInput>, mpsc::Receiver<RepairInput>),
+        rank: watch::Sender<Option<PeerRank>>,
+        health: Arc<Mutex<RepairHealth>>,
+        queries: &'a mut mpsc::Receiver<RepairQuery>,
+        work: &'a WorkerHandle,
+    ) -> Self {
+        let (catch_ups, mut topology) = (deps.catch_up.subscribe(), deps.locate.changes());
+        topology.mark_changed();
+        let (mut clock_timer, mut poll_timer) = (interval(CLOCK_INTERVAL), interval(POLL_INTERVAL));
+        clock_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let repaired = health.lock().unwrap_or_else(PoisonError::into_inner).repaired_bytes;
+        let locate = deps.locate.clone();
+        let discovering = async move { locate.discovered().await }.boxed();
+        Self {
+            deps,
+            settings,
+            _inputs: inputs,
+            incoming,
+            catch_ups,
+            topology,
+            rank,
+            peers: BTreeMap::new(),
+            pending: VecDeque::new(),
+            running: FuturesUnordered::new(),
+            reserved: Arc::default(),
+            repaired: Arc::new(AtomicU64::new(repaired)),
+            clock_timer,
+            poll_timer,
+            discovering: Some(discovering),
+            deferred: Vec::new(),
+            health,
+            queries,
+            pending_queries: Vec::new(),
+            draining: false,
+            audit_view: None,
+            copies: CopyCounts::default(),
+            next_count: now(),
+            work,
+        }
+    }
+
+    /// Reports changes among the storing peers to the repair loop.
+    fn update_peers(&mut self) {
+        let draining = self.deps.transfer.is_draining();
+        if draining != self.draining {
+            self.draining = draining;
+            self.pending.push_back(RepairInput::Draining(draining));
+        }
+        let present: BTreeMap<_, _> =
+            self.deps.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
+        for (peer, (connected, flags)) in &present {
+            let before = self.peers.get(peer).copied();
+            if before == Some((*connected, *flags)) {
+                continue;
+            }
+            // Absence counts from the disconnect, not from the last byte: an idle peer is silent for minutes, which
+            // would use up most of the repair delay before a restart.
+            match (before.map(|(connected, _)| connected), connected) {
+                (Some(true), false) => self.pending.push_back(RepairInput::Left(*peer, now())),
+                (None, false) => self.pending.push_back(RepairInput::Remembered(*peer)),
+                _ => self.pending.push_back(RepairInput::Seen(*peer)),
+            }
+            self.pending.push_back(RepairInput::Flags(*peer, *flags));
+        }
+        for (peer, (connected, _)) in &self.peers {
+            if *connected && !present.contains_key(peer) {
+                self.pending.push_back(RepairInput::Left(*peer, now()));
+            }
+        }
+        self.peers = present;
+    }
+
+    fn poll_store(&mut self) {
+        self.pending.push_back(space_input(&self.deps));
+        if self.deps.references.take_new_chunks() {
+            self.pending.push_back(RepairInput::Unreferenced);
+        }
+        match self.deps.store.damaged(None, MAX_DAMAGED) {
+            Ok(damaged) => {
+                let ranges = damaged.iter().map(|entry| KeyRange::single(entry.key()));
+                self.pending.extend(ranges.map(RepairInput::Changed));
+            }
+            Err(error) => tracing::warn!(%error, "cannot read the list of damaged chunks"),
+        }
+    }
+
+    fn save_clock(&self) {
+        if let Err(error) = self.deps.references.save_clock() {
+            tracing::warn!(%error, "cannot save the local clock");
+        }
+    }
+}
+
+impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
+    fn execute(&mut self, output: RepairOutput) {
+        if self.discovering.is_some() {
+            self.deferred.push(output);
+            return;
+        }
+        let deps = self.deps.clone();
+        let grace = self.settings.grace;
+        let task = match output {
+            RepairOutput::Scan { scan, range } => scan_rows(deps, scan, range).boxed(),
+            RepairOutput::Query { request, peer, entries } => query_holdings(deps, request, peer, entries).boxed(),
+            RepairOutput::Pull { entry, from } => match PullReservation::try_new(&self.reserved, &deps, entry.length) {
+                Some(reservation) => pull(deps, entry, from, reservation, Arc::clone(&self.repaired)).boxed(),
+                None => ready(Some(RepairInput::Pulled(entry.key(), PullOutcome::NoSpace))).boxed(),
+            },
+            RepairOutput::CatchUp(peer) => async move {
+                deps.catch_up.request(peer);
+                None
+            }
+            .boxed(),
+            RepairOutput::Free(entries) => free(deps, entries, grace).boxed(),
+            RepairOutput::Prove { request, peer, entries } => {
+                async move { Some(RepairInput::Proved { request, proved: deps.audit.prove(peer, &entries).await }) }
+                    .boxed()
+            }
+            RepairOutput::Audit(peer) => {
+                async move { Some(RepairInput::Audited(peer, deps.audit.compare(peer).await)) }.boxed()
+            }
+            RepairOutput::Evict(entries) => {
+                // The proofs are valid only for the current view.
+                let view = deps.audit.view();
+                evict(deps, entries, view).boxed()
+            }
+        };
+        self.running.push(task);
+    }
+
+    async fn next_input(&mut self) -> Option<RepairInput> {
+        loop {
+            if let Some(input) = self.pending.pop_front() {
+                return Some(input);
+            }
+            tokio::select! {
+                changed = self.topology.changed() => {
+                    changed.ok()?;
+                    self.update_peers();
+                }
+                compared = self.catch_ups.recv() => match compared {
+                    Ok(CompletedCatchUp { peer, started }) => return Some(RepairInput::CaughtUp(peer, started)),
+                    // A missed catch-up is repeated if garbage collection needs it.
+                    Err(RecvError::Lagged(_)) => {}
+                    Err(RecvError::Closed) => return None,
+                },
+                Some(input) = self.incoming.recv() => return Some(input),
+                // Answers would be wrong before the peers are known.
+                Some(query) = self.queries.recv(), if self.discovering.is_none() => {
+                    self.pending_queries.push(query);
+                    // Any input will do: queries are answered after it is handled.
+                    return Some(space_input(&self.deps));
+                }
+                Some(done) = self.running.next() => {
+                    if let Some(RepairInput::Pulled(_, PullOutcome::NoSpace)) = done {
+                        self.pending.push_back(space_input(&self.deps));
+                    }
+                    self.pending.extend(done);
+                }
+                Some(()) = OptionFuture::from(self.discovering.as_mut()) => {
+                    self.discovering = None;
+                    // All peers are reported again as seen now, after which the view is published.
+                    self.peers.clear();
+                    self.update_peers();
+                    self.poll_store();
+                    // The pending inputs reach the state machine before the results of these outputs.
+                    std::mem::take(&mut self.deferred).into_iter().for_each(|output| self.execute(output));
+                }
+                _ = self.clock_timer.tick() => self.save_clock(),
+                _ = self.poll_timer.tick() => self.poll_store(),
+            }
+        }
+    }
+
+    fn on_idle(&mut self, machine: &RepairLoop) {
+        if self.discovering.is_none() {
+            let (rank, storing) = (machine.view().rank(), machine.view().is_storing());
+            self.rank.send_if_modified(|known| {
+                let changed = if storing { known.as_ref() != Some(rank) } else { known.is_none() };
+                if changed {
+                    // A node that stores nothing for its peers need not read their manifests.
+                    *known = Some(if storing { rank.clone() } else { rank.excluded() });
+                }
+                changed
+            });
+        }
+        self.pending_queries.drain(..).for_each(|query| query.answer(machine));
+        let (missing, fetching, missing_on_peers) = machine.backlog();
+        let cautious = machine.view().is_cautious();
+        let started = now();
+        if started >= self.next_count {
+            self.copies = machine.copy_counts();
+            // Counting is slow after a large loss, so it is limited to 2% of the time.
+            self.next_count = started + COUNT_INTERVAL.max(50 * now().duration_since(started));
+        }
+        let CopyCounts { by_copies: copies, under_replicated } = self.copies;
+        let repaired_bytes = self.repaired.load(Ordering::Relaxed);
+        let assigned = machine.assigned();
+        let health = RepairHealth {
+            assigned,
+            missing,
+            fetching,
+            missing_on_peers,
+            copies,
+            under_replicated,
+            cautious,
+            repaired_bytes,
+        };
+        self.deps.audit.set_missing(missing);
+        let seen = (machine.view().version(), machine.max_copies());
+        if self.discovering.is_none() && self.audit_view != Some(seen) {
+            self.audit_view = Some(seen);
+            self.deps.audit.set_view(ViewSnapshot { ranking: machine.view().ranking().clone(), max_copies: seen.1 });
+            let known =
+                |peer: &PeerId| Some((UploaderId::from(peer), machine.view().since(peer)? + self.settings.newcomer));
+            self.deps.references.set_established(self.peers.keys().filter_map(known));
+        }
+        *self.health.lock().unwrap_or_else(PoisonError::into_inner) = health;
+        if missing == 0 {
+            self.work.idle();
+        } else {
+            self.work.working(0, Some(missing as u64));
+        }
+    }
+}
+
+/// Returns the store's usage and capacity. As in greetings, the capacity is limited by free disk space, so freeing disk
+/// space ends the full state.
+fn space_input(deps: &RepairDeps) -> RepairInput {
+    let usage = deps.store.usage();
+    let capacity = usage.capacity_bytes.min(usage.bytes.saturating_add(usage.free_bytes));
+    RepairInput::Space { used: usage.bytes, capacity }
+}
+
+async fn scan_rows(deps: RepairDeps, scan: u64, range: KeyRange) -> Option<RepairInput> {
+    if range == KeyRange::ALL {
+        tracing::debug!("scanning all rows");
+    }
+    let references = deps.references.clone();
+    let step = move || references.scan(&range);
+    match deps.run_throttled(step).await.unwrap_or_else(|unfinished| Err(unfinished.into())) {
+        Ok((rows, ended)) => Some(RepairInput::Rows { scan, rows, ended }),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the local index to check for missing copies");
+            // The next full scan covers this range again.
+            Some(RepairInput::Rows { scan, rows: Vec::new(), ended: true })
+        }
+    }
+}
+
+async fn query_holdings(deps: RepairDeps, request: u64, peer: PeerId, entries: Vec<ChunkRef>) -> Option<RepairInput> {
+    let hashes = entries.iter().map(|entry| entry.cid.hash).collect();
+    let has = match deps.transfer.holdings(peer, hashes).await {
+        Ok(held) => Some(held.iter().map(Option::is_some).collect()),
+        Err(error) => {
+            tracing::debug!(%peer, %error, "holdings request failed");
+            None
+        }
+    };
+    Some(RepairInput::Holdings { request, has })
+}
+
+/// Space reserved for a chunk in flight, so that concurrent fetches do not exceed what the store accepts.
+struct PullReservation {
+    reserved: Arc<AtomicU64>,
+    bytes: u64,
+}
+
+impl PullReservation {
+    fn try_new(reserved: &Arc<AtomicU64>, deps: &RepairDeps, length: u32) -> Option<Self> {
+        let reservation = Self { reserved: Arc::clone(reserved), bytes: space_needed(length) };
+        let before = reserved.fetch_add(reservation.bytes, Ordering::Relaxed);
+        // A refused reservation releases its bytes on drop.
+        (before + reservation.bytes <= deps.store.usage().free_bytes).then_some(reservation)
+    }
+}
+
+impl Drop for PullReservation {
+    fn drop(&mut self) {
+        self.reserved.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Fetches and stores a chunk, trying the holders in `from` before any other peer.
+async fn pull(
+    deps: RepairDeps,
+    entry: ChunkRef,
+    from: Vec<PeerId>,
+    reservation: PullReservation,
+    repaired: Arc<AtomicU64>,
+) -> Option<RepairInput> {
+    let (key, began) = (entry.key(), now());
+    let mut found = None;
+    for peer in from.into_iter().take(MAX_SOURCES) {
+        if let Ok(Some(chunk)) = deps.transfer.fetch(peer, entry.cid).await {
+            found = Some(chunk);
+            break;
+        }
+    }
+    let row = deps.references.row(&key).ok().flatten();
+    if found.is_none() {
+        let copies = row.as_ref().map_or(0, ReferenceRow::copies);
+        let job = deps.fetch.begin(entry.cid, Vec::new(), copies.max(1));
+        found = job.entry_chunk(entry).await.ok();
+    }
+    let Some(chunk) = found else { return Some(RepairInput::Pulled(key, PullOutcome::Failed)) };
+    let outcome = match deps.references.put(chunk).await {
+        Ok(_) => PullOutcome::Stored,
+        Err(StoreError::NoSpace { .. } | StoreError::ReadOnly) => PullOutcome::NoSpace,
+        Err(error) => {
+            tracing::warn!(%error, cid = %entry.cid, "fetched a missing chunk but could not store it");
+            PullOutcome::Failed
+        }
+    };
+    drop(reservation);
+    // Pinned chunks are not throttled, because a user is waiting.
+    if !row.is_some_and(|row| row.is_pinned()) {
+        if outcome == PullOutcome::Stored {
+            repaired.fetch_add(u64::from(entry.length), Ordering::Relaxed);
+        }
+        deps.transfer.throttle().pause_if_busy(now().saturating_duration_since(began)).await;
+    }
+    Some(RepairInput::Pulled(key, outcome))
+}
+
+/// Evicts cached copies that all k holders have proved, unless the view has changed or they are no longer merely
+/// cached.
+async fn evict(deps: RepairDeps, entries: Vec<ChunkRef>, proved: Option<Arc<ViewSnapshot>>) -> Option<RepairInput> {
+    let (audit, guard) = (deps.audit.clone(), eviction_guard(proved, deps.locate.local()));
+    let allowed = |key: &Key, copies: u8| guard(key, copies, audit.view());
+    match deps.references.evict(&entries, allowed).await {
+        Ok(0) => {}
+        Ok(evicted) => tracing::debug!(chunks = evicted, "evicted cached copies that their holders proved"),
+        Err(error) => tracing::warn!(%error, "cannot delete cached copies"),
+    }
+    Some(space_input(&deps))
+}
+
+/// Returns a predicate that allows an eviction only if the view is still `proved` and enough peers are nearer to hold
+/// all wanted copies.
+fn eviction_guard(
+    proved: Option<Arc<ViewSnapshot>>,
+    local: PeerId,
+) -> impl Fn(&Key, u8, Option<Arc<ViewSnapshot>>) -> bool {
+    let rank = proved.as_ref().map(|view| view.rank_of(&local));
+    move |key, copies, now| {
+        let same = now.zip(proved.as_ref()).is_some_and(|(now, then)| Arc::ptr_eq(&now, then));
+        same && rank.as_ref().is_some_and(|rank| rank.nearer(key) >= usize::from(copies))
+    }
+}
+
+async fn free(deps: RepairDeps, entries: Vec<ChunkRef>, grace: Duration) -> Option<RepairInput> {
+    match deps.references.free(&entries, grace).await {
+        Ok(0) => {}
+        Ok(freed) => tracing::debug!(chunks = freed, "deleted unreferenced chunks"),
+        Err(error) => tracing::warn!(%error, "cannot delete data that is no longer needed"),
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_protocol::{HashCode, Multihash, placement::KeyedPeer, ranking::Ranking};
+
+    use super::*;
+    use crate::fixture::peer;
+
+    #[test]
+    fn eviction_needs_an_unchanged_view_and_enough_nearer_peers() {
+        let all: Vec<PeerId> = (1..=5).map(peer).collect();
+        let view = || {
+            let ranking = Ranking::new(all.iter().copied().map(KeyedPeer::from));
+            Arc::new(ViewSnapshot { ranking, max_copies: 4 })
+        };
+        let (proved, another) = (view(), view());
+        let key = Key::from(&Multihash::of(HashCode::Blake3, b"a chunk"));
+        let order = proved.ranking.nearest(&key, 5);
+        let may_evict = eviction_guard(Some(proved.clone()), order[3]);
+        assert!(may_evict(&key, 3, Some(proved.clone())));
+        assert!(!may_evict(&key, 4, Some(proved.clone())), "the fourth copy is assigned to this node");
+        assert!(!may_evict(&key, 3, Some(another)) && !may_evict(&key, 3, None), "the view changed");
+        assert!(!eviction_guard(None, order[3])(&key, 3, Some(proved)));
+    }
+}

@@ -1,0 +1,210 @@
+//! Brings the rows of a [history](p2p_protocol::replication::history) in line with its live versions.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use p2p_node_store::StoreError;
+use p2p_protocol::{
+    manifest::{ManifestChange, ManifestDiff},
+    replication::{
+        KeyRange, KeyRangeSet, PIN, Referrer, RowEdit,
+        history::{HistoryStep, HistoryUpdate, HistoryVersions, StepOutcome, VersionSpan},
+        indexer::IndexerSource,
+    },
+};
+
+use super::{
+    RepairDeps,
+    diff_cache::{DiffCache, DiffQuery},
+    index_job::{TouchedKeys, begin_fetch},
+    index_source::live_versions,
+};
+use crate::copies::references::{HistoryEpoch, ReferenceTable};
+
+/// Changes that are collected before they are written. A small difference thus takes one write.
+const WRITE_CHANGES: usize = 1024;
+
+/// One update of a history.
+#[derive(Debug)]
+pub(super) struct HistoryJob<'a> {
+    deps: &'a RepairDeps,
+    diffs: &'a DiffCache,
+    source: &'a IndexerSource,
+    /// Key ranges to index. Stored chunks outside them are indexed too.
+    ranges: Arc<KeyRangeSet>,
+    /// The first [`WRITE_CHANGES`] changes at most. The keys of the others are `touched`.
+    pub(super) edits: Vec<RowEdit>,
+    pub(super) touched: TouchedKeys,
+    /// Whether a reference may have ended.
+    pub(super) removed: bool,
+    /// Whether a rebuild has left references to [`sweep`].
+    pub(super) needs_sweep: bool,
+}
+
+impl<'a> HistoryJob<'a> {
+    pub(super) fn new(
+        deps: &'a RepairDeps,
+        diffs: &'a DiffCache,
+        source: &'a IndexerSource,
+        ranges: Arc<KeyRangeSet>,
+    ) -> Self {
+        let (edits, touched) = (Vec::new(), TouchedKeys::default());
+        Self { deps, diffs, source, ranges, edits, touched, removed: false, needs_sweep: false }
+    }
+
+    /// Indexes the live versions, from scratch with `rebuild`. Returns `false` if one of them could not be read in
+    /// full.
+    pub(super) async fn update(&mut self, rebuild: bool) -> Result<bool, StoreError> {
+        let (id, catalogue, source) = (self.source.publication, self.deps.catalogue.clone(), self.source.clone());
+        let read = move |table: &ReferenceTable| Ok((table.indexed_history(id)?, live_versions(&catalogue, &source)));
+        let (indexed, Some(live)) = self.with_table(read).await? else { return Ok(false) };
+        let (saved_epoch, indexed) = indexed.filter(|_| !rebuild).unzip();
+        let mut update = HistoryUpdate::new(indexed, live);
+        if let Some(epoch) = saved_epoch {
+            if update.next_step().is_none() {
+                return Ok(true);
+            }
+            self.with_table(move |table| table.invalidate_history(id)).await?;
+            self.run_steps(&mut update, epoch).await?;
+        }
+        let epoch = match saved_epoch.filter(|_| !update.is_rebuild()) {
+            Some(epoch) => epoch,
+            None => {
+                tracing::debug!(id, "indexing a history from scratch");
+                let epoch = self.with_table(move |table| table.begin_epoch(id)).await?;
+                self.run_steps(&mut update, epoch).await?;
+                epoch
+            }
+        };
+        if let Some(versions) = update.indexed().cloned() {
+            let covered = self.ranges.clone();
+            self.with_table(move |table| table.save_history(id, epoch, &versions, &covered)).await?;
+            self.needs_sweep = epoch.needs_sweep;
+        }
+        Ok(update.is_complete())
+    }
+
+    /// Removes the history's references. Returns `false` if that takes a purge.
+    pub(super) async fn remove(&mut self) -> Result<bool, StoreError> {
+        let id = self.source.publication;
+        let Some((epoch, indexed)) = self.with_table(move |table| table.indexed_history(id)).await? else {
+            return Ok(false);
+        };
+        self.with_table(move |table| table.forget_history(id)).await?;
+        let mut update = HistoryUpdate::new(Some(indexed), HistoryVersions::new());
+        self.run_steps(&mut update, epoch).await?;
+        if !update.is_rebuild() {
+            self.with_table(move |table| table.set_covered(id, None)).await?;
+        }
+        Ok(!update.is_rebuild())
+    }
+
+    /// Runs the steps of an update until it ends or turns into a rebuild.
+    async fn run_steps(&mut self, update: &mut HistoryUpdate, epoch: HistoryEpoch) -> Result<(), StoreError> {
+        let rebuild = update.is_rebuild();
+        while update.is_rebuild() == rebuild
+            && let Some(step) = update.next_step()
+        {
+            let outcome = self.compare(&step, epoch, rebuild).await?;
+            update.finish_step(&step, outcome);
+        }
+        Ok(())
+    }
+
+    async fn compare(
+        &mut self,
+        step: &HistoryStep,
+        epoch: HistoryEpoch,
+        rebuild: bool,
+    ) -> Result<StepOutcome, StoreError> {
+        let strays = self.deps.references.occupied_gaps(&self.ranges)?;
+        let ranges: KeyRangeSet = self.ranges.iter().chain(strays.iter()).collect();
+        let Some(manifest) = step.new.or(step.old).filter(|_| !ranges.is_empty()) else {
+            return Ok(StepOutcome::Applied);
+        };
+        let query = DiffQuery { old: step.old, new: step.new, ranges: ranges.clone() };
+        // A rebuild reads the manifests, so that it notices a lost one.
+        if !rebuild && let Some(changes) = self.diffs.take(&query) {
+            tracing::debug!(changes = changes.len(), "reusing the difference of two versions");
+            return self.write(epoch, step.span, changes).await.map(|()| StepOutcome::Applied);
+        }
+        let job = &begin_fetch(self.deps, self.source, manifest.root);
+        let (mut diff, mut changes, mut started) = (ManifestDiff::new(step.old, step.new, ranges), Vec::new(), false);
+        while let Some(wanted) = diff.wanted() {
+            let nodes = join_all(wanted.iter().map(|node| async move { job.manifest_node(*node).await.ok()? })).await;
+            let lacks_root = wanted.iter().zip(&nodes).any(|(node, read)| node.cid == manifest.root && read.is_none());
+            if lacks_root && !started {
+                return Ok(StepOutcome::NotStarted);
+            }
+            changes.extend(diff.advance(nodes));
+            if diff.has_gaps() && !rebuild {
+                return Ok(StepOutcome::Incomplete);
+            }
+            if changes.len() >= WRITE_CHANGES {
+                started = true;
+                self.write(epoch, step.span, std::mem::take(&mut changes)).await?;
+            }
+        }
+        let follows_latest = step.span.first > 0 && step.span.last == u64::MAX;
+        if follows_latest && !started && !diff.has_gaps() {
+            self.diffs.insert(query, &changes);
+        }
+        self.write(epoch, step.span, changes).await?;
+        if diff.is_malformed() {
+            tracing::warn!(root = %manifest.root, "ignoring a malformed part of a manifest");
+        }
+        Ok(if diff.has_gaps() { StepOutcome::Incomplete } else { StepOutcome::Applied })
+    }
+
+    async fn write(
+        &mut self,
+        epoch: HistoryEpoch,
+        span: VersionSpan,
+        changes: Vec<ManifestChange>,
+    ) -> Result<(), StoreError> {
+        let by = Referrer { publication: self.source.publication, copies: self.source.copies };
+        let (ranges, is_small) = (self.ranges.clone(), self.edits.len() + changes.len() < WRITE_CHANGES);
+        let write = move |table: &ReferenceTable| {
+            let mut selected = Vec::with_capacity(changes.len());
+            for change in changes {
+                if ranges.contains(&change.key) || table.row(&change.key)?.is_some() {
+                    selected.push(change);
+                }
+            }
+            if is_small {
+                return Ok((table.edit_spans(by, epoch, span, &selected)?, Vec::new()));
+            }
+            table.change_spans(by, epoch, span, &selected).map(|()| (Vec::new(), selected))
+        };
+        let (edits, written) = self.with_table(write).await?;
+        self.removed |= written.iter().any(|change| !change.added);
+        self.removed |= edits.iter().any(|edit| !edit.after.is_referenced());
+        self.edits.extend(edits);
+        self.touched.record(written.iter().map(|change| change.key));
+        Ok(())
+    }
+
+    async fn with_table<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ReferenceTable) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let table = self.deps.references.clone();
+        // Pins are not throttled, because a user is waiting.
+        match self.source.copies {
+            PIN => self.deps.blocking.run(move || work(&table)).await?,
+            _ => self.deps.run_throttled(move || work(&table)).await?,
+        }
+    }
+}
+
+/// Ends the references that completed rebuilds did not renew, in one scan for all. Returns whether a scan was needed.
+pub(super) async fn sweep(deps: &RepairDeps) -> Result<bool, StoreError> {
+    let table = deps.references.clone();
+    let sweeps = Arc::new(deps.blocking.run(move || table.pending_sweeps()).await??);
+    let mut next = (!sweeps.is_empty()).then_some(KeyRange::ALL);
+    while let Some(range) = next {
+        let (table, sweeps) = (deps.references.clone(), sweeps.clone());
+        next = deps.run_throttled(move || table.sweep(&sweeps, &range)).await??;
+    }
+    Ok(!sweeps.is_empty())
+}

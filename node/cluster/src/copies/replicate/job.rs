@@ -1,0 +1,402 @@
+//! Replicates the chunks of one add: stores them locally, sends them to their replica sets and counts acknowledgements.
+//!
+//! This node stores each chunk even outside its replica set, to serve reads before the copies exist. If the job is
+//! dropped unfinished, nothing is published and its chunks are deleted after the grace period. A long add renews its
+//! chunks (`renew.rs`), so that the first do not expire before it ends.
+
+use std::{
+    collections::{BTreeSet, HashSet, VecDeque},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    future::ready,
+    stream::{self, FuturesUnordered},
+};
+use p2p_node_store::{PutOutcome, StoreError};
+use p2p_protocol::{
+    Chunk, ChunkRef, Multihash, PeerId,
+    replicate::{ReplicaPlan, ReplicaTally, max_candidates},
+    wire::transfer::MAX_RENEWALS,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    HEDGE_DELAY, ReplicateInner, ReplicationOptions, ReplicationReport,
+    renew::{CONCURRENT_RESENDS, Renewer, ResendCounts},
+    renewal_queue::RenewalQueue,
+};
+use crate::copies::transfer::{TransferError, UNIT_BYTES};
+
+/// Permits for one add's chunks in flight: two session windows, so that neither disk nor link is idle.
+const JOB_UNITS: usize = 32 * 1024;
+/// Minimum permits per chunk, which limits an add to 2048 chunks in flight.
+const MIN_UNITS: u32 = 16;
+/// Recent hashes kept to skip duplicate chunks (3 MiB). An older duplicate costs an offer.
+const DEDUP_WINDOW: usize = 65_536;
+
+/// Replication of one add. `submit` waits while too many bytes are in flight.
+#[derive(Debug)]
+pub struct ReplicationJob {
+    state: Arc<ReplicationJobState>,
+    finished: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct ReplicationJobState {
+    pub(super) shared: Arc<ReplicateInner>,
+    pub(super) options: ReplicationOptions,
+    /// Whether this node stores every chunk, not only those assigned to it.
+    pub(super) keeps_all: bool,
+    /// Chunks to renew if the add takes long.
+    pub(super) renewal_queue: RenewalQueue,
+    /// Locked for the duration of a renewal round.
+    pub(super) renewer: tokio::sync::Mutex<Renewer>,
+    /// Counts under-replicated chunks that are being resent alongside the renewals.
+    pub(super) resends: watch::Sender<ResendCounts>,
+    /// Limits concurrent resends.
+    pub(super) resend_permits: Semaphore,
+    units: Arc<Semaphore>,
+    /// Number of chunks that do not yet have the awaited copies.
+    pending: watch::Sender<u64>,
+    copies: AtomicU64,
+    progress: Mutex<ReplicationProgress>,
+    pub(super) aborted: CancellationToken,
+    /// Cancelled when the job ends, successfully or not.
+    pub(super) ended: CancellationToken,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ReplicationProgress {
+    pub(super) tally: ReplicaTally,
+    /// The first error of the local store, which fails the add.
+    pub(super) failed: Option<StoreError>,
+    recent: HashSet<Multihash>,
+    order: VecDeque<Multihash>,
+}
+
+impl ReplicationProgress {
+    /// Records a hash and returns whether it is new within the deduplication window.
+    fn remember(&mut self, hash: Multihash) -> bool {
+        if !self.recent.insert(hash) {
+            return false;
+        }
+        self.order.push_back(hash);
+        if self.order.len() > DEDUP_WINDOW
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.recent.remove(&oldest);
+        }
+        true
+    }
+}
+
+/// Counts a chunk as pending until dropped, however its task ends.
+struct PendingChunkGuard(Arc<ReplicationJobState>);
+
+impl PendingChunkGuard {
+    fn new(state: &Arc<ReplicationJobState>) -> Self {
+        state.pending.send_modify(|count| *count += 1);
+        Self(state.clone())
+    }
+
+    /// Records the chunk's copies once it has enough or no more can be made.
+    fn complete(self, copies: u8) {
+        self.0.progress().tally.record_chunk(copies);
+    }
+}
+
+impl Drop for PendingChunkGuard {
+    fn drop(&mut self) {
+        self.0.pending.send_modify(|count| *count = count.saturating_sub(1));
+    }
+}
+
+impl ReplicationJobState {
+    pub(super) fn progress(&self) -> MutexGuard<'_, ReplicationProgress> {
+        // Nothing under this lock panics.
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn failed(&self) -> Option<StoreError> {
+        self.progress().failed.clone()
+    }
+
+    async fn run(
+        self: Arc<Self>,
+        chunk: Chunk,
+        missing: bool,
+        permits: (OwnedSemaphorePermit, OwnedSemaphorePermit),
+        pending: PendingChunkGuard,
+    ) {
+        let aborted = self.aborted.clone();
+        tokio::select! {
+            // Cancellation is checked first, so that an aborted job starts no new work.
+            biased;
+            () = aborted.cancelled() => {}
+            placed = self.replicate_chunk(chunk, missing, pending) => if let Err(error) = placed {
+                self.progress().failed.get_or_insert(error);
+            },
+        }
+        drop(permits);
+    }
+
+    async fn replicate_chunk(
+        self: &Arc<Self>,
+        chunk: Chunk,
+        missing: bool,
+        pending: PendingChunkGuard,
+    ) -> Result<(), StoreError> {
+        let (shared, wanted, hash) = (&self.shared, self.options.wanted, chunk.cid().hash);
+        let local = shared.locate.local();
+        let ranked = shared.locate.ranked(&hash, max_candidates(wanted)).await;
+        let is_member = ranked.iter().take(wanted.into()).any(|peer| *peer == local);
+        let mut plan = ReplicaPlan::new(wanted, ranked);
+        let since = Instant::now();
+        // A node without capacity, such as a laptop, stores its adds only on peers.
+        let remote_only = !self.options.local && shared.store.usage().capacity_bytes == 0;
+        let may_exist = !missing
+            || remote_only
+            || crate::copies::transfer::is_offered_first(&chunk)
+            || shared.may_be_published(&chunk);
+        let put =
+            if remote_only { Ok(PutOutcome::New) } else { shared.references.put_hinted(chunk.clone(), missing).await };
+        let kept = match put {
+            // The chunk is queued after the put, or a renewal could consider it lost.
+            Ok(_) => self.queue_renewal(chunk.to_ref(), since).await,
+            Err(error) => Err(error),
+        };
+        // The error is recorded before the guard drops, because `finish` checks for errors once nothing is pending.
+        kept.inspect_err(|error| {
+            self.progress().failed.get_or_insert(error.clone());
+        })?;
+        if self.options.local {
+            pending.complete(u8::from(is_member));
+            return Ok(());
+        }
+        let wait = self.options.wait.unwrap_or(wanted).min(wanted);
+        let mut pending = Some(pending);
+        self.distribute(&mut plan, &chunk, &BTreeSet::new(), may_exist, |plan| {
+            if plan.copies() >= wait
+                && let Some(pending) = pending.take()
+            {
+                pending.complete(plan.copies());
+            }
+        })
+        .await;
+        if remote_only && plan.copies() == 0 {
+            // No peer took the chunk. The local put produces the out-of-space error.
+            let refused = shared.references.put(chunk).await.map(drop);
+            return refused.inspect_err(|error| {
+                self.progress().failed.get_or_insert(error.clone());
+            });
+        }
+        if let Some(pending) = pending {
+            pending.complete(plan.copies());
+        }
+        Ok(())
+    }
+
+    /// Queues a chunk for renewal in case the add takes long.
+    pub(super) async fn queue_renewal(&self, entry: ChunkRef, since: Instant) -> Result<(), StoreError> {
+        let queued = self.renewal_queue.push(entry, since).await;
+        queued.map_err(|source| StoreError::Io {
+            doing: "writing the list of sent chunks".into(),
+            source: Arc::new(source),
+        })
+    }
+
+    /// Sends a chunk to the peers of `plan`, skipping those in `have`. If it `may_exist` there, it is offered
+    /// first, however small it is. Calls `on_step` after each step.
+    pub(super) async fn distribute(
+        &self,
+        plan: &mut ReplicaPlan,
+        chunk: &Chunk,
+        have: &BTreeSet<PeerId>,
+        may_exist: bool,
+        mut on_step: impl FnMut(&ReplicaPlan),
+    ) {
+        let (shared, local) = (&self.shared, self.shared.locate.local());
+        let (mut uploads, mut idle_timers) = (FuturesUnordered::new(), FuturesUnordered::new());
+        loop {
+            let mut asked = Vec::new();
+            while let Some(peer) = plan.poll_request() {
+                if peer == local || have.contains(&peer) {
+                    plan.on_stored(&peer);
+                } else {
+                    asked.push(peer);
+                }
+            }
+            for (peer, position) in shared.build_chain(asked) {
+                let (chunk, (timeout_tx, timeout_rx)) = (chunk.clone(), watch::channel(Some(HEDGE_DELAY)));
+                uploads.push(async move {
+                    (peer, shared.store_on_peer(peer, (chunk, may_exist), position, timeout_tx).await)
+                });
+                idle_timers.push(async move {
+                    shared.wait_until_idle(peer, Duration::MAX, timeout_rx).await;
+                    peer
+                });
+            }
+            on_step(plan);
+            if plan.is_finished() {
+                break;
+            }
+            let (peer, answer) = tokio::select! {
+                biased;
+                Some(answered) = uploads.next() => answered,
+                Some(peer) = idle_timers.next() => {
+                    plan.on_overdue(&peer);
+                    continue;
+                }
+                else => break,
+            };
+            match answer {
+                Ok(()) => {
+                    plan.on_stored(&peer);
+                    self.copies.fetch_add(1, Ordering::Relaxed);
+                }
+                Err(error) => {
+                    plan.on_refused(&peer);
+                    self.progress().tally.record_failure(peer, error.to_string());
+                }
+            }
+        }
+        // Other peers answered meanwhile, so the fault is not in this node's connection.
+        for peer in plan.overdue_peers() {
+            let error = TransferError::Timeout { peer: *peer };
+            shared.start_backoff(*peer, &error);
+            self.progress().tally.record_failure(*peer, error.to_string());
+        }
+    }
+}
+
+impl ReplicationJob {
+    pub(super) fn new(shared: Arc<ReplicateInner>, options: ReplicationOptions, keeps_all: bool) -> Self {
+        let renewal_queue = RenewalQueue::new(&shared.scratch);
+        let state = ReplicationJobState {
+            shared,
+            options,
+            keeps_all,
+            renewal_queue,
+            renewer: tokio::sync::Mutex::default(),
+            resends: watch::Sender::new(ResendCounts::default()),
+            resend_permits: Semaphore::new(CONCURRENT_RESENDS),
+            units: Arc::new(Semaphore::new(JOB_UNITS)),
+            pending: watch::Sender::new(0),
+            copies: AtomicU64::new(0),
+            progress: Mutex::default(),
+            aborted: CancellationToken::new(),
+            ended: CancellationToken::new(),
+        };
+        let state = Arc::new(state);
+        drop(state.shared.workers.task(state.clone().run_renewals()));
+        Self { state, finished: false }
+    }
+
+    /// Queues a chunk for local storage and replication, and returns whether it is new to this node. A store error
+    /// surfaces in a later call, at the latest in [`finish`](Self::finish). Waits while too many bytes are in flight.
+    /// Cancel-safe: nothing starts until it returns.
+    pub async fn submit(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        let state = &self.state;
+        state.shared.transfer.throttle().record_activity();
+        let units = u32::try_from((chunk.len() as u64).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
+        let units = units.clamp(MIN_UNITS, JOB_UNITS as u32);
+        // Neither semaphore is ever closed.
+        let own = state.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
+        let all = state.shared.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
+        let hash = chunk.cid().hash;
+        // This lookup gives the result, and tells the put whether there is a copy to verify.
+        let missing = state.shared.store.lookup(&hash)?.is_none();
+        {
+            let mut progress = state.progress();
+            if let Some(error) = &progress.failed {
+                return Err(error.clone());
+            }
+            if !progress.remember(hash) {
+                return Ok(PutOutcome::Existing);
+            }
+        }
+        // The chunk is counted before its task runs, because `finish` may check first.
+        drop(state.shared.workers.task(state.clone().run(chunk, missing, (own, all), PendingChunkGuard::new(state))));
+        Ok(if missing { PutOutcome::New } else { PutOutcome::Existing })
+    }
+
+    /// Renews chunks on their replica sets as if they were just sent, and restores missing copies. Returns the chunks
+    /// found neither locally nor there; the caller may fetch them elsewhere and submit them.
+    pub async fn renew_existing(&self, entries: &[ChunkRef]) -> Result<Vec<ChunkRef>, StoreError> {
+        let since = Instant::now();
+        let lost = self.state.renew(entries).await?;
+        for entry in entries.iter().filter(|entry| !lost.contains(entry)) {
+            self.state.queue_renewal(*entry, since).await?;
+        }
+        Ok(lost)
+    }
+
+    /// Has the replica sets confirm chunks that were not submitted, and submits those with missing copies. Returns
+    /// `false` if a chunk is neither here nor there.
+    pub async fn confirm_unsent(&self, mut entries: Vec<ChunkRef>) -> Result<bool, StoreError> {
+        let state = &self.state;
+        entries.retain(|entry| !state.progress().recent.contains(&entry.cid.hash));
+        for batch in entries.chunks(MAX_RENEWALS) {
+            let resend = |short| async move {
+                let Some(chunk) = state.find_copy(&short).await? else { return Ok(false) };
+                self.submit(chunk).await.map(|_| true)
+            };
+            let resent =
+                stream::iter(state.renew_unsent(batch).await?).map(resend).buffer_unordered(CONCURRENT_RESENDS);
+            if !resent.try_all(ready).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Counts chunks that an earlier add has stored in this many copies.
+    pub fn assume_copies(&self, copies: u8) {
+        self.state.progress().tally.record_chunk(copies);
+    }
+
+    /// Copies that other peers acknowledged so far.
+    pub fn copies(&self) -> u64 {
+        self.state.copies.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the copies that the options require. Further copies continue in the background.
+    pub async fn finish(mut self) -> Result<ReplicationReport, StoreError> {
+        let mut pending = self.state.pending.subscribe();
+        // The job owns the sender, so this cannot fail.
+        let _ = pending.wait_for(|count| *count == 0).await;
+        if self.state.failed().is_none() {
+            self.state.renew_before_finish().await;
+        }
+        if let Some(error) = self.state.failed() {
+            return Err(error);
+        }
+        self.finished = true;
+        let progress = self.state.progress();
+        let failures: Vec<(PeerId, String)> = progress.tally.failures().to_vec();
+        Ok(ReplicationReport {
+            min: progress.tally.min_copies().unwrap_or(0),
+            seen: self.state.shared.locate.seen(),
+            failures,
+        })
+    }
+}
+
+impl Drop for ReplicationJob {
+    fn drop(&mut self) {
+        self.state.ended.cancel();
+        if !self.finished {
+            self.state.aborted.cancel();
+        }
+    }
+}

@@ -1,0 +1,517 @@
+//! Transfers chunks over one long-lived, pipelined session per peer. See "Chunk transfer" in `protocol/SPEC.md` for the
+//! format.
+//!
+//! A node sends requests on streams that it opens ([`session`]) and answers on streams that it accepts ([`serve`]).
+//! Sessions are opened on demand, kept, and reopened after the peer reconnects.
+
+mod pending;
+mod presence;
+mod reservations;
+mod serve;
+mod session;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod throughput;
+mod want_batch;
+
+use std::{
+    collections::HashMap,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
+    time::Duration,
+};
+
+use p2p_node_net::{BAN_DURATION, NetError, Network, StreamAcceptor};
+use p2p_node_store::Store;
+use p2p_node_util::{
+    lock,
+    worker::{TaskGroup, WorkerHandle},
+};
+pub use p2p_protocol::wire::transfer::{Greeting, HeldChunk};
+use p2p_protocol::{
+    Chunk, ChunkRef, Cid, Multihash, PeerId,
+    token_bucket::TokenBucket,
+    wire::{
+        transfer::{MAX_HAVES, MAX_RENEWALS},
+        version::{Hello, ProtocolNames},
+    },
+};
+use tokio::{
+    sync::{Notify, mpsc},
+    time::{Instant, sleep_until},
+};
+use tokio_util::sync::CancellationToken;
+
+pub use self::session::OfferReply;
+use self::{presence::LocalPresence, serve::TransferBudget, session::TransferSession, stream::TransferTraffic};
+use super::{references::ReferenceTable, throttle::BackgroundThrottle};
+
+/// Bytes per permit of the semaphores that limit chunks in flight.
+pub(crate) const UNIT_BYTES: u64 = 1024;
+/// Inbound streams that wait to be accepted: a network of a hundred peers may greet at once (a guess).
+const ACCEPT_BACKLOG: usize = 128;
+/// Inbound sessions of one peer: the one in use, and one that takes over after a reconnection.
+const INBOUND_PER_PEER: usize = 2;
+/// Maximum inbound sessions across all peers. An idle session costs about 16 KiB.
+const MAX_INBOUND: usize = 1024;
+/// Maximum inbound sessions of strangers: peers that this node has not known for long. Identities are free, so half is
+/// reserved for known peers.
+const MAX_STRANGER_INBOUND: usize = MAX_INBOUND / 2;
+/// Number of session slots at which slots without an open session are pruned.
+const MAX_SLOTS: usize = 1024;
+/// New chunks up to this size are sent without an offer, whose round trip would cost as much on a LAN.
+const DIRECT_PUT_BYTES: usize = 16 * 1024;
+/// Delay before retrying a session that failed to open, unless the peer reconnects.
+const REOPEN_AFTER: Duration = Duration::from_millis(500);
+
+/// Failure of a request to a peer.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum TransferError {
+    /// The session could not be opened, or broke.
+    #[error(transparent)]
+    Net(#[from] NetError),
+    /// The peer is full.
+    #[error("{peer} has no space")]
+    NoSpace {
+        /// The peer.
+        peer: PeerId,
+    },
+    /// The peer does not store chunks, or its disk failed.
+    #[error("{peer} refused: {reason}")]
+    Refused {
+        /// The peer.
+        peer: PeerId,
+        /// The peer's stated reason.
+        reason: String,
+    },
+    /// The peer violated the protocol or sent corrupt data, and was banned.
+    #[error("{peer} broke the protocol: {reason}")]
+    Violation {
+        /// The peer.
+        peer: PeerId,
+        /// Description of the violation.
+        reason: String,
+    },
+    /// One side did not understand a message, because their versions differ.
+    #[error("{peer} runs an incompatible version")]
+    Unsupported {
+        /// The peer.
+        peer: PeerId,
+    },
+    /// The peer did not answer in time.
+    #[error("{peer} did not answer in time")]
+    Timeout {
+        /// The peer.
+        peer: PeerId,
+    },
+}
+
+/// Returns the error that callers see for a broken session.
+fn session_error(peer: PeerId, reason: impl fmt::Display) -> TransferError {
+    TransferError::Net(NetError::Unreachable { subject: peer.to_string(), reason: reason.to_string() })
+}
+
+/// Measured properties of the link to a peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LinkStats {
+    /// The last round trip, if it was measured.
+    pub latency: Option<Duration>,
+    /// Whether the connection uses a relay.
+    pub relayed: bool,
+    /// Upload rate in chunk bytes per second, if measured.
+    pub throughput: Option<u64>,
+}
+
+/// Sends chunks to peers and fetches chunks from them. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct TransferService {
+    shared: Arc<TransferInner>,
+}
+
+/// State shared by all transfer sessions of this node.
+struct TransferInner {
+    network: Network,
+    store: Store,
+    /// Records when each chunk was acknowledged.
+    references: ReferenceTable,
+    protocol: ProtocolNames,
+    storing: bool,
+    presence: Mutex<LocalPresence>,
+    /// Notified when the label or the leaving flag is set.
+    presence_changed: Notify,
+    /// Subscriber to the greetings of peers.
+    greeting_tx: Mutex<Option<mpsc::Sender<(PeerId, Greeting)>>>,
+    slots: Mutex<HashMap<PeerId, Arc<TransferSlot>>>,
+    inbound: Mutex<HashMap<PeerId, Vec<(u64, CancellationToken)>>>,
+    /// Traffic counters for direct and relayed sessions, in that order.
+    traffic: [Arc<TransferTraffic>; 2],
+    /// Budgets for chunk bytes being sent to peers and received from them.
+    send_budget: TransferBudget,
+    receive_budget: TransferBudget,
+    /// Request rate limit shared by all peers that this node has not known for long.
+    strangers_requests: Mutex<TokenBucket>,
+    throttle: BackgroundThrottle,
+    workers: TaskGroup,
+}
+
+impl fmt::Debug for TransferInner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transfer").field("protocol", &self.protocol).finish_non_exhaustive()
+    }
+}
+
+/// The session that this node opened to one peer.
+#[derive(Default)]
+struct TransferSlot {
+    session: Mutex<Option<Arc<TransferSession>>>,
+    /// Locked while a session opens. Holds the time, peer epoch and error of the last failed attempt.
+    opening: tokio::sync::Mutex<Option<(Instant, Option<u64>, TransferError)>>,
+}
+
+impl TransferSlot {
+    fn session(&self) -> MutexGuard<'_, Option<Arc<TransferSession>>> {
+        lock(&self.session)
+    }
+
+    fn usable_session(&self, epoch: Option<u64>) -> Option<Arc<TransferSession>> {
+        self.session().as_ref().filter(|session| session.is_usable(epoch)).cloned()
+    }
+}
+
+impl TransferInner {
+    fn epoch(&self, peer: PeerId) -> Option<u64> {
+        let table = self.network.peers();
+        let table = table.borrow();
+        table.peers.get(&peer).filter(|peer| peer.connected).map(|peer| peer.epoch)
+    }
+
+    fn latency(&self, peer: PeerId) -> Option<Duration> {
+        let table = self.network.peers();
+        let table = table.borrow();
+        table.peers.get(&peer).and_then(|peer| peer.liveness.latency())
+    }
+
+    /// Returns the traffic counters for a session with `peer`.
+    fn traffic_with(&self, peer: &PeerId) -> Arc<TransferTraffic> {
+        self.traffic[usize::from(self.is_relayed(peer))].clone()
+    }
+
+    fn is_relayed(&self, peer: &PeerId) -> bool {
+        self.network.peers().borrow().peers.get(peer).is_some_and(|row| row.relayed)
+    }
+
+    fn own_greeting(&self) -> Greeting {
+        let usage = self.store.usage();
+        let storing = self.storing && usage.capacity_bytes > 0;
+        let dialect = self.network.protocol_support();
+        let hello = Hello { version: dialect.transfer.newest(), features: dialect.features };
+        let mut presence = lock(&self.presence);
+        let (label, draining) = (presence.label.clone(), presence.draining);
+        let (capacity_bytes, free_bytes) = (usage.capacity_bytes, usage.free_bytes);
+        let full = storing && usage.full;
+        let greeting = Greeting { hello, storing, full, draining, capacity_bytes, free_bytes, label };
+        presence.record(&greeting);
+        greeting
+    }
+
+    /// Bans a peer for a protocol violation. All bans of this protocol happen here.
+    async fn ban(&self, peer: PeerId, reason: impl Into<String>) -> TransferError {
+        let reason = reason.into();
+        tracing::warn!(%peer, %reason, "a machine violated the transfer protocol and is refused for an hour");
+        self.network.ban(peer, BAN_DURATION, reason.clone()).await;
+        TransferError::Violation { peer, reason }
+    }
+
+    fn slot(&self, peer: PeerId) -> Arc<TransferSlot> {
+        let mut slots = lock(&self.slots);
+        if slots.len() >= MAX_SLOTS && !slots.contains_key(&peer) {
+            slots.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.usable_session(None).is_some());
+        }
+        slots.entry(peer).or_default().clone()
+    }
+
+    /// Returns the session to `peer`, opening it if needed. Callers that wait for the same attempt share its error.
+    async fn session(self: &Arc<Self>, peer: PeerId) -> Result<Arc<TransferSession>, TransferError> {
+        if peer == self.network.local() {
+            return Err(session_error(peer, "that is this machine itself"));
+        }
+        let slot = self.slot(peer);
+        let epoch = self.epoch(peer);
+        if let Some(session) = slot.usable_session(epoch) {
+            return Ok(session);
+        }
+        let began = Instant::now();
+        let mut failed = slot.opening.lock().await;
+        let epoch = self.epoch(peer);
+        if let Some(session) = slot.usable_session(epoch) {
+            return Ok(session);
+        }
+        if let Some((at, at_epoch, error)) = &*failed
+            && *at_epoch == epoch
+            && (*at >= began || at.elapsed() < REOPEN_AFTER)
+        {
+            return Err(error.clone());
+        }
+        // The old session is retired here. Its pending requests complete before it closes.
+        *slot.session() = None;
+        // The future is boxed, because opening is rare and would otherwise enlarge every request's future.
+        match Box::pin(TransferSession::open(self, peer)).await {
+            Ok(session) => {
+                *failed = None;
+                *slot.session() = Some(session.clone());
+                Ok(session)
+            }
+            Err(error) => {
+                *failed = Some((Instant::now(), epoch, error.clone()));
+                Err(error)
+            }
+        }
+    }
+
+    /// Registers an inbound session, cancelling the peer's oldest if it has too many. Returns `None` at a global limit.
+    fn admit(&self, peer: PeerId, id: u64) -> Option<CancellationToken> {
+        let mut inbound = lock(&self.inbound);
+        let all: usize = inbound.values().map(Vec::len).sum();
+        let is_stranger = |peer: &PeerId| !self.references.is_established(peer);
+        let strangers =
+            || inbound.iter().filter(|(peer, _)| is_stranger(peer)).map(|(_, sessions)| sessions.len()).sum();
+        // The first condition avoids counting strangers in the common case of few sessions.
+        let crowded = all >= MAX_STRANGER_INBOUND && is_stranger(&peer) && MAX_STRANGER_INBOUND <= strangers();
+        if all >= MAX_INBOUND || crowded {
+            return None;
+        }
+        let sessions = inbound.entry(peer).or_default();
+        if sessions.len() >= INBOUND_PER_PEER {
+            sessions.remove(0).1.cancel();
+        }
+        let cancelled = CancellationToken::new();
+        sessions.push((id, cancelled.clone()));
+        Some(cancelled)
+    }
+
+    fn remove_inbound(&self, peer: PeerId, id: u64) {
+        let mut inbound = lock(&self.inbound);
+        if let Some(sessions) = inbound.get_mut(&peer) {
+            sessions.retain(|(other, _)| *other != id);
+            if sessions.is_empty() {
+                inbound.remove(&peer);
+            }
+        }
+    }
+}
+
+/// Serves inbound streams until the network stops.
+async fn accept(shared: Arc<TransferInner>, mut inbound: StreamAcceptor, _worker: WorkerHandle) {
+    for id in 0.. {
+        let Some((version, peer, stream)) = inbound.recv().await else { return };
+        let Some(cancelled) = shared.admit(peer, id) else {
+            tracing::debug!(%peer, "too many inbound transfer sessions");
+            continue;
+        };
+        tracing::debug!(%peer, version, "an inbound transfer session");
+        let serving = shared.clone();
+        drop(shared.workers.task(async move {
+            serve::serve(serving.clone(), peer, stream, cancelled).await;
+            serving.remove_inbound(peer, id);
+        }));
+    }
+}
+
+impl TransferService {
+    /// Accepts sessions and serves them from `store`; opens sessions as they are needed.
+    pub async fn start(
+        network: Network,
+        store: Store,
+        references: ReferenceTable,
+        network_name: &str,
+        storing: bool,
+        workers: &TaskGroup,
+    ) -> Result<Self, NetError> {
+        let protocol = ProtocolNames::new(network_name, "transfer", network.protocol_support().transfer);
+        let inbound = network.accept_versioned(&protocol, ACCEPT_BACKLOG).await?;
+        let shared = Arc::new(TransferInner {
+            network,
+            store,
+            references,
+            protocol,
+            storing,
+            presence: Mutex::default(),
+            presence_changed: Notify::new(),
+            greeting_tx: Mutex::default(),
+            slots: Mutex::default(),
+            inbound: Mutex::default(),
+            traffic: Default::default(),
+            send_budget: TransferBudget::default(),
+            receive_budget: TransferBudget::default(),
+            strangers_requests: Mutex::new(serve::request_limiter()),
+            throttle: BackgroundThrottle::default(),
+            workers: workers.clone(),
+        });
+        let serving = shared.clone();
+        workers.spawn("transfer, served", |worker| accept(serving, inbound, worker));
+        Ok(Self { shared })
+    }
+
+    /// The protocol, in every version that this node accepts.
+    pub fn protocol(&self) -> &ProtocolNames {
+        &self.shared.protocol
+    }
+
+    /// Returns the peer's latest greeting, opening a session if needed.
+    pub async fn greeting(&self, peer: PeerId) -> Result<Greeting, TransferError> {
+        Ok(self.shared.session(peer).await?.greeting())
+    }
+
+    /// Requests a new greeting from the peer.
+    pub async fn refresh(&self, peer: PeerId) -> Result<Greeting, TransferError> {
+        self.shared.session(peer).await?.refresh().await
+    }
+
+    /// Fetches and verifies a chunk. Returns `None` if the peer lacks it. Calls are pipelined on one session.
+    /// Cancel-safe: a dropped call's reply is discarded.
+    pub async fn fetch(&self, peer: PeerId, cid: Cid) -> Result<Option<Chunk>, TransferError> {
+        Ok(self.fetch_all(peer, vec![cid]).await?.pop().flatten())
+    }
+
+    /// Fetches a batch of small chunks and returns them in order once all have arrived. In a batch of several, a chunk
+    /// over 64 KiB counts as missing. Otherwise as [`fetch`](Self::fetch).
+    pub async fn fetch_all(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, TransferError> {
+        self.scaled_session(peer).await?.want(cids).await
+    }
+
+    /// Stores a chunk on the peer and waits until it is synced there. A large chunk is not uploaded if the peer has it
+    /// or can fetch it from `source`, which is awaited only when needed. Cancel-safe: the peer may still store the
+    /// chunk.
+    pub async fn store(
+        &self,
+        peer: PeerId,
+        chunk: Chunk,
+        source: impl Future<Output = Option<PeerId>>,
+    ) -> Result<(), TransferError> {
+        self.store_unless_held(peer, chunk, false, source).await
+    }
+
+    /// Like [`store`](Self::store), but offers a small chunk too if it `may_exist` on the peer.
+    pub async fn store_unless_held(
+        &self,
+        peer: PeerId,
+        chunk: Chunk,
+        may_exist: bool,
+        source: impl Future<Output = Option<PeerId>>,
+    ) -> Result<(), TransferError> {
+        let session = self.scaled_session(peer).await?;
+        if may_exist || is_offered_first(&chunk) {
+            let offer = chunk.to_ref();
+            if session.offer(offer).await? == OfferReply::Kept {
+                return Ok(());
+            }
+            if is_offered_first(&chunk)
+                && let Some(source) = source.await
+            {
+                match session.take(source, offer).await {
+                    Ok(true) => return Ok(()),
+                    // Older versions do not support `Take`.
+                    Ok(false) | Err(TransferError::Unsupported { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        session.put(chunk).await
+    }
+
+    /// Offers a chunk. The peer either renews its existing copy or reports whether it has space. Cancel-safe.
+    pub async fn offer(&self, peer: PeerId, cid: Cid, length: u32) -> Result<OfferReply, TransferError> {
+        self.scaled_session(peer).await?.offer(ChunkRef { cid, length }).await
+    }
+
+    /// Uploads a chunk without an offer and waits until the peer has synced it. Cancel-safe.
+    pub async fn put(&self, peer: PeerId, chunk: Chunk) -> Result<(), TransferError> {
+        self.scaled_session(peer).await?.put(chunk).await
+    }
+
+    /// Returns the measured properties of the link to `peer`.
+    pub fn link_stats(&self, peer: PeerId) -> LinkStats {
+        let throughput = self.shared.slot(peer).usable_session(None).and_then(|session| session.throughput());
+        let relayed = self.shared.is_relayed(&peer);
+        LinkStats { latency: self.shared.latency(peer), relayed, throughput }
+    }
+
+    /// Returns whether the peer holds each hash, in order. Queries 1024 hashes at a time. Cancel-safe.
+    pub async fn holdings(
+        &self,
+        peer: PeerId,
+        hashes: Vec<Multihash>,
+    ) -> Result<Vec<Option<HeldChunk>>, TransferError> {
+        let session = self.shared.session(peer).await?;
+        let mut holdings = Vec::with_capacity(hashes.len());
+        for batch in hashes.chunks(MAX_HAVES) {
+            holdings.extend(session.have(batch.to_vec()).await?);
+        }
+        Ok(holdings)
+    }
+
+    /// Renews chunks on the peer as if they were just put. Returns for each whether it is on the peer's disk.
+    /// Cancel-safe.
+    pub async fn renew(&self, peer: PeerId, hashes: Vec<Multihash>) -> Result<Vec<bool>, TransferError> {
+        let session = self.shared.session(peer).await?;
+        let mut renewed = Vec::with_capacity(hashes.len());
+        for batch in hashes.chunks(MAX_RENEWALS) {
+            renewed.extend(session.renew(batch.to_vec()).await?);
+        }
+        Ok(renewed)
+    }
+
+    /// Waits until there has been no traffic with `peer` for `time`, counted from now at the earliest. Cancel-safe.
+    pub async fn wait_until_idle(&self, peer: PeerId, time: Duration) {
+        let mut until = Instant::now() + time;
+        loop {
+            sleep_until(until).await;
+            // A session that is still opening counts as idle.
+            let last_activity = self.shared.slot(peer).usable_session(None).map(|session| session.last_activity());
+            match last_activity.map(|last_activity| last_activity + time).filter(|later| *later > until) {
+                Some(later) => until = later,
+                None => return,
+            }
+        }
+    }
+
+    /// Returns the bytes sent and received since startup, over all frames of inbound and outbound sessions.
+    pub fn transferred(&self) -> (u64, u64) {
+        let [direct, relayed] = self.transferred_by_path();
+        (direct.0 + relayed.0, direct.1 + relayed.1)
+    }
+
+    /// Returns the bytes sent and received by sessions that started on direct and on relayed connections, in that
+    /// order.
+    pub fn transferred_by_path(&self) -> [(u64, u64); 2] {
+        self.shared
+            .traffic
+            .each_ref()
+            .map(|traffic| (traffic.sent_bytes.load(Ordering::Relaxed), traffic.received_bytes.load(Ordering::Relaxed)))
+    }
+
+    /// Returns the background throttle. This service records peer activity; higher services record user activity.
+    pub fn throttle(&self) -> &BackgroundThrottle {
+        &self.shared.throttle
+    }
+
+    /// Returns this node's current greeting.
+    pub fn own_greeting(&self) -> Greeting {
+        self.shared.own_greeting()
+    }
+
+    /// Returns the session to `peer`, with its windows scaled to the round-trip time.
+    async fn scaled_session(&self, peer: PeerId) -> Result<Arc<TransferSession>, TransferError> {
+        let session = self.shared.session(peer).await?;
+        if let Some(latency) = self.shared.latency(peer) {
+            session.scale_windows(latency);
+        }
+        Ok(session)
+    }
+}
+
+/// Returns whether a chunk is offered before it is uploaded. Small chunks cost less to send than the round trip.
+pub(crate) fn is_offered_first(chunk: &Chunk) -> bool {
+    chunk.len() > DIRECT_PUT_BYTES
+}

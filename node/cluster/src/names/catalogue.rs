@@ -1,0 +1,275 @@
+//! The catalogue service: gossips and stores the network's publications.
+//!
+//! This file has the handle and the gossip task. [`ledger`] is the state shared by gossip and catch-up, and [`writer`]
+//! persists every change in the store's log. Memory holds only the data needed for merging and comparing; the signed
+//! bytes are read from the log ([`lookup`], [`list`]).
+
+mod changes;
+mod conflicts;
+pub(crate) mod ledger;
+mod list;
+mod load;
+mod lookup;
+pub mod migrate;
+mod publish;
+mod rate_limit;
+mod records;
+mod recovery;
+mod shared;
+mod snapshots;
+mod writer;
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    cmp::Reverse,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use ledger::Ledger;
+use libp2p::identity::Keypair;
+use p2p_node_net::{GossipMessage, GossipVerdict, Keyring, NetError, Network, protocol_name};
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::{
+    runner::now,
+    worker::{TaskGroup, WorkerHandle, Workers},
+};
+use p2p_protocol::{
+    Cid, PeerId,
+    catalogue::{CatalogueLimits, EntryKey, MergeOutcome, Publication, SignedPublication},
+    reconcile::{Fingerprint, IdBound, IdRanges as _},
+    wire::announce,
+};
+use rate_limit::GossipLimiter;
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
+
+pub use self::{
+    changes::{CatalogueChange, ChangeKind, ChangeStream, LiveChange, ReplayError},
+    publish::{PublicationDraft, PublishError, now_milliseconds},
+    recovery::retire_identity,
+    snapshots::local_date,
+};
+
+/// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any
+/// that overflow.
+const GOSSIP_QUEUE_LEN: usize = 256;
+/// Maximum wait for the first catch-up with the connected peers.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An error from starting the catalogue.
+#[derive(Debug, thiserror::Error)]
+pub enum CatalogueStartError {
+    /// The stored catalogue cannot be read.
+    #[error("cannot read the catalogue from the store: {0}")]
+    Load(#[from] StoreError),
+    /// The gossip topic cannot be joined.
+    #[error("cannot join the catalogue's topic {topic}: {why}")]
+    Join {
+        /// The topic.
+        topic: String,
+        /// The cause.
+        why: Box<NetError>,
+    },
+}
+
+/// Handle to the catalogue service. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Catalogue {
+    ledger: Arc<Ledger>,
+    workers: TaskGroup,
+    gossip_counts: Arc<GossipCounts>,
+    unnamed_skips_trash: Arc<AtomicBool>,
+}
+
+/// Number of gossip messages received since startup, by verdict.
+#[derive(Default, Debug)]
+pub struct GossipCounts {
+    /// New and valid messages.
+    pub accepted: AtomicU64,
+    /// Messages that were known, outdated, over a limit or of an unknown format.
+    pub ignored: AtomicU64,
+    /// Invalid messages.
+    pub rejected: AtomicU64,
+}
+
+impl Catalogue {
+    /// Loads the stored catalogue and joins the gossip topic.
+    ///
+    /// `keyring` identifies the excluded members of a private network. Records of other networks in which this data
+    /// directory was used are skipped.
+    pub async fn start(
+        network: Network,
+        store: Store,
+        keypair: Keypair,
+        (network_name, keyring): (&str, Option<Keyring>),
+        limits: CatalogueLimits,
+        workers: &Workers,
+    ) -> Result<Self, CatalogueStartError> {
+        let name = protocol_name(network_name, "catalogue", 1);
+        let (done, progress) = watch::channel(writer::CatalogueWriteProgress::default());
+        let ledger = Arc::new(
+            Ledger::load(network.clone(), store, keypair, (network_name, keyring), &name, limits, progress).await?,
+        );
+        // The writer runs in a lower task group, because the other tasks wait for it.
+        let writer_ledger = ledger.clone();
+        workers.group().spawn("catalogue records", |work| writer::run(writer_ledger, done, work));
+        let workers = workers.group();
+        let cannot_join = |why| CatalogueStartError::Join { topic: name.clone(), why: Box::new(why) };
+        let messages = network.subscribe(&name, GOSSIP_QUEUE_LEN).await.map_err(cannot_join)?;
+        let (gossip_ledger, gossip_counts) = (ledger.clone(), Arc::<GossipCounts>::default());
+        let task_counts = gossip_counts.clone();
+        workers.spawn("gossip", |work| receive_gossip(gossip_ledger, task_counts, messages, work));
+        Ok(Self { ledger, workers, gossip_counts, unnamed_skips_trash: Arc::default() })
+    }
+
+    /// Returns the gossip counters.
+    pub fn gossip_counts(&self) -> &GossipCounts {
+        &self.gossip_counts
+    }
+
+    /// Returns the state shared with catch-up.
+    pub fn ledger(&self) -> &Arc<Ledger> {
+        &self.ledger
+    }
+
+    /// Waits until this node has compared its catalogue with each peer that is connected (10 s at the most).
+    pub async fn caught_up(&self) {
+        // After a timeout the caller proceeds with the catalogue as it is.
+        let _ = timeout(CATCH_UP_TIMEOUT, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
+    }
+
+    /// Returns the live publications of a root, current or earlier: this node's first, then newest first.
+    pub fn by_root(&self, root: &Cid) -> Vec<Publication> {
+        self.own_first(self.all_with_root(root), |entry| !entry.removed)
+    }
+
+    /// Returns the current versions that a name (not a label) stands for: this node's first, then newest first.
+    pub fn by_name(&self, name: &str) -> Vec<Publication> {
+        self.own_first(self.named(name).offered().iter().map(|line| line.current().clone()).collect(), |_| true)
+    }
+
+    /// Returns all retained publications of a root, including removals, in no order.
+    pub fn all_with_root(&self, root: &Cid) -> Vec<Publication> {
+        self.ledger.with_map(|map, stored| map.all_with_root(root, stored))
+    }
+
+    /// Returns each publisher's current version of a name, including removals, in no order.
+    pub fn current_with_name(&self, name: &str) -> Vec<Publication> {
+        self.ledger.with_map(|map, stored| map.current_with_name(name, stored))
+    }
+
+    fn own_first(&self, mut entries: Vec<Publication>, keep: impl Fn(&Publication) -> bool) -> Vec<Publication> {
+        let local = self.ledger.local();
+        entries.retain(keep);
+        entries.sort_by_key(|entry| {
+            let newest = (Reverse(entry.time_milliseconds), Reverse(entry.version));
+            (entry.publisher != local, newest, entry.publisher, entry.name.clone())
+        });
+        entries
+    }
+
+    /// Returns whether a publisher was excluded from the network.
+    pub fn is_excluded(&self, publisher: &PeerId) -> bool {
+        self.ledger.is_excluded(publisher)
+    }
+
+    /// Returns an entry's current version, which may be a removal.
+    pub fn current(&self, publisher: &PeerId, key: &EntryKey) -> Option<Publication> {
+        self.ledger.with_map(|map, stored| map.get(publisher, key, stored))
+    }
+
+    /// Returns the given version of an entry, if it is retained.
+    pub fn version(&self, publisher: &PeerId, key: &EntryKey, version: u64) -> Option<Publication> {
+        self.ledger.with_map(|map, stored| map.version(publisher, key, version, stored))
+    }
+
+    /// Returns an entry's retained versions, newest first, including removals.
+    pub fn history(&self, publisher: &PeerId, key: &EntryKey) -> Vec<Publication> {
+        self.ledger.with_map(|map, stored| map.history(publisher, key, stored))
+    }
+
+    /// Like [`history`](Self::history), but returns `None` instead of leaving out a version that cannot be read.
+    pub(crate) fn whole_history(&self, publisher: &PeerId, key: &EntryKey) -> Option<Vec<Publication>> {
+        self.ledger.with_map(|map, stored| {
+            Some(map.history(publisher, key, stored)).filter(|read| read.len() == map.version_count(publisher, key))
+        })
+    }
+
+    /// Returns the fingerprint of all retained publication ids. Equal catalogues have equal fingerprints.
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.ledger.map().ids().fingerprint(&(IdBound::START..IdBound::End))
+    }
+
+    /// Disables publishing, because another machine continues with this node's identity.
+    pub fn disable_publishing(&self) {
+        self.ledger.disable_publishing();
+    }
+
+    /// Returns whether the size limits caused a rejection or an eviction since startup.
+    pub fn has_overflowed(&self) -> bool {
+        self.ledger.map().has_overflowed()
+    }
+
+    /// Marks storing peers as known, so that strangers' publications cannot evict theirs.
+    pub fn add_known_publishers(&self, peers: impl IntoIterator<Item = PeerId>) {
+        self.ledger.add_known_publishers(peers);
+    }
+}
+
+/// Validates gossip until the network stops.
+///
+/// The validity of a known format is the same on every node at any time, and honest peers forward only valid
+/// publications, so the sender of an invalid publication is refused. Unknown formats are ignored.
+async fn receive_gossip(
+    ledger: Arc<Ledger>,
+    gossip_counts: Arc<GossipCounts>,
+    mut messages: mpsc::Receiver<GossipMessage>,
+    _worker: WorkerHandle,
+) {
+    let mut limiter = GossipLimiter::new();
+    while let Some(message) = messages.recv().await {
+        let verdict = validate_gossip(&ledger, &mut limiter, &message).await;
+        let count = match verdict {
+            GossipVerdict::Accept => &gossip_counts.accepted,
+            GossipVerdict::Ignore => &gossip_counts.ignored,
+            GossipVerdict::Reject => &gossip_counts.rejected,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        // The driver may have given up waiting.
+        let _ = message.verdict.send(verdict);
+    }
+}
+
+async fn validate_gossip(ledger: &Ledger, limiter: &mut GossipLimiter, message: &GossipMessage) -> GossipVerdict {
+    match announce::signed_bytes(&message.data) {
+        Ok(bytes) if ledger.contains(bytes) => return GossipVerdict::Ignore,
+        _ if !limiter.allow_forwarder(message.from, now()) => return GossipVerdict::Ignore,
+        _ => {}
+    }
+    match announce::decode(ledger.network_name(), &message.data) {
+        Ok(signed) if !limiter.allow_publisher(signed.publication().publisher, now()) => GossipVerdict::Ignore,
+        Ok(signed) => match ledger.receive(signed).await {
+            MergeOutcome::Accepted { .. } => GossipVerdict::Accept,
+            MergeOutcome::Duplicate | MergeOutcome::Obsolete | MergeOutcome::Refused => GossipVerdict::Ignore,
+        },
+        // Only a newer release can validate this message, so it is not forwarded.
+        Err(error) if error.is_unknown() => GossipVerdict::Ignore,
+        Err(error) => {
+            tracing::debug!(from = %message.from, %error, "refused a gossiped publication");
+            GossipVerdict::Reject
+        }
+    }
+}
+
+/// Encodes a publication as a gossip message.
+fn gossip_payload(signed: &SignedPublication) -> bytes::Bytes {
+    announce::encode(signed).into()
+}

@@ -1,0 +1,575 @@
+//! The catalogue's state: the map, its pending writes and its subscribers.
+
+use std::{
+    collections::HashSet,
+    fmt,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use libp2p::identity::Keypair;
+use p2p_node_net::{Keyring, Network};
+use p2p_node_store::{Store, StoreError};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{
+        CatalogueLimits, CatalogueMap, EntryKey, EntrySubject, MAX_SIGNED_BYTES, MergeOutcome, MergeReport,
+        Publication, PublicationId, PublisherClass, SignedBytesSource as _, SignedPublication, VersionKey,
+    },
+    wire::version::PREFIX_TREES,
+};
+use tokio::sync::{Notify, broadcast, oneshot, watch};
+
+use super::{
+    CatalogueChange, ChangeKind, LiveChange, PublishError,
+    conflicts::VersionConflicts,
+    gossip_payload,
+    load::{LoadedLog, load_map},
+    lookup::{self, PublicationLookup, UnwrittenPublications},
+    publish::removal_of,
+    records::{self, NetworkTag, PublicationRecord},
+    recovery::OwnPublications,
+    writer,
+    writer::{AfterWrite, CatalogueWriteProgress, ChangeQueue, PendingPublish, QueuedChange},
+};
+
+/// Number of changes by which a subscriber may lag: a few seconds of catch-up, about 1 MiB.
+const CHANGE_BUFFER_LEN: usize = 1024;
+/// Records read from the log before yielding to other tasks: under a millisecond. This also keeps allocations to a few
+/// tens of KiB; for each larger size the allocator retains a separate area per thread.
+pub(super) const PAGE_RECORDS: usize = 64;
+/// Maximum number of known publishers, equal to the size of the storing peer table.
+const MAX_KNOWN_PUBLISHERS: usize = 8192;
+
+/// State shared by gossip, catch-up and the catalogue handle.
+pub struct Ledger {
+    network: Network,
+    store: Store,
+    keypair: Keypair,
+    network_name: String,
+    /// Source of the excluded members. With `None`, no member is ever excluded.
+    keyring: Option<Keyring>,
+    network_tag: NetworkTag,
+    topic: String,
+    local: PeerId,
+    /// Locked while a publication is merged and queued, so that both happen in the same order. Never held across an
+    /// await.
+    state: Mutex<LedgerState>,
+    /// Wakes the writer when a change is queued.
+    queued: Notify,
+    progress: watch::Receiver<CatalogueWriteProgress>,
+    pub(super) own: OwnPublications,
+    pub(super) conflicts: VersionConflicts,
+    changes: broadcast::Sender<CatalogueChange>,
+    live: broadcast::Sender<LiveChange>,
+    new_publications: Notify,
+    /// Whether catch-up has run with all connected peers.
+    caught_up: watch::Sender<bool>,
+    /// Whether a publication with a prefix tree was retained at startup or since.
+    pub(crate) prefix_trees: watch::Sender<bool>,
+}
+
+/// The retained publications and their pending writes.
+pub(super) struct LedgerState {
+    map: CatalogueMap,
+    pub(super) queue: ChangeQueue,
+    pending: UnwrittenPublications,
+    /// The last position assigned to a change.
+    position: u64,
+    known: HashSet<PeerId>,
+    /// Includes every subject that is in the trash. Bounded by the map, and pruned whenever the trash is listed.
+    pub(super) maybe_trashed: HashSet<EntrySubject>,
+}
+
+impl LedgerState {
+    /// Returns the last assigned position.
+    pub(super) fn last_position(&self) -> u64 {
+        self.position
+    }
+}
+
+impl fmt::Debug for Ledger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ledger").field("local", &self.local).field("topic", &self.topic).finish_non_exhaustive()
+    }
+}
+
+/// Read access to the map, holding the ledger's lock.
+pub(crate) struct MapGuard<'a>(MutexGuard<'a, LedgerState>);
+
+impl std::ops::Deref for MapGuard<'_> {
+    type Target = CatalogueMap;
+
+    fn deref(&self) -> &CatalogueMap {
+        &self.0.map
+    }
+}
+
+impl Ledger {
+    /// Loads the ledger from the store. Skips records of other networks and deletes obsolete records.
+    pub(super) async fn load(
+        network: Network,
+        store: Store,
+        keypair: Keypair,
+        (network_name, keyring): (&str, Option<Keyring>),
+        topic: &str,
+        limits: CatalogueLimits,
+        progress: watch::Receiver<CatalogueWriteProgress>,
+    ) -> Result<Self, StoreError> {
+        let local = keypair.public().to_peer_id();
+        let mut map = CatalogueMap::with_limits(limits);
+        map.set_class(&local, PublisherClass::Own);
+        let network_tag = records::network_tag(network_name);
+        let LoadedLog { position, last_own, prefix_trees, marked } =
+            load_map(&store, network_tag, (&local, &mut map)).await?;
+        let own = OwnPublications::load(&store, network_tag, (position, last_own)).await?;
+        let conflicts = VersionConflicts::load(&store, network_tag)?;
+        Ok(Self {
+            network,
+            store,
+            keypair,
+            network_name: network_name.to_owned(),
+            keyring,
+            network_tag,
+            topic: topic.to_owned(),
+            local,
+            state: Mutex::new(LedgerState {
+                map,
+                queue: ChangeQueue::default(),
+                pending: UnwrittenPublications::default(),
+                position,
+                known: HashSet::new(),
+                maybe_trashed: marked,
+            }),
+            queued: Notify::new(),
+            progress,
+            own,
+            conflicts,
+            changes: broadcast::Sender::new(CHANGE_BUFFER_LEN),
+            live: broadcast::Sender::new(CHANGE_BUFFER_LEN),
+            new_publications: Notify::new(),
+            caught_up: watch::Sender::new(false),
+            prefix_trees: watch::Sender::new(prefix_trees),
+        })
+    }
+
+    pub(crate) fn local(&self) -> PeerId {
+        self.local
+    }
+
+    pub(crate) fn network_name(&self) -> &str {
+        &self.network_name
+    }
+
+    pub fn network_tag(&self) -> NetworkTag {
+        self.network_tag
+    }
+
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Subscribes to whether catch-up has run with all connected peers.
+    pub(crate) fn caught_up(&self) -> watch::Receiver<bool> {
+        self.caught_up.subscribe()
+    }
+
+    /// See [`caught_up`](Self::caught_up).
+    pub(crate) fn set_caught_up(&self, caught_up: bool) {
+        self.caught_up.send_if_modified(|before| std::mem::replace(before, caught_up) != caught_up);
+    }
+
+    /// Returns `false` if this node simulates a release without prefix trees.
+    pub(crate) fn reads_prefix_trees(&self) -> bool {
+        self.network.protocol_support().features & PREFIX_TREES != 0
+    }
+
+    /// Returns whether a peer that offers `features` cannot read all of this catalogue.
+    pub(crate) fn is_outdated(&self, features: u64) -> bool {
+        features & PREFIX_TREES == 0 && *self.prefix_trees.borrow()
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, LedgerState> {
+        // No code panics under this lock, and even after a panic the retained publications are signed and complete.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the map. Hold the guard only briefly.
+    pub(crate) fn map(&self) -> MapGuard<'_> {
+        MapGuard(self.state())
+    }
+
+    /// Calls `f` with the locked map and a source of signed bytes, which may read from disk.
+    pub(crate) fn with_map<T>(&self, f: impl FnOnce(&CatalogueMap, &PublicationLookup<'_>) -> T) -> T {
+        let state = self.state();
+        f(&state.map, &self.lookup(&state.pending))
+    }
+
+    fn lookup<'a>(&'a self, pending: &'a UnwrittenPublications) -> PublicationLookup<'a> {
+        PublicationLookup { pending, store: &self.store, network: self.network_tag }
+    }
+
+    /// Returns the signed bytes of a publication, if it is still retained.
+    pub(crate) fn bytes_of(&self, publication: &Publication) -> Option<Bytes> {
+        let (publisher, key, version) = (&publication.publisher, publication.key(), publication.version);
+        self.with_map(|map, stored| {
+            let retained = map.contains(publisher, &key, version);
+            retained.then(|| stored.signed_bytes(&publication.version_key())).flatten()
+        })
+    }
+
+    /// Returns the signed bytes for `id`, normally reading without the lock. A publication that is missing on disk is
+    /// forgotten, so that catch-up fetches it again.
+    pub(crate) fn signed_bytes(&self, id: &PublicationId) -> Option<Bytes> {
+        let key = {
+            let state = self.state();
+            let key = state.map.key_of(id)?;
+            if let Some(bytes) = state.pending.get(&key) {
+                return Some(bytes);
+            }
+            key
+        };
+        let read = || lookup::read(&self.store, self.network_tag, &key);
+        let matches_id = |bytes: &Bytes| blake3::hash(bytes) == *id;
+        match read() {
+            Ok(Some(bytes)) if matches_id(&bytes) => return Some(bytes),
+            Ok(_) => {}
+            Err(error) => {
+                tracing::warn!(%error, "cannot read a catalogue entry from disk");
+                return None;
+            }
+        }
+        // The publication may meanwhile have been superseded, replaced by a pending write, or written.
+        let mut state = self.state();
+        if state.map.key_of(id)? != key || state.pending.get(&key).is_some() {
+            return None;
+        }
+        match read() {
+            Ok(Some(bytes)) if matches_id(&bytes) => Some(bytes),
+            Ok(_) => {
+                tracing::warn!("a catalogue entry is missing on disk; it will be fetched from another machine");
+                state.map.forget_id(id);
+                None
+            }
+            Err(_) => None,
+        }
+    }
+
+    /// Drops the pending bytes of changes that are now on disk.
+    pub(super) fn on_written(&self, items: &[(u64, QueuedChange)]) {
+        let mut state = self.state();
+        for (number, item) in items {
+            if let Some((key, _)) = &item.write {
+                state.pending.on_written(key, *number);
+            }
+        }
+    }
+
+    pub(super) fn changes(&self) -> broadcast::Receiver<CatalogueChange> {
+        self.changes.subscribe()
+    }
+
+    /// Returns the last assigned position.
+    pub(crate) fn position(&self) -> u64 {
+        self.state().position
+    }
+
+    pub(super) fn progress(&self) -> watch::Receiver<CatalogueWriteProgress> {
+        self.progress.clone()
+    }
+
+    /// Waits until the queue may have changes. Cancel-safe; supports one waiter.
+    pub(super) async fn queued(&self) {
+        self.queued.notified().await;
+    }
+
+    /// Sends a change to the subscribers.
+    pub(super) fn notify_change(&self, change: CatalogueChange) {
+        // There may be no subscribers.
+        let _ = self.changes.send(change);
+    }
+
+    pub(super) fn subscribe_live(&self) -> broadcast::Receiver<LiveChange> {
+        self.live.subscribe()
+    }
+
+    /// Sends a change of the live set to the subscribers that reference its chunks.
+    pub(super) fn notify_live(&self, live: LiveChange) {
+        // There may be no subscribers.
+        let _ = self.live.send(live);
+    }
+
+    /// Marks storing peers as known, so that strangers' publications cannot evict theirs.
+    pub(super) fn add_known_publishers(&self, peers: impl IntoIterator<Item = PeerId>) {
+        let mut state = self.state();
+        for peer in peers {
+            if peer != self.local && state.known.len() < MAX_KNOWN_PUBLISHERS && state.known.insert(peer) {
+                state.map.set_class(&peer, PublisherClass::Known);
+            }
+        }
+    }
+
+    /// Returns whether exactly these signed bytes are already retained.
+    pub(crate) fn contains(&self, signed_bytes: &[u8]) -> bool {
+        signed_bytes.len() <= MAX_SIGNED_BYTES && self.map().ids().contains(blake3::hash(signed_bytes).as_bytes())
+    }
+
+    /// Waits for new publications that gossip may not have spread. Cancel-safe; supports one waiter.
+    pub(crate) async fn wait_for_new(&self) {
+        self.new_publications.notified().await;
+    }
+
+    /// Signals that a new publication was made here or arrived by catch-up.
+    pub(crate) fn notify_new(&self) {
+        self.new_publications.notify_one();
+    }
+
+    /// Waits until every change merged so far is on disk. See [`writer::flushed`].
+    pub(crate) async fn flushed(&self) -> Result<(), StoreError> {
+        writer::flushed(self).await
+    }
+
+    /// Merges a publication from gossip or catch-up, first waiting if the write queue is full. It reaches the disk a
+    /// few milliseconds later: see [`flushed`](Self::flushed). Cancel-safe.
+    pub(crate) async fn receive(&self, signed: SignedPublication) -> MergeOutcome {
+        writer::wait_for_capacity(self).await;
+        if signed.publication().has_prefix_tree() && !self.reads_prefix_trees() {
+            return MergeOutcome::Refused;
+        }
+        if signed.is_on_behalf() && !self.is_excluded(&signed.publication().publisher) {
+            // The exclusion may not have arrived yet. A later catch-up then fetches the removal again.
+            return MergeOutcome::Refused;
+        }
+        if signed.publication().publisher == self.local {
+            return self.receive_own(signed).await;
+        }
+        self.save_conflict(signed.publication()).await;
+        self.merge(signed).0
+    }
+
+    /// Returns whether a publisher was excluded from the network, so that any member may remove its entries.
+    pub(crate) fn is_excluded(&self, publisher: &PeerId) -> bool {
+        self.keyring.as_ref().is_some_and(|keyring| keyring.current().is_excluded(publisher))
+    }
+
+    /// Returns whether the network is private, so that every machine may change every name.
+    pub(crate) fn shares_names(&self) -> bool {
+        self.keyring.as_ref().is_some_and(|keyring| keyring.current().secret().is_some())
+    }
+
+    /// Publishes the removal of the entry `key` of an [excluded](Self::is_excluded) publisher. Not cancel-safe.
+    pub(super) async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication, PublishError> {
+        let current = self.with_map(|map, stored| map.get(&publisher, &key, stored));
+        let removal = removal_of(current)?;
+        let signed = SignedPublication::sign_on_behalf(&self.keypair, &self.network_name, removal.clone())
+            .map_err(|why| PublishError::invalid(&removal, why.to_string()))?;
+        if !self.receive(signed.clone()).await.is_accepted() {
+            return Err(PublishError::NotFound);
+        }
+        self.flushed().await?;
+        self.gossip(gossip_payload(&signed)).await;
+        self.notify_new();
+        Ok(removal)
+    }
+
+    /// Publishes the version that `next` derives from the entry's current version. `keep` is the number of versions to
+    /// retain (0: all). Not cancel-safe.
+    pub(super) async fn publish(
+        &self,
+        (key, keep): (EntryKey, u64),
+        next: impl FnOnce(Option<Publication>) -> Result<PublishDecision, PublishError>,
+    ) -> Result<Publication, PublishError> {
+        let mut unconfirmed = self.own.publishing.lock().await;
+        if self.is_publishing_disabled() {
+            return Err(PublishError::DuplicateIdentity);
+        }
+        let current = self.with_map(|map, stored| map.get(&self.local, &key, stored));
+        let publication = match next(current.clone())? {
+            PublishDecision::Unchanged(publication) => {
+                self.record_repeated_add(&mut unconfirmed, &publication, keep).await;
+                return Ok(publication);
+            }
+            PublishDecision::Publish(publication) => publication,
+        };
+        if !self.map().fits_quota(&self.local, &key, publication.version, publication.floor) {
+            return Err(PublishError::QuotaExceeded(self.map().limits().entries_per_publisher));
+        }
+        if let Some(current) = &current {
+            self.forget_repeated_add(&mut unconfirmed, current).await?;
+        }
+        let published = self.sign_and_commit(publication).await?;
+        unconfirmed.record(&published, keep, self.position());
+        Ok(published)
+    }
+
+    /// Signs, writes, merges and announces a publication. The caller must hold the `publishing` lock.
+    pub(super) async fn sign_and_commit(&self, publication: Publication) -> Result<Publication, PublishError> {
+        let signed = SignedPublication::sign(&self.keypair, &self.network_name, publication.clone())
+            .map_err(|why| PublishError::invalid(&publication, why.to_string()))?;
+        let (reply, stored) = oneshot::channel();
+        {
+            let mut state = self.state();
+            let previous = state.map.get(&self.local, &publication.key(), &self.lookup(&state.pending));
+            let (position, event) = (state.position + 1, self.event_of(&state, &publication, previous.as_ref()));
+            state.position = position;
+            self.own.record_position(position);
+            let value = PublicationRecord {
+                position,
+                event,
+                network: self.network_tag,
+                signed_bytes: Bytes::copy_from_slice(signed.bytes()),
+            };
+            let change = event.map(|event| CatalogueChange { position, event, publication: publication.clone() });
+            state.queue.push(QueuedChange {
+                write: Some((publication.version_key(), value)),
+                deleted: Vec::new(),
+                position,
+                // The changes to the live set are known only after the merge.
+                live: Vec::new(),
+                after_write: AfterWrite::Merge(Box::new(PendingPublish { signed: signed.clone(), change, reply })),
+            });
+        }
+        self.queued.notify_one();
+        stored.await.map_err(|_| StoreError::Closed)??;
+        if self.own.has_compared() {
+            self.gossip(gossip_payload(&signed)).await;
+        }
+        self.notify_new();
+        Ok(publication)
+    }
+
+    /// Gossips a publication.
+    pub(super) async fn gossip(&self, payload: Bytes) {
+        if let Err(error) = self.network.publish(&self.topic, payload).await {
+            // Catch-up delivers the publication instead.
+            tracing::debug!(%error, "could not gossip a publication");
+        }
+    }
+
+    /// Removes one of this node's versions from the map and returns it.
+    pub(super) fn forget(&self, state: &mut LedgerState, key: &EntryKey, version: u64) -> Option<Publication> {
+        let publication = state.map.version(&self.local, key, version, &self.lookup(&state.pending));
+        state.map.forget(&self.local, key, version);
+        publication
+    }
+
+    /// Wakes the writer after a change was queued.
+    pub(super) fn wake_writer(&self) {
+        self.queued.notify_one();
+    }
+
+    /// Merges a publication of this node that is already in the log.
+    pub(super) fn merge_written(&self, signed: SignedPublication) -> MergeOutcome {
+        let mut state = self.state();
+        let MergeEffects { outcome, mut deleted, live } = self.merge_into(&mut state, &signed);
+        if matches!(outcome, MergeOutcome::Obsolete | MergeOutcome::Refused) {
+            deleted.push(signed.publication().version_key());
+        }
+        if !deleted.is_empty() || !live.is_empty() {
+            let position = state.position;
+            state.queue.push(QueuedChange { write: None, deleted, position, live, after_write: AfterWrite::Nothing });
+            self.queued.notify_one();
+        }
+        outcome
+    }
+
+    /// Merges a publication and queues the change. Also returns the previously current version.
+    pub(super) fn merge(&self, signed: SignedPublication) -> (MergeOutcome, Option<Publication>) {
+        let mut state = self.state();
+        let (publisher, key) = (&signed.publication().publisher, signed.publication().key());
+        let previous = state.map.get(publisher, &key, &self.lookup(&state.pending));
+        let event = self.event_of(&state, signed.publication(), previous.as_ref());
+        let MergeEffects { outcome, deleted, live } = self.merge_into(&mut state, &signed);
+        let signed_bytes = Bytes::copy_from_slice(signed.bytes());
+        let publication = signed.into_parts().0;
+        let key = publication.version_key();
+        let (mut write, mut after_write) = (None, AfterWrite::Nothing);
+        if let MergeOutcome::Accepted { current, .. } = &outcome {
+            state.position += 1;
+            let position = state.position;
+            let event = event.filter(|_| *current);
+            write = Some((
+                key,
+                PublicationRecord { position, event, network: self.network_tag, signed_bytes: signed_bytes.clone() },
+            ));
+            if let Some(event) = event {
+                after_write = AfterWrite::Notify(Box::new(CatalogueChange { position, event, publication }));
+            }
+        }
+        if write.is_some() || !deleted.is_empty() {
+            let (position, wrote) = (state.position, write.is_some());
+            let number = state.queue.push(QueuedChange { write, deleted, position, live, after_write });
+            if wrote {
+                state.pending.put(key, number, signed_bytes);
+            }
+            self.queued.notify_one();
+        }
+        (outcome, previous)
+    }
+
+    /// Returns what a publication that is not merged yet means to watchers. `previous` is its entry's current version.
+    fn event_of(&self, state: &LedgerState, new: &Publication, previous: Option<&Publication>) -> Option<ChangeKind> {
+        if previous.into_iter().chain([new]).any(|version| version.lineage.snapshot_of.is_some()) {
+            return None;
+        }
+        if !self.shares_names() {
+            return Some(ChangeKind::between(previous.is_some_and(|previous| !previous.removed), !new.removed));
+        }
+        if previous.is_some_and(|previous| previous.version == new.version && previous.has_same_content(new)) {
+            return None;
+        }
+        let (stored, subject) = (self.lookup(&state.pending), new.subject());
+        let all = if new.lineage.continues.is_empty() && !new.removed {
+            Vec::new()
+        } else {
+            state.map.all_of(&subject, &stored)
+        };
+        let related = all.iter().flatten().chain(previous).filter(|old| !old.origins().is_disjoint(&new.origins()));
+        let last = related.max_by_key(|old| old.version);
+        // Emptying the trash removes nothing that watchers still know of.
+        let is_repeated = new.removed && last.is_some_and(|last| last.lineage.trash);
+        (!is_repeated).then(|| ChangeKind::between(last.is_some_and(Publication::is_content), new.is_content()))
+    }
+
+    fn merge_into(&self, state: &mut LedgerState, signed: &SignedPublication) -> MergeEffects {
+        let LedgerState { map, pending, maybe_trashed, .. } = state;
+        let overflowed = map.has_overflowed();
+        let MergeReport { outcome, dropped } = map.merge(signed, &self.lookup(pending));
+        if !overflowed && map.has_overflowed() {
+            tracing::warn!(
+                entries = map.len(),
+                "the catalogue is full: some files are neither listed nor stored on this machine"
+            );
+        }
+        let publication = signed.publication();
+        if outcome.is_accepted() && publication.has_prefix_tree() {
+            self.prefix_trees.send_if_modified(|retained| !std::mem::replace(retained, true));
+        }
+        if outcome.is_accepted() && self.shares_names() && map.is_shared(publication) {
+            maybe_trashed.insert(publication.subject());
+        }
+        // A record of the same version is overwritten, so it needs no deletion.
+        let deleted = dropped.iter().map(|other| other.key).filter(|key| *key != publication.version_key()).collect();
+        let ceased = dropped.into_iter().filter_map(|other| other.publication).filter(|other| !other.removed);
+        let added = (outcome.is_accepted() && !publication.removed).then(|| LiveChange::Added(publication.clone()));
+        // The addition is sent first, so that shared chunks stay referenced throughout.
+        let live = added.into_iter().chain(ceased.map(LiveChange::Dropped)).collect();
+        MergeEffects { outcome, deleted, live }
+    }
+}
+
+/// The outcome of a merge and its side effects.
+struct MergeEffects {
+    outcome: MergeOutcome,
+    /// Dropped versions, whose records must be deleted.
+    deleted: Vec<VersionKey>,
+    live: Vec<LiveChange>,
+}
+
+/// The decision whether to publish a new version.
+pub(super) enum PublishDecision {
+    /// This publication is already current.
+    Unchanged(Publication),
+    /// This publication becomes the next version.
+    Publish(Publication),
+}

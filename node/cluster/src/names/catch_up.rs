@@ -1,0 +1,385 @@
+//! Catch-up: exchanges the publications that gossip missed.
+//!
+//! One session makes two catalogues equal: the opener finds the difference by set reconciliation, then pulls and pushes
+//! the missing publications. [`p2p_protocol::catch_up`] schedules the sessions, and [`session`] implements both sides.
+//! A node that was away is up to date within seconds of its first connection.
+
+mod confirm;
+mod fresh;
+mod outdated;
+mod peer_limit;
+mod refused;
+mod session;
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use fresh::MemberStore;
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use libp2p::PeerId;
+use outdated::DeclinedComparisons;
+use p2p_node_net::{BAN_DURATION, NetError, Network, PeerTable, Stream};
+use p2p_node_util::{
+    blocking::BlockingPool,
+    runner::{self, StateMachineIo, now},
+    timing::DurationHistogram,
+    worker::{TaskGroup, WorkerHandle},
+};
+use p2p_protocol::{
+    catch_up::{CatchUpInput, CatchUpOutput, CatchUpScheduler},
+    rng::SeededRng,
+    wire::version::{Hello, ProtocolNames},
+};
+use peer_limit::ExchangeLimiter;
+use refused::RefusalCache;
+use session::{CatchUpBudget, CatchUpSummary};
+use tokio::sync::{broadcast, mpsc, watch};
+
+use super::catalogue::{Catalogue, CatalogueStartError, ledger::Ledger};
+use crate::{
+    copies::references::ReferenceTable,
+    sessions::{
+        SessionError, serve,
+        serve::{SESSION_TIMEOUT, SessionHandler},
+    },
+};
+
+/// Capacity of the queue that reports served sessions to the scheduler. A dropped report costs one redundant session.
+const SERVED_QUEUE_LEN: usize = 64;
+/// Capacity of the channels for completed and for requested catch-ups.
+const CHANNEL_CAPACITY: usize = 256;
+/// How long a stream may take to open.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delays before repeating a session in which the peer withheld publications. A peer that has just started releases its
+/// own publications after its first catch-up, and this node is not caught up without them.
+const WITHHELD_RETRY_DELAYS: [Duration; 3] =
+    [Duration::from_millis(50), Duration::from_millis(500), Duration::from_secs(2)];
+
+pub use confirm::Confirmation;
+pub use fresh::{NoQuorum, record_log_origin};
+
+/// Handle to the catch-up service. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct CatchUpService {
+    ledger: Arc<Ledger>,
+    network: Network,
+    protocol: ProtocolNames,
+    completed: broadcast::Sender<CompletedCatchUp>,
+    requests: mpsc::Sender<PeerId>,
+    member_store: Arc<MemberStore>,
+    refused: Arc<RefusalCache>,
+    blocking: BlockingPool,
+    timing: DurationHistogram,
+    limiter: ExchangeLimiter,
+}
+
+/// A completed catch-up: both sides have every publication that either had at its start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CompletedCatchUp {
+    /// The other side.
+    pub peer: PeerId,
+    /// Start of the session.
+    pub started: Instant,
+}
+
+impl CatchUpService {
+    /// Schedules a catch-up with `peer`, if it is connected.
+    pub fn request(&self, peer: PeerId) {
+        // A request that overflows the queue is repeated later by its caller.
+        let _ = self.requests.try_send(peer);
+    }
+
+    /// Returns the durations of the completed sessions that this node opened.
+    pub fn timing(&self) -> &DurationHistogram {
+        &self.timing
+    }
+
+    /// Subscribes to completed catch-ups, opened by either side. A lagging receiver loses the oldest.
+    pub fn subscribe(&self) -> broadcast::Receiver<CompletedCatchUp> {
+        self.completed.subscribe()
+    }
+}
+
+/// Starts serving and opening catch-up sessions for `catalogue`. `seed` seeds the schedule.
+///
+/// # Errors
+/// Fails if the store cannot be read or the protocol's streams cannot be accepted.
+pub async fn start(
+    network: Network,
+    catalogue: &Catalogue,
+    references: ReferenceTable,
+    blocking: BlockingPool,
+    seed: u64,
+    workers: &TaskGroup,
+) -> Result<CatchUpService, CatalogueStartError> {
+    let ledger = catalogue.ledger().clone();
+    let member_store = Arc::new(MemberStore::load(ledger.clone(), network.clone())?);
+    let protocol = ProtocolNames::new(ledger.network_name(), "catalogue", network.protocol_support().catalogue);
+    let inbound =
+        network.accept_versioned(&protocol, serve::ACCEPT_BACKLOG).await.map_err(|why| CatalogueStartError::Join {
+            topic: protocol.names().next().map_or_else(String::new, |(_, name)| name.to_owned()),
+            why: Box::new(why),
+        })?;
+    let (served, served_rx) = mpsc::channel(SERVED_QUEUE_LEN);
+    let refused = Arc::new(RefusalCache::new());
+    let (completed, (requests, requests_rx)) =
+        (broadcast::Sender::new(CHANNEL_CAPACITY), mpsc::channel(CHANNEL_CAPACITY));
+    let server = CatchUpServer {
+        ledger: ledger.clone(),
+        references,
+        member_store: member_store.clone(),
+        blocking: blocking.clone(),
+        network: network.clone(),
+        served,
+        requests: requests.clone(),
+        declined: DeclinedComparisons::default(),
+        completed: completed.clone(),
+    };
+    workers.spawn("catch-up, served", |work| serve::run(server, inbound, work));
+    let mut peers = network.peers();
+    peers.mark_changed();
+    let handle = CatchUpService {
+        ledger: ledger.clone(),
+        network: network.clone(),
+        protocol: protocol.clone(),
+        completed: completed.clone(),
+        requests,
+        member_store,
+        refused: refused.clone(),
+        blocking: blocking.clone(),
+        timing: DurationHistogram::default(),
+        limiter: ExchangeLimiter::default(),
+    };
+    let timing = handle.timing.clone();
+    let introducing = handle.clone();
+    workers.spawn("introductions", |work| fresh::run(introducing, work));
+    let scheduler = CatchUpScheduler::new(ledger.local(), SeededRng::new(seed), now());
+    workers.spawn("catch-up", |work| {
+        let sessions = FuturesUnordered::new();
+        runner::run(
+            scheduler,
+            CatchUpDriver {
+                ledger,
+                refused,
+                blocking,
+                network,
+                protocol,
+                peers,
+                served_rx,
+                completed,
+                requests_rx,
+                sessions,
+                timing,
+                opened: 0,
+                work,
+            },
+        )
+    });
+    Ok(handle)
+}
+
+/// The scheduler's I/O: the peer table, ledger notifications and outbound sessions.
+struct CatchUpDriver {
+    ledger: Arc<Ledger>,
+    refused: Arc<RefusalCache>,
+    blocking: BlockingPool,
+    network: Network,
+    protocol: ProtocolNames,
+    peers: watch::Receiver<Arc<PeerTable>>,
+    served_rx: mpsc::Receiver<PeerId>,
+    completed: broadcast::Sender<CompletedCatchUp>,
+    requests_rx: mpsc::Receiver<PeerId>,
+    /// Running sessions, bounded by the scheduler.
+    sessions: FuturesUnordered<BoxFuture<'static, CatchUpInput>>,
+    timing: DurationHistogram,
+    /// Number of sessions opened since startup.
+    opened: u64,
+    work: WorkerHandle,
+}
+
+impl StateMachineIo<CatchUpScheduler> for CatchUpDriver {
+    fn execute(&mut self, CatchUpOutput::Open(peer): CatchUpOutput) {
+        self.opened += 1;
+        let (ledger, network, protocol) = (self.ledger.clone(), self.network.clone(), self.protocol.clone());
+        let (blocking, refused) = (self.blocking.clone(), self.refused.clone());
+        let (completed, timing, started) = (self.completed.clone(), self.timing.clone(), now());
+        let session = async move {
+            let mut outcome = run_session(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+            for pause in WITHHELD_RETRY_DELAYS {
+                let Some(before) = outcome.as_ref().ok().filter(|summary| summary.withheld).copied() else { break };
+                tokio::time::sleep(pause).await;
+                let again = run_session(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+                outcome = again.map(|summary| summary.combine(before));
+            }
+            // A completed catch-up allows garbage collection, so none counts until the peer has republished its
+            // conflicts.
+            let returned = outcome.as_ref().is_ok_and(|summary| summary.returned);
+            if outcome.is_ok() && !returned {
+                timing.record_since(started);
+                // There may be no subscribers.
+                let _ = completed.send(CompletedCatchUp { peer, started });
+            }
+            let outdated = outcome.as_ref().is_ok_and(|summary| summary.outdated);
+            let retry = handle_outcome(&ledger, &network, peer, outcome).await || returned;
+            if outdated && !retry { CatchUpInput::EndedOutdated(peer) } else { CatchUpInput::Ended { peer, retry } }
+        };
+        self.sessions.push(session.boxed());
+    }
+
+    async fn next_input(&mut self) -> Option<CatchUpInput> {
+        tokio::select! {
+            changed = self.peers.changed() => {
+                changed.ok()?;
+                Some(CatchUpInput::Peers(capable_peers(&self.peers.borrow_and_update(), &self.protocol)))
+            }
+            () = self.ledger.wait_for_new() => Some(CatchUpInput::NewPublication),
+            Some(peer) = self.served_rx.recv() => {
+                // Only the side that opens a session can return publications.
+                Some(if self.ledger.conflicts_of(&peer).is_empty() { CatchUpInput::Served(peer) } else { CatchUpInput::Request(peer) })
+            }
+            Some(peer) = self.ledger.next_conflict() => Some(CatchUpInput::Request(peer)),
+            Some(peer) = self.requests_rx.recv() => Some(CatchUpInput::Request(peer)),
+            Some(ended) = self.sessions.next() => Some(ended),
+        }
+    }
+
+    fn on_idle(&mut self, scheduler: &CatchUpScheduler) {
+        self.ledger.set_caught_up(scheduler.is_caught_up());
+        match scheduler.running() as u64 {
+            0 => self.work.idle(),
+            running => self.work.working(self.opened - running, Some(self.opened)),
+        }
+    }
+}
+
+async fn run_session(
+    ledger: &Arc<Ledger>,
+    refused: &RefusalCache,
+    blocking: &BlockingPool,
+    network: &Network,
+    peer: PeerId,
+    protocol: &ProtocolNames,
+) -> Result<CatchUpSummary, SessionError> {
+    let timeout = |_| SessionError::Timeout;
+    let opening = tokio::time::timeout(OPEN_TIMEOUT, network.open_versioned(peer, protocol));
+    let (version, stream) = opening.await.map_err(timeout)??;
+    tracing::debug!(%peer, version, "opened a catch-up session");
+    let started = ledger.position();
+    let session = session::catch_up(ledger, (peer, refused), blocking, hello(network), stream);
+    let summary = tokio::time::timeout(SESSION_TIMEOUT, session).await.map_err(timeout)??;
+    ledger.on_compared(started).await;
+    Ok(summary)
+}
+
+/// Returns this node's greeting.
+fn hello(network: &Network) -> Hello {
+    let dialect = network.protocol_support();
+    Hello { version: dialect.catalogue.newest(), features: dialect.features }
+}
+
+/// Handles the outcome of a session and returns whether it failed transiently.
+async fn handle_outcome(
+    ledger: &Ledger,
+    network: &Network,
+    peer: PeerId,
+    outcome: Result<CatchUpSummary, SessionError>,
+) -> bool {
+    match outcome {
+        Ok(summary) => {
+            if summary.pulled > 0 || summary.pushed > 0 {
+                tracing::debug!(%peer, pulled = summary.pulled, pushed = summary.pushed, "caught up");
+            }
+            if summary.pulled > 0 {
+                ledger.notify_new();
+            }
+            false
+        }
+        Err(SessionError::Hostile(reason)) => {
+            tracing::warn!(%peer, reason, "a machine violated the catch-up protocol and is refused for an hour");
+            network.ban(peer, BAN_DURATION, reason).await;
+            false
+        }
+        Err(SessionError::Unsupported | SessionError::Net(NetError::Unsupported { .. } | NetError::Stopped)) => false,
+        Err(error) => {
+            tracing::debug!(%peer, %error, "could not catch up");
+            true
+        }
+    }
+}
+
+/// Serves inbound catch-up sessions.
+struct CatchUpServer {
+    ledger: Arc<Ledger>,
+    /// Used to distinguish known peers from strangers.
+    references: ReferenceTable,
+    member_store: Arc<MemberStore>,
+    blocking: BlockingPool,
+    network: Network,
+    /// Reports to the scheduler each peer whose session completed.
+    served: mpsc::Sender<PeerId>,
+    /// Asks the scheduler to open a session in place of a declined one.
+    requests: mpsc::Sender<PeerId>,
+    declined: DeclinedComparisons,
+    completed: broadcast::Sender<CompletedCatchUp>,
+}
+
+impl SessionHandler for CatchUpServer {
+    const MAX_PER_PEER: usize = peer_limit::MAX_SESSIONS_PER_PEER;
+    type Budget = CatchUpBudget;
+    type Done = CatchUpSummary;
+
+    fn is_known(&self, peer: &PeerId) -> bool {
+        self.references.is_established(peer)
+    }
+
+    fn session(
+        &self,
+        peer: PeerId,
+        stream: Stream,
+        budget: Arc<CatchUpBudget>,
+    ) -> BoxFuture<'static, Result<CatchUpSummary, SessionError>> {
+        let (ledger, member_store, blocking) = (self.ledger.clone(), self.member_store.clone(), self.blocking.clone());
+        let own = hello(&self.network);
+        let started = ledger.position();
+        async move {
+            let summary =
+                session::serve_session(&ledger, &member_store, &blocking, own, (peer, stream), &budget).await?;
+            if summary.compared {
+                ledger.on_compared(started).await;
+            }
+            Ok(summary)
+        }
+        .boxed()
+    }
+
+    async fn on_ended(&mut self, peer: PeerId, started: Instant, outcome: Result<CatchUpSummary, SessionError>) {
+        if let Ok(CatchUpSummary { declined: Some(message), .. }) = outcome
+            && let Ok(request) = self.requests.try_reserve()
+            && self.declined.record(peer, message)
+        {
+            request.send(peer);
+        }
+        // A session that only pushed a publication or queried a name is not a catch-up.
+        let reconciled = outcome.as_ref().is_ok_and(|summary| summary.compared);
+        handle_outcome(&self.ledger, &self.network, peer, outcome).await;
+        if reconciled {
+            // A dropped report costs one redundant session.
+            let _ = self.served.try_send(peer);
+            if self.ledger.conflicts_of(&peer).is_empty() {
+                let _ = self.completed.send(CompletedCatchUp { peer, started });
+            }
+        }
+    }
+}
+
+/// Returns the connected peers that support an accepted protocol version, with their connection epochs.
+fn capable_peers(table: &PeerTable, protocol: &ProtocolNames) -> Vec<(PeerId, u64)> {
+    table
+        .peers
+        .iter()
+        .filter(|(_, peer)| peer.connected && protocol.is_supported_by(&peer.protocols))
+        .map(|(id, peer)| (*id, peer.epoch))
+        .collect()
+}

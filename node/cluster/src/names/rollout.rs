@@ -1,0 +1,183 @@
+//! Decides when a network that may have older programs begins to use prefix-tree manifests.
+//!
+//! An older program skips a publication with a prefix tree, so it keeps no copies for it. Manifests therefore stay flat
+//! until every peer that matters has offered the feature in a greeting. The first such publication that a node retains
+//! ends the wait, whichever node made it. From then on a peer without the feature is *outdated*: `locate` treats it as
+//! draining, and `catch_up` withholds what could make it delete chunks.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use p2p_node_store::StoreError;
+use p2p_node_util::worker::{TaskGroup, WorkerHandle};
+use p2p_protocol::{PeerId, manifest::ManifestForm};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    copies::locate::{AbilitiesByPeer, LocateService, PeerAbilities},
+    names::{
+        catalogue::{Catalogue, ledger::Ledger},
+        catch_up::CatchUpService,
+    },
+    peers::peer_cache,
+};
+
+/// Key prefix of the records of peers' abilities, followed by the network tag and the peer id.
+const PREFIX: &[u8] = b"abilities/";
+/// How long one add per run waits for peers that have just joined to greet. Exceeds the greeter's tie-break delay.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before a failed write is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Chooses the form of new manifests. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ManifestRollout {
+    ledger: Arc<Ledger>,
+    locate: LocateService,
+    catch_up: CatchUpService,
+    /// Whether an add has waited for greetings.
+    has_waited: Arc<AtomicBool>,
+}
+
+impl ManifestRollout {
+    /// Restores the abilities that peers reported in earlier runs, and starts saving their changes.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn start(
+        catalogue: &Catalogue,
+        locate: LocateService,
+        catch_up: CatchUpService,
+        tasks: &TaskGroup,
+    ) -> Result<Self, StoreError> {
+        let rollout = Self { ledger: catalogue.ledger().clone(), locate, catch_up, has_waited: Arc::default() };
+        let (prefix, mut saved) = (rollout.prefix(), AbilitiesByPeer::new());
+        for record in rollout.ledger.store().each_record(&prefix) {
+            let (key, value) = record?;
+            if let (Ok(peer), [storing, trees, ..]) = (PeerId::from_bytes(&key[prefix.len()..]), &value[..]) {
+                saved.insert(peer, PeerAbilities { storing: *storing == 1, prefix_trees: *trees == 1 });
+            }
+        }
+        // Members expire and these records do not, so a founder that slept for a month does not believe itself alone.
+        let unheard = PeerAbilities { storing: true, prefix_trees: false };
+        let members = rollout.catch_up.members_at_start().iter().map(|peer| (*peer, unheard));
+        rollout.locate.restore_abilities(members.chain(saved.clone()).collect());
+        if rollout.has_begun() {
+            rollout.locate.require_prefix_trees();
+        }
+        let worker = rollout.clone();
+        tasks.spawn("tracking upgrades", |work| worker.run(saved, work));
+        Ok(rollout)
+    }
+
+    /// Returns whether the catalogue has retained a publication with a prefix tree.
+    pub fn has_begun(&self) -> bool {
+        *self.ledger.prefix_trees.borrow()
+    }
+
+    /// Returns the form of the next manifest. Waits for peers only if nothing known prevents the first prefix tree.
+    pub async fn form(&self) -> ManifestForm {
+        if self.has_begun() || self.may_begin().await { ManifestForm::PrefixTree } else { ManifestForm::Flat }
+    }
+
+    /// Returns the peers to upgrade: those that prefix trees wait for, or once they have begun, the connected peers
+    /// that cannot read them.
+    pub fn peers_to_upgrade(&self) -> Vec<PeerId> {
+        let connected = self.locate.connected();
+        if self.has_begun() {
+            return connected.into_iter().filter(|peer| self.reads_trees(peer) == Some(false)).collect();
+        }
+        let is_about_to_greet = |peer: &PeerId| connected.contains(peer) && self.reads_trees(peer).is_none();
+        self.awaited().into_iter().filter(|peer| !is_about_to_greet(peer)).collect()
+    }
+
+    async fn may_begin(&self) -> bool {
+        if !self.ledger.reads_prefix_trees() {
+            return false;
+        }
+        if self.is_lone_founder() {
+            // An open network may yet be found nearby.
+            self.locate.discovered().await;
+        }
+        self.all_have_offered().await
+            && (self.is_lone_founder() || (self.catch_up.learn_members().await && self.all_have_offered().await))
+    }
+
+    /// Returns whether this node founded its network and has never met a storing peer.
+    fn is_lone_founder(&self) -> bool {
+        self.catch_up.is_founder() && !self.locate.abilities().borrow().values().any(|peer| peer.storing)
+    }
+
+    /// Returns whether no peer is awaited.
+    async fn all_have_offered(&self) -> bool {
+        let awaited = self.awaited();
+        if awaited.is_empty() {
+            return true;
+        }
+        let has_older = awaited.iter().any(|peer| self.reads_trees(peer) == Some(false));
+        if has_older || self.has_waited.swap(true, Ordering::Relaxed) {
+            return false;
+        }
+        let mut abilities = self.locate.abilities();
+        let greeted = abilities.wait_for(|known| awaited.iter().all(|peer| known.contains_key(peer)));
+        let _ = timeout(GREETING_TIMEOUT, greeted).await;
+        self.awaited().is_empty()
+    }
+
+    /// Returns the peers that have yet to offer the feature: storing peers that any node saw within 30 days, and
+    /// connected readers. An absent reader holds no copies, so it delays nothing.
+    fn awaited(&self) -> BTreeSet<PeerId> {
+        // The members include nearly all remembered peers, so an unreadable index changes little.
+        let remembered = peer_cache::load(self.ledger.store(), self.ledger.network_name()).unwrap_or_default();
+        let remembered = remembered.iter().filter(|known| known.last_storing_ago.is_some()).map(|known| known.peer);
+        let greeted = self.locate.storing().into_iter().map(|(peer, ..)| peer);
+        let all = remembered.chain(greeted).chain(self.catch_up.members()).chain(self.locate.connected());
+        all.filter(|peer| self.reads_trees(peer) != Some(true) && !self.ledger.is_excluded(peer)).collect()
+    }
+
+    fn reads_trees(&self, peer: &PeerId) -> Option<bool> {
+        self.locate.abilities().borrow().get(peer).map(|known| known.prefix_trees)
+    }
+
+    fn prefix(&self) -> Vec<u8> {
+        [PREFIX, &self.ledger.network_tag()].concat()
+    }
+
+    /// Keeps the records equal to the known abilities, and tells `locate` when prefix trees begin.
+    async fn run(self, mut saved: AbilitiesByPeer, _work: WorkerHandle) {
+        let (mut abilities, mut begun) = (self.locate.abilities(), self.ledger.prefix_trees.subscribe());
+        let prefix = self.prefix();
+        loop {
+            if *begun.borrow_and_update() {
+                self.locate.require_prefix_trees();
+            }
+            let known = abilities.borrow_and_update().clone();
+            let changed: BTreeSet<_> =
+                known.keys().chain(saved.keys()).filter(|peer| known.get(peer) != saved.get(peer)).collect();
+            let record = |peer: &PeerId| {
+                let value = known.get(peer).map(|known| vec![u8::from(known.storing), u8::from(known.prefix_trees)]);
+                (Bytes::from([&prefix[..], &peer.to_bytes()].concat()), value.map(Bytes::from))
+            };
+            let changes = changed.into_iter().map(record).collect();
+            let written = self.ledger.store().change_records(changes).await;
+            match &written {
+                Ok(()) => saved = known,
+                Err(error) => tracing::debug!(%error, "cannot save which peers are upgraded"),
+            }
+            // `self` keeps both senders alive.
+            tokio::select! {
+                biased;
+                _ = begun.changed() => {}
+                _ = abilities.changed() => {}
+                () = sleep(RETRY_DELAY), if written.is_err() => {}
+            }
+        }
+    }
+}

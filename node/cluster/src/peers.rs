@@ -1,0 +1,6 @@
+//! Remembers the other machines, and checks their keys, identities and clocks.
+
+pub mod clock_check;
+pub mod duplicate_identity;
+pub mod key_rotation;
+pub mod peer_cache;

@@ -1,0 +1,129 @@
+//! Propagates key rotations to connected members, and bans excluded peers. Offline members receive the rotations when
+//! they reconnect (`net/admission.rs`).
+
+use std::{collections::HashMap, io, sync::Arc, time::Duration};
+
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use libp2p::PeerId;
+use p2p_node_net::{BAN_DURATION, InboundStream, Keyring, NetError, Network, Stream, protocol_name};
+use p2p_node_util::worker::{TaskGroup, WorkerHandle};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+
+/// Maximum queued inbound streams.
+const INBOUND_QUEUE_LEN: usize = 64;
+/// Number of concurrent exchanges at which no more are started. Inbound exchanges are accepted up to twice this.
+const MAX_EXCHANGES: usize = 64;
+/// Timeout of an exchange, which in practice is at most a few hundred KB.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay before retrying a failed exchange.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Starts exchanging rotations with peers.
+///
+/// # Errors
+/// Fails if the network has stopped.
+pub async fn start(network: Network, keyring: Keyring, tasks: &TaskGroup) -> Result<(), NetError> {
+    let protocol = protocol_name(keyring.current().id(), "keys", 1);
+    let inbound = network.accept_streams(&*protocol, INBOUND_QUEUE_LEN).await?;
+    let service = RotationService {
+        network,
+        keyring,
+        protocol,
+        peer_versions: HashMap::new(),
+        exchanges: FuturesUnordered::new(),
+    };
+    tasks.spawn("the network's keys", |worker| service.run(inbound, worker));
+    Ok(())
+}
+
+struct RotationService {
+    network: Network,
+    keyring: Keyring,
+    protocol: String,
+    /// The key version that each connected peer is assumed to have.
+    peer_versions: HashMap<PeerId, usize>,
+    /// Exchanges in flight. Each yields its peer's resulting key version.
+    exchanges: FuturesUnordered<BoxFuture<'static, (PeerId, usize)>>,
+}
+
+impl RotationService {
+    async fn run(mut self, mut inbound: mpsc::Receiver<InboundStream>, worker: WorkerHandle) {
+        let (mut changes, mut peers) = (self.keyring.changes(), self.network.peers());
+        let mut previous_version = changes.borrow().key_version();
+        loop {
+            let membership = Arc::clone(&changes.borrow_and_update());
+            let connected: Vec<_> = {
+                let table = peers.borrow_and_update();
+                let mut listed = Vec::new();
+                for (peer, row) in &table.peers {
+                    if row.connected && row.protocols.contains(&self.protocol) {
+                        listed.push(*peer);
+                    }
+                }
+                listed
+            };
+            self.peer_versions.retain(|peer, _| connected.contains(peer));
+            for peer in connected {
+                if membership.is_excluded(&peer) {
+                    self.network.ban(peer, BAN_DURATION, "it was excluded from the network").await;
+                    continue;
+                }
+                // A peer admitted with the then-current key is assumed to have its rotations. If this node joined with
+                // a post-rotation code, it lacks them and must ask.
+                let assumed_version = if membership.lacks_rotations() { 0 } else { previous_version };
+                let peer_version = self.peer_versions.entry(peer).or_insert(assumed_version);
+                if *peer_version < membership.key_version() && self.exchanges.len() < MAX_EXCHANGES {
+                    *peer_version = membership.key_version();
+                    self.exchanges.push(
+                        exchange_outbound(self.network.clone(), self.keyring.clone(), self.protocol.clone(), peer)
+                            .boxed(),
+                    );
+                }
+            }
+            previous_version = membership.key_version();
+            worker.idle();
+            tokio::select! {
+                accepted = inbound.recv() => match accepted {
+                    Some((peer, stream)) if self.exchanges.len() < 2 * MAX_EXCHANGES => {
+                        self.exchanges.push(exchange_inbound(self.keyring.clone(), peer, stream).boxed());
+                    }
+                    Some(_) => {}
+                    None => return,
+                },
+                Some((peer, version)) = self.exchanges.next() => {
+                    self.peer_versions.entry(peer).and_modify(|peer_version| *peer_version = version);
+                }
+                changed = changes.changed() => if changed.is_err() { return },
+                changed = peers.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+}
+
+/// Starts an exchange with `peer`. Returns its resulting key version, or 0 on failure.
+async fn exchange_outbound(network: Network, keyring: Keyring, protocol: String, peer: PeerId) -> (PeerId, usize) {
+    let exchange = async {
+        let mut stream = network.open_stream(peer, protocol).await.map_err(io::Error::other)?;
+        keyring.exchange(&mut stream).await
+    };
+    match timeout(EXCHANGE_TIMEOUT, exchange).await {
+        // Both sides now have the same rotations.
+        Ok(Ok(_)) => (peer, keyring.current().key_version()),
+        failed => {
+            tracing::debug!(%peer, ?failed, "outbound exchange of key rotations failed");
+            sleep(RETRY_DELAY).await;
+            (peer, 0)
+        }
+    }
+}
+
+/// Serves an exchange started by `peer`.
+async fn exchange_inbound(keyring: Keyring, peer: PeerId, mut stream: Stream) -> (PeerId, usize) {
+    // The peer retries after a failure.
+    let result = timeout(EXCHANGE_TIMEOUT, keyring.exchange(&mut stream)).await;
+    tracing::debug!(%peer, ?result, "inbound exchange of key rotations ended");
+    (peer, keyring.current().key_version())
+}

@@ -1,0 +1,281 @@
+//! Saves the peers seen in this run, so that the next start can dial them.
+//!
+//! It also records which are storing peers: those seen within the last hour still count as such after a restart. The
+//! data is in the index tree `peers`; losing it only requires a bootstrap address. Only identified members are saved.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use libp2p::{Multiaddr, PeerId};
+use p2p_node_net::{Network, PeerInfo, PeerTable, address};
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::worker::WorkerHandle;
+use p2p_protocol::addresses::PEER_CACHE_BUDGET;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::clock_check::unix_seconds;
+use crate::copies::locate::LocateService;
+
+const TREE: &str = "peers";
+/// Maximum saved peers: far above the target network size (a guess).
+const MAX_PEERS: usize = 1024;
+/// How long a peer is kept after it was last seen.
+const RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// Delay between writes, so that a burst of table changes needs only one.
+const DEBOUNCE: Duration = Duration::from_secs(1);
+/// Interval for rewriting connected peers. After a crash, last-seen times are stale by at most this much.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct PeerCacheRow {
+    addresses: Vec<Multiaddr>,
+    met_unix_seconds: u64,
+    /// The network in which it was a storing peer, if any.
+    #[serde(default)]
+    stores_in: Option<String>,
+    /// When it was first seen as a storing peer.
+    #[serde(default)]
+    stores_since_unix_seconds: Option<u64>,
+    /// The machine's label.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    label: Option<String>,
+}
+
+impl PeerCacheRow {
+    /// Returns when it was first seen as a storing peer of `network`.
+    fn storing_since(&self, network: &str) -> Option<u64> {
+        self.stores_since_unix_seconds.filter(|_| self.stores_in.as_deref() == Some(network))
+    }
+}
+
+/// A peer saved by an earlier run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CachedPeer {
+    /// The peer's id.
+    pub peer: PeerId,
+    /// Its last known addresses.
+    pub addresses: Vec<Multiaddr>,
+    /// How long ago it was last seen.
+    pub last_seen_ago: Duration,
+    /// How long ago it was last seen, if it was then a storing peer of this network.
+    pub last_storing_ago: Option<Duration>,
+    /// How long ago it was first seen as a storing peer.
+    pub first_storing_ago: Option<Duration>,
+    /// The machine's label.
+    pub label: Option<String>,
+}
+
+/// Loads the saved peers, most recently seen first. Deletes expired and unreadable rows.
+pub fn load(store: &Store, network: &str) -> Result<Vec<CachedPeer>, StoreError> {
+    let now = unix_seconds();
+    let oldest = now.saturating_sub(RETENTION.as_secs());
+    let mut known: Vec<(u64, CachedPeer)> = Vec::new();
+    for (key, value) in store.meta(TREE)? {
+        let Ok(peer) = PeerId::from_bytes(&key) else { continue };
+        match serde_json::from_slice::<PeerCacheRow>(&value) {
+            Ok(remembered) if remembered.met_unix_seconds >= oldest => {
+                let ago = |seconds: u64| Duration::from_secs(now.saturating_sub(seconds));
+                let first_storing_ago = remembered.storing_since(network).map(ago);
+                let PeerCacheRow { addresses, met_unix_seconds: met, stores_in, label, .. } = remembered;
+                let last_storing_ago = (stores_in.as_deref() == Some(network)).then(|| ago(met));
+                known.push((
+                    met,
+                    CachedPeer { peer, addresses, last_seen_ago: ago(met), last_storing_ago, first_storing_ago, label },
+                ));
+            }
+            _ => store.remove_meta(TREE, &key)?,
+        }
+    }
+    known.sort_by_key(|(met, ..)| std::cmp::Reverse(*met));
+    for (_, known) in known.iter().skip(MAX_PEERS) {
+        store.remove_meta(TREE, &known.peer.to_bytes())?;
+    }
+    known.truncate(MAX_PEERS);
+    Ok(known.into_iter().map(|(_, known)| known).collect())
+}
+
+/// The last saved addresses, storing flag and label of each peer, to detect changes.
+type SavedPeerStates = BTreeMap<PeerId, (Vec<Multiaddr>, bool, Option<String>)>;
+
+/// Saves peers as the table changes, until the network stops. The first peer is saved immediately, in case the node is
+/// killed early.
+pub async fn run(network: Network, store: Store, locate: LocateService, name: String, worker: WorkerHandle) {
+    let (mut table, mut storing) = (network.peers(), locate.changes());
+    let mut written = SavedPeerStates::new();
+    let mut next_refresh = Instant::now() + REFRESH_INTERVAL;
+    table.mark_changed();
+    loop {
+        worker.waiting(next_refresh);
+        tokio::select! {
+            changed = table.changed() => if changed.is_err() { return },
+            changed = storing.changed() => if changed.is_err() { return },
+            () = sleep_until(next_refresh) => {
+                next_refresh = Instant::now() + REFRESH_INTERVAL;
+                written.clear();
+            }
+        }
+        let Some(done) = write_now(&mut table, &store, &locate, &name, std::mem::take(&mut written)).await else {
+            return;
+        };
+        written = done;
+        if !written.is_empty() {
+            // Peers that have already disconnected are not urgent.
+            let is_new = |(peer, ago): (&PeerId, &Duration)| {
+                ago.is_zero() && !written.get(peer).is_some_and(|(_, stores, _)| *stores)
+            };
+            let new_storing_peer =
+                async { while storing.changed().await.is_ok() && !locate.last_seen().iter().any(is_new) {} };
+            // Only a new storing peer ends the delay: without it, a restarted node would fetch that peer's share.
+            let _ = timeout(DEBOUNCE, new_storing_peer).await;
+        }
+    }
+}
+
+/// Saves the current peers at shutdown.
+pub async fn finish(network: &Network, store: &Store, locate: &LocateService, name: &str) {
+    // The write fails only on a panic, which would lose just a few peers.
+    let _ = write_now(&mut network.peers(), store, locate, name, SavedPeerStates::new()).await;
+}
+
+/// Parses a row, and returns the network in which its peer was a storing peer.
+pub fn network_of(row: &[u8]) -> Option<String> {
+    serde_json::from_slice::<PeerCacheRow>(row).ok()?.stores_in
+}
+
+/// Restores a peer's row from an earlier index.
+pub fn restore(store: &Store, peer: &[u8], row: &[u8]) -> Result<(), StoreError> {
+    store.set_meta(TREE, peer, row)
+}
+
+/// Deletes all saved peers, after a change of network.
+pub fn clear(store: &Store) -> Result<(), StoreError> {
+    store.meta(TREE)?.iter().try_for_each(|(peer, _)| store.remove_meta(TREE, peer))
+}
+
+/// Saves the peers and syncs them to disk. Otherwise a node killed early would restart with too few peers, and fetch
+/// more than its share.
+async fn write_now(
+    table: &mut watch::Receiver<Arc<PeerTable>>,
+    store: &Store,
+    locate: &LocateService,
+    name: &str,
+    written: SavedPeerStates,
+) -> Option<SavedPeerStates> {
+    let now = Arc::clone(&table.borrow_and_update());
+    let storing = locate.last_seen();
+    let labels = now.peers.keys().filter_map(|peer| Some((*peer, locate.label(peer)?.as_str().to_owned())));
+    let labels: BTreeMap<PeerId, String> = labels.collect();
+    let name = name.to_owned();
+    // sled may block on the disk, so the write runs on a blocking thread.
+    let writing = store.clone();
+    let step = move || {
+        let mut dirty = false;
+        let written = write(&writing, &now, (&storing, &labels), &name, written, &mut dirty);
+        (written, dirty)
+    };
+    let (written, dirty) = tokio::task::spawn_blocking(step).await.ok()?;
+    if dirty && let Err(error) = store.key_table().flush().await {
+        tracing::debug!(%error, "cannot sync the peer cache");
+    }
+    Some(written)
+}
+
+fn write(
+    store: &Store,
+    table: &PeerTable,
+    (storing, labels): (&BTreeMap<PeerId, Duration>, &BTreeMap<PeerId, String>),
+    name: &str,
+    mut written: SavedPeerStates,
+    dirty: &mut bool,
+) -> SavedPeerStates {
+    let before = store.meta(TREE).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the list of known machines");
+        Vec::new()
+    });
+    let since = |(peer, value): (Bytes, Bytes)| {
+        Some((peer, serde_json::from_slice::<PeerCacheRow>(&value).ok()?.storing_since(name)?))
+    };
+    let since: BTreeMap<Bytes, u64> = before.into_iter().filter_map(since).collect();
+    let is_present = |(peer, state): &(&PeerId, &Arc<PeerInfo>)| state.connected || storing.contains_key(peer);
+    for (peer, state) in table.peers.iter().filter(is_present).take(MAX_PEERS) {
+        let mut addresses: Vec<Multiaddr> = address::within_budget(state.addresses.iter().cloned(), PEER_CACHE_BUDGET);
+        // Sorting keeps a reordering from counting as a change.
+        addresses.sort_by_key(ToString::to_string);
+        let stored = storing.get(peer);
+        let now = (addresses, stored.is_some(), labels.get(peer).cloned());
+        if now.0.is_empty() || written.get(peer) == Some(&now) {
+            continue;
+        }
+        let remembered = PeerCacheRow {
+            addresses: now.0.clone(),
+            met_unix_seconds: unix_seconds().saturating_sub(stored.map_or(0, Duration::as_secs)),
+            stores_in: now.1.then(|| name.to_owned()),
+            stores_since_unix_seconds: now
+                .1
+                .then(|| since.get(&peer.to_bytes()[..]).copied().unwrap_or_else(unix_seconds)),
+            label: now.2.clone(),
+        };
+        let Ok(value) = serde_json::to_vec(&remembered) else { continue };
+        match store.set_meta(TREE, &peer.to_bytes(), &value) {
+            Ok(()) => {
+                written.insert(*peer, now);
+                *dirty = true;
+            }
+            Err(error) => tracing::warn!(%peer, %error, "cannot save a machine's addresses"),
+        }
+    }
+    written
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_node_net::{Liveness, PeerSource};
+
+    use super::*;
+
+    /// Returns a table with one peer on `port`.
+    fn table(peer: PeerId, port: u16) -> PeerTable {
+        let row = PeerInfo {
+            connected: true,
+            relayed: false,
+            addresses: vec![format!("/ip4/127.0.0.1/tcp/{port}").parse().expect("an address")],
+            protocols: Vec::new(),
+            agent: None,
+            source: PeerSource::Incoming,
+            epoch: 1,
+            liveness: Liveness::default(),
+        };
+        PeerTable { peers: [(peer, Arc::new(row))].into(), ..PeerTable::default() }
+    }
+
+    #[test]
+    fn storing_since_survives_an_update() {
+        let (store, peer) = (Store::in_memory(1 << 20), PeerId::random());
+        let storing = BTreeMap::from([(peer, Duration::ZERO)]);
+        let met = |port, name: &str| {
+            let labels = BTreeMap::from([(peer, "nas".to_owned())]);
+            write(&store, &table(peer, port), (&storing, &labels), name, SavedPeerStates::new(), &mut false);
+        };
+        met(1, "a");
+        let first = load(&store, "a").expect("it reads").remove(0);
+        assert!(first.first_storing_ago.is_some_and(|ago| ago < Duration::from_secs(60)), "{first:?}");
+        assert_eq!(first.label.as_deref(), Some("nas"));
+        // The row is backdated by two days.
+        let value = store.meta(TREE).expect("it reads").remove(0).1;
+        let mut value: serde_json::Value = serde_json::from_slice(&value).expect("JSON");
+        value["stores_since_unix_seconds"] = (unix_seconds() - 2 * 86_400).into();
+        store.set_meta(TREE, &peer.to_bytes(), value.to_string().as_bytes()).expect("it writes");
+        met(2, "a");
+        let again = load(&store, "a").expect("it reads").remove(0);
+        assert_ne!(again.addresses, first.addresses);
+        assert!(again.first_storing_ago.is_some_and(|ago| ago >= Duration::from_secs(2 * 86_400)), "{again:?}");
+        assert_eq!(load(&store, "b").expect("it reads").remove(0).first_storing_ago, None, "of another network");
+        met(3, "b");
+        let other = load(&store, "b").expect("it reads").remove(0);
+        assert!(other.first_storing_ago.is_some_and(|ago| ago < Duration::from_secs(60)), "{other:?}");
+    }
+}

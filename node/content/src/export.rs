@@ -1,0 +1,515 @@
+//! Writes a DAG to files and directories (`get`) or to an ordered byte stream (`cat`).
+//!
+//! `get` writes into a *partial*, a temporary file or directory beside the target ([`target`]). Chunks are written
+//! concurrently and out of order ([`mod@file`], [`tree`]); the partial is then synced and renamed. Data left by an
+//! interrupted `get` is hashed and reused. Nothing is written to the store. Work in flight is bounded by
+//! [`WINDOW_BYTES`], [`WINDOW_CHUNKS`] and [`WINDOW_ENTRIES`], and across all readers by [`read_ahead`].
+//!
+//! A `get` keeps a [`record`] of what it wrote. The next one compares the target with it ([`survey`]), writes only what
+//! differs into the partial ([`reuse`]), and moves that in ([`update`], or [`replace`] for a merge).
+
+mod car;
+mod cat;
+mod durable;
+mod error;
+mod file;
+mod modes;
+mod names;
+mod ownership;
+mod read_ahead;
+mod record;
+mod replace;
+mod reuse;
+mod space;
+mod sparse;
+mod survey;
+mod target;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod update;
+mod written;
+
+use std::{
+    collections::BTreeMap,
+    ffi::CString,
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::UNIX_EPOCH,
+};
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
+use p2p_node_util::{
+    blocking::{BlockingError, BlockingPool},
+    io_reason::{SkippedEntry, SkippedList, reason},
+    progress::JobProgress,
+};
+use p2p_protocol::{
+    Chunk, Cid, PeerId,
+    catalogue::BaseVersion,
+    dag::{DagError, DagNode, decode},
+};
+use tokio::sync::{Semaphore, watch};
+use tokio_util::task::TaskTracker;
+
+pub use self::{
+    car::CarOptions,
+    durable::sync_file,
+    error::ExportError,
+    read_ahead::{ReadAheadWindow, ReadLease},
+    target::OverwritePolicy,
+};
+use self::{
+    modes::ModePolicy,
+    read_ahead::ReadBudget,
+    record::ExportRecord,
+    reuse::{ExistingFile, FileComparison},
+    target::{ExportTarget, TargetSpec},
+    written::WrittenEntry,
+};
+use super::{
+    distinct_chunks::DistinctChunks,
+    inspect::{Inspect, ReadError, ResolvedNode, dag_error, fetch_error},
+};
+
+/// Chunk bytes in flight for a lone `get`, from request to disk. Enough for several peers at 20 ms, and a fraction of a
+/// daemon's memory.
+const WINDOW_BYTES: u64 = 40 << 20;
+/// Chunks in flight: eight batches of small chunks. A chunk that is longer than its parent states fails the `get`, so a
+/// file cannot exhaust memory by understating lengths.
+const WINDOW_CHUNKS: usize = 512;
+/// Directory entries in flight, to hide the latency of small files. They take at most 256 MiB even if all understate
+/// their length.
+const WINDOW_ENTRIES: usize = 128;
+
+type Result<T, E = ExportError> = std::result::Result<T, E>;
+
+/// Source and destination of a `get`.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct GetOptions {
+    /// CID, CID/path/inside, NAME, or PEER/NAME (a path may follow a name too).
+    pub reference: String,
+    /// Absolute output path. If it is an existing directory, the content is written inside it, unless a `get` of the
+    /// same name wrote that directory. `None` uses the content's label in `directory`.
+    pub output: Option<PathBuf>,
+    /// The caller's current directory, absolute.
+    pub directory: PathBuf,
+    /// How to treat an existing target.
+    pub existing: OverwritePolicy,
+    /// The caller's umask; `None`: that of this process.
+    pub umask: Option<u32>,
+    /// Directory for the records of what was written. Without it, a later `get` cannot update the target.
+    pub records: Option<PathBuf>,
+}
+
+/// Result of a `get`.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ExportOutcome {
+    /// Root of the content.
+    pub root: Cid,
+    /// Path that was written.
+    pub path: PathBuf,
+    /// Content bytes.
+    pub size: u64,
+    /// Number of distinct chunks.
+    pub chunks: u64,
+    /// Bytes received from each peer. Local reads count under this node's id.
+    pub from: BTreeMap<PeerId, u64>,
+    /// Entries that the file system rejected or that were renamed.
+    pub skipped: Vec<SkippedEntry>,
+    /// Path to which replaced files were moved, if any differed from the new content.
+    pub aside: Option<PathBuf>,
+    /// The name and version that the path now has, if a whole name was written in full.
+    pub base: Option<(String, BaseVersion)>,
+}
+
+/// Writes content to disk or streams it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ExportService {
+    inspect: Inspect,
+    scratch: PathBuf,
+    records: Option<PathBuf>,
+    blocking: BlockingPool,
+    budget: ReadBudget,
+}
+
+impl ExportService {
+    /// Creates the service. `scratch` is a directory for data that does not fit in memory.
+    pub fn new(inspect: Inspect, scratch: PathBuf, records: Option<PathBuf>, blocking: BlockingPool) -> Self {
+        Self { inspect, scratch, records, blocking, budget: ReadBudget::default() }
+    }
+
+    /// Returns this node's directory for [`GetOptions::records`].
+    pub fn records(&self) -> Option<PathBuf> {
+        self.records.clone()
+    }
+
+    /// Opens the read-ahead window of a `get` whose files another process writes.
+    pub fn window(&self) -> Arc<ReadAheadWindow> {
+        self.budget.window(WINDOW_BYTES)
+    }
+
+    /// Fetches, verifies and writes a file, directory or symbolic link. Dropping the future cancels the work and leaves
+    /// the partial for the next `get` to resume.
+    ///
+    /// Modes and times are restored if the DAG has them. Only permission bits (0o777) are applied, so a publisher
+    /// cannot plant a set-user-id file.
+    ///
+    /// # Errors
+    ///
+    /// The target exists and the options forbid replacing it, the disk is full, a chunk is unavailable, or the
+    /// reference is invalid. The target is not created in these cases.
+    pub async fn get(&self, mut options: GetOptions, progress: &watch::Sender<JobProgress>) -> Result<ExportOutcome> {
+        // A conflict is reported before any network request, unless the file may be an earlier version of a name.
+        if let Some(output) = options.output.clone() {
+            let existing = options.existing;
+            let is_name = options.reference.split(['/', '#']).next().is_some_and(|base| base.parse::<Cid>().is_err());
+            match self.blocking.run(move || target::check_early(&output, existing)).await? {
+                Err(ExportError::AlreadyExists(_)) if is_name => {}
+                checked => checked?,
+            }
+        }
+        let mut resolved = self.inspect.resolve(&options.reference).await?;
+        aim_at_earlier(&mut resolved, &mut options, &self.blocking).await?;
+        if options.existing == OverwritePolicy::Replace {
+            let (spec, options, scratch) = (TargetSpec::of(&resolved), options.clone(), self.scratch.clone());
+            self.blocking.run(move || target::check_data_dir(&spec, &options, &scratch)).await??;
+        }
+        write(resolved, options, &self.scratch, tree::MAX_WRITTEN_ENTRIES, progress, &self.blocking, &self.budget).await
+    }
+
+    /// Streams `length` bytes of a file (or the rest) from `offset`, clamped to its end. The outer result has errors
+    /// found before the first byte; the stream ends after an error. Dropping the stream cancels the work.
+    ///
+    /// # Errors
+    ///
+    /// As [`get`](Self::get). Also fails for a directory or a symbolic link.
+    pub async fn cat(
+        &self,
+        reference: &str,
+        offset: u64,
+        length: Option<u64>,
+    ) -> Result<BoxStream<'static, Result<Bytes>>> {
+        let resolved = self.inspect.resolve(reference).await?;
+        self.read(resolved, reference, offset, length)
+    }
+
+    /// Streams a file that is already resolved. `reference` names it in errors.
+    ///
+    /// # Errors
+    ///
+    /// As [`cat`](Self::cat).
+    pub fn read(
+        &self,
+        resolved: ResolvedNode,
+        reference: &str,
+        offset: u64,
+        length: Option<u64>,
+    ) -> Result<BoxStream<'static, Result<Bytes>>> {
+        cat::stream(resolved, reference, offset, length, &self.budget)
+    }
+
+    /// Streams the selected part of a resolved DAG as a CAR. `reference` names it in errors. Dropping the stream
+    /// cancels the work.
+    ///
+    /// # Errors
+    ///
+    /// The content is encrypted, so its decrypted chunks would not match their CIDs.
+    pub fn archive(
+        &self,
+        resolved: ResolvedNode,
+        reference: &str,
+        spec: CarOptions,
+    ) -> Result<BoxStream<'static, Result<Bytes>>> {
+        car::stream(resolved, reference, spec, &self.budget)
+    }
+}
+
+/// Writes resolved content from any chunk source, like [`ExportService::get`]. `scratch` is a directory for data that
+/// does not fit in memory.
+///
+/// # Errors
+/// As [`ExportService::get`].
+pub async fn write_out<S: ChunkSource>(
+    mut resolved: ResolvedNode<S>,
+    mut options: GetOptions,
+    scratch: &Path,
+    progress: &watch::Sender<JobProgress>,
+    blocking: &BlockingPool,
+) -> Result<ExportOutcome> {
+    aim_at_earlier(&mut resolved, &mut options, blocking).await?;
+    write(resolved, options, scratch, tree::MAX_WRITTEN_ENTRIES, progress, blocking, &ReadBudget::default()).await
+}
+
+/// Makes the output directory itself the target if a `get` of the same name wrote it, so that a repeated command does
+/// not put a second copy inside the first.
+async fn aim_at_earlier<S>(
+    resolved: &mut ResolvedNode<S>,
+    options: &mut GetOptions,
+    blocking: &BlockingPool,
+) -> Result<()> {
+    if let (Some(output), Some(origin), Some(records)) =
+        (options.output.clone(), resolved.origin.clone(), options.records.clone())
+        && let Some((parent, name)) = blocking.run(move || target::find_earlier(&output, &origin, &records)).await??
+    {
+        (options.output, options.directory, resolved.label) = (None, parent, name);
+    }
+    Ok(())
+}
+
+/// Writes resolved content to the target in `options`. Fails if a tree has more than `max_entries` entries.
+async fn write<S: ChunkSource>(
+    resolved: ResolvedNode<S>,
+    options: GetOptions,
+    scratch: &Path,
+    max_entries: u64,
+    progress: &watch::Sender<JobProgress>,
+    blocking: &BlockingPool,
+    budget: &ReadBudget,
+) -> Result<ExportOutcome> {
+    let spec = TargetSpec::of(&resolved);
+    let link = match resolved.node() {
+        DagNode::Symlink { target, metadata } => Some((target.clone(), *metadata)),
+        _ => None,
+    };
+    let (root, metadata) = (resolved.source.stored_cid(*resolved.chunk.cid()), resolved.node().metadata());
+    let total_bytes = resolved.node().file_size().or(resolved.stated_bytes);
+    let (reference, modes) = (options.reference.clone(), ModePolicy { umask: options.umask });
+    let target = blocking.run(move || ExportTarget::open(&spec, &options)).await??;
+    progress.send_modify(|progress| progress.total_bytes = total_bytes);
+    let job = Arc::new(ExportJob {
+        source: resolved.source,
+        reference,
+        window: budget.window(WINDOW_BYTES),
+        chunks: Semaphore::new(WINDOW_CHUNKS),
+        stats: Mutex::new(ExportStats {
+            distinct: DistinctChunks::new(scratch),
+            from: BTreeMap::new(),
+            skipped: SkippedList::default(),
+        }),
+        modes,
+        progress: progress.clone(),
+        partial: target.partial_path(),
+        record: target.record.clone(),
+        blocking: blocking.clone(),
+        steps: TaskTracker::new(),
+    });
+    job.count(resolved.chunk.cid(), resolved.chunk.len(), resolved.from)?;
+    if let Some(label) = &target.renamed_from {
+        job.record_renamed(label.clone(), &target.name);
+    }
+    let began = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let (entry, differs) = match write_partial(&job, &target, &resolved.chunk, total_bytes, max_entries).await {
+        Ok(written) => written,
+        Err(error) => {
+            // Running writes must finish before the check for an empty partial: on a slow disk they may be its only
+            // content.
+            job.steps.close();
+            job.steps.wait().await;
+            let _ = blocking.run(move || target.abort()).await;
+            return Err(error);
+        }
+    };
+    // Files in the target can be edited at any time, those in the partial only after the rename.
+    let verified_at = if target.base().is_some() { began } else { UNIX_EPOCH.elapsed().unwrap_or_default() };
+    let size = entry.size;
+    let finish = move || {
+        target.record.save_top(&entry);
+        if differs {
+            return target.commit(link, metadata, verified_at);
+        }
+        let path = target.path();
+        target.record.commit(&path, verified_at);
+        target.abort();
+        Ok((path, None))
+    };
+    let (path, aside) = blocking.run(finish).await??;
+    let job = Arc::into_inner(job).ok_or(BlockingError)?;
+    let ExportStats { distinct, from, skipped } = job.stats.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let chunks = blocking.run(move || distinct.count()).await?.map_err(|why| job_scratch_error(&why))?;
+    let base = resolved.base.filter(|_| skipped.entries.is_empty());
+    Ok(ExportOutcome { root, path, size, chunks, from, skipped: skipped.entries, aside, base })
+}
+
+/// Returns the target's entry as far as it is what an earlier `get` wrote. Fails if an update would lose a change.
+async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget) -> Result<Option<WrittenEntry>> {
+    let Some((directory, name)) = target.base().filter(|_| job.record.has_earlier_get()) else { return Ok(None) };
+    let (record, name, path) = (job.record.clone(), CString::new(name).unwrap_or_default(), target.path());
+    match job.run(move || survey::run(&record, &directory, &name, path)).await? {
+        (_, Some(change)) if target.updates => {
+            Err(ExportError::Changed { target: target.path().display().to_string(), change })
+        }
+        (found, _) => Ok(found),
+    }
+}
+
+/// Writes what the target lacks into the partial. Returns the content's entry, and whether the target may differ.
+async fn write_partial<S: ChunkSource>(
+    job: &ExportJob<S>,
+    target: &ExportTarget,
+    root: &Chunk,
+    total_bytes: Option<u64>,
+    max_entries: u64,
+) -> Result<(WrittenEntry, bool)> {
+    let (cid, found) = (*root.cid(), survey_target(job, target).await?);
+    let surveyed = target.merge_into.is_some() && found.as_ref().is_some_and(WrittenEntry::is_directory);
+    let comparison = match (found, target.base()) {
+        (Some(entry), _) if entry.complete && entry.cid == cid => FileComparison::Same(entry),
+        (found, Some((directory, name))) => {
+            reuse::compare(job, root, job.run(move || ExistingFile::open(&directory, &name, found)).await?).await?
+        }
+        (_, None) => FileComparison::Different(None),
+    };
+    let replaced = match comparison {
+        FileComparison::Same(entry) => {
+            reuse::count_kept(job, job.record.top(), &entry).await?;
+            return Ok((entry, false));
+        }
+        FileComparison::Different(replaced) => replaced,
+    };
+    // The size of the difference is not known yet. Large files are checked one by one.
+    if !surveyed {
+        let held = [job.partial.clone()].into_iter().chain(target.merge_into.as_ref().map(|_| target.path().join(".")));
+        space::check(job, root, total_bytes, move || held.map(space::allocated).sum()).await?;
+    }
+    if let Some(top) = target.tree.clone() {
+        let record = job.record.clone();
+        let found = if surveyed { job.run(move || record.found(record.top())).await? } else { None };
+        let destination = (target.merge_into.clone(), found.unwrap_or_default());
+        return Ok((tree::write(job, root.clone(), top, destination, max_entries).await?, true));
+    }
+    let (metadata, file) = match decode(root).map_err(|why| job.dag_error(why))? {
+        DagNode::Symlink { target, .. } => return Ok((WrittenEntry::link(cid, &target), true)),
+        node => (node.metadata(), target.file.clone().ok_or(BlockingError)?),
+    };
+    let (pieces, mode) = (file::write(job, root, file.clone(), replaced).await?, job.modes.final_file_mode(&metadata));
+    let stat = job.run(move || modes::restore(&file, mode, &metadata).and_then(|()| rustix::fs::fstat(&file))).await?;
+    let stat = stat.map_err(|why| job.io_error(&target.path().display().to_string(), &why.into()))?;
+    Ok((WrittenEntry::file(cid, &stat, metadata, pieces), true))
+}
+
+fn job_scratch_error(why: &io::Error) -> ExportError {
+    ExportError::Scratch(reason(why))
+}
+
+/// State of a running `get`.
+#[derive(Debug)]
+struct ExportJob<S> {
+    source: S,
+    reference: String,
+    window: Arc<ReadAheadWindow>,
+    chunks: Semaphore,
+    stats: Mutex<ExportStats>,
+    modes: ModePolicy,
+    progress: watch::Sender<JobProgress>,
+    partial: PathBuf,
+    record: Arc<ExportRecord>,
+    blocking: BlockingPool,
+    /// Tracks started blocking jobs, which keep running after their futures are dropped.
+    steps: TaskTracker,
+}
+
+#[derive(Debug)]
+struct ExportStats {
+    distinct: DistinctChunks,
+    from: BTreeMap<PeerId, u64>,
+    skipped: SkippedList,
+}
+
+/// Permit for one chunk in flight.
+struct ChunkPermit<'a> {
+    _chunk: tokio::sync::SemaphorePermit<'a>,
+    _bytes: ReadLease,
+}
+
+impl<S: ChunkSource> ExportJob<S> {
+    /// Runs a blocking job and tracks it in `steps`.
+    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, BlockingError> {
+        let step = self.steps.token();
+        self.blocking
+            .run(move || {
+                let _step = step;
+                work()
+            })
+            .await
+    }
+
+    /// Waits until the window has space for a chunk of `bytes` bytes.
+    async fn permit(&self, bytes: u64) -> Result<ChunkPermit<'_>> {
+        // The chunk permit is acquired first, so that no future holds bytes while it waits.
+        let chunk = self.chunks.acquire().await.map_err(|_| BlockingError)?;
+        let bytes = self.window.acquire(bytes.max(1024)).await;
+        Ok(ChunkPermit { _chunk: chunk, _bytes: bytes })
+    }
+
+    /// Fetches a chunk and records it in the statistics.
+    async fn chunk(&self, cid: Cid, bytes: u64) -> Result<Chunk> {
+        let (chunk, from) = self.source.chunk(cid, bytes).await.map_err(|why| self.fetch_error(&why))?;
+        self.count(chunk.cid(), chunk.len(), from)?;
+        Ok(chunk)
+    }
+
+    fn count(&self, cid: &Cid, bytes: usize, from: PeerId) -> Result<()> {
+        let mut stats = self.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        *stats.from.entry(from).or_default() += bytes as u64;
+        // This blocks only when the set spills a run of about 4 MiB, which is rare.
+        stats.distinct.push(cid, bytes as u32).map_err(|why| job_scratch_error(&why))
+    }
+
+    /// Counts a chunk that the partial or the target has already.
+    fn count_reused(&self, cid: &Cid, bytes: u64) -> Result<()> {
+        let mut stats = self.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        stats.distinct.push(cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|why| job_scratch_error(&why))
+    }
+
+    /// Records an entry that could not be written unchanged.
+    fn record_skipped(&self, path: String, reason: impl Into<String>) {
+        let mut stats = self.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        stats.skipped.push(path, reason.into());
+    }
+
+    /// Records an entry that is written under a substitute name.
+    fn record_renamed(&self, path: String, name: &str) {
+        self.record_skipped(
+            path,
+            format!("this name is not allowed on the disk or clashes with another; written as {name}"),
+        );
+    }
+
+    fn record_written(&self, bytes: u64) {
+        self.progress.send_modify(|progress| {
+            progress.bytes += bytes;
+            progress.chunks += 1;
+        });
+    }
+
+    fn fetch_error(&self, why: &FetchError) -> ExportError {
+        match fetch_error(&self.reference, why) {
+            why @ ReadError::Missing { .. } => {
+                ExportError::Incomplete { why, partial: self.partial.display().to_string() }
+            }
+            why => why.into(),
+        }
+    }
+
+    fn dag_error(&self, why: DagError) -> ExportError {
+        dag_error(&self.reference, why).into()
+    }
+
+    fn io_error(&self, what: &str, why: &io::Error) -> ExportError {
+        write_error(what, why, &self.partial)
+    }
+}
+
+/// Converts an I/O error, distinguishing a full disk from other failures.
+fn write_error(what: &str, why: &io::Error, partial: &Path) -> ExportError {
+    let full = matches!(why.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    let (what, why) = (what.to_owned(), reason(why));
+    if full {
+        return ExportError::Full { what, why, partial: partial.display().to_string() };
+    }
+    ExportError::Io { what, why }
+}

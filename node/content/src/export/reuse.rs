@@ -1,0 +1,217 @@
+//! Uses what the destination has already: whole entries, or the chunks of a file that is being replaced.
+
+use std::{
+    collections::HashMap,
+    fs::File,
+    io::Read as _,
+    os::{fd::OwnedFd, unix::fs::FileExt as _},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_protocol::{
+    Chunk, Cid, MAX_CHUNK_BYTES,
+    chunker::{Chunker, ChunkerKind},
+    dag::{DagNode, FileMetadata, FileStep, FileWalker, decode},
+};
+use rustix::fs::{FileType, Mode, Stat};
+
+use super::{
+    ExportJob, Result,
+    file::fetch_node,
+    replace::{FILE, kind},
+    written::{WrittenEntry, WrittenPiece, metadata_of},
+};
+use crate::scan_record::ScanId;
+
+/// Chunks of a file that are remembered, at 64 bytes each: 256 GiB in chunks of 1 MiB. A file with more is recognised
+/// by its stamp alone.
+const MAX_PIECES: usize = 1 << 18;
+
+/// Collects the pieces of a file, in any order.
+#[derive(Default, Debug)]
+pub(super) struct FilePieces(Mutex<Vec<(u64, WrittenPiece)>>);
+
+impl FilePieces {
+    pub(super) fn push(&self, offset: u64, piece: WrittenPiece) {
+        let mut pieces = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if pieces.len() <= MAX_PIECES {
+            pieces.push((offset, piece));
+        }
+    }
+
+    /// Returns the pieces in the order of the file, or none if there were too many.
+    pub(super) fn take(&self) -> Vec<WrittenPiece> {
+        let mut pieces = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        pieces.sort_by_key(|(offset, _)| *offset);
+        if pieces.len() > MAX_PIECES { Vec::new() } else { pieces.into_iter().map(|(_, piece)| piece).collect() }
+    }
+}
+
+/// The file that is in the destination now. All bytes taken from it are hashed, because it can change at any time.
+#[derive(Debug)]
+pub(super) struct ExistingFile {
+    file: File,
+    /// From before the first read.
+    stat: Stat,
+    /// The recorded pieces, with their offsets.
+    recorded: HashMap<Cid, (u64, WrittenPiece)>,
+    /// Without a record: the offsets of the file's content-defined chunks, by length.
+    cuts: HashMap<u64, u64>,
+}
+
+/// The result of comparing a file in the destination with its new version.
+pub(super) enum FileComparison {
+    Same(WrittenEntry),
+    /// The file must be written, with chunks from the existing one if there is one.
+    Different(Option<Arc<ExistingFile>>),
+}
+
+impl ExistingFile {
+    /// Opens `name` if it is a regular file. Blocks.
+    pub(super) fn open(directory: &OwnedFd, name: &str, recorded: Option<WrittenEntry>) -> Option<Self> {
+        let is_file = |stat: &Stat| kind(stat) == FileType::RegularFile;
+        // Opening a device or a pipe can have effects.
+        rustix::fs::statat(directory, name, rustix::fs::AtFlags::SYMLINK_NOFOLLOW).ok().filter(is_file)?;
+        let file = File::from(rustix::fs::openat(directory, name, FILE, Mode::empty()).ok()?);
+        let stat = rustix::fs::fstat(&file).ok().filter(is_file)?;
+        let (mut existing, mut offset) = (Self { file, stat, recorded: HashMap::new(), cuts: HashMap::new() }, 0);
+        for piece in recorded.into_iter().flat_map(|entry| entry.pieces) {
+            existing.recorded.insert(piece.cid, (offset, piece));
+            offset += u64::from(piece.length);
+        }
+        Some(existing)
+    }
+
+    /// Returns the file's entry if its whole content is the raw leaf `cid`. Blocks.
+    pub(super) fn as_leaf(&self, source: &impl ChunkSource, cid: Cid) -> Option<WrittenEntry> {
+        let piece = find_piece(source, &self.file, cid, 0, self.stat.st_size as u64)?;
+        Some(WrittenEntry::file(cid, &self.stat, FileMetadata::default(), vec![piece]))
+    }
+
+    /// Returns the content of a leaf that belongs at `offset`, if this file has it there or elsewhere. Blocks.
+    pub(super) fn find(&self, source: &impl ChunkSource, cid: Cid, offset: u64, length: u64) -> Option<Vec<u8>> {
+        if let Some((offset, piece)) = self.recorded.get(&cid) {
+            return read(&self.file, *offset, length).filter(|bytes| piece.matches(bytes));
+        }
+        let offsets = self.cuts.get(&length).copied().into_iter().chain([offset]);
+        offsets.filter_map(|offset| read(&self.file, offset, length)).find(|bytes| source.matches(cid, bytes.clone()))
+    }
+
+    /// Fills `cuts`. Blocks.
+    fn cut(&mut self) {
+        let Ok(mut chunker) = Chunker::new(ChunkerKind::FastCdc) else { return };
+        let mut lengths = Vec::new();
+        while lengths.len() < MAX_PIECES
+            && let Ok(read @ 1..) = self.file.read(chunker.spare())
+        {
+            chunker.advance(read);
+            lengths.extend(std::iter::from_fn(|| chunker.next_chunk()).map(|leaf| leaf.len() as u64));
+        }
+        let mut offset = 0;
+        for length in lengths.into_iter().chain(chunker.finish().iter().map(|leaf| leaf.len() as u64)) {
+            self.cuts.insert(length, offset);
+            offset += length;
+        }
+    }
+}
+
+fn read(file: &File, offset: u64, length: u64) -> Option<Vec<u8>> {
+    // A parent can claim any length, but no leaf exceeds the maximum chunk size.
+    let mut bytes = (length <= MAX_CHUNK_BYTES as u64).then(|| vec![0; length as usize])?;
+    file.read_exact_at(&mut bytes, offset).ok().map(|()| bytes)
+}
+
+/// Returns the piece for the raw leaf `cid` if the file has it at `offset`. Blocks.
+pub(super) fn find_piece(
+    source: &impl ChunkSource,
+    file: &File,
+    cid: Cid,
+    offset: u64,
+    length: u64,
+) -> Option<WrittenPiece> {
+    let bytes = read(file, offset, length)?;
+    let piece = WrittenPiece::new(cid, &bytes, source.decrypts());
+    source.matches(cid, bytes).then_some(piece)
+}
+
+/// Compares `existing` with the content, mode and time of the file at `root`. Fetches no raw leaf.
+pub(super) async fn compare<S: ChunkSource>(
+    job: &ExportJob<S>,
+    root: &Chunk,
+    existing: Option<ExistingFile>,
+) -> Result<FileComparison> {
+    let Some(existing) = existing else { return Ok(FileComparison::Different(None)) };
+    let node = decode(root).map_err(|why| job.dag_error(why))?;
+    let (wanted, found, mut existing) = (node.metadata(), metadata_of(&existing.stat), Arc::new(existing));
+    if node.file_size() == Some(existing.stat.st_size as u64)
+        && wanted.mode.is_none_or(|mode| found.mode == Some(mode & 0o777))
+        && wanted.mtime.is_none_or(|mtime| found.mtime == Some(mtime))
+        && let Some(pieces) = same_pieces(job, root, &existing).await?
+    {
+        return Ok(FileComparison::Same(WrittenEntry::file(*root.cid(), &existing.stat, wanted, pieces)));
+    }
+    // Parts of odd sizes were cut by content, so they are found again after an insertion.
+    if let DagNode::File { parts, .. } = &node
+        && existing.recorded.is_empty()
+        && parts.iter().rev().skip(1).any(|part| part.size % 1024 != 0)
+    {
+        let cut = move || {
+            Arc::get_mut(&mut existing).into_iter().for_each(ExistingFile::cut);
+            existing
+        };
+        existing = job.run(cut).await?;
+    }
+    Ok(FileComparison::Different(Some(existing)))
+}
+
+/// Returns the pieces of the file at `root` if `existing` has each in its place.
+async fn same_pieces<S: ChunkSource>(
+    job: &ExportJob<S>,
+    root: &Chunk,
+    existing: &Arc<ExistingFile>,
+) -> Result<Option<Vec<WrittenPiece>>> {
+    let mut walker = FileWalker::new(root, 0..u64::MAX).map_err(|why| job.dag_error(why))?;
+    let (pieces, root) = (FilePieces::default(), *root.cid());
+    while let Some(step) = walker.next_step() {
+        let (source, existing) = (job.source.clone(), existing.clone());
+        let (offset, piece) = match step {
+            FileStep::Inner(cid) => {
+                walker.expand(&fetch_node(job, cid).await?).map_err(|why| job.dag_error(why))?;
+                (0, Some(WrittenPiece::node(cid)))
+            }
+            FileStep::Leaf { cid, offset, length, .. } => {
+                (offset, job.run(move || find_piece(&source, &existing.file, cid, offset, length)).await?)
+            }
+            FileStep::Bytes { offset, bytes } => {
+                let find = move || {
+                    let same = read(&existing.file, offset, bytes.len() as u64)? == bytes;
+                    same.then(|| WrittenPiece::new(root, &bytes, source.decrypts()))
+                };
+                (offset, job.run(find).await?)
+            }
+        };
+        let Some(piece) = piece else { return Ok(None) };
+        pieces.push(offset, piece);
+    }
+    Ok(Some(pieces.take()))
+}
+
+/// Counts an entry that stays as it is, and all below it, in the job's progress and statistics.
+pub(super) async fn count_kept<S: ChunkSource>(job: &ExportJob<S>, id: ScanId, entry: &WrittenEntry) -> Result<()> {
+    let count = |id: ScanId, entry: &WrittenEntry| -> Result<Option<ScanId>> {
+        let others = entry.pieces.iter().map(|piece| &piece.cid).filter(|cid| **cid != entry.cid);
+        others.chain([&entry.cid]).try_for_each(|cid| job.count_reused(cid, 0))?;
+        Ok(entry.is_directory().then_some(id))
+    };
+    let mut directories = Vec::from_iter(count(id, entry)?);
+    while let Some(id) = directories.pop() {
+        let record = job.record.clone();
+        let directory = job.run(move || record.found(id).unwrap_or_default()).await?;
+        for (id, entry) in directory.ids().filter_map(|id| Some((id, directory.get(id)?))) {
+            directories.extend(count(id, &entry)?);
+        }
+    }
+    job.record_written(entry.size);
+    Ok(())
+}

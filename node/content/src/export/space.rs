@@ -1,0 +1,185 @@
+//! Checks that a file or tree fits on the disk before its content is fetched.
+//!
+//! The sizes in the root decide most cases. If space is tight, the DAG's inner nodes are read: files take whole blocks,
+//! holes take none, and an earlier partial already has its space. The check may reject content that would fit on a
+//! compressing file system.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use futures::{StreamExt as _, stream};
+use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_protocol::{
+    Chunk, Cid, Codec,
+    dag::{DagNode, FilePart, decode, links},
+};
+
+use super::{ExportError, ExportJob, Result, sparse::is_zero, tree::NODE_BYTES};
+
+/// Lower bound on the encoded size of a directory entry, which bounds the number of files in a tree.
+const ENTRY_BYTES: u64 = 32;
+/// Rounding to blocks is assumed to add at most this plus the tree's size, so that a disk with ample space needs no
+/// second walk.
+const ROUNDING_BYTES: u64 = 1 << 30;
+/// A hole counts as its length divided by this. A few chunks can describe petabytes of zeros, which would never finish
+/// writing.
+const HOLE_RATIO: u64 = 4096;
+/// Distinct nodes of one level that are remembered, at about 120 bytes each. Further nodes count with their stated
+/// size.
+const MAX_LEVEL: usize = 100_000;
+/// Nodes that are fetched at once.
+const CONCURRENT_FETCHES: usize = 32;
+
+/// Fails if the DAG at `root` does not fit on the partial's disk. `stated_bytes` is the content size according to the
+/// publisher. `held_bytes` blocks and returns the space that an earlier attempt occupies.
+pub(super) async fn check<S: ChunkSource>(
+    job: &ExportJob<S>,
+    root: &Chunk,
+    stated_bytes: Option<u64>,
+    held_bytes: impl FnOnce() -> u64 + Send + 'static,
+) -> Result<()> {
+    let partial = job.partial.clone();
+    // Some network file systems report no size.
+    let disk = job.run(move || rustix::fs::statvfs(&partial)).await?.ok().filter(|disk| disk.f_blocks > 0);
+    let Some(disk) = disk else { return Ok(()) };
+    let (block, free_bytes) = (disk.f_frsize.max(1), disk.f_bavail.saturating_mul(disk.f_frsize));
+    let (size, rounding) = match decode(root).map_err(|why| job.dag_error(why))?.file_size() {
+        Some(size) => (size, 0),
+        None => {
+            let links = links(root).map_err(|why| job.dag_error(why))?;
+            let size = links.iter().map(|link| link.tsize).fold(root.len() as u64, u64::saturating_add);
+            let entries = size.saturating_sub(stated_bytes.unwrap_or(0)) / ENTRY_BYTES;
+            (size, entries.saturating_mul(block).min(size.saturating_add(ROUNDING_BYTES)))
+        }
+    };
+    if size.saturating_add(rounding) <= free_bytes {
+        return Ok(());
+    }
+    let partial = job.partial.clone();
+    let (held_bytes, holes) = job.run(move || (held_bytes(), partial.parent().is_some_and(supports_holes))).await?;
+    let available = free_bytes.saturating_add(held_bytes);
+    let mut footprint = DiskFootprint { job, block, holes, zeros: BTreeSet::new(), next: BTreeMap::new(), bytes: 0 };
+    footprint.measure(root, available).await?;
+    if footprint.bytes <= available {
+        return Ok(());
+    }
+    let size = footprint.bytes.max(stated_bytes.unwrap_or(size));
+    Err(ExportError::NoSpace { reference: job.reference.clone(), size, free_bytes })
+}
+
+/// Returns the disk space of a file or tree in bytes, ignoring unreadable entries. Blocks.
+pub(super) fn allocated(path: PathBuf) -> u64 {
+    let (mut bytes, mut pending) = (0, vec![path]);
+    while let Some(path) = pending.pop() {
+        let Ok(found) = path.symlink_metadata() else { continue };
+        bytes += found.blocks() * 512;
+        if found.is_dir() {
+            pending.extend(fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()));
+        }
+    }
+    bytes
+}
+
+/// Whether files in `directory` can have holes. Blocks.
+fn supports_holes(directory: &Path) -> bool {
+    const LENGTH: u64 = 1 << 20;
+    let Ok(probe) = tempfile::NamedTempFile::new_in(directory) else { return false };
+    let found = probe.as_file().set_len(LENGTH).and_then(|()| probe.as_file().metadata());
+    // The file is closed before removal, because FUSE keeps an open file under a hidden name.
+    drop(probe.into_temp_path());
+    found.is_ok_and(|found| found.blocks() * 512 < LENGTH)
+}
+
+/// Sums the space of a DAG level by level, so that a node is read once however often a level links to it.
+struct DiskFootprint<'a, S> {
+    job: &'a ExportJob<S>,
+    block: u64,
+    holes: bool,
+    /// Leaves that are all zeros: one for each length.
+    zeros: BTreeSet<Cid>,
+    /// The nodes of the next level, and how often each occurs.
+    next: BTreeMap<Cid, u64>,
+    bytes: u64,
+}
+
+impl<S: ChunkSource> DiskFootprint<'_, S> {
+    /// Sums the DAG at `root`, stopping once the total exceeds `limit`.
+    async fn measure(&mut self, root: &Chunk, limit: u64) -> Result<()> {
+        self.count_node(root, 1).await?;
+        let job = self.job;
+        while !self.next.is_empty() && self.bytes <= limit {
+            let fetch = |(cid, times)| async move { (job.source.chunk(cid, NODE_BYTES).await, times) };
+            let mut nodes =
+                stream::iter(std::mem::take(&mut self.next)).map(fetch).buffer_unordered(CONCURRENT_FETCHES);
+            while self.bytes <= limit
+                && let Some((fetched, times)) = nodes.next().await
+            {
+                // The write reports a missing chunk, and keeps what it has fetched by then.
+                let Ok((chunk, _)) = fetched else { return Ok(()) };
+                self.count_node(&chunk, times).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn count_node(&mut self, chunk: &Chunk, times: u64) -> Result<()> {
+        match decode(chunk).map_err(|why| self.job.dag_error(why))? {
+            DagNode::Symlink { .. } => {}
+            DagNode::Leaf(leaf) => self.add(self.rounded(leaf.bytes.len() as u64), times),
+            DagNode::File { size, inline, parts, .. } => {
+                self.add(inline.len() as u64 + (self.rounded(size) - size), times);
+                if self.holes {
+                    self.find_zeros(&parts).await;
+                }
+                for part in parts {
+                    let bytes = if self.zeros.contains(&part.cid) { part.size.div_ceil(HOLE_RATIO) } else { part.size };
+                    self.count_link(part.cid, bytes, times);
+                }
+            }
+            DagNode::Directory { .. } | DagNode::Shard { .. } => {
+                self.add(self.rounded(chunk.len() as u64), times);
+                for link in links(chunk).map_err(|why| self.job.dag_error(why))? {
+                    self.count_link(link.cid, self.rounded(link.tsize), times);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks whether the leaf whose repeats cover the most bytes of `parts` is all zeros. In a sparse file that leaf
+    /// is the hole.
+    async fn find_zeros(&mut self, parts: &[FilePart]) {
+        let mut counts = BTreeMap::<_, u64>::new();
+        for part in parts.iter().filter(|part| part.cid.codec == Codec::Raw) {
+            *counts.entry((part.cid, part.size)).or_default() += 1;
+        }
+        if let Some(((cid, size), 2..)) =
+            counts.into_iter().max_by_key(|((_, size), count)| size.saturating_mul(count - 1))
+            && size <= p2p_protocol::MAX_CHUNK_BYTES as u64
+            && !self.zeros.contains(&cid)
+            && self.job.source.chunk(cid, size).await.is_ok_and(|(leaf, _)| is_zero(leaf.bytes()))
+        {
+            self.zeros.insert(cid);
+        }
+    }
+
+    fn count_link(&mut self, cid: Cid, bytes: u64, times: u64) {
+        if cid.codec == Codec::Raw || self.next.len() >= MAX_LEVEL {
+            return self.add(bytes, times);
+        }
+        let count = self.next.entry(cid).or_default();
+        *count = count.saturating_add(times);
+    }
+
+    fn add(&mut self, bytes: u64, times: u64) {
+        self.bytes = self.bytes.saturating_add(bytes.saturating_mul(times));
+    }
+
+    fn rounded(&self, bytes: u64) -> u64 {
+        bytes.div_ceil(self.block).saturating_mul(self.block)
+    }
+}

@@ -1,0 +1,473 @@
+//! Writes a directory tree with many entries in flight, depth first, so that little of a huge tree is held in memory.
+//!
+//! Every entry is created relative to its directory's descriptor and never through a symbolic link. Neither a malicious
+//! DAG nor the contents of an old partial can cause a write outside the partial.
+
+mod entry;
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    io,
+    os::fd::OwnedFd,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+};
+
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, OptionFuture},
+    stream::FuturesUnordered,
+};
+use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_util::blocking::BlockingError;
+use p2p_protocol::{
+    Chunk, Cid, Codec,
+    dag::{DirectoryEntry, DirectoryWalker, FileMetadata, decode},
+};
+use rustix::{
+    fs::{Dir as Listing, Mode, StatVfs},
+    io::Errno,
+};
+
+use super::{
+    ExportError, ExportJob, Result, WINDOW_ENTRIES,
+    durable::{SYNCS_FILES, sync_tree},
+    modes::{restore_directory, unlock},
+    names::NameRules,
+    ownership::DIRECTORY,
+    written::{WrittenBlock, WrittenDirectory, WrittenEntry, WrittenPiece},
+};
+use crate::scan_record::ScanId;
+
+/// Directory descriptors kept open; far below the usual limit of 1024 per process.
+const OPEN_DIRECTORIES: usize = 64;
+/// Queued entries (about 110 bytes each) above which directories are entered one at a time.
+const SOFT_MAX_QUEUED: usize = 100_000;
+/// Maximum number of queued entries. A tree that needs more was built to exhaust memory.
+const MAX_QUEUED: usize = 600_000;
+/// Maximum entries per `get`; more than most disks have inodes for. A few nodes with repeated links can expand to 2^30
+/// files without exceeding the queue limit.
+pub(super) const MAX_WRITTEN_ENTRIES: u64 = 1 << 24;
+/// Bytes written between background syncs. Lower than for a single file, because 20,000 small files have only 80 MiB.
+const SYNC_EVERY_BYTES: u64 = 24 << 20;
+/// Entries between checks of the free inodes.
+const INODE_CHECK_EVERY: u64 = 4096;
+/// The disk's inode count divided by this stays free, so that other programs can still create files.
+const INODE_RESERVE_DIVISOR: u64 = 20;
+/// Expected size of a DAG node that is not a raw leaf.
+pub(super) const NODE_BYTES: u64 = 64 * 1024;
+/// Number of deepest directories searched for work, so that writing continues while some wait for shards.
+const MAX_SCANNED_FRAMES: usize = 8;
+
+/// A directory that is being written. Its mode and time are set when the last reference is released.
+#[derive(Debug)]
+struct OutputDir {
+    parent: Option<Arc<OutputDir>>,
+    name: String,
+    depth: usize,
+    metadata: FileMetadata,
+    descriptor: Mutex<Option<Arc<OwnedFd>>>,
+    /// Set before the first entry is started, on file systems that restrict names.
+    plan: OnceLock<NamePlan>,
+    id: ScanId,
+    /// The top of the destination, if that has a directory at this one's path.
+    destination: Option<Arc<OwnedFd>>,
+    /// The entries that the survey found unchanged there.
+    found: WrittenDirectory,
+    contents: Mutex<OutputContents>,
+}
+
+/// The finished entries of a directory, for the record.
+#[derive(Debug)]
+struct OutputContents {
+    /// The directory's own entry.
+    summary: WrittenEntry,
+    block: WrittenBlock,
+    /// Number of entries that are in the destination only.
+    kept: usize,
+}
+
+impl OutputContents {
+    fn add(&mut self, id: ScanId, entry: &WrittenEntry, in_partial: bool) {
+        self.block.put(id, entry);
+        self.summary.size = self.summary.size.saturating_add(entry.size);
+        self.summary.complete &= entry.complete;
+        self.kept += usize::from(!in_partial);
+    }
+}
+
+/// Data derived from the complete list of a directory's names.
+#[derive(Debug)]
+struct NamePlan {
+    entries: usize,
+    link_conflicts: HashSet<String>,
+}
+
+impl OutputDir {
+    /// Creates a directory without a parent or a counterpart in the destination.
+    fn new(descriptor: Arc<OwnedFd>, id: ScanId, cid: Cid, metadata: FileMetadata) -> Self {
+        let summary = WrittenEntry::directory(cid, metadata);
+        Self {
+            parent: None,
+            name: String::new(),
+            depth: 0,
+            metadata,
+            descriptor: Mutex::new(Some(descriptor)),
+            plan: OnceLock::new(),
+            id,
+            destination: None,
+            found: WrittenDirectory::default(),
+            contents: Mutex::new(OutputContents { summary, block: WrittenBlock::default(), kept: 0 }),
+        }
+    }
+
+    fn contents(&self) -> MutexGuard<'_, OutputContents> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the descriptor, reopening it if it was closed. Blocks.
+    fn open(&self) -> rustix::io::Result<Arc<OwnedFd>> {
+        let mut closed = Vec::new();
+        let mut at = self;
+        let mut descriptor = loop {
+            if let Some(open) = &*at.descriptor.lock().unwrap_or_else(PoisonError::into_inner) {
+                break open.clone();
+            }
+            closed.push(at);
+            at = at.parent.as_deref().ok_or(Errno::BADF)?;
+        };
+        while let Some(dir) = closed.pop() {
+            descriptor = Arc::new(rustix::fs::openat(&descriptor, &*dir.name, DIRECTORY, Mode::empty())?);
+        }
+        *self.descriptor.lock().unwrap_or_else(PoisonError::into_inner) = Some(descriptor.clone());
+        Ok(descriptor)
+    }
+
+    fn close(&self) {
+        // The root stays open, because all other directories are reopened through it.
+        if self.parent.is_some() {
+            self.descriptor.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
+    }
+
+    /// Returns the path of the entry `name`, relative to the root of the tree.
+    fn path(&self, name: &str) -> String {
+        let mut names = vec![name];
+        let mut at = self;
+        while let Some(parent) = &at.parent {
+            names.push(&at.name);
+            at = parent;
+        }
+        names.reverse();
+        names.join("/")
+    }
+}
+
+impl Drop for OutputDir {
+    /// Drops ancestors iteratively, because recursion over thousands of levels could overflow the stack.
+    fn drop(&mut self) {
+        let mut parent = self.parent.take();
+        while let Some(mut dir) = parent.and_then(Arc::into_inner) {
+            parent = dir.parent.take();
+        }
+    }
+}
+
+/// A directory with entries that have not been started yet.
+struct WriteFrame {
+    dir: Arc<OutputDir>,
+    walker: DirectoryWalker,
+    entries: Vec<DirectoryEntry>,
+    /// Entries that wait until all names of the directory are known.
+    unnamed: Vec<DirectoryEntry>,
+    shards: Vec<Cid>,
+}
+
+impl WriteFrame {
+    fn new(dir: OutputDir, walker: DirectoryWalker) -> Self {
+        Self { dir: Arc::new(dir), walker, entries: Vec::new(), unnamed: Vec::new(), shards: Vec::new() }
+    }
+}
+
+/// Result of a completed write or fetch.
+enum TreeWriteEvent {
+    /// An entry of `dir` is complete, for which `size` bytes were written.
+    Written { dir: Arc<OutputDir>, size: u64, node: bool },
+    /// A subdirectory of `dir` was created.
+    Entered { dir: Arc<OutputDir>, frame: Box<WriteFrame> },
+    /// A shard arrived for the frame with this id.
+    Shard(u64, Chunk),
+}
+
+struct TreeWriter<'a, S> {
+    job: &'a ExportJob<S>,
+    /// Whether the partial was empty at the start.
+    fresh: bool,
+    names: NameRules,
+    frames: BTreeMap<u64, WriteFrame>,
+    next: u64,
+    queued: usize,
+    /// Entries in flight that may turn out to be directories.
+    nodes: usize,
+    /// Number of entries started so far.
+    started: u64,
+    max_entries: u64,
+    /// Bytes written so far.
+    size: u64,
+    /// The entry of the whole tree, once it is finished.
+    finished: Option<WrittenEntry>,
+}
+
+/// Writes the directory at `root` into `top`, which may hold an earlier attempt. Fails beyond `max_entries`
+/// ([`MAX_WRITTEN_ENTRIES`]). Leaves out what `destination` has, in which a survey has `found` some entries.
+pub(super) async fn write<S: ChunkSource>(
+    job: &ExportJob<S>,
+    root: Chunk,
+    top: Arc<OwnedFd>,
+    (destination, found): (Option<Arc<OwnedFd>>, WrittenDirectory),
+    max_entries: u64,
+) -> Result<WrittenEntry> {
+    let probed = top.clone();
+    let probe = move || {
+        // An earlier attempt may have restored a mode that forbids writing.
+        let _ = unlock(&probed);
+        Ok((count_entries(&probed)? == 0, NameRules::probe(&probed)?))
+    };
+    let (fresh, names) =
+        job.run(probe).await?.map_err(|why: Errno| job.io_error("the partial download", &why.into()))?;
+    let walker = DirectoryWalker::new(&root).map_err(|why| job.dag_error(why))?;
+    let metadata = decode(&root).map_err(|why| job.dag_error(why))?.metadata();
+    let disk = top.clone();
+    let mut dir = OutputDir::new(top, job.record.top(), *root.cid(), metadata);
+    (dir.destination, dir.found) = (destination, found);
+    drop(root);
+    let frame = WriteFrame::new(dir, walker);
+    let mut writer = TreeWriter {
+        job,
+        fresh,
+        names,
+        frames: BTreeMap::new(),
+        next: 0,
+        queued: 0,
+        nodes: 0,
+        started: 0,
+        max_entries,
+        size: 0,
+        finished: None,
+    };
+    writer.enter(frame)?;
+    let mut last_inode_check = 0;
+    let mut in_flight: FuturesUnordered<BoxFuture<'_, Result<TreeWriteEvent>>> = FuturesUnordered::new();
+    let (mut synced, mut syncing) = (0, None);
+    loop {
+        while in_flight.len() < WINDOW_ENTRIES
+            && let Some(started) = writer.start_next()?
+        {
+            in_flight.push(started);
+        }
+        if writer.started - last_inode_check >= INODE_CHECK_EVERY {
+            last_inode_check = writer.started;
+            let disk = disk.clone();
+            let found = job.run(move || rustix::fs::fstatvfs(&*disk)).await?;
+            check_inodes(job, &found.map_err(|why| job.io_error("the partial download", &why.into()))?)?;
+        }
+        if SYNCS_FILES && writer.size - synced >= SYNC_EVERY_BYTES && syncing.is_none() {
+            synced = writer.size;
+            let disk = disk.clone();
+            syncing = Some(job.run(move || sync_tree(&disk)).boxed());
+        }
+        tokio::select! {
+            Some(done) = in_flight.next() => writer.handle_event(done?)?,
+            Some(ended) = OptionFuture::from(syncing.as_mut()), if syncing.is_some() => {
+                syncing = None;
+                ended?.map_err(|why| job.io_error("the partial download", &why))?;
+            }
+            else => return Ok(writer.finished.ok_or(BlockingError)?),
+        }
+    }
+}
+
+/// Fails if the disk is running out of inodes.
+fn check_inodes<S>(job: &ExportJob<S>, disk: &StatVfs) -> Result<()> {
+    if has_spare_inodes(disk.f_files, disk.f_favail) {
+        return Ok(());
+    }
+    Err(ExportError::NoInodes {
+        reference: job.reference.clone(),
+        left: disk.f_favail,
+        partial: job.partial.display().to_string(),
+    })
+}
+
+/// Returns whether enough inodes are free. File systems that allocate inodes on demand report zero total or zero free.
+/// If there really are none, creating the next file fails anyway.
+pub(super) fn has_spare_inodes(total: u64, free: u64) -> bool {
+    free == 0 || free >= total / INODE_RESERVE_DIVISOR
+}
+
+fn count_entries(directory: &OwnedFd) -> rustix::io::Result<usize> {
+    Listing::read_from(directory)?
+        .map(|entry| Ok(usize::from(!matches!(entry?.file_name().to_bytes(), b"." | b".."))))
+        .sum()
+}
+
+impl<'a, S: ChunkSource> TreeWriter<'a, S> {
+    fn enter(&mut self, mut frame: WriteFrame) -> Result<()> {
+        let added = self.queue_entries(&mut frame);
+        self.add_queued(added)?;
+        self.frames.insert(self.next, frame);
+        self.next += 1;
+        if let Some((_, deep)) = self.frames.iter().rev().nth(OPEN_DIRECTORIES) {
+            deep.dir.close();
+        }
+        Ok(())
+    }
+
+    /// Queues a frame's newly decoded entries under names that the file system accepts. Returns their number.
+    fn queue_entries(&self, frame: &mut WriteFrame) -> usize {
+        let mut entries = frame.walker.take_entries();
+        let added = entries.len();
+        if !self.names.is_unrestricted() {
+            frame.unnamed.append(&mut entries);
+            if !frame.walker.is_done() {
+                return added;
+            }
+            entries = std::mem::take(&mut frame.unnamed);
+        }
+        self.names.assign_names(&mut entries, |old, new| {
+            frame.dir.contents().summary.complete = false;
+            self.job.record_renamed(frame.dir.path(old), new);
+        });
+        if !self.names.is_unrestricted() {
+            frame.dir.plan.get_or_init(|| NamePlan {
+                entries: entries.len(),
+                link_conflicts: self.names.link_conflicts(&entries),
+            });
+        }
+        // Entries are popped from the end, so reversing preserves their order.
+        entries.reverse();
+        frame.entries.append(&mut entries);
+        added
+    }
+
+    fn add_queued(&mut self, entries: usize) -> Result<()> {
+        self.queued += entries;
+        if self.queued > MAX_QUEUED {
+            return Err(ExportError::TooWide { reference: self.job.reference.clone(), most: MAX_QUEUED });
+        }
+        Ok(())
+    }
+
+    fn too_many(&self) -> ExportError {
+        let ExportJob { reference, partial, .. } = self.job;
+        ExportError::TooManyEntries {
+            reference: reference.clone(),
+            most: self.max_entries,
+            partial: partial.display().to_string(),
+        }
+    }
+
+    /// Starts the next entry or shard fetch, if any, and removes finished frames.
+    fn start_next(&mut self) -> Result<Option<BoxFuture<'a, Result<TreeWriteEvent>>>> {
+        let mut scanned = 0;
+        let mut below = u64::MAX;
+        while scanned < MAX_SCANNED_FRAMES {
+            let Some((&id, frame)) = self.frames.range_mut(..below).next_back() else { break };
+            below = id;
+            scanned += 1;
+            if let Some(entry) = frame.entries.last() {
+                let node = entry.cid.codec != Codec::Raw;
+                if node && self.queued > SOFT_MAX_QUEUED && self.nodes > 0 {
+                    continue;
+                }
+                let dir = frame.dir.clone();
+                let Some(entry) = frame.entries.pop() else { continue };
+                self.queued -= 1;
+                self.nodes += usize::from(node);
+                self.started += 1;
+                if self.started > self.max_entries {
+                    return Err(self.too_many());
+                }
+                let (job, fresh) = (self.job, self.fresh);
+                return Ok(Some(entry::write(job, dir, entry, self.names, fresh).boxed()));
+            }
+            if frame.shards.is_empty() {
+                frame.shards = frame.walker.next_requests();
+                frame.shards.reverse();
+            }
+            if let Some(cid) = frame.shards.pop() {
+                let job = self.job;
+                let shard = async move {
+                    let _permit = job.permit(NODE_BYTES).await?;
+                    Ok(TreeWriteEvent::Shard(id, job.chunk(cid, NODE_BYTES).await?))
+                };
+                return Ok(Some(shard.boxed()));
+            }
+            if frame.walker.is_done()
+                && let Some(frame) = self.frames.remove(&id)
+            {
+                scanned -= 1;
+                self.release(frame.dir)?;
+            }
+        }
+        Ok(None)
+    }
+
+    fn handle_event(&mut self, done: TreeWriteEvent) -> Result<()> {
+        match done {
+            TreeWriteEvent::Written { dir, size, node } => {
+                self.nodes -= usize::from(node);
+                self.size = self.size.saturating_add(size);
+                self.release(dir)
+            }
+            TreeWriteEvent::Entered { dir, frame } => {
+                self.nodes -= 1;
+                self.enter(*frame)?;
+                self.release(dir)
+            }
+            TreeWriteEvent::Shard(id, chunk) => {
+                let Some(mut frame) = self.frames.remove(&id) else { return Ok(()) };
+                frame.dir.contents().summary.pieces.push(WrittenPiece::node(*chunk.cid()));
+                frame.walker.supply(&chunk).map_err(|why| self.job.dag_error(why))?;
+                let added = self.queue_entries(&mut frame);
+                self.frames.insert(id, frame);
+                self.add_queued(added)
+            }
+        }
+    }
+
+    /// Fails if two entries of a finished directory collided under a rule unknown to [`NameRules`], such as FAT's short
+    /// names. A first attempt needs no check, because it never opens an existing file.
+    fn check_distinct(&self, dir: &OutputDir) -> io::Result<()> {
+        match dir.plan.get() {
+            Some(plan) if !self.fresh && count_entries(&*dir.open()?)? + dir.contents().kept < plan.entries => {
+                Err(io::Error::other("the disk treats two of its names as the same"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Releases a reference to a directory. The last release sets its mode and time, and records it.
+    fn release(&mut self, dir: Arc<OutputDir>) -> Result<()> {
+        let mut dir = Some(dir);
+        while let Some(mut last) = dir.and_then(Arc::into_inner) {
+            self.check_distinct(&last).map_err(|why| self.job.io_error(&display_path(self.job, &last, ""), &why))?;
+            if !last.metadata.is_empty() {
+                let mode = self.job.modes.final_dir_mode(&last.metadata);
+                let restored = last.open().and_then(|directory| restore_directory(&*directory, mode, &last.metadata));
+                restored.map_err(|why| self.job.io_error(&last.path(""), &why.into()))?;
+            }
+            dir = last.parent.take();
+            let mut contents = last.contents();
+            self.job.record.save_written(last.id, std::mem::take(&mut contents.block));
+            match &dir {
+                Some(parent) => parent.contents().add(last.id, &contents.summary, true),
+                None => self.finished = Some(contents.summary.clone()),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn display_path<S>(job: &ExportJob<S>, dir: &OutputDir, name: &str) -> String {
+    format!("{} of {}", dir.path(name), job.reference)
+}

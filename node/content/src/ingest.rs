@@ -1,0 +1,574 @@
+//! Splits files, trees and streams into chunks and submits them for storage and replication.
+//!
+//! A blocking step reads, splits, hashes and links the next batch ([`tree`], [`stream`]) while earlier batches are
+//! stored and replicated ([`ReplicationJob::submit`]). Chunks may complete in any order, because the reader builds the
+//! DAG. At the end the distinct chunks, sorted on disk, become its listing ([`listing`]). Blocking steps never wait for
+//! async tasks, so the service also runs on a paused clock. [`IN_FLIGHT_BYTES`] bounds the bytes in flight.
+//!
+//! A tree that was added before costs what changed: [`scan`] skips unchanged files, and [`unsent`] accounts for them.
+
+mod batch;
+mod chunk_set;
+mod dag;
+mod error;
+mod file_system;
+mod forwarded;
+mod leaves;
+mod listing;
+mod open_file;
+mod patterns;
+mod previous_version;
+mod read_failures;
+mod scan;
+mod stage;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod unsent;
+mod walk_stats;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{
+    StreamExt as _,
+    future::{BoxFuture, OptionFuture},
+    stream::FuturesUnordered,
+};
+use p2p_node_cluster::copies::{
+    baseline::BaselineQuery,
+    replicate::{ReplicateService, ReplicationJob, ReplicationOptions, ReplicationReport},
+};
+use p2p_node_store::{PutOutcome, StoreError};
+use p2p_node_util::{
+    blocking::BlockingPool,
+    io_reason::{SkippedEntry, reason},
+    progress::JobProgress,
+};
+use p2p_protocol::{
+    Chunk, Cid,
+    catalogue::ContentKind,
+    chunker::ChunkerKind,
+    dag::{DagLink, DagProfile},
+    manifest::{ChunkListing, ManifestForm},
+    seal::ContentKey,
+};
+use tokio::{io::AsyncRead, sync::watch};
+
+use self::{
+    batch::{BATCH_BYTES, BatchPosition, IngestBatch},
+    chunk_set::IngestChunkSet,
+    dag::DagReader,
+    forwarded::ForwardedReader,
+    previous_version::FallbackReader,
+    stream::StreamReader,
+    tree::TreeReader,
+};
+pub use self::{
+    dag::{BlockSource, CompleteDag},
+    error::AddError,
+    forwarded::{ForwardedTree, archive, forward_path},
+    patterns::PATTERN_FILE,
+    previous_version::{NoPreviousVersion, PreviousVersion},
+    scan::{ScanOptions, TreeScan},
+    stage::{StagedFolder, WalkGuide},
+    stream::AnnotationMaker,
+};
+use super::{distinct_chunks::DistinctChunks, scan_record::SCANS};
+
+/// Chunk bytes in flight from the reader to the store: enough to keep a disk busy while the next batch is read.
+const IN_FLIGHT_BYTES: usize = 24 << 20;
+/// Chunks in flight. Small files arrive by the hundred, and the store commits up to 256 at once.
+const IN_FLIGHT_CHUNKS: usize = 512;
+
+/// Which files are read, and how they become chunks.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ReadOptions {
+    /// The chunking algorithm.
+    pub chunker: ChunkerKind,
+    /// Keep modes and modification times.
+    pub preserve: bool,
+    /// Key for encrypting the chunks, if any.
+    pub key: Option<ContentKey>,
+    /// Exclude patterns in `.gitignore` syntax.
+    pub exclude: Vec<String>,
+    /// Skip other file systems mounted inside the tree.
+    pub one_file_system: bool,
+    /// If the given path is a symbolic link, add the link instead of its target.
+    pub no_dereference: bool,
+    /// Add the rest if some entries cannot be read.
+    pub keep_going: bool,
+    /// List the files without reading them.
+    pub dry_run: bool,
+    /// Read and offer every file, whatever the scan record says.
+    pub reread: bool,
+}
+
+impl ReadOptions {
+    fn profile(&self) -> DagProfile {
+        let sealed = self.key.clone().map(|key| DagProfile::STANDARD.with_key(key));
+        sealed.unwrap_or(DagProfile::STANDARD)
+    }
+}
+
+/// How the chunks of an add are stored and listed.
+#[derive(Clone, Debug)]
+pub struct AddPlan {
+    /// The copies to make and to wait for.
+    pub replication: ReplicationOptions,
+    /// The form of a new manifest.
+    pub form: ManifestForm,
+    /// Finds the earlier version that vouches for unchanged chunks.
+    pub baseline: Option<BaselineQuery>,
+}
+
+impl From<ReplicationOptions> for AddPlan {
+    /// Plans an add with a flat manifest and no earlier version.
+    fn from(replication: ReplicationOptions) -> Self {
+        Self { replication, form: ManifestForm::Flat, baseline: None }
+    }
+}
+
+type Result<T, E = AddError> = std::result::Result<T, E>;
+
+/// Result of an add.
+#[derive(Clone, Debug)]
+pub struct IngestOutcome {
+    /// The root CID. For encrypted content, the CID that a link to it would have.
+    pub root: Cid,
+    /// Whether the content is a file, directory or symbolic link.
+    pub kind: ContentKind,
+    /// Content bytes.
+    pub size: u64,
+    /// Distinct chunks of the DAG, excluding the manifest's own chunks.
+    pub chunks: u64,
+    /// Number of chunks that were new to this node.
+    pub chunks_new: u64,
+    /// The list of chunks. A manifest has been stored and replicated like the DAG.
+    pub listing: ChunkListing,
+    /// Result of the replication.
+    pub report: ReplicationReport,
+    /// Where the publication is to be recorded as the next baseline.
+    pub baseline: Option<BaselineQuery>,
+    /// Unreadable entries, which were omitted or taken from the previous version.
+    pub skipped: Vec<SkippedEntry>,
+    /// Lines for the user about entries that were left out automatically.
+    pub notes: Vec<String>,
+}
+
+/// Destination of newly created chunks.
+pub trait ChunkSink: Sync {
+    /// Stores a chunk and returns whether it was new to this node. Waits while too much is in flight. Cancel-safe.
+    fn submit(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send;
+    /// Copies that other peers acknowledged so far.
+    fn copies(&self) -> u64;
+}
+
+impl ChunkSink for ReplicationJob {
+    fn submit(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send {
+        self.submit(chunk)
+    }
+
+    fn copies(&self) -> u64 {
+        self.copies()
+    }
+}
+
+/// Adds content to the store and replicates it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct IngestService {
+    replicate: ReplicateService,
+    data_dir: Option<Arc<Path>>,
+    scan: Option<ScanOptions>,
+    blocking: BlockingPool,
+}
+
+impl IngestService {
+    /// Creates the service. `data_dir` is never added, and its `tmp` holds data that does not fit in memory. Without it
+    /// the system's temporary directory is used.
+    pub fn new(replicate: ReplicateService, data_dir: Option<PathBuf>, blocking: BlockingPool) -> Self {
+        Self { replicate, data_dir: data_dir.map(Into::into), scan: None, blocking }
+    }
+
+    /// Keeps scan records in the data directory, if there is one.
+    #[must_use]
+    pub fn with_scan_records(self, reread_period: Duration) -> Self {
+        let scan = self.data_dir.as_ref().map(|data| ScanOptions { directory: data.join(SCANS), reread_period });
+        Self { scan, ..self }
+    }
+
+    /// Returns [`ScanOptions::reread_period`], if scan records are kept.
+    pub fn reread_period(&self) -> Option<Duration> {
+        self.scan.as_ref().map(|scan| scan.reread_period)
+    }
+
+    /// Adds a file or a whole tree, including dotfiles, empty directories and symbolic links. `path` is absolute and is
+    /// followed if it is a link; `shown` is the path as the user typed it. Sockets, named pipes, devices and the data
+    /// directory are left out. With [`ReadOptions::keep_going`], unreadable entries are taken from the
+    /// `previous` version.
+    ///
+    /// Returns once the requested copies exist or cannot be made. Dropping the future cancels the work; stored chunks
+    /// remain.
+    ///
+    /// # Errors
+    ///
+    /// The path is missing or inside the data directory, or the store is full. Without `keep_going`: an entry is
+    /// unreadable, keeps changing or has a non-UTF-8 name. The rest of the tree is still read, and the first twenty
+    /// failures are reported.
+    pub async fn add_path(
+        &self,
+        path: &Path,
+        shown: &str,
+        plan: impl Into<AddPlan>,
+        mut options: ReadOptions,
+        previous: Arc<dyn PreviousVersion>,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        let plan = plan.into();
+        loop {
+            let reader = FallbackReader::new(self.open_tree(path, shown, options.clone()).await?, previous.clone());
+            match self.add(reader, shown, &plan, &*previous, progress).await {
+                Err(AddError::Outdated) if !options.reread => options.reread = true,
+                added => return added,
+            }
+            tracing::debug!("chunks of unchanged files are gone; reading everything");
+            progress.send_replace(JobProgress::default());
+        }
+    }
+
+    async fn open_tree(&self, path: &Path, shown: &str, options: ReadOptions) -> Result<TreeReader> {
+        // An upload is staged under a new path each time.
+        let scan = self.scan.clone().filter(|_| !path.starts_with(scratch(self.data_dir.as_deref())));
+        let (path, shown, data_dir) = (path.to_owned(), shown.to_owned(), self.data_dir.clone());
+        self.blocking
+            .run(move || Ok(TreeReader::open(&path, &shown, options, data_dir.as_deref())?.with_scan(scan.as_ref())))
+            .await?
+    }
+
+    /// Computes the root of a file or tree without storing anything.
+    ///
+    /// # Errors
+    /// As [`add_path`](Self::add_path).
+    pub async fn root_of(&self, path: &Path, shown: &str, options: ReadOptions) -> Result<Cid> {
+        let reader = self.open_tree(path, shown, options).await?;
+        self.blocking.run(move || read_all(reader, drop)).await?
+    }
+
+    /// Adds all bytes of `reader` as one file. Otherwise as [`add_path`](Self::add_path).
+    pub async fn add_stream(
+        &self,
+        reader: Box<dyn AsyncRead + Send + Unpin>,
+        plan: impl Into<AddPlan>,
+        options: ReadOptions,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        let reader = StreamReader::new(reader, options)?;
+        self.add(reader, "-", &plan.into(), &NoPreviousVersion, progress).await
+    }
+
+    /// Adds an existing DAG from local blocks, unchanged. Otherwise as [`add_path`](Self::add_path).
+    pub async fn add_dag(
+        &self,
+        blocks: Arc<impl BlockSource>,
+        whole: CompleteDag,
+        plan: AddPlan,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        let shown = whole.shown.clone();
+        self.add(DagReader::new(blocks, whole), &shown, &plan, &NoPreviousVersion, progress).await
+    }
+
+    /// Adds the output of [`forward_path`] from another process, which took unreadable entries from `previous`.
+    /// After [`AddError::Outdated`], that process must read everything. Otherwise as [`add_path`](Self::add_path).
+    pub async fn add_forwarded(
+        &self,
+        content: Box<dyn AsyncRead + Send + Unpin>,
+        shown: &str,
+        plan: AddPlan,
+        previous: &dyn PreviousVersion,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        self.add(ForwardedReader::new(content, shown), shown, &plan, previous, progress).await
+    }
+
+    async fn add(
+        &self,
+        reader: impl BatchReader,
+        shown: &str,
+        plan: &AddPlan,
+        previous: &dyn PreviousVersion,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        self.replicate.check_disk().map_err(|why| store_error(shown, &why))?;
+        let job = self.replicate.begin(plan.replication).await;
+        let scratch = scratch(self.data_dir.as_deref());
+        let (chunk_set, blocking) = (IngestChunkSet::new(DistinctChunks::new(&scratch)), &self.blocking);
+        let read = submit_content(reader, &job, chunk_set, (shown, previous), progress, blocking).await?;
+        let SubmittedContent { outcome, distinct, chunks_new, has_unsent } = read;
+        let ReaderOutcome { link, kind, skipped, notes, scan, .. } = outcome;
+        let query = plan.baseline.as_ref();
+        // Unchanged content keeps its manifest, or it would become a new version.
+        let form = query.and_then(|query| query.published_form(link.cid)).unwrap_or(plan.form);
+        let baseline = OptionFuture::from(query.filter(|_| has_unsent).map(BaselineQuery::find)).await.flatten();
+        let (listing, chunks) = if has_unsent {
+            let unsent = unsent::UnsentChunks { job: &job, shown, scratch: &scratch, blocking };
+            unsent.list(link.cid, distinct, form, baseline.as_ref()).await?
+        } else {
+            listing::list(distinct, form, &job, shown, blocking).await?
+        };
+        let report = finish(job, shown, progress).await?;
+        // If the baseline goes after this check, the grace period protects its chunks until the publication.
+        if baseline.is_some_and(|baseline| !baseline.is_live()) {
+            return Err(AddError::Outdated);
+        }
+        if let Some(scan) = scan {
+            blocking.run(move || scan.commit()).await?;
+        }
+        // Entries from the previous version are confirmed only together with unsent chunks.
+        let baseline = query.filter(|_| has_unsent || skipped.is_empty()).cloned();
+        Ok(IngestOutcome {
+            root: link.cid,
+            kind,
+            size: link.size,
+            chunks,
+            chunks_new,
+            listing,
+            report,
+            baseline,
+            skipped,
+            notes,
+        })
+    }
+}
+
+/// Subdirectory of the data directory for data that does not fit in memory. Emptied at startup.
+const SCRATCH: &str = "tmp";
+
+/// Returns the scratch directory of a node with this data directory.
+pub fn scratch(data_dir: Option<&Path>) -> PathBuf {
+    data_dir.map_or_else(std::env::temp_dir, |data| data.join(SCRATCH))
+}
+
+/// Reports the copies made so far, then waits for replication to finish.
+async fn finish(job: ReplicationJob, shown: &str, progress: &watch::Sender<JobProgress>) -> Result<ReplicationReport> {
+    progress.send_modify(|progress| {
+        progress.copies = job.copies();
+        progress.current = None;
+    });
+    job.finish().await.map_err(|why| store_error(shown, &why))
+}
+
+/// Computes the root of a file or tree without a store or daemon, for `add --only-hash`. The data directory `own_data`
+/// is left out, as in an add. Blocks.
+///
+/// # Errors
+///
+/// As [`IngestService::add_path`], except for store errors.
+pub fn hash_only(path: &Path, shown: &str, options: ReadOptions, own_data: Option<&Path>) -> Result<Cid> {
+    // The chunks are dropped, because only the links are needed.
+    read_all(TreeReader::open(path, shown, options, own_data)?, drop)
+}
+
+/// Summary of a dry run of an add.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct DryRunSummary {
+    /// Number of files.
+    pub files: u64,
+    /// Number of directories.
+    pub directories: u64,
+    /// Content bytes.
+    pub bytes: u64,
+    /// Unreadable entries.
+    pub skipped: Vec<SkippedEntry>,
+    /// Lines for the user about entries that would be left out automatically.
+    pub notes: Vec<String>,
+}
+
+/// Walks `path` without reading files and calls `on_file` for each file that an add would include. Blocks.
+///
+/// # Errors
+/// As [`hash_only`].
+pub fn dry_run_add(
+    path: &Path,
+    shown: &str,
+    mut options: ReadOptions,
+    own_data: Option<&Path>,
+    mut on_file: impl FnMut(String),
+) -> Result<DryRunSummary> {
+    options.dry_run = true;
+    let mut reader = TreeReader::open(path, shown, options, own_data)?;
+    while !reader.done() {
+        let mut batch = IngestBatch::default();
+        reader.read(&mut batch);
+        reader.supply(None, &mut batch);
+        reader.take_names().into_iter().for_each(&mut on_file);
+    }
+    let stats = reader.stats();
+    let (files, directories, bytes) = (stats.files, stats.directories, stats.bytes);
+    // A single file has no root, because it was not read.
+    let outcome = if files == 1 && directories == 0 { None } else { Some(reader.outcome()?) };
+    let (skipped, notes) = outcome.map(|outcome| (outcome.skipped, outcome.notes)).unwrap_or_default();
+    Ok(DryRunSummary { files, directories, bytes, skipped, notes })
+}
+
+/// Passes every chunk of a file, tree or link to `on_chunk`, including duplicates. Returns the root.
+#[cfg(any(test, feature = "fixtures"))]
+pub(crate) fn chunks_of(path: &Path, mut options: ReadOptions, on_chunk: impl FnMut(Chunk)) -> Result<Cid> {
+    options.no_dereference = true;
+    read_all(TreeReader::open(path, "it", options, None)?, on_chunk)
+}
+
+fn read_all(mut reader: TreeReader, mut on_chunk: impl FnMut(Chunk)) -> Result<Cid> {
+    while !reader.done() {
+        let mut batch = IngestBatch::default();
+        reader.read(&mut batch);
+        reader.supply(None, &mut batch);
+        batch.chunks.into_iter().for_each(&mut on_chunk);
+    }
+    let ReaderOutcome { link, scan, .. } = reader.outcome()?;
+    scan.into_iter().for_each(TreeScan::commit);
+    Ok(link.cid)
+}
+
+/// Computes the root of a file that has all bytes of `reader`. Blocks.
+pub fn hash_only_stream(reader: &mut dyn io::Read, options: ReadOptions) -> Result<Cid> {
+    stream::hash_only(reader, options)
+}
+
+/// Produces the batches of an add.
+trait BatchReader: Send + Sized + 'static {
+    /// Reads the next batch without blocking the runtime.
+    fn next(self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>>;
+    fn done(&self) -> bool;
+    fn current(&self) -> Option<String>;
+    fn total_bytes(&self) -> Option<u64>;
+    fn outcome(self) -> Result<ReaderOutcome>;
+}
+
+/// Result of a reader that has finished.
+#[derive(Debug)]
+struct ReaderOutcome {
+    link: DagLink,
+    kind: ContentKind,
+    skipped: Vec<SkippedEntry>,
+    notes: Vec<String>,
+    /// Number of files that a walk visited.
+    files: u64,
+    scan: Option<TreeScan>,
+}
+
+impl ReaderOutcome {
+    /// Creates an outcome with nothing skipped.
+    fn complete(link: DagLink, kind: ContentKind) -> Self {
+        Self { link, kind, skipped: Vec::new(), notes: Vec::new(), files: 0, scan: None }
+    }
+}
+
+/// A fully read DAG whose chunks have been submitted.
+#[derive(Debug)]
+struct SubmittedContent {
+    outcome: ReaderOutcome,
+    distinct: DistinctChunks,
+    chunks_new: u64,
+    /// Whether some chunks were only listed, because the scan record has them.
+    has_unsent: bool,
+}
+
+/// Reads all batches and submits their chunks to `sink`.
+async fn submit_content<R: BatchReader, S: ChunkSink>(
+    reader: R,
+    sink: &S,
+    chunk_set: IngestChunkSet,
+    (shown, previous): (&str, &dyn PreviousVersion),
+    progress: &watch::Sender<JobProgress>,
+    blocking: &BlockingPool,
+) -> Result<SubmittedContent> {
+    let mut in_flight = FuturesUnordered::new();
+    let mut in_flight_bytes = 0;
+    let (mut chunks_new, mut has_unsent) = (0, false);
+    // The reader and the chunk set are `None` while a running step owns them.
+    let mut idle = Some(reader);
+    let mut counting = Some(chunk_set);
+    let mut reading = None;
+    loop {
+        let has_space = in_flight_bytes < IN_FLIGHT_BYTES && in_flight.len() < IN_FLIGHT_CHUNKS;
+        if has_space
+            && let Some(reader) = idle.take_if(|reader| !reader.done())
+            && let Some(chunk_set) = counting.take()
+        {
+            reading = Some(Box::pin(read_batch(reader, chunk_set, blocking)));
+        }
+        if reading.is_none() && in_flight.is_empty() {
+            break;
+        }
+        tokio::select! {
+            Some(read) = OptionFuture::from(reading.as_mut()), if reading.is_some() => {
+                reading = None;
+                let (reader, batch, chunk_set) = read?;
+                counting = Some(chunk_set);
+                has_unsent |= batch.seen.len() > batch.chunks.len();
+                progress.send_modify(|progress| {
+                    progress.bytes += batch.bytes;
+                    progress.total_bytes = progress.total_bytes.or(reader.total_bytes());
+                    progress.current = reader.current().or(progress.current.take());
+                });
+                idle = Some(reader);
+                for chunk in batch.chunks {
+                    let bytes = chunk.len();
+                    in_flight_bytes += bytes;
+                    in_flight.push(async move { (bytes, sink.submit(chunk).await) });
+                }
+            }
+            Some((bytes, put)) = in_flight.next(), if !in_flight.is_empty() => {
+                in_flight_bytes -= bytes;
+                chunks_new += u64::from(put.map_err(|why| store_error(shown, &why))? == PutOutcome::New);
+                progress.send_modify(|progress| {
+                    progress.chunks += 1;
+                    progress.copies = sink.copies();
+                });
+            }
+        }
+    }
+    let lost = || AddError::Failed { shown: shown.to_owned(), why: "reading it was interrupted".to_owned() };
+    let outcome = idle.ok_or_else(lost)?.outcome()?;
+    let mut chunk_set = counting.ok_or_else(lost)?;
+    let roots = std::mem::take(&mut chunk_set.previous_roots);
+    let mut distinct = chunk_set.into_distinct();
+    for root in roots {
+        distinct =
+            previous.list(root, distinct).await.map_err(|why| AddError::Failed { shown: shown.to_owned(), why })?;
+    }
+    Ok(SubmittedContent { outcome, distinct, chunks_new, has_unsent })
+}
+
+/// Reads one batch and records its chunks in the set.
+async fn read_batch<R: BatchReader>(
+    reader: R,
+    mut chunk_set: IngestChunkSet,
+    blocking: &BlockingPool,
+) -> Result<(R, IngestBatch, IngestChunkSet)> {
+    let (reader, batch) = reader.next(blocking.clone()).await?;
+    blocking
+        .run(move || {
+            chunk_set.record(&batch).map_err(|why| scratch_error(&why))?;
+            Ok((reader, batch, chunk_set))
+        })
+        .await?
+}
+
+fn scratch_error(why: &io::Error) -> AddError {
+    AddError::Scratch(reason(why))
+}
+
+fn store_error(shown: &str, why: &StoreError) -> AddError {
+    let (shown, text) = (shown.to_owned(), why.to_string());
+    match why {
+        StoreError::NoSpace { .. } => AddError::Full { shown, why: text },
+        _ => AddError::Failed { shown, why: text },
+    }
+}

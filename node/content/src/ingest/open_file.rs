@@ -1,0 +1,255 @@
+//! Reads a consistent snapshot of a file that may be changing.
+//!
+//! Only the length at the time of opening is read, so a log may grow meanwhile. A file that changed is read again. If
+//! two consecutive reads agree, the file had that content between them.
+
+use std::{
+    fs::File,
+    io::{self, ErrorKind, Read as _, Seek as _},
+};
+
+use p2p_node_util::{buffers::Buffer, io_reason::reason};
+use p2p_protocol::{
+    Cid,
+    chunker::Chunker,
+    dag::{DagLink, DagProfile, FileMetadata},
+};
+use rustix::fs::Stat;
+
+use super::{IngestBatch, chunk_set::IngestMarker, file_system::stamp, leaves::LeafHasher};
+
+/// Maximum number of reads of a file that keeps changing.
+const MAX_ATTEMPTS: usize = 4;
+
+/// Device and inode, which identify a file or directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct InodeId {
+    pub(super) device: u64,
+    pub(super) inode: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct FileStamp {
+    pub(super) identity: InodeId,
+    pub(super) size: u64,
+    pub(super) mtime: (i64, u32),
+}
+
+/// A file that is being read.
+#[derive(Debug)]
+pub(super) struct OpenFile {
+    pub(super) name: String,
+    file: File,
+    /// The file's stamp at the start of this attempt.
+    before: FileStamp,
+    read: u64,
+    leaves: LeafHasher,
+    metadata: FileMetadata,
+    profile: DagProfile,
+    attempts: usize,
+    /// Root from the previous attempt, if that reached the end.
+    previous_root: Option<Cid>,
+    /// Whether this attempt has already emitted chunks.
+    emitted: bool,
+}
+
+/// Result of one read step.
+pub(super) enum FileReadStep {
+    /// There is more to read.
+    More,
+    /// The file was fully read.
+    Done(DagLink),
+    /// The file cannot be added, for this reason.
+    Failed(String),
+}
+
+impl OpenFile {
+    pub(super) fn new(name: String, file: File, stat: &Stat, metadata: FileMetadata, profile: DagProfile) -> Self {
+        let leaves = LeafHasher::new(metadata, profile.clone());
+        let before = stamp(stat);
+        Self {
+            name,
+            file,
+            before,
+            read: 0,
+            leaves,
+            metadata,
+            profile,
+            attempts: 1,
+            previous_root: None,
+            emitted: false,
+        }
+    }
+
+    /// Content bytes.
+    pub(super) fn size(&self) -> u64 {
+        self.before.size
+    }
+
+    /// Returns the number and total bytes of leaves that are not hashed yet.
+    pub(super) fn pending(&self) -> (usize, usize) {
+        self.leaves.pending()
+    }
+
+    /// Emits the leaves read so far into `batch`.
+    pub(super) fn flush(&mut self, batch: &mut IngestBatch) {
+        if self.leaves.pending().0 > 0 && !self.emitted {
+            self.emitted = true;
+            batch.mark(IngestMarker::Begin);
+        }
+        self.leaves.flush(batch);
+    }
+
+    /// Reads the next piece. `chunker` is empty at the beginning of a file, and again at its end.
+    pub(super) fn step(&mut self, chunker: &mut Chunker, batch: &mut IngestBatch) -> FileReadStep {
+        let left = self.before.size.saturating_sub(self.read);
+        if left == 0 {
+            return self.end(chunker, batch);
+        }
+        let whole = chunker.next_length().filter(|length| *length as u64 <= left);
+        let read = match whole {
+            // A pooled buffer bypasses the chunker's, because allocating for each chunk costs more than hashing it.
+            Some(length) => fill(&mut self.file, Buffer::new(length)).map(|(buffer, read)| {
+                if read == length {
+                    self.leaves.push(buffer.freeze());
+                } else {
+                    // The file has shrunk, which `end` detects. The chunker has space for less than a chunk.
+                    let _ = chunker.push(&buffer[..read]);
+                }
+                read
+            }),
+            None => {
+                let spare = chunker.spare();
+                let most = spare.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+                self.file.read(&mut spare[..most]).inspect(|read| chunker.advance(*read))
+            }
+        };
+        match read {
+            Ok(0) => self.end(chunker, batch),
+            Ok(read) => {
+                self.read += read as u64;
+                batch.bytes += read as u64;
+                while let Some(leaf) = chunker.next_chunk() {
+                    self.leaves.push(leaf);
+                }
+                FileReadStep::More
+            }
+            Err(why) if why.kind() == ErrorKind::Interrupted => FileReadStep::More,
+            Err(why) => {
+                // Leftover bytes in the chunker must not leak into the next file.
+                drop(chunker.finish());
+                self.fail(reason(&why), batch)
+            }
+        }
+    }
+
+    /// Ends an attempt: accepts the file if it was stable, and otherwise restarts the read.
+    fn end(&mut self, chunker: &mut Chunker, batch: &mut IngestBatch) -> FileReadStep {
+        for leaf in chunker.finish() {
+            self.leaves.push(leaf);
+        }
+        let after = match rustix::fs::fstat(&self.file) {
+            Ok(stat) => stamp(&stat),
+            Err(why) => return self.fail(reason(&why.into()), batch),
+        };
+        if self.before.size == 0 && after.size == 0 && self.file.read(&mut [0]).is_ok_and(|read| read > 0) {
+            return self.fail(NO_LENGTH.to_owned(), batch);
+        }
+        let leaves = std::mem::replace(&mut self.leaves, LeafHasher::new(self.metadata, self.profile.clone()));
+        let complete = self.read == self.before.size;
+        if complete && after == self.before {
+            let link = leaves.finish(batch);
+            return self.accept(link, batch);
+        }
+        let mut rest = IngestBatch::default();
+        let link = leaves.finish(&mut rest);
+        if complete && self.previous_root == Some(link.cid) {
+            batch.append(rest);
+            return self.accept(link, batch);
+        }
+        if self.attempts == MAX_ATTEMPTS {
+            return self.fail(KEEPS_CHANGING.to_owned(), batch);
+        }
+        if let Err(why) = self.file.rewind() {
+            return self.fail(reason(&why), batch);
+        }
+        self.discard_emitted(batch);
+        // Two readings that differ mean that the file was rewritten: its old length would cut the new content off.
+        let may_have_grown = complete && self.previous_root.is_none();
+        let size = if may_have_grown { self.before.size.min(after.size) } else { after.size };
+        (self.before, self.read, self.previous_root) =
+            (FileStamp { size, ..after }, 0, (complete && size == self.read).then_some(link.cid));
+        self.attempts += 1;
+        FileReadStep::More
+    }
+
+    fn accept(&mut self, link: DagLink, batch: &mut IngestBatch) -> FileReadStep {
+        if self.emitted {
+            batch.mark(IngestMarker::Keep);
+        }
+        FileReadStep::Done(link)
+    }
+
+    fn fail(&mut self, why: String, batch: &mut IngestBatch) -> FileReadStep {
+        self.discard_emitted(batch);
+        FileReadStep::Failed(why)
+    }
+
+    fn discard_emitted(&mut self, batch: &mut IngestBatch) {
+        if std::mem::take(&mut self.emitted) {
+            batch.mark(IngestMarker::Drop);
+        }
+    }
+}
+
+const KEEPS_CHANGING: &str = "it changes all the time";
+const NO_LENGTH: &str = "the system does not report its length; add its content through standard input";
+
+/// Reads until the buffer is full or the file ends. Returns the buffer and the number of bytes read.
+fn fill(file: &mut File, mut buffer: Buffer) -> io::Result<(Buffer, usize)> {
+    let mut read = 0;
+    while read < buffer.len() {
+        match file.read(&mut buffer[read..]) {
+            Ok(0) => break,
+            Ok(more) => read += more,
+            Err(why) if why.kind() == ErrorKind::Interrupted => {}
+            Err(why) => return Err(why),
+        }
+    }
+    Ok((buffer, read))
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_protocol::chunker::ChunkerKind;
+
+    use super::*;
+
+    /// Returns the added length of a file of 3000 ones that is overwritten with `content` after its first chunk is
+    /// read.
+    fn size_after_overwrite(content: &[u8]) -> u64 {
+        let named = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&named, [1; 3000]).expect("it is ours");
+        let (file, stat) = (named.reopen().expect("it is there"), rustix::fs::fstat(&named).expect("it is there"));
+        let mut open = OpenFile::new(String::new(), file, &stat, FileMetadata::default(), DagProfile::STANDARD);
+        let mut chunker = Chunker::new(ChunkerKind::Fixed { bytes: 1024 }).expect("a valid size");
+        let mut batch = IngestBatch::default();
+        open.step(&mut chunker, &mut batch);
+        std::fs::write(&named, content).expect("it is ours");
+        loop {
+            match open.step(&mut chunker, &mut batch) {
+                FileReadStep::More => {}
+                FileReadStep::Done(link) => return link.size,
+                FileReadStep::Failed(why) => panic!("{why}"),
+            }
+        }
+    }
+
+    #[test]
+    fn grown_file_keeps_its_length_and_rewritten_file_is_reread() {
+        assert_eq!(
+            [size_after_overwrite(&[1; 5000]), size_after_overwrite(&[2; 5000]), size_after_overwrite(&[2; 2000])],
+            [3000, 5000, 2000]
+        );
+    }
+}

@@ -1,0 +1,83 @@
+//! Stores content without listing its chunks. The [tree service](p2p_node_fs::tree) finds those by the difference of trees.
+
+use std::{fmt::Debug, path::Path, sync::Arc};
+
+use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport};
+use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
+use p2p_protocol::dag::DagLink;
+use rustix::fs::Stat;
+use tokio::{io::AsyncRead, sync::watch};
+
+use super::{
+    AnnotationMaker, FallbackReader, IngestChunkSet, IngestService, NoPreviousVersion, PreviousVersion, ReadOptions,
+    ReaderOutcome, Result, StreamReader, store_error, submit_content,
+};
+
+/// Steers the walk of a folder that is kept in step. What the walk leaves out, also by a pattern, stays as the previous
+/// version has it. Paths are relative to the folder. Every method may block.
+pub trait WalkGuide: Debug + Send + Sync {
+    /// Returns whether any directory may be [skipped](Self::skips).
+    fn is_partial(&self) -> bool;
+    /// Returns whether the directories of the last walk may be in no version, and so may have been freed.
+    fn resends_directories(&self) -> bool;
+    /// Returns whether nothing has changed in and below a directory.
+    fn skips(&self, directory: &[&str]) -> bool;
+    /// Is called before a directory is listed, and may give a reason not to. If the previous version lacks the
+    /// directory, the call is repeated with `is_new` and must succeed.
+    fn enter(&self, directory: &[&str], is_mount_point: bool, is_new: bool) -> Result<(), String>;
+    /// Returns whether a changed file is left for a later walk.
+    fn postpones(&self, file: &[&str], stat: &Stat) -> bool;
+}
+
+/// A folder whose new chunks are stored.
+#[derive(Debug)]
+pub struct StagedFolder {
+    /// The root. Its size leaves out what was taken from the previous version.
+    pub link: DagLink,
+    /// Number of files in the directories that were visited.
+    pub files: u64,
+    /// The entries that could not be read.
+    pub skipped: Vec<SkippedEntry>,
+}
+
+impl IngestService {
+    /// Stores the chunks of a folder that its scan record lacks. Otherwise as [`add_path`](Self::add_path).
+    pub async fn stage_folder(
+        &self,
+        path: &Path,
+        (options, replication): (ReadOptions, ReplicationOptions),
+        (guide, previous): (Arc<dyn WalkGuide>, Arc<dyn PreviousVersion>),
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<StagedFolder> {
+        let shown = &*path.to_string_lossy();
+        let mut tree = self.open_tree(path, shown, options).await?;
+        if let Some(scan) = &mut tree.scan {
+            (scan.is_partial, scan.resends_directories) = (guide.is_partial(), guide.resends_directories());
+        }
+        tree.guide = Some(guide);
+        let (reader, job) = (FallbackReader::new(tree, previous), self.replicate.begin(replication).await);
+        let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
+        let read = submit_content(reader, &job, IngestChunkSet::unused(), context, progress, &self.blocking).await?;
+        job.finish().await.map_err(|why| store_error(shown, &why))?;
+        let ReaderOutcome { link, files, skipped, scan, .. } = read.outcome;
+        if let Some(scan) = scan {
+            self.blocking.run(move || scan.commit()).await?;
+        }
+        Ok(StagedFolder { link, files, skipped })
+    }
+
+    /// Stores all bytes of `reader` as one file, which gets the `annotation` if there is one.
+    pub async fn stage_stream(
+        &self,
+        reader: Box<dyn AsyncRead + Send + Unpin>,
+        shown: &str,
+        (options, replication): (ReadOptions, ReplicationOptions),
+        annotation: Option<AnnotationMaker>,
+    ) -> Result<(DagLink, ReplicationReport)> {
+        let (mut reader, job) = (StreamReader::new(reader, options)?, self.replicate.begin(replication).await);
+        reader.annotation = annotation;
+        let (context, progress) = ((shown, &NoPreviousVersion as &dyn PreviousVersion), watch::Sender::default());
+        let read = submit_content(reader, &job, IngestChunkSet::unused(), context, &progress, &self.blocking).await?;
+        Ok((read.outcome.link, job.finish().await.map_err(|why| store_error(shown, &why))?))
+    }
+}

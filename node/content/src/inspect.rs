@@ -1,0 +1,327 @@
+//! Inspects DAGs: resolves references, lists directories and finds the copies of chunks.
+
+mod check;
+mod error;
+mod label;
+mod level_walk;
+mod listing;
+mod normalise;
+mod pin;
+mod placement;
+mod resolve;
+mod select;
+mod subtree;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+
+use futures::{StreamExt as _, stream};
+use p2p_node_cluster::{
+    copies::{
+        fetch::{ChunkSource, FetchService},
+        locate::LocateService,
+        transfer::TransferService,
+    },
+    names::{
+        catalogue::Catalogue,
+        catch_up::{CatchUpService, NoQuorum},
+    },
+};
+use p2p_node_net::{Keyring, Network};
+use p2p_node_store::Store;
+use p2p_node_util::{blocking::BlockingPool, progress::JobProgress};
+use p2p_protocol::{
+    Cid, Codec,
+    catalogue::ContentKind,
+    dag::{DagNode, DirectoryEntry, DirectoryWalker, decode},
+    seal::RootKey,
+};
+use tokio::sync::watch::Sender;
+
+#[cfg(test)]
+pub(crate) use self::resolve::resolve_root;
+pub use self::{
+    check::{DagCheck, ListingDiff},
+    error::{ReadError, dag_error, fetch_error},
+    level_walk::measure_dag,
+    listing::PublicationChunks,
+    pin::{ContentPathForm, Pinnable, WalkedDag},
+    placement::{ChunkCopies, DagStat},
+    resolve::ResolvedNode,
+    select::RestoreChoice,
+};
+
+/// Concurrent chunk fetches during inspection. Inner nodes are small (at most 256 KiB in this program's layout), and
+/// sixteen hide the latency of any link.
+const FETCH_CONCURRENCY: usize = 16;
+/// Maximum number of listed entries per directory. They are sorted in memory, at about 300 bytes each.
+const MAX_LISTED: usize = 200_000;
+
+type Result<T, E = ReadError> = std::result::Result<T, E>;
+
+/// An entry of a directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DirectoryItem {
+    /// The file name.
+    pub name: String,
+    /// The entry's CID.
+    pub cid: Cid,
+    /// File, directory or symbolic link.
+    pub kind: ContentKind,
+    /// Content size in bytes.
+    pub size: u64,
+}
+
+/// Handle to the inspection service. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Inspect {
+    network: Network,
+    store: Store,
+    transfer: TransferService,
+    locate: LocateService,
+    fetch: FetchService,
+    catalogue: Catalogue,
+    catch_up: CatchUpService,
+    /// Number of copies to assume if no publication specifies it.
+    replicas: u8,
+    /// Keys that decrypt content encrypted for the network's members.
+    keyring: Option<Keyring>,
+    scratch: PathBuf,
+    blocking: BlockingPool,
+}
+
+impl Inspect {
+    /// Creates the service. `replicas` is the node's default, and `scratch` a directory for data that does not fit in
+    /// memory.
+    #[allow(clippy::too_many_arguments)] // The arguments all have distinct types.
+    pub fn new(
+        network: Network,
+        store: Store,
+        transfer: TransferService,
+        locate: LocateService,
+        fetch: FetchService,
+        catalogue: Catalogue,
+        catch_up: CatchUpService,
+        replicas: u8,
+        keyring: Option<Keyring>,
+        scratch: PathBuf,
+        blocking: BlockingPool,
+    ) -> Self {
+        Self { network, store, transfer, locate, fetch, catalogue, catch_up, replicas, keyring, scratch, blocking }
+    }
+
+    /// Resolves a reference: `CID`, `NAME`, `PEER/NAME` or `NAME@VERSION`, with an optional path, and for encrypted
+    /// content `#KEY` before or after the path. Text that parses as a CID or peer id is never a name. A peer can be
+    /// given by its label, and so can unnamed content. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference is malformed, the name is unknown or ambiguous, the path does not exist, or a chunk along
+    /// the path is unavailable.
+    pub async fn resolve(&self, reference: &str) -> Result<ResolvedNode> {
+        let reference = self.normalise(reference);
+        let (reference, key) = resolve::split_key(&reference);
+        let reference = &*reference;
+        let target = match self.machine_reading(reference) {
+            Some(reading) if !self.has_first_component(reference).await? => self.find_target(&reading).await?,
+            _ => self.find_target(reference).await?,
+        };
+        self.open(reference, target, key).await
+    }
+
+    /// Looks a reference up in the catalogue. An unknown name is tried again after the first catch-up, then as a label.
+    async fn find_target(&self, reference: &str) -> Result<resolve::ReferenceTarget> {
+        match resolve::find_target(self.parse(reference)?, self) {
+            Err(why) if why.may_be_outdated() => self.wait_for_catalogue().await,
+            found => return found,
+        }
+        let parsed = self.parse(reference)?;
+        let why = match resolve::find_target(parsed.clone(), self) {
+            Err(why) => self.suggest_by_label(reference, self.explain_not_found(reference, why)).await,
+            found => return found,
+        };
+        match (why, parsed.base) {
+            (ReadError::OnlyLabel { roots, .. }, resolve::ContentPathBase::Name { text, .. }) if roots.len() == 1 => {
+                let by_root =
+                    resolve::ContentPath { base: resolve::ContentPathBase::Root(roots[0]), path: parsed.path };
+                Ok(resolve::find_target(by_root, self)?.with_label(text))
+            }
+            (why, _) => Err(why),
+        }
+    }
+
+    /// Follows the path of `target`, decrypting with `key` or else with the members' key.
+    async fn open(
+        &self,
+        reference: &str,
+        target: resolve::ReferenceTarget,
+        key: Option<RootKey>,
+    ) -> Result<ResolvedNode> {
+        let wrapped = || self.keyring.as_ref()?.current().unwrap(target.wrapped_key.as_ref()?);
+        let key = key.or_else(wrapped);
+        let replicas = target.wanted.unwrap_or(self.replicas);
+        let job = self.fetch.begin(target.root, target.publishers.clone(), replicas);
+        match key {
+            Some(RootKey { codec, key }) => {
+                let job = job.with_key(key, self.blocking.clone());
+                resolve::follow_path(reference, target.with_codec(codec), job).await
+            }
+            None if target.sealed => Err(ReadError::Sealed(reference.to_owned())),
+            None => resolve::follow_path(reference, target, job).await,
+        }
+    }
+
+    /// Performs a fresh read of the name in `reference`. The local catalogue then has every version that was committed
+    /// before this call ([`p2p_protocol::fresh`]). Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference is malformed or starts with a CID, or if no quorum answers.
+    pub async fn fresh_read(&self, reference: &str) -> Result<()> {
+        let (peer, text) = match self.parse(reference)?.base {
+            resolve::ContentPathBase::Root(_) => return Err(ReadError::FreshRoot(reference.to_owned())),
+            resolve::ContentPathBase::Name { peer, text } => (peer, text),
+        };
+        // A new node may wrongly assume that it is alone until the first discovery round ends.
+        self.wait_for_catalogue().await;
+        let versioned =
+            resolve::split_version(&text).map(|(name, _)| name).or_else(|| normalise::without_latest(&text));
+        for name in [text.as_str()].into_iter().chain(versioned) {
+            self.catch_up.fresh_read(peer, name).await.map_err(|NoQuorum { answered, needed, silent }| {
+                ReadError::NotFresh {
+                    name: name.to_owned(),
+                    answered,
+                    needed,
+                    silent: silent.iter().map(|peer| self.locate.display_name(peer)).collect(),
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Replaces a not-found error with the store's error if the index is failing, which makes publications unreadable
+    /// too.
+    fn explain_not_found(&self, reference: &str, why: ReadError) -> ReadError {
+        match (why, self.store.check()) {
+            (ReadError::UnknownName(_) | ReadError::UnknownRoot(_) | ReadError::NoVersion { .. }, Err(failed)) => {
+                fetch_error(reference, &failed.into())
+            }
+            (why, _) => why,
+        }
+    }
+
+    /// Waits for discovery and the first catch-up, because the catalogue may be incomplete right after startup.
+    pub async fn wait_for_catalogue(&self) {
+        self.locate.discovered().await;
+        self.catalogue.caught_up().await;
+    }
+
+    /// Lists a directory sorted by name, or returns a single item for a file or symbolic link. Cancel-safe.
+    pub async fn list_path(&self, reference: &str) -> Result<Vec<DirectoryItem>> {
+        let found = self.resolve(reference).await?;
+        list(&found, reference).await
+    }
+
+    /// Returns all entries of a resolved directory, sorted by name. `reference` names it in errors. Cancel-safe.
+    pub async fn entries(&self, found: &ResolvedNode, reference: &str) -> Result<Vec<DirectoryEntry>> {
+        let mut entries = entries(found, reference).await?;
+        entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        Ok(entries)
+    }
+
+    /// Resolves one entry of a resolved directory. `reference` names the entry in errors. Cancel-safe.
+    pub async fn resolve_child(
+        &self,
+        found: &ResolvedNode,
+        entry: DirectoryEntry,
+        reference: &str,
+    ) -> Result<ResolvedNode> {
+        resolve::resolve_child(found, entry, reference).await
+    }
+
+    /// Returns a DAG's size, chunk count and copies, querying every reachable storing peer. Stores nothing.
+    /// Cancel-safe.
+    pub async fn stat(&self, reference: &str, placement: bool) -> Result<DagStat> {
+        let found = self.resolve(reference).await?;
+        self.locate.discovered().await;
+        placement::stat(self, &found, reference, placement).await
+    }
+
+    /// Checks that a DAG is complete: follows its links, compares them with its publications' listings, queries the
+    /// expected holders and verifies the local copies. Cancel-safe.
+    pub async fn check(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<DagCheck> {
+        let found = self.resolve(reference).await?;
+        self.locate.discovered().await;
+        check::check(self, &found, reference, progress).await
+    }
+}
+
+/// Returns the user-visible kind of a DAG node.
+fn kind(node: &DagNode) -> ContentKind {
+    match node {
+        DagNode::Leaf(_) | DagNode::File { .. } => ContentKind::File,
+        DagNode::Directory { .. } | DagNode::Shard { .. } => ContentKind::Directory,
+        DagNode::Symlink { .. } => ContentKind::Symlink,
+    }
+}
+
+async fn list<S: ChunkSource>(found: &ResolvedNode<S>, reference: &str) -> Result<Vec<DirectoryItem>> {
+    let node = found.node();
+    if !node.is_directory() {
+        let size = node.file_size().unwrap_or(0);
+        let cid = found.source.stored_cid(*found.chunk.cid());
+        return Ok(vec![DirectoryItem { name: found.label.clone(), cid, kind: kind(node), size }]);
+    }
+    let entries = entries(found, reference).await?;
+    let items = stream::iter(entries)
+        .map(|entry| describe_entry(&found.source, entry, reference))
+        .buffer_unordered(FETCH_CONCURRENCY);
+    let mut items: Vec<DirectoryItem> = futures::TryStreamExt::try_collect(items).await?;
+    items.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    Ok(items)
+}
+
+/// Returns all entries of a directory, in no order.
+async fn entries<S: ChunkSource>(found: &ResolvedNode<S>, reference: &str) -> Result<Vec<DirectoryEntry>> {
+    let mut walker = DirectoryWalker::new(&found.chunk).map_err(|why| dag_error(reference, why))?;
+    let mut entries = walker.take_entries();
+    while !walker.is_done() {
+        let shards = walker.next_requests().into_iter().map(|cid| found.source.chunk(cid, level_walk::NODE_BYTES));
+        for shard in futures::future::join_all(shards).await {
+            let (chunk, _) = shard.map_err(|why| fetch_error(reference, &why))?;
+            walker.supply(&chunk).map_err(|why| dag_error(reference, why))?;
+        }
+        entries.extend(walker.take_entries());
+        if entries.len() > MAX_LISTED {
+            return Err(ReadError::TooManyEntries { reference: reference.to_owned(), most: MAX_LISTED });
+        }
+    }
+    Ok(entries)
+}
+
+async fn describe_entry<S: ChunkSource>(source: &S, entry: DirectoryEntry, reference: &str) -> Result<DirectoryItem> {
+    let DirectoryEntry { name, cid, tsize } = entry;
+    let (kind, size) = measure_entry(source, cid, tsize, reference).await?;
+    Ok(DirectoryItem { name, cid, kind, size })
+}
+
+/// Returns an entry's kind and content size, without fetching raw leaves.
+async fn measure_entry<S: ChunkSource>(
+    source: &S,
+    cid: Cid,
+    tsize: u64,
+    reference: &str,
+) -> Result<(ContentKind, u64)> {
+    if cid.codec == Codec::Raw {
+        return Ok((ContentKind::File, tsize));
+    }
+    let (chunk, _) = source.chunk(cid, level_walk::NODE_BYTES).await.map_err(|why| fetch_error(reference, &why))?;
+    let node = decode(&chunk).map_err(|why| dag_error(reference, why))?;
+    let size = match node.file_size() {
+        Some(size) => size,
+        None if node.is_directory() => level_walk::content_bytes(source, cid, reference).await?,
+        None => 0,
+    };
+    Ok((kind(&node), size))
+}

@@ -1,0 +1,315 @@
+//! Checks a whole DAG: its linked chunks, its publications' listings, and the holders of each chunk.
+//!
+//! For a healthy DAG the result matches `stat`. Unlike `stat`, a check continues past missing chunks and counts them.
+//! The children of an unavailable node are skipped unless a manifest lists them, and local copies count only after
+//! their hash is verified. Links and listings are processed in key order, in bounded batches.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use futures::{StreamExt as _, stream};
+use p2p_node_cluster::copies::{
+    fetch::{ChunkSource, FetchError, FetchJob},
+    holders::HolderFinder,
+};
+use p2p_node_store::StoreError;
+use p2p_node_util::progress::JobProgress;
+use p2p_protocol::{
+    Chunk, ChunkRef, Cid, Codec, Key, Multihash, PeerId,
+    dag::{DagNode, decode, links},
+    manifest::ChunkListing,
+};
+use tokio::sync::watch::Sender;
+
+use super::{
+    FETCH_CONCURRENCY, Inspect, ReadError, ResolvedNode, Result, dag_error, fetch_error,
+    level_walk::{MAX_LEVEL_WIDTH, MAX_LEVELS, NODE_BYTES},
+    listing::ListingCursor,
+};
+use crate::distinct_chunks::{DistinctChunks, SortedChunks};
+
+/// Chunks per query: the capacity of one request.
+const BATCH: usize = 1024;
+/// Maximum number of distinct listings compared per root. Honest listings are identical.
+const MAX_LISTINGS: usize = 4;
+/// Number of local copies verified concurrently.
+const VERIFY_CONCURRENCY: usize = 4;
+/// Maximum number of damaged chunks reported by hash.
+const MAX_DAMAGED_HASHES: usize = 4096;
+
+/// The result of checking a DAG.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DagCheck {
+    /// Root of the DAG.
+    pub root: Cid,
+    /// Distinct chunks of the DAG.
+    pub chunks: u64,
+    /// Total size in bytes of the chunks whose size is known.
+    pub bytes: u64,
+    /// Number of damaged local copies.
+    pub damaged: u64,
+    /// Hashes of the first damaged copies.
+    pub damaged_hashes: Vec<Multihash>,
+    /// Number of linked or listed chunks that neither this node nor a responding peer has.
+    pub missing: u64,
+    /// Number of chunks with at least one copy but fewer than wanted.
+    pub under_replicated: u64,
+    /// Number of wanted copies.
+    pub wanted: u8,
+    /// Number of chunks per holder, including this node.
+    pub holders: BTreeMap<PeerId, u64>,
+    /// Comparison with the publications' listings, or `None` if this root is not published.
+    pub listing: Option<ListingDiff>,
+}
+
+/// Differences between a DAG's chunks and its publications' listings.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ListingDiff {
+    /// Chunks of the DAG that a listing lacks.
+    pub unlisted: u64,
+    /// Listed chunks that are not in the DAG. Zero if the DAG could not be read completely.
+    pub surplus: u64,
+    /// Whether part of a listing is malformed or unavailable.
+    pub unreadable: bool,
+}
+
+/// Checks the DAG rooted at `found`.
+pub(super) async fn check(
+    inspect: &Inspect,
+    found: &ResolvedNode,
+    reference: &str,
+    progress: &Sender<JobProgress>,
+) -> Result<DagCheck> {
+    let root = *found.chunk.cid();
+    let wanted = found.wanted.unwrap_or(inspect.replicas);
+    let mut distinct = DistinctChunks::new(&inspect.scratch);
+    let complete = walk(&found.source, root, reference, |cid, bytes| {
+        progress.send_modify(|now| {
+            now.chunks += 1;
+            now.total_bytes = found.stated_bytes;
+        });
+        // This call writes to disk only once per 65,536 chunks.
+        distinct
+            .push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX))
+            .map_err(|why| ReadError::scratch(&inspect.scratch, &why))
+    })
+    .await?;
+    let sorted = inspect
+        .blocking
+        .run(move || distinct.sorted())
+        .await?
+        .map_err(|why| ReadError::scratch(&inspect.scratch, &why))?;
+    let mut listings: Vec<(ChunkListing, u64)> = Vec::new();
+    for publication in inspect.catalogue.by_root(&found.source.stored_cid(root)) {
+        let listing = (publication.listing, publication.chunks);
+        if !listings.contains(&listing) && listings.len() < MAX_LISTINGS {
+            listings.push(listing);
+        }
+    }
+    let listing = (!listings.is_empty()).then(ListingDiff::default);
+    let report = DagCheck {
+        root: found.source.stored_cid(root),
+        chunks: 0,
+        bytes: 0,
+        damaged: 0,
+        damaged_hashes: Vec::new(),
+        missing: 0,
+        under_replicated: 0,
+        wanted,
+        holders: BTreeMap::new(),
+        listing,
+    };
+    let holders = HolderFinder::new(inspect.transfer.clone(), inspect.locate.clone());
+    let mut checker = DagChecker { inspect, reference, progress, holders, report };
+    checker.check_all(sorted, &listings, &found.source).await?;
+    if let Some(diff) = &mut checker.report.listing
+        && !complete
+    {
+        // The surplus chunks may all be descendants of an unavailable node.
+        diff.surplus = 0;
+    }
+    Ok(checker.report)
+}
+
+struct DagChecker<'a> {
+    inspect: &'a Inspect,
+    reference: &'a str,
+    progress: &'a Sender<JobProgress>,
+    holders: HolderFinder,
+    report: DagCheck,
+}
+
+impl DagChecker<'_> {
+    /// Merges the linked and the listed chunks in key order and checks them batch by batch.
+    async fn check_all(
+        &mut self,
+        mut sorted: SortedChunks,
+        listings: &[(ChunkListing, u64)],
+        job: &FetchJob,
+    ) -> Result<()> {
+        let mut listed: Vec<ListingCursor<'_>> =
+            listings.iter().map(|(listing, chunks)| ListingCursor::new(listing, *chunks, job)).collect();
+        let (mut linked, mut ended) = (VecDeque::new(), false);
+        loop {
+            if linked.len() < BATCH && !ended {
+                let (rest, batch) = self
+                    .inspect
+                    .blocking
+                    .run(move || {
+                        let batch = sorted.take(BATCH);
+                        (sorted, batch)
+                    })
+                    .await?;
+                sorted = rest;
+                let batch = batch.map_err(|why| ReadError::scratch(&self.inspect.scratch, &why))?;
+                ended = batch.len() < BATCH;
+                linked.extend(batch.into_iter().map(|entry| (entry.key(), entry)));
+            }
+            for listing in &mut listed {
+                listing.fill(BATCH).await.map_err(|why| self.read_error(&why))?;
+            }
+            let last = linked.back().filter(|_| !ended).map(|(key, _): &(Key, ChunkRef)| *key);
+            let horizon = listed.iter().filter_map(ListingCursor::horizon).chain(last).min();
+            let count = linked.partition_point(|(key, _)| horizon.is_none_or(|horizon| *key <= horizon));
+            let linked: BTreeMap<Key, ChunkRef> = linked.drain(..count).collect();
+            let lists = listed.iter_mut().map(|listing| listing.take(horizon.as_ref()).into_iter().collect()).collect();
+            self.check_batch(linked, lists).await?;
+            // No horizon means that all inputs are exhausted.
+            if horizon.is_none() {
+                break;
+            }
+        }
+        for listing in &mut listed {
+            let own = listing.manifest_chunks().await.map_err(|why| self.read_error(&why))?;
+            for part in own.chunks(BATCH) {
+                let hashes: Vec<Multihash> = part.iter().map(|entry| entry.cid.hash).collect();
+                self.count_copies(&hashes).await?;
+            }
+            if let Some(diff) = &mut self.report.listing {
+                diff.unreadable |= listing.is_unreadable();
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares the linked chunks with each listing over one key range, and counts the copies of their union.
+    async fn check_batch(
+        &mut self,
+        linked: BTreeMap<Key, ChunkRef>,
+        lists: Vec<BTreeMap<Key, ChunkRef>>,
+    ) -> Result<()> {
+        let mut union = linked.clone();
+        for list in lists {
+            if let Some(diff) = &mut self.report.listing {
+                diff.unlisted += linked.keys().filter(|key| !list.contains_key(key)).count() as u64;
+                diff.surplus += list.keys().filter(|key| !linked.contains_key(key)).count() as u64;
+            }
+            for (key, entry) in list {
+                let known = union.entry(key).or_insert(entry);
+                // The length of an unavailable node is known only from a listing.
+                known.length = known.length.max(entry.length);
+            }
+        }
+        let bytes = linked.keys().filter_map(|key| union.get(key)).map(|entry| u64::from(entry.length)).sum::<u64>();
+        self.report.chunks += linked.len() as u64;
+        self.report.bytes += bytes;
+        let hashes: Vec<Multihash> = union.values().map(|entry| entry.cid.hash).collect();
+        for part in hashes.chunks(BATCH) {
+            self.count_copies(part).await?;
+        }
+        self.progress.send_modify(|now| now.bytes += bytes);
+        Ok(())
+    }
+
+    /// Counts the copies of these chunks, verifying the local copies.
+    async fn count_copies(&mut self, hashes: &[Multihash]) -> Result<()> {
+        let store = &self.inspect.store;
+        let read = stream::iter(hashes.to_vec()).map(async |hash| {
+            let held = store.verify(&hash).await?.is_some();
+            let damaged = !held && store.is_damaged(&hash)?;
+            Ok::<_, StoreError>((held, damaged))
+        });
+        let own: Vec<_> = read.buffered(VERIFY_CONCURRENCY).collect().await;
+        let own = own.into_iter().collect::<std::result::Result<Vec<_>, _>>();
+        let own = own.map_err(|why| self.read_error(&why.into()))?;
+        let found = self.holders.find(hashes, self.report.wanted).await;
+        let (local, report) = (self.inspect.network.local(), &mut self.report);
+        for ((hash, (held, damaged)), peers) in hashes.iter().zip(own).zip(found) {
+            if damaged {
+                report.damaged += 1;
+                if report.damaged_hashes.len() < MAX_DAMAGED_HASHES {
+                    report.damaged_hashes.push(*hash);
+                }
+            }
+            let holders = peers.into_iter().chain(held.then_some(local));
+            let mut copies = 0;
+            for peer in holders {
+                *report.holders.entry(peer).or_default() += 1;
+                copies += 1;
+            }
+            match copies {
+                0 => report.missing += 1,
+                some if some < usize::from(report.wanted) => report.under_replicated += 1,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn read_error(&self, why: &FetchError) -> ReadError {
+        fetch_error(self.reference, why)
+    }
+}
+
+/// Visits `root` and each descendant at least once, with its length if known. Raw leaves are not fetched. Returns
+/// `false` if a node is unavailable; that node is visited, but its children are not.
+async fn walk<S: ChunkSource>(
+    source: &S,
+    root: Cid,
+    reference: &str,
+    mut visit: impl FnMut(Cid, u64) -> Result<()>,
+) -> Result<bool> {
+    let mut visit = |cid, bytes| visit(source.stored_cid(cid), bytes);
+    let (mut level, mut complete) = (BTreeSet::from([root]), true);
+    for _ in 0..MAX_LEVELS {
+        if level.is_empty() {
+            return Ok(complete);
+        }
+        let mut next = BTreeSet::new();
+        let mut nodes = stream::iter(std::mem::take(&mut level))
+            .map(async |cid| (source.chunk(cid, NODE_BYTES).await, cid))
+            .buffer_unordered(FETCH_CONCURRENCY);
+        while let Some((got, cid)) = nodes.next().await {
+            let chunk = match got {
+                Ok((chunk, _)) => chunk,
+                Err(FetchError::NotFound { .. }) => {
+                    complete = false;
+                    visit(cid, 0)?;
+                    continue;
+                }
+                Err(why) => return Err(fetch_error(reference, &why)),
+            };
+            visit(cid, chunk.len() as u64)?;
+            for (cid, bytes) in child_links(&chunk, reference)? {
+                if cid.codec == Codec::Raw {
+                    visit(cid, bytes)?;
+                } else {
+                    next.insert(cid);
+                }
+            }
+            if next.len() > MAX_LEVEL_WIDTH {
+                return Err(ReadError::TooWide { reference: reference.to_owned(), most: MAX_LEVEL_WIDTH });
+            }
+        }
+        level = next;
+    }
+    Err(ReadError::TooDeep { reference: reference.to_owned(), most: MAX_LEVELS })
+}
+
+/// Returns a node's links with their stated sizes, which for raw leaves are the chunk lengths.
+fn child_links(chunk: &Chunk, reference: &str) -> Result<Vec<(Cid, u64)>> {
+    if let DagNode::File { parts, .. } = decode(chunk).map_err(|why| dag_error(reference, why))? {
+        return Ok(parts.iter().map(|part| (part.cid, part.size)).collect());
+    }
+    let links = links(chunk).map_err(|why| dag_error(reference, why))?;
+    Ok(links.into_iter().map(|link| (link.cid, link.tsize)).collect())
+}

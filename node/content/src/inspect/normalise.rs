@@ -1,0 +1,189 @@
+//! Normalises pasted and typed references: quotes, gateway URLs and other Unicode forms.
+//!
+//! Every command parses its reference with [`Inspect::parse`]. An exact match with a published name takes precedence.
+
+use std::borrow::Cow;
+
+use jiff::civil::Date;
+use p2p_node_cluster::names::catalogue::local_date;
+use p2p_node_util::plain_text;
+use p2p_protocol::{Cid, PeerId, catalogue::Publication};
+use percent_encoding::percent_decode_str;
+
+use super::{
+    Inspect, ReadError, Result,
+    resolve::{ContentPath, ContentPathBase, find_by_name, split_key, split_version},
+};
+
+const LATEST: &str = "@latest";
+
+impl Inspect {
+    /// Parses a reference and replaces its name with the published spelling, and a date with its version.
+    ///
+    /// # Errors
+    /// As [`parse_labelled`](Self::parse_labelled). Also fails if no version is as old as the date.
+    pub(super) fn parse(&self, reference: &str) -> Result<ContentPath> {
+        let mut parsed = self.parse_labelled(&self.normalise(reference))?;
+        if let ContentPathBase::Name { peer, text } = &mut parsed.base
+            && let Some(spelling) = self.published_spelling(*peer, text)
+        {
+            *text = spelling;
+        } else if let ContentPathBase::Name { peer, text } = &mut parsed.base
+            && let Some(version) = self.version_of_date(*peer, text)?
+        {
+            (*peer, *text) =
+                (Some(version.publisher), format!("{}@{}", version.name.unwrap_or_default(), version.version));
+        }
+        Ok(parsed)
+    }
+
+    /// Returns the last kept version up to the end of the day in `NAME@2026-05-03`, or `None` for any other text.
+    fn version_of_date(&self, peer: Option<PeerId>, text: &str) -> Result<Option<Publication>> {
+        let Some((name, date)) = split_date(text) else { return Ok(None) };
+        let Some(name) = self.published_spelling(peer, name) else { return Ok(None) };
+        let (current, shared) = (find_by_name(peer, &name, self)?, self.catalogue.named(&name));
+        let Some(line) = shared.timeline_of(&current) else { return Ok(None) };
+        let mut kept = [line.versions(), &self.catalogue.snapshots(line)].concat();
+        kept.retain(|version| version.is_content() && peer.is_none_or(|peer| version.publisher == peer));
+        let day = |version: &Publication| local_date(version.time_milliseconds);
+        let first = kept.iter().map(day).min().unwrap_or(date);
+        let found = kept.into_iter().filter(|version| day(version) <= date);
+        let found = found.max_by_key(|version| (day(version), !version.lineage.yields, version.version));
+        found.map(Some).ok_or(ReadError::BeforeFirstVersion { name, date, first })
+    }
+
+    /// Strips quotes, whitespace and URL parts from a reference, unless it already resolves as written.
+    pub(super) fn normalise<'a>(&self, reference: &'a str) -> Cow<'a, str> {
+        let plain = strip_wrapping(reference);
+        let exists = |parsed: ContentPath| match parsed.base {
+            ContentPathBase::Root(_) => true,
+            ContentPathBase::Name { peer, text } => self.published_spelling(peer, &text).is_some(),
+        };
+        if plain == reference || self.parse_labelled(&split_key(reference).0).is_ok_and(exists) {
+            return Cow::Borrowed(reference);
+        }
+        Cow::Owned(plain)
+    }
+
+    /// Respells `NAME`, `NAME@VERSION` or `NAME@latest` as in the catalogue. Live names take precedence over removed
+    /// names.
+    pub(super) fn published_spelling(&self, peer: Option<PeerId>, text: &str) -> Option<String> {
+        let mut readings = vec![(text, "")];
+        readings.extend(split_version(text).map(|(name, _)| text.split_at(name.len())));
+        readings.extend(without_latest(text).map(|name| (name, "")));
+        let mut removed = None;
+        for (name, version) in readings {
+            for form in plain_text::unicode_forms(name) {
+                let mut entries = self.catalogue.current_with_name(&form);
+                entries.retain(|entry| peer.is_none_or(|peer| entry.publisher == peer));
+                if entries.iter().any(|entry| entry.is_content()) {
+                    return Some(form + version);
+                }
+                removed = removed.or((!entries.is_empty()).then(|| form + version));
+            }
+        }
+        removed
+    }
+}
+
+/// Splits `NAME@2026-05-03` into name and date.
+fn split_date(text: &str) -> Option<(&str, Date)> {
+    let (name, date) = text.rsplit_once('@').filter(|(_, date)| date.len() == "2026-05-03".len())?;
+    Some((name, date.parse().ok()?))
+}
+
+/// Returns the name in `NAME@latest`.
+pub(super) fn without_latest(text: &str) -> Option<&str> {
+    let (name, suffix) = text.split_at_checked(text.len().checked_sub(LATEST.len())?)?;
+    (!name.is_empty() && suffix.eq_ignore_ascii_case(LATEST)).then_some(name)
+}
+
+/// Returns whether a reference ends in `@latest`.
+pub(super) fn is_latest(reference: &str) -> bool {
+    without_latest(reference.trim_end_matches('/')).is_some()
+}
+
+/// Strips whitespace and quotes around a reference or its first component, and a URL's scheme and host.
+fn strip_wrapping(reference: &str) -> String {
+    let text = reference.trim_matches(is_wrapping);
+    let from_url = path_of_url(text);
+    let text = from_url.as_deref().unwrap_or(text);
+    let before_cid =
+        |prefix| strip_prefix_ignore_case(text, prefix).filter(|rest| as_cid(split_root(rest).0).is_some());
+    let text = strip_prefix_ignore_case(text, "ipfs://")
+        .or_else(|| ["/ipfs/", "ipfs/"].into_iter().find_map(before_cid))
+        .unwrap_or(text);
+    let (root, rest) = split_root(text);
+    match as_cid(root) {
+        Some(cid) => format!("{cid}{rest}"),
+        None if rest.starts_with('/') => format!("{}{rest}", root.trim_matches(is_wrapping)),
+        None => text.to_owned(),
+    }
+}
+
+fn is_wrapping(c: char) -> bool {
+    c.is_whitespace() || "\u{feff}\u{200b}\"'`<>‘’“”„«»".contains(c)
+}
+
+/// Strips `prefix`, ignoring ASCII case.
+fn strip_prefix_ignore_case<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    text.split_at_checked(prefix.len()).filter(|(start, _)| start.eq_ignore_ascii_case(prefix)).map(|(_, rest)| rest)
+}
+
+/// Splits a reference into its first component and the key or path that follows.
+fn split_root(text: &str) -> (&str, &str) {
+    text.split_at(text.find(['/', '#']).unwrap_or(text.len()))
+}
+
+/// Parses a CID, accepting upper case and the version suffix shown by `ls`. All versions of a CID have the same
+/// content.
+fn as_cid(text: &str) -> Option<Cid> {
+    let text = text.trim_matches(is_wrapping);
+    let text = split_version(text).map(|(cid, _)| cid).or_else(|| without_latest(text)).unwrap_or(text);
+    text.parse().or_else(|_| text.to_lowercase().parse()).ok()
+}
+
+/// Extracts `CID/path` from the URL of a path gateway or subdomain gateway.
+fn path_of_url(text: &str) -> Option<String> {
+    let scheme = strip_prefix_ignore_case(text, "https://").or_else(|| strip_prefix_ignore_case(text, "http://"));
+    let address = scheme.unwrap_or(text).split(['?', '#']).next()?;
+    let (host, path) = address.split_once('/').unwrap_or((address, ""));
+    let path = percent_decode_str(path).decode_utf8().ok()?;
+    let inside = match host.split_once(".ipfs.") {
+        Some((root, _)) => format!("{root}/{path}"),
+        None => strip_prefix_ignore_case(&path, "ipfs/").filter(|_| !host.is_empty())?.to_owned(),
+    };
+    // Browsers leave the scheme out of their address bar.
+    (scheme.is_some() || as_cid(split_root(&inside).0).is_some()).then_some(inside)
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_protocol::Codec;
+
+    use super::*;
+
+    #[test]
+    fn pasted_references_are_normalised() {
+        let cid = Cid::of(Codec::Raw, b"four").to_string();
+        for (pasted, plain) in [
+            (" CID\n", "CID"),
+            ("\u{feff}\"CID\"", "CID"),
+            ("\"CID\"/a", "CID/a"),
+            ("IPFS://CID/a", "CID/a"),
+            ("ipfs/CID/a", "CID/a"),
+            ("/IPFS/CID#Key", "CID#Key"),
+            ("CID@v1/a", "CID/a"),
+            (&cid.to_uppercase(), "CID"),
+            ("http://127.0.0.1:8080/ipfs/CID/a%20b?filename=x#top", "CID/a b"),
+            ("nas:8080/ipfs/CID/a", "CID/a"),
+            ("https://CID.ipfs.dweb.example/a", "CID/a"),
+            ("‘film’/a", "film/a"),
+            ("film/a b", "film/a b"),
+            ("ipfs/notes", "ipfs/notes"),
+            ("BAFTA #1", "BAFTA #1"),
+        ] {
+            assert_eq!(strip_wrapping(&pasted.replace("CID", &cid)), plain.replace("CID", &cid), "{pasted}");
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Selects the timelines and versions that a reference names, for removal, restoration and history.
+
+use std::collections::{BTreeSet, HashSet};
+
+use p2p_node_cluster::copies::repair::pins::load_pins;
+use p2p_protocol::{
+    PeerId,
+    catalogue::{Publication, SharedName, Timeline},
+};
+
+use super::{
+    Inspect, ReadError, Result,
+    normalise::is_latest,
+    resolve::{ContentPath, ContentPathBase, ambiguous, find_by_name, has_publisher, split_key, split_version},
+};
+
+/// What `restore` finds under a reference.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RestoreChoice {
+    /// The versions whose content comes back; never empty.
+    Versions(Vec<Publication>),
+    /// The content with this name or label was not removed.
+    NotRemoved(String),
+}
+
+impl Inspect {
+    /// Returns the version that a reference to a name reads from, and the path inside it.
+    ///
+    /// # Errors
+    /// Fails if the reference is malformed or starts with a CID, or if the name is unknown or ambiguous.
+    pub fn find_version(&self, reference: &str) -> Result<(Publication, Vec<String>)> {
+        match self.parse(reference)? {
+            ContentPath { base: ContentPathBase::Name { peer, text }, path } => {
+                Ok((find_by_name(peer, &text, self)?, path))
+            }
+            ContentPath { base: ContentPathBase::Root(_), .. } => Err(ReadError::FreshRoot(reference.to_owned())),
+        }
+    }
+
+    /// Returns the heads that a reference passes over because it names neither a machine nor a version.
+    pub fn others(&self, reference: &str) -> Vec<Publication> {
+        let Ok(ContentPathBase::Name { peer: None, text }) =
+            self.parse(&split_key(reference).0).map(|parsed| parsed.base)
+        else {
+            return Vec::new();
+        };
+        self.catalogue.named(&text).offered().into_iter().flat_map(Timeline::others).cloned().collect()
+    }
+
+    /// Returns the current version of each timeline to remove, at least one. If this node has a part in some that
+    /// match, the others are left alone. `from_trash` lets a timeline in the trash match if no other does.
+    ///
+    /// # Errors
+    /// Fails if the reference is malformed or ambiguous, has a path or version, or matches nothing that this node may
+    /// remove.
+    pub fn entries_to_remove(&self, reference: &str, from_trash: bool) -> Result<Vec<Publication>> {
+        let base = self.parse_without_path(reference)?;
+        let names = self.find(&base);
+        let found = timelines(&names, &base);
+        // `NAME@latest` parses as the plain name, but must not remove all of its versions.
+        let only_latest = |text: &str| is_latest(&self.normalise(reference)) && !is_latest(text);
+        if matches!(&base, ContentPathBase::Name { text, .. } if only_latest(text) || found.is_empty() && split_version(text).is_some())
+        {
+            return Err(ReadError::RemoveOneVersion(reference.to_owned()));
+        }
+        let (active, mut trashed): (Vec<_>, Vec<_>) = found.into_iter().partition(|line| line.is_active());
+        // A pin outlasts the trash.
+        let pins = if from_trash { load_pins(&self.store).unwrap_or_default() } else { Vec::new() };
+        let is_pinned = |line: &Timeline| {
+            pins.iter().any(|pin| {
+                pin.name().is_some() && pin.pinned().name == line.current().name && line.includes(pin.pinned())
+            })
+        };
+        trashed.retain(|line| line.is_in_trash() || is_pinned(line));
+        let local = self.network.local();
+        let is_own = |line: &Timeline| base.peer().is_none() && line.newest_by(&local).is_some();
+        // A repeated command must not move on from this machine's own to another's of the same name.
+        let is_repeated = !active.iter().any(|line| is_own(line))
+            && trashed.iter().any(|line| is_own(line) && !goes_on(&names, line));
+        let mut lines = match is_repeated || active.is_empty() && !trashed.is_empty() {
+            true if from_trash => trashed,
+            true => return Err(ReadError::InTrash(reference.to_owned())),
+            false => self.changeable(reference, &base, active)?,
+        };
+        prefer(&mut lines, is_own);
+        match &base {
+            ContentPathBase::Root(root) => {
+                let all =
+                    lines.iter().flat_map(|line| line.versions()).filter(|old| old.root == *root && old.is_content());
+                let earlier = all.map(|old| format!("version {} of {}", old.version, shown(old))).collect();
+                lines.retain(|line| line.current().root == *root);
+                if lines.is_empty() {
+                    return Err(ReadError::OnlyEarlier { reference: reference.to_owned(), earlier });
+                }
+            }
+            ContentPathBase::Name { peer, text } => {
+                prefer(&mut lines, |line| names[0].timeline_by(&peer.unwrap_or(local)) == Some(line));
+                if lines.iter().any(|line| line.is_active() && line.current().root != lines[0].current().root) {
+                    return Err(ambiguous(text, &currents(&lines), false, self));
+                }
+            }
+        }
+        Ok(currents(&lines))
+    }
+
+    /// Returns what to restore: the last removal of a name, all removals of a root, or the given version.
+    ///
+    /// # Errors
+    /// Fails if the reference is malformed or ambiguous, has a path, or matches nothing that this node may restore.
+    pub fn entries_to_restore(&self, reference: &str) -> Result<RestoreChoice> {
+        let base = self.parse_without_path(reference)?;
+        let names = self.find(&base);
+        let found = timelines(&names, &base);
+        if let (ContentPathBase::Name { peer, text }, true) = (&base, found.is_empty())
+            && let Some((name, version)) = split_version(text)
+        {
+            return Ok(RestoreChoice::Versions(vec![self.version_to_restore(reference, *peer, name, version)?]));
+        }
+        let (mut lines, local) = (self.changeable(reference, &base, found)?, self.network.local());
+        let is_own = |line: &Timeline| line.by(local).next().is_some();
+        prefer(&mut lines, |line| !goes_on(&names, line) && (line.is_in_trash() || is_own(line)));
+        prefer(&mut lines, Timeline::is_in_trash);
+        prefer(&mut lines, Timeline::is_active);
+        prefer(&mut lines, is_own);
+        let (first, name) = (lines[0], shown(lines[0].current()).to_owned());
+        if first.is_active() {
+            return Ok(RestoreChoice::NotRemoved(name));
+        }
+        if goes_on(&names, first) {
+            return Err(ReadError::AddedAgain { name, version: first.current().version });
+        }
+        match base {
+            ContentPathBase::Root(root) => prefer(&mut lines, |line| line.current().root == root),
+            ContentPathBase::Name { .. } => lines.truncate(1),
+        }
+        Ok(RestoreChoice::Versions(currents(&lines)))
+    }
+
+    fn version_to_restore(
+        &self,
+        reference: &str,
+        peer: Option<PeerId>,
+        name: &str,
+        version: u64,
+    ) -> Result<Publication> {
+        let base = ContentPathBase::Name { peer, text: name.to_owned() };
+        let names = self.find(&base);
+        let lines = self.changeable(reference, &base, timelines(&names, &base))?;
+        // A mark stands for the content that it put into the trash.
+        let kept =
+            lines.iter().flat_map(|line| line.versions().iter().filter(|old| old.is_content() || line.is_in_trash()));
+        let snapshots: Vec<_> = lines.iter().flat_map(|line| self.catalogue.snapshots(line)).collect();
+        let kept: Vec<_> = kept.chain(&snapshots).filter(|old| peer.is_none_or(|peer| old.publisher == peer)).collect();
+        let mut found: Vec<_> = kept.iter().copied().filter(|old| old.version == version).collect();
+        if lines.len() > 1 {
+            prefer(&mut found, |old| old.publisher == self.network.local());
+        }
+        match found[..] {
+            [] => {
+                let kept: BTreeSet<u64> = kept.iter().map(|old| old.version).collect();
+                Err(ReadError::NoVersion { name: name.to_owned(), version, kept: kept.into_iter().collect() })
+            }
+            [first, ..] if found.iter().all(|other| other.root == first.root) => Ok(first.clone()),
+            _ => Err(ambiguous(name, &found.into_iter().cloned().collect::<Vec<_>>(), true, self)),
+        }
+    }
+
+    /// Returns the versions of the timeline with this name or CID, newest first, including marks and removals. Its
+    /// snapshots follow.
+    ///
+    /// # Errors
+    /// Fails if the reference is malformed, has a path or version, matches nothing, or matches several timelines.
+    pub fn history(&self, reference: &str) -> Result<Vec<Publication>> {
+        let base = self.parse_without_path(reference)?;
+        let names = self.find(&base);
+        let mut lines = timelines(&names, &base);
+        if let (ContentPathBase::Name { peer, text }, true) = (&base, lines.is_empty())
+            && let Some((name, _)) = split_version(text)
+            && self.catalogue.named(name).timelines().iter().any(|line| has_publisher(line, *peer))
+        {
+            let name =
+                peer.map_or_else(|| name.to_owned(), |peer| format!("{}/{name}", self.machine_in_reference(&peer)));
+            return Err(ReadError::HistoryOfOneVersion { reference: reference.to_owned(), name });
+        }
+        prefer(&mut lines, Timeline::is_active);
+        prefer(&mut lines, Timeline::is_in_trash);
+        match &base {
+            ContentPathBase::Root(_) => prefer(&mut lines, |line| has_publisher(line, Some(self.network.local()))),
+            ContentPathBase::Name { peer: Some(peer), .. } => {
+                prefer(&mut lines, |line| names[0].timeline_by(peer) == Some(line))
+            }
+            ContentPathBase::Name { peer: None, text } => {
+                let offered = names[0].offered();
+                prefer(&mut lines, |line| offered.contains(&line));
+                if offered.len() > 1
+                    || lines.iter().any(|line| line.current().publisher != lines[0].current().publisher)
+                {
+                    return Err(ambiguous(text, &currents(&lines), false, self));
+                }
+            }
+        }
+        lines
+            .first()
+            .map(|line| [line.versions(), &self.catalogue.snapshots(line)].concat())
+            .ok_or_else(|| self.not_found(reference, &base))
+    }
+
+    /// Parses a reference that must not have a path.
+    fn parse_without_path(&self, reference: &str) -> Result<ContentPathBase> {
+        let ContentPath { base, path } = self.parse(self.machine_reading(reference).as_deref().unwrap_or(reference))?;
+        if path.is_empty() { Ok(base) } else { Err(ReadError::PathNotAllowed(reference.to_owned())) }
+    }
+
+    /// Returns the name, or everything that has a version with the root.
+    fn find(&self, base: &ContentPathBase) -> Vec<SharedName> {
+        match base {
+            ContentPathBase::Name { text, .. } => vec![self.catalogue.named(text)],
+            ContentPathBase::Root(root) => {
+                let mut seen = HashSet::new();
+                let versions = self.catalogue.all_with_root(root).into_iter();
+                let subjects = versions.filter(|of| of.lineage.snapshot_of.is_none()).map(|version| version.subject());
+                subjects
+                    .filter(|subject| seen.insert(subject.clone()))
+                    .map(|subject| self.catalogue.shared(&subject))
+                    .collect()
+            }
+        }
+    }
+
+    /// Returns those of `lines` that this node may change, and fails if there are none.
+    fn changeable<'a>(
+        &self,
+        reference: &str,
+        base: &ContentPathBase,
+        lines: Vec<&'a Timeline>,
+    ) -> Result<Vec<&'a Timeline>> {
+        let may_change =
+            |line: &&Timeline| self.catalogue.shares_names() || line.current().publisher == self.network.local();
+        let (own, foreign): (Vec<_>, Vec<_>) = lines.into_iter().partition(may_change);
+        let publishers: BTreeSet<PeerId> = foreign.iter().map(|line| line.current().publisher).collect();
+        match (own.is_empty(), publishers.is_empty()) {
+            (false, _) => Ok(own),
+            (true, true) => Err(self.not_found(reference, base)),
+            (true, false) => Err(ReadError::OtherPublisher {
+                reference: reference.to_owned(),
+                publishers: publishers.iter().map(|peer| self.locate.display_name(peer)).collect(),
+            }),
+        }
+    }
+
+    fn not_found(&self, reference: &str, base: &ContentPathBase) -> ReadError {
+        let why = match base {
+            ContentPathBase::Root(root) => ReadError::UnknownRoot(*root),
+            ContentPathBase::Name { .. } => ReadError::UnknownName(reference.to_owned()),
+        };
+        self.explain_not_found(reference, why)
+    }
+}
+
+impl ContentPathBase {
+    fn peer(&self) -> Option<PeerId> {
+        if let Self::Name { peer, .. } = self { *peer } else { None }
+    }
+}
+
+/// Returns the timelines in `names` that `base` can mean, including removed ones.
+fn timelines<'a>(names: &'a [SharedName], base: &ContentPathBase) -> Vec<&'a Timeline> {
+    let matches = |line: &&Timeline| match base {
+        ContentPathBase::Root(root) => line.versions().iter().any(|version| version.root == *root),
+        ContentPathBase::Name { peer, .. } => has_publisher(line, *peer),
+    };
+    names.iter().flat_map(SharedName::timelines).filter(matches).collect()
+}
+
+/// Returns whether `line`, one of the timelines in `names`, is active or was added anew.
+fn goes_on(names: &[SharedName], line: &Timeline) -> bool {
+    names.iter().any(|name| name.timelines().contains(line) && name.successor_of(line.current()).is_some())
+}
+
+/// Keeps the `preferred` items, if there are any.
+fn prefer<T>(items: &mut Vec<&T>, preferred: impl Fn(&T) -> bool) {
+    if items.iter().any(|item| preferred(item)) {
+        items.retain(|item| preferred(item));
+    }
+}
+
+fn currents(lines: &[&Timeline]) -> Vec<Publication> {
+    lines.iter().map(|line| line.current().clone()).collect()
+}
+
+fn shown(version: &Publication) -> &str {
+    version.name.as_deref().unwrap_or(&version.label)
+}

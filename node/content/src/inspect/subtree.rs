@@ -1,0 +1,51 @@
+//! Looks up subtrees of an existing DAG for reuse in a new DAG.
+
+use p2p_node_cluster::copies::fetch::ChunkSource as _;
+use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink, seal::OVERHEAD_BYTES};
+
+use super::{Inspect, ReadError, Result, kind, level_walk::measure_dag};
+use crate::distinct_chunks::DistinctChunks;
+
+impl Inspect {
+    /// Returns the link and kind of the directory entry at `reference`, or `None` if there is no such path.
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if a chunk along the path is unavailable.
+    pub async fn link(&self, reference: &str) -> Result<Option<(DagLink, ContentKind)>> {
+        let found = match self.resolve(reference).await {
+            Ok(found) => found,
+            Err(ReadError::NoEntry { .. } | ReadError::InFile { .. } | ReadError::ThroughLink { .. }) => {
+                return Ok(None);
+            }
+            Err(why) => return Err(why),
+        };
+        let (Some(cid), Some(tsize)) = (found.roots.last(), found.entry_tsize) else { return Ok(None) };
+        let (kind, size) = match found.node().file_size() {
+            Some(size) => (kind(found.node()), size),
+            None => measure_dag(&found.source, *cid, reference, |_, _| Ok(())).await?,
+        };
+        Ok(Some((DagLink { cid: *cid, size, tsize }, kind)))
+    }
+
+    /// Adds all chunks under `root`, a subtree of `reference`, to `distinct`. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if an inner node is unavailable.
+    pub async fn list_chunks(
+        &self,
+        reference: &str,
+        root: Cid,
+        mut distinct: DistinctChunks,
+    ) -> Result<DistinctChunks> {
+        let found = self.resolve(reference).await?;
+        // A stored encrypted chunk is longer than its plaintext.
+        let overhead = if found.source.decrypts() { OVERHEAD_BYTES as u64 } else { 0 };
+        let visit = |cid, bytes: u64| {
+            let bytes = u32::try_from(bytes.saturating_add(overhead)).unwrap_or(u32::MAX);
+            distinct.push(&cid, bytes).map_err(|why| ReadError::scratch(&self.scratch, &why))
+        };
+        measure_dag(&found.source, root, reference, visit).await?;
+        Ok(distinct)
+    }
+}

@@ -1,0 +1,12 @@
+//! Turns files, streams and archives into DAGs of stored chunks, and back. Nothing here makes a version.
+
+pub mod distinct_chunks;
+pub mod export;
+pub mod import;
+pub mod ingest;
+pub mod inspect;
+#[cfg(any(test, feature = "fixtures"))]
+pub mod memory_source;
+pub mod migrate;
+pub mod pin;
+pub mod scan_record;

@@ -1,0 +1,163 @@
+//! Selects the content to migrate to another network and checks that its chunks are local, because the old network's
+//! machines are unreachable afterwards.
+
+use std::collections::BTreeSet;
+
+use p2p_node_cluster::{
+    copies::repair::pins,
+    names::catalogue::migrate::{stored_displaced, stored_entries},
+};
+use p2p_node_store as store;
+use p2p_node_store::{Store, StoreError};
+use p2p_protocol::{
+    ChunkRef, PeerId,
+    catalogue::{EntryKey, Publication, format_1},
+    manifest::{ChunkListing, ManifestDiff, ManifestReader, ManifestRef, ManifestStep},
+    replication::KeyRangeSet,
+};
+use serde::{Deserialize, Serialize};
+
+use super::reference;
+
+/// Maximum number of incomplete versions reported by name.
+const MAX_EXAMPLES: usize = 10;
+
+/// The entries that a machine migrates to another network.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KeepContent {
+    /// Every entry in the old network's catalogue.
+    All,
+    /// Entries that this machine added or pinned.
+    Own,
+}
+
+/// Summary of the content migrated to another network.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct MigratedContent {
+    /// Number of names and unnamed roots, including those in the trash.
+    pub entries: u64,
+    /// Number of versions of these entries.
+    pub versions: u64,
+    /// Number of migrated entries that other machines had published.
+    pub adopted: u64,
+    /// Number of other machines' entries that are left behind.
+    pub left: u64,
+    /// Number of versions with chunks missing on this machine.
+    pub incomplete: u64,
+    /// References to the first ten incomplete versions.
+    pub incomplete_examples: Vec<String>,
+}
+
+/// Selects the entries to migrate.
+pub(super) struct EntryFilter {
+    local: PeerId,
+    /// Earlier identities of this machine, whose entries may exist on no peer.
+    former: BTreeSet<PeerId>,
+    keep: KeepContent,
+    /// Pinned entries, at most [`pins::MAX_PINS`].
+    pinned: BTreeSet<EntryKey>,
+}
+
+impl EntryFilter {
+    pub(super) fn new(store: &Store, network: &str, local: PeerId, keep: KeepContent) -> Result<Self, StoreError> {
+        let mut former = BTreeSet::new();
+        for displaced in stored_displaced(store, network) {
+            former.insert(displaced?.publication.publisher);
+        }
+        Ok(Self { local, former, keep, pinned: pins::load_pins(store)?.iter().map(|pin| pin.pinned().key()).collect() })
+    }
+
+    /// Returns whether to migrate the entry with this current version. Own removals are included, so they can still be
+    /// undone.
+    pub(super) fn includes(&self, current: &Publication) -> bool {
+        current.publisher == self.local
+            || self.former.contains(&current.publisher)
+            || (!current.removed && (self.keep == KeepContent::All || self.pinned.contains(&current.key())))
+    }
+}
+
+/// Counts the content that the node `local` would migrate out of `network`. Changes nothing.
+///
+/// # Errors
+/// Fails if the store fails.
+pub async fn survey(
+    store: &Store,
+    network: &str,
+    local: PeerId,
+    keep: KeepContent,
+) -> Result<MigratedContent, StoreError> {
+    let filter = EntryFilter::new(store, network, local, keep)?;
+    let mut content = MigratedContent::default();
+    for versions in stored_entries(store, network) {
+        let versions = versions?;
+        tokio::task::coop::consume_budget().await;
+        let Some(current) = versions.last().filter(|current| !current.removed) else { continue };
+        if !filter.includes(current) {
+            content.left += 1;
+            continue;
+        }
+        content.entries += 1;
+        content.adopted += u64::from(current.publisher != local && !filter.former.contains(&current.publisher));
+        for publication in versions.iter().filter(|publication| publication.is_content()) {
+            content.versions += 1;
+            if !is_complete(store, publication).await? {
+                content.incomplete += 1;
+                if content.incomplete_examples.len() < MAX_EXAMPLES {
+                    content.incomplete_examples.push(reference(publication));
+                }
+            }
+        }
+    }
+    if store.record(store::format_1::UNSTARTED)?.is_some() {
+        // The first start publishes these records in the new network. They are sorted by entry.
+        let mut last = None;
+        for record in store.each_record(store::format_1::PUBLICATIONS) {
+            let Some(old) = format_1::decode(&record?.1).filter(|old| old.publisher == local) else { continue };
+            content.versions += 1;
+            content.entries += u64::from(last != Some(old.key()));
+            last = Some(old.key());
+        }
+    }
+    Ok(content)
+}
+
+/// Returns whether the store has a publication's manifest and every chunk in it.
+async fn is_complete(store: &Store, publication: &Publication) -> Result<bool, StoreError> {
+    let manifest = match &publication.listing {
+        ChunkListing::Inline(entries) => return has_all(store, entries.iter().copied()),
+        ChunkListing::PrefixTree(root) => {
+            return has_prefix_tree(store, ManifestRef { root: *root, entries: publication.chunks }).await;
+        }
+        ChunkListing::Manifest(root) => ManifestRef { root: *root, entries: publication.chunks },
+    };
+    let Ok(mut reader) = ManifestReader::new(&manifest, p2p_protocol::Key([0; 32]), None) else { return Ok(false) };
+    loop {
+        let present = match reader.next_step() {
+            ManifestStep::Need(entry) => {
+                store.get(&entry.cid.hash).await?.is_some_and(|chunk| reader.supply(&chunk).is_ok())
+            }
+            ManifestStep::Entries(entries) => has_all(store, entries.into_iter().map(|(_, entry)| entry))?,
+            ManifestStep::Malformed(_) => false,
+            ManifestStep::Done => return Ok(true),
+        };
+        if !present {
+            return Ok(false);
+        }
+    }
+}
+
+async fn has_prefix_tree(store: &Store, manifest: ManifestRef) -> Result<bool, StoreError> {
+    let mut reader = ManifestDiff::new(None, Some(manifest), KeyRangeSet::all());
+    while let Some(wanted) = reader.wanted() {
+        let nodes = futures::future::try_join_all(wanted.iter().map(|node| store.get(&node.cid.hash))).await?;
+        if !has_all(store, reader.advance(nodes).into_iter().map(|change| change.chunk))? {
+            return Ok(false);
+        }
+    }
+    Ok(!reader.has_gaps() && !reader.is_malformed())
+}
+
+fn has_all(store: &Store, mut entries: impl Iterator<Item = ChunkRef>) -> Result<bool, StoreError> {
+    entries.try_fold(true, |all, entry| Ok(all && store.lookup(&entry.cid.hash)?.is_some()))
+}

@@ -1,0 +1,3 @@
+//! Folders on disk that are kept in the file system.
+
+pub mod sync;

@@ -1,0 +1,291 @@
+//! Keeps local folders in the store: one way, versioned, watched, and also after a restart.
+//!
+//! Each folder has a [`worker`]. Its [`changes`] come from the system's watches, and a periodic scan finds what those
+//! miss. A [`round`] walks the changed directories under a [`guide`], takes everything else from the previous version,
+//! and publishes the result through the tree service. [`standing`] relates the folder to the versions of its name.
+
+mod changes;
+mod guide;
+mod record;
+mod round;
+mod standing;
+mod worker;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
+
+use p2p_node_cluster::names::catalogue::PublishError;
+use p2p_node_content::ingest::{AddError, IngestService};
+use p2p_node_fs::tree::{EditedVersion, TreeError, TreeService};
+use p2p_node_store::StoreError;
+use p2p_node_util::{
+    io_reason::{SkippedEntry, reason},
+    lock,
+    progress::JobProgress,
+    worker::TaskGroup,
+};
+use p2p_protocol::catalogue::{Publication, WriterKind};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::JoinHandle,
+};
+
+pub use self::record::SyncOptions;
+use self::{
+    record::SyncRecord,
+    standing::{FolderStanding, NameDispute},
+    worker::{RoundRequest, SyncWorker, WorkerView},
+};
+
+/// Synced folders per machine. Each has a watcher, and Linux allows a user 128 by default.
+const MAX_FOLDERS: usize = 64;
+/// Commands that may wait for one folder. Further ones wait for a place.
+const MAX_REQUESTS: usize = 8;
+
+type Result<T, E = FolderSyncError> = std::result::Result<T, E>;
+
+/// Why a folder is not kept, or was not saved.
+#[derive(Clone, Debug, thiserror::Error)]
+#[allow(missing_docs)] // The messages document the variants.
+pub enum FolderSyncError {
+    #[error("cannot read {}: {why}", path.display())]
+    Unreadable { path: PathBuf, why: String },
+    #[error("{} is not a folder", .0.display())]
+    NotFolder(PathBuf),
+    #[error("{} is not synced", .0.display())]
+    Unknown(PathBuf),
+    #[error("{} is synced as {name} already", path.display())]
+    Taken { path: PathBuf, name: String },
+    #[error("one machine syncs at most {MAX_FOLDERS} folders")]
+    TooMany,
+    #[error("{0} is getting a new key, and files that are missing or unreadable now cannot be carried over")]
+    NewKey(String),
+    #[error("syncing was stopped")]
+    Stopped,
+    #[error(transparent)]
+    Tree(#[from] TreeError),
+}
+
+impl From<AddError> for FolderSyncError {
+    fn from(why: AddError) -> Self {
+        Self::Tree(why.into())
+    }
+}
+
+impl From<StoreError> for FolderSyncError {
+    fn from(why: StoreError) -> Self {
+        Self::Tree(why.into())
+    }
+}
+
+/// How a folder relates to the store.
+#[derive(Clone, Debug)]
+pub enum FolderCondition {
+    /// It is being compared for the first time in this run, or has changes that are about to be saved.
+    Saving,
+    /// The store has what it had at the last look.
+    InStep,
+    /// So many files vanished that they stay in the store until the user confirms.
+    DeletionsWait(u64),
+    /// It is saved, but its name gives this version, which did not come from it.
+    Apart(Box<Publication>),
+    /// Its name was removed, and nothing is saved.
+    Removed,
+    /// The last attempt to save it failed.
+    Failed(FolderSyncError),
+}
+
+/// A synced folder at one moment.
+#[derive(Clone, Debug)]
+pub struct SyncedFolder {
+    /// The canonical path.
+    pub path: PathBuf,
+    /// The name in the store.
+    pub name: String,
+    /// How it relates to the store.
+    pub condition: FolderCondition,
+    /// Since when, in Unix milliseconds.
+    pub since_milliseconds: u64,
+    /// The version that has its content.
+    pub version: Option<u64>,
+    /// What could not be read.
+    pub skipped: Arc<[SkippedEntry]>,
+    /// Why changes are found only by scanning, if they are.
+    pub unwatched: Option<String>,
+}
+
+/// What the user decides with a command.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum SyncDecision {
+    /// Nothing.
+    #[default]
+    Scan,
+    /// The answer to the folder's open question is yes.
+    Confirm,
+    /// The folder replaces whatever has its name.
+    Replace,
+}
+
+#[derive(Clone, Debug)]
+struct SyncDeps {
+    tree: TreeService,
+    ingest: IngestService,
+    /// Default number of copies.
+    replicas: u8,
+}
+
+#[derive(Debug)]
+struct RunningFolder {
+    requests: mpsc::Sender<RoundRequest>,
+    view: watch::Receiver<WorkerView>,
+    task: JoinHandle<Option<()>>,
+}
+
+/// Keeps folders in the store. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct SyncService {
+    deps: SyncDeps,
+    tasks: TaskGroup,
+    folders: Arc<Mutex<BTreeMap<PathBuf, RunningFolder>>>,
+}
+
+impl SyncService {
+    /// Resumes the folders of earlier runs.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn start(tree: TreeService, ingest: IngestService, replicas: u8, tasks: TaskGroup) -> Result<Self, StoreError> {
+        let records = SyncRecord::load_all(tree.deps().catalogue.ledger().store())?;
+        let service = Self { deps: SyncDeps { tree, ingest, replicas }, tasks, folders: Arc::default() };
+        lock(&service.folders).extend(records.into_iter().map(|record| (record.path(), service.spawn(record))));
+        Ok(service)
+    }
+
+    fn spawn(&self, record: SyncRecord) -> RunningFolder {
+        let (requests, receiver) = mpsc::channel(MAX_REQUESTS);
+        let (worker, view) = SyncWorker::new(self.deps.clone(), record);
+        RunningFolder { requests, view, task: self.tasks.task(worker.run(receiver)) }
+    }
+
+    /// Returns the name under which the folder at `path` is synced.
+    pub async fn name_of(&self, path: &Path) -> Option<String> {
+        let path = canonical(path).await;
+        lock(&self.folders).get(&path).map(|folder| folder.view.borrow().record.name.clone())
+    }
+
+    /// Keeps a folder under `name` from now on, and returns after a whole scan, with the new version if there is one.
+    /// For a folder that is kept already, the `options` that are set replace the earlier ones. The work goes on if the
+    /// caller is cancelled.
+    ///
+    /// # Errors
+    /// Fails if the path is no folder, the name is not this machine's to write, or the scan fails. A folder that was
+    /// never saved is then not kept.
+    pub async fn keep(
+        &self,
+        (path, name): (&Path, String),
+        options: SyncOptions,
+        decision: SyncDecision,
+        progress: watch::Sender<JobProgress>,
+    ) -> Result<(SyncedFolder, Option<EditedVersion>)> {
+        let path = canonical(path).await;
+        let (requests, view) = {
+            let mut folders = lock(&self.folders);
+            for (other, folder) in folders.iter() {
+                let taken = folder.view.borrow().record.name.clone();
+                if (*other == path) != (taken == name) {
+                    return Err(FolderSyncError::Taken { path: other.clone(), name: taken });
+                }
+            }
+            if folders.len() >= MAX_FOLDERS && !folders.contains_key(&path) {
+                return Err(FolderSyncError::TooMany);
+            }
+            let folder = folders.entry(path.clone()).or_insert_with(|| self.spawn(SyncRecord::new(&path, name)));
+            (folder.requests.clone(), folder.view.clone())
+        };
+        let service = self.clone();
+        let asking = self.tasks.task(async move {
+            let (reply, outcome) = oneshot::channel();
+            requests.send(RoundRequest { options, decision, progress, reply }).await.ok()?;
+            let outcome = outcome.await.ok()?;
+            if outcome.is_err() && view.borrow().record.base.is_none() {
+                let _unknown = service.forget(&path).await;
+            }
+            let folder = service.describe(&view.borrow().clone());
+            Some(outcome.map(|version| (folder, version)))
+        });
+        asking.await.ok().flatten().flatten().ok_or(FolderSyncError::Stopped)?
+    }
+
+    /// Stops keeping a folder. Its versions stay, and every machine may edit the name again. Returns its last state.
+    ///
+    /// # Errors
+    /// Fails if the folder is not synced, or if the store does.
+    pub async fn stop(&self, path: &Path) -> Result<SyncedFolder> {
+        let folder = self.forget(&canonical(path).await).await?;
+        let services = self.deps.tree.deps();
+        let (shared, local) = (services.catalogue.writable(&folder.name), services.locate.local());
+        let is_marked = |head: &&Publication| head.publisher == local && head.writer_kind() == Some(WriterKind::Sync);
+        if let Some(head) = shared.active().map(|line| line.current()).find(is_marked) {
+            match services.catalogue.release(head.clone()).await {
+                Ok(released) => _ = self.deps.tree.confirm(&released, released.replicas).await,
+                Err(PublishError::NotFound) => {}
+                Err(why) => return Err(TreeError::from(why).into()),
+            }
+        }
+        Ok(folder)
+    }
+
+    async fn forget(&self, path: &Path) -> Result<SyncedFolder> {
+        let folder = lock(&self.folders).remove(path).ok_or_else(|| FolderSyncError::Unknown(path.to_owned()))?;
+        // The worker must not write its record again.
+        folder.task.abort();
+        let _aborted = folder.task.await;
+        let view = folder.view.borrow().clone();
+        self.deps.tree.deps().catalogue.ledger().store().remove_record(view.record.key()).await?;
+        Ok(self.describe(&view))
+    }
+
+    /// Returns all synced folders, sorted by path.
+    pub fn list(&self) -> Vec<SyncedFolder> {
+        let views: Vec<_> = lock(&self.folders).values().map(|folder| folder.view.borrow().clone()).collect();
+        views.iter().map(|view| self.describe(view)).collect()
+    }
+
+    /// Adds what the catalogue says now to what the worker found last.
+    fn describe(&self, view: &WorkerView) -> SyncedFolder {
+        let WorkerView { record, condition, skipped, unwatched, .. } = view.clone();
+        let standing = FolderStanding::of(&self.deps.tree, &record, None);
+        let (condition, since_milliseconds) = match (standing.dispute, condition) {
+            (Some(NameDispute::Removed(time)), _) => (FolderCondition::Removed, time),
+            (Some(NameDispute::Apart(current)), FolderCondition::InStep) => {
+                let time = current.time_milliseconds;
+                (FolderCondition::Apart(current), time)
+            }
+            (_, condition) => (condition, view.since_milliseconds),
+        };
+        let (path, version) = (record.path(), record.version);
+        SyncedFolder { path, name: record.name, condition, since_milliseconds, version, skipped, unwatched }
+    }
+}
+
+/// Resolves symbolic links as far as the path exists, so that a folder can be named while its disk is away.
+async fn canonical(path: &Path) -> PathBuf {
+    for above in path.ancestors() {
+        if let (Ok(found), Ok(rest)) = (tokio::fs::canonicalize(above).await, path.strip_prefix(above)) {
+            return found.components().chain(rest.components()).collect();
+        }
+    }
+    path.to_owned()
+}
+
+/// Fails unless `path` is a directory.
+async fn check_folder(path: &Path) -> Result<()> {
+    match tokio::fs::metadata(path).await {
+        Ok(found) if found.is_dir() => Ok(()),
+        Ok(_) => Err(FolderSyncError::NotFolder(path.to_owned())),
+        Err(why) => Err(FolderSyncError::Unreadable { path: path.to_owned(), why: reason(&why) }),
+    }
+}

@@ -1,0 +1,153 @@
+//! Collects the paths of a folder that the system reports as changed.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
+
+use notify::{Config, ErrorKind, Event, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _};
+use p2p_node_fs::tree::TreePath;
+use tokio::{sync::Notify, time::Instant};
+
+use super::lock;
+
+/// Changed paths from which the whole folder is scanned instead.
+const MAX_PATHS: usize = 4096;
+
+/// Linux watches single directories, so excluded ones cost no watch. Other systems watch a whole tree at once.
+const WATCHES_TREES: bool = !cfg!(target_os = "linux");
+
+/// The parts of a folder that may have changed: some paths, with all that is below them.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct ChangedPaths(BTreeSet<TreePath>);
+
+impl ChangedPaths {
+    pub(super) fn everything() -> Self {
+        Self([Vec::new()].into())
+    }
+
+    pub(super) fn is_everything(&self) -> bool {
+        self.0.first().is_some_and(Vec::is_empty)
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.extend(other.0);
+    }
+
+    /// Returns whether a walk must visit `directory` to see all changes.
+    pub(super) fn touch(&self, directory: &[&str]) -> bool {
+        let directory: TreePath = directory.iter().map(|&name| name.to_owned()).collect();
+        (0..directory.len()).any(|end| self.0.contains(&directory[..end]))
+            || self.0.range(directory.clone()..).next().is_some_and(|path| path.starts_with(&directory))
+    }
+}
+
+impl Extend<TreePath> for ChangedPaths {
+    fn extend<T: IntoIterator<Item = TreePath>>(&mut self, paths: T) {
+        for path in paths {
+            if path.is_empty() || self.0.len() >= MAX_PATHS {
+                *self = Self::everything();
+            }
+            if self.is_everything() {
+                return;
+            }
+            self.0.insert(path);
+        }
+    }
+}
+
+/// The changes since the last round began.
+#[derive(Default, Debug)]
+pub(super) struct PendingChanges {
+    pub(super) paths: ChangedPaths,
+    /// When the first and the last were reported.
+    pub(super) times: Option<(Instant, Instant)>,
+}
+
+/// What the watcher's thread shares with the worker.
+#[derive(Default, Debug)]
+pub(super) struct ChangeInbox {
+    pub(super) pending: Mutex<PendingChanges>,
+    /// Notified by the first change after the pending ones were taken.
+    pub(super) arrived: Notify,
+}
+
+impl ChangeInbox {
+    pub(super) fn report(&self, paths: impl IntoIterator<Item = TreePath>) {
+        let (mut pending, now) = (lock(&self.pending), Instant::now());
+        pending.paths.extend(paths);
+        let first = pending.times.map(|(first, _)| first);
+        pending.times = Some((first.unwrap_or(now), now));
+        if first.is_none() {
+            self.arrived.notify_one();
+        }
+    }
+}
+
+/// The watches of one folder.
+#[derive(Debug)]
+pub(super) struct FolderWatcher {
+    root: PathBuf,
+    /// The watcher, or why there is none.
+    watcher: Mutex<Result<RecommendedWatcher, String>>,
+}
+
+impl FolderWatcher {
+    /// Creates a watcher that has no watches yet.
+    pub(super) fn new(root: &Path, inbox: Arc<ChangeInbox>) -> Self {
+        let top = root.to_owned();
+        let handler = move |event: notify::Result<Event>| match event {
+            Ok(event) if !event.need_rescan() => inbox.report(event.paths.iter().map(|path| changed_path(&top, path))),
+            _ => inbox.report([Vec::new()]),
+        };
+        // Without the mask, each scan would report its own reads.
+        let config = Config::default().with_event_kinds(EventKindMask::CORE).with_follow_symlinks(false);
+        let watcher =
+            RecommendedWatcher::new(handler, config).map_err(|why| format!("the system cannot watch it: {why}"));
+        Self { root: root.to_owned(), watcher: Mutex::new(watcher) }
+    }
+
+    /// Watches a directory that is about to be listed. If the system has no watch left, all are given back, because
+    /// other programs need them too. Blocks.
+    pub(super) fn watch(&self, directory: &[&str]) {
+        let mut watcher = lock(&self.watcher);
+        let Some(active) = watcher.as_mut().ok().filter(|_| !WATCHES_TREES || directory.is_empty()) else { return };
+        let path = directory.iter().fold(self.root.clone(), |path, name| path.join(name));
+        let mode = if WATCHES_TREES { RecursiveMode::Recursive } else { RecursiveMode::NonRecursive };
+        // Other errors concern one directory, which the scans still cover.
+        if active.watch(&path, mode).is_err_and(|why| matches!(why.kind, ErrorKind::MaxFilesWatch)) {
+            *watcher = Err("the system has too few watches (fs.inotify.max_user_watches)".to_owned());
+        }
+    }
+
+    /// Returns why the folder is not watched, if it is not.
+    pub(super) fn failure(&self) -> Option<String> {
+        lock(&self.watcher).as_ref().err().cloned()
+    }
+}
+
+/// Returns the part of the folder at `root` that a change of `path` concerns.
+pub(super) fn changed_path(root: &Path, path: &Path) -> TreePath {
+    let inside = path.strip_prefix(root).into_iter().flatten();
+    let mut path: TreePath = inside.map(|name| name.to_string_lossy().into_owned()).collect();
+    path.pop_if(|name| name == p2p_node_content::ingest::PATTERN_FILE);
+    path
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_walk_visits_what_is_above_and_below_a_change() {
+        let mut changed = ChangedPaths::default();
+        let paths = ["/top/a/b/file", "/top/c/.p2pignore"];
+        changed.extend(paths.map(|path| changed_path(Path::new("/top"), Path::new(path))));
+        let visited = ["a", "a/b", "a/b/file/new", "a/bb", "a/a", "b", "c", "c/d/e"]
+            .map(|directory| changed.touch(&directory.split('/').collect::<Vec<_>>()));
+        assert_eq!(visited, [true, true, true, false, false, false, true, true]);
+        changed.extend((0..MAX_PATHS).map(|number| vec![number.to_string()]));
+        assert!(changed.is_everything() && changed.touch(&["b"]));
+    }
+}

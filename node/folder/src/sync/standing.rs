@@ -1,0 +1,74 @@
+//! Relates a synced folder to the versions of its name.
+//!
+//! A folder never replaces a version that did not come from it, whether another machine made that, or `restore`, or
+//! this machine before it was restored from a backup. The folder is then saved beside that version, and yields to it.
+
+use p2p_node_fs::tree::TreeService;
+use p2p_protocol::catalogue::{BaseVersion, Publication, VersionParent, WriterKind};
+
+use super::record::SyncRecord;
+
+/// Why a name does not give what its folder has.
+#[derive(Debug)]
+pub(super) enum NameDispute {
+    /// It was removed at this time.
+    Removed(u64),
+    /// It gives this version.
+    Apart(Box<Publication>),
+}
+
+#[derive(Debug)]
+pub(super) struct FolderStanding {
+    /// What the next version continues.
+    pub(super) parent: VersionParent,
+    /// The live version that is nearest to the folder's last state.
+    pub(super) previous: Option<Publication>,
+    /// Whether that version is the folder's last state, apart from edits in place.
+    pub(super) is_exact: bool,
+    /// The heads of its timeline, the current one first.
+    pub(super) heads: Vec<Publication>,
+    pub(super) dispute: Option<NameDispute>,
+    /// The highest sequence number of this node's versions.
+    pub(super) sequence: u64,
+}
+
+impl FolderStanding {
+    /// `recalled` is the version that an `add`, a `get` or a round last left the folder in step with.
+    pub(super) fn of(tree: &TreeService, record: &SyncRecord, recalled: Option<BaseVersion>) -> Self {
+        let (catalogue, local) = (&tree.deps().catalogue, tree.deps().locate.local());
+        let (shared, saved) =
+            (catalogue.writable(&record.name), record.base.as_deref().and_then(BaseVersion::from_bytes));
+        let (is_started, base) = (saved.is_some(), recalled.or(saved));
+        let root = base.as_ref().map(|base| base.root);
+        let sequence_of = |version: &Publication| {
+            let mark =
+                version.lineage.writer.filter(|mark| mark.kind == WriterKind::Sync && version.publisher == local);
+            mark.map(|mark| mark.sequence)
+        };
+        let is_from_round = |version: &Publication| {
+            sequence_of(version).is_some_and(|of| [record.sequence, record.base_sequence].contains(&of))
+        };
+        let is_known = |version: &Publication| is_from_round(version) || Some(version.root) == root;
+
+        let mut parent = base.map(VersionParent::Folder).unwrap_or_default();
+        let nearest = shared.previous(&local, &parent);
+        let line = nearest.and_then(|version| shared.timeline_of(version));
+        let heads: Vec<_> = line.iter().flat_map(|line| line.heads()).cloned().collect();
+        if let VersionParent::Folder(base) = &mut parent
+            && is_started
+        {
+            heads.iter().filter(|head| head.publisher == local && !is_known(head)).for_each(|head| base.spare(head));
+        }
+        let previous = heads.iter().find(|head| is_from_round(head)).or(nearest).cloned();
+        let dispute = match heads.first().filter(|_| is_started) {
+            Some(current) if !is_known(current) => Some(NameDispute::Apart(Box::new(current.clone()))),
+            None if is_started => {
+                let removed = shared.timelines().iter().filter(|line| line.by(local).next().is_some());
+                removed.map(|line| line.current().time_milliseconds).max().map(NameDispute::Removed)
+            }
+            _ => None,
+        };
+        let sequence = shared.versions().filter_map(sequence_of).fold(record.sequence, u64::max);
+        Self { parent, is_exact: previous.as_ref().is_some_and(is_known), previous, heads, dispute, sequence }
+    }
+}

@@ -1,0 +1,226 @@
+//! Decides when a synced folder gets a round, and reports how that went.
+
+use std::{collections::HashMap, mem, sync::Arc, time::Duration};
+
+use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_content::inspect::ReadError;
+use p2p_node_fs::tree::{EditedVersion, TreeError, TreePath};
+use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::{Instant, sleep_until},
+};
+
+use super::{
+    FolderCondition, FolderSyncError, Result, SyncDecision, SyncDeps, SyncOptions,
+    changes::{ChangeInbox, ChangedPaths, FolderWatcher},
+    lock,
+    record::SyncRecord,
+    round::RoundPlan,
+};
+
+/// Time without a change before a round. It exceeds the 2 s within which a scan record distrusts a file's times.
+const QUIET: Duration = Duration::from_millis(2100);
+/// Age at which a change gets its round although others follow.
+const MAX_WAIT: Duration = Duration::from_secs(8);
+/// Least time between two versions, unless a command asks.
+const VERSION_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause between whole scans as a multiple of the last one's duration, and its least length: with watches, which
+/// leave a scan 0.5 % of a core, and without.
+const WATCHED_PAUSE: (u32, Duration) = (200, Duration::from_secs(300));
+const UNWATCHED_PAUSE: (u32, Duration) = (20, VERSION_INTERVAL);
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
+/// The longest pause after failures. It doubles from [`VERSION_INTERVAL`].
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
+
+/// A command's wish for a whole scan.
+#[derive(Debug)]
+pub(super) struct RoundRequest {
+    pub(super) options: SyncOptions,
+    pub(super) decision: SyncDecision,
+    pub(super) progress: watch::Sender<JobProgress>,
+    pub(super) reply: oneshot::Sender<Result<Option<EditedVersion>>>,
+}
+
+/// What a worker shows of itself.
+#[derive(Clone, Debug)]
+pub(super) struct WorkerView {
+    pub(super) record: SyncRecord,
+    pub(super) condition: FolderCondition,
+    pub(super) since_milliseconds: u64,
+    pub(super) skipped: Arc<[SkippedEntry]>,
+    pub(super) unwatched: Option<String>,
+}
+
+/// The task of one folder.
+#[derive(Debug)]
+pub(super) struct SyncWorker {
+    pub(super) deps: SyncDeps,
+    pub(super) record: SyncRecord,
+    pub(super) view: watch::Sender<WorkerView>,
+    pub(super) inbox: Arc<ChangeInbox>,
+    pub(super) watcher: Arc<FolderWatcher>,
+    /// What the next round looks at again: entries that were unreadable, or were put back.
+    pub(super) revisit: ChangedPaths,
+    /// The files that were being written, and since when.
+    pub(super) postponed: HashMap<TreePath, Instant>,
+    /// The numbers of files that the rounds of the last hour deleted.
+    pub(super) deleted: Vec<(Instant, u64)>,
+    /// The number of files that the last round missed.
+    pub(super) vanished: u64,
+    pub(super) skipped: Arc<[SkippedEntry]>,
+    /// Whether all files were read since the last success. Another reading would not help.
+    has_reread: bool,
+}
+
+impl SyncWorker {
+    pub(super) fn new(deps: SyncDeps, record: SyncRecord) -> (Self, watch::Receiver<WorkerView>) {
+        let (view, receiver) = watch::channel(WorkerView {
+            record: record.clone(),
+            condition: FolderCondition::Saving,
+            since_milliseconds: now_milliseconds(),
+            skipped: Arc::default(),
+            unwatched: None,
+        });
+        let inbox = Arc::<ChangeInbox>::default();
+        let worker = Self {
+            watcher: Arc::new(FolderWatcher::new(&record.path(), inbox.clone())),
+            deps,
+            record,
+            view,
+            inbox,
+            revisit: ChangedPaths::default(),
+            postponed: HashMap::new(),
+            deleted: Vec::new(),
+            vanished: 0,
+            skipped: Arc::default(),
+            has_reread: false,
+        };
+        (worker, receiver)
+    }
+
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<RoundRequest>) {
+        self.deps.tree.deps().inspect.wait_for_catalogue().await;
+        // A new folder has no options until its command arrives.
+        let is_resumed = self.record.sequence > 0;
+        let mut scan_at = Instant::now() + if is_resumed { Duration::ZERO } else { MAX_PAUSE };
+        let (mut not_before, mut retry_pause) = (Instant::now(), VERSION_INTERVAL);
+        loop {
+            let times = lock(&self.inbox.pending).times;
+            if times.is_some() && matches!(self.view.borrow().condition, FolderCondition::InStep) {
+                self.show(FolderCondition::Saving);
+            }
+            let quiet_at = times.map(|(first, last)| (first + MAX_WAIT).min(last + QUIET));
+            let due = quiet_at.map_or(scan_at, |at| at.min(scan_at)).max(not_before);
+            let request = tokio::select! {
+                biased;
+                Some(request) = requests.recv() => Some(request),
+                () = std::future::ready(()), if due <= Instant::now() => None,
+                () = self.inbox.arrived.notified() => continue,
+                () = sleep_until(due) => continue,
+            };
+
+            let began = Instant::now();
+            let mut changed = mem::take(&mut *lock(&self.inbox.pending)).paths;
+            changed.merge(mem::take(&mut self.revisit));
+            if request.is_some() || scan_at <= began {
+                changed = ChangedPaths::everything();
+            }
+            let is_whole = changed.is_everything();
+            let outcome = match request {
+                Some(request) => self.answer(request).await,
+                None => self.run_round(changed, None, watch::Sender::default()).await,
+            };
+            match outcome {
+                Ok(version) => {
+                    retry_pause = VERSION_INTERVAL;
+                    if let Some(EditedVersion { publication, .. }) = version {
+                        not_before = began + VERSION_INTERVAL;
+                        self.deps.tree.confirm(&publication, publication.replicas).await;
+                    }
+                    if is_whole {
+                        let is_watched = self.watcher.failure().is_none();
+                        let (factor, least) = if is_watched { WATCHED_PAUSE } else { UNWATCHED_PAUSE };
+                        scan_at = Instant::now() + (began.elapsed() * factor).clamp(least, MAX_PAUSE);
+                    }
+                }
+                Err(_) => {
+                    (scan_at, not_before) = (began, Instant::now() + retry_pause);
+                    retry_pause = (2 * retry_pause).min(MAX_RETRY_PAUSE);
+                }
+            }
+        }
+    }
+
+    async fn answer(&mut self, request: RoundRequest) -> Result<Option<EditedVersion>> {
+        let (RoundRequest { options, decision, progress, reply }, before) = (request, self.record.options.clone());
+        self.record.options.update(options);
+        if self.watcher.failure().is_some() {
+            self.watcher = Arc::new(FolderWatcher::new(&self.record.path(), self.inbox.clone()));
+        }
+        // From here on the folder is resumed after a restart, even if its first round takes days.
+        self.record.sequence = self.record.sequence.max(1);
+        let saved = self.record.save(self.deps.tree.deps().catalogue.ledger().store()).await;
+        let outcome = match saved {
+            Ok(()) => self.run_round(ChangedPaths::everything(), Some(decision), progress).await,
+            Err(why) => Err(why.into()),
+        };
+        if let Err(FolderSyncError::Tree(TreeError::Add(p2p_node_content::ingest::AddError::BadPattern { .. }))) =
+            outcome
+        {
+            self.record.options = before;
+        }
+        let _cancelled = reply.send(outcome.clone());
+        outcome
+    }
+
+    /// Runs a round, again with every file read if chunks turn out to be gone, and shows the result.
+    async fn run_round(
+        &mut self,
+        changed: ChangedPaths,
+        decision: Option<SyncDecision>,
+        progress: watch::Sender<JobProgress>,
+    ) -> Result<Option<EditedVersion>> {
+        let plan = RoundPlan { changed, decision, reread: false, progress };
+        let mut outcome = self.round(plan.clone()).await;
+        if let Err(FolderSyncError::Tree(TreeError::Changed(_))) = outcome {
+            outcome = self.round(plan.clone()).await;
+        }
+        if let Err(FolderSyncError::Tree(TreeError::Unavailable(_) | TreeError::Read(ReadError::Missing { .. }))) =
+            outcome
+            && (!mem::replace(&mut self.has_reread, true) || decision.is_some())
+        {
+            outcome = self.round(RoundPlan { reread: true, ..plan }).await;
+        }
+        self.has_reread &= outcome.is_err();
+        self.show(match &outcome {
+            Err(why) => FolderCondition::Failed(why.clone()),
+            Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.vanished),
+            Ok(_) if self.postponed.is_empty() => FolderCondition::InStep,
+            Ok(_) => FolderCondition::Saving,
+        });
+        outcome
+    }
+
+    /// Shows a condition, and logs it if it is new and needs the user.
+    fn show(&self, condition: FolderCondition) {
+        let (path, unwatched) = (self.record.path(), self.watcher.failure());
+        self.view.send_modify(|view| {
+            if mem::discriminant(&view.condition) != mem::discriminant(&condition) {
+                view.since_milliseconds = now_milliseconds();
+                match &condition {
+                    FolderCondition::InStep => view.since_milliseconds = self.record.time_milliseconds,
+                    FolderCondition::Failed(why) => tracing::warn!("{} is not being saved: {why}", path.display()),
+                    FolderCondition::DeletionsWait(files) => {
+                        tracing::warn!("{files} files vanished from {}. They stay in the store.", path.display());
+                    }
+                    _ => {}
+                }
+            }
+            if let Some(why) = unwatched.as_ref().filter(|_| view.unwatched.is_none()) {
+                tracing::warn!("Changes in {} are found by scanning, because {why}.", path.display());
+            }
+            (view.condition, view.skipped, view.unwatched) = (condition, self.skipped.clone(), unwatched);
+        });
+    }
+}

@@ -1,0 +1,39 @@
+//! `cat`: streams a file's bytes.
+
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use p2p_node_local::node::LocalNode;
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture};
+use crate::encoding::ContentPiece;
+
+/// `cat`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CatRequest {
+    /// Reference to the file.
+    pub reference: String,
+    /// Offset of the first byte.
+    pub offset: u64,
+    /// Number of bytes; `None` reads to the end.
+    pub length: Option<u64>,
+    /// Whether to ask a quorum for the newest version of the name.
+    #[serde(default)]
+    pub fresh: bool,
+}
+
+impl ApiCommand for CatRequest {
+    const PATH: &'static str = "cat";
+    const READ_ONLY: bool = true;
+    type Answer = ContentPiece;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ContentPiece> {
+        let Self { reference, offset, length, fresh } = self;
+        async move {
+            if fresh {
+                node.services().inspect.fresh_read(&reference).await?;
+            }
+            Ok(node.services().export.cat(&reference, offset, length).await?.map_ok(ContentPiece).err_into().boxed())
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,77 @@
+//! `find`: searches the names of files and folders.
+
+use futures::FutureExt as _;
+use p2p_node_fs::{search::TreeMatches, tree::TreeError};
+use p2p_node_local::{error::Error, node::LocalNode, report::FoundLine};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ApiCommand, CommandContext, ResponseFuture,
+    edit::short_reference,
+    item_stream,
+    ls::{display_name, entry_kind},
+};
+
+/// Matches returned if the request has no limit.
+pub const DEFAULT_MATCHES: u32 = 1000;
+/// The highest limit. Matches are sorted in memory, at about 500 bytes each.
+pub const MAX_MATCHES: u32 = 100_000;
+
+/// `find TEXT [REF]`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FindRequest {
+    /// The text that a name must contain, in any case and Unicode form.
+    pub text: String,
+    /// The folder to search. Without it, all current content is searched.
+    #[serde(default)]
+    pub reference: Option<String>,
+    /// Number of matches after which the search ends.
+    #[serde(default)]
+    pub limit: Option<u32>,
+}
+
+impl ApiCommand for FindRequest {
+    const PATH: &'static str = "find";
+    const READ_ONLY: bool = true;
+    type Answer = FoundLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<FoundLine> {
+        async move {
+            let services = node.services();
+            let text = self.text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}".contains(c));
+            if text.is_empty() || text.contains('/') {
+                return Err(Error::usage("The text to find must be a part of a file name, without a slash"));
+            }
+            let limit = self.limit.unwrap_or(DEFAULT_MATCHES).min(MAX_MATCHES) as usize;
+            if let Some(reference) = self.reference {
+                let folder = services.inspect.resolve(&reference).await?;
+                if !folder.node().is_directory() {
+                    return Err(TreeError::NotFolder(reference).into());
+                }
+                let root = reference.trim().trim_end_matches('/').to_owned();
+                return Ok(item_stream(lines(root.clone(), root, services.search.find_in(&folder, text, limit).await)));
+            }
+            services.catalogue.wait_for_first_catch_up().await;
+            let trees = services.search.find(text, limit).await?;
+            Ok(item_stream(trees.into_iter().flat_map(move |(version, matches)| {
+                lines(display_name(&version), short_reference(node.services(), &version), matches)
+            })))
+        }
+        .boxed()
+    }
+}
+
+/// Returns the lines of a tree that is `shown` to users and read through the reference `root`.
+fn lines(shown: String, root: String, TreeMatches { found, gaps }: TreeMatches) -> impl Iterator<Item = FoundLine> {
+    let found = found.into_iter().map(|(path, item)| (path, Some(item), None));
+    let gaps = gaps.into_iter().map(|(path, why)| (path, None, Some(why.to_string())));
+    found.chain(gaps).map(move |(path, item, skipped)| FoundLine {
+        name: path.rsplit_once('/').map_or(&*shown, |(_, name)| name).to_owned(),
+        reference: format!("{root}{path}"),
+        path: format!("{shown}{path}"),
+        cid: item.as_ref().map(|item| item.cid.to_string()),
+        kind: item.as_ref().map(|item| entry_kind(item.kind)),
+        size: item.map_or(0, |item| item.size),
+        skipped,
+    })
+}

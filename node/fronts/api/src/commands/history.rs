@@ -1,0 +1,52 @@
+//! `history`: lists the stored versions of a name.
+
+use futures::FutureExt as _;
+use p2p_node_cluster::copies::locate::LocateService;
+use p2p_node_local::{node::LocalNode, report::VersionLine};
+use p2p_protocol::catalogue::Publication;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    ls::{display_name, entry_kind, peer_label, rfc3339},
+    rm::find_after_catch_up,
+};
+
+/// `history NAME`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HistoryRequest {
+    /// Reference to the entry.
+    pub reference: String,
+}
+
+impl ApiCommand for HistoryRequest {
+    const PATH: &'static str = "history";
+    const READ_ONLY: bool = true;
+    type Answer = VersionLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<VersionLine> {
+        async move {
+            let services = node.services();
+            let versions =
+                find_after_catch_up(services, &self.reference, || services.inspect.history(&self.reference)).await?;
+            let locate = services.locate.clone();
+            Ok(item_stream(versions.into_iter().map(move |version| version_line(&version, &locate))))
+        }
+        .boxed()
+    }
+}
+
+fn version_line(version: &Publication, locate: &LocateService) -> VersionLine {
+    VersionLine {
+        name: display_name(version),
+        version: version.version,
+        cid: version.root.to_string(),
+        kind: entry_kind(version.kind),
+        size: version.size,
+        publisher: version.publisher.to_string(),
+        publisher_label: peer_label(locate, &version.publisher),
+        time: rfc3339(version.time_milliseconds),
+        removed: !version.is_content(),
+        snapshot: version.lineage.snapshot_of.is_some(),
+    }
+}

@@ -1,0 +1,125 @@
+//! `ls`: lists the catalogue or a directory.
+
+use futures::{FutureExt as _, StreamExt as _, future::ready};
+use p2p_node_cluster::copies::locate::LocateService;
+use p2p_node_content::inspect::DirectoryItem;
+use p2p_node_local::{
+    node::LocalNode,
+    report::{CatalogueLine, DirectoryLine, EntryKind, OtherVersion},
+};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{ContentKind, Publication},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    names::{other_version, others_of},
+};
+
+/// `ls`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LsRequest {}
+
+impl ApiCommand for LsRequest {
+    const PATH: &'static str = "ls";
+    const READ_ONLY: bool = true;
+    type Answer = CatalogueLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CatalogueLine> {
+        let lines = node.services().catalogue.list().map(move |entry| {
+            let (entry, services) = (entry?, node.services());
+            let others = services.catalogue.others(&entry).iter().map(|other| other_version(services, other)).collect();
+            Ok(CatalogueLine { others, ..catalogue_line(&entry, &services.locate) })
+        });
+        ready(Ok(lines.boxed())).boxed()
+    }
+}
+
+/// `ls REF`. A file is listed as a single line.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LsInsideRequest {
+    /// Reference to the content.
+    pub reference: String,
+    /// Whether to ask a quorum for the newest version of the name.
+    #[serde(default)]
+    pub fresh: bool,
+}
+
+impl ApiCommand for LsInsideRequest {
+    const PATH: &'static str = "ls-inside";
+    const READ_ONLY: bool = true;
+    type Answer = DirectoryLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DirectoryLine> {
+        async move {
+            if self.fresh {
+                node.services().inspect.fresh_read(&self.reference).await?;
+            }
+            let items = node.services().inspect.list_path(&self.reference).await?;
+            let others = others_of(node.services(), &self.reference);
+            Ok(item_stream(items.into_iter().map(move |item| directory_line(item, others.clone()))))
+        }
+        .boxed()
+    }
+}
+
+fn directory_line(line: DirectoryItem, others: Vec<OtherVersion>) -> DirectoryLine {
+    DirectoryLine { name: line.name, cid: line.cid.to_string(), kind: entry_kind(line.kind), size: line.size, others }
+}
+
+pub(super) fn catalogue_line(publication: &Publication, locate: &LocateService) -> CatalogueLine {
+    CatalogueLine {
+        name: display_name(publication),
+        cid: publication.root.to_string(),
+        kind: entry_kind(publication.kind),
+        size: publication.size,
+        publisher: publication.publisher.to_string(),
+        publisher_label: peer_label(locate, &publication.publisher),
+        version: publication.version,
+        updated: rfc3339(publication.time_milliseconds),
+        pinned: None,
+        others: Vec::new(),
+    }
+}
+
+/// Returns a peer's label, if known.
+pub(super) fn peer_label(locate: &LocateService, peer: &PeerId) -> Option<String> {
+    locate.label(peer).map(|label| label.to_string())
+}
+
+pub(super) fn entry_kind(kind: ContentKind) -> EntryKind {
+    match kind {
+        ContentKind::File => EntryKind::File,
+        ContentKind::Directory => EntryKind::Directory,
+        ContentKind::Symlink => EntryKind::Symlink,
+        ContentKind::Sealed => EntryKind::Encrypted,
+    }
+}
+
+pub(super) fn display_name(publication: &Publication) -> String {
+    publication.name.clone().unwrap_or_else(|| publication.label.clone())
+}
+
+/// Formats Unix milliseconds as RFC 3339 in UTC. An out-of-range time, which a publisher may claim, becomes the epoch.
+pub(super) fn rfc3339(milliseconds: u64) -> String {
+    let timestamp = i64::try_from(milliseconds).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    timestamp.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_string()
+}
+
+/// Formats the time `delay` from now as RFC 3339 in UTC, saturating at the year 9999.
+pub(super) fn rfc3339_in(delay: std::time::Duration) -> String {
+    format!("{:.0}", jiff::Timestamp::now().checked_add(delay).unwrap_or(jiff::Timestamp::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_rfc_3339_even_when_out_of_range() {
+        assert_eq!(rfc3339(1_000), "1970-01-01T00:00:01Z");
+        assert_eq!(rfc3339(u64::MAX), "1970-01-01T00:00:00Z");
+    }
+}

@@ -1,0 +1,82 @@
+//! Lists the network's machines with their state and space.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use jiff::Timestamp;
+use p2p_node_cluster::{copies::copy_check::CopyFindings, peers::peer_cache};
+use p2p_node_local::{
+    node::LocalNode,
+    report::{MachineReport, MachineState},
+};
+use p2p_protocol::{PeerId, replication::PeerFlags};
+use tokio::time::Instant;
+
+use crate::commands::ls::peer_label;
+
+/// Returns this machine, then the others by label.
+pub(super) fn list(node: &LocalNode, findings: Option<&CopyFindings>) -> Vec<MachineReport> {
+    let services = node.services();
+    let (local, membership, own) = (services.network.local(), node.membership(), services.transfer.own_greeting());
+    let table = services.network.peers().borrow().clone();
+    let mut storing: BTreeMap<_, _> =
+        services.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
+    if own.storing {
+        storing.insert(local, (true, PeerFlags { storing: true, full: own.full, draining: own.draining }));
+    }
+    // The status must be available on a failing disk too.
+    let cached = peer_cache::load(&services.store, node.network_id()).unwrap_or_default();
+    // Later sources are more exact.
+    let mut seen: BTreeMap<_, _> = cached.iter().map(|known| (known.peer, known.last_seen_ago)).collect();
+    seen.extend(table.peers.iter().filter(|(_, row)| row.connected).map(|(peer, _)| (*peer, Duration::ZERO)));
+    seen.extend(services.locate.last_seen());
+    seen.insert(local, Duration::ZERO);
+
+    let is_copying = |peer: PeerId| {
+        findings.is_some_and(|found| {
+            if peer == local { found.local.missing > 0 } else { found.complete.get(&peer) == Some(&Some(false)) }
+        })
+    };
+    // Repair needs a machine with space that does not hold everything already.
+    let has_space = storing.values().any(|(connected, flags)| *connected && !flags.full && !flags.draining);
+    let repairable = findings.filter(|found| {
+        let holders = found.local.repair_at.len() + usize::from(own.storing && !own.draining);
+        has_space && found.wanted.counts.first().is_some_and(|copies| holders > usize::from(*copies))
+    });
+    let now = Timestamp::now();
+    let report = |(peer, ago): (PeerId, Duration)| {
+        let state = match storing.get(&peer) {
+            _ if membership.is_excluded(&peer) => MachineState::Excluded,
+            Some((true, flags)) if flags.draining => MachineState::Draining,
+            Some((false, flags)) if flags.draining => MachineState::NotStoring,
+            Some((false, _)) => MachineState::Away,
+            Some(_) if findings.is_some_and(|found| found.local.distrusted.contains(&peer)) => MachineState::Unreliable,
+            Some((_, flags)) if flags.full => MachineState::Full,
+            Some(_) if is_copying(peer) => MachineState::Copying,
+            Some(_) => MachineState::Online,
+            None if cached.iter().any(|known| known.peer == peer && known.last_storing_ago.is_some()) => {
+                MachineState::Away
+            }
+            None => MachineState::NotStoring,
+        };
+        let connected = peer == local || table.peers.get(&peer).is_some_and(|row| row.connected);
+        let greeting = if peer == local { Some(own.clone()) } else { services.copy_check.greeting(&peer) };
+        let greeting = greeting.filter(|greeting| greeting.storing);
+        let repair_at = repairable.filter(|_| !connected).and_then(|found| found.local.repair_at.get(&peer));
+        let repair_in = repair_at.map(|at| Instant::from_std(*at).saturating_duration_since(Instant::now()));
+        MachineReport {
+            peer_id: peer.to_string(),
+            label: peer_label(&services.locate, &peer)
+                .or_else(|| cached.iter().find(|known| known.peer == peer)?.label.clone()),
+            this: peer == local,
+            state,
+            connected,
+            last_seen: format!("{:.0}", now.checked_sub(ago).unwrap_or_default()),
+            capacity: greeting.as_ref().map(|greeting| greeting.capacity_bytes),
+            free_bytes: greeting.as_ref().map(|greeting| greeting.free_bytes),
+            repair_at: repair_in.and_then(|wait| now.checked_add(wait).ok()).map(|at| format!("{at:.0}")),
+        }
+    };
+    let mut machines: Vec<_> = seen.into_iter().map(report).collect();
+    machines.sort_by_cached_key(|machine| (!machine.this, machine.name()));
+    machines
+}

@@ -1,0 +1,205 @@
+//! `sync`: starts, lists, confirms and stops the folders that are kept by themselves.
+
+use std::{future::ready, path::Path, time::Duration};
+
+use futures::FutureExt as _;
+use p2p_node_folder::sync::{FolderCondition, SyncDecision, SyncOptions, SyncedFolder};
+use p2p_node_local::{
+    error::{Error, Result},
+    node::{LocalNode, Services},
+    report::{AddOptions, SkippedFile, SyncLine, SyncState},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ApiCommand, CommandContext, ResponseFuture,
+    add::assess_copies,
+    edit::new_name,
+    item_stream,
+    ls::{rfc3339, rfc3339_in},
+    names::exact_reference,
+    publish, single_item,
+};
+use crate::wire::WirePath;
+
+/// `sync DIR`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncStartRequest {
+    /// Absolute path of the folder.
+    pub path: WirePath,
+    /// The name, if not the one that the folder has or its file name.
+    pub name: Option<String>,
+    /// How the folder is read and stored.
+    pub options: SyncOptions,
+    /// Whether the answer to the folder's open question is yes.
+    pub confirm: bool,
+    /// Whether the folder replaces whatever has its name.
+    pub replace: bool,
+}
+
+impl ApiCommand for SyncStartRequest {
+    const PATH: &'static str = "sync-start";
+    const USES_PATHS: bool = true;
+    type Answer = SyncLine;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
+        let Self { path: WirePath(path), name, options, confirm, replace } = self;
+        async move {
+            let services = node.services();
+            let known = services.sync.name_of(&path).await;
+            if confirm && known.is_none() {
+                return Err(p2p_node_folder::sync::FolderSyncError::Unknown(path).into());
+            }
+            let name = match name.or(known) {
+                Some(name) => name,
+                None => file_name(&path).await?,
+            };
+            let decision = match (replace, confirm) {
+                (true, _) => SyncDecision::Replace,
+                (_, true) => SyncDecision::Confirm,
+                _ => SyncDecision::Scan,
+            };
+            Ok(single_item(keep(services, (&path, new_name(services, &name)?), options, decision, call).await?))
+        }
+        .boxed()
+    }
+}
+
+/// Returns the last component of a path, which may end in `..`.
+async fn file_name(path: &Path) -> Result<String> {
+    let resolved = tokio::fs::canonicalize(path).await.unwrap_or_default();
+    let name = path.file_name().or(resolved.file_name()).and_then(|name| name.to_str());
+    let unnamed =
+        || Error::usage(format!("{} does not end in a UTF-8 name", path.display())).hint("give it one with --name");
+    name.map(str::to_owned).ok_or_else(unnamed)
+}
+
+async fn keep(
+    services: &Services,
+    (path, name): (&Path, String),
+    options: SyncOptions,
+    decision: SyncDecision,
+    call: CommandContext,
+) -> Result<SyncLine> {
+    let (folder, version) = services.sync.keep((path, name), options, decision, call.progress).await?;
+    let mut line = sync_line(services, folder, usize::MAX);
+    let Some(version) = version else { return Ok(line) };
+    let (publication, report) = (&version.publication, &version.report);
+    let confirmed = publish::confirm(services, publication, publication.replicas).await;
+    let name = |peer: &_| services.locate.display_name(peer);
+    let reasons = publish::format_failures(&report.failures, &services.locate.missing(), name);
+    (line.warnings, line.short) = assess_copies(report, &reasons, publication.replicas, &AddOptions::default());
+    line.short = line.short.or(confirmed.short);
+    if services.catalogue.by_name(&line.name).iter().any(|other| other.origins().is_disjoint(&publication.origins())) {
+        let own = services.inspect.machine_in_reference(&publication.publisher);
+        line.warnings.push(format!(
+            "Another machine uses the name too, so this is {own}/{}; --replace makes them one.",
+            line.name
+        ));
+    }
+    Ok(line)
+}
+
+/// `sync`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncListRequest {}
+
+impl ApiCommand for SyncListRequest {
+    const PATH: &'static str = "sync";
+    const READ_ONLY: bool = true;
+    type Answer = SyncLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
+        let folders = node.services().sync.list().into_iter();
+        ready(Ok(item_stream(folders.map(move |folder| sync_line(node.services(), folder, usize::MAX))))).boxed()
+    }
+}
+
+/// Answers the open question of a synced folder with yes. It names no path, so the dashboard may send it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncConfirmRequest {
+    /// The folder's name in the store.
+    pub name: String,
+    /// The state whose question is answered.
+    pub state: SyncState,
+}
+
+impl ApiCommand for SyncConfirmRequest {
+    const PATH: &'static str = "sync-confirm";
+    type Answer = SyncLine;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
+        async move {
+            let services = node.services();
+            let asks = |folder: &SyncedFolder| {
+                let line = sync_line(services, folder.clone(), 0);
+                line.name == self.name && line.state == self.state && line.confirm.is_some()
+            };
+            let folder = services.sync.list().into_iter().find(asks);
+            let folder = folder.ok_or_else(|| Error::not_found(format!("{} no longer asks that", self.name)))?;
+            let kept = keep(services, (&folder.path, folder.name), SyncOptions::default(), SyncDecision::Confirm, call);
+            Ok(single_item(kept.await?))
+        }
+        .boxed()
+    }
+}
+
+/// `sync --stop DIR`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncStopRequest {
+    /// Absolute path of the folder.
+    pub path: WirePath,
+}
+
+impl ApiCommand for SyncStopRequest {
+    const PATH: &'static str = "sync-stop";
+    const USES_PATHS: bool = true;
+    type Answer = SyncLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
+        async move {
+            let last = sync_line(node.services(), node.services().sync.stop(&self.path.0).await?, 0);
+            let (state, summary) = (SyncState::Stopped, "no longer synced; its versions stay".to_owned());
+            Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
+        }
+        .boxed()
+    }
+}
+
+/// Puts a folder's state into words, and lists up to `max_skipped` unreadable files.
+pub(super) fn sync_line(services: &Services, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
+    let (state, summary, confirm) = match folder.condition {
+        FolderCondition::Saving => (SyncState::Saving, "saving changes".to_owned(), None),
+        FolderCondition::InStep => (SyncState::InStep, "in step".to_owned(), None),
+        FolderCondition::DeletionsWait(files) => {
+            let (files, them) =
+                if files == 1 { ("1 file".to_owned(), "it") } else { (format!("{files} files"), "them") };
+            let question = format!("{files} vanished from the folder: remove {them} from the store, too?");
+            (SyncState::DeletionsWait, question, Some(format!("Remove {them}")))
+        }
+        FolderCondition::Apart(current) => {
+            let current = exact_reference(services, &current);
+            let question =
+                format!("the name gives {current}, which did not come from this folder: use the folder instead?");
+            (SyncState::Apart, question, Some("Use the folder".to_owned()))
+        }
+        FolderCondition::Removed => {
+            let question = "the name was removed, so nothing is saved: add the folder again?";
+            (SyncState::Removed, question.to_owned(), Some("Add it again".to_owned()))
+        }
+        FolderCondition::Failed(why) => (SyncState::Failed, format!("not being saved: {}", Error::from(why)), None),
+    };
+    SyncLine {
+        path: folder.path.to_string_lossy().into_owned(),
+        name: folder.name,
+        state,
+        since: rfc3339(folder.since_milliseconds),
+        version: folder.version,
+        skipped: folder.skipped.iter().take(max_skipped).cloned().map(SkippedFile::of).collect(),
+        summary,
+        confirm,
+        unwatched: folder.unwatched,
+        warnings: Vec::new(),
+        short: None,
+    }
+}

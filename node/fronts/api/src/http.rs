@@ -1,0 +1,6 @@
+//! What the fronts that are served over TCP share.
+
+pub mod commands;
+pub mod content;
+pub mod files;
+pub mod range;

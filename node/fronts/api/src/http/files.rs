@@ -1,0 +1,260 @@
+//! What the restic and WebDAV fronts share: statuses for errors, checked request bodies, and file responses.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use aws_lc_rs::digest;
+use axum::{
+    body::{Body, BodyDataStream, Bytes},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, header, request::Parts},
+    response::{IntoResponse, Response},
+};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use hyper::ext::ReasonPhrase;
+use p2p_node_cluster::names::catalogue::PublishError;
+use p2p_node_content::{export::ExportError, ingest::AddError, inspect::ReadError};
+use p2p_node_fs::{
+    tree::TreeError,
+    volume::{Volume, VolumeEntry},
+};
+use p2p_node_local::{
+    error::{Error, Kind},
+    node::LocalNode,
+};
+use p2p_node_store::StoreError;
+use percent_encoding::percent_decode_str;
+use tokio::{io::AsyncRead, sync::Mutex, time::timeout};
+use tokio_util::io::StreamReader;
+
+use super::{
+    commands::stream_response,
+    content::{SANDBOX, safe_content_type},
+    range::{HttpRange, parse_range},
+};
+use crate::{encoding::ContentPiece, routes::ApiState};
+
+/// How long a client may go without sending data.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the rest of a refused body is read. A client that is still sending would report a broken connection.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Characters of a message that go into the status line.
+const MAX_REASON_CHARS: usize = 400;
+
+/// A request that is not served, and why.
+#[derive(Debug)]
+pub struct HttpFailure {
+    /// The status of the response.
+    pub status: StatusCode,
+    /// The cause, for people.
+    pub message: String,
+}
+
+/// The outcome of a request.
+pub type HttpResult<T = Response> = Result<T, HttpFailure>;
+
+/// Makes a failure.
+pub fn failure(status: StatusCode, message: impl Into<String>) -> HttpFailure {
+    HttpFailure { status, message: message.into() }
+}
+
+impl IntoResponse for HttpFailure {
+    /// The message is also the reason phrase, which is all that restic, Finder and Explorer show.
+    fn into_response(self) -> Response {
+        let plain = self.message.chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' }).take(MAX_REASON_CHARS);
+        let reason = format!("{}: {}", self.status.canonical_reason().unwrap_or_default(), String::from_iter(plain));
+        let mut response = (self.status, self.message + "\n").into_response();
+        if let Ok(reason) = ReasonPhrase::try_from(reason) {
+            response.extensions_mut().insert(reason);
+        }
+        response
+    }
+}
+
+impl From<TreeError> for HttpFailure {
+    fn from(error: TreeError) -> Self {
+        let status = match &error {
+            // The hints of the command line would mislead here.
+            TreeError::NotFound(_) | TreeError::Read(ReadError::UnknownName(_) | ReadError::InTrash(_)) => {
+                return failure(StatusCode::NOT_FOUND, error.to_string());
+            }
+            TreeError::NoFolder(_) | TreeError::NotFolder(_) | TreeError::Exists(_) | TreeError::Irreplaceable(_) => {
+                return failure(StatusCode::CONFLICT, error.to_string());
+            }
+            TreeError::Add(AddError::Stream(why)) => {
+                return failure(StatusCode::BAD_REQUEST, format!("nothing was stored: {why}"));
+            }
+            TreeError::Read(ReadError::Ambiguous { .. }) => StatusCode::CONFLICT,
+            TreeError::OldVersion { .. } | TreeError::IntoItself(_) => StatusCode::FORBIDDEN,
+            // Clients take "not found" for a deletion.
+            TreeError::Read(ReadError::Missing { .. } | ReadError::Stopped(_))
+            | TreeError::Unavailable(_)
+            | TreeError::Changed(_)
+            | TreeError::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            TreeError::Add(AddError::Full { .. })
+            | TreeError::Read(ReadError::NoSpace { .. })
+            | TreeError::Store(StoreError::NoSpace { .. } | StoreError::ReadOnly)
+            | TreeError::Publish(PublishError::Store(StoreError::NoSpace { .. }) | PublishError::QuotaExceeded(_)) => {
+                StatusCode::INSUFFICIENT_STORAGE
+            }
+            _ => return Error::from(error).into(),
+        };
+        failure(status, Error::from(error).to_string())
+    }
+}
+
+impl From<ExportError> for HttpFailure {
+    fn from(error: ExportError) -> Self {
+        match error {
+            ExportError::Read(why) => TreeError::Read(why).into(),
+            error => Error::from(error).into(),
+        }
+    }
+}
+
+impl From<Error> for HttpFailure {
+    fn from(error: Error) -> Self {
+        let status = match error.kind {
+            Kind::Usage => StatusCode::BAD_REQUEST,
+            Kind::NotFound => StatusCode::NOT_FOUND,
+            Kind::Refused => StatusCode::FORBIDDEN,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        failure(status, error.to_string())
+    }
+}
+
+/// Returns a header's value, if it is text.
+pub fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    std::str::from_utf8(headers.get(name)?.as_bytes()).ok().map(str::trim)
+}
+
+/// Decodes the components of a URL's path that follow the first.
+pub fn path_below_top(path: &str) -> HttpResult<Vec<String>> {
+    let decode = |part| {
+        let name = percent_decode_str(part).decode_utf8().ok();
+        let name = name.filter(|name| p2p_protocol::dag::check_name(name.as_bytes()).is_ok());
+        name.map(String::from)
+            .ok_or_else(|| failure(StatusCode::BAD_REQUEST, format!("{part} is not a valid file name")))
+    };
+    path.split('/').filter(|part| !part.is_empty()).skip(1).map(decode).collect()
+}
+
+/// What a client says about the bytes that it sends.
+#[derive(Default)]
+pub struct BodyClaims {
+    /// The number of bytes.
+    pub length: Option<u64>,
+    /// A hash function, and the digest in hex.
+    pub digest: Option<(&'static digest::Algorithm, String)>,
+}
+
+/// A request's body, which stays accessible after its reader has failed.
+#[derive(Clone)]
+pub struct IncomingBody {
+    pieces: Arc<Mutex<BodyDataStream>>,
+    /// Whether the client is sending. With `Expect`, it waits for the first read.
+    is_flowing: Arc<AtomicBool>,
+}
+
+impl IncomingBody {
+    /// Wraps the body of `request`.
+    pub fn new(request: &Parts, body: Body) -> Self {
+        let is_flowing = AtomicBool::new(!request.headers.contains_key(header::EXPECT));
+        Self { pieces: Arc::new(body.into_data_stream().into()), is_flowing: is_flowing.into() }
+    }
+
+    async fn next(&self) -> io::Result<Option<Bytes>> {
+        self.is_flowing.store(true, Ordering::Relaxed);
+        timeout(READ_TIMEOUT, self.pieces.lock().await.try_next()).await?.map_err(io::Error::other)
+    }
+
+    /// Reads a short body.
+    pub async fn bytes(&self, max_bytes: usize) -> HttpResult<Vec<u8>> {
+        let mut bytes = Vec::new();
+        while let Some(piece) = self.next().await.map_err(|why| failure(StatusCode::BAD_REQUEST, why.to_string()))? {
+            if bytes.len() + piece.len() > max_bytes {
+                return Err(failure(StatusCode::PAYLOAD_TOO_LARGE, format!("the request has over {max_bytes} bytes")));
+            }
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes)
+    }
+
+    /// Returns a reader that fails at the end if the bytes are not as claimed.
+    pub fn reader(&self, BodyClaims { length, digest }: BodyClaims) -> Box<dyn AsyncRead + Send + Unpin> {
+        let hasher = digest.map(|(algorithm, claimed)| (digest::Context::new(algorithm), claimed));
+        let pieces = stream::try_unfold((self.clone(), hasher, 0), move |(body, mut hasher, read)| async move {
+            if let Some(piece) = body.next().await? {
+                hasher.iter_mut().for_each(|(hasher, _)| hasher.update(&piece));
+                let read = read + piece.len() as u64;
+                return Ok(Some((piece, (body, hasher, read))));
+            }
+            let hex = |hasher: digest::Context| {
+                String::from_iter(hasher.finish().as_ref().iter().map(|byte| format!("{byte:02x}")))
+            };
+            if length.is_some_and(|length| length != read) {
+                return Err(io::Error::other("the content does not have the announced length"));
+            }
+            if hasher.is_some_and(|(hasher, claimed)| !hex(hasher).eq_ignore_ascii_case(&claimed)) {
+                return Err(io::Error::other("the content does not match its checksum"));
+            }
+            Ok(None)
+        });
+        Box::new(StreamReader::new(pieces.boxed().fuse()))
+    }
+
+    /// Turns the outcome of a request into its response.
+    pub async fn finish(self, outcome: HttpResult) -> Response {
+        if outcome.is_err() && self.is_flowing.load(Ordering::Relaxed) {
+            let _slow = timeout(DRAIN_TIMEOUT, async { while let Ok(Some(_)) = self.next().await {} }).await;
+        }
+        outcome.into_response()
+    }
+}
+
+/// Answers a `GET` or `HEAD` of a file, with its `range` if there is one.
+pub async fn file_response(
+    api: &ApiState<LocalNode>,
+    (volume, file): (&Volume, &VolumeEntry),
+    method: &Method,
+    range: Option<&str>,
+) -> HttpResult {
+    let size = file.content.size;
+    let (status, offset, length) = match parse_range(range, size) {
+        HttpRange::Whole => (StatusCode::OK, 0, size),
+        HttpRange::Part(offset, length) => (StatusCode::PARTIAL_CONTENT, offset, length),
+        HttpRange::Unsatisfiable => {
+            return Ok((StatusCode::RANGE_NOT_SATISFIABLE, [(header::CONTENT_RANGE, format!("bytes */{size}"))])
+                .into_response());
+        }
+    };
+    let mut response = Response::default();
+    if method != Method::HEAD && length > 0 {
+        let mut pieces = volume.read(file, offset, length).await?;
+        // The first piece decides the status. A later error breaks the connection.
+        let first = pieces.try_next().await?.unwrap_or_default();
+        response = if first.len() as u64 == length {
+            Response::new(first.into())
+        } else {
+            let pieces = stream::iter([Ok(first)]).chain(pieces).map_ok(ContentPiece).err_into();
+            stream_response(api, pieces.boxed(), false).await
+        };
+    }
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_LENGTH, length.into());
+    headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(safe_content_type(&file.name)));
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
+    if status == StatusCode::PARTIAL_CONTENT {
+        let range = HeaderValue::try_from(format!("bytes {offset}-{}/{size}", offset + length - 1));
+        headers.extend(range.map(|range| (header::CONTENT_RANGE, range)));
+    }
+    Ok(response)
+}

@@ -1,0 +1,156 @@
+//! HTTP server with graceful shutdown, used by the local API and the TCP listeners.
+
+use std::{io, sync::Arc, time::Duration};
+
+use axum::{Router, middleware};
+use hyper::{
+    Request,
+    body::Incoming,
+    server::conn::http1,
+    service::{Service as _, service_fn},
+};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{request_tracing, routes, socket::ApiSocket};
+use crate::commands::CommandHandler;
+
+/// Maximum concurrent connections. An estimate that suits scripts which run many commands in parallel.
+const MAX_CONNECTIONS: usize = 256;
+/// Maximum headers per request. The command line sends six, a browser behind proxies several dozen.
+const MAX_HEADERS: usize = 100;
+/// Read buffer per connection. It fits a [`super::wire::OPTIONS_HEADER`] with the longest name.
+const BUFFER_BYTES: usize = 64 * 1024;
+/// Timeout for receiving a request's headers.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay after a failed `accept`, which usually means that file descriptors ran out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The two stages of a server's shutdown.
+#[derive(Clone, Debug, Default)]
+pub struct ServerShutdown {
+    /// Rejects new commands and ends endless ones (`watch`). Other commands continue.
+    pub stopping: CancellationToken,
+    /// Cancels all commands.
+    pub cancelled: CancellationToken,
+}
+
+impl ServerShutdown {
+    /// Returns signals that stop with `self` but cancel separately, so that each listener has its own grace period.
+    #[must_use]
+    pub fn for_one_listener(&self) -> Self {
+        Self { stopping: self.stopping.child_token(), cancelled: CancellationToken::new() }
+    }
+}
+
+/// The privilege level of a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Caller {
+    /// The user that runs the node, or a client with the dashboard token.
+    Owner,
+    /// Another local user, admitted by group. Guests may not make the node access files by path.
+    Guest,
+}
+
+/// A source of connections.
+pub trait HttpListener: Send {
+    /// An accepted connection.
+    type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
+
+    /// Accepts the next connection. Cancel-safe.
+    fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
+}
+
+impl HttpListener for ApiSocket {
+    type Stream = tokio::net::UnixStream;
+
+    fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send {
+        self.accept()
+    }
+}
+
+/// Serves the commands of `node` on `socket`; see [`accept_loop`].
+pub async fn serve<N: CommandHandler>(socket: ApiSocket, node: N, stop: ServerShutdown, grace: Duration) {
+    let router = routes::router(node, stop.clone());
+    accept_loop(socket, router, stop, grace).await;
+}
+
+/// Serves connections until `stop.stopping`. Requests in flight then have `grace` to finish; the rest are cancelled and
+/// report that to their clients. The listener is closed on return.
+pub async fn accept_loop<L: HttpListener>(listener: L, router: Router, stop: ServerShutdown, grace: Duration) {
+    let router = router.layer(middleware::from_fn(request_tracing::trace_request));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = stop.stopping.cancelled() => break,
+            Some(_ended) = connections.join_next() => continue,
+            // The semaphore is never closed, so acquiring cannot fail.
+            accepted = async { (permits.clone().acquire_owned().await.ok(), listener.accept().await) } => accepted,
+        };
+        match accepted {
+            (permit, Ok((stream, caller))) => {
+                let (router, stopping) = (router.clone(), stop.stopping.clone());
+                connections.spawn(async move {
+                    let _held_until_the_end = permit;
+                    serve_connection(stream, caller, router, stopping).await;
+                });
+            }
+            (_, Err(error)) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+            }
+        }
+    }
+    drop(listener);
+    drain(&mut connections, grace).await;
+    stop.cancelled.cancel();
+    // Cancelled commands need a moment to notify their clients.
+    drain(&mut connections, Duration::from_secs(1)).await;
+}
+
+async fn drain(connections: &mut JoinSet<()>, within: Duration) {
+    let deadline = Instant::now() + within;
+    while let Ok(Some(_ended)) = timeout_at(deadline, connections.join_next()).await {}
+}
+
+async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    caller: Caller,
+    router: Router,
+    stopping: CancellationToken,
+) {
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(caller);
+        router.call(request)
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_headers(MAX_HEADERS)
+        .max_buf_size(BUFFER_BYTES)
+        .serve_connection(TokioIo::new(stream), service);
+    let mut connection = std::pin::pin!(connection);
+    let outcome = tokio::select! {
+        outcome = connection.as_mut() => outcome,
+        () = stopping.cancelled() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = outcome {
+        // The client disconnected, which has already cancelled its command.
+        tracing::debug!(%error, "a local connection ended early");
+    }
+}

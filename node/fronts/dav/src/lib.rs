@@ -1,0 +1,164 @@
+//! WebDAV at `/dav/` (RFC 4918, classes 1 and 2), with ownCloud's times and checksums. Each name is a folder.
+//!
+//! The `dav-server` crate (0.11) is not used, because it loses data over a store like this: it answers an unreadable
+//! folder as an empty one, deletes the target of a `MOVE` in a step of its own, commits a `PUT` before it checks the
+//! length, and never lets a lock expire.
+
+mod conditions;
+mod locks;
+mod names;
+mod properties;
+mod write;
+mod xml;
+
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    http::{HeaderValue, StatusCode, header, request::Parts},
+    response::{IntoResponse as _, Response},
+    routing::any,
+};
+use p2p_node_api::{
+    commands::edit::is_unused_name,
+    http::files::{HttpFailure, HttpResult, IncomingBody, failure, file_response, header_text, path_below_top},
+    routes::ApiState,
+};
+use p2p_node_fs::volume::{Volume, VolumeEntry};
+use p2p_node_local::node::{LocalNode, Services};
+use p2p_protocol::catalogue::ContentKind;
+
+use self::locks::DavLocks;
+
+const METHODS: &str = "OPTIONS, GET, HEAD, PUT, DELETE, MKCOL, COPY, MOVE, PROPFIND, PROPPATCH, LOCK, UNLOCK";
+/// The last second of the year 9999, beyond which HTTP has no dates.
+const MAX_SECONDS: i64 = 253_402_300_799;
+
+/// One request.
+struct DavCall {
+    api: ApiState<LocalNode>,
+    locks: DavLocks,
+    request: Parts,
+    body: IncomingBody,
+    /// The name, then the path in it. The top of the drive has neither.
+    path: Vec<String>,
+}
+
+/// Returns the routes below `/dav/`.
+pub fn routes(api: ApiState<LocalNode>) -> Router {
+    let router =
+        ["/dav", "/dav/", "/dav/{*path}"].into_iter().fold(Router::new(), |all, path| all.route(path, any(serve)));
+    router.with_state((api, DavLocks::default()))
+}
+
+/// Answers `OPTIONS`.
+pub fn capabilities() -> Response {
+    [("dav", "1, 2"), ("ms-author-via", "DAV"), ("allow", METHODS)].into_response()
+}
+
+async fn serve(State((api, locks)): State<(ApiState<LocalNode>, DavLocks)>, request: Request) -> Response {
+    let (request, body) = request.into_parts();
+    let body = IncomingBody::new(&request, body);
+    let outcome = match path_below_top(request.uri.path()) {
+        Ok(path) => DavCall { api, locks, request, body: body.clone(), path }.dispatch().await,
+        Err(why) => Err(why),
+    };
+    body.finish(outcome).await
+}
+
+fn not_found(path: &[String]) -> HttpFailure {
+    failure(StatusCode::NOT_FOUND, format!("there is no {}", path.join("/")))
+}
+
+/// Returns the entity tag of a file. It depends on the bytes alone, so that new properties break no conditional write.
+fn entity_tag(entry: &VolumeEntry) -> Option<String> {
+    let cid = if entry.content.size == 0 { "empty".to_owned() } else { entry.content.cid.to_string() };
+    // Some clients have little space for a condition. These characters hold over 120 bits of the hash.
+    (entry.kind == ContentKind::File).then(|| format!("\"{}\"", &cid[cid.len().saturating_sub(26)..]))
+}
+
+fn http_date(seconds: i64) -> String {
+    httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.clamp(0, MAX_SECONDS).cast_unsigned()))
+}
+
+fn parse_http_date(text: &str) -> Option<i64> {
+    httpdate::parse_http_date(text.trim()).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs().try_into().ok()
+}
+
+/// Adds the entity tag and time of a file to a response.
+fn with_validators(mut response: Response, file: &VolumeEntry) -> Response {
+    for (name, value) in [(header::ETAG, entity_tag(file)), (header::LAST_MODIFIED, Some(http_date(file.modified)))] {
+        response
+            .headers_mut()
+            .extend(value.and_then(|value| HeaderValue::try_from(value).ok()).map(|value| (name, value)));
+    }
+    response
+}
+
+impl DavCall {
+    async fn dispatch(&self) -> HttpResult {
+        match self.request.method.as_str() {
+            "OPTIONS" => Ok(capabilities()),
+            "GET" | "HEAD" => self.get().await,
+            "PROPFIND" => self.find_properties().await,
+            "PROPPATCH" => self.patch_properties().await,
+            "PUT" => self.put().await,
+            "MKCOL" => self.make_folder().await,
+            "DELETE" => self.delete().await,
+            "COPY" => self.transfer(false).await,
+            "MOVE" => self.transfer(true).await,
+            "LOCK" => self.lock().await,
+            "UNLOCK" => self.unlock(),
+            _ => Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, METHODS)]).into_response()),
+        }
+    }
+
+    fn services(&self) -> &Services {
+        self.api.node.services()
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        header_text(&self.request.headers, name)
+    }
+
+    /// Returns the volume that `path` is in, and the path within it.
+    fn volume<'a>(&self, path: &'a [String]) -> HttpResult<(Arc<Volume>, &'a [String])> {
+        let top = || failure(StatusCode::FORBIDDEN, "the top of the drive cannot be changed");
+        path.split_first().map(|(name, inside)| (self.services().volumes.open(name), inside)).ok_or_else(top)
+    }
+
+    /// Returns the file or folder at `path`, which is not the top. WebDAV has no symbolic links, so those are hidden.
+    async fn entry(&self, path: &[String]) -> HttpResult<Option<VolumeEntry>> {
+        let (volume, inside) = self.volume(path)?;
+        match volume.entry(inside).await {
+            Err(why) if is_unused_name(&why) => Ok(None),
+            found => Ok(found?.filter(|entry| entry.kind != ContentKind::Symlink)),
+        }
+    }
+
+    async fn get(&self) -> HttpResult {
+        let folder = || "This is a WebDAV folder. Open it with a file manager.\n".into_response();
+        if self.path.is_empty() {
+            return Ok(folder());
+        }
+        let file = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
+        if file.kind == ContentKind::Directory {
+            return Ok(folder());
+        }
+        let response = match self.check_validators(Some(&file)) {
+            Err(HttpFailure { status: StatusCode::NOT_MODIFIED, .. }) => StatusCode::NOT_MODIFIED.into_response(),
+            Err(why) => return Err(why),
+            Ok(()) => {
+                let is_same =
+                    |of: &str| entity_tag(&file).as_deref() == Some(of) || parse_http_date(of) == Some(file.modified);
+                let range = self.header("range").filter(|_| self.header("if-range").is_none_or(is_same));
+                file_response(&self.api, (&self.volume(&self.path)?.0, &file), &self.request.method, range).await?
+            }
+        };
+        Ok(with_validators(response, &file))
+    }
+}

@@ -1,0 +1,210 @@
+//! Write locks (RFC 4918, 6 and 7). They are kept in memory, on the one machine that writes their name.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use axum::{http::StatusCode, response::IntoResponse as _};
+use p2p_node_util::plain_text::composed;
+use p2p_protocol::catalogue::WriterKind::Drive;
+use tokio::time::Instant;
+
+use super::{
+    DavCall, HttpResult, failure,
+    xml::{self, DECLARATION, child, inner_xml},
+};
+
+const MAX_LOCKS: usize = 4096;
+/// The longest life of a lock that is not refreshed. A program that crashed blocks its file for so long.
+const MAX_LIFETIME: Duration = Duration::from_secs(3600);
+const MAX_OWNER_BYTES: usize = 2048;
+
+#[derive(Clone, Debug)]
+struct DavLock {
+    token: String,
+    /// In composed Unicode form.
+    path: Vec<String>,
+    /// Whether it covers all that is below its path.
+    is_deep: bool,
+    is_shared: bool,
+    /// XML that the client sent.
+    owner: String,
+    expires: Instant,
+}
+
+impl DavLock {
+    fn covers(&self, path: &[String]) -> bool {
+        self.path == path || self.is_deep && path.starts_with(&self.path)
+    }
+
+    fn to_xml(&self) -> String {
+        let (scope, depth) =
+            (if self.is_shared { "shared" } else { "exclusive" }, if self.is_deep { "infinity" } else { "0" });
+        let seconds = self.expires.saturating_duration_since(Instant::now()).as_secs_f64().ceil();
+        format!(
+            "<D:activelock><D:locktype><D:write/></D:locktype><D:lockscope><D:{scope}/></D:lockscope>\
+             <D:depth>{depth}</D:depth><D:owner>{}</D:owner><D:timeout>Second-{seconds}</D:timeout>\
+             <D:locktoken><D:href>{}</D:href></D:locktoken><D:lockroot>{}</D:lockroot></D:activelock>",
+            self.owner,
+            self.token,
+            xml::href(&self.path, false)
+        )
+    }
+}
+
+fn normalised(path: &[String]) -> Vec<String> {
+    path.iter().map(|name| composed(name).into_owned()).collect()
+}
+
+/// The locks of the whole drive. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct DavLocks(Arc<Mutex<Vec<DavLock>>>);
+
+impl DavLocks {
+    fn live(&self) -> MutexGuard<'_, Vec<DavLock>> {
+        // Nothing under this lock panics.
+        let (mut locks, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        locks.retain(|lock| lock.expires > now);
+        locks
+    }
+
+    /// Returns whether `token` is that of a lock on `path`, or on the folder that it is in.
+    pub(super) fn is_held(&self, path: &[String], token: &str) -> bool {
+        let path = normalised(path);
+        self.live().iter().any(|lock| {
+            lock.token == token
+                && (lock.covers(&path) || path.split_last().is_some_and(|(_, above)| lock.path == above))
+        })
+    }
+
+    /// Checks that `tokens` allow a change of `path`. One that `adds_or_removes` it changes its folder too, and all that
+    /// is below it.
+    pub(super) fn check(&self, path: &[String], adds_or_removes: bool, tokens: &[&str]) -> HttpResult<()> {
+        let (locks, path) = (self.live(), normalised(path));
+        let is_around = |lock: &DavLock| {
+            lock.path.starts_with(&path) || path.split_last().is_some_and(|(_, above)| lock.path == above)
+        };
+        let concerned: Vec<_> =
+            locks.iter().filter(|lock| lock.covers(&path) || adds_or_removes && is_around(lock)).collect();
+        // Locks that overlap are all shared, and any of them suffices.
+        let opens = |own: &DavLock, lock: &DavLock| {
+            tokens.contains(&&*own.token) && (own.covers(&lock.path) || lock.covers(&own.path))
+        };
+        match concerned.iter().find(|lock| !concerned.iter().any(|own| opens(own, lock))) {
+            Some(lock) => Err(failure(StatusCode::LOCKED, format!("another program has {} open", lock.path.join("/")))),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the locks at and below a path that is gone.
+    pub(super) fn forget(&self, path: &[String]) {
+        let path = normalised(path);
+        self.live().retain(|lock| !lock.path.starts_with(&path));
+    }
+
+    /// Returns the content of the property `lockdiscovery`.
+    pub(super) fn discover(&self, path: &[String]) -> String {
+        let locks = self.live();
+        let path = if locks.is_empty() { Vec::new() } else { normalised(path) };
+        locks.iter().filter(|lock| lock.covers(&path)).map(DavLock::to_xml).collect()
+    }
+
+    fn insert(&self, new: &DavLock) -> HttpResult<()> {
+        let mut locks = self.live();
+        if locks.iter().any(|old| (old.covers(&new.path) || new.covers(&old.path)) && !(old.is_shared && new.is_shared))
+        {
+            return Err(failure(StatusCode::LOCKED, format!("another program has {} open", new.path.join("/"))));
+        }
+        if locks.len() >= MAX_LOCKS {
+            return Err(failure(StatusCode::SERVICE_UNAVAILABLE, "too many files are locked"));
+        }
+        locks.push(new.clone());
+        Ok(())
+    }
+}
+
+impl DavCall {
+    /// Makes a lock, or without a body refreshes one.
+    pub(super) async fn lock(&self) -> HttpResult {
+        let (text, tokens, path) = (self.xml_text().await?, self.check_if().await?, normalised(&self.path));
+        let asked =
+            self.header("timeout").and_then(|of| of.split(',').next()?.trim().strip_prefix("Second-")?.parse().ok());
+        let expires = Instant::now() + asked.map_or(MAX_LIFETIME, Duration::from_secs).min(MAX_LIFETIME);
+        let answer = |status, lock: &DavLock| {
+            let found = format!(
+                "{DECLARATION}<D:prop xmlns:D=\"DAV:\"><D:lockdiscovery>{}</D:lockdiscovery></D:prop>",
+                lock.to_xml()
+            );
+            ([("lock-token", format!("<{}>", lock.token))], xml::response(status, found)).into_response()
+        };
+        if text.is_empty() {
+            let mut locks = self.locks.live();
+            let lock = locks.iter_mut().find(|lock| lock.covers(&path) && tokens.contains(&&*lock.token));
+            let lock = lock.ok_or_else(|| failure(StatusCode::PRECONDITION_FAILED, "the lock has ended"))?;
+            lock.expires = expires;
+            return Ok(answer(StatusCode::OK, lock));
+        }
+        let (is_shared, owner) = {
+            let document = xml::parse(&text, "lockinfo")?;
+            let scope = child(document.root_element(), "lockscope");
+            (
+                scope.is_some_and(|scope| child(scope, "shared").is_some()),
+                child(document.root_element(), "owner").map(inner_xml),
+            )
+        };
+        let owner = owner.filter(|owner| owner.len() <= MAX_OWNER_BYTES).unwrap_or_default();
+        let [a, b, c, d, e] = [32, 16, 12, 12, 48].map(|bits| rand::random::<u64>() >> (64 - bits));
+        let token = format!("opaquelocktoken:{a:08x}-{b:04x}-4{c:03x}-8{d:03x}-{e:012x}");
+        let lock = DavLock { token, path, is_deep: self.header("depth") != Some("0"), is_shared, owner, expires };
+
+        // A machine that may not write refuses the lock, so that programs open the file for reading.
+        let (volume, inside) = self.volume(&self.path)?;
+        let existing = self.lock_volume(&volume).await?.entry(inside).await?;
+        self.check_validators(existing.as_ref())?;
+        self.locks.insert(&lock)?;
+        if existing.is_some() {
+            return Ok(answer(StatusCode::OK, &lock));
+        }
+        let made = async {
+            let tree = self.lock_volume(&volume).await?.tree().clone();
+            let file = volume.stage((&tree, Drive), inside, Box::new(tokio::io::empty()), None).await?;
+            let mut guard = self.lock_volume(&volume).await?;
+            if guard.entry(inside).await?.is_none() {
+                self.locks.check(&self.path, true, &[&tokens[..], &[&lock.token]].concat())?;
+                let put = guard.put(inside, &file)?;
+                guard.write(Drive, vec![put], true).await?;
+            }
+            Ok(answer(StatusCode::CREATED, &lock))
+        };
+        made.await.inspect_err(|_| self.locks.live().retain(|other| other.token != lock.token))
+    }
+
+    pub(super) fn unlock(&self) -> HttpResult {
+        let token =
+            self.header("lock-token").ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the lock's token is missing"))?;
+        let (token, path) = (token.trim_matches(['<', '>']), normalised(&self.path));
+        match self.locks.live().extract_if(.., |lock| lock.token == token && lock.covers(&path)).count() {
+            0 => Err(failure(StatusCode::CONFLICT, "the lock has ended")),
+            _ => Ok(StatusCode::NO_CONTENT.into_response()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lock_holds_in_any_unicode_form_until_it_expires() {
+        let (locks, path) = (DavLocks::default(), |text: &str| Vec::from_iter(text.split('/').map(str::to_owned)));
+        let (token, expires) = ("token".to_owned(), Instant::now() + MAX_LIFETIME);
+        let lock =
+            DavLock { token, path: path("a/\u{fc}"), is_deep: false, is_shared: false, owner: String::new(), expires };
+        locks.insert(&lock).expect("it is the first");
+        assert!(locks.check(&path("a/u\u{308}"), false, &[]).is_err() && locks.check(&path("a"), true, &[]).is_err());
+        assert!(locks.check(&path("a"), true, &["token"]).is_ok() && locks.check(&path("a/b"), true, &[]).is_ok());
+        tokio::time::advance(MAX_LIFETIME).await;
+        assert!(locks.check(&path("a"), true, &[]).is_ok());
+    }
+}

@@ -1,0 +1,286 @@
+//! `PROPFIND` and `PROPPATCH`. A file's checksum and its clients' own properties are the attributes in its root, so
+//! they move, replicate and are encrypted with it.
+
+use std::{collections::BTreeMap, convert::Infallible};
+
+use axum::{
+    body::{Body, Bytes},
+    http::StatusCode,
+};
+use futures::{StreamExt as _, stream};
+use p2p_node_fs::volume::VolumeEntry;
+use p2p_protocol::{
+    catalogue::{ContentKind, WriterKind::Drive},
+    dag::MAX_ATTRIBUTE_BYTES,
+};
+use roxmltree::Node;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    DavCall, HttpResult, entity_tag, failure, http_date,
+    locks::DavLocks,
+    not_found, parse_http_date,
+    xml::{self, DAV, DECLARATION, child, element, escape, inner_xml},
+};
+
+const OWNCLOUD: &str = "http://owncloud.org/ns";
+const MICROSOFT: &str = "urn:schemas-microsoft-com:";
+/// The properties that a request for all gets, besides those of clients.
+const LIVE: [&str; 8] = [
+    "resourcetype",
+    "displayname",
+    "getcontentlength",
+    "getcontenttype",
+    "getetag",
+    "getlastmodified",
+    "lockdiscovery",
+    "supportedlock",
+];
+const SUPPORTED_LOCKS: &str = "\
+    <D:lockentry><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>\
+    <D:lockentry><D:lockscope><D:shared/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>";
+/// Entries per piece of a listing.
+const PIECE_ENTRIES: usize = 128;
+
+/// A namespace and a local name.
+type PropertyName = (String, String);
+
+/// The attributes of a file (`SPEC.md`, "Annotated files").
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct DavAttributes {
+    /// The header `OC-Checksum`, such as `SHA1:` and the digest, then a space and the same for MD5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) checksum: Option<String>,
+    /// Each with its content as XML.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    properties: Vec<(PropertyName, String)>,
+}
+
+impl DavAttributes {
+    /// Reads the attributes of a file. Any machine may have written them, so XML that is not well-formed is dropped.
+    pub(super) fn of(file: &VolumeEntry) -> Self {
+        let mut attributes: Self = serde_json::from_slice(&file.annotation.attributes).unwrap_or_default();
+        attributes.properties.retain(|((namespace, name), inner)| {
+            let text = format!("<D:prop xmlns:D=\"DAV:\">{}</D:prop>", element(namespace, name, inner));
+            xml::parse(&text, "prop").is_ok_and(|document| document.root_element().children().count() == 1)
+        });
+        attributes
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let is_empty = self.checksum.is_none() && self.properties.is_empty();
+        serde_json::to_vec(self).ok().filter(|_| !is_empty).unwrap_or_default().into()
+    }
+}
+
+/// What a listing says about a file or folder.
+#[derive(Default)]
+pub(super) struct DavResource {
+    pub(super) path: Vec<String>,
+    /// `None` for a folder.
+    pub(super) size: Option<u64>,
+    pub(super) modified: i64,
+    pub(super) tag: Option<String>,
+    pub(super) attributes: DavAttributes,
+}
+
+impl DavResource {
+    pub(super) fn of(path: Vec<String>, entry: &VolumeEntry) -> Self {
+        let size = (entry.kind == ContentKind::File).then_some(entry.content.size);
+        Self { path, size, modified: entry.modified, tag: entity_tag(entry), attributes: DavAttributes::of(entry) }
+    }
+}
+
+/// Writes the answers to one `PROPFIND`.
+struct PropertyQuery {
+    /// `None` asks for all.
+    names: Option<Vec<PropertyName>>,
+    has_values: bool,
+    locks: DavLocks,
+    /// Bytes that this machine uses and has left.
+    space: (u64, u64),
+}
+
+impl PropertyQuery {
+    fn value(&self, of: &DavResource, wanted: &PropertyName) -> Option<String> {
+        if let Some((_, inner)) = of.attributes.properties.iter().find(|(name, _)| name == wanted) {
+            return Some(inner.clone());
+        }
+        let name = of.path.last().map_or("", String::as_str);
+        Some(match (&*wanted.0, &*wanted.1) {
+            (DAV, "resourcetype") => if of.size.is_none() { "<D:collection/>" } else { "" }.to_owned(),
+            (DAV, "displayname") => escape(name),
+            (DAV, "getcontentlength") => of.size?.to_string(),
+            (DAV, "getcontenttype") => {
+                of.size.map(|_| mime_guess::from_path(name).first_or_octet_stream().to_string())?
+            }
+            (DAV, "getetag") => escape(of.tag.as_ref()?),
+            (DAV, "getlastmodified") | (MICROSOFT, "Win32LastModifiedTime") => http_date(of.modified),
+            (DAV, "lockdiscovery") => self.locks.discover(&of.path),
+            (DAV, "supportedlock") => SUPPORTED_LOCKS.to_owned(),
+            // A machine that stores nothing has no figure, and Finder would take 0 for a full disk.
+            (DAV, "quota-used-bytes") if self.space != (0, 0) => self.space.0.to_string(),
+            (DAV, "quota-available-bytes") if self.space != (0, 0) => self.space.1.to_string(),
+            (OWNCLOUD, "checksums") => element(OWNCLOUD, "checksum", &escape(of.attributes.checksum.as_ref()?)),
+            _ => return None,
+        })
+    }
+
+    fn answer(&self, of: &DavResource) -> String {
+        let all = || {
+            let own = of.attributes.properties.iter().map(|(name, _)| name.clone());
+            let live = LIVE.into_iter().map(|name| (DAV.to_owned(), name.to_owned()));
+            Vec::from_iter(live.filter(|name| own.clone().all(|own| own != *name)).chain(own.clone()))
+        };
+        let mut by_status = BTreeMap::<_, String>::new();
+        for name in self.names.as_ref().unwrap_or(&self.names.as_ref().map_or_else(all, |_| Vec::new())) {
+            let (status, inner) = match self.value(of, name) {
+                Some(inner) => (StatusCode::OK, if self.has_values { inner } else { String::new() }),
+                None if self.names.is_some() => (StatusCode::NOT_FOUND, String::new()),
+                None => continue,
+            };
+            by_status.entry(status).or_default().push_str(&element(&name.0, &name.1, &inner));
+        }
+        resource_xml(&of.path, of.size.is_none(), by_status)
+    }
+}
+
+fn resource_xml(path: &[String], is_folder: bool, by_status: BTreeMap<StatusCode, String>) -> String {
+    let group = |(status, found)| {
+        format!("<D:propstat><D:prop>{found}</D:prop><D:status>HTTP/1.1 {status}</D:status></D:propstat>")
+    };
+    format!(
+        "<D:response>{}{}</D:response>",
+        xml::href(path, is_folder),
+        String::from_iter(by_status.into_iter().map(group))
+    )
+}
+
+fn multistatus(responses: &str) -> String {
+    format!("{DECLARATION}<D:multistatus xmlns:D=\"DAV:\">{responses}</D:multistatus>")
+}
+
+fn name_of(property: Node<'_, '_>) -> PropertyName {
+    (property.tag_name().namespace().unwrap_or_default().to_owned(), property.tag_name().name().to_owned())
+}
+
+/// One instruction of a `PROPPATCH`.
+struct PropertyChange {
+    name: PropertyName,
+    /// The new content as XML and as text, or `None` to remove the property.
+    value: Option<(String, String)>,
+}
+
+fn parse_changes(text: &str) -> HttpResult<Vec<PropertyChange>> {
+    let (document, mut changes) = (xml::parse(text, "propertyupdate")?, Vec::new());
+    for instruction in document.root_element().children() {
+        let sets = instruction.has_tag_name((DAV, "set"));
+        let list = child(instruction, "prop").filter(|_| sets || instruction.has_tag_name((DAV, "remove")));
+        for property in list.iter().flat_map(Node::children).filter(Node::is_element) {
+            let text = property.descendants().filter(Node::is_text).filter_map(|node| node.text()).collect();
+            changes.push(PropertyChange { name: name_of(property), value: sets.then(|| (inner_xml(property), text)) });
+        }
+    }
+    Ok(changes)
+}
+
+impl DavCall {
+    pub(super) async fn find_properties(&self) -> HttpResult {
+        if self.header("depth").is_some_and(|depth| depth.eq_ignore_ascii_case("infinity")) {
+            let error = format!("{DECLARATION}<D:error xmlns:D=\"DAV:\"><D:propfind-finite-depth/></D:error>");
+            return Ok(xml::response(StatusCode::FORBIDDEN, error));
+        }
+        let (text, usage) = (self.xml_text().await?, self.services().store.usage());
+        let space = if usage.capacity_bytes == 0 {
+            (0, 0)
+        } else {
+            (usage.bytes, usage.capacity_bytes.saturating_sub(usage.bytes))
+        };
+        let mut query = PropertyQuery { names: None, has_values: true, locks: self.locks.clone(), space };
+        if !text.is_empty() {
+            let document = xml::parse(&text, "propfind")?;
+            let list = child(document.root_element(), "prop");
+            query.names = list.map(|list| list.children().filter(Node::is_element).map(name_of).collect());
+            query.has_values = child(document.root_element(), "propname").is_none();
+        }
+        let resources = self.resources(self.header("depth") != Some("0")).await?;
+        if let [only] = &resources[..] {
+            return Ok(xml::response(StatusCode::MULTI_STATUS, multistatus(&query.answer(only))));
+        }
+        let frame = multistatus("\n");
+        let (start, end) = frame.split_once('\n').unwrap_or_default();
+        let pieces = stream::iter(resources).map(move |resource| query.answer(&resource)).chunks(PIECE_ENTRIES);
+        let pieces =
+            stream::iter([start.to_owned()]).chain(pieces.map(|of| of.concat())).chain(stream::iter([end.to_owned()]));
+        Ok(xml::response(StatusCode::MULTI_STATUS, Body::from_stream(pieces.map(Ok::<_, Infallible>))))
+    }
+
+    /// Returns what is at the request's path, and `with_members` what is in it.
+    async fn resources(&self, with_members: bool) -> HttpResult<Vec<DavResource>> {
+        if self.path.is_empty() {
+            return self.top_resources(with_members).await;
+        }
+        let entry = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
+        let mut resources = vec![DavResource::of(self.path.clone(), &entry)];
+        if with_members && entry.kind == ContentKind::Directory {
+            let (volume, inside) = self.volume(&self.path)?;
+            let members = volume.list(inside).await?.into_iter().filter(|member| member.kind != ContentKind::Symlink);
+            resources.extend(
+                members.map(|of| DavResource::of([&self.path[..], std::slice::from_ref(&of.name)].concat(), &of)),
+            );
+        }
+        Ok(resources)
+    }
+
+    pub(super) async fn patch_properties(&self) -> HttpResult {
+        let (changes, tokens) = (parse_changes(&self.xml_text().await?)?, self.check_if().await?);
+        let (volume, inside) = self.volume(&self.path)?;
+        let mut guard = volume.lock_for(Drive).await?;
+        let entry = guard.entry(inside).await?.ok_or_else(|| not_found(&self.path))?;
+        self.check_validators(Some(&entry))?;
+        self.locks.check(&self.path, false, &tokens)?;
+        let is_file = entry.kind == ContentKind::File && !inside.is_empty();
+        let (mut annotation, mut attributes) = (entry.annotation.clone(), DavAttributes::of(&entry));
+        let mut apply = |PropertyChange { name, value }: &PropertyChange| {
+            let text = value.as_ref().map(|(_, text)| text.trim());
+            match (&*name.0, &*name.1) {
+                (DAV, "lastmodified" | "getlastmodified") | (MICROSOFT, "Win32LastModifiedTime") => {
+                    let Some(seconds) = text.and_then(|text| text.parse().ok().or_else(|| parse_http_date(text)))
+                    else {
+                        return StatusCode::CONFLICT;
+                    };
+                    annotation.metadata.mtime = Some((seconds, 0));
+                }
+                // Explorer gives a copy up if these are refused. A folder's time is ignored for the same reason.
+                (MICROSOFT, _) => {}
+                _ if !is_file => return StatusCode::FORBIDDEN,
+                (OWNCLOUD, "checksums") => attributes.checksum = text.map(str::to_owned),
+                (DAV, own) if !matches!(own, "displayname" | "getcontentlanguage") => return StatusCode::FORBIDDEN,
+                _ => {
+                    attributes.properties.retain(|(other, _)| other != name);
+                    attributes.properties.extend(value.iter().map(|(inner, _)| (name.clone(), inner.clone())));
+                }
+            }
+            StatusCode::OK
+        };
+        let statuses: Vec<_> = changes.iter().map(&mut apply).collect();
+        annotation.attributes = attributes.encode();
+        if annotation.attributes.len() > MAX_ATTRIBUTE_BYTES {
+            return Err(failure(StatusCode::INSUFFICIENT_STORAGE, "a file's properties take at most 32 KiB"));
+        }
+        let succeeds = statuses.iter().all(StatusCode::is_success);
+        if succeeds && is_file && annotation != entry.annotation {
+            let file = guard.annotate(&entry, &annotation).await?;
+            let put = guard.put(inside, &file)?;
+            guard.write(Drive, vec![put], entry.content.size == 0).await?;
+        }
+        let mut by_status = BTreeMap::<_, String>::new();
+        for (PropertyChange { name, .. }, status) in changes.iter().zip(statuses) {
+            let status = if status.is_success() && !succeeds { StatusCode::FAILED_DEPENDENCY } else { status };
+            by_status.entry(status).or_default().push_str(&element(&name.0, &name.1, ""));
+        }
+        let answer = resource_xml(&self.path, entry.kind == ContentKind::Directory, by_status);
+        Ok(xml::response(StatusCode::MULTI_STATUS, multistatus(&answer)))
+    }
+}

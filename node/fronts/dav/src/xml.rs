@@ -1,0 +1,118 @@
+//! Reads the XML of requests and writes that of responses.
+
+use axum::{
+    body::Body,
+    http::{StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
+use p2p_node_util::plain_text;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use roxmltree::{Document, Node, ParsingOptions};
+
+use super::{DavCall, HttpResult, failure};
+
+pub(super) const DAV: &str = "DAV:";
+pub(super) const DECLARATION: &str = r#"<?xml version="1.0" encoding="utf-8"?>"#;
+/// Limits of a request. The second also bounds the depth of recursion.
+const MAX_BYTES: usize = 64 << 10;
+const MAX_NODES: u32 = 1024;
+/// Characters that are percent-encoded in a path: all but the unreserved (RFC 3986, 2.3).
+const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+impl DavCall {
+    /// Reads the body as text, which is empty if there is none.
+    pub(super) async fn xml_text(&self) -> HttpResult<String> {
+        let text = plain_text::decode(&self.body.bytes(MAX_BYTES).await?);
+        text.map(|text| text.trim().to_owned())
+            .ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the request is not UTF-8 or UTF-16"))
+    }
+}
+
+/// Parses a document whose root must be the WebDAV element `root`. Document types, and so entities, are refused.
+pub(super) fn parse<'a>(text: &'a str, root: &str) -> HttpResult<Document<'a>> {
+    let invalid = |why: String| failure(StatusCode::BAD_REQUEST, format!("the request is not a valid {root}: {why}"));
+    let options = ParsingOptions { nodes_limit: MAX_NODES, ..ParsingOptions::default() };
+    let document = Document::parse_with_options(text, options).map_err(|why| invalid(why.to_string()))?;
+    // The parser allows this, and XML 1.0 does not (Namespaces in XML, section 3).
+    let unbinds = |node: Node<'_, '_>| node.namespaces().any(|of| of.name().is_some() && of.uri().is_empty());
+    if !document.root_element().has_tag_name((DAV, root)) || document.descendants().any(unbinds) {
+        return Err(invalid("its root or a namespace is wrong".to_owned()));
+    }
+    Ok(document)
+}
+
+/// Returns the first child that is the WebDAV element `name`.
+pub(super) fn child<'a, 'b>(parent: Node<'a, 'b>, name: &str) -> Option<Node<'a, 'b>> {
+    parent.children().find(|child| child.has_tag_name((DAV, name)))
+}
+
+/// Escapes text for an element or attribute. Characters that XML cannot carry are replaced.
+pub(super) fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '&' => escaped.push_str("&amp;"),
+            '<' => escaped.push_str("&lt;"),
+            '>' => escaped.push_str("&gt;"),
+            '"' => escaped.push_str("&quot;"),
+            '\t' | '\n' | '\r' => escaped.push_str(&format!("&#{};", u32::from(c))),
+            '\0'..' ' | '\u{fffe}' | '\u{ffff}' => escaped.push(char::REPLACEMENT_CHARACTER),
+            c => escaped.push(c),
+        }
+    }
+    escaped
+}
+
+/// Writes an element around `inner`, which is XML. The response's root must bind the prefix `D`.
+pub(super) fn element(namespace: &str, name: &str, inner: &str) -> String {
+    match namespace {
+        DAV => format!("<D:{name}>{inner}</D:{name}>"),
+        _ => format!("<{name} xmlns=\"{}\">{inner}</{name}>", escape(namespace)),
+    }
+}
+
+/// Writes the content of an element so that it means the same in any other place.
+pub(super) fn inner_xml(parent: Node<'_, '_>) -> String {
+    let write = |node: Node<'_, '_>| {
+        if !node.is_element() {
+            return escape(node.text().filter(|_| node.is_text()).unwrap_or_default());
+        }
+        let attributes = node.attributes().enumerate().map(|(number, of)| match of.namespace() {
+            None => format!(" {}=\"{}\"", of.name(), escape(of.value())),
+            Some(roxmltree::NS_XML_URI) => format!(" xml:{}=\"{}\"", of.name(), escape(of.value())),
+            Some(uri) => {
+                format!(" xmlns:a{number}=\"{}\" a{number}:{}=\"{}\"", escape(uri), of.name(), escape(of.value()))
+            }
+        });
+        let (name, namespace) = (node.tag_name().name(), escape(node.tag_name().namespace().unwrap_or_default()));
+        format!("<{name} xmlns=\"{namespace}\"{}>{}</{name}>", String::from_iter(attributes), inner_xml(node))
+    };
+    parent.children().map(write).collect()
+}
+
+/// Writes the address of a path.
+pub(super) fn href(path: &[String], is_folder: bool) -> String {
+    let parts: String = path.iter().map(|name| format!("/{}", utf8_percent_encode(name, ENCODE_SET))).collect();
+    format!("<D:href>/dav{parts}{}</D:href>", if is_folder { "/" } else { "" })
+}
+
+pub(super) fn response(status: StatusCode, body: impl Into<Body>) -> Response {
+    (status, [(header::CONTENT_TYPE, "application/xml; charset=utf-8")], body.into()).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_xml_keeps_its_meaning_and_stays_inside_its_element() {
+        let text =
+            r#"<prop xmlns="DAV:" xmlns:x="urn:x"><x:a x:b="&quot;">&lt;/prop&gt;<!-- c --><d xmlns=""/></x:a></prop>"#;
+        let inner = inner_xml(parse(text, "prop").expect("valid").root_element());
+        assert_eq!(inner, r#"<a xmlns="urn:x" xmlns:a0="urn:x" a0:b="&quot;">&lt;/prop&gt;<d xmlns=""></d></a>"#);
+        let deep = format!(r#"<prop xmlns="DAV:">{}"#, "<a>".repeat(20_000));
+        for bad in [&*deep, r#"<!DOCTYPE prop [<!ENTITY a "b">]><prop xmlns="DAV:">&a;</prop>"#, "<prop/>"] {
+            assert!(parse(bad, "prop").is_err());
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! HTTP over TCP: the dashboard, the commands as plain JSON, and content.
+//!
+//! On the dashboard's listener, everything except `/health/live` and `/health/ready` needs the
+//! [token](p2p_node_local::identity::web); [`guard`] has the other checks. The commands are offered too, except those
+//! that access files by path: browsers send files through [`upload`]. [`gateway`] serves files and directories,
+//! [`events`] streams changes, and [`page`] serves the static files. WebDAV and restic share the listener.
+
+mod archive;
+mod diagnostics;
+mod entry;
+mod events;
+mod gateway;
+mod guard;
+mod join_qr;
+mod listen;
+mod metrics;
+mod page;
+mod upload;
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{Router, http::StatusCode, middleware, routing::get};
+use p2p_node_api::{
+    routes::ApiState,
+    server::{ServerShutdown, accept_loop},
+};
+use p2p_node_local::{identity::web::DashboardAccess, node::LocalNode};
+use p2p_node_store::DiskStatus;
+
+pub use self::{
+    diagnostics::MachineInfo,
+    guard::DashboardNames,
+    listen::{BoundHttpListener, HttpBinding, listen, listen_at},
+};
+use self::{
+    gateway::{Audience, Gateway},
+    guard::DashboardGuard,
+};
+
+/// How long the dashboard waits for the first bytes of content from peers.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Serves the public gateway, with shutdown as in [`serve`]. `first_byte_timeout` bounds the wait for peers.
+pub async fn serve_gateway(
+    listener: BoundHttpListener,
+    node: LocalNode,
+    first_byte_timeout: Duration,
+    stop: ServerShutdown,
+    grace: Duration,
+) {
+    let api = ApiState { node, stop: stop.clone() };
+    let router = Gateway { api, audience: Audience::Public, first_byte_timeout }.routes();
+    accept_loop(listener, router, stop, grace).await;
+}
+
+/// Serves the Prometheus metrics, with shutdown as in [`serve`].
+pub async fn serve_metrics(listener: BoundHttpListener, node: LocalNode, stop: ServerShutdown, grace: Duration) {
+    accept_loop(listener, metrics::routes(node), stop, grace).await;
+}
+
+/// Serves the dashboard until `stop.stopping`. Requests in flight then have `grace` to finish.
+pub async fn serve(
+    listener: BoundHttpListener,
+    (web, names): (&DashboardAccess, DashboardNames),
+    node: LocalNode,
+    machine: MachineInfo,
+    stop: ServerShutdown,
+    grace: Duration,
+) {
+    let guard = Arc::new(DashboardGuard::new(web, listener.address(), names));
+    let router = router(node, machine, &stop, guard);
+    accept_loop(listener, router, stop, grace).await;
+}
+
+fn router(node: LocalNode, machine: MachineInfo, stop: &ServerShutdown, guard: Arc<DashboardGuard>) -> Router {
+    let disk = node.services().store.clone();
+    let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
+    Router::new()
+        .route("/health/live", get(|| async { "ok\n" }))
+        .route("/health/ready", get(async move || readiness(&disk.disk())))
+        .route("/login", get(guard::login))
+        .with_state(guard.clone())
+        .merge(page::routes())
+        .merge(p2p_node_dav::routes(api.clone()))
+        .merge(p2p_node_restic::routes(api.clone(), machine.append_only))
+        .merge(diagnostics::routes(machine))
+        .merge(join_qr::routes(api.clone()))
+        .merge(Gateway { api: api.clone(), audience: Audience::Owner, first_byte_timeout: FIRST_BYTE_TIMEOUT }.routes())
+        .merge(entry::routes(api.clone()))
+        .merge(events::routes(api.clone(), jobs.clone()))
+        .merge(upload::routes(api.clone(), jobs))
+        .merge(p2p_node_api::http::commands::routes(api))
+        .fallback(|| async { (StatusCode::NOT_FOUND, "not found\n") })
+        .layer(middleware::from_fn_with_state(guard, guard::check))
+}
+
+/// Answers the readiness probe. A node that cannot store new data is not ready, although it still serves reads.
+fn readiness(disk: &DiskStatus) -> (StatusCode, String) {
+    match disk.problem().filter(|_| !disk.writable) {
+        None => (StatusCode::OK, "ok\n".to_owned()),
+        Some(complaint) => (StatusCode::SERVICE_UNAVAILABLE, format!("{complaint}\n")),
+    }
+}

@@ -1,0 +1,180 @@
+//! TCP listeners for HTTP. Stalled connections time out.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    pin::Pin,
+    time::Duration,
+};
+
+use p2p_node_api::server::{Caller, HttpListener};
+use p2p_node_local::{
+    error::{Error, Result},
+    settings::ListenSetting,
+};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_io_timeout::TimeoutStream;
+use tokio_util::sync::CancellationToken;
+
+/// Default port of the dashboard.
+const PORT: u16 = 4280;
+/// How long a client may go without reading before it is disconnected.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Interval between attempts to bind an unavailable address.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A listener that is bound, or is waiting for its address.
+#[derive(Debug)]
+pub enum HttpBinding {
+    /// The address is bound.
+    Bound(BoundHttpListener),
+    /// The address does not exist yet or is in use.
+    Pending(SocketAddr),
+}
+
+impl HttpBinding {
+    /// Returns the address if it is bound.
+    pub fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Bound(listening) => Some(listening.address()),
+            Self::Pending(_) => None,
+        }
+    }
+
+    /// Retries until the address is bound. Returns `None` if `stopping` is cancelled first.
+    pub async fn wait_until_bound(self, stopping: &CancellationToken) -> Option<BoundHttpListener> {
+        let address = match self {
+            Self::Bound(listening) => return Some(listening),
+            Self::Pending(address) => address,
+        };
+        loop {
+            tokio::select! {
+                () = stopping.cancelled() => return None,
+                () = tokio::time::sleep(RETRY_INTERVAL) => {}
+            }
+            if let Ok(listening) = bind(address).await {
+                tracing::info!("listening on {address} now");
+                return Some(listening);
+            }
+        }
+    }
+}
+
+/// A bound TCP listener.
+#[derive(Debug)]
+pub struct BoundHttpListener {
+    listener: TcpListener,
+    address: SocketAddr,
+}
+
+impl BoundHttpListener {
+    /// The local address, with the actual port.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+}
+
+/// Binds the dashboard at the configured address, or else on the loopback at the previous, the default or any free
+/// port.
+///
+/// # Errors
+/// As [`listen_at`].
+pub async fn listen(
+    configured: Option<ListenSetting>,
+    previous: Option<SocketAddr>,
+    interactive: bool,
+) -> Result<Option<HttpBinding>> {
+    match configured {
+        Some(ListenSetting::Off) => return Ok(None),
+        Some(ListenSetting::At(address)) => return listen_at(address, "http", interactive).await.map(Some),
+        None => {}
+    }
+    let previous = previous.filter(|previous| previous.ip() == Ipv4Addr::LOCALHOST).map(|previous| previous.port());
+    for port in previous.into_iter().chain([PORT, 0]) {
+        if let Ok(listening) = bind((Ipv4Addr::LOCALHOST, port).into()).await {
+            return Ok(Some(HttpBinding::Bound(listening)));
+        }
+    }
+    // The node can run without a dashboard.
+    tracing::warn!("there is no dashboard: cannot listen on this machine's loopback address");
+    Ok(None)
+}
+
+/// Binds `address`, which was set by `option`. An unavailable address is retried later unless `interactive` is set: a
+/// service may start before the address exists, and the store does not need it.
+///
+/// # Errors
+/// An address given interactively is unavailable.
+pub async fn listen_at(address: SocketAddr, option: &str, interactive: bool) -> Result<HttpBinding> {
+    match bind(address).await {
+        Ok(listening) => Ok(HttpBinding::Bound(listening)),
+        Err(why) if interactive => Err(Error::failed(format!("Cannot listen on {address}: {why}"))
+            .hint(format!("give --{option} another address, or `--{option} off`"))),
+        Err(why) => {
+            tracing::warn!("cannot listen on {address} ({option}): {why}; retrying until it works");
+            Ok(HttpBinding::Pending(address))
+        }
+    }
+}
+
+async fn bind(address: SocketAddr) -> io::Result<BoundHttpListener> {
+    let listener = TcpListener::bind(address).await?;
+    let address = listener.local_addr()?;
+    Ok(BoundHttpListener { listener, address })
+}
+
+impl HttpListener for BoundHttpListener {
+    type Stream = Pin<Box<TimeoutStream<TcpStream>>>;
+
+    async fn accept(&self) -> io::Result<(Self::Stream, Caller)> {
+        let (stream, _) = self.listener.accept().await?;
+        // Events are small and should arrive immediately.
+        stream.set_nodelay(true)?;
+        let mut stream = TimeoutStream::new(stream);
+        stream.set_write_timeout(Some(WRITE_TIMEOUT));
+        // The guard middleware handles authorisation.
+        Ok((Box::pin(stream), Caller::Owner))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{io::AsyncWriteExt as _, time::Instant};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_address_is_retried_unless_given_interactively() -> Result<()> {
+        let failed = |why: io::Error| Error::failed(why.to_string());
+        let other = bind((Ipv4Addr::LOCALHOST, 0).into()).await.map_err(failed)?;
+        let address = other.address();
+        let refused = listen_at(address, "metrics", true).await;
+        assert!(refused.is_err_and(|error| error.to_string().contains("--metrics")));
+        let awaited = listen_at(address, "metrics", false).await?;
+        assert_eq!(awaited.address(), None);
+        drop(other);
+        let opened = awaited.wait_until_bound(&CancellationToken::new()).await;
+        assert_eq!(opened.map(|listening| listening.address()), Some(address));
+        let stopped = CancellationToken::new();
+        stopped.cancel();
+        assert!(HttpBinding::Pending(address).wait_until_bound(&stopped).await.is_none());
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_client_is_disconnected() -> io::Result<()> {
+        let listening = bind((Ipv4Addr::LOCALHOST, 0).into()).await?;
+        let (silent, taken) = tokio::join!(TcpStream::connect(listening.address()), listening.accept());
+        let (_silent, (mut taken, _)) = (silent?, taken?);
+        let began = Instant::now();
+        let piece = vec![0; 1 << 20];
+        let outcome = loop {
+            if let Err(why) = taken.write_all(&piece).await {
+                break why.kind();
+            }
+        };
+        assert_eq!((outcome, began.elapsed() >= WRITE_TIMEOUT), (io::ErrorKind::TimedOut, true));
+        Ok(())
+    }
+}

@@ -1,0 +1,286 @@
+//! Prometheus metrics as OpenMetrics text. Values are read from the services on each scrape, so nothing is counted
+//! twice.
+//!
+//! `docs/metrics.md` lists all metrics, and a test keeps it in step with this file.
+
+use std::{collections::BTreeMap, fmt, sync::atomic::Ordering, time::Duration};
+
+use axum::{
+    Router,
+    extract::State,
+    http::{StatusCode, header},
+    response::{IntoResponse as _, Response},
+    routing::get,
+};
+use p2p_node_api::{commands::status, request_tracing};
+use p2p_node_cluster::copies::audit::AuditStats;
+use p2p_node_local::{
+    node::LocalNode,
+    report::{StatusReport, SyncLine, SyncState},
+};
+use p2p_node_util::timing::DurationHistogram;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric, text},
+    metrics::{counter::ConstCounter, gauge::ConstGauge},
+    registry::{Registry, Unit},
+};
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// Prefix of the metric names.
+const PREFIX: &str = "p2p_node";
+
+pub(super) fn routes(node: LocalNode) -> Router {
+    Router::new().route("/metrics", get(metrics)).with_state(node)
+}
+
+async fn metrics(State(node): State<LocalNode>) -> Response {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(MetricsSnapshot::of(&node)));
+    let mut out = String::new();
+    match text::encode(&mut out, &registry) {
+        Ok(()) => ([(header::CONTENT_TYPE, OPEN_METRICS)], out).into_response(),
+        Err(why) => {
+            (StatusCode::INTERNAL_SERVER_ERROR, format!("the metrics cannot be written: {why}\n")).into_response()
+        }
+    }
+}
+
+/// All metric values at one instant.
+#[derive(Debug)]
+struct MetricsSnapshot {
+    status: StatusReport,
+    audits: AuditStats,
+    direct: usize,
+    relayed: usize,
+    process: ProcessStats,
+    commits: DurationHistogram,
+    syncs: DurationHistogram,
+    sessions: DurationHistogram,
+    lookups: DurationHistogram,
+    gossip: [u64; 3],
+    transferred: [(u64, u64); 2],
+    repaired_bytes: u64,
+}
+
+impl MetricsSnapshot {
+    fn of(node: &LocalNode) -> Self {
+        let table = node.services().network.peers().borrow().clone();
+        let connected = || table.peers.values().filter(|peer| peer.connected);
+        let relayed = connected().filter(|peer| peer.relayed).count();
+        let (services, verdicts) = (node.services(), node.services().catalogue.gossip_counts());
+        let timings = services.store.timings();
+        Self {
+            status: status::status(node),
+            audits: node.services().audit.stats(),
+            direct: connected().count() - relayed,
+            relayed,
+            process: ProcessStats::now().unwrap_or_default(),
+            commits: timings.commit.clone(),
+            syncs: timings.sync.clone(),
+            sessions: services.catch_up.timing().clone(),
+            transferred: services.transfer.transferred_by_path(),
+            repaired_bytes: services.repair.health().repaired_bytes,
+            lookups: services.network.lookups().clone(),
+            gossip: [&verdicts.accepted, &verdicts.ignored, &verdicts.rejected]
+                .map(|count| count.load(Ordering::Relaxed)),
+        }
+    }
+}
+
+/// Resource usage of this process, read from `/proc`.
+#[derive(Clone, Copy, Default, Debug)]
+struct ProcessStats {
+    cpu: Duration,
+    resident_bytes: u64,
+    open_files: u64,
+}
+
+impl ProcessStats {
+    fn now() -> std::io::Result<Self> {
+        let stat = std::fs::read_to_string("/proc/self/stat")?;
+        // The program's name ends at the last parenthesis and may contain spaces.
+        let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+        let field = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok()).unwrap_or_default();
+        let (ticks, page) = (rustix::param::clock_ticks_per_second().max(1), rustix::param::page_size() as u64);
+        Ok(Self {
+            cpu: Duration::from_secs_f64((field(11) + field(12)) as f64 / ticks as f64),
+            resident_bytes: field(21) * page,
+            open_files: std::fs::read_dir("/proc/self/fd")?.count() as u64,
+        })
+    }
+}
+
+struct MetricsWriter<'a>(DescriptorEncoder<'a>);
+
+impl MetricsWriter<'_> {
+    fn put(&mut self, name: &str, help: &str, unit: Option<&Unit>, metric: &impl EncodeMetric) -> fmt::Result {
+        metric.encode(self.0.encode_descriptor(name, help, unit, metric.metric_type())?)
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        self.put(&format!("{PREFIX}_{name}"), help, None, &ConstGauge::new(value as i64))
+    }
+
+    fn bytes(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        self.put(&format!("{PREFIX}_{name}"), help, Some(&Unit::Bytes), &ConstGauge::new(value as i64))
+    }
+
+    /// Writes a metric with one value per label value.
+    fn labelled(
+        &mut self,
+        name: &str,
+        help: &str,
+        unit: Option<&Unit>,
+        label: &str,
+        values: &[(&str, &dyn EncodeMetric)],
+    ) -> fmt::Result {
+        let Some((_, first)) = values.first() else { return Ok(()) };
+        let name = format!("{PREFIX}_{name}");
+        let mut encoder = self.0.encode_descriptor(&name, help, unit, first.metric_type())?;
+        for (value, metric) in values {
+            metric.encode(encoder.encode_family(&[(label, *value)])?)?;
+        }
+        Ok(())
+    }
+}
+
+impl MetricsWriter<'_> {
+    fn transfers(&mut self, by_path: [(u64, u64); 2]) -> fmt::Result {
+        let (name, unit) = (format!("{PREFIX}_transfer"), Some(&Unit::Bytes));
+        let counter = ConstCounter::new(0_u64).metric_type();
+        let mut encoder = self.0.encode_descriptor(&name, "Bytes of the transfer protocol", unit, counter)?;
+        for ((sent, received), path) in by_path.into_iter().zip(["direct", "relayed"]) {
+            for (bytes, direction) in [(sent, "sent"), (received, "received")] {
+                let labels = [("direction", direction), ("path", path)];
+                ConstCounter::new(bytes).encode(encoder.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Collector for MetricsSnapshot {
+    fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
+        let (mut writer, status) = (MetricsWriter(encoder), &self.status);
+        let replication = &status.replication;
+        writer.labelled(
+            "build",
+            "Version of the running program, always 1",
+            None,
+            "version",
+            &[(&status.version, &ConstGauge::new(1))],
+        )?;
+        writer.gauge("chunks", "Chunks on this disk", status.chunks)?;
+        writer.bytes("chunks", "Size of the chunks on this disk", status.bytes)?;
+        writer.bytes("capacity", "Maximum space for chunks on this disk", status.capacity)?;
+        let disk = status.disk.clone().unwrap_or_default();
+        writer.gauge("disk_writable", "1 if new chunks can be written to this disk", disk.writable.into())?;
+        writer.bytes("disk_free", "Free space on this disk", disk.free_bytes)?;
+        writer.bytes("disk_size", "Total size of this disk", disk.total_bytes)?;
+        let errors = ConstCounter::new(disk.errors);
+        writer.put(&format!("{PREFIX}_disk_errors"), "Failed reads and writes on this disk", None, &errors)?;
+        writer.gauge("duty_chunks", "Chunks that this node should hold", replication.duty)?;
+        writer.gauge("missing_chunks", "Chunks that this node should hold but lacks", replication.missing)?;
+        writer.gauge(
+            "under_replicated_chunks",
+            "Chunks that this node should hold with fewer copies than wanted on machines that can be reached now",
+            replication.under_replicated,
+        )?;
+        writer.gauge(
+            "wanted_copies",
+            "Default number of copies for content added on this node",
+            replication.factor.into(),
+        )?;
+        let repaired = ConstCounter::new(self.repaired_bytes);
+        writer.put(&format!("{PREFIX}_repaired"), "Bytes fetched by repair", Some(&Unit::Bytes), &repaired)?;
+        writer.gauge("damaged_chunks", "Damaged local chunks that are not repaired yet", status.damaged)?;
+        writer.gauge("copies_in_flight", "Copies that are being made, by adds and by repair", replication.in_flight)?;
+        let peers = [self.direct, self.relayed].map(|count| ConstGauge::new(count as i64));
+        writer.labelled("peers", "Connected peers", None, "path", &[("direct", &peers[0]), ("relayed", &peers[1])])?;
+        writer.gauge("storing_peers", "Peers that a chunk could be placed on now", status.known_peers as u64)?;
+        writer.transfers(self.transferred)?;
+        let audits = &self.audits;
+        let compared = [audits.equal, audits.compared.saturating_sub(audits.equal)].map(ConstCounter::new);
+        let outcomes: [(&str, &dyn EncodeMetric); 2] = [("equal", &compared[0]), ("different", &compared[1])];
+        writer.labelled("audits", "Comparisons with neighbours", None, "outcome", &outcomes)?;
+        let audited = [audits.compared_bytes, audits.proved_bytes].map(ConstCounter::new);
+        let parts: [(&str, &dyn EncodeMetric); 2] = [("comparing", &audited[0]), ("proving", &audited[1])];
+        writer.labelled("audit", "Bytes used by comparisons and proofs", Some(&Unit::Bytes), "part", &parts)?;
+        writer.gauge(
+            "catalogue_full",
+            "1 if the catalogue rejected entries because it is full",
+            status.catalogue_full.into(),
+        )?;
+        writer.gauge("cautious", "1 if over a third of the storing peers are offline", status.cautious.into())?;
+        writer.gauge("draining", "1 if this node is draining", status.draining.into())?;
+        let folders = |counts: fn(&SyncLine) -> bool| status.folders.iter().filter(|of| counts(of)).count() as u64;
+        writer.gauge("sync_folders", "Folders that this node syncs", folders(|_| true))?;
+        writer.gauge("sync_attention", "Synced folders that need attention", folders(SyncLine::needs_attention))?;
+        let waiting = folders(|folder| folder.state == SyncState::DeletionsWait);
+        writer.gauge("sync_deletions_waiting", "Synced folders whose deletions wait for a confirmation", waiting)?;
+        writer.gauge(
+            "sync_unreadable",
+            "Synced folders with unreadable files",
+            folders(|of| !of.skipped.is_empty()),
+        )?;
+        let unpublished = status.unpublished.len() as u64;
+        writer.gauge("unpublished_names", "Names whose acknowledged writes cannot be published", unpublished)?;
+        let gossip = self.gossip.map(ConstCounter::new);
+        let verdicts: [(&str, &dyn EncodeMetric); 3] =
+            [("accepted", &gossip[0]), ("ignored", &gossip[1]), ("rejected", &gossip[2])];
+        writer.labelled("gossip", "Publications received by gossip", None, "verdict", &verdicts)?;
+        for (name, help, timing) in [
+            ("store_commit", "Time to commit writes to disk", &self.commits),
+            ("store_sync", "Time that a commit spends syncing chunks to disk", &self.syncs),
+            ("catalogue_sync", "Duration of catalogue catch-up sessions", &self.sessions),
+            ("lookup", "Duration of peer and provider lookups", &self.lookups),
+        ] {
+            writer.put(&format!("{PREFIX}_{name}"), help, Some(&Unit::Seconds), timing.histogram())?;
+        }
+        writer.put(
+            &format!("{PREFIX}_request"),
+            "Duration of API and HTTP requests",
+            Some(&Unit::Seconds),
+            request_tracing::durations(),
+        )?;
+        let mut failed = BTreeMap::<&str, i64>::new();
+        for work in &status.work {
+            *failed.entry(&work.name).or_default() += i64::from(work.state == "failed");
+        }
+        let failed: Vec<_> = failed.into_iter().map(|(name, count)| (name, ConstGauge::new(count))).collect();
+        let named: Vec<_> = failed.iter().map(|(name, count)| (*name, count as &dyn EncodeMetric)).collect();
+        writer.labelled("work_failed", "Failed background tasks", None, "work", &named)?;
+        let mut left = BTreeMap::<&str, i64>::new();
+        for work in &status.work {
+            *left.entry(&work.name).or_default() +=
+                work.total.map_or(0, |total| total.saturating_sub(work.done) as i64);
+        }
+        let left: Vec<_> = left.into_iter().map(|(name, count)| (name, ConstGauge::new(count))).collect();
+        let named: Vec<_> = left.iter().map(|(name, count)| (*name, count as &dyn EncodeMetric)).collect();
+        writer.labelled(
+            "work_left",
+            "Remaining work of a background task, in the task's own unit",
+            None,
+            "work",
+            &named,
+        )?;
+        let process = &self.process;
+        let cpu = ConstCounter::new(process.cpu.as_secs_f64());
+        writer.put("process_cpu", "CPU time used by the process", Some(&Unit::Seconds), &cpu)?;
+        let resident = ConstGauge::new(process.resident_bytes as i64);
+        writer.put("process_resident_memory", "Resident memory of the process", Some(&Unit::Bytes), &resident)?;
+        writer.put(
+            "process_open_fds",
+            "Open files and sockets of the process",
+            None,
+            &ConstGauge::new(process.open_files as i64),
+        )?;
+        writer.put(
+            &format!("{PREFIX}_uptime"),
+            "Time since the node started",
+            Some(&Unit::Seconds),
+            &ConstGauge::new(status.uptime),
+        )
+    }
+}

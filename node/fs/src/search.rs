@@ -1,0 +1,132 @@
+//! Finds files and folders by a part of their name.
+//!
+//! A search walks each tree through the [`index`], and reads only the directories that it lacks. The index is keyed by
+//! CID, so a new version costs its changed directories. It is in memory only, and so can hold encrypted names.
+
+mod index;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+use std::{collections::HashSet, future::ready, sync::Arc};
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use p2p_node_cluster::{copies::fetch::FetchService, names::catalogue::Catalogue};
+use p2p_node_content::inspect::{DirectoryItem, ReadError, ResolvedNode};
+use p2p_node_net::Keyring;
+use p2p_node_store::StoreError;
+use p2p_node_util::{blocking::BlockingPool, plain_text::composed};
+use p2p_protocol::{
+    Cid,
+    catalogue::{ContentKind, Publication},
+};
+use tokio::sync::Semaphore;
+
+use self::{index::NameIndex, walk::search_tree};
+
+/// Memory for directories: about two million names of usual length. Further directories are read for each search.
+const INDEX_BYTES: usize = 64 << 20;
+/// Concurrent searches. Each holds its results and some hundred chunks.
+const CONCURRENT_SEARCHES: usize = 4;
+/// Trees that one search reads at once, so that many small ones do not each cost a round trip.
+const CONCURRENT_TREES: usize = 4;
+
+/// What a search found in one tree. Paths start with a slash, and the root's is empty.
+#[derive(Default, Debug)]
+pub struct TreeMatches {
+    /// The matching entries, sorted by path.
+    pub found: Vec<(String, DirectoryItem)>,
+    /// The parts that could not be searched.
+    pub gaps: Vec<(String, ReadError)>,
+}
+
+/// Searches the names in trees. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct SearchService {
+    catalogue: Catalogue,
+    fetch: FetchService,
+    keyring: Option<Keyring>,
+    blocking: BlockingPool,
+    index: Arc<NameIndex>,
+    searches: Arc<Semaphore>,
+}
+
+impl SearchService {
+    /// Creates the service with an empty index.
+    pub fn new(catalogue: Catalogue, fetch: FetchService, keyring: Option<Keyring>, blocking: BlockingPool) -> Self {
+        let (index, searches) = (Arc::new(NameIndex::new(INDEX_BYTES)), Arc::new(Semaphore::new(CONCURRENT_SEARCHES)));
+        Self { catalogue, fetch, keyring, blocking, index, searches }
+    }
+
+    /// Returns up to `limit` entries below `folder` whose names contain `text`. Cancel-safe.
+    pub async fn find_in(&self, folder: &ResolvedNode, text: &str, limit: usize) -> TreeMatches {
+        let _permit = self.searches.acquire().await;
+        self.index.begin_search();
+        search_tree(&self.index, &folder.source, *folder.chunk.cid(), &fold(text), limit).await
+    }
+
+    /// Searches the names of all current versions, and inside those that this node can open. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the catalogue cannot be read.
+    pub async fn find(&self, text: &str, limit: usize) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
+        let _permit = self.searches.acquire().await;
+        let (search, text) = (self.index.begin_search(), &fold(text));
+        let can_match = |version: &Publication| {
+            ready(version.kind != ContentKind::File || fold(shown_name(version)).contains(text.as_str()))
+        };
+        let trees = self.catalogue.list().try_filter(can_match).boxed();
+        let trees = trees.map_ok(|version| async move {
+            let matches = self.search_version(&version, text, limit).await;
+            Ok((version, matches))
+        });
+        let mut trees = trees.try_buffered(CONCURRENT_TREES).boxed();
+        let (mut all, mut seen, mut left) = (Vec::new(), HashSet::new(), limit);
+        while let Some((version, mut matches)) = trees.try_next().await? {
+            matches.found.truncate(left);
+            // Several machines can have added the same content.
+            if matches.found.len() + matches.gaps.len() > 0 && seen.insert((version.name.clone(), version.root)) {
+                left -= matches.found.len();
+                all.push((version, matches));
+            }
+            if left == 0 {
+                return Ok(all);
+            }
+        }
+        self.index.drop_unused_since(search);
+        Ok(all)
+    }
+
+    async fn search_version(&self, version: &Publication, text: &str, limit: usize) -> TreeMatches {
+        let Publication { root, kind, size, .. } = *version;
+        let source = self.fetch.begin(root, vec![version.publisher], version.replicas);
+        let mut matches = match version.wrapped_key.and_then(|key| self.keyring.as_ref()?.current().unwrap(&key)) {
+            Some(key) => {
+                let source = source.with_key(key.key, self.blocking.clone());
+                search_tree(&self.index, &source, Cid { codec: key.codec, ..root }, text, limit).await
+            }
+            None if kind == ContentKind::Directory => search_tree(&self.index, &source, root, text, limit).await,
+            None => TreeMatches::default(),
+        };
+        let name = shown_name(version).to_owned();
+        // Content without a file name has its CID as its label.
+        if fold(&name).contains(text) && name != root.to_string() {
+            matches.found.insert(0, (String::new(), DirectoryItem { name, cid: root, kind, size }));
+        }
+        matches
+    }
+}
+
+fn shown_name(version: &Publication) -> &str {
+    version.name.as_ref().unwrap_or(&version.label)
+}
+
+/// Maps texts that differ only in case or Unicode form to the same text.
+fn fold(text: &str) -> String {
+    if text.is_ascii() {
+        return text.to_ascii_lowercase();
+    }
+    // The way through upper case equates ß with ss, and ς with σ. Turkish İ leaves a dot behind.
+    let lower: String = composed(text).to_lowercase().to_uppercase().chars().flat_map(char::to_lowercase).collect();
+    composed(&lower.replace("i\u{307}", "i")).into_owned()
+}

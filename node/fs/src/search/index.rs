@@ -1,0 +1,185 @@
+//! The folded names of directory nodes, by CID. A file takes its name and one byte; all else is read for a match.
+
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher as _, RandomState},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use futures::{StreamExt as _, stream};
+use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_content::inspect::{ReadError, dag_error, fetch_error};
+use p2p_protocol::{
+    Cid, Codec,
+    dag::{DagNode, DirectoryEntry, decode},
+};
+
+use super::fold;
+
+/// Size hint for a node: a directory of a hundred entries.
+const NODE_BYTES: u64 = 8 << 10;
+/// Concurrent reads of one directory's children.
+const CONCURRENT_CHILDREN: usize = 16;
+/// Files that are remembered, in a table of 34 MiB. Forgetting one costs a read when its directory changes.
+const MAX_FILES: usize = 1_800_000;
+/// Memory of a node beside its texts, and of a link beside its name.
+const NODE_OVERHEAD: usize = 192;
+const LINK_OVERHEAD: usize = 64;
+
+/// A directory or one of its shards. A file has no names.
+#[derive(Debug)]
+pub(super) struct IndexedNode {
+    /// The folded names in the order of [`entries_of`], each followed by a slash.
+    pub(super) names: Box<str>,
+    /// The children that are not known to be files. A shard has an empty name.
+    pub(super) children: Box<[(Box<str>, Cid)]>,
+    /// Content bytes outside `children`.
+    pub(super) size: u64,
+}
+
+impl IndexedNode {
+    fn memory(&self) -> usize {
+        self.children.iter().fold(NODE_OVERHEAD + self.names.len(), |sum, (name, _)| sum + LINK_OVERHEAD + name.len())
+    }
+}
+
+/// A bounded cache of [`IndexedNode`]s.
+#[derive(Debug)]
+pub(super) struct NameIndex {
+    max_bytes: usize,
+    hasher: RandomState,
+    state: Mutex<NameIndexState>,
+}
+
+#[derive(Default, Debug)]
+struct NameIndexState {
+    /// By CID and whether it was decrypted, with the number of the last search that used it.
+    nodes: HashMap<(Cid, bool), (Arc<IndexedNode>, u64)>,
+    bytes: usize,
+    /// The sizes of files whose links look like those of directories, by a keyed hash of their CID.
+    files: HashMap<u64, u64>,
+    search: u64,
+    /// The last search that made room.
+    swept: u64,
+}
+
+impl NameIndexState {
+    fn drop_unused_since(&mut self, search: u64) {
+        let dropped = self.nodes.extract_if(|_, (_, used)| *used < search);
+        self.bytes -= dropped.map(|(_, (node, _))| node.memory()).sum::<usize>();
+    }
+}
+
+impl NameIndex {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, hasher: RandomState::new(), state: Mutex::default() }
+    }
+
+    /// Returns the number of a new search.
+    pub(super) fn begin_search(&self) -> u64 {
+        let mut state = self.state();
+        state.search += 1;
+        state.search
+    }
+
+    /// Drops the nodes that neither this search nor a later one has used.
+    pub(super) fn drop_unused_since(&self, search: u64) {
+        self.state().drop_unused_since(search);
+    }
+
+    pub(super) fn get(&self, source: &impl ChunkSource, cid: Cid) -> Option<Arc<IndexedNode>> {
+        let state = &mut *self.state();
+        let (node, used) = state.nodes.get_mut(&(cid, source.decrypts()))?;
+        *used = state.search;
+        Some(node.clone())
+    }
+
+    /// Reads a node, and those of its children of which it is not known whether they are files.
+    pub(super) async fn load<S: ChunkSource>(&self, source: &S, cid: Cid) -> Result<Arc<IndexedNode>, ReadError> {
+        let node = read_node(source, cid).await?;
+        let (size, entries) = (node.file_size().unwrap_or(0), entries_of(node));
+        let unknown: Vec<_> = entries.iter().filter(|of| self.is_unknown(source, of)).map(|of| of.cid).collect();
+        stream::iter(unknown).for_each_concurrent(CONCURRENT_CHILDREN, |child| self.classify(source, child)).await;
+        Ok(self.insert(source, cid, size, entries))
+    }
+
+    /// Records that a child is a file, or indexes it if that takes no further read. An unreadable child counts as a
+    /// directory, so that each search tries it again and reports it.
+    async fn classify<S: ChunkSource>(&self, source: &S, cid: Cid) {
+        let Ok(node) = read_node(source, cid).await else { return };
+        if node.is_directory() {
+            let entries = entries_of(node);
+            if !entries.iter().any(|entry| self.is_unknown(source, entry)) {
+                self.insert(source, cid, 0, entries);
+            }
+        } else {
+            let files = &mut self.state().files;
+            if files.len() >= MAX_FILES {
+                files.clear();
+            }
+            files.insert(self.hasher.hash_one(cid), node.file_size().unwrap_or(0));
+        }
+    }
+
+    fn is_unknown(&self, source: &impl ChunkSource, entry: &DirectoryEntry) -> bool {
+        !entry.name.is_empty() && self.file_size(entry).is_none() && self.get(source, entry.cid).is_none()
+    }
+
+    fn file_size(&self, entry: &DirectoryEntry) -> Option<u64> {
+        match entry.cid.codec {
+            Codec::Raw => Some(entry.tsize),
+            Codec::DagPb => self.state().files.get(&self.hasher.hash_one(entry.cid)).copied(),
+        }
+    }
+
+    fn insert(
+        &self,
+        source: &impl ChunkSource,
+        cid: Cid,
+        mut size: u64,
+        entries: Vec<DirectoryEntry>,
+    ) -> Arc<IndexedNode> {
+        let (mut names, mut children) = (String::new(), Vec::new());
+        for entry in entries {
+            names.extend([&fold(&entry.name), "/"]);
+            match self.file_size(&entry) {
+                Some(bytes) => size = size.saturating_add(bytes),
+                None => children.push((entry.name.into(), entry.cid)),
+            }
+        }
+        let node = Arc::new(IndexedNode { names: names.as_str().into(), children: children.into(), size });
+        let (state, memory) = (&mut *self.state(), node.memory());
+        // What the last search used stays. Evicting the oldest would make every read of a larger tree a miss.
+        if state.bytes + memory > self.max_bytes && state.swept < state.search {
+            state.swept = state.search;
+            state.drop_unused_since(state.search - 1);
+        }
+        if state.bytes + memory <= self.max_bytes {
+            let replaced = state.nodes.insert((cid, source.decrypts()), (node.clone(), state.search));
+            state.bytes = state.bytes + memory - replaced.map_or(0, |(node, _)| node.memory());
+        }
+        node
+    }
+
+    fn state(&self) -> MutexGuard<'_, NameIndexState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Reads a node. The caller reports an error beside the node's path.
+pub(super) async fn read_node<S: ChunkSource>(source: &S, cid: Cid) -> Result<DagNode, ReadError> {
+    let (chunk, _) = source.chunk(cid, NODE_BYTES).await.map_err(|why| fetch_error("it", &why))?;
+    decode(&chunk).map_err(|why| dag_error("it", why))
+}
+
+/// Returns the links of a directory or shard. A child shard has an empty name.
+pub(super) fn entries_of(node: DagNode) -> Vec<DirectoryEntry> {
+    match node {
+        DagNode::Directory { entries, .. } => entries,
+        DagNode::Shard { links, .. } => links
+            .into_iter()
+            .map(|link| DirectoryEntry { name: link.name.unwrap_or_default(), cid: link.cid, tsize: link.tsize })
+            .collect(),
+        DagNode::Leaf(_) | DagNode::File { .. } | DagNode::Symlink { .. } => Vec::new(),
+    }
+}

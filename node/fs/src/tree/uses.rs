@@ -1,0 +1,111 @@
+//! Counts how often a tree uses each chunk, because a manifest does not say whether a removed chunk is used elsewhere.
+//!
+//! A chunk has one use for each path that leads to it. Such counts add up: those of a new version are those of any
+//! other plus their difference, in which equal subtrees cancel out unread.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    path::Path,
+    sync::{Mutex, PoisonError},
+};
+
+use futures::future::try_join_all;
+use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_content::{distinct_chunks::DistinctChunks, inspect::ReadError};
+use p2p_node_util::blocking::BlockingPool;
+use p2p_protocol::{
+    Cid, Codec,
+    dag::{DagNode, decode, links},
+};
+
+use super::{Result, TreeError, draft::DraftNodes};
+
+/// Nodes read per round trip, which hides the latency of a slow link.
+const MAX_ROUND: usize = 64;
+/// Unread nodes (7 MiB) from which the smallest are read first, which adds the fewest new ones.
+const CROWDED: usize = 1 << 16;
+/// Unread nodes, and nodes read, at which a walk gives up. Trees of 30 million files stay below both.
+const MAX_UNREAD: usize = 1 << 20;
+const MAX_READ: usize = 1 << 25;
+/// Trees whose counts are kept. Each takes at most 5 MiB of memory, and 78 bytes of scratch space per chunk.
+const CACHED_TREES: usize = 4;
+/// Chunks below which a tree is walked in a few round trips, and so does not displace a large one.
+const MIN_CACHED_CHUNKS: u64 = 64;
+
+/// The use counts of the trees edited last, each with its name and root.
+#[derive(Default, Debug)]
+pub(super) struct UseCache(Mutex<VecDeque<(String, Cid, DistinctChunks)>>);
+
+impl UseCache {
+    pub(super) fn take(&self, name: &str) -> Option<(Cid, DistinctChunks)> {
+        let mut trees = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = trees.iter().position(|(cached, ..)| cached == name)?;
+        trees.remove(at).map(|(_, root, uses)| (root, uses))
+    }
+
+    pub(super) fn insert(&self, name: &str, root: Cid, uses: DistinctChunks, chunks: u64) {
+        if chunks >= MIN_CACHED_CHUNKS && !uses.is_fragmented(chunks) {
+            let mut trees = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            trees.push_front((name.to_owned(), root, uses));
+            trees.truncate(CACHED_TREES);
+        }
+    }
+}
+
+/// Adds the uses of the tree `new` to `uses`, and subtracts those of `old`. Also returns the growth in content bytes.
+pub(super) async fn add_difference<S: ChunkSource>(
+    nodes: &DraftNodes<S>,
+    (old, new): (Option<Cid>, Cid),
+    mut uses: DistinctChunks,
+    (scratch, blocking): (&Path, &BlockingPool),
+) -> Result<(DistinctChunks, i128)> {
+    let too_large = || TreeError::TooLarge(nodes.name.clone());
+    // The key is the subtree's size, its root, and whether it is a part of a file.
+    let mut unread: BTreeMap<(u64, Cid, bool), i64> = BTreeMap::new();
+    if old != Some(new) {
+        unread.extend(old.map(|old| ((u64::MAX, old, false), -1)));
+        unread.insert((u64::MAX, new, false), 1);
+    }
+    let (mut growth, mut read) = (0_i128, 0);
+    while !unread.is_empty() {
+        // A parent is larger than its child, so reading the largest first lets a moved subtree cancel out. Rounds
+        // start small, because reading ahead can defeat that.
+        let is_crowded = unread.len() > CROWDED;
+        let next = |_| if is_crowded { unread.pop_first() } else { unread.pop_last() };
+        let round: Vec<_> = (0..(2 + read / 8).min(MAX_ROUND)).map_while(next).collect();
+        read += round.len();
+        let cids: Vec<_> = round.iter().map(|((_, cid, _), _)| *cid).collect();
+        let chunks = try_join_all(cids.into_iter().map(|cid| nodes.read(cid))).await?;
+        let mut found = Vec::new();
+        for (((_, cid, in_file), count), chunk) in round.into_iter().zip(chunks) {
+            found.push((nodes.stored(cid, chunk.len() as u64), count));
+            let node = nodes.valid(decode(&chunk))?;
+            let children: Vec<_> = match &node {
+                DagNode::File { parts, .. } => parts.iter().map(|part| (part.cid, part.size)).collect(),
+                _ => nodes.valid(links(&chunk))?.iter().map(|link| (link.cid, link.tsize)).collect(),
+            };
+            let mut leaf_bytes = 0_u64;
+            for (child, bytes) in children {
+                if child.codec == Codec::Raw {
+                    found.push((nodes.stored(child, bytes), count));
+                    leaf_bytes = leaf_bytes.saturating_add(bytes);
+                } else {
+                    let key = (bytes, child, !node.is_directory());
+                    let sum = unread.remove(&key).unwrap_or(0).checked_add(count).ok_or_else(too_large)?;
+                    unread.extend((sum != 0).then_some((key, sum)));
+                }
+            }
+            if !in_file {
+                growth = growth.saturating_add(i128::from(node.file_size().unwrap_or(leaf_bytes)) * i128::from(count));
+            }
+        }
+        if unread.len() > MAX_UNREAD || read > MAX_READ {
+            return Err(too_large());
+        }
+        let record = move || {
+            found.iter().try_for_each(|((cid, bytes), count)| uses.add_uses(cid, *bytes, *count)).map(|()| uses)
+        };
+        uses = blocking.run(record).await?.map_err(|why| ReadError::scratch(scratch, &why))?;
+    }
+    Ok((uses, growth))
+}

@@ -1,0 +1,133 @@
+//! Diagnostics for a machine that has reached no other machine or has a wrong clock.
+
+use std::time::Duration;
+
+use libp2p::{Multiaddr, multiaddr::Protocol};
+use p2p_node_cluster::peers::clock_check::WrongClock;
+
+use crate::node::LocalNode;
+
+/// Maximum number of machines or addresses in one message.
+const MAX_NAMED: usize = 3;
+/// Delay before isolation is logged, so that machines starting together can connect.
+const START_GRACE: Duration = Duration::from_secs(3);
+
+/// Explains why no peer has been reached since the start. Returns `None` if one was reached or none is expected.
+pub fn isolation_reason(node: &LocalNode) -> Option<String> {
+    let (services, expected) = (node.services(), node.expected_peers()?);
+    let table = services.network.peers().borrow().clone();
+    if table.ever_connected {
+        return None;
+    }
+    let check = "check that a machine of the network runs and that no firewall blocks it, or give its address to \
+                 `p2p-node connect`";
+    let new_code = "the join code is outdated, or another network's; join again with the code that `p2p-node network \
+                    code` prints there";
+    let cause = match &table.refused_by {
+        _ if node.membership().is_excluded(&services.network.local()) => "this machine was excluded".to_owned(),
+        Some(address) if node.membership().is_private() => {
+            format!("the machine at {} does not let this one in: {new_code}", host_and_port(address))
+        }
+        Some(address) => format!("the machine at {} belongs to another network", host_and_port(address)),
+        None if node.wrong_clock().borrow().is_some() => {
+            "this machine's clock is wrong, which can make every connection fail".to_owned()
+        }
+        None if !expected.remembered.is_empty() => {
+            let names = expected.remembered.iter().map(|peer| services.locate.display_name(peer));
+            format!("no answer from {}; {check}", format_list(names))
+        }
+        None if table.foreign_peers > 0 && node.membership().is_private() => {
+            format!("a machine on the local network does not let this one in; if it is the right one, {new_code}")
+        }
+        None if !expected.addresses.is_empty() => {
+            format!("no answer at {}; {check}", format_list(expected.addresses.iter().map(host_and_port)))
+        }
+        None => format!("no address of another machine is known; {check}"),
+    };
+    Some(format!("no other machine of \"{}\" was reached yet: {cause}", node.network_name()))
+}
+
+/// Describes the problem with this machine's clock, if any.
+pub fn wrong_clock(node: &LocalNode) -> Option<String> {
+    let WrongClock { local, peer } = (*node.wrong_clock().borrow())?;
+    let here = format!("this machine's clock says {}", date(local));
+    Some(match peer {
+        None => format!("{here}, which is wrong by years: set the date and time"),
+        Some((peer, time)) => {
+            let peer = node.services().locate.display_name(&peer);
+            format!("{here}, and the clock of {peer} says {}: set the one that is wrong", date(time))
+        }
+    })
+}
+
+/// Logs both conditions when they begin and end. Runs until it is dropped.
+pub async fn log(node: LocalNode) {
+    tokio::join!(log_isolation(&node), log_clock(&node));
+}
+
+async fn log_isolation(node: &LocalNode) {
+    let mut table = node.services().network.peers();
+    tokio::time::sleep(START_GRACE).await;
+    node.services().locate.discovered().await;
+    let mut logged = None;
+    while let Some(message) = isolation_reason(node) {
+        if logged.as_ref() != Some(&message) {
+            // Known machines may just be off, but a failed first join needs attention even with `-q`.
+            if node.expected_peers().is_some_and(|peers| peers.remembered.is_empty() && !peers.addresses.is_empty()) {
+                tracing::error!("{message}");
+            } else {
+                tracing::warn!("{message}");
+            }
+            logged = Some(message);
+        }
+        if table.changed().await.is_err() {
+            return;
+        }
+    }
+    if logged.is_some() {
+        tracing::info!("another machine of \"{}\" was reached", node.network_name());
+    }
+}
+
+async fn log_clock(node: &LocalNode) {
+    let mut finding = node.wrong_clock();
+    // Labels are known after the first greetings.
+    node.services().locate.discovered().await;
+    while finding.wait_for(Option::is_some).await.is_ok() {
+        if let Some(message) = wrong_clock(node) {
+            tracing::error!("{message}");
+        }
+        if finding.wait_for(Option::is_none).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn date(unix_seconds: u64) -> String {
+    let time = i64::try_from(unix_seconds).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+    time.unwrap_or(jiff::Timestamp::MAX).strftime("%Y-%m-%d").to_string()
+}
+
+/// Formats an address as in firewall rules: `192.0.2.7:4242`.
+fn host_and_port(address: &Multiaddr) -> String {
+    let parts = address.iter().map_while(|part| match part {
+        Protocol::Ip4(ip) => Some(ip.to_string()),
+        Protocol::Ip6(ip) => Some(format!("[{ip}]")),
+        Protocol::Dns(name) | Protocol::Dns4(name) | Protocol::Dns6(name) | Protocol::Dnsaddr(name) => {
+            Some(name.into_owned())
+        }
+        Protocol::Tcp(port) | Protocol::Udp(port) => Some(port.to_string()),
+        _ => None,
+    });
+    parts.collect::<Vec<_>>().join(":")
+}
+
+/// Joins the first few distinct items and counts the rest.
+fn format_list(items: impl Iterator<Item = String>) -> String {
+    let mut items: Vec<_> = items.collect();
+    items.sort_unstable();
+    items.dedup();
+    let more = items.len().saturating_sub(MAX_NAMED);
+    items.truncate(MAX_NAMED);
+    if more == 0 { items.join(", ") } else { format!("{} and {more} more", items.join(", ")) }
+}

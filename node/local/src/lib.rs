@@ -1,0 +1,11 @@
+//! This node: its settings and identity, the start and stop of all layers below, and what it reports of itself.
+
+pub mod accounts;
+pub mod error;
+pub mod identity;
+pub mod isolation;
+pub mod messages;
+pub mod node;
+pub mod report;
+pub mod settings;
+pub mod system_service;

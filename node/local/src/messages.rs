@@ -1,0 +1,461 @@
+//! Maps service errors to exit codes and hints.
+//!
+//! The services describe what failed and why. Only this module decides how that is presented to the user.
+
+use p2p_node_cluster::{
+    copies::{repair::RepairError, scrub::VerifyError},
+    names::catalogue::{CatalogueStartError, PublishError, ReplayError},
+};
+use p2p_node_content::{export::ExportError, import::ImportError, ingest::AddError, inspect::ReadError, pin::PinError};
+use p2p_node_folder::sync::FolderSyncError;
+use p2p_node_fs::tree::TreeError;
+use p2p_node_net::NetError;
+use p2p_node_store::StoreError;
+use p2p_node_util::blocking::BlockingError;
+use p2p_protocol::{admission::InvalidRotation, catalogue::WriterKind};
+
+use crate::{
+    error::{Error, Kind},
+    identity::IdentityError,
+    node::NodeError,
+};
+
+/// Formats a count as "1 machine" or "N machines".
+pub fn machines(count: usize) -> String {
+    if count == 1 { "1 machine".to_owned() } else { format!("{count} machines") }
+}
+
+/// Hint for a machine with a duplicate or excluded identity.
+pub const NEW_IDENTITY: &str = "run `p2p-node network new-identity` on this machine: it keeps all its files";
+/// Hint for a write to a read-only file system.
+const READ_ONLY: &str = "check the system log: a failing disk is often remounted read-only; `p2p-node status` shows when it is \
+     writable again";
+/// Hint for a read that fails because the index is out of space.
+const FREE_SPACE: &str = "free some space on the disk of the data directory to make its content readable again";
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        let message = error.to_string();
+        match error {
+            ReadError::EmptyReference(_) => {
+                Self::usage(message).hint("give a CID, CID/path/inside, NAME, NAME@VERSION or PEER/NAME")
+            }
+            ReadError::BadCid { .. } | ReadError::DotComponent { .. } => Self::usage(message),
+            ReadError::NotCidOrName(_) => Self::usage(message).hint("check that all of it was copied"),
+            ReadError::Sealed(_) => Self::refused(message).hint(
+                "write CID#KEY (or NAME#KEY), as `p2p-node add --encrypt` printed it on the machine that added it",
+            ),
+            ReadError::WrongKey(_) => Self::refused(message).hint("check that all of CID#KEY was copied"),
+            ReadError::OnlyPeer(_) => {
+                Self::usage(message).hint("use PEER/NAME; `p2p-node ls` shows what each machine added")
+            }
+            ReadError::Ambiguous { .. } => Self::usage(message).hint("use one of these"),
+            ReadError::UnknownName(_) => {
+                Self::not_found(message).hint("`p2p-node ls` lists the files and folders; a CID works without a name")
+            }
+            ReadError::OnlyLabel { .. } => {
+                Self::not_found(message).hint("use the CID for unnamed content; `p2p-node add --name` gives it a name")
+            }
+            ReadError::InTrash(_) => Self::not_found(message)
+                .hint("`p2p-node restore` brings it back; `p2p-node ls --removed` lists the trash"),
+            ReadError::AddedAgain { name, version } => {
+                let reference = super::system_service::shell_quote(format!("{name}@{version}").as_ref());
+                Self::usage(message)
+                    .hint(format!("`p2p-node restore {reference}` makes the removed one its next version"))
+            }
+            ReadError::PathOrName { .. } => Self::usage(message),
+            ReadError::UnknownRoot(_) => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
+            ReadError::Removal { .. } => {
+                Self::not_found(message).hint("`p2p-node history` shows which versions are kept")
+            }
+            ReadError::FreshRoot(_) => Self::usage(message).hint("leave --fresh out"),
+            ReadError::NotFresh { .. } => Self::not_found(message).hint(
+                "try again when they are back; for PEER/NAME only that machine has to answer; without --fresh the \
+                 newest version known on this machine is used",
+            ),
+            ReadError::NoVersion { .. } | ReadError::BeforeFirstVersion { .. } => {
+                Self::not_found(message).hint("`p2p-node history` shows which are kept")
+            }
+            ReadError::PathNotAllowed(_) => Self::usage(message).hint("give its name as `p2p-node ls` shows it"),
+            ReadError::RemoveOneVersion(_) => Self::usage(message)
+                .hint("drop earlier versions with `p2p-node add --keep`, or remove all with `p2p-node rm NAME`"),
+            ReadError::HistoryOfOneVersion { name, .. } => {
+                Self::usage(message).hint(format!("run `p2p-node history {name}`"))
+            }
+            ReadError::OtherPublisher { .. } => Self::refused(message)
+                .hint("run the same command on that machine: in an open network, names are not shared"),
+            ReadError::OnlyEarlier { .. } => {
+                Self::not_found(message).hint("drop earlier versions with `p2p-node add --keep`")
+            }
+            ReadError::NoEntry { .. } => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
+            ReadError::InFile { .. } | ReadError::ThroughLink { .. } => Self::not_found(message),
+            ReadError::Missing { .. } => Self::not_found(message)
+                .hint("`p2p-node peers` shows the connected machines; try again when a machine with a copy is back"),
+            ReadError::NoSpace { .. } => Self::refused(message).hint(FREE_SPACE),
+            ReadError::Store { .. }
+            | ReadError::Stopped(_)
+            | ReadError::InvalidDag { .. }
+            | ReadError::Scratch { .. }
+            | ReadError::Unfinished(_) => Self::failed(message),
+            ReadError::TooDeep { .. } => Self::refused(message),
+            ReadError::TooWide { .. } => Self::refused(message).hint("name a folder inside"),
+            ReadError::TooManyEntries { .. } => {
+                Self::refused(message).hint("name a folder or a file inside, or `p2p-node get` it")
+            }
+            ReadError::TooManyChunks { .. } => {
+                Self::refused(message).hint("leave --chunks out, or use --no-placement with --json")
+            }
+        }
+    }
+}
+
+impl From<TreeError> for Error {
+    fn from(error: TreeError) -> Self {
+        let message = error.to_string();
+        match error {
+            TreeError::Unnamed(_) => Self::usage(message).hint("`p2p-node add --name` gives it a name"),
+            TreeError::OldVersion { .. } => Self::usage(message)
+                .hint("change that one, or first bring the earlier one back with `p2p-node restore`"),
+            TreeError::NoKey(_) => Self::refused(message).hint("get it with its key, change it, and add it again"),
+            TreeError::OldKey(_) => Self::refused(message)
+                .hint("`p2p-node get` it and add it once with `p2p-node add --name`, which gives it a new key"),
+            TreeError::NotFound(_) => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
+            TreeError::NoFolder(_) => Self::not_found(message).hint("`p2p-node mkdir -p` makes it"),
+            TreeError::Exists(_) | TreeError::Irreplaceable(_) => {
+                Self::failed(message).hint("choose another name, or remove it first")
+            }
+            TreeError::NotFolder(_) => Self::failed(message),
+            TreeError::IntoItself(_) | TreeError::BadPath { .. } => Self::usage(message),
+            TreeError::Changed(_) | TreeError::Busy => Self::failed(message).hint("try again"),
+            TreeError::Unavailable(_) => Self::not_found(message).hint("try again when a machine with a copy is back"),
+            TreeError::TooLarge(_) => Self::refused(message).hint("change less at once, or add the whole folder again"),
+            TreeError::OtherWriter { kind: WriterKind::Sync, is_local: true, .. } => {
+                Self::refused(message).hint("change the folder itself, which `p2p-node sync` names")
+            }
+            TreeError::OtherWriter { name, .. } => {
+                let name = super::system_service::shell_quote(name.as_ref());
+                Self::refused(message).hint(format!("if that is over, run `p2p-node release {name}`"))
+            }
+            TreeError::Add(why) => why.into(),
+            TreeError::Read(why) => why.into(),
+            TreeError::Publish(why) => why.into(),
+            TreeError::Store(why) => why.into(),
+            TreeError::Blocking(why) => why.into(),
+        }
+    }
+}
+
+impl From<FolderSyncError> for Error {
+    fn from(error: FolderSyncError) -> Self {
+        let message = error.to_string();
+        match error {
+            FolderSyncError::Unreadable { .. } | FolderSyncError::Stopped => Self::failed(message),
+            FolderSyncError::NotFolder(_) => Self::usage(message).hint("sync the folder that it is in"),
+            FolderSyncError::Unknown(_) => Self::not_found(message).hint("`p2p-node sync` lists the folders"),
+            FolderSyncError::Taken { .. } => Self::refused(message)
+                .hint("a folder has one name, and a name one folder; `p2p-node sync --stop` ends that"),
+            FolderSyncError::TooMany => Self::refused(message).hint("sync a folder that contains several of them"),
+            FolderSyncError::NewKey(_) => {
+                Self::failed(message).hint("`p2p-node sync --confirm` saves the folder without them")
+            }
+            FolderSyncError::Tree(why) => why.into(),
+        }
+    }
+}
+
+impl From<ImportError> for Error {
+    fn from(error: ImportError) -> Self {
+        let message = error.to_string();
+        match error {
+            ImportError::Dag(why) => why.into(),
+            ImportError::Damaged { .. } | ImportError::Missing { .. } => {
+                Self::failed(message).hint("nothing was stored: export the complete archive again")
+            }
+            ImportError::NoRoots(_) => Self::failed(message).hint("export the archive again with a root CID"),
+            ImportError::TooMany { .. } => Self::refused(message).hint("split the content into several archives"),
+            ImportError::Full { .. } => Self::refused(message).hint(
+                "free some space: the whole archive is written to temporary storage and verified before it is \
+                 imported",
+            ),
+            ImportError::Read { .. }
+            | ImportError::Refused { .. }
+            | ImportError::Scratch { .. }
+            | ImportError::Blocking(_) => Self::failed(message),
+        }
+    }
+}
+
+impl From<ExportError> for Error {
+    fn from(error: ExportError) -> Self {
+        let message = error.to_string();
+        match error {
+            ExportError::Read(why) => why.into(),
+            ExportError::Incomplete { partial, .. } => Self::not_found(message).hint(format!(
+                "try again when a machine with a copy is back; the partial download is kept in {partial} and will \
+                 be resumed"
+            )),
+            ExportError::AlreadyExists(_) | ExportError::Changed { .. } => Self::failed(message).hint(
+                "choose another path with -o, use --merge to write into the folder and keep its other files, \
+                 or use --force to replace it and move its other files aside",
+            ),
+            ExportError::SpecialFile(_) => Self::failed(message).hint("redirect `p2p-node cat` to write to it"),
+            ExportError::ContainsDataDir(_) => {
+                Self::refused(message).hint("use --merge to write into it, or choose another path with -o")
+            }
+            ExportError::NoDirectory(_) => Self::failed(message).hint("create it first"),
+            ExportError::NoName(_) => Self::usage(message),
+            ExportError::Busy(_) => Self::failed(message).hint("wait for it to finish"),
+            ExportError::ForeignPartial { .. } => Self::failed(message).hint("remove it"),
+            ExportError::Full { partial, .. } => Self::refused(message).hint(format!(
+                "free some space and run the same command again: the partial download is kept in {partial} and \
+                 will be resumed"
+            )),
+            ExportError::NoSpace { .. } => {
+                Self::refused(message).hint("free some space, or choose a path on another disk with -o")
+            }
+            ExportError::NoInodes { partial, .. } => Self::refused(message)
+                .hint(format!("remove {partial} or other files, or choose a path on another disk with -o")),
+            ExportError::TooWide { .. } => Self::refused(message).hint("get a folder inside it instead"),
+            ExportError::TooManyEntries { partial, .. } => Self::refused(message)
+                .hint(format!("remove {partial}; if you trust the tree, get the folders inside it one by one")),
+            ExportError::TooDeep { .. } => Self::refused(message),
+            ExportError::IsDirectory(_) => {
+                Self::failed(message).hint("use `p2p-node get`, or name a file inside; `p2p-node ls` lists the files")
+            }
+            ExportError::Sealed(_) => Self::refused(message).hint("use `p2p-node get`, which decrypts it"),
+            ExportError::IsLink(_) => Self::failed(message).hint("use `p2p-node get`"),
+            ExportError::Directory { .. }
+            | ExportError::Io { .. }
+            | ExportError::Scratch(_)
+            | ExportError::Blocking(_) => Self::failed(message),
+        }
+    }
+}
+
+impl From<VerifyError> for Error {
+    fn from(error: VerifyError) -> Self {
+        match error {
+            VerifyError::Store(why) => why.into(),
+            VerifyError::Repair(why) => why.into(),
+            VerifyError::Blocking(why) => why.into(),
+        }
+    }
+}
+
+impl From<AddError> for Error {
+    fn from(error: AddError) -> Self {
+        let message = error.to_string();
+        match error {
+            AddError::BadChunker { .. } => Self::usage(message),
+            AddError::InsideDataDir(_) => {
+                Self::failed(message).hint("add the original files from outside the data directory")
+            }
+            AddError::NoSuchPath(_) => Self::failed(message).hint("check the path"),
+            AddError::Unreadable(faults) if faults.can_skip => {
+                Self::failed(message).hint("--keep-going adds the rest; --exclude skips paths")
+            }
+            AddError::Unreadable(_) => Self::failed(message),
+            AddError::Outdated => Self::failed(message).hint("--reread reads all files again"),
+            AddError::DeadLink { .. } => Self::failed(message).hint("--no-dereference adds the link itself"),
+            AddError::BadPattern { .. } => Self::usage(message).hint("patterns are written as in .gitignore"),
+            AddError::PreviousVersion { .. } => {
+                Self::failed(message).hint("try again when the machines that have it are back")
+            }
+            AddError::Full { .. } => {
+                Self::refused(message).hint("free some space or start the daemon with a larger --capacity")
+            }
+            AddError::Failed { .. } | AddError::Stream(_) | AddError::Scratch(_) | AddError::Blocking(_) => {
+                Self::failed(message)
+            }
+        }
+    }
+}
+
+impl From<PublishError> for Error {
+    fn from(error: PublishError) -> Self {
+        let message = error.to_string();
+        match error {
+            PublishError::QuotaExceeded(_) => Self::refused(message).hint(
+                "remove unneeded content with `p2p-node rm --now`, keep fewer versions with `add --keep`, or, if all \
+                 machines are trusted, start each daemon with more `--catalogue-entries`",
+            ),
+            PublishError::Outdated(_) => Self::failed(message).hint("try again"),
+            PublishError::Invalid { .. } => Self::usage(message),
+            PublishError::NotFound => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
+            PublishError::NotRemoved(_) => Self::usage(message)
+                .hint("NAME@VERSION brings an earlier version back; `p2p-node history` shows which are kept"),
+            PublishError::DuplicateIdentity => Self::refused(message).hint(NEW_IDENTITY),
+            PublishError::Store(why) => why.into(),
+        }
+    }
+}
+
+impl From<ReplayError> for Error {
+    fn from(error: ReplayError) -> Self {
+        let message = error.to_string();
+        match error {
+            ReplayError::Ahead { .. } => Self::usage(message)
+                .hint("positions differ between machines: use one that `p2p-node watch` printed on this machine"),
+            ReplayError::Store(why) => why.into(),
+        }
+    }
+}
+
+impl From<RepairError> for Error {
+    fn from(error: RepairError) -> Self {
+        let message = error.to_string();
+        match error {
+            RepairError::NoTable => Self::failed(message).hint("try again in a moment"),
+            RepairError::NoPeers => Self::failed(message)
+                .hint("connect another machine with `p2p-node connect`; this machine keeps draining"),
+            RepairError::DrainCancelled | RepairError::Unpinnable => Self::failed(message),
+            RepairError::TooManyPins => {
+                Self::refused(message).hint("remove some pins with `p2p-node unpin`; a whole folder counts as one pin")
+            }
+            RepairError::Store(why) => why.into(),
+        }
+    }
+}
+
+impl From<PinError> for Error {
+    fn from(error: PinError) -> Self {
+        let message = error.to_string();
+        match error {
+            PinError::Read(why) => why.into(),
+            PinError::Repair(why) => why.into(),
+            PinError::Blocking(why) => why.into(),
+            PinError::NoSpace { .. } => {
+                Self::refused(message).hint("free some space, or give the daemon a larger --capacity")
+            }
+            PinError::Full { .. } => {
+                Self::refused(message).hint("the rest is fetched when there is space; `p2p-node unpin` cancels the pin")
+            }
+            PinError::Missing { .. } => Self::not_found(message)
+                .hint("the rest is fetched when a machine with a copy is back; `p2p-node unpin` cancels the pin"),
+            PinError::Ended(_) => Self::failed(message),
+            PinError::NotPinned(_) => Self::not_found(message).hint("`p2p-node ls --pinned` lists the pins"),
+            PinError::ByName { .. } => Self::not_found(message).hint("unpin the name"),
+        }
+    }
+}
+
+impl From<NodeError> for Error {
+    fn from(error: NodeError) -> Self {
+        let message = error.to_string();
+        match error {
+            NodeError::Directory { .. } => Self::failed(message).hint("choose another with --data-dir"),
+            NodeError::NotClosed => Self::failed(message)
+                .hint("no confirmed data is lost: it is recovered at the next start"),
+            NodeError::Opening | NodeError::Copies(_) => Self::failed(message),
+            NodeError::NoIdentity(_) => Self::refused(message)
+                .hint("an identity is created at the first start; use --data-dir to choose another folder"),
+            NodeError::Rotation(InvalidRotation::WrongSigner) => {
+                Self::refused(message).hint("give the recovery code that was shown when this network was created")
+            }
+            NodeError::Rotation(_) => Self::refused(message),
+            NodeError::OtherNetwork { path, .. } => Self::refused(message).hint(format!(
+                "to take the content along into a private network, whose machines can then read it, run `p2p-node \
+                 --data-dir {} network join CODE --keep-content` (`network create` has that option too); to leave it \
+                 where it is, give the other network another --data-dir",
+                super::system_service::shell_quote(&path)
+            )),
+            NodeError::Incomplete { .. } => Self::refused(message).hint(
+                "nothing was changed: fetch each with `p2p-node pin REF` while the daemon runs in the old network, leave \
+                 out the entries of other machines with --keep-content=own, or move without the missing parts with \
+                 --allow-incomplete",
+            ),
+            NodeError::NotMoved(_) => Self::failed(message).hint("check the disk and its free space, then try again"),
+            NodeError::Store(why) => why.into(),
+            NodeError::Identity(why) => why.into(),
+            NodeError::Net(why) => why.into(),
+            NodeError::Catalogue(CatalogueStartError::Load(_) | CatalogueStartError::Join { .. }) => Self::failed(message),
+        }
+    }
+}
+
+impl From<IdentityError> for Error {
+    fn from(error: IdentityError) -> Self {
+        let message = error.to_string();
+        match error {
+            IdentityError::WorldReadable { path, .. } => {
+                Self::refused(message).hint(format!("run `chmod 600 {}` if no other user has read it", path.display()))
+            }
+            IdentityError::Damaged(_) => {
+                Self::failed(message).hint("restore it from a backup, or move it away to start as a new machine")
+            }
+            IdentityError::DamagedDashboard(_) => Self::failed(message)
+                .hint("remove it and start the daemon again; `p2p-node web` then prints a new link"),
+            IdentityError::Network { .. } => {
+                Self::failed(message).hint("restore it from a backup, or remove it and start with --join and a code")
+            }
+            IdentityError::Encoding(_) => Self::failed(message),
+            IdentityError::Io { .. } => {
+                Self::failed(message).hint("check that the data directory belongs to you and that its disk is healthy")
+            }
+        }
+    }
+}
+
+impl From<BlockingError> for Error {
+    fn from(error: BlockingError) -> Self {
+        Self::failed(error.to_string())
+    }
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
+        let message = error.to_string();
+        match error {
+            StoreError::NoSpace { .. } => {
+                Self::refused(message).hint("free some space on this disk, or give the daemon a larger --capacity")
+            }
+            StoreError::ReadOnly => Self::failed(message).hint(READ_ONLY),
+            StoreError::Locked(_) => {
+                Self::failed(message).hint("use the running daemon, stop it first, or choose another --data-dir")
+            }
+            StoreError::NoSpaceToConvert { .. } => {
+                Self::refused(message).hint("nothing is lost: free some space on this disk, and start again")
+            }
+            StoreError::TooNew { .. } => Self::failed(message).hint("run the newer version of p2p-node on it"),
+            StoreError::Io { .. } | StoreError::Index(_) => {
+                Self::failed(message).hint("check the disk and its permissions, then try again")
+            }
+            StoreError::Closed => Self::failed("the daemon is stopping"),
+        }
+    }
+}
+
+impl From<NetError> for Error {
+    fn from(error: NetError) -> Self {
+        let message = error.to_string();
+        match error {
+            NetError::Listen { .. } => Self::failed(message).hint(
+                "stop the program that uses the port, or choose another with --listen (port 0 picks a free port)",
+            ),
+            NetError::Unreachable { .. } | NetError::Timeout { .. } => {
+                Self::new(Kind::Failed, message).hint("check the address, and that a daemon of this network runs there")
+            }
+            NetError::WrongNetwork { .. } => Self::failed(message).hint("start both with the same --network"),
+            NetError::Unsupported { .. } | NetError::Stopped => Self::failed(message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_node_cluster::copies::fetch::FetchError;
+    use p2p_node_content::inspect::fetch_error;
+
+    use super::*;
+
+    #[test]
+    fn out_of_space_read_is_refused_like_a_write() {
+        let full = || StoreError::NoSpace { needed: 0, reason: "the disk is full (the index failed: a test)".into() };
+        let user_error = |why: StoreError| Error::from(fetch_error("notes/today", &FetchError::from(why)));
+        let refused = user_error(full());
+        assert_eq!((refused.kind, Error::from(full()).kind), (Kind::Refused, Kind::Refused));
+        assert_eq!(refused.message, "cannot read notes/today: the disk is full (the index failed: a test)");
+        assert_eq!(refused.hint.as_deref(), Some(FREE_SPACE));
+        assert_eq!(user_error(StoreError::Index("a test".into())).kind, Kind::Failed);
+    }
+}

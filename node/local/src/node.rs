@@ -1,0 +1,548 @@
+//! The node: starts the services bottom-up and stops them top-down.
+//!
+//! [`Services`] holds everything above the network handle and the store, so a simulated network with an in-memory store
+//! runs the same code as a daemon. [`LocalNode`] adds the data directory, the identity and the swarm.
+
+mod change_log;
+mod journal;
+mod membership;
+mod network_move;
+mod new_identity;
+mod rotation;
+mod services;
+mod upgrade;
+
+use std::{
+    fs,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
+use p2p_node_cluster::{
+    copies::locate::LocateService,
+    names::{
+        catalogue::{Catalogue, CatalogueStartError},
+        catch_up,
+    },
+    peers::{
+        clock_check, clock_check::WrongClock, duplicate_identity, duplicate_identity::DuplicateDetector, key_rotation,
+        peer_cache,
+    },
+};
+use p2p_node_net as net;
+use p2p_node_net::{Keyring, Listen, NetDriver, NetError, Network, TransportKind, address};
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::worker::WorkerHandle;
+use p2p_protocol::{
+    Label,
+    admission::{Admission, InvalidRotation, JoinCode},
+    catalogue::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES},
+    replication,
+};
+use tokio::{
+    sync::{Mutex, watch},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+// Version 0.1.0 used this name in the signatures of the library.
+#[doc(hidden)]
+pub use self::ReadyInfo as Ready;
+use self::{
+    change_log::ChangeLog,
+    membership::{ResolvedNetwork, resolve_network},
+};
+pub use self::{
+    membership::{enter_network, is_excluded},
+    network_move::{MoveOptions, move_into},
+    new_identity::{IdentityChange, renew_identity},
+    rotation::RotationOutcome,
+    services::{ServiceConfig, Services},
+};
+use crate::{
+    identity,
+    identity::{IdentityError, network::SavedNetwork},
+    settings::{DEFAULT_PORT, Settings},
+};
+
+/// Key of the record that stores the port chosen when the default port was in use.
+const PORT_RECORD: &[u8] = b"setting/port";
+/// Shutdown timeouts for background work and then for the store's last writes. A whole stop may take 10 s.
+const WORKERS_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// An error from starting or stopping a node.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The data directory does not exist and cannot be created.
+    #[error("cannot create the data directory {}: {why}", path.display())]
+    Directory {
+        /// The directory.
+        path: PathBuf,
+        /// The operating system's error.
+        why: std::io::Error,
+    },
+    /// Opening the store panicked: a bug.
+    #[error("opening the store failed")]
+    Opening,
+    /// The data directory has content and belongs to a different network than the requested one.
+    #[error("{} has content of {kept}, so it cannot join {wanted}", path.display())]
+    OtherNetwork {
+        /// The directory.
+        path: PathBuf,
+        /// Description of the current network: its name, and details that distinguish it from others of that name.
+        kept: String,
+        /// Description of the requested network.
+        wanted: String,
+    },
+    /// Part of the content to migrate to another network is missing on this machine.
+    #[error(
+        "This machine lacks parts of the content, which the other network could not read: {} (incomplete versions: {versions})",
+        examples.join(", ")
+    )]
+    Incomplete {
+        /// How many versions lack chunks.
+        versions: u64,
+        /// References to the first few incomplete versions.
+        examples: Vec<String>,
+    },
+    /// The content could not be prepared for another network.
+    #[error("This machine stays in its network, because its content cannot be migrated: {0}")]
+    NotMoved(Box<p2p_node_content::migrate::MigrateError>),
+    /// The data directory has no identity to replace.
+    #[error("{} has no identity yet", .0.display())]
+    NoIdentity(PathBuf),
+    /// Duplicate identity detection failed to start.
+    #[error("cannot check for other machines with the same identity: {0}")]
+    Copies(#[from] duplicate_identity::DuplicateDetectorError),
+    /// The network's key could not be changed.
+    #[error("the network key was not changed: {0}")]
+    Rotation(InvalidRotation),
+    /// The store's last writes took too long.
+    #[error("the store did not finish its last writes in time")]
+    NotClosed,
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The identity or network files could not be read or written.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The network layer failed.
+    #[error(transparent)]
+    Net(#[from] NetError),
+    /// The catalogue failed to start.
+    #[error(transparent)]
+    Catalogue(#[from] CatalogueStartError),
+}
+
+type Result<T, E = NodeError> = std::result::Result<T, E>;
+
+/// Handle to a running node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct LocalNode {
+    inner: Arc<NodeInner>,
+}
+
+#[derive(Debug)]
+struct NodeInner {
+    services: Services,
+    admission: Admission,
+    keyring: Keyring,
+    duplicate_detector: DuplicateDetector,
+    expected_peers: Option<ExpectedPeers>,
+    wrong_clock: watch::Receiver<Option<WrongClock>>,
+    /// Cancelled to request a restart with a new identity or in another network.
+    restart: CancellationToken,
+    data_dir: PathBuf,
+    network_id: String,
+    founded: bool,
+    /// Whether the settings name the network, so that a restart would return to it.
+    is_network_set: bool,
+    /// The network that this machine is to join next.
+    requested: watch::Sender<Option<SavedNetwork>>,
+    keep_going: bool,
+    started: Instant,
+    stopping: CancellationToken,
+    /// The network's driver, until the node stops.
+    driver: Mutex<Option<NetDriver>>,
+}
+
+/// Interval between root announcements: twice within the 24 h or more that provider records live (libp2p kad-dht spec).
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(12 * 60 * 60);
+/// Pause between two roots, because a peer accepts at most 100 DHT requests per second.
+const ANNOUNCE_PAUSE: Duration = Duration::from_millis(20);
+
+/// The peers and addresses that a node tried to reach at startup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ExpectedPeers {
+    /// Peers from earlier runs that are still members.
+    pub remembered: Vec<PeerId>,
+    /// Addresses from the settings or the join code.
+    pub addresses: Vec<Multiaddr>,
+}
+
+/// The details that a daemon prints once it is ready.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReadyInfo {
+    /// This node's peer id.
+    pub peer_id: String,
+    /// Bound listen addresses, each ending in `/p2p/…`.
+    pub listen: Vec<String>,
+    /// Display name of the network.
+    pub network: String,
+    /// Whether the network requires admission.
+    pub private: bool,
+    /// Whether this start created the network, because none was configured.
+    pub founded: bool,
+}
+
+impl LocalNode {
+    /// Opens the store (taking the data directory's lock first), joins the network, starts the services.
+    pub async fn start(settings: Settings) -> Result<Self> {
+        let opened = settings.clone();
+        let store = network_move::open_store(&settings.data_dir, settings.capacity_bytes).await?;
+        let OpenedDataDir { store, keypair, network_state, known, port } =
+            tokio::task::spawn_blocking(move || open(&opened, store)).await.map_err(|_| NodeError::Opening)??;
+        let joining = async {
+            let keypair = new_identity::activate_pending(&settings.data_dir, &store, keypair).await?;
+            if network_state.is_first_start {
+                let alone = match network_state.saved.admission {
+                    Admission::Open(_) => settings.bootstrap.is_empty() && known.is_empty(),
+                    Admission::Invited(_) => network_state.saved.founded,
+                };
+                catch_up::record_log_origin(&store, &keypair.public().to_peer_id(), alone)
+                    .await
+                    .map_err(NodeError::from)?;
+            }
+            Self::join(&settings, store.clone(), keypair, network_state, known, port).await
+        };
+        let started = match joining.await {
+            Ok(node) => node,
+            Err(error) => {
+                // The data directory's lock must be released after any failure.
+                let _ = store.close().await;
+                return Err(error);
+            }
+        };
+        Ok(started)
+    }
+
+    async fn join(
+        settings: &Settings,
+        store: Store,
+        keypair: Keypair,
+        network_state: ResolvedNetwork,
+        known: Vec<peer_cache::CachedPeer>,
+        port: Option<u16>,
+    ) -> Result<Self> {
+        let ResolvedNetwork { saved: SavedNetwork { admission, founded }, membership, founded_now, .. } = network_state;
+        let keyring = Keyring::from(membership.clone());
+        // The subscription precedes the network's start, because the first connection may deliver a new key.
+        let key_changes = keyring.changes();
+        // Admitted members are trusted at once.
+        let newcomer = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer };
+        let replication = replication::RepairConfig { newcomer, ..settings.duty };
+        let default_entries = if membership.is_private() { PRIVATE_ENTRIES } else { MAX_ENTRIES };
+        let is_established =
+            |known: &&peer_cache::CachedPeer| known.first_storing_ago.is_some_and(|ago| ago >= newcomer);
+        let established: Vec<_> = known.iter().filter(is_established).map(|known| known.peer).collect();
+        let storing: Vec<_> = known.iter().filter_map(|known| Some((known.peer, known.last_storing_ago?))).collect();
+        let log = {
+            let names = known
+                .iter()
+                .filter(|_| membership.is_private())
+                .map(|known| (known.peer, known.label.clone().unwrap_or_else(|| known.peer.to_string())));
+            let joined = known.is_empty() && !founded;
+            ChangeLog::new(Instant::now().into_std(), replication.repair_delay, names, joined, membership.key_version())
+        };
+        let listen = if settings.listen.is_empty() {
+            Listen::Default { port: port.unwrap_or(DEFAULT_PORT) }
+        } else {
+            Listen::Exact(settings.listen.clone())
+        };
+        let labels = known.iter().filter_map(|known| Some((known.peer, Label::new(known.label.as_ref()?)))).collect();
+        let expected = ExpectedPeers {
+            remembered: known.iter().map(|known| known.peer).filter(|peer| !membership.is_excluded(peer)).collect(),
+            addresses: bootstrap(settings, &admission, known.is_empty()),
+        };
+        let has_others =
+            (membership.is_private() && !founded) || !expected.remembered.is_empty() || !settings.bootstrap.is_empty();
+        let (network, driver) = net::start(net::NetConfig {
+            keypair: keypair.clone(),
+            keyring: keyring.clone(),
+            listen,
+            bootstrap: expected.addresses.clone(),
+            known: known.into_iter().map(|known| (known.peer, known.addresses)).collect(),
+            mdns: settings.mdns,
+            transport: TransportKind::Real,
+            relays: settings.relay,
+        })
+        .await?;
+        if settings.listen.is_empty() {
+            remember_port(&store, &network, port).await;
+        }
+        let config = ServiceConfig {
+            network_name: membership.id(),
+            label: settings.label.clone(),
+            replication,
+            scrub_period: settings.scrub_period,
+            trash_period: settings.trash_period,
+            replicas: settings.replicas,
+            limits: CatalogueLimits::with_total(settings.catalogue_entries.unwrap_or(default_entries)),
+            keyring: Some(keyring.clone()),
+            data_dir: Some(settings.data_dir.as_path()),
+            seed: rand::random(),
+        };
+        if new_identity::is_renewed(&store, &network.local())? {
+            network.rejoin().await;
+        }
+        let moved = new_identity::has_moved(&settings.data_dir, &store, &network.local()).await?;
+        let services = Services::build(network.clone(), store.clone(), keypair.clone(), config).await?;
+        services.catalogue.add_known_publishers(storing.iter().map(|(peer, _)| *peer));
+        if !settings.trash_unnamed {
+            services.catalogue.skip_trash_for_unnamed();
+        }
+        services.repair.restore_established(established);
+        services.locate.restore_peers(storing);
+        services.locate.restore_labels(labels);
+        upgrade::republish(&services, &keypair, &settings.data_dir).await?;
+        let name = membership.id().to_owned();
+        let (locate, catalogue) = (services.locate.clone(), services.catalogue.clone());
+        let duplicate_detector = duplicate_identity::start(
+            (network.clone(), store.clone()),
+            (keypair, &name, moved),
+            (catalogue.clone(), services.catch_up.clone()),
+            &services.top_tasks,
+        )
+        .await?;
+        if membership.is_private() {
+            key_rotation::start(network.clone(), keyring.clone(), &services.top_tasks).await?;
+            let (directory, name) = (settings.data_dir.clone(), admission.name().to_owned());
+            let local = network.local();
+            services.top_tasks.spawn("writing keys", |work| {
+                rotation::persist_key_changes(directory, (local, name), key_changes, work)
+            });
+        }
+        let wrong_clock =
+            clock_check::start(network.clone(), &name, membership.is_private(), &services.top_tasks).await?;
+        let sources = journal::JournalDeps {
+            network: network.clone(),
+            keyring: keyring.clone(),
+            locate: services.locate.clone(),
+            repair: services.repair.clone(),
+            store: services.store.clone(),
+        };
+        services.top_tasks.spawn("journal", |work| journal::run(sources, log, work));
+        services
+            .top_tasks
+            .spawn("remembering peers", |work| peer_cache::run(network.clone(), store, locate.clone(), name, work));
+        services
+            .top_tasks
+            .spawn("announcing roots", |work| announce(network, services.locate.clone(), catalogue, work));
+        Ok(Self {
+            inner: Arc::new(NodeInner {
+                services,
+                admission,
+                keyring,
+                duplicate_detector,
+                expected_peers: has_others.then_some(expected),
+                wrong_clock,
+                restart: CancellationToken::new(),
+                data_dir: settings.data_dir.clone(),
+                network_id: membership.id().to_owned(),
+                founded: founded_now,
+                is_network_set: settings.network.is_some(),
+                requested: watch::Sender::default(),
+                keep_going: settings.keep_going,
+                started: Instant::now(),
+                stopping: CancellationToken::new(),
+                driver: Mutex::new(Some(driver)),
+            }),
+        })
+    }
+
+    /// Returns the details for the `ready` line.
+    pub fn ready(&self) -> ReadyInfo {
+        let local = self.inner.services.network.local();
+        ReadyInfo {
+            peer_id: local.to_string(),
+            listen: self.listen_addresses(),
+            network: self.network_name().to_owned(),
+            private: self.join_code().is_some(),
+            founded: self.inner.founded,
+        }
+    }
+
+    /// Rejects new work, ends running work and closes the store, all within 10 s. A second call does nothing.
+    pub async fn stop(&self) -> Result<()> {
+        self.inner.stopping.cancel();
+        let Some(driver) = self.inner.driver.lock().await.take() else { return Ok(()) };
+        self.inner.services.stop(WORKERS_STOP_TIMEOUT).await;
+        let Services { network, store, locate, .. } = &self.inner.services;
+        peer_cache::finish(network, store, locate, &self.inner.network_id).await;
+        driver.stop().await;
+        match tokio::time::timeout(STORE_CLOSE_TIMEOUT, self.inner.services.store.close()).await {
+            Ok(closed) => Ok(closed?),
+            Err(_) => Err(NodeError::NotClosed),
+        }
+    }
+
+    /// Returns the node's services.
+    pub fn services(&self) -> &Services {
+        &self.inner.services
+    }
+
+    /// The name of [`services`](Self::services) in version 0.1.0.
+    #[doc(hidden)]
+    pub fn rooms(&self) -> &Services {
+        self.services()
+    }
+
+    /// Returns the detector of other machines that use this node's identity.
+    pub fn copies(&self) -> &DuplicateDetector {
+        &self.inner.duplicate_detector
+    }
+
+    /// Returns the peers that the node tried to reach, or `None` if it knew of no other member at startup.
+    pub fn expected_peers(&self) -> Option<&ExpectedPeers> {
+        self.inner.expected_peers.as_ref()
+    }
+
+    /// Subscribes to the detected error of this machine's clock.
+    pub fn wrong_clock(&self) -> watch::Receiver<Option<WrongClock>> {
+        self.inner.wrong_clock.clone()
+    }
+
+    /// Returns whether an add skips unreadable files by default instead of failing.
+    pub fn keeps_going(&self) -> bool {
+        self.inner.keep_going
+    }
+
+    /// Returns the network's display name.
+    pub fn network_name(&self) -> &str {
+        self.inner.admission.name()
+    }
+
+    /// Returns the id by which members identify the network.
+    pub fn network_id(&self) -> &str {
+        &self.inner.network_id
+    }
+
+    /// Returns a code that lets another machine join through this node, or `None` in an open network.
+    pub fn join_code(&self) -> Option<JoinCode> {
+        let listen = address::endpoints(&self.inner.services.network.peers().borrow().listen);
+        JoinCode::from_membership(&self.inner.keyring.current(), self.network_name(), &listen)
+    }
+
+    /// Returns the data directory.
+    pub fn data_dir(&self) -> &Path {
+        &self.inner.data_dir
+    }
+
+    /// Returns the time since the node started.
+    pub fn uptime(&self) -> Duration {
+        self.inner.started.elapsed()
+    }
+
+    /// Returns a token that is cancelled when the node begins to stop. Callers must then end their work and start no
+    /// more.
+    pub fn stopping(&self) -> CancellationToken {
+        self.inner.stopping.clone()
+    }
+
+    fn listen_addresses(&self) -> Vec<String> {
+        let local = self.inner.services.network.local();
+        let table = Arc::clone(&self.inner.services.network.peers().borrow());
+        table.listen.iter().map(|address| address.clone().with(Protocol::P2p(local)).to_string()).collect()
+    }
+}
+
+/// Periodically announces this node's published roots as provider records, which peers keep only in memory and expire.
+async fn announce(network: Network, locate: LocateService, catalogue: Catalogue, work: WorkerHandle) {
+    loop {
+        locate.discovered().await;
+        let local = network.local();
+        let mut entries = catalogue.list();
+        let mut done = 0;
+        while let Some(entry) = entries.next().await {
+            let publication = match entry {
+                Ok(publication) if publication.publisher == local => publication,
+                Ok(_) => continue,
+                Err(error) => {
+                    tracing::debug!(%error, "not every root was announced as a provider record");
+                    break;
+                }
+            };
+            work.working(done, None);
+            done += 1;
+            match network.provide(publication.root.hash.to_bytes().to_vec()).await {
+                Ok(()) => {}
+                Err(NetError::Stopped) => return,
+                Err(error) => {
+                    tracing::debug!(root = %publication.root, %error, "a root was not announced as a provider record");
+                }
+            }
+            tokio::time::sleep(ANNOUNCE_PAUSE).await;
+        }
+        let next = Instant::now() + ANNOUNCE_INTERVAL;
+        work.waiting(next);
+        tokio::time::sleep_until(next).await;
+    }
+}
+
+struct OpenedDataDir {
+    store: Store,
+    keypair: Keypair,
+    network_state: ResolvedNetwork,
+    known: Vec<peer_cache::CachedPeer>,
+    port: Option<u16>,
+}
+
+fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
+    // The data directory is locked, so no other process can create the identity in between.
+    let created = !settings.data_dir.join(identity::FILE).exists();
+    let keypair = identity::load_or_create(&settings.data_dir)?;
+    let named = settings.network.clone().map(|admission| SavedNetwork { admission, founded: false });
+    let mut network_state = resolve_network(&settings.data_dir, &store, named)?;
+    network_state.is_first_start |= created || upgrade::is_unstarted(&store)?;
+    upgrade::restore_peers(&store, &network_state.saved.admission)?;
+    let known = peer_cache::load(&store, network_state.saved.admission.membership().id())?;
+    let port = store.record(PORT_RECORD)?.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok());
+    Ok(OpenedDataDir { store, keypair, network_state, known, port })
+}
+
+/// Returns the bootstrap addresses: from the settings, or else from the join code if no peer is known yet.
+fn bootstrap(settings: &Settings, admission: &Admission, alone: bool) -> Vec<Multiaddr> {
+    match admission {
+        Admission::Invited(code) if alone && settings.bootstrap.is_empty() => {
+            code.endpoints().iter().flat_map(address::from_endpoint).collect()
+        }
+        _ => settings.bootstrap.clone(),
+    }
+}
+
+fn make_directory(directory: &Path) -> Result<()> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    created.map_err(|why| NodeError::Directory { path: directory.to_owned(), why })
+}
+
+/// Saves a port that was chosen because the default was in use, so that the next start tries it first.
+async fn remember_port(store: &Store, network: &Network, before: Option<u16>) {
+    let table = Arc::clone(&network.peers().borrow());
+    let port = table.listen.iter().flat_map(Multiaddr::iter).find_map(|part| match part {
+        Protocol::Tcp(port) => Some(port),
+        _ => None,
+    });
+    let Some(port) = port.filter(|port| Some(*port) != before && (before.is_some() || *port != DEFAULT_PORT)) else {
+        return;
+    };
+    if let Err(error) = store.put_record(Bytes::from_static(PORT_RECORD), Bytes::from(port.to_string())).await {
+        // The next start takes any free port again.
+        tracing::warn!(%error, port, "cannot save the port for the next start");
+    }
+}

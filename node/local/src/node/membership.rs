@@ -1,0 +1,238 @@
+//! Decides which network a data directory belongs to, from its saved and its requested network.
+//!
+//! A directory belongs to one network, to whose members its content was entrusted. It can join another network only
+//! while it is empty, or if the user asks to migrate the content (`network_move.rs`).
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+use p2p_node_cluster::{names::catch_up, peers::peer_cache};
+use p2p_node_content::ingest;
+use p2p_node_store::{Store, StoreError, format_1};
+use p2p_protocol::admission::{Admission, Membership};
+
+use super::{LocalNode, NodeError, Result, network_move, upgrade};
+use crate::{
+    identity,
+    identity::{
+        IdentityError, network,
+        network::{FIRST_NAME, SavedNetwork},
+    },
+};
+
+/// Maximum number of machines named in an error message.
+const MAX_NAMED_MACHINES: usize = 3;
+/// Key prefix of publication records.
+const PUBLICATIONS: &[u8] = b"publication/";
+
+impl LocalNode {
+    /// Returns the directory for this run's temporary files.
+    pub fn scratch(&self) -> PathBuf {
+        ingest::scratch(Some(&self.inner.data_dir))
+    }
+
+    /// Returns whether the settings name the network, so that the next start would return to it.
+    pub fn is_network_set(&self) -> bool {
+        self.inner.is_network_set
+    }
+
+    /// Asks the host program to move this node into `network`: to stop it, call [`enter_network`] and start it again.
+    ///
+    /// # Errors
+    /// [`NodeError::OtherNetwork`] if the node has content.
+    pub fn request_network(&self, network: SavedNetwork) -> Result<()> {
+        let store = &self.inner.services.store;
+        if !is_empty(store)? {
+            return Err(other_network_error(&self.inner.data_dir, store, &network)?);
+        }
+        self.inner.requested.send_replace(Some(network));
+        Ok(())
+    }
+
+    /// Waits until another network is [requested](Self::request_network).
+    pub async fn requested_network(&self) -> SavedNetwork {
+        let mut requested = self.inner.requested.subscribe();
+        loop {
+            if let Some(network) = requested.borrow_and_update().clone() {
+                return network;
+            }
+            // The sender lives as long as this node.
+            if requested.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+}
+
+/// Loads the network's keys from a data directory, including all rotations.
+///
+/// # Errors
+/// Fails if the rotations file is damaged or readable by other users.
+pub(super) fn load_membership(directory: &Path, admission: &Admission) -> Result<Membership> {
+    let (membership, rotations) = (admission.membership(), network::load_rotations(directory)?);
+    if rotations.is_empty() {
+        return Ok(membership);
+    }
+    let merged = membership.merged(&rotations).map_err(|why| IdentityError::Network {
+        path: directory.join(network::ROTATIONS_FILE),
+        why: why.to_string(),
+    })?;
+    Ok(merged.unwrap_or(membership))
+}
+
+/// Returns whether the rotations saved in `directory` exclude this machine from its network.
+///
+/// # Errors
+/// Fails if the files are damaged or readable by other users.
+pub fn is_excluded(directory: &Path) -> Result<bool> {
+    let (Some(saved), true) = (network::load(directory)?, directory.join(identity::FILE).exists()) else {
+        return Ok(false);
+    };
+    let peer = identity::load_or_create(directory)?.public().to_peer_id();
+    Ok(load_membership(directory, &saved.admission)?.is_excluded(&peer))
+}
+
+/// The network of a data directory, and whether the node is new to it.
+pub(super) struct ResolvedNetwork {
+    /// The network as saved in the data directory.
+    pub(super) saved: SavedNetwork,
+    /// The network's known keys.
+    pub(super) membership: Membership,
+    /// Whether the network was just created, because none was requested.
+    pub(super) founded_now: bool,
+    /// Whether this is the node's first start in the network.
+    pub(super) is_first_start: bool,
+}
+
+/// Returns the network of `directory`, switching to `requested` if given, and creates a network if there is neither.
+/// `store` must be the directory's store.
+pub(super) fn resolve_network(
+    directory: &Path,
+    store: &Store,
+    requested: Option<SavedNetwork>,
+) -> Result<ResolvedNetwork> {
+    let (saved, founded_now, is_first_start) = select_network(directory, store, requested)?;
+    let membership = load_membership(directory, &saved.admission)?;
+    network::archive_old_recovery(directory, &membership);
+    Ok(ResolvedNetwork { saved, membership, founded_now, is_first_start })
+}
+
+/// Returns whether the store has neither chunks nor publications.
+fn is_empty(store: &Store) -> Result<bool> {
+    let has_none = |prefix| store.records(prefix, None, 1).map(|records| records.is_empty());
+    Ok(store.usage().chunks == 0 && has_none(PUBLICATIONS)? && has_none(format_1::PUBLICATIONS)?)
+}
+
+/// Returns the network for which the publications in `directory` are signed.
+pub(super) fn current_network(directory: &Path) -> Result<SavedNetwork> {
+    let before = || SavedNetwork { admission: Admission::Open(upgrade::DEFAULT_NETWORK.to_owned()), founded: false };
+    Ok(network::load(directory)?.unwrap_or_else(before))
+}
+
+/// Builds the error for a directory with content. It gives more than the networks' names, because most are "home".
+fn other_network_error(directory: &Path, store: &Store, wanted: &SavedNetwork) -> Result<NodeError> {
+    let saved = match network::load(directory)? {
+        None => "the open network of an earlier version".to_owned(),
+        Some(SavedNetwork { admission: Admission::Open(name), .. }) => format!("the open network \"{name}\""),
+        Some(SavedNetwork { admission, founded }) => {
+            let known = peer_cache::load(store, admission.membership().id())?;
+            let name = |known: &peer_cache::CachedPeer| known.label.clone().unwrap_or_else(|| known.peer.to_string());
+            let names = known.iter().take(MAX_NAMED_MACHINES).map(name).collect::<Vec<_>>().join(", ");
+            let machines = match known.len() {
+                0 => "no other machine is known".to_owned(),
+                1..=MAX_NAMED_MACHINES => format!("with {names}"),
+                all => format!("with {names} and {} more", all - MAX_NAMED_MACHINES),
+            };
+            let how = if founded { "made" } else { "joined" };
+            format!("the network \"{}\" that this machine {how} ({machines})", admission.name())
+        }
+    };
+    let name = wanted.admission.name();
+    let wanted = match &wanted.admission {
+        Admission::Open(_) => format!("the open network \"{name}\""),
+        Admission::Invited(_) if wanted.founded => format!("a new network \"{name}\""),
+        Admission::Invited(code) => {
+            let address = code.endpoints().first().map(|at| SocketAddr::new(at.ip, at.port));
+            let machine = address.map(|address| format!(" (with the machine at {address})")).unwrap_or_default();
+            format!("the join code's network, a different one called \"{name}\"{machine}")
+        }
+    };
+    Ok(NodeError::OtherNetwork { path: directory.to_owned(), kept: saved, wanted })
+}
+
+/// Selects and saves the network. Also returns whether it was just created and whether the node is new to it.
+fn select_network(
+    directory: &Path,
+    store: &Store,
+    requested: Option<SavedNetwork>,
+) -> Result<(SavedNetwork, bool, bool)> {
+    let empty = is_empty(store)?;
+    let saved = network::load(directory)?;
+    let same =
+        |one: &SavedNetwork, other: &SavedNetwork| one.admission.membership().id() == other.admission.membership().id();
+    let is_earlier = saved.is_none() && requested.is_none() && (!empty || upgrade::is_unstarted(store)?);
+    let former = if is_earlier { upgrade::former_network(store)? } else { None };
+    let requested = requested.or(former.map(|admission| SavedNetwork { admission, founded: false }));
+    let (saved, is_first_start, recovery) = match (saved, requested) {
+        (Some(saved), None) => return Ok((saved, false, false)),
+        (Some(saved), Some(requested)) if same(&saved, &requested) => {
+            // The join code may have new addresses or a new key.
+            let requested = SavedNetwork { founded: saved.founded, ..requested };
+            if requested != saved
+                && let Err(error) = network::save(directory, &requested)
+            {
+                // The settings supply the code again at each start.
+                tracing::warn!(%error, "cannot save the join code");
+            }
+            return Ok((requested, false, false));
+        }
+        (saved, Some(requested))
+            if !empty && (saved.is_some() || matches!(requested.admission, Admission::Invited(_))) =>
+        {
+            return Err(other_network_error(directory, store, &requested)?);
+        }
+        (_, Some(requested)) => (requested, empty, None),
+        (None, None) => {
+            // This cannot fail, because the name is valid.
+            let (saved, recovery) = SavedNetwork::create(FIRST_NAME).ok_or(NodeError::Opening)?;
+            (saved, true, Some(recovery))
+        }
+    };
+    // Any saved rotations belong to the previous network.
+    network::save_rotations(directory, &[])?;
+    if let Some(recovery) = &recovery {
+        network::save_recovery(directory, recovery)?;
+    }
+    network::save(directory, &saved)?;
+    if is_first_start {
+        peer_cache::clear(store)?;
+    }
+    Ok((saved, recovery.is_some(), is_first_start))
+}
+
+/// Assigns `directory` to `network`. No node may be running on it.
+///
+/// # Errors
+/// [`NodeError::OtherNetwork`] if it has content of another network. Also fails if it cannot be used.
+pub async fn enter_network(directory: &Path, network: SavedNetwork) -> Result<()> {
+    let (path, founded) = (directory.to_owned(), network.founded);
+    let store = network_move::open_store(directory, None).await?;
+    let opened = tokio::task::spawn_blocking(move || {
+        let resolved = resolve_network(&path, &store, Some(network));
+        // A node without an identity gets it at its first start.
+        let keypair = path.join(identity::FILE).exists().then(|| identity::load_or_create(&path)).transpose()?;
+        Ok::<_, NodeError>((store, resolved, keypair))
+    });
+    let (store, resolved, keypair) = opened.await.map_err(|_| NodeError::Opening)??;
+    let entered = async {
+        if let (true, Some(keypair)) = (resolved?.is_first_start, keypair) {
+            catch_up::record_log_origin(&store, &keypair.public().to_peer_id(), founded).await?;
+        }
+        Ok(())
+    };
+    let entered = entered.await;
+    let closed: Result<(), StoreError> = store.close().await;
+    entered.and(closed.map_err(NodeError::from))
+}

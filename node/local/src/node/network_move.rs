@@ -1,0 +1,145 @@
+//! Moves a machine and its content into another private network (protocol/SPEC.md, "Changing the network").
+//!
+//! The move is first recorded on disk and then applied while no node runs, by the command or by the next start. A
+//! running service and an interrupted command thus share one code path, and no add falls between the two networks.
+
+use std::path::Path;
+
+use libp2p::PeerId;
+use p2p_node_cluster::{names::catch_up, peers::peer_cache};
+use p2p_node_content::{
+    migrate,
+    migrate::survey::{KeepContent, MigratedContent, survey},
+};
+use p2p_node_store::Store;
+
+use super::{
+    LocalNode, NodeError, Result, enter_network,
+    membership::{current_network, load_membership},
+};
+use crate::{
+    identity,
+    identity::{network, network::SavedNetwork},
+};
+
+/// Selects the content that a machine migrates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MoveOptions {
+    /// The publishers whose entries are migrated.
+    pub keep: KeepContent,
+    /// Whether to also migrate versions with chunks missing on this machine.
+    pub allow_incomplete: bool,
+}
+
+impl LocalNode {
+    /// Schedules a move into `network` for the next start, and cancels the [`is_renewing`](Self::is_renewing) token.
+    ///
+    /// # Errors
+    /// [`NodeError::Incomplete`], or the data directory cannot be written.
+    pub async fn request_move(&self, network: &SavedNetwork, options: MoveOptions) -> Result<MigratedContent> {
+        let services = self.services();
+        let from = (self.network_id(), services.network.local());
+        let content = prepare(self.data_dir(), &services.store, from, network, options).await?;
+        self.inner.restart.cancel();
+        Ok(content)
+    }
+}
+
+/// Moves the stopped node in `directory` into `network` with its content. Returns `None` if it was in no other network.
+///
+/// # Errors
+/// [`NodeError::Incomplete`], or the directory cannot be used.
+pub async fn move_into(
+    directory: &Path,
+    network: SavedNetwork,
+    options: MoveOptions,
+) -> Result<Option<MigratedContent>> {
+    let mut content = None;
+    if directory.join(identity::FILE).exists() {
+        let store = open_store(directory, None).await?;
+        let moved = async {
+            let from = current_network(directory)?.admission.membership();
+            if from.id() != network.admission.membership().id() {
+                let local = identity::load_or_create(directory)?.public().to_peer_id();
+                content = Some(prepare(directory, &store, (from.id(), local), &network, options).await?);
+                finish(directory, &store).await?;
+            }
+            Ok::<_, NodeError>(())
+        };
+        let (moved, closed) = (moved.await, store.close().await);
+        moved.and(closed.map_err(NodeError::from))?;
+    }
+    enter_network(directory, network).await?;
+    Ok(content)
+}
+
+/// Opens the store in `directory` and applies any pending move.
+pub(super) async fn open_store(directory: &Path, capacity_bytes: Option<u64>) -> Result<Store> {
+    let path = directory.to_owned();
+    let opened = tokio::task::spawn_blocking(move || {
+        super::make_directory(&path)?;
+        Ok::<_, NodeError>(Store::open(&path, capacity_bytes)?)
+    });
+    let store = opened.await.map_err(|_| NodeError::Opening)??;
+    match finish(directory, &store).await {
+        Ok(()) => {}
+        Err(error @ NodeError::NotMoved(_)) => tracing::warn!("{error}"),
+        Err(error) => {
+            // The earlier error takes precedence over a failure to close.
+            let _ = store.close().await;
+            return Err(error);
+        }
+    }
+    Ok(store)
+}
+
+/// Checks that the content can be migrated, and records the pending move.
+async fn prepare(
+    directory: &Path,
+    store: &Store,
+    (from, local): (&str, PeerId),
+    to: &SavedNetwork,
+    options: MoveOptions,
+) -> Result<MigratedContent> {
+    store.check_writable()?;
+    let content = survey(store, from, local, options.keep).await?;
+    if content.incomplete > 0 && !options.allow_incomplete {
+        return Err(NodeError::Incomplete { versions: content.incomplete, examples: content.incomplete_examples });
+    }
+    // Records staged by an earlier move must not be mistaken for this move's.
+    migrate::network::discard(store).await?;
+    network::save_next(directory, to, options.keep == KeepContent::Own)?;
+    Ok(content)
+}
+
+/// Applies the pending move, if any. Every step is idempotent.
+async fn finish(directory: &Path, store: &Store) -> Result<()> {
+    if let Some((next, only_own)) = network::load_next(directory)? {
+        let keypair = identity::load_or_create(directory)?;
+        if !migrate::network::is_staged(store)? {
+            let from = load_membership(directory, &current_network(directory)?.admission)?;
+            let keep = if only_own { KeepContent::Own } else { KeepContent::All };
+            if let Err(error) =
+                migrate::network::stage(store, &keypair, (&from, &next.admission.membership()), keep).await
+            {
+                network::cancel_next(directory)?;
+                discard(store).await;
+                return Err(NodeError::NotMoved(Box::new(error)));
+            }
+        }
+        migrate::network::apply(store).await?;
+        network::save_rotations(directory, &[])?;
+        peer_cache::clear(store)?;
+        catch_up::record_log_origin(store, &keypair.public().to_peer_id(), next.founded).await?;
+        network::promote_next(directory)?;
+        tracing::info!("This machine has joined the network \"{}\" with its content.", next.admission.name());
+    }
+    discard(store).await;
+    Ok(())
+}
+
+async fn discard(store: &Store) {
+    if let Err(error) = migrate::network::discard(store).await {
+        tracing::debug!(%error, "the staged records of a move stay until the next start");
+    }
+}

@@ -1,0 +1,129 @@
+//! Gives a new identity to a data directory that was copied from another machine or excluded from its network. All
+//! content is kept.
+
+use std::{fs, io::ErrorKind, os::unix::fs::MetadataExt as _, path::Path};
+
+use bytes::Bytes;
+use libp2p::{PeerId, identity::Keypair};
+use p2p_node_cluster::{
+    names::{catalogue, catch_up},
+    peers::{duplicate_identity, peer_cache},
+};
+use p2p_node_store::{Store, StoreError};
+
+use super::{LocalNode, NodeError, Result};
+use crate::{
+    identity,
+    identity::{IdentityError, network},
+    report::NewIdentity,
+};
+
+/// Key of the record of where an identity first ran: the peer id, then the location hash.
+const LOCATION_RECORD: &[u8] = b"identity/place";
+/// The file that identifies this machine (machine-id(5)). Some systems lack it.
+const MACHINE_ID_PATH: &str = "/etc/machine-id";
+const LOCATION_BYTES: usize = 16;
+
+/// The old and the new identity of a data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IdentityChange {
+    /// The old identity, which remains the publisher of its publications.
+    pub before: PeerId,
+    /// The new identity.
+    pub now: PeerId,
+}
+
+impl From<IdentityChange> for NewIdentity {
+    fn from(IdentityChange { before, now }: IdentityChange) -> Self {
+        Self { peer_id: now.to_string(), before: before.to_string() }
+    }
+}
+
+impl LocalNode {
+    /// Creates the identity for the next start, and cancels the [`is_renewing`](Self::is_renewing) token.
+    ///
+    /// # Errors
+    /// Fails if the data directory cannot be written.
+    pub async fn renew(&self) -> Result<IdentityChange> {
+        let directory = self.inner.data_dir.clone();
+        let next = tokio::task::spawn_blocking(move || identity::create_next(&directory));
+        let next = next.await.map_err(|_| NodeError::Opening)??;
+        self.inner.restart.cancel();
+        Ok(IdentityChange { before: self.inner.services.network.local(), now: next.public().to_peer_id() })
+    }
+
+    /// Returns a token that is cancelled when the node must restart, with a new identity or in another network.
+    pub fn is_renewing(&self) -> tokio_util::sync::CancellationToken {
+        self.inner.restart.clone()
+    }
+}
+
+/// Gives the stopped node in `directory` a new identity.
+///
+/// # Errors
+/// Fails if the directory has no identity yet or cannot be used.
+pub async fn renew_identity(directory: &Path) -> Result<IdentityChange> {
+    if !directory.join(identity::FILE).exists() {
+        return Err(NodeError::NoIdentity(directory.to_owned()));
+    }
+    let store = super::network_move::open_store(directory, None).await?;
+    let renewed = async {
+        let keypair = identity::create_next(directory).and_then(|_| identity::load_or_create(directory))?;
+        let now = activate_pending(directory, &store, keypair.clone()).await?;
+        Ok(IdentityChange { before: keypair.public().to_peer_id(), now: now.public().to_peer_id() })
+    };
+    let renewed = renewed.await;
+    let closed: Result<(), StoreError> = store.close().await;
+    renewed.and_then(|renewed| closed.map(|()| renewed).map_err(NodeError::from))
+}
+
+/// Switches `directory` to its pending identity and returns it. Returns `keypair` if none is pending.
+pub(super) async fn activate_pending(directory: &Path, store: &Store, keypair: Keypair) -> Result<Keypair> {
+    let Some(next) = identity::load_next(directory)? else { return Ok(keypair) };
+    let (before, now) = (keypair.public().to_peer_id(), next.public().to_peer_id());
+    catalogue::retire_identity(store, &before).await?;
+    let id = network::load(directory)?.map(|kept| kept.admission.membership().id().to_owned());
+    let alone = peer_cache::load(store, id.as_deref().unwrap_or_default())?.is_empty();
+    catch_up::record_log_origin(store, &now, alone).await?;
+    duplicate_identity::clear_stopped(store).await?;
+    // This step is last, so that the next start repeats the others after an interruption.
+    identity::promote_next(directory)?;
+    tracing::info!(%before, %now, "this machine has a new identity");
+    Ok(next)
+}
+
+/// Returns whether the last start used another identity than `peer`. Must precede [`has_moved`], which overwrites the
+/// record.
+pub(super) fn is_renewed(store: &Store, peer: &PeerId) -> Result<bool> {
+    Ok(store.record(LOCATION_RECORD)?.is_some_and(|known| !known.starts_with(&peer.to_bytes())))
+}
+
+/// Returns whether the data directory was copied or restored from a backup since `peer` first started.
+pub(super) async fn has_moved(directory: &Path, store: &Store, peer: &PeerId) -> Result<bool> {
+    let location = location_hash(directory).map_err(|why| IdentityError::Io {
+        doing: "read",
+        path: directory.join(identity::FILE),
+        why,
+    })?;
+    let here = [&peer.to_bytes()[..], &location].concat();
+    match store.record(LOCATION_RECORD)? {
+        Some(known) if known.starts_with(&peer.to_bytes()) => Ok(known != here),
+        _ => {
+            store.tidy_records(vec![(Bytes::from_static(LOCATION_RECORD), Some(here.into()))]).await?;
+            Ok(false)
+        }
+    }
+}
+
+fn location_hash(directory: &Path) -> std::io::Result<[u8; LOCATION_BYTES]> {
+    let machine = match fs::read(MACHINE_ID_PATH) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        machine => machine.unwrap_or_default(),
+    };
+    // A copied or unpacked file has a different inode.
+    let file = fs::metadata(directory.join(identity::FILE))?.ino();
+    let hash = blake3::hash(&[&file.to_be_bytes()[..], &machine].concat());
+    let mut location = [0; LOCATION_BYTES];
+    location.copy_from_slice(&hash.as_bytes()[..LOCATION_BYTES]);
+    Ok(location)
+}

@@ -1,0 +1,117 @@
+//! Rotates the network key to exclude lost machines.
+
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+
+use libp2p::PeerId;
+use p2p_node_cluster::peers::peer_cache;
+use p2p_node_util::worker::WorkerHandle;
+use p2p_protocol::admission::{Admission, InvalidRotation, JoinCode, Membership, RecoveryCode};
+use tokio::sync::watch;
+
+use super::{LocalNode, NodeError, Result};
+use crate::identity::{network, network::SavedNetwork};
+
+/// The result of a key rotation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RotationOutcome {
+    /// Version of the new key.
+    pub key_version: usize,
+    /// Number of members that receive the new key: at once if connected, otherwise on their return.
+    pub kept: usize,
+    /// The excluded machines.
+    pub excluded: BTreeSet<PeerId>,
+}
+
+impl LocalNode {
+    /// Returns the network's members and the time since each was last seen, this node first.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub fn members(&self) -> Result<Vec<(PeerId, Duration)>> {
+        let services = self.services();
+        let (local, membership) = (services.network.local(), self.inner.keyring.current());
+        // Every peer that was ever admitted is a member, including peers from earlier runs.
+        let known = peer_cache::load(&services.store, self.network_id())?;
+        let mut ago: std::collections::BTreeMap<_, _> =
+            known.into_iter().map(|known| (known.peer, known.last_seen_ago)).collect();
+        for (peer, row) in &services.network.peers().borrow().peers {
+            ago.insert(*peer, if row.connected { Duration::ZERO } else { row.liveness.last_seen().elapsed() });
+        }
+        ago.insert(local, Duration::ZERO);
+        let mut members: Vec<_> = ago.into_iter().filter(|(peer, _)| !membership.is_excluded(peer)).collect();
+        members.sort_unstable_by_key(|(peer, ago)| (*peer != local, *ago, *peer));
+        Ok(members)
+    }
+
+    /// Returns the network's known keys.
+    pub fn membership(&self) -> Arc<Membership> {
+        self.inner.keyring.current()
+    }
+
+    /// Rotates the network key, excluding the machines in `without`. The key is on disk when this returns.
+    ///
+    /// # Errors
+    /// [`NodeError::Rotation`] if `code` belongs to another network or the network is open. Also fails on disk errors.
+    pub async fn rotate(&self, code: &RecoveryCode, without: BTreeSet<PeerId>) -> Result<RotationOutcome> {
+        let members: Vec<_> = self.members()?.into_iter().map(|(peer, _)| peer).collect();
+        let kept = members.iter().filter(|peer| !without.contains(peer)).count();
+        let before = self.inner.keyring.current();
+        let next = before.rotated(code, rand::random(), members, &without).map_err(NodeError::Rotation)?;
+        // A failure must not keep a stolen machine in the network.
+        let is_leaving = |peer: &PeerId| without.contains(peer) && !before.is_excluded(peer);
+        if !without.is_empty()
+            && let Err(error) = self.services().catalogue.adopt_heads(is_leaving).await
+        {
+            tracing::warn!(%error, "some names may show an earlier version, because an excluded machine changed them last");
+        }
+        let (directory, name) = (self.inner.data_dir.clone(), self.network_name().to_owned());
+        let written = next.clone();
+        tokio::task::spawn_blocking(move || save_keys(&directory, &name, &written))
+            .await
+            .map_err(|_| NodeError::Rotation(InvalidRotation::Damaged))??;
+        self.inner.keyring.merge(&next.rotations()).map_err(NodeError::Rotation)?;
+        let now = self.inner.keyring.current();
+        Ok(RotationOutcome { key_version: now.key_version(), kept, excluded: now.excluded_peers() })
+    }
+}
+
+/// Saves the rotations and then the join code. The rotations alone suffice to find the key; with only the code, a peer
+/// has to supply a later key.
+fn save_keys(directory: &std::path::Path, name: &str, membership: &Membership) -> Result<()> {
+    network::save_rotations(directory, &membership.rotations())?;
+    if let Some(code) = JoinCode::from_membership(membership, name, &[]) {
+        let founded = network::load(directory)?.is_some_and(|kept| kept.founded);
+        network::save(directory, &SavedNetwork { admission: Admission::Invited(code), founded })?;
+    }
+    Ok(())
+}
+
+/// Saves each new key received from peers.
+pub(super) async fn persist_key_changes(
+    directory: PathBuf,
+    (local, name): (PeerId, String),
+    mut changes: watch::Receiver<Arc<Membership>>,
+    work: WorkerHandle,
+) {
+    let mut exclusion_logged = false;
+    loop {
+        // The exclusion is logged only once it is on disk, where `network join` finds it.
+        if !exclusion_logged && !changes.has_changed().unwrap_or(false) && changes.borrow().is_excluded(&local) {
+            exclusion_logged = true;
+            tracing::error!(
+                "this machine was excluded from the network \"{name}\" and cannot connect: to join again, run \
+                 `p2p-node network new-identity` on it; its files stay"
+            );
+        }
+        work.idle();
+        if changes.changed().await.is_err() {
+            return;
+        }
+        let membership = Arc::clone(&changes.borrow_and_update());
+        let (directory, name) = (directory.clone(), name.clone());
+        let written = tokio::task::spawn_blocking(move || save_keys(&directory, &name, &membership)).await;
+        if let Ok(Err(error)) = written {
+            tracing::error!("cannot save the new network key; it will be requested again after a restart: {error}");
+        }
+    }
+}

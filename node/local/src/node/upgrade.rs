@@ -1,0 +1,108 @@
+//! Restores the network, peers and publications of a data directory that was converted from format 1.
+
+use std::path::Path;
+
+use libp2p::identity::Keypair;
+use p2p_node_cluster::peers::peer_cache;
+use p2p_node_content::{
+    ingest,
+    migrate::format_1::{ADOPT_AFTER, PassReport, Republisher},
+};
+use p2p_node_store::{
+    Store,
+    format_1::{CONVERTED, PEERS, PUBLICATIONS, UNSTARTED},
+};
+use p2p_node_util::blocking::BlockingPool;
+use p2p_protocol::{admission::Admission, catalogue::format_1::is_signed_for};
+
+use super::{Result, Services};
+
+/// The default network of format 1.
+pub(super) const DEFAULT_NETWORK: &str = "main";
+
+/// Returns whether the store was converted and no node has started on it since.
+pub(super) fn is_unstarted(store: &Store) -> Result<bool> {
+    Ok(store.record(UNSTARTED)?.is_some())
+}
+
+/// Infers the open network of a directory that has no network file. Returns `None` if that is impossible.
+///
+/// Format 1 saved the name only in its peer records. A signature can confirm a name but does not reveal it.
+pub(super) fn former_network(store: &Store) -> Result<Option<Admission>> {
+    let mut names = Vec::new();
+    for record in store.each_record(PEERS) {
+        names.extend(peer_cache::network_of(&record?.1).filter(|name| !names.contains(name)));
+    }
+    names.push(DEFAULT_NETWORK.to_owned());
+    let sample = store.records(PUBLICATIONS, None, 1)?;
+    let confirmed = |name: &String| sample.iter().all(|(_, signed_bytes)| is_signed_for(name, signed_bytes));
+    Ok(names.into_iter().find(confirmed).map(Admission::Open))
+}
+
+/// Copies the peers saved by format 1 into the new index, if the node stays in an open network.
+pub(super) fn restore_peers(store: &Store, admission: &Admission) -> Result<()> {
+    if matches!(admission, Admission::Open(_)) {
+        for record in store.each_record(PEERS) {
+            let (key, value) = record?;
+            peer_cache::restore(store, &key[PEERS.len()..], &value)?;
+        }
+    }
+    Ok(())
+}
+
+/// Republishes format 1 publications and logs the result. A worker retries any that need peers or more space.
+pub(super) async fn republish(services: &Services, keypair: &Keypair, directory: &Path) -> Result<()> {
+    let store = &services.store;
+    let first = is_unstarted(store)?;
+    if !first && store.record(CONVERTED)?.is_none() && store.records(PUBLICATIONS, None, 1)?.is_empty() {
+        return Ok(());
+    }
+    let republisher = Republisher {
+        keypair: keypair.clone(),
+        store: store.clone(),
+        catalogue: services.catalogue.clone(),
+        repair: services.repair.clone(),
+        replicate: services.replicate.clone(),
+        fetch: services.fetch.for_background(),
+        locate: services.locate.clone(),
+        blocking: BlockingPool::new(services.top_tasks.clone()),
+        scratch: ingest::scratch(Some(directory)),
+    };
+    let chunks = store.usage().chunks;
+    let pass = async {
+        store.check_writable()?;
+        let report = republisher.local_pass().await?;
+        store.remove_records(PEERS).await?;
+        store.remove_records(UNSTARTED).await.map(|()| report)
+    };
+    match pass.await {
+        Ok(PassReport { published, failed, failure, awaited }) => {
+            if first {
+                tracing::info!(
+                    "Migrated from format 1: this machine's identity, {chunks} chunks and {published} published \
+                     versions."
+                );
+            }
+            if let Some(failure) = failure {
+                tracing::warn!(
+                    "{failed} versions of format 1 are not published yet, and are tried again as other machines are \
+                     upgraded. The first is {failure}"
+                );
+            }
+            if awaited > 0 {
+                tracing::info!(
+                    "{awaited} entries of other machines will be listed again once those machines are upgraded. \
+                     Until then no space is freed here; {} days after its own upgrade this machine takes them \
+                     over.",
+                    ADOPT_AFTER.as_secs() / (24 * 60 * 60)
+                );
+            }
+            if failed + awaited == 0 {
+                return Ok(());
+            }
+        }
+        Err(error) => tracing::warn!("The content of format 1 is not published yet, and is tried again later: {error}"),
+    }
+    services.top_tasks.spawn("upgrade from format 1", |work| republisher.run(work));
+    Ok(())
+}

@@ -1,0 +1,594 @@
+//! Daemon settings. Flags override the environment, which overrides the file.
+//!
+//! Each source is read into a [`PartialSettings`]. [`Settings::resolve`] applies the defaults to the merged sources and
+//! validates the result.
+
+mod display;
+mod environment;
+mod file;
+mod origin;
+pub mod units;
+
+use std::{
+    fmt,
+    io::Read,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    str::FromStr,
+    time::Duration,
+};
+
+use libp2p::{Multiaddr, multiaddr::Protocol};
+use p2p_node_util::plain_text;
+use p2p_protocol::{
+    Label,
+    admission::{Admission, JoinCode, is_network_name},
+    label::MAX_LABEL_BYTES,
+    replication,
+};
+use zeroize::Zeroizing;
+
+// Version 0.1.0 used these names in the signatures of the library.
+#[doc(hidden)]
+pub use self::{DisplayedSetting as Shown, ListenSetting as Served, PartialSettings as Partial};
+pub use self::{display::DisplayedSetting, environment::DATA_DIR_VARIABLE, file::CONFIG_FILE, origin::HttpOrigin};
+use crate::error::{Error, Result};
+
+/// Default number of copies of each chunk.
+pub const DEFAULT_REPLICAS: u8 = 3;
+/// Default period within which every chunk is reread.
+pub const DEFAULT_SCRUB_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Default time that the gateway waits for peers.
+pub const DEFAULT_GATEWAY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The port that is tried first.
+pub const DEFAULT_PORT: u16 = 4242;
+/// Maximum number of copies.
+pub const MAX_REPLICAS: u8 = p2p_protocol::placement::MAX_REPLICAS;
+/// Maximum length of a network name, which is part of every protocol name.
+pub const MAX_NETWORK_BYTES: usize = 64;
+
+/// Allowed range of the catalogue's entry limit. An entry takes about 110 bytes of memory and 500 on disk.
+pub const CATALOGUE_ENTRIES: std::ops::RangeInclusive<usize> = 16..=4_194_304;
+
+/// Validated settings of a daemon.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Absolute path of the data directory.
+    pub data_dir: PathBuf,
+    /// Listen addresses. If empty, the default port on all addresses, or a free, remembered port if that is taken.
+    pub listen: Vec<Multiaddr>,
+    /// Addresses of peers to dial at start.
+    pub bootstrap: Vec<Multiaddr>,
+    /// Whether to look for peers on the local network.
+    pub mdns: bool,
+    /// Whether to relay connections between members; `None` enables it once the node is reached from outside.
+    pub relay: Option<bool>,
+    /// Default number of copies for content added on this node, 1 to 16.
+    pub replicas: u8,
+    /// Whether `add` skips unreadable files by default.
+    pub keep_going: bool,
+    /// Whether restic may delete nothing but its locks.
+    pub append_only: bool,
+    /// Settings of repair, audits and garbage collection.
+    pub duty: replication::RepairConfig,
+    /// Period within which every local chunk is reread; zero disables scrubbing.
+    pub scrub_period: Duration,
+    /// How long this machine keeps its versions of removed content, in a private network.
+    pub trash_period: Duration,
+    /// Whether this machine's unnamed content goes into the trash too. A setup that sets only the grace period expects
+    /// its space back after that time.
+    pub trash_unnamed: bool,
+    /// Maximum bytes for chunks; `None` uses a share of the disk that tracks its free space.
+    pub capacity_bytes: Option<u64>,
+    /// Maximum catalogue entries, counting each version. One publisher may use half. `None` picks a limit by network
+    /// type.
+    pub catalogue_entries: Option<usize>,
+    /// The network to join; `None` uses the data directory's network or creates a private one.
+    pub network: Option<Admission>,
+    /// This machine's display name, possibly empty.
+    pub label: Label,
+    /// Address of the dashboard; `None` uses the loopback at the default or a free port.
+    pub http: Option<ListenSetting>,
+    /// Additional origins under which the dashboard is reached.
+    pub http_origin: Vec<HttpOrigin>,
+    /// Address of the unauthenticated IPFS gateway.
+    pub gateway: ListenSetting,
+    /// How long the gateway waits for peers.
+    pub gateway_timeout: Duration,
+    /// Address of the Prometheus endpoint.
+    pub metrics: ListenSetting,
+    /// Format of the log.
+    pub log_format: LogFormat,
+    /// Unix group whose members may also use the node.
+    pub group: Option<String>,
+    /// Marker file that records an earlier start, so that the daemon refuses to run if its data disk is not mounted.
+    pub mount_check: Option<PathBuf>,
+}
+
+/// Format of the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum LogFormat {
+    /// Human-readable text.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl fmt::Display for LogFormat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Text => "text",
+            Self::Json => "json",
+        })
+    }
+}
+
+impl FromStr for LogFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> std::result::Result<Self, String> {
+        match text.trim() {
+            "text" => Ok(Self::Text),
+            "json" => Ok(Self::Json),
+            other => Err(format!("\"{}\" is neither text nor json", other.escape_debug())),
+        }
+    }
+}
+
+/// The address of an optional HTTP listener.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ListenSetting {
+    /// The listener is disabled.
+    Off,
+    /// The address to bind; port 0 picks a free port.
+    At(SocketAddr),
+}
+
+impl fmt::Display for ListenSetting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Off => f.write_str("off"),
+            Self::At(address) => address.fmt(f),
+        }
+    }
+}
+
+impl FromStr for ListenSetting {
+    type Err = String;
+
+    fn from_str(text: &str) -> std::result::Result<Self, String> {
+        match text.trim() {
+            "off" => Ok(Self::Off),
+            address => address.replacen("localhost:", "127.0.0.1:", 1).parse().map(Self::At).map_err(|_| {
+                format!("\"{}\" is neither an address such as 127.0.0.1:4280 nor off", address.escape_debug())
+            }),
+        }
+    }
+}
+
+/// The settings from one source; `None` means unset.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PartialSettings {
+    /// As [`Settings::listen`].
+    pub listen: Option<Vec<Multiaddr>>,
+    /// As [`Settings::bootstrap`].
+    pub bootstrap: Option<Vec<Multiaddr>>,
+    /// As [`Settings::mdns`].
+    pub mdns: Option<bool>,
+    /// As [`Settings::relay`].
+    pub relay: Option<bool>,
+    /// As [`Settings::replicas`].
+    pub replicas: Option<u8>,
+    /// As [`Settings::keep_going`].
+    pub keep_going: Option<bool>,
+    /// As [`Settings::append_only`].
+    pub append_only: Option<bool>,
+    /// As [`replication::RepairConfig::repair_delay`].
+    pub repair_delay: Option<Duration>,
+    /// As [`replication::RepairConfig::repair_bytes_per_second`].
+    pub repair_rate: Option<u64>,
+    /// As [`replication::RepairConfig::audit_interval`].
+    pub audit_interval: Option<Duration>,
+    /// As [`replication::RepairConfig::grace`].
+    pub gc_grace: Option<Duration>,
+    /// As [`replication::RepairConfig::probation`].
+    pub probation: Option<Duration>,
+    /// As [`Settings::scrub_period`].
+    pub scrub_period: Option<Duration>,
+    /// As [`Settings::trash_period`].
+    pub trash_period: Option<Duration>,
+    /// As [`Settings::capacity_bytes`].
+    pub capacity_bytes: Option<u64>,
+    /// As [`Settings::catalogue_entries`].
+    pub catalogue_entries: Option<usize>,
+    /// As [`Settings::network`].
+    pub network: Option<Admission>,
+    /// As [`Settings::label`].
+    pub label: Option<String>,
+    /// As [`Settings::http`].
+    pub http: Option<ListenSetting>,
+    /// As [`Settings::http_origin`].
+    pub http_origin: Option<Vec<HttpOrigin>>,
+    /// As [`Settings::gateway`].
+    pub gateway: Option<ListenSetting>,
+    /// As [`Settings::gateway_timeout`].
+    pub gateway_timeout: Option<Duration>,
+    /// As [`Settings::metrics`].
+    pub metrics: Option<ListenSetting>,
+    /// As [`Settings::log_format`].
+    pub log_format: Option<LogFormat>,
+    /// As [`Settings::group`].
+    pub group: Option<String>,
+    /// As [`Settings::mount_check`].
+    pub mount_check: Option<PathBuf>,
+}
+
+impl PartialSettings {
+    /// Fills the unset fields of `self` from `other`.
+    #[must_use]
+    pub fn or(self, other: Self) -> Self {
+        Self {
+            listen: self.listen.or(other.listen),
+            bootstrap: self.bootstrap.or(other.bootstrap),
+            mdns: self.mdns.or(other.mdns),
+            relay: self.relay.or(other.relay),
+            replicas: self.replicas.or(other.replicas),
+            keep_going: self.keep_going.or(other.keep_going),
+            append_only: self.append_only.or(other.append_only),
+            repair_delay: self.repair_delay.or(other.repair_delay),
+            repair_rate: self.repair_rate.or(other.repair_rate),
+            audit_interval: self.audit_interval.or(other.audit_interval),
+            gc_grace: self.gc_grace.or(other.gc_grace),
+            probation: self.probation.or(other.probation),
+            scrub_period: self.scrub_period.or(other.scrub_period),
+            trash_period: self.trash_period.or(other.trash_period),
+            capacity_bytes: self.capacity_bytes.or(other.capacity_bytes),
+            catalogue_entries: self.catalogue_entries.or(other.catalogue_entries),
+            network: self.network.or(other.network),
+            label: self.label.or(other.label),
+            http: self.http.or(other.http),
+            http_origin: self.http_origin.or(other.http_origin),
+            gateway: self.gateway.or(other.gateway),
+            gateway_timeout: self.gateway_timeout.or(other.gateway_timeout),
+            metrics: self.metrics.or(other.metrics),
+            log_format: self.log_format.or(other.log_format),
+            group: self.group.or(other.group),
+            mount_check: self.mount_check.or(other.mount_check),
+        }
+    }
+}
+
+impl Settings {
+    /// Loads settings from `flags`, then the environment (read through `variable`), then the file. The file is
+    /// `config`, which must exist, or else an optional `config.toml` in `data_dir`.
+    ///
+    /// Fails with [`crate::error::Kind::Usage`], naming the invalid setting.
+    pub fn load(
+        data_dir: &Path,
+        config: Option<&Path>,
+        flags: PartialSettings,
+        variable: impl Fn(&str) -> Option<std::ffi::OsString>,
+    ) -> Result<Self> {
+        let environment = environment::read(&variable)?;
+        let named = config.map(Path::to_path_buf).or_else(|| environment::config(&variable));
+        let file = match named {
+            Some(path) => file::read(&path)?.ok_or_else(|| {
+                Error::usage(format!("The settings file {} does not exist", path.display()))
+                    .hint("give the path of an existing file, or leave --config out")
+            })?,
+            None => file::read(&data_dir.join(CONFIG_FILE))?.unwrap_or_default(),
+        };
+        Self::resolve(data_dir, flags.or(environment).or(file))
+    }
+
+    /// Returns the default settings for `data_dir`.
+    ///
+    /// # Errors
+    /// The path cannot be made absolute.
+    pub fn new(data_dir: &Path) -> Result<Self> {
+        Self::resolve(data_dir, PartialSettings::default())
+    }
+
+    /// Applies the defaults to `partial` and validates every value.
+    pub fn resolve(data_dir: &Path, partial: PartialSettings) -> Result<Self> {
+        let data_dir = std::path::absolute(data_dir).map_err(|error| {
+            Error::usage(format!("The data directory {} cannot be used: {error}", data_dir.display()))
+        })?;
+        let duty = replication::RepairConfig::default();
+        let duty = replication::RepairConfig {
+            repair_delay: partial.repair_delay.unwrap_or(duty.repair_delay),
+            repair_bytes_per_second: partial.repair_rate.unwrap_or(duty.repair_bytes_per_second),
+            audit_interval: partial.audit_interval.unwrap_or(duty.audit_interval),
+            grace: partial.gc_grace.unwrap_or(duty.grace),
+            probation: partial.probation.unwrap_or(duty.probation),
+            newcomer: partial.probation.unwrap_or(duty.newcomer),
+        };
+        let settings = Self {
+            data_dir,
+            duty,
+            scrub_period: partial.scrub_period.unwrap_or(DEFAULT_SCRUB_PERIOD),
+            trash_unnamed: partial.trash_period.is_some() || partial.gc_grace.is_none(),
+            trash_period: partial.trash_period.unwrap_or(p2p_node_cluster::names::trash::DEFAULT_TRASH_PERIOD),
+            listen: partial.listen.unwrap_or_default(),
+            bootstrap: partial.bootstrap.unwrap_or_default(),
+            mdns: partial.mdns.unwrap_or(true),
+            relay: partial.relay,
+            replicas: partial.replicas.unwrap_or(DEFAULT_REPLICAS),
+            keep_going: partial.keep_going.unwrap_or(false),
+            append_only: partial.append_only.unwrap_or(false),
+            capacity_bytes: partial.capacity_bytes,
+            catalogue_entries: partial.catalogue_entries,
+            network: partial.network,
+            label: partial.label.map_or_else(|| Ok(Label::new(&host_name())), |text| check_label(&text))?,
+            http: partial.http,
+            http_origin: partial.http_origin.unwrap_or_default(),
+            gateway: partial.gateway.unwrap_or(ListenSetting::Off),
+            gateway_timeout: partial.gateway_timeout.unwrap_or(DEFAULT_GATEWAY_TIMEOUT),
+            metrics: partial.metrics.unwrap_or(ListenSetting::Off),
+            log_format: partial.log_format.unwrap_or_default(),
+            group: partial.group,
+            mount_check: partial.mount_check,
+        };
+        settings.listen.iter().try_for_each(check_listen)?;
+        settings.bootstrap.iter().try_for_each(check_dial)?;
+        if !(1..=MAX_REPLICAS).contains(&settings.replicas) {
+            return Err(Error::usage(format!("{} is not a valid number of copies", settings.replicas))
+                .hint(format!("give --replicas a number from 1 to {MAX_REPLICAS}")));
+        }
+        if settings.duty.repair_bytes_per_second == 0 {
+            return Err(Error::usage("The repair rate cannot be 0").hint("give --repair-rate a size, such as 64MiB"));
+        }
+        if settings.duty.audit_interval.is_zero() {
+            return Err(
+                Error::usage("The audit interval cannot be 0").hint("give --audit-interval a duration, such as 10m")
+            );
+        }
+        if settings.duty.grace.is_zero() {
+            return Err(Error::usage(
+                "The grace period cannot be 0: new files would be freed before they are published",
+            )
+            .hint("give --gc-grace a duration, such as 24h"));
+        }
+        if let Some(entries) = settings.catalogue_entries
+            && !CATALOGUE_ENTRIES.contains(&entries)
+        {
+            return Err(Error::usage(format!("A catalogue cannot have {entries} entries")).hint(format!(
+                "give --catalogue-entries a number from {} to {}",
+                CATALOGUE_ENTRIES.start(),
+                CATALOGUE_ENTRIES.end()
+            )));
+        }
+        Ok(settings)
+    }
+}
+
+/// Parses an open network's name or a private network's join code.
+///
+/// # Errors
+/// A user-facing message, which never contains the code.
+pub fn admission(open: Option<&str>, join: Option<&str>) -> std::result::Result<Option<Admission>, String> {
+    match (open, join) {
+        (None, None) => Ok(None),
+        (Some(_), Some(_)) => Err("give an open network or a join code, not both".to_owned()),
+        // The name goes into protocol names (`/p2p-node/<network>/…`), so it must not hold a slash or a space.
+        (Some(name), None) if is_network_name(name) && name.len() <= MAX_NETWORK_BYTES => {
+            Ok(Some(Admission::Open(name.to_owned())))
+        }
+        (Some(name), None) => Err(format!(
+            "\"{}\" cannot be the name of a network: use 1 to {MAX_NETWORK_BYTES} letters (a-z, A-Z), digits, dots, dashes and underscores",
+            name.escape_debug()
+        )),
+        (None, Some(code)) => match JoinCode::parse(code) {
+            Ok(code) => Ok(Some(Admission::Invited(code))),
+            Err(error) => {
+                Err(format!("{error}; get it again with `p2p-node network code` on a machine in the network"))
+            }
+        },
+    }
+}
+
+/// Reads a join code from a file, which keeps it out of the process list.
+///
+/// # Errors
+/// A user-facing message if the file cannot be read.
+pub fn read_join_file(path: &Path) -> std::result::Result<Zeroizing<String>, String> {
+    let code = std::fs::File::open(path).and_then(read_code);
+    code.map_err(|why| format!("the join code in {} cannot be read: {why}", path.display()))
+}
+
+/// Maximum bytes read for a join or recovery code, including surrounding text.
+pub const MAX_CODE_INPUT: u64 = 64 * 1024;
+
+/// Reads a join or recovery code in UTF-8 or UTF-16.
+pub fn read_code(source: impl Read) -> std::io::Result<Zeroizing<String>> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_CODE_INPUT as usize));
+    source.take(MAX_CODE_INPUT).read_to_end(&mut bytes)?;
+    plain_text::decode(&bytes)
+        .map(Zeroizing::new)
+        .ok_or_else(|| std::io::Error::other("it is not UTF-8 or UTF-16 text"))
+}
+
+/// Rejects a label that could not be displayed unchanged.
+fn check_label(text: &str) -> Result<Label> {
+    let label = Label::new(text);
+    if label.as_str() == text {
+        return Ok(label);
+    }
+    Err(Error::usage(format!("\"{}\" cannot be the label of a machine", text.escape_debug())).hint(format!(
+        "use up to {MAX_LABEL_BYTES} bytes of text, without control characters and without spaces at its ends"
+    )))
+}
+
+/// Reads the host name from the system's files; empty if unavailable.
+pub fn host_name() -> String {
+    let named =
+        ["/proc/sys/kernel/hostname", "/etc/hostname"].into_iter().find_map(|file| std::fs::read_to_string(file).ok());
+    named.unwrap_or_default().trim().to_owned()
+}
+
+/// Checks that `address` is an IP address with TCP or QUIC.
+fn check_listen(address: &Multiaddr) -> Result<()> {
+    let parts: Vec<_> = address.iter().collect();
+    let fits = matches!(
+        parts.as_slice(),
+        [Protocol::Ip4(_) | Protocol::Ip6(_), Protocol::Tcp(_)]
+            | [Protocol::Ip4(_) | Protocol::Ip6(_), Protocol::Udp(_), Protocol::QuicV1]
+    );
+    if fits {
+        return Ok(());
+    }
+    Err(Error::usage(format!("A node cannot listen on \"{address}\""))
+        .hint("give an address such as /ip4/0.0.0.0/tcp/4242 or /ip6/::/udp/4242/quic-v1"))
+}
+
+/// Checks that `address` is an IP address or DNS name with TCP or QUIC, optionally followed by a peer id.
+pub fn check_dial(address: &Multiaddr) -> Result<()> {
+    let parts: Vec<_> = address.iter().collect();
+    let (host, rest) = parts.split_first().map_or((None, &[][..]), |(host, rest)| (Some(host), rest));
+    let host_fits = matches!(
+        host,
+        Some(Protocol::Ip4(_) | Protocol::Ip6(_) | Protocol::Dns(_) | Protocol::Dns4(_) | Protocol::Dns6(_))
+    );
+    let rest_fits = matches!(
+        rest,
+        [Protocol::Tcp(_)]
+            | [Protocol::Tcp(_), Protocol::P2p(_)]
+            | [Protocol::Udp(_), Protocol::QuicV1]
+            | [Protocol::Udp(_), Protocol::QuicV1, Protocol::P2p(_)]
+    );
+    if host_fits && rest_fits {
+        return Ok(());
+    }
+    Err(Error::usage(format!("No peer can be reached at \"{address}\""))
+        .hint("give an address such as /ip4/192.0.2.1/tcp/4242 or /dns/example.org/udp/4242/quic-v1, with or without /p2p/PEER at the end"))
+}
+
+/// Parses a multiaddr, with a user-facing error.
+pub fn multiaddr(text: &str) -> std::result::Result<Multiaddr, String> {
+    match text.parse::<Multiaddr>() {
+        Ok(address) if !address.is_empty() => Ok(address),
+        Ok(_) => Err("the address is empty; example: /ip4/192.0.2.1/tcp/4242".to_owned()),
+        Err(error) => Err(format!("this is not a multiaddr ({error}); example: /ip4/192.0.2.1/tcp/4242")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use super::*;
+    use crate::error::Kind;
+
+    fn environment(pairs: &[(&str, &str)]) -> impl Fn(&str) -> Option<std::ffi::OsString> + use<> {
+        let map: HashMap<String, String> = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+        move |name: &str| map.get(name).map(Into::into)
+    }
+
+    #[test]
+    fn defaults_are_as_documented() -> Result<()> {
+        let dir = tempfile::tempdir().map_err(|e| Error::failed(e.to_string()))?;
+        let settings = Settings::load(dir.path(), None, PartialSettings::default(), |_| None)?;
+        assert!(settings.listen.is_empty() && settings.bootstrap.is_empty() && settings.mdns);
+        assert_eq!((settings.replicas, settings.capacity_bytes), (3, None));
+        assert_eq!(settings.network, None, "the data directory decides the network");
+        Ok(())
+    }
+
+    #[test]
+    fn flags_override_environment_which_overrides_file() -> std::io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        std::fs::write(
+            dir.path().join(CONFIG_FILE),
+            "replicas = 4\nnetwork = \"file\"\ncapacity = \"3GiB\"\nno-mdns = true\nlisten = \"/ip4/1.2.3.4/tcp/1\"",
+        )?;
+        let flags = PartialSettings { replicas: Some(6), ..PartialSettings::default() };
+        let env = environment(&[
+            ("P2P_NODE_REPLICAS", "5"),
+            ("P2P_NODE_NETWORK", "env"),
+            ("P2P_NODE_NO_MDNS", "false"),
+            ("P2P_NODE_LISTEN", ""),
+        ]);
+        let settings = Settings::load(dir.path(), None, flags, env).map_err(std::io::Error::other)?;
+        assert_eq!(settings.replicas, 6, "the flag");
+        assert_eq!(settings.network, Some(Admission::Open("env".to_owned())), "the environment");
+        assert!(settings.mdns, "the environment can turn on again what the file turned off");
+        assert_eq!(settings.capacity_bytes, Some(3 << 30), "the file");
+        assert_eq!(settings.listen.len(), 1, "an empty variable counts as unset");
+        Ok(())
+    }
+
+    #[test]
+    fn a_named_file_replaces_the_default_one_and_must_exist() -> std::io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        std::fs::write(dir.path().join(CONFIG_FILE), "replicas = 4")?;
+        let other = dir.path().join("other.toml");
+        let missing = Settings::load(dir.path(), Some(&other), PartialSettings::default(), |_| None);
+        assert_eq!(missing.map_err(|e| e.kind).err(), Some(Kind::Usage));
+        std::fs::write(&other, "network = \"x\"")?;
+        let path = other.display().to_string();
+        let env = environment(&[("P2P_NODE_CONFIG", &path)]);
+        let settings =
+            Settings::load(dir.path(), None, PartialSettings::default(), env).map_err(std::io::Error::other)?;
+        assert_eq!((settings.replicas, settings.network), (3, Some(Admission::Open("x".to_owned()))));
+        Ok(())
+    }
+
+    #[test]
+    fn values_that_cannot_work_are_refused() {
+        let dir = Path::new("/somewhere");
+        let check = |partial: PartialSettings| Settings::resolve(dir, partial).map_err(|e| e.kind).err();
+        for replicas in [0, 17] {
+            assert_eq!(
+                check(PartialSettings { replicas: Some(replicas), ..PartialSettings::default() }),
+                Some(Kind::Usage)
+            );
+        }
+        let zero = Some(Duration::ZERO);
+        for partial in [
+            PartialSettings { repair_rate: Some(0), ..PartialSettings::default() },
+            PartialSettings { audit_interval: zero, ..PartialSettings::default() },
+            PartialSettings { gc_grace: zero, ..PartialSettings::default() },
+        ] {
+            assert_eq!(check(partial), Some(Kind::Usage));
+        }
+        for name in ["", "a/b", "a b", "ü", &"x".repeat(65)] {
+            assert!(admission(Some(name), None).is_err(), "{name}");
+        }
+        for (address, listens, dials) in [
+            ("/ip4/127.0.0.1/tcp/0", true, true),
+            ("/ip6/::1/udp/4242/quic-v1", true, true),
+            ("/dns/example.org/tcp/4242", false, true),
+            ("/ip4/127.0.0.1/tcp/1/p2p/12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA", false, true),
+            ("/ip4/127.0.0.1", false, false),
+            ("/ip4/127.0.0.1/udp/5", false, false),
+            ("/memory/1", false, false),
+        ] {
+            let address: Multiaddr = address.parse().expect("the test's addresses are well formed");
+            assert_eq!(check_listen(&address).is_ok(), listens, "{address}");
+            assert_eq!(check_dial(&address).is_ok(), dials, "{address}");
+        }
+        assert!(multiaddr("").is_err() && multiaddr("127.0.0.1:4242").is_err());
+    }
+
+    #[test]
+    fn label_defaults_to_host_name_and_is_validated() {
+        let resolve = |label: Option<&str>| {
+            let partial = PartialSettings { label: label.map(str::to_owned), ..PartialSettings::default() };
+            Settings::resolve(Path::new("/somewhere"), partial).map(|settings| settings.label)
+        };
+        assert_eq!(resolve(None).ok(), Some(Label::new(&host_name())));
+        for good in ["Ann's laptop", "", "Büro 2"] {
+            assert_eq!(resolve(Some(good)).map(|label| label.to_string()).ok().as_deref(), Some(good));
+        }
+        for bad in [" nas", "a\nb", &"x".repeat(65)] {
+            assert_eq!(resolve(Some(bad)).map_err(|error| error.kind), Err(Kind::Usage), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_relative_data_directory_becomes_absolute() {
+        let settings = Settings::resolve(Path::new("here"), PartialSettings::default());
+        assert!(settings.is_ok_and(|s| s.data_dir.is_absolute() && s.data_dir.ends_with("here")));
+    }
+}

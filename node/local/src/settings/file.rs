@@ -1,0 +1,235 @@
+//! Settings from a TOML file. Keys are the daemon's options without the leading dashes; an unknown key is an error.
+
+use std::{
+    io::{ErrorKind, Read as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use libp2p::Multiaddr;
+use p2p_node_util::plain_text;
+use serde::Deserialize;
+
+use super::{
+    HttpOrigin, ListenSetting, PartialSettings, admission, multiaddr, read_join_file,
+    units::{parse_duration, parse_period, parse_size},
+};
+use crate::error::{Error, Result};
+
+/// The settings file in the data directory.
+pub const CONFIG_FILE: &str = "config.toml";
+
+/// Maximum bytes read from the file, ten times the size of a list of 1,000 addresses.
+const MAX_BYTES: u64 = 1024 * 1024;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct SettingsFile {
+    listen: Option<OneOrMany>,
+    bootstrap: Option<OneOrMany>,
+    #[serde(alias = "no_mdns")]
+    no_mdns: Option<bool>,
+    relay: Option<bool>,
+    replicas: Option<u8>,
+    #[serde(alias = "keep_going")]
+    keep_going: Option<bool>,
+    #[serde(alias = "append_only")]
+    append_only: Option<bool>,
+    capacity: Option<SizeValue>,
+    #[serde(alias = "repair_delay")]
+    repair_delay: Option<String>,
+    #[serde(alias = "repair_rate")]
+    repair_rate: Option<SizeValue>,
+    #[serde(alias = "audit_interval")]
+    audit_interval: Option<String>,
+    #[serde(alias = "gc_grace")]
+    gc_grace: Option<String>,
+    #[serde(alias = "scrub_period")]
+    scrub_period: Option<String>,
+    #[serde(alias = "trash_period")]
+    trash_period: Option<String>,
+    #[serde(alias = "catalogue_entries")]
+    catalogue_entries: Option<usize>,
+    network: Option<String>,
+    join: Option<String>,
+    #[serde(alias = "join_file")]
+    join_file: Option<PathBuf>,
+    label: Option<String>,
+    http: Option<String>,
+    #[serde(alias = "http_origin")]
+    http_origin: Option<OneOrMany>,
+    gateway: Option<String>,
+    #[serde(alias = "gateway_timeout")]
+    gateway_timeout: Option<String>,
+    metrics: Option<String>,
+    #[serde(alias = "log_format")]
+    log_format: Option<String>,
+    group: Option<String>,
+    #[serde(alias = "mount_check")]
+    mount_check: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "an address, or a list of them, in quotes")]
+enum OneOrMany {
+    One(String),
+    Many(Vec<String>),
+}
+
+impl OneOrMany {
+    fn into_vec(self) -> Vec<String> {
+        match self {
+            Self::One(text) => vec![text],
+            Self::Many(list) => list,
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "a number of bytes, or a size such as \"10GiB\" in quotes")]
+enum SizeValue {
+    Bytes(u64),
+    Text(String),
+}
+
+/// Reads the settings file; `None` if it does not exist.
+pub(super) fn read(path: &Path) -> Result<Option<PartialSettings>> {
+    let failed =
+        |error: std::io::Error| Error::usage(format!("The settings file {} cannot be read: {error}", path.display()));
+    let file = match std::fs::File::open(path) {
+        Ok(file) => file,
+        // A data directory that is not a directory is reported later, when it is created.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+        Err(error) => return Err(failed(error)),
+    };
+    let mut bytes = Vec::new();
+    file.take(MAX_BYTES).read_to_end(&mut bytes).map_err(failed)?;
+    let text = plain_text::decode(&bytes).ok_or_else(|| failed(ErrorKind::InvalidData.into()))?;
+    parse(&text).map(Some).map_err(|why| {
+        Error::usage(format!("The settings file {} is not valid: {why}", path.display()))
+            .hint("`p2p-node daemon --help` lists the keys")
+    })
+}
+
+/// Replaces the list of all keys in serde's unknown-field error with the most similar key.
+fn with_nearest_key(message: &str) -> Option<String> {
+    /// The similarity threshold that clap uses for suggestions.
+    const SIMILAR: f64 = 0.7;
+    let (key, known) = message.strip_prefix("unknown field `")?.rsplit_once("`, expected one of ")?;
+    let similarity = |known: &&str| strsim::jaro(&key.to_lowercase(), known);
+    let similar = known.split('`').skip(1).step_by(2).filter(|known| similarity(known) > SIMILAR);
+    let nearest = similar.max_by(|one, other| similarity(one).total_cmp(&similarity(other)));
+    let tip = nearest.map(|nearest| format!(" (did you mean `{nearest}`?)")).unwrap_or_default();
+    Some(format!("unknown field `{key}`{tip}"))
+}
+
+fn parse(text: &str) -> Result<PartialSettings, String> {
+    let file: SettingsFile = toml::from_str(text).map_err(|error| {
+        let line = error.span().map(|span| 1 + text.bytes().take(span.start).filter(|b| *b == b'\n').count());
+        let message =
+            with_nearest_key(error.message()).unwrap_or_else(|| error.message().trim_end().replace('\n', ", "));
+        line.map_or_else(|| message.clone(), |line| format!("line {line}: {message}"))
+    })?;
+    let code = file.join_file.as_deref().map(read_join_file).transpose()?;
+    let join = file.join.as_deref().or(code.as_ref().map(|code| code.as_str()));
+    Ok(PartialSettings {
+        listen: file.listen.map(|list| addresses("listen", list)).transpose()?,
+        bootstrap: file.bootstrap.map(|list| addresses("bootstrap", list)).transpose()?,
+        mdns: file.no_mdns.map(|off| !off),
+        relay: file.relay,
+        replicas: file.replicas,
+        keep_going: file.keep_going,
+        append_only: file.append_only,
+        repair_delay: duration("repair-delay", file.repair_delay)?,
+        repair_rate: size("repair-rate", file.repair_rate)?,
+        audit_interval: duration("audit-interval", file.audit_interval)?,
+        gc_grace: duration("gc-grace", file.gc_grace)?,
+        scrub_period: period("scrub-period", file.scrub_period)?,
+        trash_period: period("trash-period", file.trash_period)?,
+        capacity_bytes: size("capacity", file.capacity)?,
+        probation: None,
+        catalogue_entries: file.catalogue_entries,
+        network: admission(file.network.as_deref(), join)?,
+        label: file.label,
+        http: listen_setting("http", file.http)?,
+        http_origin: file.http_origin.map(origins).transpose()?,
+        gateway: listen_setting("gateway", file.gateway)?,
+        gateway_timeout: duration("gateway-timeout", file.gateway_timeout)?,
+        metrics: listen_setting("metrics", file.metrics)?,
+        log_format: file.log_format.map(|text| text.parse().map_err(|why| format!("log-format: {why}"))).transpose()?,
+        group: file.group,
+        mount_check: file.mount_check,
+    })
+}
+
+fn size(key: &str, size: Option<SizeValue>) -> Result<Option<u64>, String> {
+    match size {
+        None => Ok(None),
+        Some(SizeValue::Bytes(bytes)) => Ok(Some(bytes)),
+        Some(SizeValue::Text(text)) => parse_size(&text).map(Some).map_err(|why| format!("{key}: {why}")),
+    }
+}
+
+fn listen_setting(key: &str, text: Option<String>) -> Result<Option<ListenSetting>, String> {
+    text.map(|text| text.parse().map_err(|why| format!("{key}: {why}"))).transpose()
+}
+
+fn duration(key: &str, text: Option<String>) -> Result<Option<Duration>, String> {
+    text.map(|text| parse_duration(&text).map_err(|why| format!("{key}: {why}"))).transpose()
+}
+
+fn period(key: &str, text: Option<String>) -> Result<Option<Duration>, String> {
+    text.map(|text| parse_period(&text).map_err(|why| format!("{key}: {why}"))).transpose()
+}
+
+fn origins(list: OneOrMany) -> Result<Vec<HttpOrigin>, String> {
+    list.into_vec().iter().map(|text| text.parse().map_err(|why| format!("http-origin: {why}"))).collect()
+}
+
+fn addresses(key: &str, list: OneOrMany) -> Result<Vec<Multiaddr>, String> {
+    list.into_vec().iter().map(|text| multiaddr(text).map_err(|why| format!("{key}: {why}"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_protocol::admission::Admission;
+
+    use super::*;
+
+    #[test]
+    fn every_setting_has_a_key() {
+        let partial = parse(
+            "listen = ['/ip4/127.0.0.1/tcp/0', '/ip4/127.0.0.1/udp/0/quic-v1']\nbootstrap = '/dns/a.example/tcp/4242'\n\
+             no-mdns = true\nrelay = false\nreplicas = 2\ncapacity = 1024\nnetwork = 'lab'\n\
+             label = 'nas'\nhttp-origin = 'https://nas.example'\n",
+        );
+        let partial = partial.expect("it is the documented form");
+        assert_eq!(partial.listen.map(|l| l.len()), Some(2));
+        assert_eq!(partial.bootstrap.map(|l| l.len()), Some(1));
+        assert_eq!((partial.mdns, partial.replicas, partial.capacity_bytes), (Some(false), Some(2), Some(1024)));
+        assert_eq!(partial.relay, Some(false));
+        assert_eq!(partial.http_origin.map(|origins| origins.len()), Some(1));
+        assert_eq!(partial.network, Some(Admission::Open("lab".to_owned())));
+        assert_eq!(partial.label.as_deref(), Some("nas"));
+        assert_eq!(parse("capacity = '2MiB'").map(|p| p.capacity_bytes), Ok(Some(2 << 20)));
+        assert_eq!(parse("scrub-period = '0'").map(|p| p.scrub_period), Ok(Some(Duration::ZERO)));
+        assert_eq!(parse("scrub-period = '7d'").map(|p| p.scrub_period), Ok(Some(Duration::from_secs(7 * 86_400))));
+        assert_eq!(parse(""), Ok(PartialSettings::default()));
+    }
+
+    #[test]
+    fn errors_name_the_key_or_line() {
+        for (text, expected) in [
+            ("replicas = 2\nreplcas = 3", "line 2: unknown field `replcas` (did you mean `replicas`?)"),
+            ("replicas = 'x'", "line 1"),
+            ("replicas = 300", "line 1"),
+            ("capacity = '10 apples'", "capacity"),
+            ("capacity = -1", "a number of bytes"),
+            ("bootstrap = ['localhost:1']", "bootstrap"),
+            ("[net]\nlisten = 3", "unknown field `net`"),
+            ("listen", "line 1"),
+        ] {
+            assert!(parse(text).is_err_and(|why| why.contains(expected)), "{text}: {:?}", parse(text));
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The command line: one file per command, plus shared helpers.
+//!
+//! [`args`] defines the grammar, [`output`] writes results to stdout and errors to stderr, [`progress`] draws progress
+//! bars, [`text`] escapes untrusted text, and [`logging`] and [`mod@panic`] set up diagnostics.
+
+pub mod args;
+mod columns;
+mod global;
+mod help;
+mod journald;
+mod local_time;
+mod log_limit;
+mod logging;
+mod others;
+mod output;
+mod panic;
+mod progress;
+mod text;
+
+mod add;
+mod cat;
+mod completions;
+mod connect;
+mod daemon;
+mod drain;
+mod edit;
+mod export;
+mod find;
+mod gc;
+mod get;
+mod history;
+mod joining;
+mod listeners;
+mod ls;
+mod mount_check;
+mod network;
+mod peers;
+mod pin;
+mod remote;
+mod restart;
+mod rm;
+mod special_file;
+mod stat;
+mod status;
+mod sync;
+mod verify;
+mod watch;
+mod web;
+mod welcome;
+
+#[cfg(test)]
+mod reference_tests;
+
+use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};
+
+use clap::{CommandFactory as _, Parser as _};
+use p2p_node_api::client::ApiClient;
+use p2p_node_local::error::{Error, Kind, Result};
+
+use self::{
+    args::{Cli, CliCommand},
+    global::{GlobalOptions, daemon_dir},
+    output::{CliFailure, Printer},
+};
+
+/// Runs the command line and returns the exit code.
+pub fn main() -> ExitCode {
+    panic::install();
+    let args: Vec<OsString> = std::env::args_os().collect();
+    let json = wants_json(&args);
+    let code = std::panic::catch_unwind(AssertUnwindSafe(|| run(&args))).unwrap_or_else(|_| {
+        let error = Error::failed("The program failed in an unexpected way")
+            .hint("this is a bug: please report it with what you did and what the log says");
+        // Standard output may be in any state after a panic, so only the error is reported.
+        output::report(json, &error)
+    });
+    ExitCode::from(code)
+}
+
+/// Rewrites `help`, `help COMMAND` and `version` to the equivalent options, also after global options.
+fn normalise_args(args: &[OsString]) -> Vec<OsString> {
+    let mut args = args.to_vec();
+    let mut at = 1;
+    while let Some(word) = args.get(at).and_then(|word| word.to_str()) {
+        match word {
+            "--data-dir" => at += 2,
+            "help" => {
+                args.remove(at);
+                args.push("--help".into());
+            }
+            "version" => args[at] = "--version".into(),
+            _ if word == "network" || word.starts_with('-') => at += 1,
+            _ => break,
+        }
+    }
+    args
+}
+
+fn run(args: &[OsString]) -> u8 {
+    let cli = match Cli::try_parse_from(normalise_args(args)) {
+        Ok(cli) => cli,
+        Err(error) => return output::usage(&error, wants_json(args)),
+    };
+    if !matches!(cli.command, CliCommand::Daemon(_)) {
+        logging::start(&cli.global, None);
+    }
+    let json = cli.global.json;
+    let outcome = match cli.command {
+        CliCommand::Completions(arguments) => completions::run(arguments, Cli::command(), &mut Printer::new(json)),
+        CliCommand::Man(arguments) => completions::man(&arguments, Cli::command()),
+        CliCommand::Daemon(arguments) => daemon::run(*arguments, &cli.global),
+        command => run_client_command(command, &cli.global),
+    };
+    match outcome {
+        Ok(()) | Err(CliFailure::StdoutClosed) => 0,
+        Err(CliFailure::Reported(kind)) => kind.exit_code(),
+        Err(CliFailure::Error(error)) => output::report(json, &error),
+    }
+}
+
+/// Runs a client command. Most need the daemon; `add --only-hash` does not.
+fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(), CliFailure> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .map_err(|error| Error::failed(format!("Cannot start threads: {error}")))?;
+    let outcome = runtime.block_on(async {
+        let mut output = Printer::new(global.json);
+        let client = || daemon_dir(global).map(|dir| ApiClient::new(&dir));
+        let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
+        let outcome = match command {
+            CliCommand::Add(arguments) => add::run(arguments, client, global, &mut output).await,
+            CliCommand::Sync(arguments) => sync::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Release(arguments) => edit::release(arguments, &client()?, global, &mut output).await,
+            CliCommand::Get(arguments) => get::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Cat(arguments) => cat::run(arguments, &client()?).await,
+            CliCommand::Export(arguments) => export::run(arguments, &client()?).await,
+            CliCommand::Import(arguments) => export::import(arguments, &client()?, global, &mut output).await,
+            CliCommand::Ls(arguments) => ls::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Stat(arguments) => stat::run(arguments, &client()?, &mut output).await,
+            CliCommand::Rm(arguments) => rm::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Mv(arguments) => edit::mv(arguments, &client()?, global, &mut output).await,
+            CliCommand::Mkdir(arguments) => edit::mkdir(arguments, &client()?, global, &mut output).await,
+            CliCommand::Find(arguments) => find::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Restore(arguments) => rm::restore(arguments, &client()?, global, &mut output).await,
+            CliCommand::History(arguments) => history::run(arguments, &client()?, &mut output).await,
+            CliCommand::Pin(arguments) => pin::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Unpin(arguments) => pin::unpin(arguments, &client()?, &mut output).await,
+            CliCommand::Gc => gc::run(&client()?, global, &mut output).await,
+            CliCommand::Drain(arguments) => drain::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Watch(arguments) => watch::run(&arguments, &client()?, &mut output).await,
+            CliCommand::Peers(arguments) => peers::run(arguments, &client()?, &mut output).await,
+            CliCommand::Connect(arguments) => connect::run(&arguments, &client()?, &mut output).await,
+            CliCommand::Verify(arguments) => verify::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Network(arguments) => network::run(arguments, client, global, &mut output).await,
+            CliCommand::Status { check } => status::run(check, &client()?, &mut output).await,
+            CliCommand::Web(arguments) => web::run(&arguments, &client()?, &mut output).await,
+            CliCommand::Daemon(_) | CliCommand::Completions(_) | CliCommand::Man(_) => Ok(()),
+        };
+        // Results are flushed before any error is printed, and a failed flush fails the command.
+        let written = output.flush();
+        let outcome = outcome.and(written);
+        let may_be_outdated = match &outcome {
+            Ok(()) => shows_network && global.quiet == 0,
+            Err(failure) => matches!(failure, CliFailure::Error(error) if error.kind == Kind::NotFound),
+        };
+        if may_be_outdated { status::with_isolation(outcome, &client()?).await } else { outcome }
+    });
+    // A blocked read of standard input must not delay the exit.
+    runtime.shutdown_background();
+    outcome
+}
+
+/// Whether `--json` was given, for failures before or without parsing.
+fn wants_json(args: &[OsString]) -> bool {
+    args.iter().skip(1).take_while(|arg| *arg != "--").any(|arg| arg == "--json")
+}

@@ -1,0 +1,578 @@
+//! `daemon`: settings, the node, the local API, signals.
+
+use std::{
+    fs,
+    io::IsTerminal as _,
+    net::SocketAddr,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::{Args, builder::BoolishValueParser};
+use libp2p::Multiaddr;
+use p2p_node_api::{
+    log_buffer::LogBuffer,
+    server::{ServerShutdown, serve},
+};
+use p2p_node_local::{
+    error::{Error, Result},
+    identity::{network::SavedNetwork, web::local_address},
+    isolation, node,
+    node::{LocalNode, NodeError, ReadyInfo},
+    settings::{
+        HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, PartialSettings, Settings, admission, host_name, multiaddr,
+        read_join_file,
+        units::{parse_duration, parse_period, parse_size},
+    },
+    system_service,
+};
+use p2p_node_web as http;
+use p2p_node_web::{DashboardNames, MachineInfo};
+use sd_notify::NotifyState;
+use serde::Serialize;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    global::{GlobalOptions, daemon_dir, data_dir},
+    listeners::{self, DaemonListeners, wait_until_bound},
+    logging, mount_check,
+    output::{self, CliFailure, Printer},
+    welcome::{announce_ready, note_other_networks, print_network_notes},
+};
+
+/// Time for running commands to finish at shutdown. With `NODE_GRACE`, it stays under the 10 s that a stop may take.
+const COMMANDS_GRACE: Duration = Duration::from_secs(3);
+/// Time for the node to stop.
+const NODE_GRACE: Duration = Duration::from_secs(5);
+/// How far each notification extends the service manager's start timeout.
+const START_EXTENSION: Duration = Duration::from_secs(60);
+/// Time for the remaining tasks to finish when the runtime shuts down.
+const TASKS_GRACE: Duration = Duration::from_millis(500);
+
+/// Arguments of `daemon`.
+#[derive(Args, Clone, Debug)]
+pub struct DaemonArgs {
+    /// Address to listen on for other machines, such as /ip4/0.0.0.0/tcp/4242; port 0 picks a free port; may be
+    /// repeated [default: TCP and QUIC on port 4242 of all addresses; if it is in use, a free port, which is
+    /// remembered]
+    #[arg(long, value_name = "MULTIADDR", value_parser = multiaddr)]
+    pub listen: Vec<Multiaddr>,
+    /// Address of a machine to connect to at start, such as /ip4/192.0.2.1/tcp/4242; a trailing /p2p/PEER is optional;
+    /// may be repeated
+    #[arg(long, value_name = "MULTIADDR", value_parser = multiaddr)]
+    pub bootstrap: Vec<Multiaddr>,
+    /// Do not discover machines on the local network (mDNS)
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub no_mdns: Option<bool>,
+    /// Relay connections between machines that cannot reach each other [default: on once this machine has been reached
+    /// from outside]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub relay: Option<bool>,
+    /// Number of copies of content added on this machine, 1 to 16 [default: 3]
+    #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_REPLICAS)))]
+    pub replicas: Option<u8>,
+    /// Make every `add` skip unreadable files, as with `add --keep-going`
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub keep_going: Option<bool>,
+    /// Let restic delete nothing but its locks; give its clients the password from `p2p-node web --password restic`
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub append_only: Option<bool>,
+    /// Maximum disk space for stored content [default: 80 % of the free space, adjusted as that changes]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub capacity: Option<u64>,
+    /// How long a machine may be offline before its copies are recreated elsewhere [default: 15m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub repair_delay: Option<Duration>,
+    /// Maximum download rate for repairs, in bytes per second [default: 64MiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub repair_rate: Option<u64>,
+    /// How often to check that neighbouring machines hold their copies; doubles up to 6h while nothing changes
+    /// [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub audit_interval: Option<Duration>,
+    /// How long removed files and folders stay in the trash, with all their versions [default: 30d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_period)]
+    pub trash_period: Option<Duration>,
+    /// How long data that nothing needs is kept before its space is freed [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub gc_grace: Option<Duration>,
+    /// How often all local data is reread to detect disk damage; 0 disables this [default: 30d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_period)]
+    pub scrub_period: Option<Duration>,
+    /// Display name of this machine, up to 64 bytes [default: the host name]
+    #[arg(long, value_name = "NAME")]
+    pub label: Option<String>,
+    /// Maximum number of names and versions in the network, of which one machine may use half; set the same value on
+    /// all machines [default: 2097152 in a private network, 65536 in an open one]
+    #[arg(long, value_name = "N")]
+    pub catalogue_entries: Option<usize>,
+    /// Join a private network with the code from `p2p-node network code`; needed only once [default: the remembered
+    /// network, or a new one at the first start]
+    #[arg(long, value_name = "CODE", conflicts_with_all = ["join_file", "network"])]
+    pub join: Option<String>,
+    /// Read the join code from FILE, which keeps it out of the process list
+    #[arg(long, value_name = "FILE", conflicts_with = "network", value_hint = clap::ValueHint::FilePath)]
+    pub join_file: Option<PathBuf>,
+    /// Join the open network NAME; anyone who can reach this machine can read its content and store data on it
+    #[arg(long, value_name = "NAME")]
+    pub network: Option<String>,
+    /// Address of the dashboard, WebDAV and restic, or off; log in with the link from `p2p-node web` [default:
+    /// 127.0.0.1:4280, or a free port]
+    #[arg(long, value_name = "ADDR|off")]
+    pub http: Option<ListenSetting>,
+    /// Additional URL of the dashboard, such as `https://nas.example.org` behind a TLS proxy; may be repeated [default:
+    /// this machine's addresses and names]
+    #[arg(long, value_name = "URL")]
+    pub http_origin: Vec<HttpOrigin>,
+    /// Address of an IPFS gateway, or off; anyone who can reach it can read any content whose CID they know [default:
+    /// off]
+    #[arg(long, value_name = "ADDR|off")]
+    pub gateway: Option<ListenSetting>,
+    /// How long the gateway waits for content from other machines [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub gateway_timeout: Option<Duration>,
+    /// Address for Prometheus metrics (/metrics), or off; needs no token [default: off]
+    #[arg(long, value_name = "ADDR|off")]
+    pub metrics: Option<ListenSetting>,
+    /// Log format: text, or json with one object per line [default: text]
+    #[arg(long, value_name = "text|json")]
+    pub log_format: Option<LogFormat>,
+    /// Let members of this Unix group use the node; `add` and `get` access files with the caller's permissions
+    /// [default: only the daemon's user]
+    #[arg(long, value_name = "GROUP")]
+    pub group: Option<String>,
+    /// Marker file, outside the data directory, created at the first start; if it exists and the data directory has no
+    /// network, the disk is assumed to be unmounted and the daemon does not start [default: none]
+    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+    pub mount_check: Option<PathBuf>,
+    /// Read settings from this TOML file [default: config.toml in the data directory]
+    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+    pub config: Option<PathBuf>,
+}
+
+impl DaemonArgs {
+    /// Returns the settings given on the command line.
+    ///
+    /// # Errors
+    /// The network name or join code is invalid or unreadable.
+    pub fn partial(&self) -> Result<PartialSettings> {
+        let given = |list: &Vec<Multiaddr>| (!list.is_empty()).then(|| list.clone());
+        let code = self.join_file.as_deref().map(read_join_file).transpose().map_err(Error::usage)?;
+        let join = self.join.as_deref().or(code.as_ref().map(|code| code.as_str()));
+        Ok(PartialSettings {
+            listen: given(&self.listen),
+            bootstrap: given(&self.bootstrap),
+            mdns: self.no_mdns.map(|off| !off),
+            relay: self.relay,
+            replicas: self.replicas,
+            keep_going: self.keep_going,
+            append_only: self.append_only,
+            repair_delay: self.repair_delay,
+            repair_rate: self.repair_rate,
+            audit_interval: self.audit_interval,
+            gc_grace: self.gc_grace,
+            probation: None,
+            scrub_period: self.scrub_period,
+            trash_period: self.trash_period,
+            capacity_bytes: self.capacity,
+            catalogue_entries: self.catalogue_entries,
+            network: admission(self.network.as_deref(), join).map_err(Error::usage)?,
+            label: self.label.clone(),
+            http: self.http,
+            http_origin: (!self.http_origin.is_empty()).then(|| self.http_origin.clone()),
+            gateway: self.gateway,
+            gateway_timeout: self.gateway_timeout,
+            metrics: self.metrics,
+            log_format: self.log_format,
+            group: self.group.clone(),
+            mount_check: self.mount_check.clone(),
+        })
+    }
+}
+
+/// Output of `daemon --json`: one line when the daemon is ready.
+#[derive(Serialize)]
+struct ReadyLine<'a> {
+    /// Always `ready`.
+    event: &'static str,
+    /// This machine's peer id.
+    peer_id: &'a str,
+    /// Multiaddrs that this machine listens on.
+    listen: &'a [String],
+    /// Path of the data directory.
+    data_dir: String,
+    /// Name of the network.
+    network: &'a str,
+    /// Whether joining the network requires a code.
+    private: bool,
+    /// URL of the dashboard, if it is served.
+    http: Option<String>,
+    /// URL of the gateway, if it is served.
+    gateway: Option<String>,
+    /// URL of the metrics, if they are served.
+    metrics: Option<String>,
+}
+
+/// Returns the size limit of the blocking thread pool. Queuing is safe, because every blocking job finishes on its own.
+/// Without a limit, bursts of tiny jobs spawn about a hundred threads that each retain 1 to 2 MiB: a catalogue of
+/// 150,000 entries took 300 MiB with 98 threads and 209 MiB with 24, at the same speed.
+fn blocking_threads() -> usize {
+    // Some threads wait for the disk while others compute.
+    3 * std::thread::available_parallelism().map_or(2, std::num::NonZero::get).clamp(2, 5)
+}
+
+/// Runs the daemon until a signal arrives. An error is also reported as the systemd service's status.
+pub(super) fn run(args: DaemonArgs, global: &GlobalOptions) -> Result<(), CliFailure> {
+    let outcome = run_in_foreground(args, global);
+    if let Err(CliFailure::Error(error)) = &outcome {
+        // A newline would start another sd_notify message.
+        notify_systemd(NotifyState::Status(&error.message.replace('\n', " ")));
+    }
+    outcome
+}
+
+fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), CliFailure> {
+    let data_dir = own_data_dir(global, args.join.is_some())?;
+    system_service::refuse_root(&data_dir)?;
+    let interactive = listeners::given_interactively([args.http, args.gateway, args.metrics]);
+    let settings = Settings::load(&data_dir, args.config.as_deref(), args.partial()?, |name| std::env::var_os(name))?;
+    if let Some(marker) = &settings.mount_check {
+        mount_check::check(marker, &settings.data_dir)?;
+    }
+    let recent = LogBuffer::default();
+    logging::start(global, Some((settings.log_format, &recent)));
+    make_private(&settings.data_dir)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .max_blocking_threads(blocking_threads())
+        .enable_all()
+        .build()
+        .map_err(|error| Error::failed(format!("Cannot start threads: {error}")))?;
+    let outcome = runtime.block_on(supervise(settings, interactive, global.json, recent));
+    runtime.shutdown_timeout(TASKS_GRACE);
+    outcome
+}
+
+/// Chooses the daemon's data directory. If a system service exists, a user at a terminal who names no directory is
+/// refused: a second node would hide the service from that user's commands.
+fn own_data_dir(global: &GlobalOptions, joins: bool) -> Result<PathBuf> {
+    let (own, target) = (data_dir(global)?, daemon_dir(global)?);
+    if own == target || system_service::is_own(&target) {
+        return Ok(target);
+    }
+    if !std::io::stderr().is_terminal() {
+        return Ok(own);
+    }
+    let text = format!("This machine has a node already: the system service, in {}", target.display());
+    let advice = if joins {
+        format!("join it to the network with `{}`", system_service::sudo_command(&target, "network join CODE"))
+    } else {
+        format!("start it with `{}`, and use it with the other commands", system_service::start_command(&target))
+    };
+    Err(Error::refused(text).hint(format!(
+        "{advice}; for a node of your own, which your commands then talk to, give --data-dir {}",
+        system_service::shell_quote(&own)
+    )))
+}
+
+/// Runs the daemon until the first signal; a second one ends it at once.
+async fn supervise(
+    settings: Settings,
+    interactive: [bool; 3],
+    json: bool,
+    recent: LogBuffer,
+) -> Result<(), CliFailure> {
+    let cannot = |error: std::io::Error| Error::failed(format!("Cannot install signal handlers: {error}"));
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(cannot)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(cannot)?;
+    let stop = ServerShutdown::default();
+    let mut daemon = std::pin::pin!(daemon(settings, interactive, json, recent, stop.clone()));
+    tokio::select! {
+        outcome = daemon.as_mut() => return outcome,
+        () = wait_for_signal(&mut interrupt, &mut terminate) => tracing::info!("p2p-node is stopping."),
+    }
+    notify_systemd(NotifyState::Stopping);
+    stop.stopping.cancel();
+    tokio::select! {
+        outcome = daemon => outcome,
+        () = wait_for_signal(&mut interrupt, &mut terminate) => {
+            Err(Error::failed("The daemon was stopped immediately by a second signal").into())
+        }
+    }
+}
+
+async fn wait_for_signal(one: &mut Signal, other: &mut Signal) {
+    tokio::select! {
+        _ = one.recv() => {}
+        _ = other.recv() => {}
+    }
+}
+
+/// The reason why the node stopped.
+enum StopReason {
+    /// The daemon is exiting.
+    Shutdown,
+    /// The node restarts in this network.
+    JoinNetwork(SavedNetwork),
+    /// The node restarts with a new identity.
+    RenewIdentity,
+}
+
+/// Serves until `stop.stopping`, restarting the node when it joins another network or renews its identity.
+async fn daemon(
+    settings: Settings,
+    interactive: [bool; 3],
+    json: bool,
+    recent: LogBuffer,
+    stop: ServerShutdown,
+) -> Result<(), CliFailure> {
+    let (version, data_dir) = (env!("CARGO_PKG_VERSION"), settings.data_dir.display());
+    tracing::info!("p2p-node {version} is starting. Its data is in {data_dir}");
+    loop {
+        let network = match serve_node(&settings, interactive, json, &recent, &stop).await? {
+            StopReason::Shutdown => return Ok(()),
+            StopReason::JoinNetwork(network) => network,
+            StopReason::RenewIdentity => continue,
+        };
+        let name = network.admission.name().to_owned();
+        match node::enter_network(&settings.data_dir, network).await {
+            Ok(()) => tracing::info!("this machine joins the network \"{name}\""),
+            Err(error) => tracing::warn!("this machine stays in its network: {}", Error::from(error)),
+        }
+    }
+}
+
+/// Starts a node, serves until `stop.stopping` or a restart request, then stops the node.
+async fn serve_node(
+    settings: &Settings,
+    interactive: [bool; 3],
+    json: bool,
+    recent: &LogBuffer,
+    stop: &ServerShutdown,
+) -> Result<StopReason, CliFailure> {
+    let data_dir = &settings.data_dir;
+    let node = tokio::select! {
+        node = start(settings) => node.map_err(|error| with_ownership_hint(error.into(), data_dir))?,
+        // Nothing has been acknowledged yet, so exiting loses nothing.
+        () = stop.stopping.cancelled() => return Ok(StopReason::Shutdown),
+    };
+    if let Some(Err(error)) = settings.mount_check.as_deref().map(mount_check::mark) {
+        output::warn(&error.to_string());
+    }
+    let outcome = match DaemonListeners::open(settings, interactive).await {
+        Ok(listeners) => {
+            let ready = node.ready();
+            print_network_notes(&node, &ready);
+            let _announcement = if !json && output::is_interactive() {
+                Some(AbortOnDropHandle::new(tokio::spawn(announce_ready(node.clone()))))
+            } else {
+                print_ready(&ready, data_dir, listeners.addresses(), json);
+                None
+            };
+            notify_systemd(NotifyState::Ready);
+            let _others = AbortOnDropHandle::new(tokio::spawn(note_other_networks(node.services().network.peers())));
+            let _alone = AbortOnDropHandle::new(tokio::spawn(isolation::log(node.clone())));
+            let stop = stop.for_one_listener();
+            let mut serving = std::pin::pin!(serve_all(listeners, settings, &node, recent, &stop));
+            let renewing = node.is_renewing();
+            let stopped = tokio::select! {
+                () = serving.as_mut() => None,
+                network = node.requested_network() => Some(StopReason::JoinNetwork(network)),
+                () = renewing.cancelled() => Some(StopReason::RenewIdentity),
+            };
+            if stopped.is_some() {
+                stop.stopping.cancel();
+                serving.await;
+            }
+            Ok(stopped.unwrap_or(StopReason::Shutdown))
+        }
+        Err(error) => Err(with_ownership_hint(error, data_dir).into()),
+    };
+    match tokio::time::timeout(NODE_GRACE, node.stop()).await {
+        Ok(Ok(())) => tracing::debug!("stopped"),
+        Ok(Err(error)) => output::warn(&format!("the daemon did not stop cleanly: {}", Error::from(error))),
+        Err(_) => output::warn("the daemon did not stop in time; all confirmed data is on disk"),
+    }
+    outcome
+}
+
+/// Starts the node while extending the service manager's timeout. Rebuilding a large index after a crash is slow, and
+/// would start over if the daemon were killed.
+async fn start(settings: &Settings) -> Result<LocalNode, NodeError> {
+    let mut node = std::pin::pin!(LocalNode::start(settings.clone()));
+    let mut ticks = tokio::time::interval(START_EXTENSION / 3);
+    loop {
+        tokio::select! {
+            node = node.as_mut() => return node,
+            _ = ticks.tick() => notify_systemd(NotifyState::ExtendTimeoutUsec(START_EXTENSION.as_micros() as u32)),
+        }
+    }
+}
+
+/// Serves the local API, the dashboard, the gateway and the metrics until `stop.stopping`.
+async fn serve_all(
+    listeners: DaemonListeners,
+    settings: &Settings,
+    node: &LocalNode,
+    recent: &LogBuffer,
+    stop: &ServerShutdown,
+) {
+    let DaemonListeners { socket, dashboard, gateway, metrics } = listeners;
+    let pages = async {
+        let Some(dashboard) = wait_until_bound(dashboard, &stop.stopping).await else { return };
+        let web = match listeners::save_dashboard_address(
+            &settings.data_dir,
+            Some(dashboard.address()),
+            &settings.http_origin,
+        ) {
+            Ok(web) => web,
+            Err(error) => return tracing::warn!("there is no dashboard: {error}"),
+        };
+        let names = DashboardNames::new([host_name().as_str(), settings.label.as_str()], settings.http_origin.clone());
+        let machine =
+            MachineInfo { settings: settings.shown(), log: recent.clone(), append_only: settings.append_only };
+        http::serve(dashboard, (&web, names), node.clone(), machine, stop.for_one_listener(), COMMANDS_GRACE).await;
+    };
+    let reading = async {
+        if let Some(gateway) = wait_until_bound(gateway, &stop.stopping).await {
+            http::serve_gateway(
+                gateway,
+                node.clone(),
+                settings.gateway_timeout,
+                stop.for_one_listener(),
+                COMMANDS_GRACE,
+            )
+            .await;
+        }
+    };
+    let watching = async {
+        if let Some(metrics) = wait_until_bound(metrics, &stop.stopping).await {
+            http::serve_metrics(metrics, node.clone(), stop.for_one_listener(), COMMANDS_GRACE).await;
+        }
+    };
+    tokio::join!(serve(socket, node.clone(), stop.for_one_listener(), COMMANDS_GRACE), pages, reading, watching);
+}
+
+/// Adds a `chown` hint to a permission error if the data directory contains another user's files, typically root's.
+fn with_ownership_hint(error: Error, data_dir: &Path) -> Error {
+    match system_service::foreign_files_hint(data_dir) {
+        Some(hint) if error.message.contains("Permission denied") => Error { hint: Some(hint), ..error },
+        _ => error,
+    }
+}
+
+/// Reports the daemon's state to the service manager, if there is one (sd_notify(3)).
+fn notify_systemd(state: NotifyState<'_>) {
+    if let Err(why) = sd_notify::notify(&[state]) {
+        tracing::warn!(%why, "cannot notify the service manager");
+    }
+}
+
+/// Prints the `ready` line.
+fn print_ready(ready: &ReadyInfo, data_dir: &Path, served: [Option<SocketAddr>; 3], json: bool) {
+    let mut output = Printer::new(json);
+    let [http, gateway, metrics] = served.map(|at| at.map(|at| format!("http://{}", local_address(at))));
+    let line = if json {
+        let line = ReadyLine {
+            event: "ready",
+            peer_id: &ready.peer_id,
+            listen: &ready.listen,
+            data_dir: data_dir.display().to_string(),
+            network: &ready.network,
+            private: ready.private,
+            http,
+            gateway,
+            metrics,
+        };
+        output.json(&line)
+    } else {
+        output.line(&format!("ready peer={} listen={}", ready.peer_id, ready.listen.join(",")))
+    };
+    if let Err(CliFailure::Error(error)) = line.and_then(|()| output.flush()) {
+        // The daemon keeps serving even if its output cannot be written.
+        output::warn(&error.to_string());
+    }
+}
+
+/// Creates the data directory with mode 0700. An existing directory is restricted only if it is empty; otherwise its
+/// permissions are the user's choice.
+fn make_private(dir: &Path) -> Result<()> {
+    let cannot = |error: std::io::Error| {
+        Error::failed(format!("The data directory {} cannot be used: {error}", dir.display()))
+            .hint("choose another with --data-dir, or make this one writable")
+    };
+    if let Some(parent) = dir.parent() {
+        fs::create_dir_all(parent).map_err(cannot)?;
+    }
+    match fs::DirBuilder::new().mode(0o700).create(dir) {
+        Ok(()) => return Ok(()),
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+        Err(error) => return Err(cannot(error)),
+    }
+    let empty = fs::read_dir(dir).map_err(cannot)?.next().is_none();
+    let meta = fs::metadata(dir).map_err(cannot)?;
+    if empty && meta.mode() & 0o077 != 0 && meta.uid() == rustix::process::geteuid().as_raw() {
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(cannot)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ready_line_json_is_stable() {
+        let listen = ["/ip4/127.0.0.1/tcp/1/p2p/12D3".to_owned()];
+        let line = ReadyLine {
+            event: "ready",
+            peer_id: "12D3",
+            listen: &listen,
+            data_dir: "/d".to_owned(),
+            network: "home",
+            private: true,
+            http: Some("http://127.0.0.1:4280".to_owned()),
+            gateway: None,
+            metrics: None,
+        };
+        assert_eq!(
+            serde_json::to_string(&line).expect("it encodes"),
+            r#"{"event":"ready","peer_id":"12D3","listen":["/ip4/127.0.0.1/tcp/1/p2p/12D3"],"data_dir":"/d","network":"home","private":true,"http":"http://127.0.0.1:4280","gateway":null,"metrics":null}"#
+        );
+    }
+
+    #[test]
+    fn every_option_appears_in_displayed_settings() {
+        let settings = Settings::resolve(Path::new("/d"), PartialSettings::default()).expect("the defaults are good");
+        let mut shown: Vec<&str> = settings.shown().into_iter().map(|(name, _)| name).collect();
+        // These options are not displayed: the join code is secret, and `config` only locates other settings.
+        shown.extend(["join", "join-file", "config"]);
+        let command = DaemonArgs::augment_args(clap::Command::new("daemon"));
+        let mut options: Vec<&str> = command.get_arguments().filter_map(clap::Arg::get_long).collect();
+        shown.sort_unstable();
+        options.sort_unstable();
+        assert_eq!(shown, options);
+    }
+
+    #[test]
+    fn new_or_empty_data_directory_is_made_private() -> std::io::Result<()> {
+        let mode = |dir: &Path| fs::metadata(dir).map(|meta| meta.mode() & 0o777);
+        let dir = tempfile::tempdir()?;
+        let made = dir.path().join("a/b");
+        make_private(&made).map_err(std::io::Error::other)?;
+        assert_eq!(mode(&made)?, 0o700);
+        let empty = dir.path().join("empty");
+        fs::create_dir(&empty)?;
+        fs::set_permissions(&empty, fs::Permissions::from_mode(0o755))?;
+        make_private(&empty).map_err(std::io::Error::other)?;
+        assert_eq!(mode(&empty)?, 0o700);
+        fs::set_permissions(&empty, fs::Permissions::from_mode(0o755))?;
+        fs::write(empty.join("file"), "")?;
+        make_private(&empty).map_err(std::io::Error::other)?;
+        assert_eq!(mode(&empty)?, 0o755);
+        fs::write(dir.path().join("f"), "")?;
+        assert!(make_private(&dir.path().join("f")).is_err());
+        Ok(())
+    }
+}

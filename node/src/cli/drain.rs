@@ -1,0 +1,88 @@
+//! `drain`.
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::{drain::DrainRequest, network::ShowRequest},
+};
+use p2p_node_local::report::{ConfirmedCopies, DrainReport};
+
+use super::{
+    global::GlobalOptions,
+    output::{CliFailure, Printer, single_result, warn_version_mismatch},
+    progress::ProgressMeter,
+};
+
+/// Arguments of `drain`.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct DrainArgs {
+    /// Stop draining and accept copies again
+    #[arg(long)]
+    pub cancel: bool,
+}
+
+/// Drains the node, or cancels draining, and prints a summary.
+pub(super) async fn run(
+    args: DrainArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let answer = client.call(&DrainRequest { cancel: args.cancel }).await?;
+    warn_version_mismatch(answer.version_difference());
+    let meter = ProgressMeter::new("drain", "this machine", global);
+    let drained: Result<DrainReport, _> = single_result(answer, |now| meter.show(now)).await;
+    meter.finish();
+    let drained = drained?;
+    if output.is_json() {
+        return output.json(&drained);
+    }
+    // The number of machines only explains missing copies, so failing to get it does not fail the drain.
+    let network = async { single_result(client.call(&ShowRequest {}).await?, |_| {}).await };
+    let others = network.await.ok().map(|network| network.members.iter().filter(|member| !member.this).count());
+    output.line(&summary(&drained, others))
+}
+
+/// Describes the result. `others` is the number of other machines in the network, if known.
+fn summary(drained: &DrainReport, others: Option<usize>) -> String {
+    if !drained.draining {
+        return "Draining is cancelled. This machine accepts copies again.".to_owned();
+    }
+    let state = match drained.replicas {
+        None if drained.chunks == 0 => "There was nothing to hand over".to_owned(),
+        // Older daemons do not report the number of copies.
+        None => "Everything is on other machines".to_owned(),
+        Some(ConfirmedCopies { wanted, min }) => {
+            let (noun, verb) = if min == 1 { ("machine", "is") } else { ("machines", "are") };
+            let shortfall = if min >= wanted {
+                String::new()
+            } else if others == Some(min.into()) {
+                format!(" ({wanted} were wanted, there {verb} only {min})")
+            } else {
+                format!(" ({wanted} were wanted, no other can take a copy now)")
+            };
+            format!("Everything is on {min} other {noun}{shortfall}")
+        }
+    };
+    format!("{state}.\nThis machine can be switched off for good.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_says_why_copies_are_missing() {
+        let copies = |wanted, min| Some(ConfirmedCopies { wanted, min });
+        for (chunks, replicas, others, expected) in [
+            (9, copies(3, 3), 4, "Everything is on 3 other machines."),
+            (9, copies(3, 1), 1, "Everything is on 1 other machine (3 were wanted, there is only 1)."),
+            (9, copies(3, 2), 3, "Everything is on 2 other machines (3 were wanted, no other can take a copy now)."),
+            (9, None, 3, "Everything is on other machines."),
+            (0, None, 3, "There was nothing to hand over."),
+        ] {
+            let drained = DrainReport { draining: true, chunks, bytes: 9, replicas, seconds: 1.0 };
+            assert_eq!(summary(&drained, Some(others)).lines().next(), Some(expected));
+        }
+    }
+}

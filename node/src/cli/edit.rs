@@ -1,0 +1,85 @@
+//! `mkdir REF…`, `mv SOURCE… DEST` and `release NAME`.
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::{
+        edit::{MkdirRequest, MvRequest},
+        release::ReleaseRequest,
+    },
+};
+use p2p_node_local::report::Changed;
+
+use super::{
+    global::GlobalOptions,
+    output::{CliFailure, Printer},
+    rm::apply_change,
+};
+
+/// Arguments of `mkdir`.
+#[derive(Args, Clone, Debug)]
+pub struct MkdirArgs {
+    /// Folder to make: NAME/path, or a new NAME
+    #[arg(value_name = "REF", required = true)]
+    pub references: Vec<String>,
+    /// Also make missing folders above it, and accept a folder that exists
+    #[arg(short, long)]
+    pub parents: bool,
+}
+
+/// Arguments of `mv`.
+#[derive(Args, Clone, Debug)]
+pub struct MvArgs {
+    /// File or folder to move: NAME/path, or a whole NAME
+    #[arg(value_name = "SOURCE", required = true)]
+    pub sources: Vec<String>,
+    /// An existing folder to move into, or else the new path or name
+    #[arg(value_name = "DEST")]
+    pub destination: String,
+    /// Let a file replace a file
+    #[arg(short, long)]
+    pub force: bool,
+}
+
+/// Arguments of `release`.
+#[derive(Args, Clone, Debug)]
+pub struct ReleaseArgs {
+    /// Name that one machine syncs, or writes for restic or as a drive
+    #[arg(value_name = "NAME")]
+    pub reference: String,
+}
+
+/// Releases the name and prints its CID.
+pub(super) async fn release(
+    ReleaseArgs { reference }: ReleaseArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let describe = |changed: Changed| (format!("Any machine can change {} now.", changed.name), changed);
+    apply_change(&ReleaseRequest { reference }, describe, client, global, output).await
+}
+
+/// Makes the folders and prints a line for each name.
+pub(super) async fn mkdir(
+    MkdirArgs { references, parents }: MkdirArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    apply_change(&MkdirRequest { references, parents }, describe, client, global, output).await
+}
+
+/// Moves the sources and prints a line for each name.
+pub(super) async fn mv(
+    MvArgs { sources, destination, force }: MvArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    apply_change(&MvRequest { sources, destination, force }, describe, client, global, output).await
+}
+
+fn describe(changed: Changed) -> (String, Changed) {
+    (format!("Recorded in version {} of {}.", changed.version, changed.name), changed)
+}

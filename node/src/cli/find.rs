@@ -1,0 +1,68 @@
+//! `find TEXT [REF]`.
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::find::{DEFAULT_MATCHES, FindRequest, MAX_MATCHES},
+};
+use p2p_node_local::{
+    error::{Error, Kind},
+    report::{EntryKind, SkippedFile},
+};
+
+use super::{
+    add::format_skipped,
+    global::GlobalOptions,
+    output::{self, CliFailure, Printer, warn_version_mismatch},
+};
+
+/// Arguments of `find`.
+#[derive(Args, Clone, Debug)]
+pub struct FindArgs {
+    /// A part of the name of a file or folder, in upper or lower case; no wildcards
+    #[arg(value_name = "TEXT")]
+    pub text: String,
+    /// Folder to search [default: everything that is stored]
+    #[arg(value_name = "REF")]
+    pub reference: Option<String>,
+    /// Stop after N matches, 1 to 100000
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_MATCHES)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_MATCHES)))]
+    pub limit: u32,
+}
+
+/// Prints one line per match, and names what could not be searched.
+pub(super) async fn run(
+    FindArgs { text, reference, limit }: FindArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let has_wildcard = text.contains(['*', '?']);
+    let mut lines = client.call(&FindRequest { text, reference, limit: Some(limit) }).await?;
+    warn_version_mismatch(lines.version_difference());
+    let (mut matches, mut skipped) = (0, Vec::new());
+    while let Some(line) = lines.next(|_| {}).await? {
+        if output.is_json() {
+            output.json(&line)?;
+        } else if let Some(kind) = line.kind {
+            output.path(&[line.reference.as_str(), if kind == EntryKind::Directory { "/" } else { "" }].concat())?;
+        }
+        match line.skipped {
+            Some(reason) => skipped.push(SkippedFile { path: line.path, reason }),
+            None => matches += 1,
+        }
+    }
+    output.flush()?;
+    if matches == limit {
+        output::warn(&format!("The search stopped at --limit {limit}; there may be more."));
+    } else if matches == 0 && global.quiet == 0 && !output.is_json() {
+        output::note(if has_wildcard { "nothing was found; * and ? are not wildcards" } else { "nothing was found" });
+    }
+    if skipped.is_empty() {
+        return Ok(());
+    }
+    let message = format!("Some folders could not be searched:{}", format_skipped(&skipped));
+    output.print_error_to_stderr(&Error::new(Kind::Incomplete, message));
+    Err(CliFailure::Reported(Kind::Incomplete))
+}

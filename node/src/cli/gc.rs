@@ -1,0 +1,68 @@
+//! `gc`.
+
+use p2p_node_api::{
+    client::ApiClient,
+    commands::{
+        gc::{GcRequest, GcResponse},
+        names::LsRemovedRequest,
+    },
+};
+use p2p_node_local::settings::units::human_size;
+
+use super::{
+    global::GlobalOptions,
+    local_time,
+    output::{CliFailure, Printer, note, single_result, warn_version_mismatch},
+    progress::ProgressMeter,
+};
+
+/// Runs garbage collection and prints how much was freed.
+pub(super) async fn run(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
+    let answer = client.call(&GcRequest {}).await?;
+    warn_version_mismatch(answer.version_difference());
+    let meter = ProgressMeter::new("gc", "this machine", global);
+    let freed: Result<GcResponse, _> = single_result(answer, |now| meter.show(now)).await;
+    meter.finish();
+    let freed = freed?;
+    if global.quiet == 0
+        && let Ok(mut trash) = client.call(&LsRemovedRequest {}).await
+        && let Ok(Some(_)) = trash.next(|_| {}).await
+    {
+        note("the trash is not freed: `p2p-node ls --removed` lists it, and `p2p-node rm --now NAME` ends the wait");
+    }
+    if output.is_json() { output.json(&freed.report) } else { output.line(&summary(&freed)) }
+}
+
+fn summary(GcResponse { report, bytes_in_grace, next_expiry, bytes_overdue }: &GcResponse) -> String {
+    let mut text = match (report.chunks_freed, report.kept_in_grace) {
+        (0, 0) => "Nothing to free.".to_owned(),
+        (0, _) => "Nothing to free yet.".to_owned(),
+        _ => format!("Freed {}.", human_size(report.bytes_freed)),
+    };
+    if let Some(time) = next_expiry {
+        // Dropped versions and interrupted adds count too, so not all of these bytes can be restored.
+        let (size, time) = (human_size(*bytes_in_grace), local_time::format(time));
+        text += &format!(" {size} of removed or unused files is kept until at least {time}.");
+    }
+    if *bytes_overdue > 0 {
+        text += &format!(" {} is freed once the other machines know of the removal.", human_size(*bytes_overdue));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_says_what_was_freed_and_why_the_rest_waits() {
+        let older_daemon = r#"{"chunks_freed":2,"bytes_freed":1024,"kept_in_grace":1,"seconds":0.5}"#;
+        let mut response: GcResponse = serde_json::from_str(older_daemon).expect("the other fields have defaults");
+        assert_eq!(summary(&response), "Freed 1.0 KiB.");
+        (response.report.chunks_freed, response.bytes_overdue) = (0, 5);
+        assert_eq!(
+            summary(&response),
+            "Nothing to free yet. 5 B is freed once the other machines know of the removal."
+        );
+    }
+}

@@ -1,0 +1,171 @@
+//! `get REF`.
+
+use std::{path::PathBuf, time::Instant};
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::{
+        cat::CatRequest,
+        get::{GetRequest, overwrite_policy},
+        ls::LsInsideRequest,
+    },
+    wire::WirePath,
+};
+use p2p_node_content::export::GetOptions;
+use p2p_node_local::{
+    error::{Error, Kind},
+    report::Got,
+};
+use rustix::fs::Mode;
+use serde::Serialize;
+
+use super::{
+    add::format_skipped,
+    global::{GlobalOptions, absolute},
+    help, others,
+    output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
+    progress::ProgressMeter,
+    remote,
+    special_file::{self, SpecialOutput},
+};
+
+/// Arguments of `get`.
+#[derive(Args, Clone, Debug)]
+pub struct GetArgs {
+    /// File or folder to download: CID, CID/path/inside, NAME or PEER/NAME
+    #[arg(value_name = "REF")]
+    pub reference: String,
+    /// Destination path, an existing folder to write into, or an earlier download to update; - is standard output
+    /// [default: the current directory, under its label or CID]
+    #[arg(value_name = "DEST", value_hint = clap::ValueHint::AnyPath, conflicts_with = "output")]
+    pub destination: Option<PathBuf>,
+    /// Same as DEST
+    #[arg(short, long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath)]
+    pub output: Option<PathBuf>,
+    /// Replace the destination; existing files that are not in this version are moved aside
+    #[arg(short, long)]
+    pub force: bool,
+    /// Merge into an existing folder, keeping its other files; replaced files are moved aside
+    #[arg(long, conflicts_with = "force")]
+    pub merge: bool,
+    #[arg(long, help = help::FRESH)]
+    pub fresh: bool,
+    /// Ignored: folders are always downloaded recursively
+    #[arg(short, long, hide = true)]
+    pub recursive: bool,
+}
+
+/// Fetches, and prints the path that was written.
+pub(super) async fn run(
+    args: GetArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let directory = std::env::current_dir()
+        .map_err(|error| Error::failed(format!("The current directory cannot be used: {error}")))?;
+    let GetArgs { reference, destination, output: named, force, merge, fresh, .. } = args;
+    let named = named.or(destination);
+    if let Some(path) = &named
+        && let Some(special) = special_file::open(path)?
+    {
+        return stream_to_special(client, reference, fresh, special, output).await;
+    }
+    let meter = ProgressMeter::new("get", &reference, global);
+    let output_path = named.as_deref().map(absolute).transpose()?;
+    let umask = Some(umask());
+    if client.is_remote().await? {
+        let (existing, records) = (overwrite_policy(force, merge), remote::scan_directory());
+        let options = GetOptions { reference, output: output_path, directory, existing, umask, records };
+        let got = remote::get(client, options, fresh, &meter).await;
+        meter.finish();
+        return print_result(&got?, output);
+    }
+    let request = GetRequest {
+        output: output_path.map(WirePath),
+        directory: WirePath(directory),
+        reference,
+        force,
+        merge,
+        umask,
+        fresh,
+    };
+    let answer = client.call(&request).await?;
+    warn_version_mismatch(answer.version_difference());
+    let got: Result<Got, _> = single_result(answer, |now| meter.show(now)).await;
+    meter.finish();
+    print_result(&got?, output)
+}
+
+/// Returns this process's umask, which may differ from the daemon's.
+#[allow(clippy::useless_conversion)] // A mode has 16 bits on macOS.
+fn umask() -> u32 {
+    // The umask can only be read by setting it.
+    let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    rustix::process::umask(umask);
+    u32::from(umask.bits())
+}
+
+/// Streams a file to standard output, a pipe or a device.
+async fn stream_to_special(
+    client: &ApiClient,
+    reference: String,
+    fresh: bool,
+    special: SpecialOutput<'_>,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let began = Instant::now();
+    let request = CatRequest { reference: reference.clone(), offset: 0, length: None, fresh };
+    let content = client.content(&request).await?;
+    warn_version_mismatch(content.version_difference());
+    let size = special.write(content).await.map_err(|failure| match failure {
+        // The daemon's hint is meant for `cat`.
+        CliFailure::Error(error) if error.message.starts_with("cannot print") => error
+            .hint("only a file can be written to a pipe or a device: give a new path, or use `p2p-node export`")
+            .into(),
+        failure => failure,
+    })?;
+    others::warn(&others::query(client, &reference).await);
+    let Some(path) = special.path else { return Ok(()) };
+    if !output.is_json() {
+        return output.path(&path.to_string_lossy());
+    }
+    let mut lines = client.call(&LsInsideRequest { reference, fresh: false }).await?;
+    let found = lines.next(|_| {}).await?;
+    let cid = found.map(|line| line.cid).unwrap_or_default();
+    output.json(&StreamedGetReport { cid, path: &path.to_string_lossy(), size, seconds: began.elapsed().as_secs_f64() })
+}
+
+/// Output of `get -o PIPE --json`, where the destination is a pipe or a device.
+#[derive(Serialize)]
+struct StreamedGetReport<'a> {
+    /// CID of the content.
+    cid: String,
+    /// Path that was written.
+    path: &'a str,
+    /// Content size in bytes.
+    size: u64,
+    /// Elapsed time in seconds.
+    seconds: f64,
+}
+
+fn print_result(got: &Got, output: &mut Printer) -> Result<(), CliFailure> {
+    if output.is_json() {
+        output.json(got)?;
+    } else {
+        output.path(&got.path)?;
+    }
+    output.flush()?;
+    others::warn(&got.others);
+    if let Some(aside) = &got.aside {
+        output::note(&format!("the files that this version replaced in {} were moved to {aside}", got.path));
+    }
+    if got.skipped.is_empty() {
+        return Ok(());
+    }
+    let message =
+        format!("Some files could not be written unchanged; the rest was written:{}", format_skipped(&got.skipped));
+    output.print_error_to_stderr(&Error::new(Kind::Incomplete, message));
+    Err(CliFailure::Reported(Kind::Incomplete))
+}

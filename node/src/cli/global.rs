@@ -1,0 +1,69 @@
+//! The options that every command accepts, and the data directory that they select.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use p2p_node_local::{
+    error::{Error, Kind, Result},
+    settings::DATA_DIR_VARIABLE,
+    system_service,
+};
+
+use super::text;
+
+/// Options accepted before or after the command.
+#[derive(Args, Clone, Debug, Default)]
+pub struct GlobalOptions {
+    /// Where this machine keeps its data [env: P2P_NODE_DATA_DIR] [default: p2p-node in the user's data directory; if
+    /// no node is there, the system service's /var/lib/p2p-node]
+    #[arg(long, global = true, value_name = "DIR", help_heading = "Global options", value_hint = clap::ValueHint::DirPath)]
+    pub data_dir: Option<PathBuf>,
+    /// Print results as JSON, one object per line; errors are printed as {"error":{"kind","message"}}
+    #[arg(long, global = true, help_heading = "Global options")]
+    pub json: bool,
+    /// Log more to standard error; repeat for more detail (RUST_LOG overrides this)
+    #[arg(short, long, global = true, action = clap::ArgAction::Count, conflicts_with = "quiet", help_heading = "Global options")]
+    pub verbose: u8,
+    /// Hide progress and log only errors
+    #[arg(short, long, global = true, action = clap::ArgAction::Count, help_heading = "Global options")]
+    pub quiet: u8,
+}
+
+/// Returns the absolute data directory, from the option, the environment or the platform default.
+pub(super) fn data_dir(global: &GlobalOptions) -> Result<PathBuf> {
+    let named = global
+        .data_dir
+        .clone()
+        .or_else(|| std::env::var_os(DATA_DIR_VARIABLE).filter(|value| !value.is_empty()).map(PathBuf::from));
+    let dir = match named {
+        Some(dir) => dir,
+        None => directories::BaseDirs::new()
+            .ok_or_else(|| {
+                Error::usage("This user has no home directory, so there is no default data directory")
+                    .hint(format!("give --data-dir, or set {DATA_DIR_VARIABLE}"))
+            })?
+            .data_dir()
+            .join("p2p-node"),
+    };
+    absolute(&dir)
+}
+
+/// Returns the data directory of the daemon to talk to. Users without their own node use the system service, if it
+/// exists.
+pub(super) fn daemon_dir(global: &GlobalOptions) -> Result<PathBuf> {
+    let (own, service) = (data_dir(global)?, PathBuf::from(system_service::DATA_DIR));
+    Ok(if !is_data_dir_explicit(global) && !system_service::has_node(&own) && service.exists() { service } else { own })
+}
+
+/// Whether an option or the environment names the data directory.
+pub(super) fn is_data_dir_explicit(global: &GlobalOptions) -> bool {
+    global.data_dir.is_some() || std::env::var_os(DATA_DIR_VARIABLE).is_some_and(|value| !value.is_empty())
+}
+
+/// Makes `path` absolute, because the daemon has its own working directory. Does not resolve symlinks.
+pub(super) fn absolute(path: &std::path::Path) -> Result<PathBuf> {
+    std::path::absolute(path).map_err(|error| {
+        Error::new(Kind::Usage, format!("The path \"{}\" cannot be used: {error}", text::path(path)))
+            .hint("give a non-empty path in a directory that exists")
+    })
+}

@@ -1,0 +1,56 @@
+//! `history NAME`.
+
+use clap::Args;
+use p2p_node_api::{client::ApiClient, commands::history::HistoryRequest};
+use p2p_node_local::settings::units::human_size;
+
+use super::{
+    columns::Columns,
+    local_time, ls,
+    output::{CliFailure, Printer, warn_version_mismatch},
+    text,
+};
+
+/// Arguments of `history`.
+#[derive(Args, Clone, Debug)]
+pub struct HistoryArgs {
+    /// Entry to show: NAME, PEER/NAME, or the CID of unnamed content
+    #[arg(value_name = "NAME")]
+    pub reference: String,
+    /// Show version, size, kind, CID, UTC time, machine with its id, and name
+    #[arg(short, long)]
+    pub long: bool,
+}
+
+/// Prints one line per version, newest first.
+pub(super) async fn run(args: HistoryArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let mut versions = client.call(&HistoryRequest { reference: args.reference }).await?;
+    warn_version_mismatch(versions.version_difference());
+    let mut columns =
+        Columns::new(if args.long { &['>', '>', '<', '<', '<', '<', '<'] } else { &['>', '>', '>', '<'] });
+    while let Some(version) = versions.next(|_| {}).await? {
+        if output.is_json() {
+            output.json(&version)?;
+        } else if args.long {
+            let row = vec![
+                format!("v{}", version.version),
+                human_size(version.size),
+                if version.removed { "removed" } else { ls::kind_name(version.kind) }.to_owned(),
+                text::escape(&version.cid),
+                text::escape(&version.time),
+                text::peer(&version.publisher, version.publisher_label.as_deref()),
+                text::escape(&version.name),
+            ];
+            columns.row(row, output)?;
+        } else {
+            let row = vec![
+                format!("v{}", version.version),
+                if version.removed { "removed".to_owned() } else { human_size(version.size) },
+                local_time::format(&version.time),
+                text::machine(&version.publisher, version.publisher_label.as_deref()),
+            ];
+            columns.row(row, output)?;
+        }
+    }
+    columns.finish(output)
+}

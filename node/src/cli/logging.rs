@@ -1,0 +1,81 @@
+//! Sets up logging to stderr, which is sparse by default.
+
+use std::io::{self, IsTerminal as _};
+
+use p2p_node_api::log_buffer::LogBuffer;
+use p2p_node_local::settings::LogFormat;
+use tracing_subscriber::{EnvFilter, Layer as _, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+
+use super::{
+    global::GlobalOptions,
+    journald::{self, JournalWriter},
+    log_limit::LogRateLimit,
+};
+
+/// Returns the log filter for `-v` and `-q`. It applies unless `RUST_LOG` is set.
+fn filter(global: &GlobalOptions, daemon: bool) -> String {
+    let level = i16::from(global.verbose) - i16::from(global.quiet);
+    let chosen = match (level, daemon) {
+        (..=-2, _) => "off",
+        (-1, _) => "error",
+        // Two harmless libp2p messages are silenced: Kademlia's warning that a lone node cannot bootstrap, and the mDNS
+        // error on sending from a brand-new address. Another mDNS module still reports unusable interfaces.
+        (0, true) => "warn,libp2p_kad=error,libp2p_mdns::behaviour::iface=off,p2p_node=info,p2p_protocol=info",
+        (0, false) => "error",
+        (1, true) => "info,p2p_node=debug,p2p_protocol=debug",
+        (1, false) => "warn,p2p_node=info",
+        (2, _) => "debug,p2p_node=trace,p2p_protocol=trace",
+        (3.., _) => "trace",
+    };
+    chosen.to_owned()
+}
+
+/// Initialises logging. A daemon chooses the format and keeps its recent lines. Lines for systemd's journal carry a
+/// priority instead of a time and level.
+pub(super) fn start(global: &GlobalOptions, daemon: Option<(LogFormat, &LogBuffer)>) {
+    let environment = std::env::var("RUST_LOG").ok().filter(|text| !text.trim().is_empty());
+    // Rate limiting is off when the user asks for more logging.
+    let rate_limit = (environment.is_none() && global.verbose == 0 && daemon.is_some()).then(LogRateLimit::default);
+    let mut ignored = None;
+    let chosen = match environment.map(|text| (EnvFilter::try_new(&text), text)) {
+        Some((Ok(filter), _)) => filter,
+        Some((Err(error), text)) => {
+            ignored = Some((text, error));
+            EnvFilter::new(filter(global, daemon.is_some()))
+        }
+        None => EnvFilter::new(filter(global, daemon.is_some())),
+    };
+    let (format, recent) = daemon.map_or((LogFormat::Text, None), |(format, recent)| (format, Some(recent.clone())));
+    // An internal error would be printed, and printing to a closed stderr panics.
+    let plain = || fmt::layer().log_internal_errors(false).with_target(global.verbose > 0);
+    let journal = journald::is_connected();
+    let mut layers = vec![match format {
+        LogFormat::Text if journal => {
+            plain().without_time().with_level(false).with_writer(JournalWriter).with_ansi(false).boxed()
+        }
+        LogFormat::Json if journal => plain().with_writer(JournalWriter).json().boxed(),
+        LogFormat::Text => plain().with_writer(io::stderr).with_ansi(io::stderr().is_terminal()).boxed(),
+        LogFormat::Json => plain().with_writer(io::stderr).json().boxed(),
+    }];
+    layers.extend(recent.map(|recent| plain().with_writer(move || recent.clone()).with_ansi(false).boxed()));
+    // Initialisation fails only if a subscriber is already installed, which then stays in use.
+    let _kept = tracing_subscriber::registry().with(chosen).with(layers.with_filter(rate_limit)).try_init();
+    if let Some((text, error)) = ignored {
+        super::output::warn(&format!("RUST_LOG=\"{text}\" is invalid ({error}) and is ignored"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_filter_parses() {
+        for (verbose, quiet) in [(0, 0), (1, 0), (2, 0), (9, 0), (0, 1), (0, 2), (0, 9)] {
+            for daemon in [true, false] {
+                let global = GlobalOptions { verbose, quiet, ..GlobalOptions::default() };
+                assert!(EnvFilter::try_new(filter(&global, daemon)).is_ok());
+            }
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! `ls [REF]`.
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::{
+        ApiCommand,
+        ls::{LsInsideRequest, LsRequest},
+        names::LsRemovedRequest,
+        pin::LsPinnedRequest,
+    },
+};
+use p2p_node_local::{
+    report::{CatalogueLine, EntryKind},
+    settings::units::human_size,
+};
+
+use super::{
+    columns::Columns,
+    global::GlobalOptions,
+    help, local_time, others,
+    output::{CliFailure, Printer, note, warn_version_mismatch},
+    text,
+};
+
+/// Arguments of `ls`.
+#[derive(Args, Clone, Debug)]
+pub struct LsArgs {
+    /// Folder to list: CID, CID/path/inside, NAME or PEER/NAME; without it, list all stored content (sorted by name
+    /// up to 4,096 entries)
+    #[arg(value_name = "REF")]
+    pub reference: Option<String>,
+    #[arg(long, help = help::FRESH, requires = "reference")]
+    pub fresh: bool,
+    /// List the content pinned on this machine
+    #[arg(long, conflicts_with_all = ["reference", "fresh"])]
+    pub pinned: bool,
+    /// List the trash
+    #[arg(long, conflicts_with_all = ["reference", "fresh", "pinned"])]
+    pub removed: bool,
+    /// Show size, kind, CID, version, UTC time, machine with its id, and the full name
+    #[arg(short, long)]
+    pub long: bool,
+    /// Ignored: dotfiles are always shown
+    #[arg(short, hide = true)]
+    pub all: bool,
+}
+
+/// Prints one line per entry.
+pub(super) async fn run(
+    args: LsArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let LsArgs { reference, fresh, pinned, removed, long, .. } = args;
+    let mut columns = match reference {
+        None if removed => list_removed(long, client, output).await?,
+        None if pinned => list_catalogue(&LsPinnedRequest {}, long, client, output).await?,
+        None => list_catalogue(&LsRequest {}, long, client, output).await?,
+        Some(reference) => list_directory(LsInsideRequest { reference, fresh }, long, client, output).await?,
+    };
+    columns.finish(output)?;
+    if columns.has_shortened() && global.quiet == 0 {
+        output.flush()?;
+        note("long names are shortened; -l shows them in full");
+    }
+    Ok(())
+}
+
+async fn list_catalogue<V>(
+    request: &V,
+    long: bool,
+    client: &ApiClient,
+    output: &mut Printer,
+) -> Result<Columns, CliFailure>
+where
+    V: ApiCommand<Answer = CatalogueLine>,
+{
+    let mut lines = client.call(request).await?;
+    warn_version_mismatch(lines.version_difference());
+    let mut columns = Columns::new(if long { &['>', '<', '<', '>', '<', '<', '<'] } else { &['~', '>', '>', '<'] });
+    while let Some(line) = lines.next(|_| {}).await? {
+        others::warn(&line.others);
+        if output.is_json() {
+            output.json(&line)?;
+        } else if long {
+            let row = vec![
+                human_size(line.size),
+                kind_name(line.kind).to_owned(),
+                text::escape(&line.cid),
+                format!("v{}", line.version),
+                text::escape(&line.updated),
+                text::peer(&line.publisher, line.publisher_label.as_deref()),
+                text::escape(&line.name),
+            ];
+            columns.row(row, output)?;
+        } else {
+            let row = vec![
+                marked_name(&line.name, line.kind),
+                human_size(line.size),
+                local_time::format(&line.updated),
+                text::machine(&line.publisher, line.publisher_label.as_deref()),
+            ];
+            columns.row(row, output)?;
+        }
+    }
+    Ok(columns)
+}
+
+async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> Result<Columns, CliFailure> {
+    let mut lines = client.call(&LsRemovedRequest {}).await?;
+    warn_version_mismatch(lines.version_difference());
+    let mut columns = Columns::new(if long { &['<', '>', '<', '<', '<'] } else { &['~', '>', '<', '<'] });
+    while let Some(line) = lines.next(|_| {}).await? {
+        if output.is_json() {
+            output.json(&line)?;
+            continue;
+        }
+        let machines: Vec<_> =
+            line.waits_for.iter().map(|machine| text::machine(&machine.peer_id, machine.label.as_deref())).collect();
+        let state = if line.until.parse().is_ok_and(|until: jiff::Timestamp| until > jiff::Timestamp::now()) {
+            format!("kept until {} by {}", local_time::format(&line.until), machines.join(", "))
+        } else {
+            format!("waits for {}", machines.join(", "))
+        };
+        let mut row =
+            vec![marked_name(&line.name, line.kind), human_size(line.size), local_time::format(&line.updated), state];
+        row.extend(long.then(|| text::escape(&line.reference)));
+        columns.row(row, output)?;
+    }
+    Ok(columns)
+}
+
+async fn list_directory(
+    request: LsInsideRequest,
+    long: bool,
+    client: &ApiClient,
+    output: &mut Printer,
+) -> Result<Columns, CliFailure> {
+    let mut lines = client.call(&request).await?;
+    warn_version_mismatch(lines.version_difference());
+    let mut columns = Columns::new(if long { &['>', '<', '<', '<'] } else { &['~', '>'] });
+    while let Some(line) = lines.next(|_| {}).await? {
+        if output.is_json() {
+            output.json(&line)?;
+        } else if long {
+            let row = vec![
+                human_size(line.size),
+                kind_name(line.kind).to_owned(),
+                text::escape(&line.cid),
+                text::escape(&line.name),
+            ];
+            columns.row(row, output)?;
+        } else {
+            columns.row(vec![marked_name(&line.name, line.kind), human_size(line.size)], output)?;
+        }
+    }
+    others::warn(&others::query(client, &request.reference).await);
+    Ok(columns)
+}
+
+/// Escapes a name, and marks a folder with a slash.
+fn marked_name(name: &str, kind: EntryKind) -> String {
+    text::escape(name) + if kind == EntryKind::Directory { "/" } else { "" }
+}
+
+/// Returns the display name of `kind`.
+pub(super) fn kind_name(kind: EntryKind) -> &'static str {
+    match kind {
+        EntryKind::File => "file",
+        EntryKind::Directory => "directory",
+        EntryKind::Symlink => "symlink",
+        EntryKind::Encrypted => "encrypted",
+    }
+}

@@ -1,0 +1,28 @@
+//! The line on standard error about versions of a name that were changed apart.
+
+use p2p_node_api::{client::ApiClient, commands::names::OthersRequest};
+use p2p_node_local::report::OtherVersion;
+use p2p_protocol::Cid;
+
+use super::{output, text};
+
+/// Asks for the versions that `reference` passes over. An older daemon knows none.
+pub(super) async fn query(client: &ApiClient, reference: &str) -> Vec<OtherVersion> {
+    let mut others = Vec::new();
+    if reference.split(['/', '#']).next().is_some_and(|base| base.parse::<Cid>().is_err())
+        && let Ok(mut lines) = client.call(&OthersRequest { reference: reference.to_owned() }).await
+    {
+        while let Ok(Some(other)) = lines.next(|_| {}).await {
+            others.push(other);
+        }
+    }
+    others
+}
+
+/// Names the other versions, if there are any.
+pub(super) fn warn(others: &[OtherVersion]) {
+    if !others.is_empty() {
+        let references: Vec<_> = others.iter().map(|other| text::escape(&other.reference)).collect();
+        output::warn(&format!("The current version lacks the changes made in {}.", references.join(" and ")));
+    }
+}

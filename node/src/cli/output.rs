@@ -1,0 +1,241 @@
+//! Writes results to stdout and everything else to stderr. A closed stdout ends the command quietly.
+
+use std::{
+    fs::File,
+    io::{self, BufWriter, IsTerminal as _, Write as _},
+    os::fd::AsFd as _,
+};
+
+use p2p_node_api::client::EventStream;
+use p2p_node_local::{
+    error::{Error, Kind, Result},
+    report::ProgressReport,
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tracing::Level;
+
+use super::{journald, text};
+
+/// The reason why a command ended early.
+#[derive(Debug)]
+pub(super) enum CliFailure {
+    /// An error that has yet to be printed.
+    Error(Error),
+    /// An error that was already printed.
+    Reported(Kind),
+    /// The reader closed stdout (`… | head`). This counts as success.
+    StdoutClosed,
+}
+
+impl From<Error> for CliFailure {
+    fn from(error: Error) -> Self {
+        Self::Error(error)
+    }
+}
+
+impl CliFailure {
+    /// Classifies an error from writing to stdout.
+    pub(super) fn stdout(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            return Self::StdoutClosed;
+        }
+        Self::Error(Error::failed(format!("The result cannot be written to standard output: {error}")))
+    }
+}
+
+/// Returns standard output without Rust's line buffering, so that large writes are not split.
+pub(super) fn raw_stdout() -> Result<File, CliFailure> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from).map_err(CliFailure::stdout)
+}
+
+/// Whether both output streams are a terminal, so that a person reads them.
+pub(super) fn is_interactive() -> bool {
+    std::io::stdout().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Writes command results to standard output.
+pub(super) struct Printer {
+    json: bool,
+    terminal: bool,
+    /// `None` if standard output is closed, which the first write reports.
+    stdout: Option<BufWriter<File>>,
+}
+
+impl Printer {
+    /// Creates a printer for JSON or human-readable results.
+    pub(super) fn new(json: bool) -> Self {
+        let stdout = raw_stdout().ok().map(BufWriter::new);
+        Self { json, terminal: io::stdout().is_terminal(), stdout }
+    }
+
+    /// Whether results are JSON.
+    pub(super) fn is_json(&self) -> bool {
+        self.json
+    }
+
+    /// Writes raw bytes.
+    pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliFailure> {
+        match &mut self.stdout {
+            Some(stdout) => stdout.write_all(bytes).map_err(CliFailure::stdout),
+            None => Err(CliFailure::StdoutClosed),
+        }
+    }
+
+    /// Writes text without adding a newline.
+    pub(super) fn text(&mut self, text: &str) -> Result<(), CliFailure> {
+        self.bytes(text.as_bytes())
+    }
+
+    /// Writes a line.
+    pub(super) fn line(&mut self, line: &str) -> Result<(), CliFailure> {
+        self.text(line)?;
+        self.bytes(b"\n")?;
+        // A terminal gets each line at once; a pipe gets large writes.
+        if self.terminal { self.flush() } else { Ok(()) }
+    }
+
+    /// Writes a path on a line: escaped for a terminal, verbatim for a script.
+    pub(super) fn path(&mut self, path: &str) -> Result<(), CliFailure> {
+        if self.terminal { self.line(&text::escape(path)) } else { self.line(path) }
+    }
+
+    /// Serialises `value` as terminal-safe JSON, without a newline.
+    pub(super) fn encode(&self, value: &impl Serialize) -> Result<String, CliFailure> {
+        let json = serde_json::to_string(value)
+            .map_err(|error| Error::failed(format!("The result cannot be written as JSON: {error}")))?;
+        Ok(text::escape_json(&json))
+    }
+
+    /// Writes `value` as one line of JSON.
+    pub(super) fn json(&mut self, value: &impl Serialize) -> Result<(), CliFailure> {
+        let line = self.encode(value)?;
+        self.line(&line)
+    }
+
+    /// Reports an error in the middle of a command: on stderr, and in JSON mode also after the results so far.
+    pub(super) fn print_error(&mut self, error: &Error) -> Result<(), CliFailure> {
+        print_to_stderr("error", &error.to_string());
+        if self.json {
+            self.json(&JsonError::of(error))?;
+        }
+        self.flush()
+    }
+
+    /// Reports an error on stderr only, because the printed result already includes it.
+    pub(super) fn print_error_to_stderr(&self, error: &Error) {
+        print_to_stderr("error", &error.to_string());
+    }
+
+    /// Flushes standard output.
+    pub(super) fn flush(&mut self) -> Result<(), CliFailure> {
+        self.stdout.as_mut().map_or(Ok(()), BufWriter::flush).map_err(CliFailure::stdout)
+    }
+}
+
+/// Reads a response that must contain exactly one result.
+pub(super) async fn single_result<T: DeserializeOwned>(
+    mut answer: EventStream<T>,
+    mut progress: impl FnMut(&ProgressReport),
+) -> Result<T> {
+    let unread = || Error::failed("The daemon's answer cannot be read: it holds no result");
+    let result = answer.next(&mut progress).await?.ok_or_else(unread)?;
+    match answer.next(&mut progress).await? {
+        None => Ok(result),
+        Some(_) => Err(unread()),
+    }
+}
+
+/// The JSON form of an error.
+#[derive(Serialize)]
+struct JsonError {
+    error: JsonErrorBody,
+}
+
+#[derive(Serialize)]
+struct JsonErrorBody {
+    kind: Kind,
+    message: String,
+}
+
+impl JsonError {
+    fn of(error: &Error) -> Self {
+        Self {
+            error: JsonErrorBody {
+                kind: error.kind, // The message is escaped as on stderr, so that both match.
+                message: text::escape_lines(&error.to_string()),
+            },
+        }
+    }
+}
+
+/// Prints the error that ends the program and returns its exit code.
+pub(super) fn report(json: bool, error: &Error) -> u8 {
+    print_to_stderr("error", &error.to_string());
+    if json {
+        let mut output = Printer::new(true);
+        // A write error cannot be reported anywhere.
+        let _unread = output.json(&JsonError::of(error)).and_then(|()| output.flush());
+    }
+    error.kind.exit_code()
+}
+
+/// Prints clap's usage error or help text and returns the exit code.
+pub(super) fn usage(error: &clap::Error, json: bool) -> u8 {
+    // A write error cannot be reported anywhere.
+    let _unread = if error.use_stderr() && journald::is_connected() {
+        io::stderr().write_all(journald::with_priority(Level::ERROR, &error.render().to_string()).as_bytes())
+    } else {
+        error.print()
+    };
+    if !error.use_stderr() {
+        return 0;
+    }
+    if json {
+        let message = error.render().to_string();
+        let message = message.strip_prefix("error: ").unwrap_or(&message).trim().to_owned();
+        let mut output = Printer::new(true);
+        let _unread = output.json(&JsonError::of(&Error::usage(message))).and_then(|()| output.flush());
+    }
+    Kind::Usage.exit_code()
+}
+
+/// Prints a warning to stderr.
+pub(super) fn warn(message: &str) {
+    print_to_stderr("warning", message);
+}
+
+/// Prints an informational note to stderr.
+pub(super) fn note(message: &str) {
+    print_to_stderr("note", message);
+}
+
+/// Prints the version mismatch warning, if there is one.
+pub(super) fn warn_version_mismatch(difference: Option<String>) {
+    if let Some(difference) = difference {
+        warn(&difference);
+    }
+}
+
+fn print_to_stderr(level: &str, message: &str) {
+    let text = format!("{level}: {}\n", text::escape_lines(message));
+    let text = match level {
+        _ if !journald::is_connected() => text,
+        "error" => journald::with_priority(Level::ERROR, &text),
+        "warning" => journald::with_priority(Level::WARN, &text),
+        _ => journald::with_priority(Level::INFO, &text),
+    };
+    // A write error cannot be reported anywhere.
+    let _unread = io::stderr().write_all(text.as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_one_object_with_kind_and_message() {
+        let error = Error::not_found("nobody has it").hint("wait");
+        let json = serde_json::to_string(&JsonError::of(&error)).expect("it encodes");
+        assert_eq!(json, r#"{"error":{"kind":"not_found","message":"nobody has it; wait"}}"#);
+    }
+}

@@ -1,0 +1,68 @@
+//! `peers`.
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::{peers::PeersRequest, status::StatusRequest},
+};
+use p2p_node_local::report::{PeerLine, StatusReport};
+
+use super::{
+    columns::Columns,
+    output::{CliFailure, Printer, note, single_result, warn_version_mismatch},
+    text,
+    welcome::OTHER_NETWORK_HINT,
+};
+
+/// Arguments of `peers`.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct PeersArgs {
+    /// Show id, name, round-trip time, how the machine was found, route, program and all addresses
+    #[arg(short, long)]
+    pub long: bool,
+}
+
+/// Prints one line per connected machine.
+pub(super) async fn run(args: PeersArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let mut peers = client.call(&PeersRequest {}).await?;
+    warn_version_mismatch(peers.version_difference());
+    let mut columns = Columns::new(if args.long { &['<', '<', '>', '<', '<', '<', '<'] } else { &['~', '>', '<'] });
+    let mut alone = true;
+    while let Some(peer) = peers.next(|_| {}).await? {
+        alone = false;
+        if output.is_json() {
+            output.json(&peer)?;
+        } else {
+            columns.row(if args.long { long_row(&peer) } else { short_row(&peer) }, output)?;
+        }
+    }
+    columns.finish(output)?;
+    // A node without peers may have been meant to join another network nearby.
+    if alone {
+        let status: StatusReport = single_result(client.call(&StatusRequest { check: false }).await?, |_| {}).await?;
+        if status.strangers > 0 && status.alone.is_none() {
+            note(OTHER_NETWORK_HINT);
+        }
+    }
+    Ok(())
+}
+
+fn latency(peer: &PeerLine) -> String {
+    peer.latency.map_or_else(|| "-".to_owned(), |seconds| format!("{:.1} ms", seconds * 1000.0))
+}
+
+fn short_row(peer: &PeerLine) -> Vec<String> {
+    vec![text::escape(peer.label.as_ref().unwrap_or(&peer.peer_id)), latency(peer), text::escape(&peer.path)]
+}
+
+fn long_row(peer: &PeerLine) -> Vec<String> {
+    vec![
+        text::escape(&peer.peer_id),
+        peer.label.as_deref().map_or_else(|| "-".to_owned(), text::escape),
+        latency(peer),
+        text::escape(&peer.source),
+        text::escape(&peer.path),
+        peer.agent.as_deref().map_or_else(|| "-".to_owned(), text::escape),
+        if peer.addresses.is_empty() { "-".to_owned() } else { text::escape(&peer.addresses.join(",")) },
+    ]
+}

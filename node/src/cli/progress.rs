@@ -1,0 +1,147 @@
+//! Progress display: a bar on a terminal, an occasional line otherwise, nothing with `-q`.
+
+use std::{
+    cell::{Cell, RefCell},
+    io::{self, IsTerminal as _, Write as _},
+    time::{Duration, Instant},
+};
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use p2p_node_local::{report::ProgressReport, settings::units::human_size};
+
+use super::{global::GlobalOptions, text};
+
+/// Interval between progress lines when stderr is not a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
+/// Refresh rate of the bar.
+const DRAWS_PER_SECOND: u8 = 10;
+/// Interval between spinner ticks while there is no progress.
+const SPINNER_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum characters of the current path shown beside the bar.
+const NAME_CHARS: usize = 30;
+
+/// Shows the progress of one path.
+pub(super) struct ProgressMeter {
+    command: &'static str,
+    subject: String,
+    mode: MeterMode,
+}
+
+enum MeterMode {
+    Bar(ProgressBar, Cell<bool>),
+    Lines(RefCell<Instant>, Instant),
+    Silent,
+}
+
+impl ProgressMeter {
+    /// Creates a meter for `command` on `subject`. Draws nothing yet.
+    pub(super) fn new(command: &'static str, subject: &str, global: &GlobalOptions) -> Self {
+        let mode = if global.quiet > 0 {
+            MeterMode::Silent
+        } else if io::stderr().is_terminal() {
+            let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND));
+            MeterMode::Bar(bar, Cell::new(false))
+        } else {
+            let now = Instant::now();
+            MeterMode::Lines(RefCell::new(now), now)
+        };
+        Self { command, subject: text::escape(subject), mode }
+    }
+
+    /// Updates the display.
+    pub(super) fn show(&self, now: &ProgressReport) {
+        match &self.mode {
+            MeterMode::Silent => {}
+            MeterMode::Bar(bar, started) => {
+                if !started.replace(true) {
+                    bar.set_style(style(false));
+                    bar.set_prefix(self.command);
+                    bar.enable_steady_tick(SPINNER_INTERVAL);
+                }
+                if let Some(total) = now.total_bytes.filter(|total| bar.length() != Some((*total).max(now.bytes))) {
+                    bar.set_style(style(true));
+                    bar.set_length(total.max(now.bytes));
+                }
+                bar.set_position(now.bytes);
+                bar.set_message(self.message(now));
+            }
+            MeterMode::Lines(last, started) => {
+                if last.borrow().elapsed() >= LINE_INTERVAL {
+                    last.replace(Instant::now());
+                    let _unread = writeln!(io::stderr(), "{}", self.line(now, started.elapsed()));
+                }
+            }
+        }
+    }
+
+    /// Clears the bar.
+    pub(super) fn finish(&self) {
+        if let MeterMode::Bar(bar, _) = &self.mode {
+            bar.finish_and_clear();
+        }
+    }
+
+    fn message(&self, now: &ProgressReport) -> String {
+        let name = now.current.as_deref().map_or_else(|| self.subject.clone(), text::escape);
+        let skipped = name.chars().count().saturating_sub(NAME_CHARS);
+        if skipped > 0 {
+            // The end of a path is more informative than its start.
+            std::iter::once('…').chain(name.chars().skip(skipped + 1)).collect()
+        } else {
+            name
+        }
+    }
+
+    fn line(&self, now: &ProgressReport, elapsed: Duration) -> String {
+        let rate = (now.bytes as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
+        let of = now.total_bytes.map(|total| format!(" of {}", human_size(total))).unwrap_or_default();
+        format!("{} {}: {}{of}, {}/s", self.command, self.subject, human_size(now.bytes), human_size(rate))
+    }
+}
+
+/// Returns the bar or spinner style, or indicatif's default if the template is rejected.
+fn style(total_known: bool) -> ProgressStyle {
+    let template = if total_known {
+        "{prefix} [{bar:24}] {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta} left  {msg}"
+    } else {
+        "{prefix} {spinner} {binary_bytes}  {binary_bytes_per_sec}  {msg}"
+    };
+    let fallback = if total_known { ProgressStyle::default_bar() } else { ProgressStyle::default_spinner() };
+    ProgressStyle::with_template(template).unwrap_or(fallback).progress_chars("=> ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn meter(subject: &str) -> ProgressMeter {
+        ProgressMeter { command: "add", subject: text::escape(subject), mode: MeterMode::Silent }
+    }
+
+    #[test]
+    fn plain_line_shows_bytes_and_rate() {
+        let now = ProgressReport { bytes: 3 << 20, total_bytes: Some(6 << 20), ..ProgressReport::default() };
+        let line = meter("a\u{1b}b").line(&now, Duration::from_secs(3));
+        assert_eq!(line, "add a\\u{1b}b: 3.0 MiB of 6.0 MiB, 1.0 MiB/s");
+    }
+
+    #[test]
+    fn a_long_name_keeps_its_end() {
+        let now = ProgressReport { current: Some(format!("{}/end", "x".repeat(90))), ..ProgressReport::default() };
+        let message = meter("s").message(&now);
+        assert!(message.starts_with("…x") && message.ends_with("/end"), "{message}");
+        assert_eq!(message.chars().count(), NAME_CHARS);
+    }
+
+    #[test]
+    fn the_templates_are_accepted() {
+        for known in [true, false] {
+            let bar = ProgressBar::hidden();
+            bar.set_style(style(known));
+            bar.set_length(10);
+            bar.set_position(20);
+            bar.finish_and_clear();
+        }
+        assert!(ProgressStyle::with_template("{prefix} [{bar:24}] {binary_bytes_per_sec} {eta} left {msg}").is_ok());
+    }
+}

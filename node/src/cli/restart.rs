@@ -1,0 +1,38 @@
+//! Waits for a daemon to restart its node in another network or with a new identity.
+
+use std::time::Duration;
+
+use p2p_node_api::{client::ApiClient, commands::ApiCommand};
+use p2p_node_local::error::{Error, Result};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
+
+use super::output::single_result;
+
+/// Timeout for a restart. A large index takes most of a minute, and twice that under load.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+/// Delay between two requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Repeats `request` until its answer shows the change. `change` completes "The daemon has not come back …".
+///
+/// # Errors
+/// No such answer came in time.
+pub(super) async fn wait<V: ApiCommand<Answer: DeserializeOwned>>(
+    client: &ApiClient,
+    request: &V,
+    change: &str,
+    is_changed: impl Fn(V::Answer) -> bool,
+) -> Result<()> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Ok(events) = client.call(request).await
+            && single_result(events, |_| {}).await.is_ok_and(&is_changed)
+        {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Err(Error::failed(format!("The daemon has not come back {change} yet"))
+        .hint("check with `p2p-node status`; the daemon's log shows the cause of the delay"))
+}

@@ -1,0 +1,125 @@
+//! `rm REF…` and `restore REF`.
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::{
+        ApiCommand,
+        restore::RestoreRequest,
+        rm::{RmRequest, RmResponse, UndoHint},
+    },
+};
+use p2p_node_local::{
+    error::{Error, Kind},
+    report::Changed,
+    system_service::shell_quote,
+};
+use serde::de::DeserializeOwned;
+
+use super::{
+    global::GlobalOptions,
+    local_time,
+    output::{self, CliFailure, Printer, warn_version_mismatch},
+    text,
+};
+
+/// Arguments of `rm`.
+#[derive(Args, Clone, Debug)]
+pub struct RmArgs {
+    /// File or folder to remove: CID, NAME, PEER/NAME or NAME/path
+    #[arg(value_name = "REF", required = true)]
+    pub references: Vec<String>,
+    /// Skip the trash for the versions that this machine added, and end its pin of the name
+    #[arg(long)]
+    pub now: bool,
+    /// Ignored: folders are always removed recursively
+    #[arg(short, long, hide = true)]
+    pub recursive: bool,
+    /// Ignored: rm never asks for confirmation
+    #[arg(short, long, hide = true)]
+    pub force: bool,
+}
+
+/// Arguments of `restore`.
+#[derive(Args, Clone, Debug)]
+pub struct RestoreArgs {
+    /// File or folder to restore: a removed NAME or CID, or NAME@VERSION
+    #[arg(value_name = "REF")]
+    pub reference: String,
+}
+
+/// Removes the entries and prints a line for each.
+pub(super) async fn run(
+    args: RmArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let describe = |removed: RmResponse| (removal_note(&removed), removed.changed);
+    apply_change(&RmRequest { references: args.references, now: args.now }, describe, client, global, output).await
+}
+
+/// Restores the entries and prints a line for each.
+pub(super) async fn restore(
+    args: RestoreArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let describe = |changed: Changed| (format!("Restored {} as version {}.", changed.name, changed.version), changed);
+    apply_change(&RestoreRequest { reference: args.reference }, describe, client, global, output).await
+}
+
+fn removal_note(RmResponse { changed, all_connected, undo, paths }: &RmResponse) -> String {
+    let place = match (&changed.short, all_connected) {
+        (Some(_), _) => "",
+        (None, true) => " on all machines",
+        (None, false) => " on all connected machines",
+    };
+    let undo = undo.as_ref().map(|UndoHint { reference, until }| {
+        let separator = if reference.starts_with('-') { "-- " } else { "" };
+        let when = if until.is_empty() { "To undo".to_owned() } else { format!("Until {}", local_time::format(until)) };
+        format!(" {when}: p2p-node restore {separator}{}", shell_quote(reference.as_ref()))
+    });
+    let what = match &paths[..] {
+        [] => changed.name.clone(),
+        [path] => path.clone(),
+        _ => format!("{} items from {}", paths.len(), changed.name),
+    };
+    format!("Removed {what}{place}.{}", undo.unwrap_or_default())
+}
+
+/// Sends `request` and prints each change with the note from `describe`. Too few confirmations are reported as an error
+/// and set the exit code.
+pub(super) async fn apply_change<V>(
+    request: &V,
+    describe: impl Fn(V::Answer) -> (String, Changed),
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure>
+where
+    V: ApiCommand<Answer: DeserializeOwned>,
+{
+    let mut lines = client.call(request).await?;
+    warn_version_mismatch(lines.version_difference());
+    let mut short = false;
+    while let Some((note, changed)) = lines.next(|_| {}).await?.map(&describe) {
+        if output.is_json() {
+            output.json(&changed)?;
+        } else {
+            output.line(&text::escape(&changed.cid))?;
+            if global.quiet == 0 {
+                output::note(&text::escape(&note));
+            }
+        }
+        for warning in &changed.warnings {
+            output::warn(warning);
+        }
+        if let Some(why) = changed.short {
+            short = true;
+            output.print_error(&Error::new(Kind::UnderReplicated, why))?;
+        }
+    }
+    if short { Err(CliFailure::Reported(Kind::UnderReplicated)) } else { Ok(()) }
+}

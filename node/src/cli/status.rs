@@ -1,0 +1,294 @@
+//! `status`: whether the files are safe, then the machines, then details.
+
+use p2p_node_api::{client::ApiClient, commands::status::StatusRequest};
+use p2p_node_local::{
+    error::Kind,
+    report::{MachineReport, MachineState, StatusReport, TaskReport},
+    settings::units::{human_duration, human_size},
+};
+use p2p_node_store::{DiskState, DiskStatus};
+
+use super::{
+    local_time,
+    output::{CliFailure, Printer, single_result, warn, warn_version_mismatch},
+    text,
+};
+
+/// Width of the output in columns.
+const WIDTH: usize = 80;
+/// Width at which a name in the table of machines is cut.
+const NAME_WIDTH: usize = 20;
+/// Maximum rows in the table of machines.
+const MAX_MACHINES: usize = 20;
+
+/// Prints the node's status.
+pub(super) async fn run(check: bool, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    // Scripts poll the JSON, so by default it causes no traffic and waits for no peer.
+    let answer = client.call(&StatusRequest { check: check || !output.is_json() }).await?;
+    warn_version_mismatch(answer.version_difference());
+    let status: StatusReport = single_result(answer, |_| {}).await?;
+    if output.is_json() { output.json(&status) } else { output.text(&format_status(&status)) }
+}
+
+/// Adds a warning or hint if this machine is isolated or has a wrong clock, because the result may then be outdated.
+pub(super) async fn with_isolation(mut outcome: Result<(), CliFailure>, client: &ApiClient) -> Result<(), CliFailure> {
+    let Ok(answer) = client.call(&StatusRequest { check: false }).await else { return outcome };
+    let Ok(StatusReport { alone, wrong_clock, .. }) = single_result(answer, |_| {}).await else { return outcome };
+    if let Some(wrong_clock) = wrong_clock {
+        warn(&wrong_clock);
+    }
+    match (alone, &mut outcome) {
+        (Some(alone), Err(CliFailure::Error(error))) if error.kind == Kind::NotFound => {
+            error.hint = Some(error.hint.take().map_or_else(|| alone.clone(), |hint| format!("{hint}; {alone}")));
+        }
+        (Some(alone), _) => warn(&alone),
+        (None, _) => {}
+    }
+    outcome
+}
+
+fn format_status(status: &StatusReport) -> String {
+    let mut machines: Vec<_> = status.machines.iter().collect();
+    if machines.len() > MAX_MACHINES {
+        machines.sort_by_key(|machine| (!machine.this, machine.repair_at.is_none(), !machine.connected));
+        machines.truncate(MAX_MACHINES);
+    }
+    let mut page = verdict(status, &machines);
+    if !machines.is_empty() {
+        page += &format!("\n{}", machine_table(&machines));
+    }
+    if status.machines.len() > MAX_MACHINES {
+        page += &format!("and {} more: `p2p-node network show` lists all\n", status.machines.len() - MAX_MACHINES);
+    }
+    if !status.folders.is_empty() {
+        page += "\nFolders\n";
+        page.extend(status.folders.iter().map(|folder| wrap("", &super::sync::describe(folder))));
+    }
+    page += "\nDetails\n";
+    page.extend(details(status).iter().map(|(key, value)| wrap(&format!("{key:<12}"), value)));
+    page
+}
+
+/// Formats the daemon's verdict, the times of absences and the advice.
+fn verdict(status: &StatusReport, machines: &[&MachineReport]) -> String {
+    let Some(safety) = &status.safety else {
+        return "The daemon is an older version: restart it to see whether the files are safe.\n".to_owned();
+    };
+    let absence = |machine: &&MachineReport| {
+        let repair = machine.repair_at.as_deref().map(local_time::format);
+        let since = format!("{} is away since {}", machine.name(), local_time::format(&machine.last_seen));
+        match (machine.state, repair) {
+            (MachineState::Away, Some(at)) => {
+                Some(format!("{since}; new copies are made from {at} on if it stays away."))
+            }
+            (MachineState::Away, None) => Some(format!("{since}.")),
+            (_, at) => Some(format!("The copies of {} are replaced from {} on.", machine.name(), at?)),
+        }
+    };
+    let lines = [&safety.summary].into_iter().chain(&safety.notes).cloned().chain(machines.iter().filter_map(absence));
+    let advice = safety.advice.iter().map(|advice| wrap("What to do: ", &text::escape(advice)));
+    lines.map(|line| wrap("", &text::escape(&line))).chain(advice).collect()
+}
+
+fn machine_table(machines: &[&MachineReport]) -> String {
+    let mut rows = vec![["Machine", "State", "Free space", "Last seen"].map(str::to_owned)];
+    for machine in machines {
+        let mut name = text::escape(&machine.name());
+        if name.chars().count() > NAME_WIDTH {
+            name = name.chars().take(NAME_WIDTH - 1).chain(['…']).collect();
+        }
+        let state = match machine.state {
+            MachineState::Online => "online",
+            MachineState::Copying => "copying",
+            MachineState::Full => "full",
+            MachineState::Unreliable => "unreliable",
+            MachineState::Draining => "draining",
+            MachineState::Away => "away",
+            MachineState::NotStoring => "not storing",
+            MachineState::Excluded => "excluded",
+        };
+        let space = match machine.free_bytes.zip(machine.capacity) {
+            Some((free, capacity)) => format!("{} of {}", human_size(free), human_size(capacity)),
+            None => "-".to_owned(),
+        };
+        let seen = match (machine.this, machine.connected) {
+            (true, _) => "this machine".to_owned(),
+            (_, true) => "now".to_owned(),
+            _ => local_time::format(&machine.last_seen),
+        };
+        rows.push([name, state.to_owned(), space, seen]);
+    }
+    let [a, b, c] = [0, 1, 2].map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
+    rows.iter().map(|[name, state, space, seen]| format!("{name:a$}  {state:b$}  {space:c$}  {seen}\n")).collect()
+}
+
+fn details(status: &StatusReport) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
+    rows.extend(status.alone.as_deref().map(|why| ("Alone", text::escape(why))));
+    rows.extend(status.wrong_clock.as_deref().map(|why| ("Clock", text::escape(why))));
+    if status.identity.is_some() && status.safety.is_none() {
+        rows.push(("Identity", "copied or excluded: see `p2p-node network new-identity --help`".to_owned()));
+    }
+    rows.push(("Network", network_line(status)));
+    let (bytes, capacity) = (human_size(status.bytes), human_size(status.capacity));
+    rows.push(("Stored", format!("{bytes} of {capacity}, in {}", text::chunks(status.chunks))));
+    rows.extend(status.disk.as_ref().map(|disk| ("Disk", disk_line(disk, status.capacity))));
+    let replication = &status.replication;
+    rows.push(("Copies", format!("{} of each file added here", replication.factor)));
+    if replication.missing > 0 {
+        let time = human_duration(replication.eta_seconds.unwrap_or_default().ceil());
+        rows.push(("To fetch", format!("{}, which takes at least {time}", text::chunks(replication.missing))));
+    }
+    if status.damaged > 0 {
+        rows.push(("Damaged", text::chunks(status.damaged)));
+    }
+    if !status.complete {
+        // This state is temporary. It follows joining a network older than ten minutes, or losing the disk.
+        rows.push(("Names", "still catching up: this machine does not count for --fresh yet".to_owned()));
+    }
+    let (sent, received) = (human_size(status.transfers.sent_bytes), human_size(status.transfers.received_bytes));
+    rows.push(("Transfers", format!("{sent} sent, {received} received")));
+    // A task that waits for its next run does not count as busy.
+    let busy: Vec<_> = status.work.iter().filter(|work| !matches!(work.state.as_str(), "idle" | "waiting")).collect();
+    for (index, work) in busy.iter().enumerate() {
+        rows.push((if index == 0 { "Work" } else { "" }, work_line(work)));
+    }
+    if busy.is_empty() {
+        rows.push(("Work", "nothing now".to_owned()));
+    }
+    rows.push(("Version", format!("{}, running for {}", text::escape(&status.version), human_duration(status.uptime))));
+    rows.push(("Machine", text::peer(&status.peer_id, status.label.as_deref())));
+    // `connect` and `--bootstrap` accept an address without the peer id, which would not fit the line.
+    let own_id = format!("/p2p/{}", status.peer_id);
+    for (index, address) in status.listen.iter().enumerate() {
+        rows.push((if index == 0 { "Addresses" } else { "" }, text::escape(address.trim_end_matches(&own_id))));
+    }
+    rows
+}
+
+/// Wraps `text` after `prefix` with a hanging indent. Words and `commands` stay whole, so that they can be copied.
+fn wrap(prefix: &str, text: &str) -> String {
+    let (mut out, mut column, mut quoted) = (prefix.to_owned(), prefix.len(), false);
+    let words = text.split(|c| {
+        quoted ^= c == '`';
+        c == ' ' && !quoted
+    });
+    for (index, word) in words.enumerate() {
+        let length = word.chars().count();
+        if index > 0 && column + 1 + length > WIDTH {
+            column = prefix.len();
+            out += &format!("\n{:column$}", "");
+        } else if index > 0 {
+            column += 1;
+            out.push(' ');
+        }
+        column += length;
+        out += word;
+    }
+    out + "\n"
+}
+
+/// Formats the disk's state, such as `1.0 GiB of 1.0 TiB free`.
+fn disk_line(disk: &DiskStatus, capacity: u64) -> String {
+    let (free, total) = (human_size(disk.free_bytes), human_size(disk.total_bytes));
+    let reason = disk.reason.as_ref().map_or_else(String::new, |reason| format!(" ({})", text::escape(reason)));
+    let refuses = "nothing new is stored here, existing files can be read";
+    match disk.state {
+        DiskState::Ok if capacity > disk.total_bytes => {
+            format!("{free} of {total} free; the capacity that was set is larger than the disk")
+        }
+        DiskState::Ok => format!("{free} of {total} free"),
+        DiskState::ReadOnly => format!("read-only: {refuses}"),
+        DiskState::Full => format!("full, {free} of {total} free: {refuses}"),
+        DiskState::Failing if disk.writable => format!("failing{reason}: replace it soon"),
+        DiskState::Failing => format!("failing{reason}: {refuses}"),
+    }
+}
+
+fn network_line(status: &StatusReport) -> String {
+    let name = text::escape(&status.network);
+    if status.private { name } else { format!("{name}, open to all who can reach it") }
+}
+
+/// Formats a background task, such as `compact: working, 3 of 12, 1.5 a second`.
+fn work_line(work: &TaskReport) -> String {
+    let mut line =
+        format!("{}: {}", text::escape(work.title.as_ref().unwrap_or(&work.name)), text::escape(&work.state));
+    // The scrub reports its progress in bytes.
+    let scrub = work.name == "scrub";
+    let amount = |number: u64| if scrub { human_size(number) } else { number.to_string() };
+    if work.state == "working" {
+        line.push_str(&format!(", {}", amount(work.done)));
+        if let Some(total) = work.total {
+            line.push_str(&format!(" of {}", amount(total)));
+        }
+    }
+    if let Some(rate) = work.rate {
+        let rate = if scrub { human_size(rate as u64) } else { format!("{rate:.1}") };
+        line.push_str(&format!(", {rate} a second"));
+    }
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_node_local::report::{SafetyLevel, SafetyReport};
+
+    use super::*;
+
+    #[test]
+    fn disk_line_describes_each_state() {
+        let line = |state, writable| {
+            let (free_bytes, total_bytes) = (1 << 30, 1 << 40);
+            let disk = DiskStatus { state, writable, free_bytes, total_bytes, ..DiskStatus::default() };
+            disk_line(&disk, 1 << 39)
+        };
+        assert_eq!(line(DiskState::Ok, true), "1.0 GiB of 1.0 TiB free");
+        assert_eq!(
+            line(DiskState::ReadOnly, false),
+            "read-only: nothing new is stored here, existing files can be read"
+        );
+        assert!(line(DiskState::Full, false).starts_with("full, 1.0 GiB of 1.0 TiB free: "));
+        assert_eq!(line(DiskState::Failing, true), "failing: replace it soon");
+        let small = DiskStatus { writable: true, total_bytes: 5, ..DiskStatus::default() };
+        assert!(disk_line(&small, 6).ends_with("the capacity that was set is larger than the disk"));
+    }
+
+    #[test]
+    fn verdict_comes_first_and_all_lines_fit() {
+        let (since, repair) = ("2020-01-01T17:49:00Z", "2020-01-01T19:49:00Z");
+        let away = MachineReport {
+            label: Some(format!("\u{1b}{}", "laptop".repeat(10))),
+            state: MachineState::Away,
+            last_seen: since.to_owned(),
+            capacity: Some(1023 << 30),
+            free_bytes: Some(1023 << 30),
+            repair_at: Some(repair.to_owned()),
+            ..MachineReport::default()
+        };
+        let (summary, advice) = ("laptop is away".to_owned(), vec!["Run `p2p-node network code` now. ".repeat(5)]);
+        let page = format_status(&StatusReport {
+            safety: Some(SafetyReport { level: SafetyLevel::Warning, summary, notes: Vec::new(), advice }),
+            machines: vec![away; MAX_MACHINES + 2],
+            peer_id: "1".repeat(52),
+            listen: vec![format!("/ip4/192.0.2.1/udp/4242/quic-v1/p2p/{}", "1".repeat(52))],
+            alone: Some("no answer ".repeat(20)),
+            ..StatusReport::default()
+        });
+        assert!(page.starts_with("laptop is away\n") && page.contains("and 2 more") && !page.contains('\u{1b}'));
+        assert!(page.lines().all(|line| line.chars().count() <= WIDTH), "{page}");
+        assert_eq!(page.matches("`p2p-node network code`").count(), 5, "{page}");
+        let [since, repair] = [since, repair].map(local_time::format);
+        let expected = format!("is away since {since}; new copies are made from {repair} on if it stays away");
+        assert!(page.replace('\n', " ").contains(&expected), "{page}");
+    }
+
+    #[test]
+    fn older_daemon_gets_details_but_no_verdict() {
+        let (name, state) = ("scrub".to_owned(), "working".to_owned());
+        let scrub = TaskReport { name, title: None, state, done: 3 << 20, total: Some(12 << 20), rate: Some(1024.0) };
+        let page = format_status(&StatusReport { work: vec![scrub], ..StatusReport::default() });
+        assert!(page.starts_with("The daemon is an older version"), "{page}");
+        assert!(page.contains("scrub: working, 3.0 MiB of 12.0 MiB, 1.0 KiB a second"), "{page}");
+    }
+}

@@ -1,0 +1,181 @@
+//! `verify [REF]`.
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::verify::{VerifyReferenceRequest, VerifyRequest},
+};
+use p2p_node_local::{
+    error::Error,
+    report::{ManifestCheck, VerifyDagReport, VerifyReport},
+    settings::units::{human_duration, human_size},
+};
+
+use super::{
+    global::GlobalOptions,
+    output::{CliFailure, Printer, single_result, warn_version_mismatch},
+    progress::ProgressMeter,
+    stat, text,
+};
+
+/// Arguments of `verify`.
+#[derive(Args, Clone, Debug)]
+pub struct VerifyArgs {
+    /// File or folder to check across the network: CID, CID/path/inside, NAME or PEER/NAME [default: all data on this
+    /// machine]
+    #[arg(value_name = "REF")]
+    pub reference: Option<String>,
+}
+
+/// Prints a summary, and fails if chunks remain damaged or missing.
+pub(super) async fn run(
+    args: VerifyArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let meter = ProgressMeter::new("verify", args.reference.as_deref().unwrap_or("this machine"), global);
+    let answer = match args.reference {
+        Some(reference) => client.call(&VerifyReferenceRequest { reference }).await?,
+        None => client.call(&VerifyRequest {}).await?,
+    };
+    warn_version_mismatch(answer.version_difference());
+    let found: Result<VerifyReport, _> = single_result(answer, |now| meter.show(now)).await;
+    meter.finish();
+    let found = found?;
+    if output.is_json() {
+        output.json(&found)?
+    } else {
+        output.text(&format_summary(&found))?
+    }
+    output.flush()?;
+    let Some(failure) = verification_error(&found) else { return Ok(()) };
+    // The result is already on stdout.
+    output.print_error_to_stderr(&failure);
+    Err(CliFailure::Reported(failure.kind))
+}
+
+fn format_summary(found: &VerifyReport) -> String {
+    let VerifyReport { chunks, bytes, damaged, repaired, missing, seconds, dag } = found;
+    let rate = human_size((*bytes as f64 / seconds.max(0.001)) as u64);
+    let (bytes, time) = (human_size(*bytes), human_duration(*seconds));
+    let damage = match damaged {
+        0 => "nothing".to_owned(),
+        some => format!("{}, of which {repaired} repaired", text::chunks(*some)),
+    };
+    let damage = ("Damaged", damage);
+    let missing = ("Missing", if *missing == 0 { "nothing".to_owned() } else { text::chunks(*missing) });
+    let Some(dag) = dag else {
+        return text::table(&[("Read", format!("{bytes} in {time}, {rate}/s")), damage, missing]);
+    };
+    let manifest = match dag.manifest {
+        ManifestCheck::None => "none: this was not added on its own".to_owned(),
+        ManifestCheck::Equal => "matches the content".to_owned(),
+        ManifestCheck::Unreadable => "cannot be read in full".to_owned(),
+        ManifestCheck::Differs => format!("{} too few, {} too many", text::chunks(dag.unlisted), dag.surplus),
+    };
+    let copies = match dag.under_replicated {
+        0 => format!("{} wanted, all present", dag.wanted),
+        1 => format!("{} wanted; 1 chunk has fewer", dag.wanted),
+        few => format!("{} wanted; {few} chunks have fewer", dag.wanted),
+    };
+    let mut rows = vec![
+        ("CID", text::escape(&dag.cid)),
+        ("Checked", format!("{bytes} in {time}")),
+        ("Index", manifest),
+        ("Copies", copies),
+        damage,
+        missing,
+    ];
+    rows.extend(stat::machine_rows(&dag.holders, &dag.labels, *chunks));
+    text::table(&rows)
+}
+
+fn verification_error(found: &VerifyReport) -> Option<Error> {
+    let unrepaired = found.damaged.saturating_sub(found.repaired);
+    let mut problems = Vec::new();
+    if unrepaired > 0 {
+        problems.push(format!("{} damaged here", chunks_are(unrepaired)));
+    }
+    match (&found.dag, found.missing) {
+        (_, 0) => {}
+        (None, missing) => problems.push(format!("{} missing on this machine", chunks_are(missing))),
+        (Some(_), missing) => problems.push(format!("{} missing on all reachable machines", chunks_are(missing))),
+    }
+    let differs = |dag: &VerifyDagReport| dag.manifest == ManifestCheck::Differs;
+    let manifest_differs = found.dag.as_ref().is_some_and(differs);
+    if manifest_differs {
+        problems.push("the published list of chunks does not match the content".to_owned());
+    }
+    if problems.is_empty() {
+        return None;
+    }
+    let error = Error::failed(problems.join("; "));
+    Some(if unrepaired == 0 && found.missing == 0 {
+        error.hint("add it again from the original files to publish a correct list")
+    } else {
+        error.hint(
+            "start the machines that have copies (`p2p-node peers` shows which are connected), or add the \
+             original files again; repair is automatic, and `p2p-node verify` confirms it",
+        )
+    })
+}
+
+fn chunks_are(chunks: u64) -> String {
+    if chunks == 1 { "1 chunk is".to_owned() } else { format!("{chunks} chunks are") }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use p2p_node_local::error::Kind;
+
+    use super::*;
+
+    fn found(damaged: u64, repaired: u64, missing: u64) -> VerifyReport {
+        VerifyReport { chunks: 3, bytes: 2 << 20, damaged, repaired, missing, seconds: 2.0, dag: None }
+    }
+
+    fn dag_report(manifest: ManifestCheck, missing: u64) -> VerifyReport {
+        let holders = BTreeMap::from([("12D3".to_owned(), 3)]);
+        let labels = BTreeMap::from([("12D3".to_owned(), "nas".to_owned())]);
+        let (cid, unlisted) = ("bafk".to_owned(), u64::from(manifest == ManifestCheck::Differs));
+        let dag =
+            VerifyDagReport { cid, under_replicated: 2, wanted: 3, holders, labels, manifest, unlisted, surplus: 0 };
+        VerifyReport { dag: Some(dag), ..found(0, 0, missing) }
+    }
+
+    #[test]
+    fn unrepaired_or_missing_chunks_are_an_error() {
+        for fine in
+            [found(0, 0, 0), found(2, 2, 0), dag_report(ManifestCheck::Equal, 0), dag_report(ManifestCheck::None, 0)]
+        {
+            assert_eq!(verification_error(&fine), None);
+        }
+        for (found, expected) in [
+            (found(2, 1, 0), "1 chunk is damaged here"),
+            (found(0, 0, 4), "4 chunks are missing on this machine"),
+            (found(1, 0, 1), "1 chunk is damaged here; 1 chunk is missing"),
+            (dag_report(ManifestCheck::Equal, 2), "2 chunks are missing on all reachable"),
+            (dag_report(ManifestCheck::Differs, 0), "does not match the content"),
+        ] {
+            let error = verification_error(&found).expect("something is wrong");
+            assert!(error.kind == Kind::Failed && error.message.contains(expected) && error.hint.is_some(), "{error}");
+        }
+    }
+
+    #[test]
+    fn summary_is_a_short_table() {
+        assert_eq!(
+            format_summary(&found(1, 1, 0)),
+            "Read     2.0 MiB in 2 s, 1.0 MiB/s\nDamaged  1 chunk, of which 1 repaired\nMissing  nothing\n"
+        );
+        assert_eq!(
+            format_summary(&dag_report(ManifestCheck::Differs, 0)),
+            "CID       bafk\nChecked   2.0 MiB in 2 s\nIndex     1 chunk too few, 0 too many\n\
+             Copies    3 wanted; 2 chunks have fewer\nDamaged   nothing\nMissing   nothing\n\
+             Machines  nas\n"
+        );
+    }
+}

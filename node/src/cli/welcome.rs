@@ -1,0 +1,92 @@
+//! The messages that a starting daemon prints for people.
+
+use std::{io::IsTerminal as _, sync::Arc, time::Duration};
+
+use p2p_node_local::{
+    identity::network::RECOVERY_FILE,
+    messages::machines,
+    node::{LocalNode, ReadyInfo},
+};
+use p2p_node_net::PeerTable;
+use tokio::{sync::watch, time::timeout};
+
+use super::{
+    network::recovery_note,
+    output::{self, Printer},
+    text,
+};
+
+/// Hint shown when a machine of another network is discovered on the local network.
+pub(super) const OTHER_NETWORK_HINT: &str = "a machine of another network is on this local network; to put both in one network, run `p2p-node network \
+     code` on one and `p2p-node network join CODE` on the other (use sudo for a system service; stop your own \
+     daemon first)";
+/// Longest delay of the "Ready." sentence while machines connect. The daemon serves meanwhile.
+const CONNECT_WAIT: Duration = Duration::from_secs(2);
+/// Maximum number of machines named in that sentence.
+const MAX_NAMED: usize = 5;
+
+/// Warns if the network is open, and explains how to join a newly created network.
+pub(super) fn print_network_notes(node: &LocalNode, ready: &ReadyInfo) {
+    let name = &ready.network;
+    if !ready.private {
+        output::warn(&format!(
+            "the network \"{name}\" is open to all who can reach it: anyone can read this machine's content and \
+             store data here"
+        ));
+    }
+    let Some(code) = node.join_code().filter(|_| ready.founded) else { return };
+    output::note(&format!("Your private network \"{name}\" is ready. Open it: p2p-node web --open"));
+    // Output that is not a terminal is probably a log, which must not contain the join code.
+    if std::io::stderr().is_terminal() {
+        output::note(&format!("To add another machine, run there: p2p-node daemon --join {}", *code.to_text()));
+    } else {
+        output::note(
+            "To add another machine, run there: p2p-node daemon --join CODE, with the code that `p2p-node network \
+             code` prints here",
+        );
+    }
+    tracing::info!("{}", recovery_note(&node.data_dir().join(RECOVERY_FILE).display().to_string()));
+}
+
+/// Prints a hint, once, when a machine of another network is discovered: it may be meant to join this network.
+pub(super) async fn note_other_networks(mut peers: watch::Receiver<Arc<PeerTable>>) {
+    if peers.wait_for(|table| table.foreign_peers > 0).await.is_ok() {
+        output::note(OTHER_NETWORK_HINT);
+    }
+}
+
+/// Prints the sentence that replaces the `ready` line on a terminal.
+pub(super) async fn announce_ready(node: LocalNode) {
+    let services = node.services();
+    let _timed_out = timeout(CONNECT_WAIT, services.locate.discovered()).await;
+    let table = services.network.peers().borrow().clone();
+    let connected = table.peers.iter().filter(|(_, peer)| peer.connected);
+    let names = connected
+        .map(|(id, _)| text::machine(&id.to_string(), services.locate.label(id).as_ref().map(|label| label.as_str())));
+    // The daemon keeps serving even if its terminal is gone.
+    let _unread = Printer::new(false).line(&ready_sentence(names.collect()));
+}
+
+fn ready_sentence(mut names: Vec<String>) -> String {
+    let count = names.len();
+    if count == 0 {
+        return "Ready. No other machine is connected yet.".to_owned();
+    }
+    names.sort();
+    names.truncate(MAX_NAMED);
+    let more = if count > MAX_NAMED { ", …" } else { "" };
+    format!("Ready. {} connected: {}{more}", machines(count), names.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ready_sentence_names_the_first_machines() {
+        let sentence = |names: &str| ready_sentence(names.split_whitespace().map(str::to_owned).collect());
+        assert_eq!(sentence(""), "Ready. No other machine is connected yet.");
+        assert_eq!(sentence("server nas"), "Ready. 2 machines connected: nas, server");
+        assert_eq!(sentence("a b c d e f"), "Ready. 6 machines connected: a, b, c, d, e, …");
+    }
+}

@@ -1,0 +1,343 @@
+//! Background tasks: naming, status and ordered shutdown.
+//!
+//! The owner of the services owns [`Workers`]. Each service gets a [`TaskGroup`] when it is built and spawns all its
+//! tasks there. [`Workers::stop`] stops the groups in reverse order, so no service stops while a higher one uses it. A
+//! task is either cancelled at an await point ([`TaskGroup::spawn`], [`TaskGroup::task`]) or, if that would leave work
+//! half done, may finish until the shutdown deadline ([`TaskGroup::graceful_task`]).
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, timeout_at},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::Instrument as _;
+
+use crate::lock;
+
+/// Time that a cancelled task gets to reach an await point.
+const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Current activity of a worker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WorkerActivity {
+    /// The worker has nothing to do.
+    Idle,
+    /// The worker is busy.
+    Working {
+        /// Completed work, in the worker's own unit.
+        done: u64,
+        /// Total work, if known.
+        total: Option<u64>,
+    },
+    /// The worker sleeps until a deadline or an event.
+    Waiting {
+        /// The deadline.
+        until: Instant,
+    },
+    /// The worker panicked and is not restarted. This is a bug.
+    Failed,
+}
+
+/// Snapshot of a worker's status.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WorkerSnapshot {
+    /// The worker's name.
+    pub name: &'static str,
+    /// The current activity.
+    pub state: WorkerActivity,
+    /// Time at which `state` last changed to another variant.
+    pub since: Instant,
+}
+
+impl WorkerSnapshot {
+    /// Returns the units completed per second, if the worker is busy and has made progress.
+    pub fn rate(&self) -> Option<f64> {
+        let WorkerActivity::Working { done, .. } = self.state else { return None };
+        let seconds = self.since.elapsed().as_secs_f64();
+        (done > 0 && seconds > 0.0).then(|| done as f64 / seconds)
+    }
+}
+
+/// All background tasks of a node. Dropping it cancels them.
+#[derive(Default)]
+pub struct Workers {
+    groups: Mutex<Vec<TaskGroup>>,
+}
+
+impl fmt::Debug for Workers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Workers").field("list", &self.list()).finish()
+    }
+}
+
+impl Workers {
+    /// Creates a task group that stops before all earlier groups.
+    pub fn group(&self) -> TaskGroup {
+        let group = TaskGroup { inner: Arc::default() };
+        lock(&self.groups).push(group.clone());
+        group
+    }
+
+    /// Returns all workers, ordered by group creation and then by start.
+    pub fn list(&self) -> Vec<WorkerSnapshot> {
+        let groups = lock(&self.groups).clone();
+        groups.iter().flat_map(|group| lock(&group.inner.statuses).values().cloned().collect::<Vec<_>>()).collect()
+    }
+
+    /// Stops the groups, newest first, and cancels any tasks left after the shared timeout `within`. Returns whether
+    /// all ended in time. Afterwards only tasks that block their thread can still be running.
+    pub async fn stop(&self, within: Duration) -> bool {
+        let deadline = Instant::now() + within;
+        let mut in_time = true;
+        let groups = lock(&self.groups).clone();
+        for group in groups.iter().rev() {
+            let TaskGroupInner { tasks, stopping, abort, .. } = &*group.inner;
+            stopping.cancel();
+            tasks.close();
+            if timeout_at(deadline, tasks.wait()).await.is_err() {
+                in_time = false;
+                let names: Vec<_> = lock(&group.inner.statuses).values().map(|status| status.name).collect();
+                tracing::warn!(?names, tasks = tasks.len(), "background work did not stop in time and is cancelled");
+            }
+            abort.cancel();
+            // A task that outlasts this wait is blocking its thread and cannot be stopped.
+            let _ = timeout_at(deadline.max(Instant::now() + CANCEL_TIMEOUT), tasks.wait()).await;
+        }
+        in_time
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        for group in lock(&self.groups).iter().rev() {
+            group.inner.stopping.cancel();
+            group.inner.abort.cancel();
+        }
+    }
+}
+
+/// The tasks of one service, which stop together. Cheap to clone.
+#[derive(Clone)]
+pub struct TaskGroup {
+    inner: Arc<TaskGroupInner>,
+}
+
+#[derive(Default)]
+struct TaskGroupInner {
+    tasks: TaskTracker,
+    /// Cancelled when shutdown starts.
+    stopping: CancellationToken,
+    /// Cancelled when graceful tasks have run out of time.
+    abort: CancellationToken,
+    statuses: Mutex<BTreeMap<u64, WorkerSnapshot>>,
+    next: AtomicU64,
+}
+
+impl fmt::Debug for TaskGroup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TaskGroup").field("tasks", &self.inner.tasks.len()).finish_non_exhaustive()
+    }
+}
+
+impl TaskGroup {
+    /// Spawns a named worker that may be cancelled at any await point.
+    pub fn spawn<F>(&self, name: &'static str, work: impl FnOnce(WorkerHandle) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.start(&self.inner.stopping, work(self.register(name)));
+    }
+
+    /// Spawns an unnamed task in the current tracing span. It may be cancelled at any await point, and its handle then
+    /// yields `None`.
+    pub fn task<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<Option<T>> {
+        self.start(&self.inner.stopping, work.in_current_span())
+    }
+
+    /// Spawns a short task that may finish during shutdown, even if its handle is dropped. The handle yields `None` if
+    /// the group stopped first.
+    pub fn graceful_task<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<Option<T>> {
+        self.start(&self.inner.abort, work.in_current_span())
+    }
+
+    /// Spawns a task that is dropped once `end` is cancelled.
+    fn start<T: Send + 'static>(
+        &self,
+        end: &CancellationToken,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<Option<T>> {
+        // The future is boxed, because the cancellation wrapper would triple its size and there is a task per chunk.
+        self.inner.tasks.spawn(end.clone().run_until_cancelled_owned(Box::pin(work)))
+    }
+
+    /// Creates a group that is never stopped, for tests of a single service.
+    pub fn detached() -> Self {
+        Self { inner: Arc::default() }
+    }
+
+    fn register(&self, name: &'static str) -> WorkerHandle {
+        let id = self.inner.next.fetch_add(1, Ordering::Relaxed);
+        let status = WorkerSnapshot { name, state: WorkerActivity::Idle, since: Instant::now() };
+        lock(&self.inner.statuses).insert(id, status);
+        WorkerHandle { inner: self.inner.clone(), id }
+    }
+}
+
+/// Reports a worker's status. Dropping it unregisters the worker, or marks it as failed during a panic.
+pub struct WorkerHandle {
+    inner: Arc<TaskGroupInner>,
+    id: u64,
+}
+
+impl WorkerHandle {
+    /// Marks the worker as idle.
+    pub fn idle(&self) {
+        self.set(WorkerActivity::Idle);
+    }
+
+    /// Marks the worker as busy and reports its progress.
+    pub fn working(&self, done: u64, total: Option<u64>) {
+        self.set(WorkerActivity::Working { done, total });
+    }
+
+    /// Marks the worker as sleeping until `until` or an earlier event.
+    pub fn waiting(&self, until: Instant) {
+        self.set(WorkerActivity::Waiting { until });
+    }
+
+    fn set(&self, state: WorkerActivity) {
+        if let Some(status) = lock(&self.inner.statuses).get_mut(&self.id) {
+            if std::mem::discriminant(&status.state) != std::mem::discriminant(&state) {
+                status.since = Instant::now();
+            }
+            status.state = state;
+        }
+    }
+}
+
+impl Drop for WorkerHandle {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.set(WorkerActivity::Failed);
+        } else {
+            lock(&self.inner.statuses).remove(&self.id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Sends its name when dropped.
+    struct DropSignal(&'static str, mpsc::UnboundedSender<&'static str>);
+
+    impl Drop for DropSignal {
+        fn drop(&mut self) {
+            let _ = self.1.send(self.0);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn groups_stop_in_reverse_order() {
+        let workers = Workers::default();
+        let (below, above) = (workers.group(), workers.group());
+        let (ends, mut ended) = mpsc::unbounded_channel();
+        let signal = DropSignal("below", ends.clone());
+        below.spawn("below", |work| async move {
+            let _both = (work, signal);
+            pending().await
+        });
+        let signal = DropSignal("above", ends.clone());
+        drop(above.graceful_task(async move {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            drop(signal);
+        }));
+        above.spawn("idle", |work| async move {
+            let _worker = work;
+            pending().await
+        });
+        let signal = DropSignal("task", ends.clone());
+        above.task(async move {
+            let _until_dropped = signal;
+            pending::<()>().await
+        });
+        assert_eq!(workers.list().iter().map(|status| status.name).collect::<Vec<_>>(), ["below", "idle"]);
+        assert!(workers.stop(Duration::from_secs(4)).await);
+        assert_eq!(
+            [ended.recv().await, ended.recv().await, ended.recv().await],
+            [Some("task"), Some("above"), Some("below")]
+        );
+        assert!(workers.list().is_empty());
+        // A task spawned after the stop never runs.
+        let late = below.task(async { unreachable!("the group has stopped") });
+        assert_eq!(late.await.ok(), Some(None::<()>));
+        assert_eq!(below.graceful_task(async {}).await.ok(), Some(None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn graceful_task_is_cancelled_at_the_deadline() {
+        let workers = Workers::default();
+        let group = workers.group();
+        drop(group.graceful_task(pending::<()>()));
+        let began = Instant::now();
+        assert!(!workers.stop(Duration::from_secs(4)).await);
+        assert!(began.elapsed() < Duration::from_secs(5) && workers.list().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn graceful_task_finishes_without_its_handle() {
+        let workers = Workers::default();
+        let group = workers.group();
+        let (done, mut was_done) = mpsc::unbounded_channel();
+        drop(group.graceful_task(async move {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let _ = done.send(());
+        }));
+        assert!(workers.stop(Duration::from_secs(4)).await);
+        assert!(was_done.try_recv().is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn worker_reports_state_and_rate() {
+        let workers = Workers::default();
+        let work = workers.group().register("counting");
+        work.working(0, Some(100));
+        tokio::time::advance(Duration::from_secs(2)).await;
+        work.working(50, Some(100));
+        let [status] = &workers.list()[..] else { panic!("one worker") };
+        assert_eq!((status.state, status.rate()), (WorkerActivity::Working { done: 50, total: Some(100) }, Some(25.0)));
+        work.idle();
+        assert_eq!((workers.list()[0].state, workers.list()[0].rate()), (WorkerActivity::Idle, None));
+    }
+
+    #[tokio::test]
+    async fn panicked_worker_is_reported_and_does_not_block_stop() {
+        let workers = Workers::default();
+        workers.group().spawn("broken", |work| async move {
+            let _worker = work;
+            panic!("deliberate test panic");
+        });
+        while workers.list().iter().all(|status| status.state != WorkerActivity::Failed) {
+            tokio::task::yield_now().await;
+        }
+        assert!(workers.stop(Duration::from_secs(4)).await);
+    }
+}
