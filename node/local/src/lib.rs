@@ -3,9 +3,9 @@
 pub mod accounts;
 pub mod error;
 pub mod identity;
-pub mod isolation;
 pub mod messages;
 pub mod node;
 pub mod report;
 pub mod settings;
+pub mod status;
 pub mod system_service;

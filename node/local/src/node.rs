@@ -37,7 +37,7 @@ use p2p_node_cluster::{
 use p2p_node_net as net;
 use p2p_node_net::{Keyring, Listen, NetDriver, NetError, Network, TransportKind, address};
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::worker::WorkerHandle;
+use p2p_node_util::worker::{TaskGroup, WorkerHandle};
 use p2p_protocol::{
     Label,
     admission::{Admission, InvalidRotation, JoinCode},
@@ -401,6 +401,11 @@ impl LocalNode {
     #[doc(hidden)]
     pub fn rooms(&self) -> &Services {
         self.services()
+    }
+
+    /// Returns the task group for work above the services. It stops first.
+    pub fn tasks(&self) -> &TaskGroup {
+        &self.inner.services.top_tasks
     }
 
     /// Returns the detector of other machines that use this node's identity.

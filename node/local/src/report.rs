@@ -8,14 +8,17 @@ mod names;
 mod network;
 mod status;
 mod sync;
+mod time;
 
 use std::collections::BTreeMap;
 
+pub use p2p_node_store::{DiskState, DiskStatus};
 use serde::{Deserialize, Serialize};
 
 // Version 0.1.0 used this name in the signatures of the library.
 #[doc(hidden)]
 pub use self::ConfirmedCopies as Copies;
+pub(crate) use self::time::rfc3339_ago;
 pub use self::{
     names::{OtherVersion, RemovedLine},
     network::{
@@ -27,6 +30,7 @@ pub use self::{
         TransferTotals,
     },
     sync::{SyncLine, SyncState},
+    time::{rfc3339, rfc3339_in},
 };
 
 /// The type of an entry.

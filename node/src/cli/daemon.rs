@@ -18,7 +18,7 @@ use p2p_node_api::{
 use p2p_node_local::{
     error::{Error, Result},
     identity::{network::SavedNetwork, web::local_address},
-    isolation, node,
+    node,
     node::{LocalNode, NodeError, ReadyInfo},
     settings::{
         HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, PartialSettings, Settings, admission, host_name, multiaddr,
@@ -371,8 +371,9 @@ async fn serve_node(
                 None
             };
             notify_systemd(NotifyState::Ready);
-            let _others = AbortOnDropHandle::new(tokio::spawn(note_other_networks(node.services().network.peers())));
-            let _alone = AbortOnDropHandle::new(tokio::spawn(isolation::log(node.clone())));
+            let _others = AbortOnDropHandle::new(tokio::spawn(note_other_networks(node.clone())));
+            let watched = node.clone();
+            let _alone = AbortOnDropHandle::new(tokio::spawn(async move { watched.status().log_problems().await }));
             let stop = stop.for_one_listener();
             let mut serving = std::pin::pin!(serve_all(listeners, settings, &node, recent, &stop));
             let renewing = node.is_renewing();

@@ -2,12 +2,9 @@
 
 use p2p_node_api::{
     client::ApiClient,
-    commands::{
-        gc::{GcRequest, GcResponse},
-        names::LsRemovedRequest,
-    },
+    commands::{gc::GcRequest, names::LsRemovedRequest},
 };
-use p2p_node_local::settings::units::human_size;
+use p2p_node_local::{settings::units::human_size, status::GcResponse};
 
 use super::{
     global::GlobalOptions,

@@ -3,10 +3,9 @@
 use p2p_node_api::{client::ApiClient, commands::status::StatusRequest};
 use p2p_node_local::{
     error::Kind,
-    report::{MachineReport, MachineState, StatusReport, TaskReport},
+    report::{DiskState, DiskStatus, MachineReport, MachineState, StatusReport, TaskReport},
     settings::units::{human_duration, human_size},
 };
-use p2p_node_store::{DiskState, DiskStatus};
 
 use super::{
     local_time,

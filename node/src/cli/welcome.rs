@@ -1,14 +1,13 @@
 //! The messages that a starting daemon prints for people.
 
-use std::{io::IsTerminal as _, sync::Arc, time::Duration};
+use std::{io::IsTerminal as _, time::Duration};
 
 use p2p_node_local::{
     identity::network::RECOVERY_FILE,
     messages::machines,
     node::{LocalNode, ReadyInfo},
 };
-use p2p_node_net::PeerTable;
-use tokio::{sync::watch, time::timeout};
+use tokio::time::timeout;
 
 use super::{
     network::recovery_note,
@@ -49,20 +48,16 @@ pub(super) fn print_network_notes(node: &LocalNode, ready: &ReadyInfo) {
 }
 
 /// Prints a hint, once, when a machine of another network is discovered: it may be meant to join this network.
-pub(super) async fn note_other_networks(mut peers: watch::Receiver<Arc<PeerTable>>) {
-    if peers.wait_for(|table| table.foreign_peers > 0).await.is_ok() {
+pub(super) async fn note_other_networks(node: LocalNode) {
+    if node.status().other_network_seen().await {
         output::note(OTHER_NETWORK_HINT);
     }
 }
 
 /// Prints the sentence that replaces the `ready` line on a terminal.
 pub(super) async fn announce_ready(node: LocalNode) {
-    let services = node.services();
-    let _timed_out = timeout(CONNECT_WAIT, services.locate.discovered()).await;
-    let table = services.network.peers().borrow().clone();
-    let connected = table.peers.iter().filter(|(_, peer)| peer.connected);
-    let names = connected
-        .map(|(id, _)| text::machine(&id.to_string(), services.locate.label(id).as_ref().map(|label| label.as_str())));
+    let _timed_out = timeout(CONNECT_WAIT, node.status().discovered()).await;
+    let names = node.status().peers().into_iter().map(|peer| text::machine(&peer.peer_id, peer.label.as_deref()));
     // The daemon keeps serving even if its terminal is gone.
     let _unread = Printer::new(false).line(&ready_sentence(names.collect()));
 }

@@ -100,7 +100,7 @@ pub trait CommandHandler: Clone + Send + Sync + 'static {
 
 impl CommandHandler for LocalNode {
     fn tasks(&self) -> &TaskGroup {
-        &self.services().top_tasks
+        LocalNode::tasks(self)
     }
 
     /// Runs the command, and fails it if the node stops first.

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use p2p_node_local::{
     error::{Error, Kind},
     report::{
-        AddOptions, Added, CatalogueLine, Changed, ChunkerChoice, ConfirmedCopies, DirectoryLine, DrainReport,
-        EntryKind, GcReport, Got, LocalChunk, ManifestCheck, NetworkMember, NetworkReport, PeerLine, PinReport,
-        PinnedBy, PlacementLine, ProgressReport, ReplicationStatus, SkippedFile, StatCopies, StatReport, StatusReport,
-        TaskReport, TransferTotals, UnpinReport, Update, VerifyDagReport, VerifyReport, VersionLine,
+        AddOptions, Added, CatalogueLine, Changed, ChunkerChoice, ConfirmedCopies, DirectoryLine, DiskState,
+        DiskStatus, DrainReport, EntryKind, GcReport, Got, LocalChunk, ManifestCheck, NetworkMember, NetworkReport,
+        PeerLine, PinReport, PinnedBy, PlacementLine, ProgressReport, ReplicationStatus, SkippedFile, StatCopies,
+        StatReport, StatusReport, TaskReport, TransferTotals, UnpinReport, Update, VerifyDagReport, VerifyReport,
+        VersionLine,
     },
 };
-use p2p_node_store::{DiskState, DiskStatus};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::wire::{ApiEvent, WirePath};

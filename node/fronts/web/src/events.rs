@@ -104,17 +104,10 @@ async fn take_snapshot(
     jobs: &UploadJobs,
     ring: &mut KeyspaceShareCache,
 ) -> Result<LiveSnapshot> {
-    let mut status = collect_results(api, StatusRequest { check: true }).await?;
+    let status = collect_results(api, StatusRequest { check: true }).await?.remove(0);
     let peers = collect_results(api, PeersRequest {}).await?;
-    let services = api.node.services();
-    let connected = services.locate.storing().into_iter().filter(|(_, connected, _)| *connected);
-    let mut storing: Vec<PeerId> = connected.map(|(peer, ..)| peer).collect();
-    if status[0].capacity > 0 {
-        storing.push(services.network.local());
-    }
-    let status = status.remove(0);
     Ok(LiveSnapshot {
-        ring: ring.get(storing, status.replication.factor),
+        ring: ring.get(api.node.status().storing_peers(), status.replication.factor),
         status,
         peers,
         uploads: jobs.progress(),

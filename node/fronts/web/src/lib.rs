@@ -24,8 +24,7 @@ use p2p_node_api::{
     routes::ApiState,
     server::{ServerShutdown, accept_loop},
 };
-use p2p_node_local::{identity::web::DashboardAccess, node::LocalNode};
-use p2p_node_store::DiskStatus;
+use p2p_node_local::{identity::web::DashboardAccess, node::LocalNode, report::DiskStatus};
 
 pub use self::{
     diagnostics::MachineInfo,
@@ -73,11 +72,11 @@ pub async fn serve(
 }
 
 fn router(node: LocalNode, machine: MachineInfo, stop: &ServerShutdown, guard: Arc<DashboardGuard>) -> Router {
-    let disk = node.services().store.clone();
+    let probed = node.clone();
     let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
     Router::new()
         .route("/health/live", get(|| async { "ok\n" }))
-        .route("/health/ready", get(async move || readiness(&disk.disk())))
+        .route("/health/ready", get(async move || readiness(&probed.status().disk())))
         .route("/login", get(guard::login))
         .with_state(guard.clone())
         .merge(page::routes())

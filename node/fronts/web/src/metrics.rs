@@ -1,9 +1,9 @@
-//! Prometheus metrics as OpenMetrics text. Values are read from the services on each scrape, so nothing is counted
+//! Prometheus metrics as OpenMetrics text. Values are read from the node on each scrape, so nothing is counted
 //! twice.
 //!
 //! `docs/metrics.md` lists all metrics, and a test keeps it in step with this file.
 
-use std::{collections::BTreeMap, fmt, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use axum::{
     Router,
@@ -12,13 +12,12 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::get,
 };
-use p2p_node_api::{commands::status, request_tracing};
-use p2p_node_cluster::copies::audit::AuditStats;
+use p2p_node_api::request_tracing;
 use p2p_node_local::{
     node::LocalNode,
     report::{StatusReport, SyncLine, SyncState},
+    status::NodeCounters,
 };
-use p2p_node_util::timing::DurationHistogram;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric, text},
@@ -36,7 +35,9 @@ pub(super) fn routes(node: LocalNode) -> Router {
 
 async fn metrics(State(node): State<LocalNode>) -> Response {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(MetricsSnapshot::of(&node)));
+    let process = ProcessStats::now().unwrap_or_default();
+    let snapshot = MetricsSnapshot { status: node.status().report(), counters: node.status().counters(), process };
+    registry.register_collector(Box::new(snapshot));
     let mut out = String::new();
     match text::encode(&mut out, &registry) {
         Ok(()) => ([(header::CONTENT_TYPE, OPEN_METRICS)], out).into_response(),
@@ -50,42 +51,8 @@ async fn metrics(State(node): State<LocalNode>) -> Response {
 #[derive(Debug)]
 struct MetricsSnapshot {
     status: StatusReport,
-    audits: AuditStats,
-    direct: usize,
-    relayed: usize,
+    counters: NodeCounters,
     process: ProcessStats,
-    commits: DurationHistogram,
-    syncs: DurationHistogram,
-    sessions: DurationHistogram,
-    lookups: DurationHistogram,
-    gossip: [u64; 3],
-    transferred: [(u64, u64); 2],
-    repaired_bytes: u64,
-}
-
-impl MetricsSnapshot {
-    fn of(node: &LocalNode) -> Self {
-        let table = node.services().network.peers().borrow().clone();
-        let connected = || table.peers.values().filter(|peer| peer.connected);
-        let relayed = connected().filter(|peer| peer.relayed).count();
-        let (services, verdicts) = (node.services(), node.services().catalogue.gossip_counts());
-        let timings = services.store.timings();
-        Self {
-            status: status::status(node),
-            audits: node.services().audit.stats(),
-            direct: connected().count() - relayed,
-            relayed,
-            process: ProcessStats::now().unwrap_or_default(),
-            commits: timings.commit.clone(),
-            syncs: timings.sync.clone(),
-            sessions: services.catch_up.timing().clone(),
-            transferred: services.transfer.transferred_by_path(),
-            repaired_bytes: services.repair.health().repaired_bytes,
-            lookups: services.network.lookups().clone(),
-            gossip: [&verdicts.accepted, &verdicts.ignored, &verdicts.rejected]
-                .map(|count| count.load(Ordering::Relaxed)),
-        }
-    }
 }
 
 /// Resource usage of this process, read from `/proc`.
@@ -163,7 +130,7 @@ impl MetricsWriter<'_> {
 impl Collector for MetricsSnapshot {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let (mut writer, status) = (MetricsWriter(encoder), &self.status);
-        let replication = &status.replication;
+        let (replication, counters) = (&status.replication, &self.counters);
         writer.labelled(
             "build",
             "Version of the running program, always 1",
@@ -192,15 +159,15 @@ impl Collector for MetricsSnapshot {
             "Default number of copies for content added on this node",
             replication.factor.into(),
         )?;
-        let repaired = ConstCounter::new(self.repaired_bytes);
+        let repaired = ConstCounter::new(counters.repaired_bytes);
         writer.put(&format!("{PREFIX}_repaired"), "Bytes fetched by repair", Some(&Unit::Bytes), &repaired)?;
         writer.gauge("damaged_chunks", "Damaged local chunks that are not repaired yet", status.damaged)?;
         writer.gauge("copies_in_flight", "Copies that are being made, by adds and by repair", replication.in_flight)?;
-        let peers = [self.direct, self.relayed].map(|count| ConstGauge::new(count as i64));
+        let peers = [counters.direct, counters.relayed].map(|count| ConstGauge::new(count as i64));
         writer.labelled("peers", "Connected peers", None, "path", &[("direct", &peers[0]), ("relayed", &peers[1])])?;
         writer.gauge("storing_peers", "Peers that a chunk could be placed on now", status.known_peers as u64)?;
-        writer.transfers(self.transferred)?;
-        let audits = &self.audits;
+        writer.transfers(counters.transferred)?;
+        let audits = &counters.audits;
         let compared = [audits.equal, audits.compared.saturating_sub(audits.equal)].map(ConstCounter::new);
         let outcomes: [(&str, &dyn EncodeMetric); 2] = [("equal", &compared[0]), ("different", &compared[1])];
         writer.labelled("audits", "Comparisons with neighbours", None, "outcome", &outcomes)?;
@@ -226,15 +193,15 @@ impl Collector for MetricsSnapshot {
         )?;
         let unpublished = status.unpublished.len() as u64;
         writer.gauge("unpublished_names", "Names whose acknowledged writes cannot be published", unpublished)?;
-        let gossip = self.gossip.map(ConstCounter::new);
+        let gossip = counters.gossip.map(ConstCounter::new);
         let verdicts: [(&str, &dyn EncodeMetric); 3] =
             [("accepted", &gossip[0]), ("ignored", &gossip[1]), ("rejected", &gossip[2])];
         writer.labelled("gossip", "Publications received by gossip", None, "verdict", &verdicts)?;
         for (name, help, timing) in [
-            ("store_commit", "Time to commit writes to disk", &self.commits),
-            ("store_sync", "Time that a commit spends syncing chunks to disk", &self.syncs),
-            ("catalogue_sync", "Duration of catalogue catch-up sessions", &self.sessions),
-            ("lookup", "Duration of peer and provider lookups", &self.lookups),
+            ("store_commit", "Time to commit writes to disk", &counters.commits),
+            ("store_sync", "Time that a commit spends syncing chunks to disk", &counters.syncs),
+            ("catalogue_sync", "Duration of catalogue catch-up sessions", &counters.sessions),
+            ("lookup", "Duration of peer and provider lookups", &counters.lookups),
         ] {
             writer.put(&format!("{PREFIX}_{name}"), help, Some(&Unit::Seconds), timing.histogram())?;
         }

@@ -2,7 +2,6 @@
 
 use futures::FutureExt as _;
 use p2p_node_local::{error::Error, node::LocalNode, settings};
-use p2p_node_net::PeerSource;
 use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
@@ -22,7 +21,7 @@ impl ApiCommand for ConnectRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<String> {
         async move {
             let address = settings::multiaddr(&self.address).map_err(Error::usage)?;
-            Ok(single_item(node.services().network.dial(address, PeerSource::Manual).await?.to_string()))
+            Ok(single_item(node.status().connect(address).await?.to_string()))
         }
         .boxed()
     }

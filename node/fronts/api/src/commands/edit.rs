@@ -11,6 +11,7 @@ use p2p_node_local::{
     error::{Error, Result},
     node::{LocalNode, Services},
     report::{AddOptions, Changed},
+    status::exact_reference,
 };
 use p2p_node_util::plain_text;
 use p2p_protocol::catalogue::{Publication, WriterKind};
@@ -20,7 +21,6 @@ use super::{
     ApiCommand, CommandContext, ResponseFuture,
     add::{assess_copies, validate_options},
     item_stream,
-    names::exact_reference,
     parent::AddParent,
     publish,
     rm::{change_report, remove},

@@ -3,13 +3,11 @@
 use futures::FutureExt as _;
 use p2p_node_content::export::{GetOptions, OverwritePolicy};
 use p2p_node_fs::folder_base;
-use p2p_node_local::{node::LocalNode, report::Got};
+use p2p_node_local::{node::LocalNode, report::Got, status::peer_label};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{
-    ApiCommand, CommandContext, ResponseFuture, ls::peer_label, names::others_of, parent::identify, single_item,
-};
+use super::{ApiCommand, CommandContext, ResponseFuture, names::others_of, parent::identify, single_item};
 use crate::wire::WirePath;
 
 /// `get`.

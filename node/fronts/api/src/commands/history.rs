@@ -2,13 +2,17 @@
 
 use futures::FutureExt as _;
 use p2p_node_cluster::copies::locate::LocateService;
-use p2p_node_local::{node::LocalNode, report::VersionLine};
+use p2p_node_local::{
+    node::LocalNode,
+    report::{VersionLine, rfc3339},
+    status::peer_label,
+};
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 
 use super::{
     ApiCommand, CommandContext, ResponseFuture, item_stream,
-    ls::{display_name, entry_kind, peer_label, rfc3339},
+    ls::{display_name, entry_kind},
     rm::find_after_catch_up,
 };
 

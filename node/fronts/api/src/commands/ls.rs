@@ -5,12 +5,10 @@ use p2p_node_cluster::copies::locate::LocateService;
 use p2p_node_content::inspect::DirectoryItem;
 use p2p_node_local::{
     node::LocalNode,
-    report::{CatalogueLine, DirectoryLine, EntryKind, OtherVersion},
+    report::{CatalogueLine, DirectoryLine, EntryKind, OtherVersion, rfc3339},
+    status::peer_label,
 };
-use p2p_protocol::{
-    PeerId,
-    catalogue::{ContentKind, Publication},
-};
+use p2p_protocol::catalogue::{ContentKind, Publication};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -84,11 +82,6 @@ pub(super) fn catalogue_line(publication: &Publication, locate: &LocateService) 
     }
 }
 
-/// Returns a peer's label, if known.
-pub(super) fn peer_label(locate: &LocateService, peer: &PeerId) -> Option<String> {
-    locate.label(peer).map(|label| label.to_string())
-}
-
 pub(super) fn entry_kind(kind: ContentKind) -> EntryKind {
     match kind {
         ContentKind::File => EntryKind::File,
@@ -100,26 +93,4 @@ pub(super) fn entry_kind(kind: ContentKind) -> EntryKind {
 
 pub(super) fn display_name(publication: &Publication) -> String {
     publication.name.clone().unwrap_or_else(|| publication.label.clone())
-}
-
-/// Formats Unix milliseconds as RFC 3339 in UTC. An out-of-range time, which a publisher may claim, becomes the epoch.
-pub(super) fn rfc3339(milliseconds: u64) -> String {
-    let timestamp = i64::try_from(milliseconds).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    timestamp.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_string()
-}
-
-/// Formats the time `delay` from now as RFC 3339 in UTC, saturating at the year 9999.
-pub(super) fn rfc3339_in(delay: std::time::Duration) -> String {
-    format!("{:.0}", jiff::Timestamp::now().checked_add(delay).unwrap_or(jiff::Timestamp::MAX))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_rfc_3339_even_when_out_of_range() {
-        assert_eq!(rfc3339(1_000), "1970-01-01T00:00:01Z");
-        assert_eq!(rfc3339(u64::MAX), "1970-01-01T00:00:00Z");
-    }
 }

@@ -5,14 +5,15 @@ use std::{cmp::Reverse, future::ready};
 use futures::FutureExt as _;
 use p2p_node_local::{
     node::{LocalNode, Services},
-    report::{LabelledPeer, OtherVersion, RemovedLine},
+    report::{LabelledPeer, OtherVersion, RemovedLine, rfc3339},
+    status::{exact_reference, peer_label},
 };
 use p2p_protocol::catalogue::{MAX_TIME_MILLISECONDS, Publication, Timeline};
 use serde::{Deserialize, Serialize};
 
 use super::{
     ApiCommand, CommandContext, ResponseFuture, item_stream,
-    ls::{display_name, entry_kind, peer_label, rfc3339},
+    ls::{display_name, entry_kind},
 };
 
 /// `ls --removed`.
@@ -86,10 +87,4 @@ pub(super) fn other_version(services: &Services, version: &Publication) -> Other
         cid: version.root.to_string(),
         reference: exact_reference(services, version),
     }
-}
-
-/// Returns `MACHINE/NAME@VERSION`, or the CID of unnamed content.
-pub(super) fn exact_reference(services: &Services, version: &Publication) -> String {
-    let Some(name) = &version.name else { return version.root.to_string() };
-    format!("{}/{name}@{}", services.inspect.machine_in_reference(&version.publisher), version.version)
 }

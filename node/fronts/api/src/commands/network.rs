@@ -1,26 +1,19 @@
 //! `network`: shows members and the join code, joins another network, rotates the key, and renews the identity.
 
-use std::{
-    collections::BTreeSet,
-    fmt,
-    time::{Duration, SystemTime},
-};
+use std::fmt;
 
 use futures::{FutureExt as _, future::ready};
-use libp2p::PeerId;
 use p2p_node_local::{
     error::{Error, Result},
-    identity::network::{RECOVERY_FILE, SavedNetwork},
+    identity::network::SavedNetwork,
     node::{LocalNode, MoveOptions},
-    report::{
-        JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, NetworkMember, NetworkReport, NewIdentity, RotatedKey,
-    },
+    report::{JoinCodeReport, JoinedNetwork, KeepContent, NetworkReport, NewIdentity, RotatedKey},
     settings::admission,
 };
 use p2p_protocol::admission::RecoveryCode;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, ls::peer_label, single_item};
+use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 
 /// `network show`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -32,7 +25,7 @@ impl ApiCommand for ShowRequest {
     type Answer = NetworkReport;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<NetworkReport> {
-        ready(show(&node).map(single_item)).boxed()
+        ready(node.status().network().map(single_item)).boxed()
     }
 }
 
@@ -47,7 +40,10 @@ impl ApiCommand for CodeRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<JoinCodeReport> {
         let code = node.join_code().map(|code| {
-            single_item(JoinCodeReport { code: code.to_text().to_string(), recovery_file: recovery_file(&node) })
+            single_item(JoinCodeReport {
+                code: code.to_text().to_string(),
+                recovery_file: node.status().recovery_file(),
+            })
         });
         let open = || {
             let name = node.network_name();
@@ -56,12 +52,6 @@ impl ApiCommand for CodeRequest {
         };
         ready(code.ok_or_else(open)).boxed()
     }
-}
-
-/// Returns the path of the recovery code saved by the first start, if the file still exists.
-fn recovery_file(node: &LocalNode) -> Option<String> {
-    let path = node.data_dir().join(RECOVERY_FILE);
-    path.exists().then(|| path.display().to_string())
 }
 
 /// `network join` and `network create` on a running daemon.
@@ -151,14 +141,7 @@ impl ApiCommand for RotateRequest {
                 Error::usage(format!("The recovery code is invalid: {error}"))
                     .hint("it begins with recover1, and was shown when the network was created")
             })?;
-            let without = resolve_peers(&node, &self.without)?;
-            let rotated = node.rotate(&code, without).await?;
-            Ok(single_item(RotatedKey {
-                name: node.network_name().to_owned(),
-                key_version: rotated.key_version as u64,
-                members: rotated.kept,
-                shut_out: with_labels(&node, &rotated.excluded),
-            }))
+            Ok(single_item(node.status().rotate_key(&code, &self.without).await?))
         }
         .boxed()
     }
@@ -175,69 +158,4 @@ impl ApiCommand for NewIdentityRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<NewIdentity> {
         async move { Ok(single_item(node.renew().await?.into())) }.boxed()
     }
-}
-
-/// Resolves ids and labels to peers. Naming this node is an error.
-fn resolve_peers(node: &LocalNode, names: &[String]) -> Result<BTreeSet<PeerId>> {
-    let (locate, local) = (&node.services().locate, node.services().network.local());
-    let members = node.members()?;
-    let mut peers = BTreeSet::new();
-    for name in names {
-        let candidates: Vec<PeerId> = match name.parse() {
-            Ok(peer) => vec![peer],
-            Err(_) => {
-                let has = |(peer, _): &(PeerId, Duration)| peer_label(locate, peer).as_deref() == Some(name);
-                members.iter().filter(|member| has(member)).map(|(peer, _)| *peer).collect()
-            }
-        };
-        let shown = name.escape_debug();
-        match candidates[..] {
-            [peer] if peer == local => {
-                return Err(Error::usage(format!("\"{shown}\" is this machine itself"))
-                    .hint("run the command on a machine that stays in the network"));
-            }
-            [peer] => drop(peers.insert(peer)),
-            [] => {
-                return Err(Error::usage(format!("No machine of this network is called \"{shown}\""))
-                    .hint("`p2p-node network show -l` lists them with their ids"));
-            }
-            _ => {
-                return Err(Error::usage(format!("Several machines are called \"{shown}\""))
-                    .hint("give the machine's id instead; `p2p-node network show -l` lists the ids"));
-            }
-        }
-    }
-    Ok(peers)
-}
-
-fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
-    let locate = &node.services().locate;
-    peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: peer_label(locate, peer) }).collect()
-}
-
-fn show(node: &LocalNode) -> Result<NetworkReport> {
-    let services = node.services();
-    let (local, membership) = (services.network.local(), node.membership());
-    let member = |(peer, ago): (PeerId, Duration)| NetworkMember {
-        peer_id: peer.to_string(),
-        label: peer_label(&services.locate, &peer),
-        last_seen: timestamp_ago(ago),
-        this: peer == local,
-    };
-    Ok(NetworkReport {
-        name: node.network_name().to_owned(),
-        private: membership.is_private(),
-        members: node.members()?.into_iter().map(member).collect(),
-        key_version: membership.key_version() as u64,
-        shut_out: with_labels(node, &membership.excluded_peers()),
-        recovery_file: recovery_file(node),
-    })
-}
-
-/// Formats the time `ago` before now as RFC 3339, in whole seconds.
-fn timestamp_ago(ago: Duration) -> String {
-    let then = SystemTime::now().checked_sub(ago).unwrap_or(SystemTime::UNIX_EPOCH);
-    let seconds = then.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-    let timestamp = i64::try_from(seconds).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
-    timestamp.unwrap_or(jiff::Timestamp::UNIX_EPOCH).to_string()
 }

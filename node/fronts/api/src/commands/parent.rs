@@ -9,6 +9,7 @@ use p2p_node_local::{
     error::{Error, Result},
     node::{LocalNode, Services},
     report::AddOptions,
+    status::exact_reference,
 };
 use p2p_protocol::{
     admission::Membership,
@@ -17,7 +18,7 @@ use p2p_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, names::exact_reference};
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
 
 /// What the content of an add came from, as of the start of the add.
 #[derive(Clone, Default, Debug)]

@@ -7,7 +7,8 @@ use p2p_node_fs::tree::{EditableTree, TreeEdit, TreePath, join_path};
 use p2p_node_local::{
     error::{Error, Result},
     node::{LocalNode, Services},
-    report::{AddOptions, Changed},
+    report::{AddOptions, Changed, rfc3339_in},
+    status::exact_reference,
 };
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
@@ -15,8 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     ApiCommand, CommandContext, ResponseFuture,
     edit::{self, EditPlan},
-    ls::{display_name, rfc3339_in},
-    names::exact_reference,
+    ls::display_name,
     publish,
 };
 

@@ -2,26 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use futures::{FutureExt as _, StreamExt as _, future::ready, stream};
-use p2p_node_cluster::copies::repair::{CopyKind, RepairService};
+use futures::{FutureExt as _, future::ready};
 use p2p_node_content::inspect::{ChunkCopies, DagStat};
 use p2p_node_local::{
-    error::Error,
     node::LocalNode,
     report::{LocalChunk, PlacementLine, StatCopies, StatReport},
+    status::peer_label,
 };
-use p2p_node_store::Store;
-use p2p_protocol::{ChunkRef, PeerId};
+use p2p_protocol::PeerId;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ApiCommand, CommandContext, ResponseFuture, ResponseStream, item_stream,
-    ls::{entry_kind, peer_label},
-    names::others_of,
-};
-
-/// Index entries read per page. A page is at most a few hundred KiB.
-const PAGE: usize = 1024;
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, ls::entry_kind, names::others_of};
 
 /// `stat REF`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -111,37 +102,6 @@ impl ApiCommand for StatLocalRequest {
     type Answer = LocalChunk;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<LocalChunk> {
-        ready(Ok(local_chunks(node.services().store.clone(), node.services().repair.clone()))).boxed()
+        ready(Ok(node.status().local_chunks())).boxed()
     }
-}
-
-/// Streams every chunk of the store, page by page.
-fn local_chunks(store: Store, repair: RepairService) -> ResponseStream<LocalChunk> {
-    let pages = stream::try_unfold((store, repair, None, false), |(store, repair, after, done)| async move {
-        if done {
-            return Ok::<_, Error>(None);
-        }
-        let reader = store.clone();
-        let page = tokio::task::spawn_blocking(move || reader.scan(after, PAGE))
-            .await
-            .map_err(|_| Error::failed("reading the index failed"))??;
-        let last = page.last().map(|entry| (&entry.cid.hash).into());
-        let done = page.len() < PAGE;
-        let roles = repair.copy_kinds(page.iter().map(|entry| entry.cid.hash).collect()).await?;
-        let line = |(entry, (part, wanted)): (&ChunkRef, (CopyKind, u8))| {
-            let role = match part {
-                CopyKind::Replica => "replica",
-                CopyKind::Cache => "cache",
-                CopyKind::Pending => "pending",
-            };
-            LocalChunk { cid: entry.cid.to_string(), size: u64::from(entry.length), role: role.to_owned(), wanted }
-        };
-        let lines: Vec<_> = page.iter().zip(roles).map(line).collect();
-        Ok(Some((stream::iter(lines.into_iter().map(Ok)), (store, repair, last, done))))
-    });
-    stream::StreamExt::flat_map(pages, |page| match page {
-        Ok(lines) => lines.left_stream(),
-        Err(error) => stream::once(std::future::ready(Err(error))).right_stream(),
-    })
-    .boxed()
 }

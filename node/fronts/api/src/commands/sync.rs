@@ -3,22 +3,17 @@
 use std::{future::ready, path::Path, time::Duration};
 
 use futures::FutureExt as _;
-use p2p_node_folder::sync::{FolderCondition, SyncDecision, SyncOptions, SyncedFolder};
+use p2p_node_folder::sync::{SyncDecision, SyncOptions, SyncedFolder};
 use p2p_node_local::{
     error::{Error, Result},
     node::{LocalNode, Services},
-    report::{AddOptions, SkippedFile, SyncLine, SyncState},
+    report::{AddOptions, SyncLine, SyncState, rfc3339_in},
+    status::sync_line,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiCommand, CommandContext, ResponseFuture,
-    add::assess_copies,
-    edit::new_name,
-    item_stream,
-    ls::{rfc3339, rfc3339_in},
-    names::exact_reference,
-    publish, single_item,
+    ApiCommand, CommandContext, ResponseFuture, add::assess_copies, edit::new_name, item_stream, publish, single_item,
 };
 use crate::wire::WirePath;
 
@@ -163,43 +158,5 @@ impl ApiCommand for SyncStopRequest {
             Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
         }
         .boxed()
-    }
-}
-
-/// Puts a folder's state into words, and lists up to `max_skipped` unreadable files.
-pub(super) fn sync_line(services: &Services, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
-    let (state, summary, confirm) = match folder.condition {
-        FolderCondition::Saving => (SyncState::Saving, "saving changes".to_owned(), None),
-        FolderCondition::InStep => (SyncState::InStep, "in step".to_owned(), None),
-        FolderCondition::DeletionsWait(files) => {
-            let (files, them) =
-                if files == 1 { ("1 file".to_owned(), "it") } else { (format!("{files} files"), "them") };
-            let question = format!("{files} vanished from the folder: remove {them} from the store, too?");
-            (SyncState::DeletionsWait, question, Some(format!("Remove {them}")))
-        }
-        FolderCondition::Apart(current) => {
-            let current = exact_reference(services, &current);
-            let question =
-                format!("the name gives {current}, which did not come from this folder: use the folder instead?");
-            (SyncState::Apart, question, Some("Use the folder".to_owned()))
-        }
-        FolderCondition::Removed => {
-            let question = "the name was removed, so nothing is saved: add the folder again?";
-            (SyncState::Removed, question.to_owned(), Some("Add it again".to_owned()))
-        }
-        FolderCondition::Failed(why) => (SyncState::Failed, format!("not being saved: {}", Error::from(why)), None),
-    };
-    SyncLine {
-        path: folder.path.to_string_lossy().into_owned(),
-        name: folder.name,
-        state,
-        since: rfc3339(folder.since_milliseconds),
-        version: folder.version,
-        skipped: folder.skipped.iter().take(max_skipped).cloned().map(SkippedFile::of).collect(),
-        summary,
-        confirm,
-        unwatched: folder.unwatched,
-        warnings: Vec::new(),
-        short: None,
     }
 }

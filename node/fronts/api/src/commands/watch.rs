@@ -5,13 +5,15 @@ use p2p_node_cluster::{
     copies::locate::LocateService,
     names::catalogue::{CatalogueChange, ChangeKind},
 };
-use p2p_node_local::{error::Error, node::LocalNode, report::Update};
+use p2p_node_local::{
+    error::Error,
+    node::LocalNode,
+    report::{Update, rfc3339},
+    status::peer_label,
+};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ApiCommand, CommandContext, ResponseFuture,
-    ls::{display_name, peer_label, rfc3339},
-};
+use super::{ApiCommand, CommandContext, ResponseFuture, ls::display_name};
 
 /// `watch`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -4,14 +4,14 @@ use std::{collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
 use p2p_node_cluster::{copies::copy_check::CopyFindings, peers::peer_cache};
-use p2p_node_local::{
-    node::LocalNode,
-    report::{MachineReport, MachineState},
-};
 use p2p_protocol::{PeerId, replication::PeerFlags};
 use tokio::time::Instant;
 
-use crate::commands::ls::peer_label;
+use super::peer_label;
+use crate::{
+    node::LocalNode,
+    report::{MachineReport, MachineState},
+};
 
 /// Returns this machine, then the others by label.
 pub(super) fn list(node: &LocalNode, findings: Option<&CopyFindings>) -> Vec<MachineReport> {

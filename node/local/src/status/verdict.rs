@@ -3,15 +3,16 @@
 use std::cmp::Reverse;
 
 use p2p_node_cluster::copies::copy_check::CopyFindings;
-use p2p_node_local::report::{
+use p2p_node_store::DiskState;
+use p2p_protocol::replication::EXTRA;
+
+use crate::report::{
     IdentityFault, MachineReport, MachineState,
     MachineState::{Away, Copying, Draining, Full, Online, Unreliable},
     SafetyLevel,
     SafetyLevel::{Critical, Empty, Safe, Unknown, Warning},
     SafetyReport, StatusReport,
 };
-use p2p_node_store::DiskState;
-use p2p_protocol::replication::EXTRA;
 
 const ADD_MACHINE: &str = "Add another machine with the code from `p2p-node network code`.";
 
@@ -234,11 +235,11 @@ fn ordinal(number: usize) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use p2p_node_local::report::MachineState::{Excluded, NotStoring};
     use p2p_node_store::DiskStatus;
     use p2p_protocol::PeerId;
 
     use super::*;
+    use crate::report::MachineState::{Excluded, NotStoring};
 
     /// Builds machines called a, b, c, … of which a is the local one. Absent machines are within the repair delay.
     fn network(states: &[MachineState], wanted: &[u8]) -> (StatusReport, CopyFindings) {

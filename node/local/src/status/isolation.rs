@@ -5,6 +5,7 @@ use std::time::Duration;
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use p2p_node_cluster::peers::clock_check::WrongClock;
 
+use super::NodeStatus;
 use crate::node::LocalNode;
 
 /// Maximum number of machines or addresses in one message.
@@ -13,7 +14,7 @@ const MAX_NAMED: usize = 3;
 const START_GRACE: Duration = Duration::from_secs(3);
 
 /// Explains why no peer has been reached since the start. Returns `None` if one was reached or none is expected.
-pub fn isolation_reason(node: &LocalNode) -> Option<String> {
+pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
     let (services, expected) = (node.services(), node.expected_peers()?);
     let table = services.network.peers().borrow().clone();
     if table.ever_connected {
@@ -48,7 +49,7 @@ pub fn isolation_reason(node: &LocalNode) -> Option<String> {
 }
 
 /// Describes the problem with this machine's clock, if any.
-pub fn wrong_clock(node: &LocalNode) -> Option<String> {
+pub(super) fn wrong_clock(node: &LocalNode) -> Option<String> {
     let WrongClock { local, peer } = (*node.wrong_clock().borrow())?;
     let here = format!("this machine's clock says {}", date(local));
     Some(match peer {
@@ -60,9 +61,11 @@ pub fn wrong_clock(node: &LocalNode) -> Option<String> {
     })
 }
 
-/// Logs both conditions when they begin and end. Runs until it is dropped.
-pub async fn log(node: LocalNode) {
-    tokio::join!(log_isolation(&node), log_clock(&node));
+impl NodeStatus<'_> {
+    /// Logs isolation and a wrong clock when they begin and end. Runs until it is dropped.
+    pub async fn log_problems(self) {
+        tokio::join!(log_isolation(self.node), log_clock(self.node));
+    }
 }
 
 async fn log_isolation(node: &LocalNode) {

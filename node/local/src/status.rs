@@ -1,0 +1,195 @@
+//! The status facade: all that the fronts see of the store, the network and the cluster.
+//!
+//! [`LocalNode::status`] returns it. It reports on this machine and its peers, and runs the commands that look after
+//! them: `connect`, `network`, `verify`, `gc` and `drain`. Names and content belong to the file system.
+
+mod chunks;
+mod counters;
+mod folders;
+mod isolation;
+mod machines;
+mod members;
+mod peers;
+mod verdict;
+
+use std::sync::Arc;
+
+use p2p_node_util::worker::{WorkerActivity, WorkerSnapshot};
+
+pub use self::{
+    chunks::GcResponse,
+    counters::NodeCounters,
+    folders::{exact_reference, sync_line},
+    peers::peer_label,
+};
+use crate::{
+    node::{LocalNode, Services},
+    report::{DiskStatus, IdentityFault, ReplicationStatus, StatusReport, TaskReport, TransferTotals},
+};
+
+/// Cap on the count of damaged chunks. More than this means a failing disk anyway.
+const MAX_DAMAGED_COUNT: usize = 10_000;
+/// Unreadable files that are listed for each synced folder.
+const MAX_SKIPPED: usize = 20;
+
+/// The status facade of a running node.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeStatus<'a> {
+    node: &'a LocalNode,
+    services: &'a Services,
+}
+
+/// This machine's space for copies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoreSpace {
+    /// Bytes of the stored chunks.
+    pub used_bytes: u64,
+    /// The rest of the capacity. The disk may have less.
+    pub free_bytes: u64,
+}
+
+impl LocalNode {
+    /// Returns the status facade.
+    pub fn status(&self) -> NodeStatus<'_> {
+        NodeStatus { node: self, services: self.services() }
+    }
+}
+
+impl NodeStatus<'_> {
+    /// Returns the part of the status that needs no request to a peer.
+    pub fn report(self) -> StatusReport {
+        let Self { node, services } = self;
+        let usage = services.store.usage();
+        let (sent_bytes, received_bytes) = services.transfer.transferred();
+        let table = Arc::clone(&services.network.peers().borrow());
+        let health = services.repair.health();
+        let missing = health.missing as u64;
+        StatusReport {
+            peer_id: services.network.local().to_string(),
+            label: peer_label(&services.locate, &services.network.local()),
+            listen: node.ready().listen,
+            network: node.network_name().to_owned(),
+            private: node.join_code().is_some(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime: node.uptime().as_secs_f64(),
+            peers: table.peers.values().filter(|peer| peer.connected).count(),
+            known_peers: services.locate.reachable(),
+            chunks: usage.chunks,
+            bytes: usage.bytes,
+            capacity: usage.capacity_bytes,
+            replication: ReplicationStatus {
+                factor: services.replicas,
+                duty: health.assigned,
+                missing,
+                under_replicated: health.under_replicated,
+                in_flight: services.replicate.in_flight() + health.fetching as u64,
+                eta_seconds: (missing > 0)
+                    .then(|| services.repair.fetch_time(missing * usage.bytes / usage.chunks.max(1)).as_secs_f64()),
+                copies: (0..).zip(health.copies).filter(|(_, chunks)| *chunks > 0).collect(),
+            },
+            damaged: services.store.damaged(None, MAX_DAMAGED_COUNT).map_or(0, |damaged| damaged.len() as u64),
+            transfers: TransferTotals { sent_bytes, received_bytes },
+            work: services.workers.list().iter().map(task_report).collect(),
+            draining: services.repair.is_draining(),
+            cautious: health.cautious,
+            catalogue_full: services.catalogue.has_overflowed(),
+            complete: services.catch_up.is_complete(),
+            strangers: table.foreign_peers,
+            disk: Some(self.disk()),
+            identity: identity_fault(node),
+            alone: isolation::isolation_reason(node),
+            wrong_clock: isolation::wrong_clock(node),
+            folders: services.sync.list().into_iter().map(|folder| sync_line(services, folder, MAX_SKIPPED)).collect(),
+            unpublished: services.volumes.stuck().into_iter().map(|(name, why)| (name, why.to_string())).collect(),
+            safety: None,
+            machines: Vec::new(),
+        }
+    }
+
+    /// Returns the status with the machines and the verdict.
+    pub async fn checked_report(self) -> StatusReport {
+        let findings = self.services.copy_check.findings().await;
+        let status = StatusReport { machines: machines::list(self.node, findings.as_ref()), ..self.report() };
+        let mut safety = verdict::assess(&status, findings.as_ref());
+        safety.notes.extend(upgrade_note(self.services));
+        StatusReport { safety: Some(safety), ..status }
+    }
+
+    /// Returns the state of the disk.
+    pub fn disk(self) -> DiskStatus {
+        self.services.store.disk()
+    }
+
+    /// Returns the space for copies, or `None` on a machine without capacity.
+    pub fn space(self) -> Option<StoreSpace> {
+        let usage = self.services.store.usage();
+        (usage.capacity_bytes > 0).then_some(StoreSpace {
+            used_bytes: usage.bytes,
+            free_bytes: usage.capacity_bytes.saturating_sub(usage.bytes),
+        })
+    }
+}
+
+/// Names the machines that need a newer program, if any.
+fn upgrade_note(services: &Services) -> Option<String> {
+    let peers = services.rollout.peers_to_upgrade();
+    let name = |peer| services.locate.display_name(peer);
+    let names = match &peers[..] {
+        [] => return None,
+        [one] => name(one),
+        [one, other] => format!("{} and {}", name(one), name(other)),
+        [one, other, rest @ ..] => format!("{}, {} and {} more", name(one), name(other), rest.len()),
+    };
+    Some(if services.rollout.has_begun() {
+        format!("Upgrade p2p-node on {names}: the version there cannot see new files, and its copies do not count.")
+    } else {
+        format!("Adding a folder again gets faster once this version of p2p-node has been seen on {names}.")
+    })
+}
+
+fn identity_fault(node: &LocalNode) -> Option<IdentityFault> {
+    let duplicates = node.copies();
+    match () {
+        () if node.membership().is_excluded(&node.services().network.local()) => Some(IdentityFault::ShutOut),
+        () if duplicates.is_stopped() => Some(IdentityFault::Copied),
+        () if duplicates.has_duplicate() => Some(IdentityFault::CopyElsewhere),
+        () => None,
+    }
+}
+
+fn task_report(worker: &WorkerSnapshot) -> TaskReport {
+    let (state, done, total) = match worker.state {
+        WorkerActivity::Idle => ("idle", 0, None),
+        WorkerActivity::Working { done, total } => ("working", done, total),
+        WorkerActivity::Waiting { .. } => ("waiting", 0, None),
+        WorkerActivity::Failed => ("failed", 0, None),
+    };
+    let title = task_title(worker.name).map(str::to_owned);
+    TaskReport { name: worker.name.to_owned(), title, state: state.to_owned(), done, total, rate: worker.rate() }
+}
+
+/// Describes a task for people. The names themselves are fixed, because scripts and metrics use them.
+fn task_title(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "announcing roots" => "announcing files",
+        "audits, served" => "answering checks of copies",
+        "catalogue records" => "saving the list of files",
+        "catch-up" => "updating the list of files",
+        "catch-up, served" => "sending the list of files",
+        "clocks" => "comparing clocks",
+        "copies of this machine" => "detecting copies of this machine",
+        "gossip" => "receiving changes",
+        "greeting" => "greeting machines",
+        "introductions" => "introducing this machine",
+        "journal" => "logging changes",
+        "known publishers" => "tracking machines that add files",
+        "remembering peers" => "saving the list of machines",
+        "scrub" => "checking stored data",
+        "seeing to damage" => "repairing damaged data",
+        "telling of itself" => "announcing this machine's state",
+        "the network's keys" => "exchanging network keys",
+        "transfer, served" => "serving other machines",
+        "upkeep" => "fetching missing copies",
+        _ => return None,
+    })
+}

@@ -1,0 +1,171 @@
+//! Upkeep of the stored chunks on request: listing, verifying, freeing and handing over.
+
+use futures::{StreamExt as _, stream, stream::BoxStream};
+use p2p_node_cluster::copies::repair::{CopyKind, drain::DrainOutcome};
+use p2p_node_content::inspect::{DagCheck, ListingDiff};
+use p2p_node_util::progress::JobProgress;
+use p2p_protocol::{ChunkRef, PeerId};
+use serde::{Deserialize, Serialize};
+use tokio::{sync::watch::Sender, time::Instant};
+
+use super::{NodeStatus, peer_label};
+use crate::{
+    error::{Error, Result},
+    report::{
+        ConfirmedCopies, DrainReport, GcReport, LocalChunk, ManifestCheck, VerifyDagReport, VerifyReport, rfc3339_in,
+    },
+};
+
+/// Index entries read per page. A page is at most a few hundred KiB.
+const PAGE: usize = 1024;
+
+/// The result of `gc`, with the facts for the message about it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct GcResponse {
+    /// The part that `--json` prints.
+    #[serde(flatten)]
+    pub report: GcReport,
+    /// Bytes of unreferenced chunks whose grace period is running.
+    #[serde(default)]
+    pub bytes_in_grace: u64,
+    /// End of the first of these grace periods, if the node runs until then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_expiry: Option<String>,
+    /// Bytes past their grace period that wait for a catch-up with a peer.
+    #[serde(default)]
+    pub bytes_overdue: u64,
+}
+
+impl NodeStatus<'_> {
+    /// Streams every chunk of the store, page by page.
+    pub fn local_chunks(self) -> BoxStream<'static, Result<LocalChunk>> {
+        let (store, repair) = (self.services.store.clone(), self.services.repair.clone());
+        let pages = stream::try_unfold((store, repair, None, false), |(store, repair, after, done)| async move {
+            if done {
+                return Ok::<_, Error>(None);
+            }
+            let reader = store.clone();
+            let page = tokio::task::spawn_blocking(move || reader.scan(after, PAGE))
+                .await
+                .map_err(|_| Error::failed("reading the index failed"))??;
+            let last = page.last().map(|entry| (&entry.cid.hash).into());
+            let done = page.len() < PAGE;
+            let roles = repair.copy_kinds(page.iter().map(|entry| entry.cid.hash).collect()).await?;
+            let line = |(entry, (part, wanted)): (&ChunkRef, (CopyKind, u8))| {
+                let role = match part {
+                    CopyKind::Replica => "replica",
+                    CopyKind::Cache => "cache",
+                    CopyKind::Pending => "pending",
+                };
+                LocalChunk { cid: entry.cid.to_string(), size: u64::from(entry.length), role: role.to_owned(), wanted }
+            };
+            let lines: Vec<_> = page.iter().zip(roles).map(line).collect();
+            Ok(Some((stream::iter(lines.into_iter().map(Ok)), (store, repair, last, done))))
+        });
+        stream::StreamExt::flat_map(pages, |page| match page {
+            Ok(lines) => lines.left_stream(),
+            Err(error) => stream::once(std::future::ready(Err(error))).right_stream(),
+        })
+        .boxed()
+    }
+
+    /// Rehashes all local chunks, and waits for the repairs.
+    pub async fn verify(self, progress: &Sender<JobProgress>) -> Result<VerifyReport> {
+        let began = Instant::now();
+        let found = self.services.scrub.verify(progress).await?;
+        Ok(VerifyReport {
+            chunks: found.chunks,
+            bytes: found.bytes,
+            damaged: found.damaged,
+            repaired: found.repaired,
+            missing: found.missing,
+            seconds: began.elapsed().as_secs_f64(),
+            dag: None,
+        })
+    }
+
+    /// Checks the content of one reference, and waits for the repairs.
+    pub async fn verify_reference(self, reference: &str, progress: &Sender<JobProgress>) -> Result<VerifyReport> {
+        let began = Instant::now();
+        let services = self.services;
+        let mut found = services.inspect.check(reference, progress).await?;
+        let named = std::mem::take(&mut found.damaged_hashes);
+        let unnamed = found.damaged - named.len() as u64;
+        let left = if named.is_empty() { 0 } else { services.scrub.wait_for_repair(named).await? };
+        Ok(dag_report(found, left + unnamed, began, |peer| peer_label(&services.locate, peer)))
+    }
+
+    /// Deletes the unreferenced chunks whose grace period has expired.
+    pub async fn collect_garbage(self, progress: &Sender<JobProgress>) -> Result<GcResponse> {
+        let began = Instant::now();
+        let collected = self.services.repair.collect_garbage(progress).await?;
+        Ok(GcResponse {
+            report: GcReport {
+                chunks_freed: collected.chunks,
+                bytes_freed: collected.bytes,
+                kept_in_grace: collected.kept,
+                seconds: began.elapsed().as_secs_f64(),
+            },
+            bytes_in_grace: collected.bytes_in_grace,
+            next_expiry: collected.next_expiry.map(rfc3339_in),
+            bytes_overdue: collected.bytes_overdue,
+        })
+    }
+
+    /// Hands this node's replicas to its peers, or with `cancel` takes replicas again.
+    pub async fn drain(self, cancel: bool, progress: &Sender<JobProgress>) -> Result<DrainReport> {
+        let (began, repair) = (Instant::now(), &self.services.repair);
+        let handed = if cancel {
+            repair.set_draining(false).await?;
+            DrainOutcome::default()
+        } else {
+            // No peers are known right after a start.
+            self.services.locate.discovered().await;
+            repair.set_draining(true).await?;
+            repair.hand_over(progress).await?
+        };
+        Ok(DrainReport {
+            draining: !cancel,
+            chunks: handed.chunks,
+            bytes: handed.bytes,
+            replicas: (handed.chunks > 0).then_some(ConfirmedCopies { wanted: handed.wanted, min: handed.copies }),
+            seconds: began.elapsed().as_secs_f64(),
+        })
+    }
+}
+
+fn dag_report(
+    found: DagCheck,
+    still_damaged: u64,
+    began: Instant,
+    label: impl Fn(&PeerId) -> Option<String>,
+) -> VerifyReport {
+    let DagCheck { root, chunks, bytes, damaged, missing, under_replicated, wanted, holders, listing, .. } = found;
+    let ListingDiff { unlisted, surplus, unreadable } = listing.unwrap_or_default();
+    let manifest = match listing {
+        None => ManifestCheck::None,
+        Some(_) if unreadable => ManifestCheck::Unreadable,
+        Some(_) if unlisted + surplus > 0 => ManifestCheck::Differs,
+        Some(_) => ManifestCheck::Equal,
+    };
+    let labels = holders.keys().filter_map(|peer| Some((peer.to_base58(), label(peer)?))).collect();
+    let dag = VerifyDagReport {
+        labels,
+        cid: root.to_string(),
+        under_replicated,
+        wanted,
+        holders: holders.into_iter().map(|(peer, chunks)| (peer.to_base58(), chunks)).collect(),
+        manifest,
+        unlisted,
+        surplus,
+    };
+    VerifyReport {
+        chunks,
+        bytes,
+        damaged,
+        repaired: damaged - still_damaged,
+        missing,
+        seconds: began.elapsed().as_secs_f64(),
+        dag: Some(dag),
+    }
+}

@@ -1,0 +1,58 @@
+//! The counts and timings that only the metrics show.
+
+use std::sync::atomic::Ordering;
+
+use p2p_node_cluster::copies::audit::AuditStats;
+use p2p_node_util::timing::DurationHistogram;
+
+use super::NodeStatus;
+
+/// Counts and timings. The totals begin at the node's start.
+#[derive(Debug)]
+pub struct NodeCounters {
+    /// Comparisons with neighbours.
+    pub audits: AuditStats,
+    /// Peers that are connected directly.
+    pub direct: usize,
+    /// Peers that are connected through a relay.
+    pub relayed: usize,
+    /// Durations of the store's commits.
+    pub commits: DurationHistogram,
+    /// The part of each commit that syncs chunks to disk.
+    pub syncs: DurationHistogram,
+    /// Durations of catch-up sessions.
+    pub sessions: DurationHistogram,
+    /// Durations of peer and provider lookups.
+    pub lookups: DurationHistogram,
+    /// Publications received by gossip: accepted, ignored and rejected.
+    pub gossip: [u64; 3],
+    /// Bytes sent and received: directly, then through relays.
+    pub transferred: [(u64, u64); 2],
+    /// Bytes fetched by repair.
+    pub repaired_bytes: u64,
+}
+
+impl NodeStatus<'_> {
+    /// Reads the counters.
+    pub fn counters(self) -> NodeCounters {
+        let services = self.services;
+        let table = services.network.peers().borrow().clone();
+        let connected = || table.peers.values().filter(|peer| peer.connected);
+        let relayed = connected().filter(|peer| peer.relayed).count();
+        let verdicts = services.catalogue.gossip_counts();
+        let timings = services.store.timings();
+        NodeCounters {
+            audits: services.audit.stats(),
+            direct: connected().count() - relayed,
+            relayed,
+            commits: timings.commit.clone(),
+            syncs: timings.sync.clone(),
+            sessions: services.catch_up.timing().clone(),
+            transferred: services.transfer.transferred_by_path(),
+            repaired_bytes: services.repair.health().repaired_bytes,
+            lookups: services.network.lookups().clone(),
+            gossip: [&verdicts.accepted, &verdicts.ignored, &verdicts.rejected]
+                .map(|count| count.load(Ordering::Relaxed)),
+        }
+    }
+}

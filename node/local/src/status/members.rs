@@ -1,0 +1,92 @@
+//! The members of the network: who they are, and the change of key that excludes some.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use p2p_protocol::{PeerId, admission::RecoveryCode};
+
+use super::{NodeStatus, peer_label};
+use crate::{
+    error::{Error, Result},
+    identity::network::RECOVERY_FILE,
+    node::LocalNode,
+    report::{LabelledPeer, NetworkMember, NetworkReport, RotatedKey, rfc3339_ago},
+};
+
+impl NodeStatus<'_> {
+    /// Describes the network and its members.
+    pub fn network(self) -> Result<NetworkReport> {
+        let Self { node, services } = self;
+        let (local, membership) = (services.network.local(), node.membership());
+        let member = |(peer, ago): (PeerId, Duration)| NetworkMember {
+            peer_id: peer.to_string(),
+            label: peer_label(&services.locate, &peer),
+            last_seen: rfc3339_ago(ago),
+            this: peer == local,
+        };
+        Ok(NetworkReport {
+            name: node.network_name().to_owned(),
+            private: membership.is_private(),
+            members: node.members()?.into_iter().map(member).collect(),
+            key_version: membership.key_version() as u64,
+            shut_out: with_labels(node, &membership.excluded_peers()),
+            recovery_file: self.recovery_file(),
+        })
+    }
+
+    /// Returns the path of the recovery code saved by the first start, if the file still exists.
+    pub fn recovery_file(self) -> Option<String> {
+        let path = self.node.data_dir().join(RECOVERY_FILE);
+        path.exists().then(|| path.display().to_string())
+    }
+
+    /// Gives the network a new key, which the machines with the ids or labels in `without` do not get.
+    pub async fn rotate_key(self, code: &RecoveryCode, without: &[String]) -> Result<RotatedKey> {
+        let node = self.node;
+        let without = resolve_peers(node, without)?;
+        let rotated = node.rotate(code, without).await?;
+        Ok(RotatedKey {
+            name: node.network_name().to_owned(),
+            key_version: rotated.key_version as u64,
+            members: rotated.kept,
+            shut_out: with_labels(node, &rotated.excluded),
+        })
+    }
+}
+
+/// Resolves ids and labels to peers. Naming this node is an error.
+fn resolve_peers(node: &LocalNode, names: &[String]) -> Result<BTreeSet<PeerId>> {
+    let (locate, local) = (&node.services().locate, node.services().network.local());
+    let members = node.members()?;
+    let mut peers = BTreeSet::new();
+    for name in names {
+        let candidates: Vec<PeerId> = match name.parse() {
+            Ok(peer) => vec![peer],
+            Err(_) => {
+                let has = |(peer, _): &(PeerId, Duration)| peer_label(locate, peer).as_deref() == Some(name);
+                members.iter().filter(|member| has(member)).map(|(peer, _)| *peer).collect()
+            }
+        };
+        let shown = name.escape_debug();
+        match candidates[..] {
+            [peer] if peer == local => {
+                return Err(Error::usage(format!("\"{shown}\" is this machine itself"))
+                    .hint("run the command on a machine that stays in the network"));
+            }
+            [peer] => drop(peers.insert(peer)),
+            [] => {
+                return Err(Error::usage(format!("No machine of this network is called \"{shown}\""))
+                    .hint("`p2p-node network show -l` lists them with their ids"));
+            }
+            _ => {
+                return Err(Error::usage(format!("Several machines are called \"{shown}\""))
+                    .hint("give the machine's id instead; `p2p-node network show -l` lists the ids"));
+            }
+        }
+    }
+    Ok(peers)
+}
+
+fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
+    let locate = &node.services().locate;
+    peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: peer_label(locate, peer) }).collect()
+}
