@@ -32,6 +32,12 @@ impl DriveClient {
         Self { address: address.expect("an address"), password: text(&link["token"]) }
     }
 
+    /// Returns a client with the secret that `web --password SCOPE` prints.
+    #[track_caller]
+    pub fn with_password(node: &Daemon, scope: &str) -> Self {
+        Self { password: node.run(["web", "--password", scope]).ok().text().trim().to_owned(), ..Self::new(node) }
+    }
+
     /// Sends a request with the password.
     #[track_caller]
     pub fn request(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Response {

@@ -261,6 +261,11 @@ impl VolumeGuard {
         &self.tree
     }
 
+    /// Returns how the name is written, counting the writes that are not published yet.
+    pub fn writer_kind(&self) -> Option<WriterKind> {
+        self.state.journal.back().map(|entry| entry.kind).or(self.tree.head.writer_kind())
+    }
+
     /// Returns the version with the journal applied.
     async fn view(&mut self) -> Result<&mut OpenTree> {
         let VolumeState { view, journal, published, .. } = &mut *self.state;

@@ -66,7 +66,7 @@ pub use self::{
 };
 use crate::{
     identity,
-    identity::{IdentityError, network::SavedNetwork},
+    identity::{IdentityError, network::SavedNetwork, web::ReplacedAccess},
     settings::{DEFAULT_PORT, Settings},
 };
 
@@ -165,6 +165,7 @@ struct NodeInner {
     is_network_set: bool,
     /// The network that this machine is to join next.
     requested: watch::Sender<Option<SavedNetwork>>,
+    replaced_access: ReplacedAccess,
     keep_going: bool,
     started: Instant,
     stopping: CancellationToken,
@@ -358,6 +359,7 @@ impl LocalNode {
                 founded: founded_now,
                 is_network_set: settings.network.is_some(),
                 requested: watch::Sender::default(),
+                replaced_access: ReplacedAccess::default(),
                 keep_going: settings.keep_going,
                 started: Instant::now(),
                 stopping: CancellationToken::new(),
@@ -447,6 +449,11 @@ impl LocalNode {
     /// Returns the data directory.
     pub fn data_dir(&self) -> &Path {
         &self.inner.data_dir
+    }
+
+    /// Returns the channel that tells the dashboard of a new token.
+    pub fn replaced_access(&self) -> &ReplacedAccess {
+        &self.inner.replaced_access
     }
 
     /// Returns the time since the node started.

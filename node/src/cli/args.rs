@@ -193,11 +193,14 @@ Keep the link secret: it gives the same access as this command line. The browser
 The link works on this machine. If the daemon listens on the network (--http 0.0.0.0:4280) or is behind a \
 proxy (--http-origin), links for other machines are printed on standard error; JSON has all links in \"urls\".
 Otherwise, run ssh -L 4280:localhost:4280 THIS_MACHINE on the other machine and open the link there.
-The same address serves WebDAV at /dav/ and restic at /restic/NAME, for any user name.
+The same address serves WebDAV at /dav/ and restic at /restic/NAME, for any user name. Each has a password that \
+opens nothing else.
 
 Examples:
   p2p-node web --open
   p2p-node web --password
+  p2p-node web --password restic
+  p2p-node web --new-token
   p2p-node web --json
 
 Exit codes: 0 printed; 1 the daemon serves no dashboard; 3 no daemon.";

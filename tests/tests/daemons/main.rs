@@ -31,6 +31,7 @@ mod messages;
 mod metrics;
 mod migration;
 mod no_daemon;
+mod passwords;
 mod pins;
 mod private_network;
 mod put_quota;

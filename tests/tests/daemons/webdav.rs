@@ -3,11 +3,7 @@
 
 use std::collections::HashMap;
 
-use p2p_tests::{
-    drive::DriveClient,
-    http::request,
-    process::{Daemon, text},
-};
+use p2p_tests::{drive::DriveClient, http::request, process::Daemon};
 
 use super::{
     NODE,
@@ -26,7 +22,7 @@ const DEPTH_0: (&str, &str) = ("Depth", "0");
 /// Starts a daemon whose drive has the empty folder `docs`.
 fn drive() -> (Daemon, DriveClient) {
     let node = NODE.daemon().arguments(["--replicas", "1"]).start();
-    let client = DriveClient::new(&node);
+    let client = DriveClient::with_password(&node, "drive");
     client.dav("MKCOL docs", &[], "", 201);
     (node, client)
 }
@@ -198,20 +194,4 @@ fn unpublished_writes_are_applied_once_after_a_kill() {
         );
         node.wait_for_file("docs/a", Some("second"));
     }
-}
-
-#[test]
-fn each_password_opens_only_its_part() {
-    let (node, mut client) = drive();
-    let statuses = |client: &DriveClient| {
-        ["/dav/docs", "/restic/backup/config", "/api/v1/status"]
-            .map(|path| client.request("GET", path, &[], b"").status)
-    };
-    assert_eq!(statuses(&client), [200, 404, 401]);
-    client.password = text(&node.json(["web"])["restic_password"]);
-    assert_eq!(statuses(&client), [401, 404, 401]);
-    assert_eq!(client.request("GET", "/restic/../dav/docs", &[], b"").status, 400);
-    client.password = "wrong".into();
-    assert_eq!(statuses(&client), [401, 401, 401]);
-    assert!(client.dav("PROPFIND ", &[], "", 401).header("www-authenticate").starts_with("Basic"));
 }

@@ -189,6 +189,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<network::RotateRequest>();
     registry.register::<network::JoinRequest>();
     registry.register::<web::LinkRequest>();
+    registry.register::<web::NewTokenRequest>();
     registry.register::<network::NewIdentityRequest>();
 }
 

@@ -4,3 +4,4 @@ pub mod commands;
 pub mod content;
 pub mod files;
 pub mod range;
+pub mod repository;

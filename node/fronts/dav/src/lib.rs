@@ -25,7 +25,12 @@ use axum::{
 };
 use p2p_node_api::{
     commands::edit::is_unused_name,
-    http::files::{HttpFailure, HttpResult, IncomingBody, failure, file_response, header_text, path_below_top},
+    http::{
+        files::{
+            HttpFailure, HttpResult, IncomingBody, OwnerRights, failure, file_response, header_text, path_below_top,
+        },
+        repository::is_closed_to_drive,
+    },
     routes::ApiState,
 };
 use p2p_node_fs::volume::{Volume, VolumeEntry};
@@ -101,7 +106,11 @@ fn with_validators(mut response: Response, file: &VolumeEntry) -> Response {
 
 impl DavCall {
     async fn dispatch(&self) -> HttpResult {
-        match self.request.method.as_str() {
+        let method = self.request.method.as_str();
+        if matches!(method, "PROPPATCH" | "PUT" | "MKCOL" | "DELETE" | "MOVE" | "LOCK") {
+            self.check_may_change(&self.path).await?;
+        }
+        match method {
             "OPTIONS" => Ok(capabilities()),
             "GET" | "HEAD" => self.get().await,
             "PROPFIND" => self.find_properties().await,
@@ -114,6 +123,24 @@ impl DavCall {
             "LOCK" => self.lock().await,
             "UNLOCK" => self.unlock(),
             _ => Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, METHODS)]).into_response()),
+        }
+    }
+
+    /// Refuses a change of a restic repository with the drive's password, which phones have. It would get round
+    /// `--append-only`, and a file manager's hidden files would take the name from restic.
+    async fn check_may_change(&self, path: &[String]) -> HttpResult<()> {
+        if path.is_empty() || self.request.extensions.get::<OwnerRights>().is_some() {
+            return Ok(());
+        }
+        let (volume, _) = self.volume(path)?;
+        volume.refresh().await;
+        match is_closed_to_drive(self.services(), &volume).await {
+            Ok(true) => Err(failure(
+                StatusCode::FORBIDDEN,
+                format!("{} is a restic repository, which the drive only reads", path[0]),
+            )),
+            Err(why) if !is_unused_name(&why) => Err(why.into()),
+            _ => Ok(()),
         }
     }
 

@@ -21,8 +21,11 @@ use p2p_node_api::{
         edit::{create, is_unused_name, new_name},
         publish::format_failures,
     },
-    http::files::{
-        BodyClaims, HttpFailure, HttpResult, IncomingBody, failure, file_response, header_text, path_below_top,
+    http::{
+        files::{
+            BodyClaims, HttpFailure, HttpResult, IncomingBody, failure, file_response, header_text, path_below_top,
+        },
+        repository::{CONFIG, FOLDERS, is_repository, is_restic_id, never_had_content},
     },
     routes::ApiState,
 };
@@ -41,10 +44,8 @@ use self::reader_locks::{MAX_LOCK_BYTES, ReaderLocks};
 
 const V1: &str = "application/vnd.x.restic.rest.v1";
 const V2: &str = "application/vnd.x.restic.rest.v2";
-const CONFIG: &str = "config";
 const PACKS: &str = "data";
 const LOCKS: &str = "locks";
-const DIRECTORIES: [&str; 5] = [PACKS, "index", "keys", LOCKS, "snapshots"];
 /// Copies without which a write fails, if there are as many machines. A backup thus goes on while one of three is away,
 /// and what it stored outlasts the loss of any machine.
 const MIN_COPIES: u8 = 2;
@@ -85,18 +86,22 @@ async fn dispatch(server: &ResticServer, request: &Parts, body: &IncomingBody) -
         || failure(StatusCode::BAD_REQUEST, "the address of a repository is /restic/NAME/, and a name has no slash");
     let (name, path) = path.split_first().ok_or_else(malformed)?;
     let call = ResticCall { server, name, volume: server.api.node.services().volumes.open(name), request, body };
-    let is_id = |id: &str| id.len() == 64 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let file = match (path, &request.method) {
         ([], &Method::POST) if request.uri.query() == Some("create=true") => return call.create().await,
         ([], _) => return Err(failure(StatusCode::FORBIDDEN, "a whole repository is removed with `p2p-node rm`")),
         ([CONFIG], _) => vec![CONFIG],
-        ([kind], &Method::GET) if DIRECTORIES.contains(kind) => return call.list(kind).await,
-        ([PACKS, id], _) if is_id(id) => vec![PACKS, &id[..2], id],
-        ([kind, id], _) if DIRECTORIES.contains(kind) && is_id(id) => vec![*kind, id],
-        ([kind, _], &Method::GET | &Method::HEAD) if DIRECTORIES.contains(kind) => return Err(not_found()),
+        ([kind], &Method::GET) if FOLDERS.contains(kind) => return call.list(kind).await,
+        ([PACKS, id], _) if is_restic_id(id) => vec![PACKS, &id[..2], id],
+        ([kind, id], _) if FOLDERS.contains(kind) && is_restic_id(id) => vec![*kind, id],
+        ([kind, _], &Method::GET | &Method::HEAD) if FOLDERS.contains(kind) => return Err(not_found()),
         _ => return Err(malformed()),
     };
     let file: TreePath = file.into_iter().map(str::to_owned).collect();
+    // Every restic command begins with the configuration. Its other files never change.
+    if file[0] == CONFIG || !matches!(request.method, Method::GET | Method::HEAD) {
+        call.volume.refresh().await;
+    }
+    call.check_access().await?;
     match request.method {
         Method::GET | Method::HEAD => call.read(&file).await,
         Method::POST => call.save(&file).await.map(|()| Response::default()),
@@ -110,29 +115,35 @@ fn not_found() -> HttpFailure {
 }
 
 impl ResticCall<'_> {
+    /// Refuses a name that has, or had, other content than a repository. An unused name is not found later.
+    async fn check_access(&self) -> HttpResult<()> {
+        let services = self.server.api.node.services();
+        let is_open =
+            async { Ok(is_repository(&self.volume).await? || never_had_content(services, &self.volume).await?) };
+        match is_open.await {
+            Ok(false) => Err(failure(
+                StatusCode::FORBIDDEN,
+                format!("{} is in use and is no restic repository; choose another name", self.name),
+            )),
+            Err(why) if !is_unused_name(&why) => Err(why.into()),
+            _ => Ok(()),
+        }
+    }
+
     async fn create(&self) -> HttpResult {
         let node = &self.server.api.node;
         self.volume.refresh().await;
-        match self.volume.list(&[]).await {
-            Ok(entries) if entries.iter().all(|of| of.name == CONFIG || DIRECTORIES.contains(&&*of.name)) => {}
-            Ok(_) => {
-                return Err(failure(
-                    StatusCode::FORBIDDEN,
-                    format!("{} has other files; choose a new name", self.name),
-                ));
-            }
-            Err(why) if is_unused_name(&why) => {
-                let directories =
-                    DIRECTORIES.map(|name| TreeEdit::MakeDirectory { path: vec![name.into()], parents: true });
-                create(node.clone(), new_name(node.services(), self.name)?, directories.into()).await?;
-            }
-            Err(why) => return Err(why.into()),
+        self.check_access().await?;
+        if self.volume.lock().await.is_err_and(|why| is_unused_name(&why)) {
+            let folders = FOLDERS.map(|name| TreeEdit::MakeDirectory { path: vec![name.into()], parents: true });
+            create(node.clone(), new_name(node.services(), self.name)?, folders.into()).await?;
         }
         Ok(Response::default())
     }
 
     async fn list(&self, kind: &str) -> HttpResult {
         self.volume.refresh().await;
+        self.check_access().await?;
         let mut entries = self.entries(&[kind.to_owned()]).await?;
         let directories: Vec<_> = entries.extract_if(.., |entry| entry.kind != ContentKind::File).collect();
         for directory in directories.into_iter().filter(|entry| kind == PACKS && entry.kind == ContentKind::Directory) {
@@ -160,10 +171,6 @@ impl ResticCall<'_> {
         if let Some(lock) = self.server.reader_locks.get(self.name, path) {
             return Ok(lock.into_response());
         }
-        // Every restic command begins with the configuration.
-        if path[0] == CONFIG {
-            self.volume.refresh().await;
-        }
         let file =
             self.volume.entry(path).await?.filter(|file| file.kind == ContentKind::File).ok_or_else(not_found)?;
         let range = header_text(&self.request.headers, "range");
@@ -189,6 +196,8 @@ impl ResticCall<'_> {
         let wanted = if path[0] == LOCKS { 0 } else { tree.head.replicas };
         self.check_copies(file.report.min, wanted, &file.report.failures)?;
 
+        // The name may have been replaced while the file arrived.
+        self.check_access().await?;
         let mut guard = self.volume.lock_for(Restic).await?;
         if path[0] == CONFIG && guard.entry(path).await?.is_some_and(|old| old.link.cid != file.link.cid) {
             return Err(failure(StatusCode::FORBIDDEN, "the repository exists already"));

@@ -1,25 +1,33 @@
 //! Access control and security headers of the dashboard.
 //!
 //! Any page open in the user's browser can send requests to the loopback, and an attacker's domain can resolve to it
-//! (DNS rebinding). So every request needs a Host of this machine, no foreign Origin, and the token.
+//! (DNS rebinding). So every request needs a Host of this machine, no foreign Origin, and the token. Below
+//! `/dav/` and `/restic/` that front's password does instead of the token.
 //!
 //! A Host is accepted if no remote attacker can serve a page under it: an IP address, `localhost` and, when listening
 //! beyond the loopback, the machine's dotless name with or without `.local` (RFC 6762). Other names must be configured
 //! with `--http-origin`: a third party controls their DNS, and the host name may come from an untrusted DHCP server.
 
 use std::{
+    io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 
 use axum::{
+    body::{Body, HttpBody as _},
     extract::{Query, Request, State},
     http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, uri::Authority},
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use p2p_node_local::{identity::web::DashboardAccess, settings::HttpOrigin};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_api::http::files::OwnerRights;
+use p2p_node_local::{
+    identity::web::{DashboardAccess, ReplacedAccess},
+    settings::HttpOrigin,
+};
 use serde::Deserialize;
 
 /// Content security policy: the page loads only its own files. Inline scripts are forbidden, so injected markup cannot
@@ -48,12 +56,36 @@ impl DashboardNames {
     }
 }
 
+/// A front whose clients know only a user name and a password.
+#[derive(Clone, Copy)]
+enum PasswordFront {
+    Drive,
+    Restic,
+}
+
+impl PasswordFront {
+    fn serving(path: &str) -> Option<Self> {
+        match path.split('/').nth(1)? {
+            "dav" => Some(Self::Drive),
+            "restic" => Some(Self::Restic),
+            _ => None,
+        }
+    }
+}
+
+/// What a request has shown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Credential {
+    Token,
+    /// The password of the front that it asks.
+    Password,
+}
+
 /// Checks the token, Host and Origin of dashboard requests.
 pub(super) struct DashboardGuard {
-    /// Hash of the token. `blake3::Hash` compares in constant time.
-    token: blake3::Hash,
-    /// Hash of the password that opens only restic's repositories.
-    restic_password: blake3::Hash,
+    /// The token at the start, which counts until `replaced` has another.
+    first: DashboardAccess,
+    replaced: ReplacedAccess,
     /// Cookie name. It includes the port, because browsers share cookies across ports.
     cookie: String,
     listen_ip: IpAddr,
@@ -61,43 +93,47 @@ pub(super) struct DashboardGuard {
 }
 
 impl DashboardGuard {
-    pub(super) fn new(web: &DashboardAccess, address: SocketAddr, names: DashboardNames) -> Self {
-        Self {
-            token: blake3::hash(web.token.as_bytes()),
-            restic_password: blake3::hash(web.restic_password().as_bytes()),
-            cookie: format!("p2p-node-{}", address.port()),
-            listen_ip: address.ip(),
-            names,
+    pub(super) fn new(
+        first: DashboardAccess,
+        replaced: ReplacedAccess,
+        address: SocketAddr,
+        names: DashboardNames,
+    ) -> Self {
+        Self { first, replaced, cookie: format!("p2p-node-{}", address.port()), listen_ip: address.ip(), names }
+    }
+
+    /// Says what `secret` is to a request for `front`, or for the dashboard.
+    fn recognise(&self, secret: &[u8], front: Option<PasswordFront>) -> Option<Credential> {
+        let replaced = self.replaced.borrow();
+        let access = replaced.as_ref().unwrap_or(&self.first);
+        // Hashes compare in constant time.
+        let is = |known: &str| blake3::hash(known.as_bytes()) == blake3::hash(secret);
+        if is(&access.token) {
+            return Some(Credential::Token);
         }
-    }
-
-    fn is_token(&self, given: &str) -> bool {
-        blake3::hash(given.as_bytes()) == self.token
-    }
-
-    /// Whether the request carries the token, as a bearer token or a cookie.
-    fn is_authenticated(&self, headers: &HeaderMap) -> bool {
-        let text = |value: &'_ HeaderValue| value.to_str().ok().map(str::to_owned);
-        let bearer = headers.get(header::AUTHORIZATION).and_then(text);
-        let bearer = bearer.as_deref().and_then(|value| value.strip_prefix("Bearer "));
-        let cookies: Vec<String> = headers.get_all(header::COOKIE).iter().filter_map(text).collect();
-        let own = |cookie: &str| {
-            let (name, value) = cookie.trim().split_once('=')?;
-            (name == self.cookie).then(|| value.to_owned())
+        let password = match front? {
+            PasswordFront::Drive => access.drive_password(),
+            PasswordFront::Restic => access.restic_password(),
         };
-        let cookie = cookies.iter().flat_map(|line| line.split(';')).find_map(own);
-        bearer.is_some_and(|token| self.is_token(token)) || cookie.is_some_and(|token| self.is_token(&token))
+        is(&password).then_some(Credential::Password)
     }
 
-    /// Whether a request for `path` carries a password that opens it, with any user name (RFC 7617). Browsers send such
-    /// a password by themselves, so it opens neither the page nor the commands.
-    fn has_password(&self, headers: &HeaderMap, path: &str) -> bool {
-        let value = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
-        let encoded = value.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
-        let pair = encoded.and_then(|(_, encoded)| BASE64_STANDARD.decode(encoded.trim()).ok()).unwrap_or_default();
-        let password = blake3::hash(pair.rsplit(|byte| *byte == b':').next().unwrap_or_default());
-        takes_password(path)
-            && (password == self.token || password == self.restic_password && path.starts_with("/restic/"))
+    /// Looks for a secret in `Authorization` and in the cookie. Browsers send a Basic password (RFC 7617) by
+    /// themselves, so it opens neither the page nor the commands. Any user name goes with it.
+    fn authenticate(&self, headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Credential> {
+        let authorisation = || {
+            let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+            if scheme.eq_ignore_ascii_case("bearer") {
+                return self.recognise(value.trim().as_bytes(), front);
+            }
+            let encoded = Some(value.trim()).filter(|_| front.is_some() && scheme.eq_ignore_ascii_case("basic"))?;
+            self.recognise(BASE64_STANDARD.decode(encoded).ok()?.rsplit(|byte| *byte == b':').next()?, front)
+        };
+        authorisation().or_else(|| {
+            let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
+            let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+            self.recognise(cookies.find(|(name, _)| *name == self.cookie)?.1.as_bytes(), None)
+        })
     }
 
     /// Whether `host` is this machine's address or a name that cannot resolve elsewhere. A listener on all addresses
@@ -136,13 +172,15 @@ impl DashboardGuard {
 }
 
 /// Rejects unauthorised requests and adds security headers to every response.
-pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Request, next: Next) -> Response {
-    let headers = request.headers();
+pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, mut request: Request, next: Next) -> Response {
+    // Subscribed before the check, so that no replacement falls between the two.
+    let mut replaced = guard.replaced.subscribe();
+    let (headers, path) = (request.headers(), request.uri().path());
     let host = host(headers);
     let own_origin = |origin: &HeaderValue| guard.is_own_origin(origin.as_bytes(), host);
     // Health is not secret, and probes may use any Host.
-    let probe = request.uri().path().starts_with("/health/");
-    let public = probe || request.uri().path() == "/login";
+    let probe = path.starts_with("/health/");
+    let front = PasswordFront::serving(path);
     let mut response = if !(probe || guard.is_own_host(host) || guard.is_configured_host(host)) {
         forbidden(
             "this is not an address of this node: open the one that `p2p-node web` prints, or start the daemon with \
@@ -150,19 +188,19 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
         )
     } else if !headers.get_all(header::ORIGIN).iter().all(own_origin) {
         forbidden("requests from other sites are not allowed\n")
-    } else if request.method() == Method::OPTIONS && request.uri().path() == "/" {
+    } else if request.method() == Method::OPTIONS && path == "/" {
         // Explorer asks this first, and without a password.
         p2p_node_dav::capabilities()
-    } else if guard.has_password(headers, request.uri().path()) {
+    } else if probe || path == "/login" {
         next.run(request).await
-    } else if takes_password(request.uri().path()) && !guard.is_authenticated(headers) {
-        let why = "Any user name works. `p2p-node web --password` prints the password.\n";
-        (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Basic realm=\"p2p-node\"")], why).into_response()
-    } else if !public && !guard.is_authenticated(headers) {
-        let why = "To log in, run `p2p-node web` on this machine and open the link that it prints.\n";
-        (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], why).into_response()
+    } else if let Some(credential) = guard.authenticate(headers, front) {
+        if credential == Credential::Token {
+            request.extensions_mut().insert(OwnerRights);
+        }
+        let revoked = async move { drop(replaced.changed().await) };
+        run_until(revoked, next.run(request)).await.unwrap_or_else(|| unauthorised(front))
     } else {
-        next.run(request).await
+        unauthorised(front)
     };
     let headers = response.headers_mut();
     for (name, value) in [
@@ -180,9 +218,38 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
     response
 }
 
-/// Returns whether `path` is served to programs that know only a user name and a password.
-fn takes_password(path: &str) -> bool {
-    matches!(path.split('/').nth(1), Some("dav" | "restic"))
+/// Ends a request, or breaks its answer off, when its secret is `revoked`. Live updates would go on for ever otherwise.
+async fn run_until(
+    revoked: impl Future<Output = ()> + Send + 'static,
+    answering: impl Future<Output = Response>,
+) -> Option<Response> {
+    let mut revoked = Box::pin(revoked);
+    let response = tokio::select! {
+        response = answering => response,
+        () = &mut revoked => return None,
+    };
+    if response.body().size_hint().exact().is_some() {
+        return Some(response);
+    }
+    Some(response.map(|body| {
+        let mut pieces = body.into_data_stream().map_err(io::Error::other).take_until(revoked);
+        Body::from_stream(stream::poll_fn(move |context| {
+            let broken_off = |()| Err(io::Error::other("the token was replaced"));
+            pieces.poll_next_unpin(context).map(|piece| piece.or_else(|| pieces.take_result().map(broken_off)))
+        }))
+    }))
+}
+
+fn unauthorised(front: Option<PasswordFront>) -> Response {
+    const BASIC: &str = "Basic realm=\"p2p-node\"";
+    let (challenge, why) = match front {
+        Some(PasswordFront::Drive) => (BASIC, "Any user name works. `p2p-node web --password` prints the password.\n"),
+        Some(PasswordFront::Restic) => {
+            (BASIC, "Any user name works. `p2p-node web --password restic` prints the password.\n")
+        }
+        None => ("Bearer", "To log in, run `p2p-node web` on this machine and open the link that it prints.\n"),
+    };
+    (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, challenge)], why).into_response()
 }
 
 fn host(headers: &HeaderMap) -> &str {
@@ -204,8 +271,8 @@ pub(super) async fn login(
     Query(LoginQuery { token }): Query<LoginQuery>,
     headers: HeaderMap,
 ) -> Response {
-    if !guard.is_token(&token) {
-        return forbidden("this link belongs to another node or an older data directory: run `p2p-node web` again\n");
+    if guard.recognise(token.as_bytes(), None).is_none() {
+        return forbidden("this link belongs to another node, or its token was replaced: run `p2p-node web` again\n");
     }
     // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's own cookie.
     let forwarded = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
@@ -232,7 +299,8 @@ mod tests {
         let origins = ["https://home.example.org", "http://nas.example.org:4280"];
         let origins = origins.map(|origin| origin.parse().expect("an origin")).to_vec();
         DashboardGuard::new(
-            &web,
+            web,
+            ReplacedAccess::default(),
             address,
             DashboardNames::new(["Tower.evil.example", "nas", "anna's machine", ""], origins),
         )
@@ -297,7 +365,7 @@ mod tests {
     fn the_token_is_taken_from_a_header_or_the_cookie_of_this_port() {
         let guard = guard("127.0.0.1:4280");
         let knows = |name: HeaderName, value: &'static str| {
-            guard.is_authenticated(&[(name, HeaderValue::from_static(value))].into_iter().collect())
+            guard.authenticate(&[(name, HeaderValue::from_static(value))].into_iter().collect(), None).is_some()
         };
         assert!(knows(header::AUTHORIZATION, "Bearer secret"));
         assert!(knows(header::COOKIE, "a=b; p2p-node-4280=secret"));

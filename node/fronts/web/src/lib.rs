@@ -66,7 +66,7 @@ pub async fn serve(
     stop: ServerShutdown,
     grace: Duration,
 ) {
-    let guard = Arc::new(DashboardGuard::new(web, listener.address(), names));
+    let guard = Arc::new(DashboardGuard::new(web.clone(), node.replaced_access().clone(), listener.address(), names));
     let router = router(node, machine, &stop, guard);
     accept_loop(listener, router, stop, grace).await;
 }

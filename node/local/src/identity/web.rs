@@ -1,15 +1,23 @@
 //! Stores the dashboard's token and address in a file that only the owner can read.
 
-use std::{fmt, net::SocketAddr, path::Path};
+use std::{fmt, net::SocketAddr, path::Path, sync::Mutex};
 
 use p2p_node_net::address::own_ip;
+use p2p_node_util::lock;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use super::{IdentityError, Result, read_secret, write_secret};
 
 /// Name of the file in the data directory.
 pub const FILE: &str = "web.json";
+
+/// Held from reading the file to writing it, so that saving an address cannot bring a replaced token back.
+static UPDATE_LOCK: Mutex<()> = Mutex::new(());
+
+/// Has the file's content once the token was replaced while the node runs.
+pub type ReplacedAccess = watch::Sender<Option<DashboardAccess>>;
 
 /// The dashboard's token and address. The token grants the owner's rights.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +38,17 @@ impl DashboardAccess {
     pub fn restic_password(&self) -> Zeroizing<String> {
         let derived = blake3::derive_key("p2p-node 2026 restic password", self.token.as_bytes());
         Zeroizing::new(blake3::Hash::from(derived).to_hex().to_string())
+    }
+
+    /// Returns a password of 125 bits that opens the drive and nothing else. It does not reveal the token.
+    ///
+    /// It is typed into phones, so it has five groups of five characters that do not look alike. No Base64 text has its
+    /// 29 characters, so rclone cannot take it for a password that is obscured already.
+    pub fn drive_password(&self) -> Zeroizing<String> {
+        const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
+        let derived = blake3::derive_key("p2p-node 2026 drive password", self.token.as_bytes());
+        let character = |at: usize| if at % 6 == 5 { '-' } else { ALPHABET[usize::from(derived[at] % 32)].into() };
+        Zeroizing::new((0..29).map(character).collect())
     }
 }
 
@@ -73,22 +92,46 @@ pub fn load(directory: &Path) -> Result<Option<DashboardAccess>> {
 /// # Errors
 /// Same as [`load`].
 pub fn save(directory: &Path, served: Option<SocketAddr>, origins: Vec<String>) -> Result<DashboardAccess> {
+    let _held = lock(&UPDATE_LOCK);
     let before = load(directory)?;
-    let fresh = || Zeroizing::new(blake3::Hash::from(rand::random::<[u8; 32]>()).to_hex().to_string());
     let web = DashboardAccess {
-        token: before.as_ref().map_or_else(fresh, |before| before.token.clone()),
+        token: before.as_ref().map_or_else(new_token, |before| before.token.clone()),
         address: served.or(before.as_ref().and_then(|before| before.address)),
         served: served.is_some(),
         origins,
     };
-    if before.as_ref() != Some(&web) {
-        let text = serde_json::to_vec(&web).map_err(|why| IdentityError::Encoding(why.to_string()))?;
-        if let Err(error) = write_secret(directory, FILE, &Zeroizing::new(text)) {
-            // The dashboard is served even if the disk is not writable.
-            tracing::warn!(%error, "cannot save the dashboard's address, so commands will not find it");
-        }
+    if before.as_ref() != Some(&web)
+        && let Err(error) = write(directory, &web)
+    {
+        // The dashboard is served even if the disk is not writable.
+        tracing::warn!(%error, "cannot save the dashboard's address, so commands will not find it");
     }
     Ok(web)
+}
+
+/// Replaces the token, and with it all passwords: first on the disk, and then in `running`.
+///
+/// # Errors
+/// Same as [`load`], or the file cannot be written. The old token then stays.
+pub fn replace_token(directory: &Path, running: &ReplacedAccess) -> Result<DashboardAccess> {
+    let _held = lock(&UPDATE_LOCK);
+    let token = new_token();
+    let web = match load(directory)? {
+        Some(before) => DashboardAccess { token, ..before },
+        None => DashboardAccess { token, address: None, served: false, origins: Vec::new() },
+    };
+    write(directory, &web)?;
+    running.send_replace(Some(web.clone()));
+    Ok(web)
+}
+
+fn new_token() -> Zeroizing<String> {
+    Zeroizing::new(blake3::Hash::from(rand::random::<[u8; 32]>()).to_hex().to_string())
+}
+
+fn write(directory: &Path, web: &DashboardAccess) -> Result<()> {
+    let text = serde_json::to_vec(web).map_err(|why| IdentityError::Encoding(why.to_string()))?;
+    write_secret(directory, FILE, &Zeroizing::new(text))
 }
 
 #[cfg(test)]

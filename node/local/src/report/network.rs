@@ -88,12 +88,15 @@ pub struct DashboardLink {
     pub url: String,
     /// All login links: `url` first, then the links for other machines.
     pub urls: Vec<String>,
-    /// The password for WebDAV and restic, with any user name.
+    /// The API's token. WebDAV and restic take it as a password too.
     #[serde(default)]
     pub token: String,
     /// A password for restic alone.
     #[serde(default)]
     pub restic_password: String,
+    /// A password for the drive (WebDAV) alone, with any user name.
+    #[serde(default)]
+    pub drive_password: String,
 }
 
 /// Output of `network new-identity --json`.

@@ -1,9 +1,9 @@
-//! `web`: returns the dashboard's login links.
+//! `web`: returns the dashboard's login links and passwords, and replaces them.
 
-use futures::{FutureExt as _, future::ready};
+use futures::FutureExt as _;
 use p2p_node_local::{
-    error::{Error, Result},
-    identity::web,
+    error::Error,
+    identity::web::{self, DashboardAccess},
     node::LocalNode,
     report::DashboardLink,
 };
@@ -23,16 +23,51 @@ impl ApiCommand for LinkRequest {
     type Answer = DashboardLink;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DashboardLink> {
-        ready(link(&node).map(single_item)).boxed()
+        let not_served = || {
+            Error::failed("The daemon serves no dashboard")
+                .hint("start it without `--http off`, or see its log for the cause")
+        };
+        async move { web::load(node.data_dir())?.as_ref().and_then(link).map(single_item).ok_or_else(not_served) }
+            .boxed()
     }
 }
 
-fn link(node: &LocalNode) -> Result<DashboardLink> {
-    let web = web::load(node.data_dir())?.filter(|web| web.served);
-    let (address, web) = web.and_then(|web| Some((web.address?, web))).ok_or_else(|| {
-        Error::failed("The daemon serves no dashboard")
-            .hint("start it without `--http off`, or see its log for the cause")
-    })?;
-    let (urls, restic_password) = (web::links(address, &web), web.restic_password().to_string());
-    Ok(DashboardLink { url: urls[0].clone(), urls, token: web.token.to_string(), restic_password })
+/// The answer to `web --new-token`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplacedToken {
+    /// Whether the daemon serves a dashboard, so that there is a link to ask for.
+    pub served: bool,
+}
+
+/// `web --new-token`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NewTokenRequest {}
+
+impl ApiCommand for NewTokenRequest {
+    const PATH: &'static str = "web-new-token";
+    // Whoever has the token must not lock the owner's devices out.
+    const LOCAL_ONLY: bool = true;
+    type Answer = ReplacedToken;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ReplacedToken> {
+        async move {
+            let replacing =
+                tokio::task::spawn_blocking(move || web::replace_token(node.data_dir(), node.replaced_access()));
+            let web = replacing.await.map_err(|why| Error::failed(format!("The token was not replaced: {why}")))??;
+            tracing::info!("the dashboard's token and all passwords were replaced");
+            Ok(single_item(ReplacedToken { served: web.served }))
+        }
+        .boxed()
+    }
+}
+
+fn link(web: &DashboardAccess) -> Option<DashboardLink> {
+    let urls = web::links(web.address.filter(|_| web.served)?, web);
+    Some(DashboardLink {
+        url: urls[0].clone(),
+        urls,
+        token: web.token.to_string(),
+        restic_password: web.restic_password().to_string(),
+        drive_password: web.drive_password().to_string(),
+    })
 }

@@ -46,6 +46,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Characters of a message that go into the status line.
 const MAX_REASON_CHARS: usize = 400;
 
+/// Marks a request that has the token, and not just the password of one front.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnerRights;
+
 /// A request that is not served, and why.
 #[derive(Debug)]
 pub struct HttpFailure {
