@@ -35,6 +35,13 @@ impl Deref for Node {
     }
 }
 
+#[cfg(feature = "simulated")]
+impl From<LocalNode> for Node {
+    fn from(node: LocalNode) -> Self {
+        Self(node)
+    }
+}
+
 impl Node {
     /// Opens the data directory, joins its network and starts serving.
     ///

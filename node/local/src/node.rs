@@ -205,8 +205,30 @@ pub struct ReadyInfo {
 impl LocalNode {
     /// Opens the store (taking the data directory's lock first), joins the network, starts the services.
     pub async fn start(settings: Settings) -> Result<Self> {
-        let opened = settings.clone();
         let store = network_move::open_store(&settings.data_dir, settings.capacity_bytes).await?;
+        Self::start_on(settings, store, rand::random(), net::start).await
+    }
+
+    /// Starts a whole node on a simulated network and the given store. The data directory must exist, and holds the
+    /// rest, such as the identity.
+    #[cfg(feature = "simulated")]
+    pub async fn start_simulated(
+        settings: Settings,
+        store: Store,
+        network: &net::simulated::SimulatedNetwork,
+        seed: u64,
+    ) -> Result<Self> {
+        let connect = |config: net::NetConfig| std::future::ready(Ok(network.start(config.keypair.public().into())));
+        Self::start_on(settings, store, seed, connect).await
+    }
+
+    async fn start_on<F: Future<Output = Result<(Network, NetDriver), NetError>>>(
+        settings: Settings,
+        store: Store,
+        seed: u64,
+        connect: impl FnOnce(net::NetConfig) -> F,
+    ) -> Result<Self> {
+        let opened = settings.clone();
         let OpenedDataDir { store, keypair, network_state, known, port } =
             tokio::task::spawn_blocking(move || open(&opened, store)).await.map_err(|_| NodeError::Opening)??;
         let joining = async {
@@ -220,7 +242,8 @@ impl LocalNode {
                     .await
                     .map_err(NodeError::from)?;
             }
-            Self::join(&settings, store.clone(), keypair, network_state, known, port).await
+            let opened = OpenedDataDir { store: store.clone(), keypair, network_state, known, port };
+            Self::join(&settings, opened, seed, connect).await
         };
         let started = match joining.await {
             Ok(node) => node,
@@ -233,13 +256,11 @@ impl LocalNode {
         Ok(started)
     }
 
-    async fn join(
+    async fn join<F: Future<Output = Result<(Network, NetDriver), NetError>>>(
         settings: &Settings,
-        store: Store,
-        keypair: Keypair,
-        network_state: ResolvedNetwork,
-        known: Vec<peer_cache::CachedPeer>,
-        port: Option<u16>,
+        OpenedDataDir { store, keypair, network_state, known, port }: OpenedDataDir,
+        seed: u64,
+        connect: impl FnOnce(net::NetConfig) -> F,
     ) -> Result<Self> {
         let ResolvedNetwork { saved: SavedNetwork { admission, founded }, membership, founded_now, .. } = network_state;
         let keyring = Keyring::from(membership.clone());
@@ -273,7 +294,7 @@ impl LocalNode {
         };
         let has_others =
             (membership.is_private() && !founded) || !expected.remembered.is_empty() || !settings.bootstrap.is_empty();
-        let (network, driver) = net::start(net::NetConfig {
+        let (network, driver) = connect(net::NetConfig {
             keypair: keypair.clone(),
             keyring: keyring.clone(),
             listen,
@@ -297,7 +318,7 @@ impl LocalNode {
             limits: CatalogueLimits::with_total(settings.catalogue_entries.unwrap_or(default_entries)),
             keyring: Some(keyring.clone()),
             data_dir: Some(settings.data_dir.as_path()),
-            seed: rand::random(),
+            seed,
         };
         if new_identity::is_renewed(&store, &network.local())? {
             network.rejoin().await;

@@ -104,8 +104,8 @@ pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Networ
 /// Owner of the task behind a [`Network`]. Dropping it aborts the task without closing connections gracefully.
 #[derive(Debug)]
 pub struct NetDriver {
-    stop: Option<oneshot::Sender<()>>,
-    task: JoinHandle<()>,
+    pub(super) stop: Option<oneshot::Sender<()>>,
+    pub(super) task: JoinHandle<()>,
 }
 
 impl NetDriver {

@@ -27,8 +27,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    BAN_DURATION, COMMAND_QUEUE_LEN, GossipMessage, GossipVerdict, InboundStream, Liveness, NetCommand, NetError,
-    Network, PeerInfo, PeerSource, PeerTable, Stream,
+    BAN_DURATION, COMMAND_QUEUE_LEN, GossipMessage, GossipVerdict, InboundStream, Liveness, NetCommand, NetDriver,
+    NetError, Network, PeerInfo, PeerSource, PeerTable, Stream,
 };
 
 /// How nodes are connected when they join.
@@ -172,6 +172,18 @@ impl SimulatedNetwork {
         drop(state);
         tokio::spawn(self.clone().serve(local, inbox, alive));
         Network::new(local, commands, peers)
+    }
+
+    /// Like [`join`](Self::join), but in the form of [`start`](crate::start). Stopping the driver removes the node.
+    pub fn start(&self, local: PeerId) -> (Network, NetDriver) {
+        let (network, handle) = (self.clone(), self.join(local));
+        let (alive, (stop, stopped)) = (self.lock().nodes[&local].alive.clone(), oneshot::channel());
+        let task = tokio::spawn(async move {
+            if alive.run_until_cancelled(stopped).await.is_some() {
+                network.kill(local);
+            }
+        });
+        (handle, NetDriver { stop: Some(stop), task })
     }
 
     /// Removes a node as `kill -9` would: its links break, and its handle returns `Stopped`.

@@ -54,9 +54,9 @@ pub struct DiskStatus {
 }
 
 impl DiskStatus {
-    /// Returns the status of an in-memory store, which is never full or failing.
-    pub(super) fn memory() -> Self {
-        Self { writable: true, ..Self::default() }
+    /// Returns the status of an in-memory store, whose only fault is a disk that a test has filled.
+    pub(super) fn memory(is_full: bool) -> Self {
+        Self { state: if is_full { DiskState::Full } else { DiskState::Ok }, writable: !is_full, ..Self::default() }
     }
 
     /// Describes the fault, such as "the disk is read-only". Returns `None` for a healthy disk.

@@ -19,6 +19,7 @@ mod index_scan;
 mod key_table;
 mod layout;
 mod log;
+mod memory;
 mod opening;
 mod prefix_scan;
 mod range_read;
@@ -40,16 +41,16 @@ mod writer;
 mod writer_thread;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fmt,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Arc, Mutex, PoisonError,
+        atomic::Ordering,
         mpsc::{self, Sender},
     },
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -61,20 +62,13 @@ use tokio::{
 };
 
 use self::{
-    change_set::ChunkCounters,
     compact::{CompactionStop, Compactor},
     disk::{Disk, SystemDisk},
-    health::DiskHealth,
-    index::{
-        memory::MemoryIndex,
-        table::{IndexTable, IndexedValue},
-    },
+    index::table::{IndexTable, IndexedValue},
     layout::StoreLayout,
-    log::{MemoryLog, MemoryPayloads},
-    range_read::OutboardCache,
-    read::{BlockingMode, PayloadSource},
+    read::BlockingMode,
     record::{MAX_KEY_BYTES, MAX_VALUE_BYTES},
-    shared::{ChunkRead, IndexState, StoreState, ValueRead},
+    shared::{ChunkRead, StoreState, ValueRead},
     writer::{StoreWriter, WriteOp, WriteReply, WriteRequest, WriteResult},
     writer_thread::WriterThread,
 };
@@ -87,6 +81,7 @@ pub use self::{
         TableEdit, TableRebuild,
     },
     layout::FORMAT,
+    memory::StoreImage,
     scrub::{ScrubCursor, ScrubStep},
     shared::StoreTimings,
     usage::{BoundedRead, PutOutcome, RemovedChunks, StoreUsage, space_needed},
@@ -229,35 +224,6 @@ impl Store {
         let verifying = Arc::new(Semaphore::new(MAX_VERIFICATIONS));
         let writer = WriterAccess::Thread { sender, queue, verifying, root: dir.to_owned(), raised: OnceCell::new() };
         Ok(Self { inner: Arc::new(StoreInner { shared, writer }) })
-    }
-
-    /// Creates an in-memory store for simulations. It behaves the same, without threads or blocking.
-    pub fn in_memory(capacity_bytes: u64) -> Self {
-        let payloads = MemoryPayloads::default();
-        let table = IndexTable::new(Arc::new(MemoryIndex::default())).expect("an in-memory index cannot fail");
-        let shared = Arc::new(StoreState {
-            index: RwLock::new(IndexState::Open(table)),
-            source: PayloadSource::Memory(Arc::clone(&payloads)),
-            outboards: OutboardCache::default(),
-            counters: Mutex::new(ChunkCounters::default()),
-            recovering: AtomicBool::new(false),
-            batches: AtomicU64::new(0),
-            timings: StoreTimings::default(),
-            capacity_bytes: AtomicU64::new(capacity_bytes),
-            health: Mutex::new(DiskHealth::new(Instant::now(), 0)),
-            full: AtomicBool::new(false),
-            volume: None,
-        });
-        let writer = StoreWriter {
-            shared: Arc::clone(&shared),
-            log: Box::new(MemoryLog::new(payloads)),
-            live: BTreeMap::new(),
-            deletions: BTreeMap::new(),
-            backend: None,
-        };
-        Self {
-            inner: Arc::new(StoreInner { shared, writer: WriterAccess::Inline(Box::new(Mutex::new(Some(writer)))) }),
-        }
     }
 
     /// Stores a chunk durably. An existing copy is verified, and rewritten as [`PutOutcome::New`] if damaged.

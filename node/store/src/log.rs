@@ -379,9 +379,9 @@ pub(super) struct MemoryLog {
 }
 
 impl MemoryLog {
-    /// Creates an empty log whose contents are readable through `payloads`.
-    pub(super) fn new(payloads: MemoryPayloads) -> Self {
-        Self { payloads, end: 0, synced: 0 }
+    /// Creates a log of `end` bytes whose contents are readable through `payloads`.
+    pub(super) fn new(payloads: MemoryPayloads, end: u64) -> Self {
+        Self { payloads, end, synced: end }
     }
 }
 

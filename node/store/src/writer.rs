@@ -221,7 +221,11 @@ impl StoreWriter {
 
     fn try_commit(&mut self, operations: &[WriteOp]) -> Result<Vec<WriteResult>, StoreError> {
         self.recover_index()?;
-        if let Some(fault) = self.backend.as_ref().and_then(|backend| backend.read_only.as_ref()) {
+        let fault = match &self.backend {
+            Some(backend) => backend.read_only.clone(),
+            None => self.shared.health().fault().cloned(),
+        };
+        if let Some(fault) = &fault {
             return Ok(operations.iter().map(|operation| read_only_reply(&operation.request, fault)).collect());
         }
         self.log.ensure_ready()?;

@@ -17,7 +17,7 @@ mod metrics;
 mod page;
 mod upload;
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{Router, http::StatusCode, middleware, routing::get};
 use p2p_node_api::{
@@ -66,12 +66,19 @@ pub async fn serve(
     stop: ServerShutdown,
     grace: Duration,
 ) {
-    let guard = Arc::new(DashboardGuard::new(web.clone(), node.replaced_access().clone(), listener.address(), names));
-    let router = router(node, machine, &stop, guard);
+    let router = router(listener.address(), (web, names), node, machine, &stop);
     accept_loop(listener, router, stop, grace).await;
 }
 
-fn router(node: LocalNode, machine: MachineInfo, stop: &ServerShutdown, guard: Arc<DashboardGuard>) -> Router {
+/// Returns all that the dashboard's listener at `address` serves, behind its guard.
+pub fn router(
+    address: SocketAddr,
+    (web, names): (&DashboardAccess, DashboardNames),
+    node: LocalNode,
+    machine: MachineInfo,
+    stop: &ServerShutdown,
+) -> Router {
+    let guard = Arc::new(DashboardGuard::new(web.clone(), node.replaced_access().clone(), address, names));
     let probed = node.clone();
     let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
     Router::new()

@@ -1,6 +1,6 @@
 //! Tests of disks that turn read-only, fail, fill up or change size, at run time and across restarts.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Instant};
 
 use rustix::io::Errno;
 

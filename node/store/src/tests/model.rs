@@ -1,6 +1,6 @@
 //! Random operations against a model, for both implementations.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::atomic::AtomicBool};
 
 use bytes::Bytes;
 use p2p_protocol::{Chunk, Key};

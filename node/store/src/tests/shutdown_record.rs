@@ -1,6 +1,7 @@
 //! Tests that the shutdown record is trusted only for an unchanged store, and then equals a full scan.
 
 use std::{
+    collections::BTreeMap,
     path::Path,
     sync::{Arc, Mutex},
 };
@@ -15,7 +16,7 @@ use super::{
     power::{self, WorkloadOp, batch, compact},
     run,
 };
-use crate::index::table;
+use crate::{change_set::ChunkCounters, index::table};
 
 const ROOT: &str = "/store";
 

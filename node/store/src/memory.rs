@@ -1,0 +1,93 @@
+//! The store in memory, for simulations, and what can happen to its imaginary disk.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, RwLock,
+        atomic::{AtomicBool, AtomicU64},
+    },
+    time::Instant,
+};
+
+use p2p_node_util::lock;
+
+use super::{
+    Store, StoreError, StoreInner, WriterAccess,
+    change_set::ChunkCounters,
+    health::{DiskHealth, WriteFault},
+    index::{Index as _, memory::MemoryIndex, table::IndexTable},
+    log::{MemoryLog, MemoryPayloads},
+    range_read::OutboardCache,
+    read::PayloadSource,
+    shared::{IndexState, StoreState, StoreTimings},
+    writer::StoreWriter,
+};
+
+/// What an in-memory store held at one moment. The default is an empty disk.
+#[derive(Clone, Default, Debug)]
+pub struct StoreImage {
+    index: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    payloads: BTreeMap<u64, bytes::Bytes>,
+    log_end: u64,
+    counters: ChunkCounters,
+}
+
+impl Store {
+    /// Creates an in-memory store for simulations. It behaves the same, without threads or blocking.
+    pub fn in_memory(capacity_bytes: u64) -> Self {
+        Self::from_image(StoreImage::default(), capacity_bytes)
+    }
+
+    /// Opens an in-memory store that holds what `image` does.
+    pub fn from_image(image: StoreImage, capacity_bytes: u64) -> Self {
+        let (index, payloads) = (MemoryIndex::default(), MemoryPayloads::new(image.payloads.into()));
+        let table = index.apply(image.index).and_then(|()| IndexTable::new(Arc::new(index)));
+        let shared = Arc::new(StoreState {
+            index: RwLock::new(IndexState::Open(table.expect("an in-memory index cannot fail"))),
+            source: PayloadSource::Memory(Arc::clone(&payloads)),
+            outboards: OutboardCache::default(),
+            counters: Mutex::new(image.counters),
+            recovering: AtomicBool::new(false),
+            batches: AtomicU64::new(0),
+            timings: StoreTimings::default(),
+            capacity_bytes: AtomicU64::new(capacity_bytes),
+            health: Mutex::new(DiskHealth::new(Instant::now(), 0)),
+            full: AtomicBool::new(false),
+            volume: None,
+        });
+        let writer = StoreWriter {
+            shared: Arc::clone(&shared),
+            log: Box::new(MemoryLog::new(payloads, image.log_end)),
+            live: BTreeMap::new(),
+            deletions: BTreeMap::new(),
+            backend: None,
+        };
+        Self {
+            inner: Arc::new(StoreInner { shared, writer: WriterAccess::Inline(Box::new(Mutex::new(Some(writer)))) }),
+        }
+    }
+
+    /// Returns what killing the process now would leave of an in-memory store. Fails for any other, and once closed.
+    pub fn image(&self) -> Result<StoreImage, StoreError> {
+        let shared = &self.inner.shared;
+        let (WriterAccess::Inline(writer), PayloadSource::Memory(payloads)) = (&self.inner.writer, &shared.source)
+        else {
+            return Err(StoreError::Closed);
+        };
+        // The lock keeps commits out, so that the index and the log agree.
+        let writer = lock(writer);
+        let log_end = writer.as_ref().ok_or(StoreError::Closed)?.log.position().offset;
+        let pairs = self.with_index(|table| table.backend().range(&[], &[u8::MAX; 64], usize::MAX))?;
+        let index = pairs.into_iter().map(|(key, value)| (key.into(), Some(value.into()))).collect();
+        Ok(StoreImage { index, payloads: lock(payloads).clone(), log_end, counters: *shared.counters() })
+    }
+
+    /// Fills the disk of an in-memory store to its last byte, so that every write fails, or makes space again.
+    pub fn set_disk_full(&self, is_full: bool) {
+        let mut health = self.inner.shared.health();
+        match is_full {
+            true => health.on_write_end(Instant::now(), Some(WriteFault::Full)),
+            false => health.on_synced(Instant::now()),
+        }
+    }
+}
