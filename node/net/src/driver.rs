@@ -89,7 +89,7 @@ pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Networ
         streams: StreamManager::new(control),
         bans: Bans::default(),
         listeners: Vec::new(),
-        suspend: SuspendDetector::new(),
+        suspend: SuspendDetector::default(),
         tuning,
     };
     let opened = listen::open(&mut driver.swarm, plan).await?;

@@ -32,7 +32,7 @@ mod reachability;
 #[cfg(any(test, feature = "simulated"))]
 pub mod simulated;
 mod streams;
-mod suspend;
+pub mod suspend;
 pub mod tls;
 mod transport;
 mod unsolicited;

@@ -7,19 +7,21 @@ const MIN_SUSPEND: Duration = Duration::from_secs(5);
 
 /// The last readings of both clocks.
 #[derive(Debug)]
-pub(super) struct SuspendDetector {
+pub struct SuspendDetector {
     wall: SystemTime,
     monotonic: Instant,
 }
 
-impl SuspendDetector {
+impl Default for SuspendDetector {
     /// Starts from the current time.
-    pub fn new() -> Self {
+    fn default() -> Self {
         Self { wall: SystemTime::now(), monotonic: Instant::now() }
     }
+}
 
+impl SuspendDetector {
     /// Returns how long the machine was suspended since the last call, if at all. Setting the clock forward has the
-    /// same effect, which only costs a few pings.
+    /// same effect, which only costs a few pings and renewals.
     pub fn suspended_for(&mut self, wall: SystemTime, monotonic: Instant) -> Option<Duration> {
         let ran = monotonic.saturating_duration_since(self.monotonic);
         let passed = wall.duration_since(self.wall).unwrap_or_default();
@@ -34,7 +36,7 @@ mod tests {
 
     #[test]
     fn suspend_is_wall_time_minus_monotonic_time() {
-        let mut detector = SuspendDetector::new();
+        let mut detector = SuspendDetector::default();
         let (mut wall, mut monotonic) = (detector.wall, detector.monotonic);
         let mut after = |passed: u64, ran: u64| {
             wall += Duration::from_secs(passed);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use p2p_protocol::{Chunk, Key};
 
 use super::{
-    PutOutcome, Store, StoreError,
+    OUTBOX_BYTES, PutOutcome, PutTarget, Store, StoreError,
     writer::{WriteReply, WriteRequest},
 };
 
@@ -83,6 +83,12 @@ impl Store {
         KeyTable { store: self.clone() }
     }
 
+    /// Returns whether the store has no capacity, and no more chunks than fit its outbox.
+    pub fn is_outbox(&self) -> bool {
+        let usage = self.usage();
+        usage.capacity_bytes == 0 && usage.bytes <= OUTBOX_BYTES
+    }
+
     /// Like [`Store::put`], but on success also applies `change` in the same commit. The flag is as for
     /// [`KeyTable::commit`]; the chunk is stored either way.
     ///
@@ -93,14 +99,16 @@ impl Store {
         chunk: Chunk,
         change: TableChange,
         missing: bool,
+        target: PutTarget,
     ) -> Result<(PutOutcome, bool), StoreError> {
         change.check()?;
         if !missing {
             self.verify_before_put(&chunk.cid().hash).await?;
         }
-        let (put, applied) = self.submit_put(chunk.clone(), Some(change)).await?;
+        let (put, applied) = self.submit_put(chunk.clone(), Some((change, target))).await?;
         if missing && put == PutOutcome::Existing {
-            return Ok((Box::pin(self.put(chunk)).await?, applied));
+            let (put, _) = Box::pin(self.put_with(chunk, TableChange::default(), false, target)).await?;
+            return Ok((put, applied));
         }
         Ok((put, applied))
     }

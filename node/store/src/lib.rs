@@ -84,7 +84,7 @@ pub use self::{
     memory::StoreImage,
     scrub::{ScrubCursor, ScrubStep},
     shared::StoreTimings,
-    usage::{BoundedRead, PutOutcome, RemovedChunks, StoreUsage, space_needed},
+    usage::{BoundedRead, OUTBOX_BYTES, PutOutcome, PutTarget, RemovedChunks, StoreUsage, space_needed},
 };
 
 /// Segment size: small enough to compact in seconds, large enough to keep the file count low.
@@ -247,11 +247,15 @@ impl Store {
         }
     }
 
-    async fn submit_put(&self, chunk: Chunk, change: Option<TableChange>) -> Result<(PutOutcome, bool), StoreError> {
+    async fn submit_put(
+        &self,
+        chunk: Chunk,
+        change: Option<(TableChange, PutTarget)>,
+    ) -> Result<(PutOutcome, bool), StoreError> {
         let bytes = chunk.to_ref().length;
         let request = match change {
             None => WriteRequest::Put(chunk),
-            Some(change) => WriteRequest::PutWith(chunk, change),
+            Some((change, target)) => WriteRequest::PutWith(chunk, change, target),
         };
         match self.submit(request, bytes).await? {
             WriteReply::Put(put) => Ok((put, false)),

@@ -2,6 +2,19 @@
 
 use p2p_protocol::Chunk;
 
+/// Size of the outbox, in which a store without capacity holds this machine's own writes until they are published. It
+/// takes a day's documents, or a dozen of restic's packs.
+pub const OUTBOX_BYTES: u64 = 256 * 1024 * 1024;
+
+/// The space that a put may use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PutTarget {
+    /// The capacity.
+    Copies,
+    /// The capacity, or [`OUTBOX_BYTES`] if the store has none.
+    Outbox,
+}
+
 /// Result of a read with a size limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BoundedRead {

@@ -32,6 +32,7 @@ use super::{
     segment::LogLocation,
     shared::{IndexState, StoreState, StoreTimings, StoreVolume},
     shutdown_record::{SegmentStats, ShutdownRecord},
+    usage::{OUTBOX_BYTES, PutTarget},
 };
 
 /// The writer's reply to a request.
@@ -57,7 +58,7 @@ pub(super) enum WriteRequest {
     /// Store a chunk.
     Put(Chunk),
     /// Store a chunk and change the key table.
-    PutWith(Chunk, TableChange),
+    PutWith(Chunk, TableChange, PutTarget),
     /// Change the key table.
     Table(TableChange),
     /// Sync index changes made outside a commit.
@@ -89,7 +90,7 @@ impl WriteRequest {
     /// Returns the payload size.
     fn bytes(&self) -> u64 {
         match self {
-            Self::Put(chunk) | Self::PutWith(chunk, _) => chunk.len() as u64,
+            Self::Put(chunk) | Self::PutWith(chunk, ..) => chunk.len() as u64,
             Self::Values(values) => {
                 let length = |(key, value): &(Bytes, Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
                 values.iter().map(length).sum::<usize>() as u64
@@ -101,7 +102,7 @@ impl WriteRequest {
     /// Returns the request's key table change, if any.
     fn change(&self) -> Option<&TableChange> {
         match self {
-            Self::PutWith(_, change) | Self::Table(change) => Some(change),
+            Self::PutWith(_, change, _) | Self::Table(change) => Some(change),
             _ => None,
         }
     }
@@ -340,8 +341,10 @@ impl StoreWriter {
 
     fn plan(&mut self, plan: &mut BatchPlan<'_>, request: &WriteRequest) -> WriteResult {
         match request {
-            WriteRequest::Put(chunk) => return plan_put(plan, chunk).map(WriteReply::Put),
-            WriteRequest::PutWith(chunk, _) => return plan_put(plan, chunk).map(|put| WriteReply::PutWith(put, false)),
+            WriteRequest::Put(chunk) => return plan_put(plan, chunk, PutTarget::Copies).map(WriteReply::Put),
+            WriteRequest::PutWith(chunk, _, target) => {
+                return plan_put(plan, chunk, *target).map(|put| WriteReply::PutWith(put, false));
+            }
             WriteRequest::Table(_) => return Ok(WriteReply::Table(false)),
             WriteRequest::Remove(hashes) => {
                 let mut removed = RemovedChunks::default();
@@ -508,7 +511,7 @@ pub(super) fn map_full_disk(error: StoreError, needed: u64, free_bytes: u64) -> 
     }
 }
 
-fn plan_put(plan: &mut BatchPlan<'_>, chunk: &Chunk) -> Result<PutOutcome, StoreError> {
+fn plan_put(plan: &mut BatchPlan<'_>, chunk: &Chunk, target: PutTarget) -> Result<PutOutcome, StoreError> {
     let key = Key::from(&chunk.cid().hash);
     // The caller's lookup may predate another put or a removal. Only the writer sees them in order.
     if plan.changes.chunk(&key)?.is_some() {
@@ -517,7 +520,9 @@ fn plan_put(plan: &mut BatchPlan<'_>, chunk: &Chunk) -> Result<PutOutcome, Store
     let entry = chunk.to_ref();
     let needed = stored_bytes(&entry);
     let no_space = |reason: &str| Err(StoreError::NoSpace { needed, reason: reason.into() });
-    if plan.changes.counters().used_bytes() + needed > plan.capacity_bytes {
+    let is_for_outbox = plan.capacity_bytes == 0 && target == PutTarget::Outbox;
+    let limit = if is_for_outbox { OUTBOX_BYTES } else { plan.capacity_bytes };
+    if plan.changes.counters().used_bytes() + needed > limit {
         return no_space("the store's capacity is reached");
     }
     if plan.disk_bytes < needed {

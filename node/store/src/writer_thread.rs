@@ -109,7 +109,7 @@ impl WriterThread {
                     }
                     // A relocation is large and paced. It ends the batch, so that no request waits behind two.
                     WriteRequest::Relocate(_) => BATCH_BYTES,
-                    WriteRequest::Put(chunk) | WriteRequest::PutWith(chunk, _) => chunk.len() as u64,
+                    WriteRequest::Put(chunk) | WriteRequest::PutWith(chunk, ..) => chunk.len() as u64,
                     _ => 0,
                 };
                 batch.push(operation);

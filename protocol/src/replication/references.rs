@@ -252,6 +252,11 @@ impl ReferenceRow {
         self.renewed_at = self.renewed_at.max(now);
     }
 
+    /// Returns when the chunk arrived or was last acknowledged.
+    pub fn renewed_at(&self) -> LocalTime {
+        self.renewed_at
+    }
+
     /// Returns whether a publication references the chunk.
     pub fn is_published(&self) -> bool {
         self.overflow || self.references.iter().any(|reference| !reference.is_pin())

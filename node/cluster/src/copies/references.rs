@@ -21,7 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, Store, StoreError, TableChange, TableEdit};
+use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, PutTarget, Store, StoreError, TableChange, TableEdit};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
     Chunk, ChunkRef, Key, Multihash,
@@ -152,6 +152,11 @@ impl ReferenceTable {
         self.inner.frozen_at.store(time.map_or(u64::MAX, |time| time.0), Ordering::Release);
     }
 
+    /// Returns whether acknowledged writes wait for their publication.
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.inner.frozen_at.load(Ordering::Acquire) != u64::MAX
+    }
+
     /// Returns whether the table exists.
     pub fn is_built(&self) -> bool {
         self.inner.generation.load(Ordering::Acquire) != 0
@@ -196,18 +201,23 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the store fails or is full.
     pub async fn put(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
-        self.put_hinted(chunk, false).await
+        self.put_hinted(chunk, false, PutTarget::Copies).await
     }
 
-    /// Like [`put`](Self::put). `missing` is as for [`Store::put_with`].
-    pub(crate) async fn put_hinted(&self, chunk: Chunk, missing: bool) -> Result<PutOutcome, StoreError> {
+    /// Like [`put`](Self::put). `missing` and `target` are as for [`Store::put_with`].
+    pub(crate) async fn put_hinted(
+        &self,
+        chunk: Chunk,
+        missing: bool,
+        target: PutTarget,
+    ) -> Result<PutOutcome, StoreError> {
         let _guard = self.inner.gc_lock.read().await;
         if !self.is_built() {
-            return self.inner.store.put(chunk).await;
+            return Ok(self.inner.store.put_with(chunk, TableChange::default(), missing, target).await?.0);
         }
         let entry = chunk.to_ref();
         let (change, clock) = self.build_change(vec![self.renewal(&entry)], Vec::new());
-        let (put, saved) = self.inner.store.put_with(chunk, change, missing).await?;
+        let (put, saved) = self.inner.store.put_with(chunk, change, missing, target).await?;
         self.after_change(clock, saved);
         if put == PutOutcome::New {
             self.inner.new_chunks.store(true, Ordering::Relaxed);

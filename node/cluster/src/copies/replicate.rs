@@ -7,6 +7,7 @@ mod chain;
 #[cfg(test)]
 mod chain_tests;
 mod job;
+mod outbox;
 mod renew;
 mod renewal_queue;
 #[cfg(test)]
@@ -30,8 +31,8 @@ use tokio::{
     time::Instant,
 };
 
-use self::chain::ChainPosition;
 pub use self::job::ReplicationJob;
+use self::{chain::ChainPosition, job::LocalCopies, outbox::OutboxWriters};
 use super::{
     locate::LocateService,
     references::ReferenceTable,
@@ -82,6 +83,9 @@ pub struct ReplicationReport {
     pub seen: usize,
     /// Peers that should have taken a copy and did not, and why (at most 16).
     pub failures: Vec<(PeerId, String)>,
+    /// Whether every chunk is on this machine's disk. Always true on a machine with capacity. If not, the write must be
+    /// published before it is acknowledged, because the peers free unpublished chunks after their grace period.
+    pub is_here: bool,
 }
 
 /// Stores the chunks of adds on their replica sets. Cheap to clone.
@@ -105,6 +109,7 @@ struct ReplicateInner {
     backoffs: Mutex<HashMap<PeerId, ReplicaBackoff>>,
     /// Peers that have stored a chunk for this node since startup.
     proven: Mutex<HashSet<PeerId>>,
+    outbox: OutboxWriters,
     workers: TaskGroup,
     /// As [`p2p_protocol::replication::RepairConfig::grace`].
     grace: Duration,
@@ -122,6 +127,10 @@ struct ReplicaBackoff {
 }
 
 impl ReplicateInner {
+    fn has_capacity(&self) -> bool {
+        self.store.usage().capacity_bytes > 0
+    }
+
     fn lock_backoffs(&self) -> MutexGuard<'_, HashMap<PeerId, ReplicaBackoff>> {
         // Nothing under this lock panics.
         self.backoffs.lock().unwrap_or_else(PoisonError::into_inner)
@@ -279,10 +288,14 @@ impl ReplicateService {
             in_flight: AtomicU64::new(0),
             backoffs: Mutex::default(),
             proven: Mutex::default(),
+            outbox: OutboxWriters::default(),
             workers: workers.clone(),
             grace,
             scratch,
         });
+        if !shared.has_capacity() {
+            drop(workers.task(shared.clone().run_outbox()));
+        }
         Self { shared }
     }
 
@@ -296,18 +309,33 @@ impl ReplicateService {
 
     /// Starts the job of an add. Waits for the first discovery round unless `options.local` is set.
     pub async fn begin(&self, options: ReplicationOptions) -> ReplicationJob {
+        self.begin_with(options, LocalCopies::Assigned).await
+    }
+
+    /// Like [`begin`](Self::begin), for a write that is acknowledged before it is published. A machine without capacity
+    /// holds the chunks in its outbox. Once that is full, the job sends them to the peers, even with `options.local`,
+    /// and [`ReplicationReport::is_here`] is false.
+    pub async fn begin_staging(&self, options: ReplicationOptions) -> ReplicationJob {
+        self.begin_with(options, LocalCopies::Outbox).await
+    }
+
+    async fn begin_with(&self, options: ReplicationOptions, without_capacity: LocalCopies) -> ReplicationJob {
         if !options.local {
             self.shared.locate.discovered().await;
         }
-        let keeps_all = self.shared.store.usage().capacity_bytes > 0;
-        ReplicationJob::new(self.shared.clone(), options, keeps_all)
+        let local_copies = if self.shared.has_capacity() { LocalCopies::All } else { without_capacity };
+        ReplicationJob::new(self.shared.clone(), options, local_copies)
     }
 
     /// Starts a job that renews previously added chunks with [`ReplicationJob::renew_existing`], after the first
     /// discovery round. This node stores only the chunks assigned to it.
     pub async fn begin_renewal(&self, wanted: u8) -> ReplicationJob {
         self.shared.locate.discovered().await;
-        ReplicationJob::new(self.shared.clone(), ReplicationOptions { wanted, wait: None, local: false }, false)
+        ReplicationJob::new(
+            self.shared.clone(),
+            ReplicationOptions { wanted, wait: None, local: false },
+            LocalCopies::Assigned,
+        )
     }
 
     /// Returns the number of copies that adds are currently sending.

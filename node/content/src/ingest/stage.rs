@@ -66,7 +66,8 @@ impl IngestService {
         Ok(StagedFolder { link, files, skipped })
     }
 
-    /// Stores all bytes of `reader` as one file, which gets the `annotation` if there is one.
+    /// Stores all bytes of `reader` as one file, which gets the `annotation` if there is one. A machine without
+    /// capacity holds it in its outbox while that has room.
     pub async fn stage_stream(
         &self,
         reader: Box<dyn AsyncRead + Send + Unpin>,
@@ -74,7 +75,7 @@ impl IngestService {
         (options, replication): (ReadOptions, ReplicationOptions),
         annotation: Option<AnnotationMaker>,
     ) -> Result<(DagLink, ReplicationReport)> {
-        let (mut reader, job) = (StreamReader::new(reader, options)?, self.replicate.begin(replication).await);
+        let (mut reader, job) = (StreamReader::new(reader, options)?, self.replicate.begin_staging(replication).await);
         reader.annotation = annotation;
         let (context, progress) = ((shown, &NoPreviousVersion as &dyn PreviousVersion), watch::Sender::default());
         let read = submit_content(reader, &job, IngestChunkSet::unused(), context, &progress, &self.blocking).await?;

@@ -159,7 +159,12 @@ impl VolumeGuard {
         let profile = key.iter().cloned().fold(DagProfile::STANDARD, DagProfile::with_key);
         let (root, link) =
             annotation.wrap(file.content, &profile).ok_or_else(|| TreeError::TooLarge(file.name.clone()))?;
-        let job = self.volume.services().replicate.begin(self.volume.replication(&self.tree, WriterKind::Drive)).await;
+        let job = self
+            .volume
+            .services()
+            .replicate
+            .begin_staging(self.volume.replication(&self.tree, WriterKind::Drive))
+            .await;
         job.submit(root).await?;
         Ok(StagedFile { link, report: job.finish().await?, key, _upload: None })
     }
@@ -225,10 +230,8 @@ impl Volume {
         Ok(StagedFile { link, report, key, _upload: Some(upload) })
     }
 
-    /// A drive answers as fast as a local disk, and its copies are made with the version. A machine that stores nothing
-    /// must make them at once.
+    /// A drive answers as fast as a local disk, and its copies are made with the version.
     fn replication(&self, tree: &EditableTree, kind: WriterKind) -> ReplicationOptions {
-        let is_storing = self.services().catalogue.ledger().store().usage().capacity_bytes > 0;
-        ReplicationOptions { wanted: tree.head.replicas, wait: None, local: kind == WriterKind::Drive && is_storing }
+        ReplicationOptions { wanted: tree.head.replicas, wait: None, local: kind == WriterKind::Drive }
     }
 }

@@ -192,7 +192,7 @@ fn run_workload(seed: u64, faults: bool) {
             }
             8..10 => {
                 let change = now().change(name, edit(&mut rng));
-                let put = WriteRequest::PutWith(chunk(round, 100), change);
+                let put = WriteRequest::PutWith(chunk(round, 100), change, crate::PutTarget::Copies);
                 let answer = batch(&store, vec![put]).remove(0);
                 answer.map(|answer| answer == WriteReply::PutWith(PutOutcome::New, true))
             }

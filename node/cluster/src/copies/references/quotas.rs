@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, StoreError, space_needed};
+use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, PutTarget, StoreError, space_needed};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
     Chunk, Key, MAX_CHUNK_BYTES, Multihash, PeerId,
@@ -201,7 +201,7 @@ impl ReferenceTable {
             )
         };
         let (change, clock) = self.build_change(vec![edit(&entry, change)], Vec::new());
-        let (put, made) = self.inner.store.put_with(chunk, change, !stored).await?;
+        let (put, made) = self.inner.store.put_with(chunk, change, !stored, PutTarget::Copies).await?;
         self.after_change(clock, made);
         // If a concurrent put stored the chunk first, that put accounts for it.
         if let Some(charge) = charge.filter(|_| put == PutOutcome::New || stored) {

@@ -421,6 +421,10 @@ async fn pull(
 /// Evicts cached copies that all k holders have proved, unless the view has changed or they are no longer merely
 /// cached.
 async fn evict(deps: RepairDeps, entries: Vec<ChunkRef>, proved: Option<Arc<ViewSnapshot>>) -> Option<RepairInput> {
+    // The outbox has its own rule, which also knows the writes that wait (`replicate/outbox.rs`).
+    if deps.store.is_outbox() {
+        return None;
+    }
     let (audit, guard) = (deps.audit.clone(), eviction_guard(proved, deps.locate.local()));
     let allowed = |key: &Key, copies: u8| guard(key, copies, audit.view());
     match deps.references.evict(&entries, allowed).await {

@@ -8,9 +8,9 @@ use std::{
     collections::{BTreeSet, HashSet, VecDeque},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use futures::{
@@ -18,10 +18,11 @@ use futures::{
     future::ready,
     stream::{self, FuturesUnordered},
 };
-use p2p_node_store::{PutOutcome, StoreError};
+use p2p_node_store::{PutOutcome, PutTarget, StoreError};
 use p2p_protocol::{
     Chunk, ChunkRef, Multihash, PeerId,
     replicate::{ReplicaPlan, ReplicaTally, max_candidates},
+    replication::LocalTime,
     wire::transfer::MAX_RENEWALS,
 };
 use tokio::{
@@ -44,10 +45,23 @@ const MIN_UNITS: u32 = 16;
 /// Recent hashes kept to skip duplicate chunks (3 MiB). An older duplicate costs an offer.
 const DEDUP_WINDOW: usize = 65_536;
 
+/// The chunks of a job that this node stores itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LocalCopies {
+    /// Every chunk.
+    All,
+    /// At least those whose replica set it is in, which are none without capacity.
+    Assigned,
+    /// Those that fit the [outbox](super::outbox).
+    Outbox,
+}
+
 /// Replication of one add. `submit` waits while too many bytes are in flight.
 #[derive(Debug)]
 pub struct ReplicationJob {
     state: Arc<ReplicationJobState>,
+    /// The start on the running clock, and on the wall clock, which also counts a suspend.
+    pub(super) began: (Instant, SystemTime),
     finished: bool,
 }
 
@@ -55,8 +69,11 @@ pub struct ReplicationJob {
 pub(super) struct ReplicationJobState {
     pub(super) shared: Arc<ReplicateInner>,
     pub(super) options: ReplicationOptions,
-    /// Whether this node stores every chunk, not only those assigned to it.
-    pub(super) keeps_all: bool,
+    pub(super) local_copies: LocalCopies,
+    /// Whether every chunk so far is in the outbox.
+    pub(super) is_in_outbox: AtomicBool,
+    /// The start as the reference table counts time.
+    began_locally: LocalTime,
     /// Chunks to renew if the add takes long.
     pub(super) renewal_queue: RenewalQueue,
     /// Locked for the duration of a renewal round.
@@ -127,6 +144,28 @@ impl ReplicationJobState {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns whether the job needs no peer.
+    pub(super) fn is_local(&self) -> bool {
+        self.options.local && (self.local_copies != LocalCopies::Outbox || self.is_in_outbox.load(Ordering::Acquire))
+    }
+
+    /// Stores a chunk on this node, and returns whether it did. A node without capacity, such as a laptop, stores its
+    /// adds only on peers.
+    async fn put_here(&self, chunk: &Chunk, missing: bool) -> Result<bool, StoreError> {
+        let put = |target| self.shared.references.put_hinted(chunk.clone(), missing, target);
+        if self.is_in_outbox.load(Ordering::Acquire) {
+            match put(PutTarget::Outbox).await {
+                Err(StoreError::NoSpace { .. }) => self.is_in_outbox.store(false, Ordering::Release),
+                stored => return stored.map(|_| true),
+            }
+        }
+        if self.is_local() || self.shared.has_capacity() {
+            put(PutTarget::Copies).await.map(|_| true)
+        } else {
+            Ok(false)
+        }
+    }
+
     fn failed(&self) -> Option<StoreError> {
         self.progress().failed.clone()
     }
@@ -158,32 +197,32 @@ impl ReplicationJobState {
     ) -> Result<(), StoreError> {
         let (shared, wanted, hash) = (&self.shared, self.options.wanted, chunk.cid().hash);
         let local = shared.locate.local();
-        let ranked = shared.locate.ranked(&hash, max_candidates(wanted)).await;
-        let is_member = ranked.iter().take(wanted.into()).any(|peer| *peer == local);
-        let mut plan = ReplicaPlan::new(wanted, ranked);
         let since = Instant::now();
-        // A node without capacity, such as a laptop, stores its adds only on peers.
-        let remote_only = !self.options.local && shared.store.usage().capacity_bytes == 0;
         let may_exist = !missing
-            || remote_only
+            || !shared.has_capacity()
             || crate::copies::transfer::is_offered_first(&chunk)
             || shared.may_be_published(&chunk);
-        let put =
-            if remote_only { Ok(PutOutcome::New) } else { shared.references.put_hinted(chunk.clone(), missing).await };
-        let kept = match put {
+        let kept = match self.put_here(&chunk, missing).await {
             // The chunk is queued after the put, or a renewal could consider it lost.
-            Ok(_) => self.queue_renewal(chunk.to_ref(), since).await,
+            Ok(is_here) => self.queue_renewal(chunk.to_ref(), since).await.map(|()| is_here),
             Err(error) => Err(error),
         };
         // The error is recorded before the guard drops, because `finish` checks for errors once nothing is pending.
-        kept.inspect_err(|error| {
+        let is_here = kept.inspect_err(|error| {
             self.progress().failed.get_or_insert(error.clone());
         })?;
-        if self.options.local {
-            pending.complete(u8::from(is_member));
+        if self.options.local && !is_here {
+            // The outbox is full, and the job has not waited for the peers yet.
+            shared.locate.discovered().await;
+        }
+        let ranked = shared.locate.ranked(&hash, max_candidates(wanted)).await;
+        if self.options.local && is_here {
+            pending.complete(ranked.iter().take(wanted.into()).any(|peer| *peer == local).into());
             return Ok(());
         }
-        let wait = self.options.wait.unwrap_or(wanted).min(wanted);
+        let mut plan = ReplicaPlan::new(wanted, ranked);
+        // A chunk that is not here needs a copy, however few the caller waits for.
+        let wait = self.options.wait.unwrap_or(wanted).min(wanted).max(u8::from(!is_here));
         let mut pending = Some(pending);
         self.distribute(&mut plan, &chunk, &BTreeSet::new(), may_exist, |plan| {
             if plan.copies() >= wait
@@ -193,12 +232,11 @@ impl ReplicationJobState {
             }
         })
         .await;
-        if remote_only && plan.copies() == 0 {
-            // No peer took the chunk. The local put produces the out-of-space error.
-            let refused = shared.references.put(chunk).await.map(drop);
-            return refused.inspect_err(|error| {
+        if !is_here && plan.copies() == 0 {
+            // No peer took the chunk. The local put produces the out-of-space error, unless the outbox has it.
+            shared.references.put(chunk).await.inspect_err(|error| {
                 self.progress().failed.get_or_insert(error.clone());
-            });
+            })?;
         }
         if let Some(pending) = pending {
             pending.complete(plan.copies());
@@ -280,12 +318,18 @@ impl ReplicationJobState {
 }
 
 impl ReplicationJob {
-    pub(super) fn new(shared: Arc<ReplicateInner>, options: ReplicationOptions, keeps_all: bool) -> Self {
+    pub(super) fn new(shared: Arc<ReplicateInner>, options: ReplicationOptions, local_copies: LocalCopies) -> Self {
+        let began_locally = shared.references.local_time();
+        if local_copies == LocalCopies::Outbox {
+            shared.outbox.begin(began_locally);
+        }
         let renewal_queue = RenewalQueue::new(&shared.scratch);
         let state = ReplicationJobState {
             shared,
             options,
-            keeps_all,
+            local_copies,
+            is_in_outbox: AtomicBool::new(local_copies == LocalCopies::Outbox),
+            began_locally,
             renewal_queue,
             renewer: tokio::sync::Mutex::default(),
             resends: watch::Sender::new(ResendCounts::default()),
@@ -299,7 +343,7 @@ impl ReplicationJob {
         };
         let state = Arc::new(state);
         drop(state.shared.workers.task(state.clone().run_renewals()));
-        Self { state, finished: false }
+        Self { state, began: (Instant::now(), SystemTime::now()), finished: false }
     }
 
     /// Queues a chunk for local storage and replication, and returns whether it is new to this node. A store error
@@ -376,7 +420,7 @@ impl ReplicationJob {
         // The job owns the sender, so this cannot fail.
         let _ = pending.wait_for(|count| *count == 0).await;
         if self.state.failed().is_none() {
-            self.state.renew_before_finish().await;
+            self.state.renew_before_finish(self.began).await;
         }
         if let Some(error) = self.state.failed() {
             return Err(error);
@@ -388,12 +432,17 @@ impl ReplicationJob {
             min: progress.tally.min_copies().unwrap_or(0),
             seen: self.state.shared.locate.seen(),
             failures,
+            is_here: self.state.shared.has_capacity() || self.state.is_in_outbox.load(Ordering::Acquire),
         })
     }
 }
 
 impl Drop for ReplicationJob {
     fn drop(&mut self) {
+        let ReplicationJobState { shared, local_copies, began_locally, .. } = &*self.state;
+        if *local_copies == LocalCopies::Outbox {
+            shared.outbox.end(*began_locally, shared.references.local_time());
+        }
         self.state.ended.cancel();
         if !self.finished {
             self.state.aborted.cancel();

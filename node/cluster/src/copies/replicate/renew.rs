@@ -2,7 +2,11 @@
 //!
 //! An add's chunks are unreferenced until it is published, so they expire one grace period after their last
 //! acknowledgement. Chunks acknowledged over a quarter of the grace period ago are therefore renewed locally and on
-//! their current replica set, periodically and once more at the end. A short add renews nothing.
+//! their current replica set, periodically and after a suspend. A short add renews nothing.
+//!
+//! Only the last round decides. An add that began over a quarter of the grace period ago, by the running clock or by the
+//! wall clock, renews every chunk before it ends, counts the copies anew, and fails if a chunk is nowhere. Earlier rounds
+//! prove nothing, because the machine may have slept or been offline since, or during them.
 //!
 //! A peer that does not reply within another quarter is ignored until it does, and its chunks are resent to the next
 //! nearest peer in the background. Half of the grace period remains as a margin.
@@ -13,25 +17,44 @@ use std::{
     future::poll_fn,
     io,
     ops::ControlFlow,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::Poll,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use p2p_node_net::suspend::SuspendDetector;
 use p2p_node_store::StoreError;
 use p2p_protocol::{
     Chunk, ChunkRef, Key, Multihash, PeerId,
     replicate::{ReplicaPlan, max_candidates},
 };
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::{TransferError, TransferService, job::ReplicationJobState};
+use super::{
+    TransferError, TransferService,
+    job::{LocalCopies, ReplicationJobState},
+};
 
 /// Concurrent resends per add: at most 16 MiB.
 pub(super) const CONCURRENT_RESENDS: usize = 8;
 /// Maximum queued resends per add. Each task takes a few KiB.
 const MAX_QUEUED_RESENDS: usize = 2048;
+/// Interval at which an add checks whether the machine has slept. It also gives the network time to come back.
+const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Time that the last round waits for a first peer, as after a suspend.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The chunks that a round renews, and what follows from it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum RenewalRound {
+    /// Those that are due.
+    Due,
+    /// All, because the running clock has missed a suspend.
+    AfterSuspend,
+    /// All. A lost chunk fails the add.
+    Last,
+}
 
 /// Sends renewals, one request per peer at a time. A peer with an overdue reply is neither awaited nor counted.
 #[derive(Default)]
@@ -125,35 +148,59 @@ impl ReplicationJobState {
 
     async fn renewal_loop(self: &Arc<Self>) {
         let age = self.shared.grace / 4;
+        let (mut detector, mut slept) = (SuspendDetector::default(), Duration::ZERO);
         loop {
             let oldest = self.renewal_queue.oldest().unwrap_or_else(Instant::now);
-            sleep_until(oldest + age).await;
-            if self.renew_due().await.is_break() {
+            sleep_until((oldest + age).min(Instant::now() + SUSPEND_CHECK_INTERVAL)).await;
+            slept += detector.suspended_for(SystemTime::now(), std::time::Instant::now()).unwrap_or_default();
+            let round = if slept < age { RenewalRound::Due } else { RenewalRound::AfterSuspend };
+            if round == RenewalRound::AfterSuspend {
+                slept = Duration::ZERO;
+            }
+            if self.renew_round(round).await.is_break() {
                 return;
             }
         }
     }
 
-    /// Renews all due chunks once, then waits for the resends that the add depends on.
-    pub(super) async fn renew_before_finish(self: &Arc<Self>) {
-        // Chunks that become due meanwhile need no further round: peers have three quarters of the grace period to
-        // index the publication.
-        let _ = self.renew_due().await;
-        // The job owns the sender, so this cannot fail.
-        let _ = self.resends.subscribe().wait_for(|resends| resends.awaited == 0).await;
+    /// Runs the last round of a long add, and waits for the resends that the add depends on.
+    pub(super) async fn renew_before_finish(self: &Arc<Self>, (began, began_by_wall): (Instant, SystemTime)) {
+        let age = self.shared.grace / 4;
+        let mut is_due = began.elapsed().max(began_by_wall.elapsed().unwrap_or_default()) >= age;
+        while is_due {
+            let mut detector = SuspendDetector::default();
+            self.wait_for_a_peer().await;
+            if self.renew_round(RenewalRound::Last).await.is_break() {
+                return;
+            }
+            // The job owns the sender, so this cannot fail.
+            let _ = self.resends.subscribe().wait_for(|resends| resends.awaited == 0).await;
+            // Chunks that merely become due meanwhile need no further round: peers have three quarters of the grace
+            // period to index the publication.
+            let slept = detector.suspended_for(SystemTime::now(), std::time::Instant::now());
+            is_due = slept.is_some_and(|slept| slept >= age);
+        }
     }
 
-    /// Renews each due page once. Resends run in separate tasks, because they can be slow and must not delay renewals.
-    async fn renew_due(self: &Arc<Self>) -> ControlFlow<()> {
+    /// Waits a little for a connection, if the chunks are only on peers.
+    async fn wait_for_a_peer(&self) {
+        let (locate, mut changes) = (&self.shared.locate, self.shared.locate.changes());
+        if !self.shared.has_capacity() && !self.is_in_outbox.load(Ordering::Acquire) {
+            let connected = async { while locate.reachable() == 0 && changes.changed().await.is_ok() {} };
+            // Without a peer, the round finds the chunks lost.
+            let _ = timeout(RECONNECT_TIMEOUT, connected).await;
+        }
+    }
+
+    /// Renews each page of the round once. Resends run in separate tasks, because they can be slow and must not delay
+    /// renewals.
+    async fn renew_round(self: &Arc<Self>, round: RenewalRound) -> ControlFlow<()> {
         let age = self.shared.grace / 4;
         let mut renewer = self.renewer.lock().await;
+        let min_age = if round == RenewalRound::Due { age } else { Duration::ZERO };
         // The round ends even if its pages become due again, because another caller may be waiting for the lock.
-        let began = Instant::now();
-        loop {
-            if self.renewal_queue.oldest().is_none_or(|oldest| oldest >= began) {
-                return ControlFlow::Continue(());
-            }
-            let due = match self.renewal_queue.take_due(age).await {
+        for _ in 0..self.renewal_queue.pages() {
+            let due = match self.renewal_queue.take_due(min_age).await {
                 Ok(None) => return ControlFlow::Continue(()),
                 Ok(Some(due)) => Ok(due),
                 Err(source) => {
@@ -163,12 +210,12 @@ impl ReplicationJobState {
             let renewed = async {
                 let (page, entries) = due?;
                 let began = Instant::now();
-                let short = self.renew_and_check(&mut renewer, &entries).await?;
+                let short = self.renew_and_check(&mut renewer, &entries, round).await?;
                 self.renewal_queue.requeue(page, began);
                 // The deadline ensures that resends for this page cannot make the next page late.
                 let deadline = self.renewal_queue.oldest().unwrap_or(began) + 2 * age;
                 for short in short {
-                    self.spawn_resend(short, deadline).await;
+                    self.spawn_resend(short, round, deadline).await;
                 }
                 Ok(())
             };
@@ -177,13 +224,14 @@ impl ReplicationJobState {
                 return ControlFlow::Break(());
             }
         }
+        ControlFlow::Continue(())
     }
 
     /// Renews chunks locally and on their k nearest peers, and resends missing copies. Returns the chunks that none of
     /// them has.
     pub(super) async fn renew(&self, entries: &[ChunkRef]) -> Result<Vec<ChunkRef>, StoreError> {
         let mut renewer = self.renewer.lock().await;
-        let short = self.renew_and_check(&mut renewer, entries).await?;
+        let short = self.renew_and_check(&mut renewer, entries, RenewalRound::Due).await?;
         drop(renewer);
         let resent: Vec<_> = stream::iter(short)
             .map(|short| self.resend(short))
@@ -196,14 +244,13 @@ impl ReplicationJobState {
     /// Renews chunks that this add has not sent, and returns those with missing copies. The others count as sent.
     pub(super) async fn renew_unsent(&self, entries: &[ChunkRef]) -> Result<Vec<UnderReplicatedChunk>, StoreError> {
         let (since, locate, wanted) = (Instant::now(), &self.shared.locate, usize::from(self.options.wanted));
-        let mut short = self.renew_and_check(&mut *self.renewer.lock().await, entries).await?;
+        let mut short = self.renew_and_check(&mut *self.renewer.lock().await, entries, RenewalRound::Due).await?;
         // A cached copy that was evicted here is not worth fetching back.
         short.retain(|short| short.copies == 0 || usize::from(short.copies) < short.peers.len().min(wanted));
         let resent: BTreeSet<_> = short.iter().map(|short| short.entry.cid).collect();
         for entry in entries.iter().filter(|entry| !resent.contains(&entry.cid)) {
             let holders = locate.ranked_cached(&entry.key(), wanted);
-            let copies =
-                if self.options.local { holders.contains(&locate.local()).into() } else { holders.len() as u8 };
+            let copies = if self.is_local() { holders.contains(&locate.local()).into() } else { holders.len() as u8 };
             self.progress().tally.record_chunk(copies);
             self.queue_renewal(*entry, since).await?;
         }
@@ -216,17 +263,21 @@ impl ReplicationJobState {
         &self,
         renewer: &mut Renewer,
         entries: &[ChunkRef],
+        round: RenewalRound,
     ) -> Result<Vec<UnderReplicatedChunk>, StoreError> {
         let shared = &self.shared;
         let hashes: Vec<_> = entries.iter().map(|entry| entry.cid.hash).collect();
         let here = shared.references.renew(&hashes).await?;
-        let wanted = usize::from(self.options.wanted);
+        if here.contains(&false) {
+            self.is_in_outbox.store(false, Ordering::Release);
+        }
+        let (wanted, is_local) = (usize::from(self.options.wanted), self.is_local());
         let late = renewer.late();
         let (timeout, mut by_peer) = (shared.grace / 4, BTreeMap::<PeerId, Vec<Multihash>>::new());
         let deadline = Instant::now() + timeout;
         let mut ranked = Vec::with_capacity(entries.len());
         for hash in &hashes {
-            let mut peers = if self.options.local {
+            let mut peers = if is_local {
                 Vec::new()
             } else {
                 let limit = max_candidates(self.options.wanted);
@@ -255,11 +306,11 @@ impl ReplicationJobState {
             let count = closest.clone().filter(|peer| if **peer == local { here } else { have.contains(peer) }).count();
             // The count is at most `wanted`, which is a u8.
             let copies = u8::try_from(count).unwrap_or(u8::MAX);
-            if count < closest.len() || !here && (self.keeps_all || known == 0) {
+            if count < closest.len() || !here && (self.local_copies == LocalCopies::All || peers.is_empty()) {
                 return Some(UnderReplicatedChunk { entry: *entry, copies, peers, have });
             }
-            if count < wanted.min(known) {
-                // No peer is available to replace the overdue peers.
+            // Either no peer is available to replace the overdue peers, or holders may have left since they confirmed.
+            if count < wanted.min(known) || round == RenewalRound::Last && !is_local {
                 progress.tally.record_chunk(copies);
             }
             None
@@ -268,13 +319,15 @@ impl ReplicationJobState {
     }
 
     /// Resends a chunk in its own task. If the queue is still full at `deadline`, the chunk is left for a later round.
-    async fn spawn_resend(self: &Arc<Self>, short: UnderReplicatedChunk, deadline: Instant) {
-        let mut resends = self.resends.subscribe();
-        if timeout_at(deadline, resends.wait_for(|resends| resends.all < MAX_QUEUED_RESENDS)).await.is_err() {
-            self.progress().tally.record_chunk(short.copies);
+    async fn spawn_resend(self: &Arc<Self>, short: UnderReplicatedChunk, round: RenewalRound, deadline: Instant) {
+        let (mut resends, is_last) = (self.resends.subscribe(), round == RenewalRound::Last);
+        let room = resends.wait_for(|resends| resends.all < MAX_QUEUED_RESENDS).map(drop);
+        if is_last {
+            room.await;
+        } else if timeout_at(deadline, room).await.is_err() {
             return;
         }
-        let awaited = usize::from(short.copies < self.options.wait.unwrap_or(self.options.wanted));
+        let awaited = usize::from(is_last && short.copies < self.options.wait.unwrap_or(self.options.wanted).max(1));
         self.resends.send_modify(|resends| {
             resends.all += 1;
             resends.awaited += awaited;
@@ -291,7 +344,9 @@ impl ReplicationJobState {
                 () = aborted.cancelled() => Ok(None),
                 resent = resend => resent,
             };
-            if let Some(error) = resent.map_or_else(Some, |lost| lost.as_ref().map(lost_chunk_error)) {
+            if let Some(error) =
+                resent.map_or_else(Some, |lost| lost.as_ref().filter(|_| is_last).map(lost_chunk_error))
+            {
                 state.progress().failed.get_or_insert(error);
             }
             state.resends.send_modify(|resends| {
@@ -307,12 +362,13 @@ impl ReplicationJobState {
         let UnderReplicatedChunk { mut peers, have, .. } = short;
         let shared = &self.shared;
         let local = shared.locate.local();
-        if self.keeps_all || peers.iter().take(self.options.wanted.into()).any(|peer| *peer == local) {
+        let keeps_all = self.local_copies == LocalCopies::All;
+        if keeps_all || peers.iter().take(self.options.wanted.into()).any(|peer| *peer == local) {
             // The local copy may also have just been deleted.
             match shared.references.put(chunk.clone()).await {
                 Ok(_) => {}
                 // The next nearest peer takes the copy.
-                Err(StoreError::NoSpace { .. } | StoreError::ReadOnly) if !self.keeps_all => {
+                Err(StoreError::NoSpace { .. } | StoreError::ReadOnly) if !keeps_all => {
                     peers.retain(|peer| *peer != local)
                 }
                 Err(error) => return Err(error),
@@ -320,7 +376,7 @@ impl ReplicationJobState {
         } else {
             peers.retain(|peer| *peer != local);
         }
-        if self.options.local {
+        if self.is_local() {
             return Ok(None);
         }
         let mut plan = ReplicaPlan::new(self.options.wanted, peers);

@@ -104,6 +104,12 @@ impl RenewalQueue {
         state.pages.front().map(|page| page.since).into_iter().chain(state.since).min()
     }
 
+    /// Returns the number of pages, including the one that is still being filled.
+    pub(super) fn pages(&self) -> usize {
+        let state = self.state();
+        state.pages.len() + usize::from(state.since.is_some())
+    }
+
     /// Removes and returns the oldest page with its chunks, if it is at least `age` old.
     pub(super) async fn take_due(&self, age: Duration) -> io::Result<Option<(RenewalPage, Vec<ChunkRef>)>> {
         let due = |since: Instant| since.elapsed() >= age;

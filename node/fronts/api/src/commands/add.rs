@@ -350,7 +350,7 @@ mod tests {
     use super::*;
 
     fn report(min: u8, seen: usize) -> ReplicationReport {
-        ReplicationReport { min, seen, failures: Vec::new() }
+        ReplicationReport { min, seen, failures: Vec::new(), is_here: true }
     }
 
     #[test]

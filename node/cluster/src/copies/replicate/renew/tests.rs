@@ -1,14 +1,17 @@
-//! Tests of renewals, observed through the acknowledgement times in the reference tables.
+//! Tests of renewals and of the outbox, observed through the acknowledgement times in the reference tables.
 
 use std::time::Duration;
 
 use p2p_node_net::simulated::{LinkProfile, SimulatedNetwork, Topology, eventually};
-use p2p_node_store::Store;
+use p2p_node_store::{OUTBOX_BYTES, PutTarget, Store};
 use p2p_node_util::worker::TaskGroup;
-use p2p_protocol::{Codec, replication::LocalTime};
+use p2p_protocol::{
+    Codec,
+    replication::{LocalTime, Referrer},
+};
 
 use super::{
-    super::{ReplicateService, ReplicationOptions},
+    super::{ReplicateService, ReplicationJob, ReplicationOptions},
     *,
 };
 use crate::{
@@ -29,15 +32,15 @@ struct RenewalFixture {
 }
 
 impl RenewalFixture {
-    async fn new(fabric: &SimulatedNetwork, seed: u8, grace: Duration) -> Self {
-        let (network, store, tasks) =
-            (fabric.join(peer(seed)), Store::in_memory(AMPLE_CAPACITY), TaskGroup::detached());
+    async fn new(fabric: &SimulatedNetwork, seed: u8, grace: Duration, capacity: u64) -> Self {
+        let (network, store, tasks) = (fabric.join(peer(seed)), Store::in_memory(capacity), TaskGroup::detached());
         let references = ReferenceTable::open_with(store.clone(), grace).expect("it opens");
         assert!(references.rebuild().expect("it is made"));
         let transfer =
-            TransferService::start(network.clone(), store.clone(), references.clone(), NETWORK, true, &tasks).await;
+            TransferService::start(network.clone(), store.clone(), references.clone(), NETWORK, capacity > 0, &tasks)
+                .await;
         let transfer = transfer.expect("the network accepts streams");
-        let locate = LocateService::start(network, transfer.clone(), true, &tasks);
+        let locate = LocateService::start(network, transfer.clone(), capacity > 0, &tasks);
         let scratch = std::env::temp_dir();
         let (kept, found) = (references.clone(), locate.clone());
         let replicate = ReplicateService::new(store.clone(), kept, found, transfer, grace, scratch, &tasks);
@@ -54,7 +57,10 @@ impl RenewalFixture {
 /// Starts two nodes that both store every chunk.
 async fn pair(latency: Duration, grace: Duration) -> (SimulatedNetwork, [RenewalFixture; 2]) {
     let fabric = SimulatedNetwork::new(1, Topology::Full, LinkProfile { latency, ..LinkProfile::LAN });
-    let nodes = [RenewalFixture::new(&fabric, 1, grace).await, RenewalFixture::new(&fabric, 2, grace).await];
+    let nodes = [
+        RenewalFixture::new(&fabric, 1, grace, AMPLE_CAPACITY).await,
+        RenewalFixture::new(&fabric, 2, grace, AMPLE_CAPACITY).await,
+    ];
     eventually("both have met", TIMEOUT, || nodes.iter().all(|node| node.locate.reachable() == 1)).await;
     (fabric, nodes)
 }
@@ -175,4 +181,98 @@ async fn overdue_peer_is_skipped_until_it_replies() {
     .await;
     // The first time may be that of the put. The tolerance covers rounding to seconds.
     assert!(times[1..].windows(2).all(|two| two[1] - two[0] >= 5), "{times:?}");
+}
+
+const DAY: Duration = Duration::from_secs(86_400);
+const LOCAL: ReplicationOptions = ReplicationOptions { local: true, ..TWO };
+
+/// Starts a node with this capacity and two storing nodes.
+async fn writer_and_holders(capacity: u64, grace: Duration) -> (SimulatedNetwork, [RenewalFixture; 3]) {
+    let (fabric, [first, second]) = pair(Duration::from_millis(1), grace).await;
+    let writer = RenewalFixture::new(&fabric, 3, grace, capacity).await;
+    eventually("the writer has met both", TIMEOUT, || writer.locate.reachable() == 2).await;
+    (fabric, [writer, first, second])
+}
+
+async fn submit_all(job: ReplicationJob, chunks: &[Chunk]) -> ReplicationJob {
+    for chunk in chunks {
+        job.submit(chunk.clone()).await.expect("enough space");
+    }
+    job
+}
+
+fn hashes(chunks: &[Chunk]) -> Vec<Multihash> {
+    chunks.iter().map(|chunk| chunk.cid().hash).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_was_cut_off_checks_every_chunk_before_it_finishes() {
+    let (grace, three) = (Duration::from_secs(400), ReplicationOptions { wanted: 3, ..TWO });
+    for (capacity, is_freed) in [(0, false), (0, true), (AMPLE_CAPACITY, true)] {
+        let ((fabric, [writer, holders @ ..]), chunks) = (writer_and_holders(capacity, grace).await, chunks(5));
+        let job = submit_all(writer.replicate.begin(three).await, &chunks).await;
+        eventually("they have their copies", TIMEOUT, || job.copies() == 10).await;
+        fabric.take_offline(peer(3));
+        tokio::time::sleep(2 * grace + Duration::from_secs(1)).await;
+        for holder in holders.iter().filter(|_| is_freed) {
+            holder.store.remove(hashes(&chunks)).await.expect("it writes");
+        }
+        fabric.bring_online(peer(3));
+        eventually("the writer is back", TIMEOUT, || writer.locate.reachable() == 2).await;
+        let is_lost = is_freed && capacity == 0;
+        assert_eq!(job.finish().await.is_err(), is_lost, "capacity {capacity}, freed: {is_freed}");
+        assert!(is_lost || holders.iter().all(|holder| holder.store.usage().chunks == 5));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_suspend_counts_although_the_running_clock_stands_still() {
+    let ((_fabric, [writer, holders @ ..]), chunks) = (writer_and_holders(0, DAY).await, chunks(5));
+    let mut job = submit_all(writer.replicate.begin(TWO).await, &chunks).await;
+    job.began.1 -= 2 * DAY;
+    eventually("they have their copies", TIMEOUT, || job.copies() == 10).await;
+    for holder in &holders {
+        holder.store.remove(hashes(&chunks[..1])).await.expect("it writes");
+    }
+    let why = job.finish().await.expect_err("a chunk is lost").to_string();
+    assert!(why.contains(&chunks[0].cid().to_string()), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_outbox_holds_a_write_until_it_is_published_and_has_its_copies() {
+    let ((fabric, [laptop, holders @ ..]), chunks) = (writer_and_holders(0, DAY).await, chunks(5));
+    fabric.take_offline(peer(3));
+    let report = submit_all(laptop.replicate.begin_staging(LOCAL).await, &chunks).await.finish().await;
+    assert!(report.is_ok_and(|report| report.is_here && report.min == 0));
+    laptop.references.freeze_grace(Some(laptop.references.local_time()));
+    fabric.bring_online(peer(3));
+
+    // Another name has the same chunks, and may be removed before the write is published.
+    let entries: Vec<_> = chunks.iter().map(|chunk| (chunk.to_ref().key(), chunk.to_ref())).collect();
+    laptop.references.add_references(Referrer { publication: 1, copies: 3 }, &entries).expect("it writes");
+    tokio::time::sleep(TIMEOUT).await;
+    assert_eq!(laptop.store.usage().chunks, 5);
+    assert_eq!(holders[0].locate.reachable(), 1, "the laptop does not count as storing");
+
+    let commit = laptop.replicate.begin(TWO).await;
+    assert!(commit.confirm_unsent(chunks[..3].iter().map(Chunk::to_ref).collect()).await.expect("it reads"));
+    assert!(commit.finish().await.is_ok_and(|report| report.min == 2 && !report.is_here));
+    laptop.references.freeze_grace(None);
+    eventually("the outbox is empty", TIMEOUT, || laptop.store.usage().chunks == 0).await;
+    assert!(holders.iter().all(|holder| holder.store.usage().chunks == 5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_outbox_sends_to_the_peers() {
+    let (_fabric, [laptop, holders @ ..]) = writer_and_holders(0, DAY).await;
+    // The chunks share their bytes, and take all but the last MiB.
+    let bytes = bytes::Bytes::from(vec![0; 1 << 20]);
+    for shorter in 1..(OUTBOX_BYTES >> 20) as usize {
+        let filler = Chunk::new(Codec::Raw, bytes.slice(shorter..)).expect("it is short");
+        laptop.references.put_hinted(filler, true, PutTarget::Outbox).await.expect("it fits");
+    }
+    let large = [Chunk::new(Codec::Raw, vec![1; 3 << 19]).expect("it is short")];
+    let report = submit_all(laptop.replicate.begin_staging(LOCAL).await, &large).await.finish().await;
+    assert!(report.is_ok_and(|report| !report.is_here && report.min == 2));
+    assert!(holders.iter().all(|holder| holder.store.usage().chunks == 1));
 }
