@@ -13,6 +13,8 @@ use crate::process::TIMEOUT;
 pub struct Response {
     /// Status code.
     pub status: u16,
+    /// The text after the code in the status line.
+    pub reason: String,
     /// Headers, by lower-case name.
     pub headers: BTreeMap<String, String>,
     /// Body, with the transfer encoding removed.
@@ -84,7 +86,9 @@ fn parse_response(response: &[u8], method: &str) -> Response {
     let end = response.windows(4).position(|four| four == b"\r\n\r\n").expect("an answer has a head");
     let head = String::from_utf8_lossy(&response[..end]).into_owned();
     let mut lines = head.lines();
-    let status = lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok()).expect("a status");
+    let mut words = lines.next().unwrap_or_default().splitn(3, ' ').skip(1);
+    let status = words.next().and_then(|code| code.parse().ok()).expect("a status");
+    let reason = words.next().unwrap_or_default().to_owned();
     let headers: BTreeMap<String, String> = lines
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
@@ -96,7 +100,7 @@ fn parse_response(response: &[u8], method: &str) -> Response {
         let length = headers.get("content-length").and_then(|length| length.parse().ok());
         (rest.to_vec(), method == "HEAD" || length.is_none_or(|length: usize| length == rest.len()))
     };
-    Response { status, headers, body, complete }
+    Response { status, reason, headers, body, complete }
 }
 
 /// Decodes a chunked body and reports whether its last chunk arrived (RFC 9112, 7.1).

@@ -3,6 +3,7 @@
 mod check;
 mod error;
 mod label;
+mod lengths;
 mod level_walk;
 mod listing;
 mod normalise;
@@ -44,6 +45,7 @@ pub(crate) use self::resolve::resolve_root;
 pub use self::{
     check::{DagCheck, ListingDiff},
     error::{ReadError, dag_error, fetch_error},
+    lengths::{MAX_PATH_BYTES, check_lengths},
     level_walk::measure_dag,
     listing::PublicationChunks,
     pin::{ContentPathForm, Pinnable, WalkedDag},

@@ -40,7 +40,9 @@ impl From<ReadError> for Error {
             ReadError::EmptyReference(_) => {
                 Self::usage(message).hint("give a CID, CID/path/inside, NAME, NAME@VERSION or PEER/NAME")
             }
-            ReadError::BadCid { .. } | ReadError::DotComponent { .. } => Self::usage(message),
+            ReadError::BadCid { .. } | ReadError::DotComponent { .. } | ReadError::TooLong { .. } => {
+                Self::usage(message)
+            }
             ReadError::NotCidOrName(_) => Self::usage(message).hint("check that all of it was copied"),
             ReadError::Sealed(_) => Self::refused(message).hint(
                 "write CID#KEY (or NAME#KEY), as `p2p-node add --encrypt` printed it on the machine that added it",

@@ -36,6 +36,7 @@ mod pins;
 mod private_network;
 mod put_quota;
 mod reads;
+mod refusals;
 mod renewals;
 mod repair;
 mod retrieval;

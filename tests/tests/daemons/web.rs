@@ -334,10 +334,11 @@ fn endless_uploads_fill_neither_memory_nor_scratch_directory() {
     assert!(refused.status == 403 && refused.text().contains("Too many uploads"), "{}", refused.text());
     let (before, piece) = (node.resident_memory(), vec![0; UPLOAD_BYTES]);
     let taken = held.iter_mut().filter_map(|stream| stream.write_all(&piece).ok()).count();
-    assert_eq!(taken, 8);
+    // What the refused uploads still send is discarded.
+    assert!(taken >= 8 && scratch() == 8, "{taken} were taken");
     let grown = node.resident_memory().saturating_sub(before);
     assert!(
-        grown < (taken * UPLOAD_BYTES / 4) as u64,
+        grown < (8 * UPLOAD_BYTES / 4) as u64,
         "{grown} bytes more in memory after {taken} times {UPLOAD_BYTES} were sent"
     );
     drop(held);

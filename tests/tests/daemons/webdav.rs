@@ -10,7 +10,7 @@ use super::{
     shared_names::{machines, versions},
 };
 
-const LOCK: &str = r#"<?xml version="1.0" encoding="utf-8"?><D:lockinfo xmlns:D="DAV:">
+pub const LOCK: &str = r#"<?xml version="1.0" encoding="utf-8"?><D:lockinfo xmlns:D="DAV:">
     <D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype>
     <D:owner><D:href>someone</D:href></D:owner></D:lockinfo>"#;
 const TIMES: &str = r#"<?xml version="1.0" encoding="utf-8" ?>
@@ -20,7 +20,7 @@ const TIMES: &str = r#"<?xml version="1.0" encoding="utf-8" ?>
 const DEPTH_0: (&str, &str) = ("Depth", "0");
 
 /// Starts a daemon whose drive has the empty folder `docs`.
-fn drive() -> (Daemon, DriveClient) {
+pub fn drive() -> (Daemon, DriveClient) {
     let node = NODE.daemon().arguments(["--replicas", "1"]).start();
     let client = DriveClient::with_password(&node, "drive");
     client.dav("MKCOL docs", &[], "", 201);
@@ -194,4 +194,84 @@ fn unpublished_writes_are_applied_once_after_a_kill() {
         );
         node.wait_for_file("docs/a", Some("second"));
     }
+}
+
+/// Sets properties of a file, and returns all that rclone asks about it.
+#[track_caller]
+fn patch(client: &DriveClient, path: &str, properties: &str) -> String {
+    let spaces = r#"xmlns="DAV:" xmlns:o="http://owncloud.org/ns""#;
+    let update = format!("<propertyupdate {spaces}><set><prop>{properties}</prop></set></propertyupdate>");
+    assert!(!client.dav(&format!("PROPPATCH {path}"), &[], update, 207).text().contains("HTTP/1.1 4"));
+    let query = format!("<propfind {spaces}><prop><getlastmodified/><o:checksums/></prop></propfind>");
+    client.dav(&format!("PROPFIND {path}"), &[DEPTH_0], query, 207).text()
+}
+
+#[test]
+fn checksums_survive_a_new_time_and_end_with_the_content() {
+    const SHA1: &str = "SHA1:11f6ad8ec52a2984abaafd7c3b516503785c2072";
+    const MD5: &str = "MD5:9dd4e461268c8034f5c8564e155c67a6";
+    let (_node, client) = drive();
+    client.dav("PUT docs/f", &[("OC-Checksum", SHA1)], "x", 201);
+    for given in [SHA1, "sha1:00", ""] {
+        let properties =
+            format!("<lastmodified>0</lastmodified><o:checksums><o:checksum>{given}</o:checksum></o:checksums>");
+        assert!(patch(&client, "docs/f", &properties).contains(&format!(">{SHA1} {MD5}<")), "{given}");
+    }
+    for wrong in [SHA1, MD5] {
+        client.dav("PUT docs/f", &[("OC-Checksum", wrong)], "y", 400);
+    }
+    client.dav("PUT docs/f", &[], "y", 204);
+    assert!(!patch(&client, "docs/f", "<lastmodified>0</lastmodified>").contains("MD5"));
+}
+
+#[test]
+fn dates_before_1970_are_shown_set_and_compared() {
+    const MOON: &str = "Sun, 20 Jul 1969 12:00:00 GMT";
+    let (_node, client) = drive();
+    assert_eq!(client.dav("PUT docs/f", &[("X-OC-Mtime", "-14212800")], "x", 201).header("last-modified"), MOON);
+    client.dav("GET docs/f", &[("If-Modified-Since", MOON)], "", 304);
+    for (given, shown) in [
+        ("Sat, 06 Jan 1872 08:00:00 GMT", "Sat, 06 Jan 1872 08:00:00 GMT"),
+        ("Sun Nov  6 08:49:37 1994", "Sun, 06 Nov 1994 08:49:37 GMT"),
+        ("-9223372036854775808", "Mon, 01 Jan 0001 00:00:00 GMT"),
+        ("9223372036854775807", "Dec 9999"),
+    ] {
+        assert!(patch(&client, "docs/f", &format!("<lastmodified>{given}</lastmodified>")).contains(shown), "{given}");
+    }
+}
+
+#[test]
+fn a_proxy_may_put_the_drive_below_a_prefix() {
+    let (_node, client) = drive();
+    // The top as the client sees it, as the daemon does, and the header that the proxy adds.
+    for (outside, inside, added) in [
+        ("/my%20store/dav", "/dav", ("X-Forwarded-Prefix", "/my%20store/")),
+        ("/a/b/dav", "/dav", ("X-Forwarded-Prefix", "/a, /b")),
+        ("/dav/dav", "/dav", ("X-Forwarded-Prefix", "/dav")),
+        ("/store/dav", "/store/dav", ("Via", "1.1 proxy")),
+        ("/store/dav", "/store/dav", ("X-Forwarded-Prefix", "/store")),
+        ("/files", "/dav", ("X-Original-URI", "/files/PATH")),
+    ] {
+        let send = |method: &str, path: &str, headers: &[(&str, &str)], body: &str, status: u16| {
+            let value = added.1.replace("PATH", path);
+            let headers = [headers, &[(added.0, &*value)]].concat();
+            let response = client.request(method, &format!("{inside}/{path}"), &headers, body.as_bytes());
+            assert_eq!(response.status, status, "{method} below {outside}: {}", response.text());
+            response
+        };
+        let href = |path: &str| format!("<D:href>{outside}/{path}</D:href>");
+        let locked = send("LOCK", "docs/a", &[], LOCK, 201);
+        assert!(locked.text().contains(&href("docs/a")), "{}", locked.text());
+        assert!(send("PROPFIND", "", &[("Depth", "1")], "", 207).text().contains(&href("docs/")));
+        let listing = send("PROPFIND", "docs/", &[("Depth", "1")], "", 207).text();
+        assert_eq!(listing.matches(&href("docs/a")).count(), 2, "the entry and its lock: {listing}");
+        let condition = format!("<https://nas.example{outside}/docs/a> ({})", locked.header("lock-token"));
+        assert!(send("PROPPATCH", "docs/a", &[("If", &condition)], TIMES, 207).text().contains(&href("docs/a")));
+        let to = format!("https://nas.example{outside}/docs/b");
+        send("MOVE", "docs/a", &[("If", &condition), ("Destination", &to)], "", 201);
+        client.dav("DELETE docs/b", &[], "", 204);
+    }
+    assert!(client.dav("COPY docs", &[("Destination", "/store/dav/b")], "", 502).text().contains("X-Forwarded-Prefix"));
+    assert_eq!(client.request("GET", "/store/restic/backup/config", &[], b"").status, 401);
+    assert_eq!(client.request("GET", "/store/api/v1/status", &[], b"").status, 401);
 }

@@ -12,6 +12,8 @@ use p2p_protocol::{Cid, dag::DagError};
 pub enum ReadError {
     #[error("{0:?} is not a valid reference: it has no name or CID")]
     EmptyReference(String),
+    #[error("the {what} is too long: it has {bytes} bytes, but the limit is {most}")]
+    TooLong { what: &'static str, bytes: usize, most: usize },
     #[error("{text} cannot be read: {why}")]
     BadCid { text: String, why: String },
     #[error("{0} is not a valid CID, and nothing has that name")]

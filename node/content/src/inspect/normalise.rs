@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 
 use super::{
     Inspect, ReadError, Result,
+    lengths::{check_lengths, check_path_length, check_reference_length},
     resolve::{ContentPath, ContentPathBase, find_by_name, split_key, split_version},
 };
 
@@ -21,9 +22,15 @@ impl Inspect {
     /// Parses a reference and replaces its name with the published spelling, and a date with its version.
     ///
     /// # Errors
-    /// As [`parse_labelled`](Self::parse_labelled). Also fails if no version is as old as the date.
+    /// As [`parse_labelled`](Self::parse_labelled). Also fails if a part is too long, or no version is as old as
+    /// the date.
     pub(super) fn parse(&self, reference: &str) -> Result<ContentPath> {
+        check_reference_length(reference)?;
         let mut parsed = self.parse_labelled(&self.normalise(reference))?;
+        match &parsed.base {
+            ContentPathBase::Root(_) => check_path_length(&parsed.path)?,
+            ContentPathBase::Name { text, .. } => check_lengths(text, &parsed.path)?,
+        }
         if let ContentPathBase::Name { peer, text } = &mut parsed.base
             && let Some(spelling) = self.published_spelling(*peer, text)
         {
@@ -54,6 +61,9 @@ impl Inspect {
 
     /// Strips quotes, whitespace and URL parts from a reference, unless it already resolves as written.
     pub(super) fn normalise<'a>(&self, reference: &'a str) -> Cow<'a, str> {
+        if check_reference_length(reference).is_err() {
+            return Cow::Borrowed(reference);
+        }
         let plain = strip_wrapping(reference);
         let exists = |parsed: ContentPath| match parsed.base {
             ContentPathBase::Root(_) => true,

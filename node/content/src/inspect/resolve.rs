@@ -13,6 +13,9 @@ use p2p_protocol::{
 
 use super::{Inspect, ReadError, Result, dag_error, fetch_error, level_walk::NODE_BYTES};
 
+/// Maximum length of text that is tried as a peer id or a key. Decoding Base58 takes time with the square of the length.
+const MAX_ADDRESS_BYTES: usize = 128;
+
 /// The DAG node that a reference resolves to.
 #[derive(Clone, Debug)]
 pub struct ResolvedNode<S = FetchJob> {
@@ -108,12 +111,15 @@ impl ReferenceTarget {
 
 /// Splits the `#KEY` off a reference. Only text that parses as a key counts, because names may contain `#`.
 pub(super) fn split_key(reference: &str) -> (Cow<'_, str>, Option<RootKey>) {
-    for (at, _) in reference.match_indices('#') {
-        let suffix = &reference[at + 1..];
-        let end = suffix.find('/').unwrap_or(suffix.len());
-        if let Ok(key) = suffix[..end].parse() {
-            return (Cow::Owned([&reference[..at], &suffix[end..]].concat()), Some(key));
+    let mut end = 0;
+    for part in reference.split('/') {
+        end += part.len();
+        if let Some((_, text)) = part.rsplit_once('#').filter(|(_, text)| text.len() <= MAX_ADDRESS_BYTES)
+            && let Ok(key) = text.parse()
+        {
+            return (Cow::Owned([&reference[..end - text.len() - 1], &reference[end..]].concat()), Some(key));
         }
+        end += 1;
     }
     (Cow::Borrowed(reference), None)
 }
@@ -189,16 +195,16 @@ pub(super) fn parse(reference: &str) -> Result<ContentPath> {
         return Err(ReadError::EmptyReference(reference.to_owned()));
     }
     let mut path: Vec<String> = parts.filter(|part| !part.is_empty()).map(str::to_owned).collect();
-    let address = first.len() >= MIN_ADDRESS_BYTES;
+    let address = Some(first).filter(|text| (MIN_ADDRESS_BYTES..=MAX_ADDRESS_BYTES).contains(&text.len()));
     let base = match first.parse::<Cid>() {
         Ok(root) => ContentPathBase::Root(root),
         Err(why) if !matches!(why, CidError::Malformed) => {
             return Err(ReadError::BadCid { text: first.to_owned(), why: why.to_string() });
         }
-        Err(_) => match first.parse::<PeerId>() {
-            Ok(_) if address && path.is_empty() => return Err(ReadError::OnlyPeer(first.to_owned())),
-            Ok(peer) if address => ContentPathBase::Name { peer: Some(peer), text: path.remove(0) },
-            _ => ContentPathBase::Name { peer: None, text: first.to_owned() },
+        Err(_) => match address.and_then(|text| text.parse::<PeerId>().ok()) {
+            Some(_) if path.is_empty() => return Err(ReadError::OnlyPeer(first.to_owned())),
+            Some(peer) => ContentPathBase::Name { peer: Some(peer), text: path.remove(0) },
+            None => ContentPathBase::Name { peer: None, text: first.to_owned() },
         },
     };
     if let Some(dots) = path.iter().find(|part| matches!(part.as_str(), "." | "..")) {

@@ -1,5 +1,6 @@
 //! What the fronts that are served over TCP share.
 
+pub(crate) mod body;
 pub mod commands;
 pub mod content;
 pub mod files;

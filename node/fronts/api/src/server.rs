@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use axum::{Router, middleware};
+use axum::{Router, body::Body, middleware};
 use hyper::{
     Request,
     body::Incoming,
@@ -22,13 +22,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{request_tracing, routes, socket::ApiSocket};
-use crate::commands::CommandHandler;
+use crate::{commands::CommandHandler, http::body::paced, wire::OPTIONS_HEADER};
 
 /// Maximum concurrent connections. An estimate that suits scripts which run many commands in parallel.
 const MAX_CONNECTIONS: usize = 256;
 /// Maximum headers per request. The command line sends six, a browser behind proxies several dozen.
 const MAX_HEADERS: usize = 100;
-/// Read buffer per connection. It fits a [`super::wire::OPTIONS_HEADER`] with the longest name.
+/// Read buffer per connection. It fits a [`OPTIONS_HEADER`] with the longest name.
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Timeout for receiving a request's headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,6 +65,8 @@ pub enum Caller {
 pub trait HttpListener: Send {
     /// An accepted connection.
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
+    /// Whether its clients pass on pipes, as `add -` does. Such content may pause for any time.
+    const CARRIES_PIPES: bool = false;
 
     /// Accepts the next connection. Cancel-safe.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
@@ -72,6 +74,7 @@ pub trait HttpListener: Send {
 
 impl HttpListener for ApiSocket {
     type Stream = tokio::net::UnixStream;
+    const CARRIES_PIPES: bool = true;
 
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send {
         self.accept()
@@ -103,7 +106,7 @@ pub async fn accept_loop<L: HttpListener>(listener: L, router: Router, stop: Ser
                 let (router, stopping) = (router.clone(), stop.stopping.clone());
                 connections.spawn(async move {
                     let _held_until_the_end = permit;
-                    serve_connection(stream, caller, router, stopping).await;
+                    serve_connection(stream, caller, L::CARRIES_PIPES, router, stopping).await;
                 });
             }
             (_, Err(error)) => {
@@ -127,13 +130,16 @@ async fn drain(connections: &mut JoinSet<()>, within: Duration) {
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     caller: Caller,
+    carries_pipes: bool,
     router: Router,
     stopping: CancellationToken,
 ) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(caller);
-        router.call(request)
+        let is_pipe = carries_pipes && request.headers().contains_key(OPTIONS_HEADER);
+        let request = request.map(Body::new);
+        router.call(if is_pipe { request } else { paced(request) })
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -152,5 +158,59 @@ async fn serve_connection(
     if let Err(error) = outcome {
         // The client disconnected, which has already cancelled its command.
         tracing::debug!(%error, "a local connection ended early");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{http::StatusCode, routing::post};
+    use futures::TryStreamExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    /// Sends `count` pieces of `bytes`, each after `pause` seconds. Returns how many were taken, and the status.
+    async fn send(path: &str, carries_pipes: bool, count: usize, bytes: usize, pause: u64) -> (usize, String) {
+        let read = |delay: u64| {
+            post(async move |body: Body| {
+                let mut pieces = body.into_data_stream();
+                while pieces.try_next().await.map_err(|_| StatusCode::BAD_REQUEST)?.is_some() {
+                    tokio::time::sleep(Duration::from_secs(delay)).await;
+                }
+                Ok::<_, StatusCode>(())
+            })
+        };
+        let router = Router::new().route("/read", read(0)).route("/busy", read(100));
+        let (mut client, stream) = tokio::io::duplex(4096);
+        let serving = serve_connection(stream, Caller::Owner, carries_pipes, router, CancellationToken::new());
+        let sending = async move {
+            let headers = format!("{OPTIONS_HEADER}: 0\r\nConnection: close\r\nContent-Length: {}", count * bytes);
+            client.write_all(format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await.expect("write");
+            let mut taken = 0;
+            while taken < count {
+                tokio::time::sleep(Duration::from_secs(pause)).await;
+                let Ok(()) = client.write_all(&vec![0; bytes]).await else { break };
+                taken += 1;
+            }
+            let mut answer = String::new();
+            client.read_to_string(&mut answer).await.expect("read");
+            (taken, answer.split(' ').nth(1).unwrap_or_default().to_owned())
+        };
+        tokio::join!(serving, sending).1
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_may_be_slow_but_may_not_drip() {
+        assert_eq!(send("/read", false, 1000, 1, 7).await, (8, "400".into()), "dripping");
+        assert_eq!(send("/read", false, 2, 1 << 20, 61).await, (0, "400".into()), "silent");
+        assert_eq!(send("/read", false, 100, 64 << 10, 50).await, (100, "200".into()), "a slow link");
+        assert_eq!(send("/busy", false, 10, 8192, 0).await, (10, "200".into()), "a slow disk");
+        assert_eq!(send("/read", true, 10, 1, 3600).await, (10, "200".into()), "a pipe");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refused_body_is_discarded_for_a_while() {
+        assert_eq!(send("/nowhere", false, 20, 1 << 20, 1).await, (20, "404".into()));
+        assert_eq!(send("/nowhere", false, 1000, 1, 7).await, (4, "404".into()));
     }
 }

@@ -3,7 +3,7 @@
 use axum::http::{Method, StatusCode};
 use p2p_node_fs::volume::VolumeEntry;
 
-use super::{DavCall, HttpResult, entity_tag, failure, parse_http_date, path_below_top};
+use super::{DavCall, HttpResult, entity_tag, failure, parse_http_date};
 
 /// Maximum number of lists in an `If` header. Each may cost a lookup.
 const MAX_LISTS: usize = 64;
@@ -40,23 +40,13 @@ fn parse_if(mut text: &str) -> Option<Vec<IfList<'_>>> {
     (text.is_empty() && !lists.is_empty()).then_some(lists)
 }
 
-/// Returns the path that an absolute URL or path has on this drive. The host is ignored, because proxies change it.
-pub(super) fn path_of_address(address: &str) -> HttpResult<Vec<String>> {
-    let path = address.split_once("://").filter(|_| !address.starts_with('/'));
-    let path = path.map_or(address, |(_, rest)| rest.find('/').map_or("", |at| &rest[at..]));
-    if path.split('/').nth(1) != Some("dav") {
-        return Err(failure(StatusCode::BAD_GATEWAY, format!("{address} is not on this drive")));
-    }
-    path_below_top(path)
-}
-
 impl DavCall {
     /// Evaluates the `If` header, and returns the lock tokens in it. No volume may be locked meanwhile.
     pub(super) async fn check_if(&self) -> HttpResult<Vec<&str>> {
         let Some(text) = self.header("if") else { return Ok(Vec::new()) };
         let lists = parse_if(text).ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the If header is malformed"))?;
         for IfList { tag, conditions } in &lists {
-            let Ok(path) = tag.map_or_else(|| Ok(self.path.clone()), path_of_address) else { continue };
+            let Ok(path) = tag.map_or_else(|| Ok(self.path.clone()), |tag| self.address.path_of(tag)) else { continue };
             let needs_entry = !path.is_empty() && conditions.iter().any(|(_, value)| value.starts_with('"'));
             let current = if needs_entry { self.entry(&path).await?.as_ref().and_then(entity_tag) } else { None };
             let is_true = |value: &str| current.as_deref() == Some(value) || self.locks.is_held(&path, value);

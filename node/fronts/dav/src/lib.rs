@@ -4,6 +4,7 @@
 //! folder as an empty one, deletes the target of a `MOVE` in a step of its own, commits a `PUT` before it checks the
 //! length, and never lets a lock expire.
 
+mod address;
 mod conditions;
 mod locks;
 mod names;
@@ -11,10 +12,7 @@ mod properties;
 mod write;
 mod xml;
 
-use std::{
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -22,6 +20,10 @@ use axum::{
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse as _, Response},
     routing::any,
+};
+use jiff::{
+    Timestamp,
+    fmt::rfc2822::{DateTimeParser, DateTimePrinter},
 };
 use p2p_node_api::{
     commands::edit::is_unused_name,
@@ -37,11 +39,11 @@ use p2p_node_fs::volume::{Volume, VolumeEntry};
 use p2p_node_local::node::{LocalNode, Services};
 use p2p_protocol::catalogue::ContentKind;
 
-use self::locks::DavLocks;
+use self::{address::DriveAddress, locks::DavLocks};
 
 const METHODS: &str = "OPTIONS, GET, HEAD, PUT, DELETE, MKCOL, COPY, MOVE, PROPFIND, PROPPATCH, LOCK, UNLOCK";
-/// The last second of the year 9999, beyond which HTTP has no dates.
-const MAX_SECONDS: i64 = 253_402_300_799;
+/// The start of the year 1, before which HTTP has no dates.
+const MIN_SECONDS: i64 = -62_135_596_800;
 
 /// One request.
 struct DavCall {
@@ -49,6 +51,7 @@ struct DavCall {
     locks: DavLocks,
     request: Parts,
     body: IncomingBody,
+    address: DriveAddress,
     /// The name, then the path in it. The top of the drive has neither.
     path: Vec<String>,
 }
@@ -65,14 +68,11 @@ pub fn capabilities() -> Response {
     [("dav", "1, 2"), ("ms-author-via", "DAV"), ("allow", METHODS)].into_response()
 }
 
-async fn serve(State((api, locks)): State<(ApiState<LocalNode>, DavLocks)>, request: Request) -> Response {
+async fn serve(State((api, locks)): State<(ApiState<LocalNode>, DavLocks)>, request: Request) -> HttpResult {
     let (request, body) = request.into_parts();
-    let body = IncomingBody::new(&request, body);
-    let outcome = match path_below_top(request.uri.path()) {
-        Ok(path) => DavCall { api, locks, request, body: body.clone(), path }.dispatch().await,
-        Err(why) => Err(why),
-    };
-    body.finish(outcome).await
+    let path = path_below_top(request.uri.path())?;
+    let address = DriveAddress::of(&request, &path)?;
+    DavCall { api, locks, request, body: IncomingBody::new(body), address, path }.dispatch().await
 }
 
 fn not_found(path: &[String]) -> HttpFailure {
@@ -87,11 +87,14 @@ fn entity_tag(entry: &VolumeEntry) -> Option<String> {
 }
 
 fn http_date(seconds: i64) -> String {
-    httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.clamp(0, MAX_SECONDS).cast_unsigned()))
+    let time = Timestamp::from_second(seconds.max(MIN_SECONDS)).unwrap_or(Timestamp::MAX);
+    DateTimePrinter::new().timestamp_to_rfc9110_string(&time).unwrap_or_default()
 }
 
+/// Reads a date. `httpdate` knows HTTP's two obsolete forms, but no year before 1970.
 fn parse_http_date(text: &str) -> Option<i64> {
-    httpdate::parse_http_date(text.trim()).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs().try_into().ok()
+    let usual = DateTimeParser::new().parse_timestamp(text.trim()).ok();
+    Some(usual.or_else(|| httpdate::parse_http_date(text.trim()).ok()?.try_into().ok())?.as_second())
 }
 
 /// Adds the entity tag and time of a file to a response.

@@ -11,7 +11,7 @@ use p2p_protocol::catalogue::WriterKind::Drive;
 use tokio::time::Instant;
 
 use super::{
-    DavCall, HttpResult, failure,
+    DavCall, DriveAddress, HttpResult, failure,
     xml::{self, DECLARATION, child, inner_xml},
 };
 
@@ -19,6 +19,8 @@ const MAX_LOCKS: usize = 4096;
 /// The longest life of a lock that is not refreshed. A program that crashed blocks its file for so long.
 const MAX_LIFETIME: Duration = Duration::from_secs(3600);
 const MAX_OWNER_BYTES: usize = 2048;
+/// Maximum size of the locks that a listing shows for one entry. The longest lock takes 18 KiB, a usual one 500 bytes.
+const MAX_SHOWN_BYTES: usize = 32 << 10;
 
 #[derive(Clone, Debug)]
 struct DavLock {
@@ -38,7 +40,7 @@ impl DavLock {
         self.path == path || self.is_deep && path.starts_with(&self.path)
     }
 
-    fn to_xml(&self) -> String {
+    fn to_xml(&self, address: &DriveAddress) -> String {
         let (scope, depth) =
             (if self.is_shared { "shared" } else { "exclusive" }, if self.is_deep { "infinity" } else { "0" });
         let seconds = self.expires.saturating_duration_since(Instant::now()).as_secs_f64().ceil();
@@ -48,7 +50,7 @@ impl DavLock {
              <D:locktoken><D:href>{}</D:href></D:locktoken><D:lockroot>{}</D:lockroot></D:activelock>",
             self.owner,
             self.token,
-            xml::href(&self.path, false)
+            address.href(&self.path, false)
         )
     }
 }
@@ -104,10 +106,17 @@ impl DavLocks {
     }
 
     /// Returns the content of the property `lockdiscovery`.
-    pub(super) fn discover(&self, path: &[String]) -> String {
+    pub(super) fn discover(&self, path: &[String], address: &DriveAddress) -> String {
         let locks = self.live();
         let path = if locks.is_empty() { Vec::new() } else { normalised(path) };
-        locks.iter().filter(|lock| lock.covers(&path)).map(DavLock::to_xml).collect()
+        let mut shown = String::new();
+        for lock in locks.iter().filter(|lock| lock.covers(&path)).map(|lock| lock.to_xml(address)) {
+            if shown.len() + lock.len() > MAX_SHOWN_BYTES {
+                break;
+            }
+            shown.push_str(&lock);
+        }
+        shown
     }
 
     fn insert(&self, new: &DavLock) -> HttpResult<()> {
@@ -134,7 +143,7 @@ impl DavCall {
         let answer = |status, lock: &DavLock| {
             let found = format!(
                 "{DECLARATION}<D:prop xmlns:D=\"DAV:\"><D:lockdiscovery>{}</D:lockdiscovery></D:prop>",
-                lock.to_xml()
+                lock.to_xml(&self.address)
             );
             ([("lock-token", format!("<{}>", lock.token))], xml::response(status, found)).into_response()
         };

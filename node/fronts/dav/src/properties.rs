@@ -1,13 +1,16 @@
 //! `PROPFIND` and `PROPPATCH`. A file's checksum and its clients' own properties are the attributes in its root, so
 //! they move, replicate and are encrypted with it.
 
-use std::{collections::BTreeMap, convert::Infallible};
+use std::{
+    collections::{BTreeMap, HashSet},
+    convert::Infallible,
+};
 
 use axum::{
     body::{Body, Bytes},
     http::StatusCode,
 };
-use futures::{StreamExt as _, stream};
+use futures::stream;
 use p2p_node_fs::volume::VolumeEntry;
 use p2p_protocol::{
     catalogue::{ContentKind, WriterKind::Drive},
@@ -17,7 +20,7 @@ use roxmltree::Node;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    DavCall, HttpResult, entity_tag, failure, http_date,
+    DavCall, DriveAddress, HttpResult, entity_tag, failure, http_date,
     locks::DavLocks,
     not_found, parse_http_date,
     xml::{self, DAV, DECLARATION, child, element, escape, inner_xml},
@@ -39,8 +42,8 @@ const LIVE: [&str; 8] = [
 const SUPPORTED_LOCKS: &str = "\
     <D:lockentry><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>\
     <D:lockentry><D:lockscope><D:shared/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>";
-/// Entries per piece of a listing.
-const PIECE_ENTRIES: usize = 128;
+/// The size at which a piece of a listing is sent. The entry that fills it has under 160 KiB.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// A namespace and a local name.
 type PropertyName = (String, String);
@@ -66,6 +69,15 @@ impl DavAttributes {
             xml::parse(&text, "prop").is_ok_and(|document| document.root_element().children().count() == 1)
         });
         attributes
+    }
+
+    /// Adds the checksums of functions that the file has none for. The others were made from its bytes, and stay.
+    pub(super) fn add_checksums(&mut self, given: &str) {
+        let mut functions = HashSet::new();
+        let all = self.checksum.as_deref().unwrap_or_default().split_whitespace().chain(given.split_whitespace());
+        let all: Vec<_> =
+            all.filter(|of| functions.insert(of.split(':').next().map(str::to_ascii_uppercase))).collect();
+        self.checksum = (!all.is_empty()).then(|| all.join(" "));
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -98,6 +110,7 @@ struct PropertyQuery {
     names: Option<Vec<PropertyName>>,
     has_values: bool,
     locks: DavLocks,
+    address: DriveAddress,
     /// Bytes that this machine uses and has left.
     space: (u64, u64),
 }
@@ -117,7 +130,7 @@ impl PropertyQuery {
             }
             (DAV, "getetag") => escape(of.tag.as_ref()?),
             (DAV, "getlastmodified") | (MICROSOFT, "Win32LastModifiedTime") => http_date(of.modified),
-            (DAV, "lockdiscovery") => self.locks.discover(&of.path),
+            (DAV, "lockdiscovery") => self.locks.discover(&of.path, &self.address),
             (DAV, "supportedlock") => SUPPORTED_LOCKS.to_owned(),
             // A machine that stores nothing has no figure, and Finder would take 0 for a full disk.
             (DAV, "quota-used-bytes") if self.space != (0, 0) => self.space.0.to_string(),
@@ -142,19 +155,15 @@ impl PropertyQuery {
             };
             by_status.entry(status).or_default().push_str(&element(&name.0, &name.1, &inner));
         }
-        resource_xml(&of.path, of.size.is_none(), by_status)
+        resource_xml(&self.address.href(&of.path, of.size.is_none()), by_status)
     }
 }
 
-fn resource_xml(path: &[String], is_folder: bool, by_status: BTreeMap<StatusCode, String>) -> String {
+fn resource_xml(href: &str, by_status: BTreeMap<StatusCode, String>) -> String {
     let group = |(status, found)| {
         format!("<D:propstat><D:prop>{found}</D:prop><D:status>HTTP/1.1 {status}</D:status></D:propstat>")
     };
-    format!(
-        "<D:response>{}{}</D:response>",
-        xml::href(path, is_folder),
-        String::from_iter(by_status.into_iter().map(group))
-    )
+    format!("<D:response>{href}{}</D:response>", String::from_iter(by_status.into_iter().map(group)))
 }
 
 fn multistatus(responses: &str) -> String {
@@ -178,7 +187,12 @@ fn parse_changes(text: &str) -> HttpResult<Vec<PropertyChange>> {
         let sets = instruction.has_tag_name((DAV, "set"));
         let list = child(instruction, "prop").filter(|_| sets || instruction.has_tag_name((DAV, "remove")));
         for property in list.iter().flat_map(Node::children).filter(Node::is_element) {
-            let text = property.descendants().filter(Node::is_text).filter_map(|node| node.text()).collect();
+            let text = property
+                .descendants()
+                .filter(Node::is_text)
+                .filter_map(|node| node.text())
+                .collect::<Vec<_>>()
+                .join(" ");
             changes.push(PropertyChange { name: name_of(property), value: sets.then(|| (inner_xml(property), text)) });
         }
     }
@@ -197,40 +211,58 @@ impl DavCall {
         } else {
             (usage.bytes, usage.capacity_bytes.saturating_sub(usage.bytes))
         };
-        let mut query = PropertyQuery { names: None, has_values: true, locks: self.locks.clone(), space };
+        let mut query = PropertyQuery {
+            names: None,
+            has_values: true,
+            locks: self.locks.clone(),
+            address: self.address.clone(),
+            space,
+        };
         if !text.is_empty() {
             let document = xml::parse(&text, "propfind")?;
             let list = child(document.root_element(), "prop");
-            query.names = list.map(|list| list.children().filter(Node::is_element).map(name_of).collect());
+            // A property is answered once, however often it is asked for.
+            let mut seen = HashSet::new();
+            query.names = list.map(|list| {
+                list.children().filter(Node::is_element).map(name_of).filter(|name| seen.insert(name.clone())).collect()
+            });
             query.has_values = child(document.root_element(), "propname").is_none();
         }
-        let resources = self.resources(self.header("depth") != Some("0")).await?;
-        if let [only] = &resources[..] {
-            return Ok(xml::response(StatusCode::MULTI_STATUS, multistatus(&query.answer(only))));
+        let with_members = self.header("depth") != Some("0");
+        let mut answers = self.resources(with_members).await?.map(move |resource| query.answer(&resource)).peekable();
+        let first = answers.next().unwrap_or_default();
+        if answers.peek().is_none() {
+            return Ok(xml::response(StatusCode::MULTI_STATUS, multistatus(&first)));
         }
         let frame = multistatus("\n");
         let (start, end) = frame.split_once('\n').unwrap_or_default();
-        let pieces = stream::iter(resources).map(move |resource| query.answer(&resource)).chunks(PIECE_ENTRIES);
-        let pieces =
-            stream::iter([start.to_owned()]).chain(pieces.map(|of| of.concat())).chain(stream::iter([end.to_owned()]));
-        Ok(xml::response(StatusCode::MULTI_STATUS, Body::from_stream(pieces.map(Ok::<_, Infallible>))))
+        let mut parts = [start.to_owned(), first].into_iter().chain(answers).chain([end.to_owned()]);
+        let pieces = std::iter::from_fn(move || {
+            let mut piece = parts.next()?;
+            while piece.len() < PIECE_BYTES
+                && let Some(part) = parts.next()
+            {
+                piece.push_str(&part);
+            }
+            Some(Ok::<_, Infallible>(piece))
+        });
+        Ok(xml::response(StatusCode::MULTI_STATUS, Body::from_stream(stream::iter(pieces))))
     }
 
-    /// Returns what is at the request's path, and `with_members` what is in it.
-    async fn resources(&self, with_members: bool) -> HttpResult<Vec<DavResource>> {
+    /// Returns what is at the request's path, and `with_members` what is in it. Each gets its path only when it is due.
+    async fn resources(&self, with_members: bool) -> HttpResult<Box<dyn Iterator<Item = DavResource> + Send>> {
         if self.path.is_empty() {
-            return self.top_resources(with_members).await;
+            return Ok(Box::new(self.top_resources(with_members).await?.into_iter()));
         }
         let entry = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
-        let mut resources = vec![DavResource::of(self.path.clone(), &entry)];
-        if with_members && entry.kind == ContentKind::Directory {
-            let (volume, inside) = self.volume(&self.path)?;
-            let members = volume.list(inside).await?.into_iter().filter(|member| member.kind != ContentKind::Symlink);
-            resources.extend(
-                members.map(|of| DavResource::of([&self.path[..], std::slice::from_ref(&of.name)].concat(), &of)),
-            );
-        }
-        Ok(resources)
+        let (volume, inside) = self.volume(&self.path)?;
+        let members =
+            if with_members && entry.kind == ContentKind::Directory { volume.list(inside).await? } else { Vec::new() };
+        let above = self.path.clone();
+        let members = members.into_iter().filter(|member| member.kind != ContentKind::Symlink);
+        let members =
+            members.map(move |of| DavResource::of([&above[..], std::slice::from_ref(&of.name)].concat(), &of));
+        Ok(Box::new(std::iter::once(DavResource::of(self.path.clone(), &entry)).chain(members)))
     }
 
     pub(super) async fn patch_properties(&self) -> HttpResult {
@@ -255,7 +287,11 @@ impl DavCall {
                 // Explorer gives a copy up if these are refused. A folder's time is ignored for the same reason.
                 (MICROSOFT, _) => {}
                 _ if !is_file => return StatusCode::FORBIDDEN,
-                (OWNCLOUD, "checksums") => attributes.checksum = text.map(str::to_owned),
+                // rclone sets its SHA-1 again with each time, and still compares the MD5.
+                (OWNCLOUD, "checksums") => match text {
+                    Some(given) => attributes.add_checksums(given),
+                    None => attributes.checksum = None,
+                },
                 (DAV, own) if !matches!(own, "displayname" | "getcontentlanguage") => return StatusCode::FORBIDDEN,
                 _ => {
                     attributes.properties.retain(|(other, _)| other != name);
@@ -280,7 +316,7 @@ impl DavCall {
             let status = if status.is_success() && !succeeds { StatusCode::FAILED_DEPENDENCY } else { status };
             by_status.entry(status).or_default().push_str(&element(&name.0, &name.1, ""));
         }
-        let answer = resource_xml(&self.path, entry.kind == ContentKind::Directory, by_status);
+        let answer = resource_xml(&self.address.href(&self.path, entry.kind == ContentKind::Directory), by_status);
         Ok(xml::response(StatusCode::MULTI_STATUS, multistatus(&answer)))
     }
 }

@@ -22,10 +22,7 @@ use p2p_protocol::{
 };
 use tokio_util::io::InspectReader;
 
-use super::{
-    DavCall, HttpFailure, HttpResult, conditions::path_of_address, failure, not_found, properties::DavAttributes,
-    with_validators,
-};
+use super::{DavCall, HttpFailure, HttpResult, failure, not_found, properties::DavAttributes, with_validators};
 
 fn created_or_replaced(existed: bool) -> HttpResult {
     Ok(if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED }.into_response())
@@ -98,12 +95,23 @@ impl DavCall {
             let md5 = md5.clone();
             reader = Box::new(InspectReader::new(reader, move |bytes| lock(&md5).consume(bytes)));
         }
+        let (claimed_md5, computed) = (self.checksum_of("MD5"), md5.clone());
         let mut attributes = existing.as_ref().map(DavAttributes::of).unwrap_or_default();
         let annotation = move || {
-            attributes.checksum = checksum.map(|given| format!("{given} MD5:{:x}", lock(&md5).clone().finalize()));
+            attributes.checksum = None;
+            if let Some(given) = checksum {
+                attributes.add_checksums(&format!("{given} MD5:{:x}", lock(&md5).clone().finalize()));
+            }
             FileAnnotation { metadata, attributes: attributes.encode() }
         };
         let file = volume.stage((&tree, Drive), inside, reader, Some(Box::new(annotation))).await?;
+        if claimed_md5.is_some_and(|of| !of.eq_ignore_ascii_case(&format!("{:x}", lock(&computed).clone().finalize())))
+        {
+            return Err(failure(
+                StatusCode::BAD_REQUEST,
+                "nothing was stored: the content does not match its checksum",
+            ));
+        }
 
         self.check_if().await?;
         let mut guard = self.lock_volume(&volume).await?;
@@ -119,16 +127,17 @@ impl DavCall {
         Ok(stored.iter().fold(response, with_validators))
     }
 
+    /// Returns the digest that the request gives for a hash function.
+    fn checksum_of(&self, function: &str) -> Option<&str> {
+        let mut given = self.header("oc-checksum")?.split_whitespace().filter_map(|checksum| checksum.split_once(':'));
+        given.find(|(name, _)| name.eq_ignore_ascii_case(function)).map(|(_, digest)| digest)
+    }
+
     /// Returns what the request says about its content. Checksums of other functions are kept unchecked.
     fn claims(&self) -> BodyClaims {
-        let digest = self.header("oc-checksum").and_then(|checksum| {
-            let (function, digest) = checksum.split_once(':')?;
-            let known = [("SHA1", &SHA1_FOR_LEGACY_USE_ONLY), ("SHA256", &SHA256)];
-            known
-                .into_iter()
-                .find(|(name, _)| function.eq_ignore_ascii_case(name))
-                .map(|(_, of)| (of, digest.to_owned()))
-        });
+        let known = [("SHA1", &SHA1_FOR_LEGACY_USE_ONLY), ("SHA256", &SHA256)];
+        let digest =
+            known.into_iter().find_map(|(name, function)| Some((function, self.checksum_of(name)?.to_owned())));
         // Finder sends its files in chunks, and their length in this header.
         BodyClaims { length: self.header("x-expected-entity-length").and_then(|length| length.parse().ok()), digest }
     }
@@ -176,7 +185,7 @@ impl DavCall {
     pub(super) async fn transfer(&self, moves: bool) -> HttpResult {
         let destination =
             self.header("destination").ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the destination is missing"))?;
-        let (to, tokens) = (path_of_address(destination)?, self.check_if().await?);
+        let (to, tokens) = (self.address.path_of(destination)?, self.check_if().await?);
         if is_within(&to, &self.path) || is_within(&self.path, &to) {
             return Err(failure(StatusCode::FORBIDDEN, "the source and the destination contain each other"));
         }

@@ -6,7 +6,6 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use p2p_node_util::plain_text;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use roxmltree::{Document, Node, ParsingOptions};
 
 use super::{DavCall, HttpResult, failure};
@@ -16,8 +15,9 @@ pub(super) const DECLARATION: &str = r#"<?xml version="1.0" encoding="utf-8"?>"#
 /// Limits of a request. The second also bounds the depth of recursion.
 const MAX_BYTES: usize = 64 << 10;
 const MAX_NODES: u32 = 1024;
-/// Characters that are percent-encoded in a path: all but the unreserved (RFC 3986, 2.3).
-const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// Maximum size of a request's names when each is written with its namespace, as answers and stored properties have
+/// them. One long namespace could otherwise be repeated a thousand times for each entry of a listing.
+const MAX_SPELLED_BYTES: usize = 64 << 10;
 
 impl DavCall {
     /// Reads the body as text, which is empty if there is none.
@@ -37,6 +37,17 @@ pub(super) fn parse<'a>(text: &'a str, root: &str) -> HttpResult<Document<'a>> {
     let unbinds = |node: Node<'_, '_>| node.namespaces().any(|of| of.name().is_some() && of.uri().is_empty());
     if !document.root_element().has_tag_name((DAV, root)) || document.descendants().any(unbinds) {
         return Err(invalid("its root or a namespace is wrong".to_owned()));
+    }
+    let mut spelled = 0;
+    for node in document.descendants().filter(Node::is_element) {
+        let attributes = node.attributes().map(|of| (of.namespace(), of.name()));
+        for (namespace, name) in attributes.chain([(node.tag_name().namespace(), node.tag_name().name())]) {
+            spelled += element(namespace.unwrap_or_default(), name, "").len();
+            if spelled > MAX_SPELLED_BYTES {
+                let why = "the request's names and their namespaces take over 64 KiB";
+                return Err(failure(StatusCode::PAYLOAD_TOO_LARGE, why));
+            }
+        }
     }
     Ok(document)
 }
@@ -88,12 +99,6 @@ pub(super) fn inner_xml(parent: Node<'_, '_>) -> String {
         format!("<{name} xmlns=\"{namespace}\"{}>{}</{name}>", String::from_iter(attributes), inner_xml(node))
     };
     parent.children().map(write).collect()
-}
-
-/// Writes the address of a path.
-pub(super) fn href(path: &[String], is_folder: bool) -> String {
-    let parts: String = path.iter().map(|name| format!("/{}", utf8_percent_encode(name, ENCODE_SET))).collect();
-    format!("<D:href>/dav{parts}{}</D:href>", if is_folder { "/" } else { "" })
 }
 
 pub(super) fn response(status: StatusCode, body: impl Into<Body>) -> Response {

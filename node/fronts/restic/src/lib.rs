@@ -69,31 +69,40 @@ struct ResticCall<'a> {
 /// Returns the routes below `/restic/`. With `append_only`, nothing but locks can be deleted.
 pub fn routes(api: ApiState<LocalNode>, append_only: bool) -> Router {
     let server = ResticServer { api, append_only, reader_locks: ReaderLocks::default() };
-    Router::new().route("/restic/", any(serve)).route("/restic/{*path}", any(serve)).with_state(server)
+    let paths = ["/restic", "/restic/", "/restic/{*path}"];
+    paths.into_iter().fold(Router::new(), |all, path| all.route(path, any(serve))).with_state(server)
 }
 
-async fn serve(State(server): State<ResticServer>, request: Request) -> Response {
+async fn serve(State(server): State<ResticServer>, request: Request) -> HttpResult {
     let (request, body) = request.into_parts();
-    let body = IncomingBody::new(&request, body);
-    let outcome = dispatch(&server, &request, &body).await;
-    body.finish(outcome).await
+    let outcome = dispatch(&server, &request, &IncomingBody::new(body)).await;
+    outcome.map_err(|why| if why.status == StatusCode::CONFLICT { lasting(why) } else { why })
+}
+
+/// Gives a refusal a status at which restic stops. It repeats all but 401, 403, 404, 416 and 507 for fifteen minutes.
+fn lasting(why: HttpFailure) -> HttpFailure {
+    HttpFailure { status: StatusCode::FORBIDDEN, ..why }
 }
 
 async fn dispatch(server: &ResticServer, request: &Parts, body: &IncomingBody) -> HttpResult {
-    let path = path_below_top(request.uri.path())?;
+    let path = path_below_top(request.uri.path()).map_err(lasting)?;
     let path: Vec<_> = path.iter().map(String::as_str).collect();
     let malformed =
-        || failure(StatusCode::BAD_REQUEST, "the address of a repository is /restic/NAME/, and a name has no slash");
+        || failure(StatusCode::FORBIDDEN, "the address of a repository is /restic/NAME/, and a name has no slash");
     let (name, path) = path.split_first().ok_or_else(malformed)?;
     let call = ResticCall { server, name, volume: server.api.node.services().volumes.open(name), request, body };
     let file = match (path, &request.method) {
         ([], &Method::POST) if request.uri.query() == Some("create=true") => return call.create().await,
-        ([], _) => return Err(failure(StatusCode::FORBIDDEN, "a whole repository is removed with `p2p-node rm`")),
+        ([], &Method::DELETE) => {
+            return Err(failure(StatusCode::FORBIDDEN, "a whole repository is removed with `p2p-node rm`"));
+        }
         ([CONFIG], _) => vec![CONFIG],
         ([kind], &Method::GET) if FOLDERS.contains(kind) => return call.list(kind).await,
         ([PACKS, id], _) if is_restic_id(id) => vec![PACKS, &id[..2], id],
         ([kind, id], _) if FOLDERS.contains(kind) && is_restic_id(id) => vec![*kind, id],
-        ([kind, _], &Method::GET | &Method::HEAD) if FOLDERS.contains(kind) => return Err(not_found()),
+        ([kind, file], &Method::GET | &Method::HEAD) if FOLDERS.contains(kind) && *file != CONFIG => {
+            return Err(not_found());
+        }
         _ => return Err(malformed()),
     };
     let file: TreePath = file.into_iter().map(str::to_owned).collect();
@@ -136,7 +145,11 @@ impl ResticCall<'_> {
         self.check_access().await?;
         if self.volume.lock().await.is_err_and(|why| is_unused_name(&why)) {
             let folders = FOLDERS.map(|name| TreeEdit::MakeDirectory { path: vec![name.into()], parents: true });
-            create(node.clone(), new_name(node.services(), self.name)?, folders.into()).await?;
+            if self.name.trim() != self.name {
+                return Err(failure(StatusCode::FORBIDDEN, "a name cannot begin or end with a space"));
+            }
+            let name = new_name(node.services(), self.name).map_err(|why| lasting(why.into()))?;
+            create(node.clone(), name, folders.into()).await?;
         }
         Ok(Response::default())
     }

@@ -23,7 +23,7 @@ use axum::{
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use p2p_node_api::http::files::OwnerRights;
+use p2p_node_api::http::files::{OwnerRights, ReceivedUri, failure};
 use p2p_node_local::{
     identity::web::{DashboardAccess, ReplacedAccess},
     settings::HttpOrigin,
@@ -184,10 +184,10 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, mut request:
     let mut response = if !(probe || guard.is_own_host(host) || guard.is_configured_host(host)) {
         forbidden(
             "this is not an address of this node: open the one that `p2p-node web` prints, or start the daemon with \
-             `--http-origin` and this one\n",
+             `--http-origin` and this one",
         )
     } else if !headers.get_all(header::ORIGIN).iter().all(own_origin) {
-        forbidden("requests from other sites are not allowed\n")
+        forbidden("requests from other sites are not allowed")
     } else if request.method() == Method::OPTIONS && path == "/" {
         // Explorer asks this first, and without a password.
         p2p_node_dav::capabilities()
@@ -243,13 +243,24 @@ async fn run_until(
 fn unauthorised(front: Option<PasswordFront>) -> Response {
     const BASIC: &str = "Basic realm=\"p2p-node\"";
     let (challenge, why) = match front {
-        Some(PasswordFront::Drive) => (BASIC, "Any user name works. `p2p-node web --password` prints the password.\n"),
+        Some(PasswordFront::Drive) => (BASIC, "Any user name works. `p2p-node web --password` prints the password."),
         Some(PasswordFront::Restic) => {
-            (BASIC, "Any user name works. `p2p-node web --password restic` prints the password.\n")
+            (BASIC, "Any user name works. `p2p-node web --password restic` prints the password.")
         }
-        None => ("Bearer", "To log in, run `p2p-node web` on this machine and open the link that it prints.\n"),
+        None => ("Bearer", "To log in, run `p2p-node web` on this machine and open the link that it prints."),
     };
-    (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, challenge)], why).into_response()
+    ([(header::WWW_AUTHENTICATE, challenge)], failure(StatusCode::UNAUTHORIZED, why)).into_response()
+}
+
+/// Serves `/PREFIX/dav/…` and `/PREFIX/restic/…`, which match no route, for a proxy that leaves its prefix in the path.
+pub(super) async fn strip_proxy_prefix(mut request: Request) -> Request {
+    let (path, whole) = (request.uri().path(), request.uri().path_and_query().map_or("", |whole| whole.as_str()));
+    let front = path.match_indices('/').find(|(at, _)| PasswordFront::serving(&path[*at..]).is_some());
+    if let Some(rest) = front.and_then(|(at, _)| whole[at..].parse().ok()) {
+        let received = std::mem::replace(request.uri_mut(), rest);
+        request.extensions_mut().insert(ReceivedUri(received));
+    }
+    request
 }
 
 fn host(headers: &HeaderMap) -> &str {
@@ -257,7 +268,7 @@ fn host(headers: &HeaderMap) -> &str {
 }
 
 fn forbidden(why: &'static str) -> Response {
-    (StatusCode::FORBIDDEN, why).into_response()
+    failure(StatusCode::FORBIDDEN, why).into_response()
 }
 
 #[derive(Deserialize)]
@@ -272,7 +283,7 @@ pub(super) async fn login(
     headers: HeaderMap,
 ) -> Response {
     if guard.recognise(token.as_bytes(), None).is_none() {
-        return forbidden("this link belongs to another node, or its token was replaced: run `p2p-node web` again\n");
+        return forbidden("this link belongs to another node, or its token was replaced: run `p2p-node web` again");
     }
     // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's own cookie.
     let forwarded = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");

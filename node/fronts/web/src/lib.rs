@@ -81,7 +81,7 @@ pub fn router(
     let guard = Arc::new(DashboardGuard::new(web.clone(), node.replaced_access().clone(), address, names));
     let probed = node.clone();
     let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
-    Router::new()
+    let routes = Router::new()
         .route("/health/live", get(|| async { "ok\n" }))
         .route("/health/ready", get(async move || readiness(&probed.status().disk())))
         .route("/login", get(guard::login))
@@ -97,7 +97,11 @@ pub fn router(
         .merge(upload::routes(api.clone(), jobs))
         .merge(p2p_node_api::http::commands::routes(api))
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found\n") })
-        .layer(middleware::from_fn_with_state(guard, guard::check))
+        .layer(middleware::from_fn_with_state(guard, guard::check));
+    // The second routing comes before the guard, which thus sees the path that is served.
+    let prefixed =
+        Router::new().fallback_service(routes.clone()).layer(middleware::map_request(guard::strip_proxy_prefix));
+    routes.fallback_service(prefixed)
 }
 
 /// Answers the readiness probe. A node that cannot store new data is not ready, although it still serves reads.

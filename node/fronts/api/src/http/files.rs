@@ -1,24 +1,21 @@
 //! What the restic and WebDAV fronts share: statuses for errors, checked request bodies, and file responses.
 
-use std::{
-    io,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{io, sync::Arc};
 
 use aws_lc_rs::digest;
 use axum::{
     body::{Body, BodyDataStream, Bytes},
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header, request::Parts},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::ext::ReasonPhrase;
 use p2p_node_cluster::names::catalogue::PublishError;
-use p2p_node_content::{export::ExportError, ingest::AddError, inspect::ReadError};
+use p2p_node_content::{
+    export::ExportError,
+    ingest::AddError,
+    inspect::{ReadError, check_lengths},
+};
 use p2p_node_fs::{
     tree::TreeError,
     volume::{Volume, VolumeEntry},
@@ -29,7 +26,7 @@ use p2p_node_local::{
 };
 use p2p_node_store::StoreError;
 use percent_encoding::percent_decode_str;
-use tokio::{io::AsyncRead, sync::Mutex, time::timeout};
+use tokio::{io::AsyncRead, sync::Mutex};
 use tokio_util::io::StreamReader;
 
 use super::{
@@ -39,16 +36,16 @@ use super::{
 };
 use crate::{encoding::ContentPiece, routes::ApiState};
 
-/// How long a client may go without sending data.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the rest of a refused body is read. A client that is still sending would report a broken connection.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Characters of a message that go into the status line.
 const MAX_REASON_CHARS: usize = 400;
 
 /// Marks a request that has the token, and not just the password of one front.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnerRights;
+
+/// The address of a request before a proxy's prefix was taken off it.
+#[derive(Clone, Debug)]
+pub struct ReceivedUri(pub Uri);
 
 /// A request that is not served, and why.
 #[derive(Debug)]
@@ -140,13 +137,22 @@ pub fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 /// Decodes the components of a URL's path that follow the first.
 pub fn path_below_top(path: &str) -> HttpResult<Vec<String>> {
+    decode_path(path.split('/').filter(|part| !part.is_empty()).skip(1))
+}
+
+/// Decodes a name and the path in it from the components of a URL, and checks their lengths.
+pub fn decode_path<'a>(parts: impl Iterator<Item = &'a str>) -> HttpResult<Vec<String>> {
     let decode = |part| {
         let name = percent_decode_str(part).decode_utf8().ok();
         let name = name.filter(|name| p2p_protocol::dag::check_name(name.as_bytes()).is_ok());
         name.map(String::from)
-            .ok_or_else(|| failure(StatusCode::BAD_REQUEST, format!("{part} is not a valid file name")))
+            .ok_or_else(|| failure(StatusCode::BAD_REQUEST, format!("{part:.255} is not a valid file name")))
     };
-    path.split('/').filter(|part| !part.is_empty()).skip(1).map(decode).collect()
+    let path: Vec<_> = parts.map(decode).collect::<HttpResult<_>>()?;
+    if let Some((name, inside)) = path.split_first() {
+        check_lengths(name, inside).map_err(|why| failure(StatusCode::BAD_REQUEST, why.to_string()))?;
+    }
+    Ok(path)
 }
 
 /// What a client says about the bytes that it sends.
@@ -158,24 +164,18 @@ pub struct BodyClaims {
     pub digest: Option<(&'static digest::Algorithm, String)>,
 }
 
-/// A request's body, which stays accessible after its reader has failed.
+/// A request's body that is read through a shared reference.
 #[derive(Clone)]
-pub struct IncomingBody {
-    pieces: Arc<Mutex<BodyDataStream>>,
-    /// Whether the client is sending. With `Expect`, it waits for the first read.
-    is_flowing: Arc<AtomicBool>,
-}
+pub struct IncomingBody(Arc<Mutex<BodyDataStream>>);
 
 impl IncomingBody {
-    /// Wraps the body of `request`.
-    pub fn new(request: &Parts, body: Body) -> Self {
-        let is_flowing = AtomicBool::new(!request.headers.contains_key(header::EXPECT));
-        Self { pieces: Arc::new(body.into_data_stream().into()), is_flowing: is_flowing.into() }
+    /// Wraps the body of a request.
+    pub fn new(body: Body) -> Self {
+        Self(Arc::new(body.into_data_stream().into()))
     }
 
     async fn next(&self) -> io::Result<Option<Bytes>> {
-        self.is_flowing.store(true, Ordering::Relaxed);
-        timeout(READ_TIMEOUT, self.pieces.lock().await.try_next()).await?.map_err(io::Error::other)
+        self.0.lock().await.try_next().await.map_err(io::Error::other)
     }
 
     /// Reads a short body.
@@ -211,14 +211,6 @@ impl IncomingBody {
             Ok(None)
         });
         Box::new(StreamReader::new(pieces.boxed().fuse()))
-    }
-
-    /// Turns the outcome of a request into its response.
-    pub async fn finish(self, outcome: HttpResult) -> Response {
-        if outcome.is_err() && self.is_flowing.load(Ordering::Relaxed) {
-            let _slow = timeout(DRAIN_TIMEOUT, async { while let Ok(Some(_)) = self.next().await {} }).await;
-        }
-        outcome.into_response()
     }
 }
 

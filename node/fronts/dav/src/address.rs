@@ -1,0 +1,76 @@
+//! The drive's address as a client sees it, which a proxy may have moved below a prefix.
+//!
+//! Listings must name their entries by that address. rclone skips all others, and takes the folder for empty.
+
+use axum::http::{StatusCode, request::Parts};
+use p2p_node_api::http::files::{ReceivedUri, decode_path};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+use super::{HttpResult, failure, header_text};
+
+/// Headers in which proxies give the whole path that they were asked for.
+const WHOLE_PATH_HEADERS: [&str; 5] =
+    ["x-original-uri", "x-original-url", "x-forwarded-uri", "x-replaced-path", "x-envoy-original-path"];
+/// Headers in which proxies give the prefix that they removed.
+const PREFIX_HEADERS: [&str; 2] = ["x-forwarded-prefix", "x-script-name"];
+/// Maximum length of the top's address, which every entry of a listing repeats.
+const MAX_TOP_BYTES: usize = 1024;
+/// Characters that are percent-encoded in a path: all but the unreserved (RFC 3986, 2.3).
+const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The decoded components of the path at which a client finds the top of the drive.
+#[derive(Clone)]
+pub(super) struct DriveAddress(Vec<String>);
+
+/// Returns the components of the path of a URL or path, still encoded. The host is ignored, because proxies change it.
+fn components(address: &str) -> impl Iterator<Item = &str> {
+    let url = address.split_once("://").filter(|_| !address.starts_with('/'));
+    let path = url.map_or(address, |(_, rest)| rest.find('/').map_or("", |at| &rest[at..]));
+    path.split('/').filter(|part| !part.is_empty())
+}
+
+fn decoded(address: &str) -> Vec<String> {
+    components(address).map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned()).collect()
+}
+
+impl DriveAddress {
+    /// Finds the address from a request for `path` on the drive.
+    pub(super) fn of(request: &Parts, path: &[String]) -> HttpResult<Self> {
+        let header = |name| header_text(&request.headers, name);
+        let top_of = |address: &str| Some(decoded(address.split('?').next()?).strip_suffix(path)?.to_vec());
+        let top = WHOLE_PATH_HEADERS.into_iter().filter_map(header).find_map(top_of).unwrap_or_else(|| {
+            let received = request.extensions.get::<ReceivedUri>().map_or(&request.uri, |original| &original.0);
+            let received = top_of(received.path()).unwrap_or_default();
+            // Each of several proxies adds its prefix to a list.
+            let prefixes = PREFIX_HEADERS.into_iter().find_map(header).unwrap_or_default().split(',');
+            let prefix: Vec<_> = prefixes.flat_map(|prefix| decoded(prefix.trim())).collect();
+            // Some proxies name their prefix and leave it in the path too.
+            let is_included = received.split_last().is_some_and(|(_, above)| above.starts_with(&prefix));
+            if is_included { received } else { [prefix, received].concat() }
+        });
+        if top.iter().map(|part| part.len() + 1).sum::<usize>() > MAX_TOP_BYTES {
+            return Err(failure(StatusCode::BAD_REQUEST, format!("the proxy's prefix has over {MAX_TOP_BYTES} bytes")));
+        }
+        Ok(Self(top))
+    }
+
+    /// Writes the address of a path.
+    pub(super) fn href(&self, path: &[String], is_folder: bool) -> String {
+        let encode = |name| format!("/{}", utf8_percent_encode(name, ENCODE_SET));
+        let parts: String = self.0.iter().chain(path).map(String::as_str).map(encode).collect();
+        format!("<D:href>{parts}{}</D:href>", if is_folder { "/" } else { "" })
+    }
+
+    /// Returns the path on the drive that a header names. Some proxies remove their prefix from headers too.
+    pub(super) fn path_of(&self, address: &str) -> HttpResult<Vec<String>> {
+        let whole = decoded(address);
+        let Some(top) =
+            [&self.0[..], &["dav".to_owned()]].into_iter().find(|top| whole.starts_with(top)).map(<[_]>::len)
+        else {
+            let why =
+                format!("{address:.255} is not on this drive; a proxy must name its prefix in X-Forwarded-Prefix");
+            return Err(failure(StatusCode::BAD_GATEWAY, why));
+        };
+        decode_path(components(address).skip(top))
+    }
+}
