@@ -466,6 +466,11 @@ pub fn check_dial(address: &Multiaddr) -> Result<()> {
 
 /// Parses a multiaddr, with a user-facing error.
 pub fn multiaddr(text: &str) -> std::result::Result<Multiaddr, String> {
+    /// Fits a relayed address with two host names. Decoding a peer id takes time with the square of its length.
+    const MAX_BYTES: usize = 1024;
+    if text.len() > MAX_BYTES {
+        return Err(format!("the address is too long: it has {} bytes, but the limit is {MAX_BYTES}", text.len()));
+    }
     match text.parse::<Multiaddr>() {
         Ok(address) if !address.is_empty() => Ok(address),
         Ok(_) => Err("the address is empty; example: /ip4/192.0.2.1/tcp/4242".to_owned()),

@@ -91,6 +91,7 @@ fn long_names_paths_and_references_are_refused_everywhere() {
             client.dav(&format!("PUT {reference}"), &[], "x", 400),
             client.dav("COPY docs", &[("Destination", &format!("/dav/{reference}"))], "", 400),
             request(client.address, "GET", &format!("/content/{reference}"), &headers, b""),
+            request(client.address, "POST", &format!("/api/v1/upload?job=a&into={reference}"), &headers, b""),
         ] {
             assert!(response.status == 400 && response.text().contains(cause), "{:.200}", response.text());
         }

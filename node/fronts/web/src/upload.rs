@@ -29,6 +29,7 @@ use p2p_node_api::{
     routes::{ApiState, start_command},
     wire::WirePath,
 };
+use p2p_node_content::inspect::ReadError;
 use p2p_node_local::{
     error::{Error, Result},
     node::LocalNode,
@@ -49,8 +50,6 @@ use self::naming::{NameLocks, UploadNaming};
 
 /// Maximum concurrent uploads. Each uses a thread for unpacking.
 const MAX_UPLOADS: usize = 8;
-/// How long a browser may go without sending data.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum length of a job id, which the page chooses.
 const MAX_JOB_BYTES: usize = 64;
 /// Longest wait for the page's answer, during which the upload counts towards [`MAX_UPLOADS`].
@@ -247,6 +246,12 @@ async fn add(
     if job.is_empty() || job.len() > MAX_JOB_BYTES {
         return Err(Error::usage("The upload's job id is empty or too long"));
     }
+    // A name or path that is too long is refused before its content arrives.
+    for reference in name.iter().chain(&into) {
+        if let Err(why @ ReadError::TooLong { .. }) = api.node.services().inspect.find_version(reference) {
+            return Err(why.into());
+        }
+    }
     let permit =
         jobs.permits.clone().try_acquire_owned().map_err(|_| Error::refused("Too many uploads are in progress"))?;
     let progress = watch::channel(JobProgress::default()).0;
@@ -282,13 +287,7 @@ async fn add(
 
 /// Unpacks the request body into a directory and returns the top-level names.
 async fn unpack(request: Request, into: PathBuf) -> Result<Vec<String>> {
-    let pieces = stream::unfold(request.into_body().into_data_stream(), |mut pieces| async move {
-        let piece = match timeout(READ_TIMEOUT, pieces.next()).await {
-            Ok(piece) => piece?.map_err(io::Error::other),
-            Err(_) => Err(io::ErrorKind::TimedOut.into()),
-        };
-        Some((piece, pieces))
-    });
+    let pieces = request.into_body().into_data_stream().map_err(io::Error::other);
     let reader = SyncIoBridge::new(StreamReader::new(pieces.boxed()));
     let (done, unpacked) = oneshot::channel();
     // Unpacking waits for the browser, so it gets its own thread: the blocking pool is only for jobs that finish on
