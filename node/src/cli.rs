@@ -49,6 +49,8 @@ mod web;
 mod welcome;
 
 #[cfg(test)]
+mod docs_tests;
+#[cfg(test)]
 mod reference_tests;
 
 use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};

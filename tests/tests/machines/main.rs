@@ -6,6 +6,7 @@ mod alerts;
 mod clients;
 mod clocks;
 mod disks;
+mod docs;
 mod faults;
 mod file_systems;
 mod full_disks;
@@ -25,7 +26,11 @@ use p2p_tests::{drive::missing_program, process::Program};
 const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));
 
 /// Creates a test that is ignored if one of `programs` is missing, or if `body` returns another reason.
-fn trial_with(name: &str, programs: &'static [&str], body: fn() -> Result<(), String>) -> Trial {
+fn trial_with(
+    name: &str,
+    programs: &'static [&'static str],
+    body: impl FnOnce() -> Result<(), String> + Send + 'static,
+) -> Trial {
     Trial::ignorable_test(name, move || {
         let outcome = missing_program(programs).map_or_else(body, |program| Err(format!("{program} is not installed")));
         Ok(outcome.map_or_else(Completion::ignored_with, |()| Completion::Completed))
@@ -43,6 +48,7 @@ fn main() -> ExitCode {
         full_disks::trials(),
         disks::trials(),
         clients::trials(),
+        docs::trials(),
         writer_faults::trials(),
         sync::trials(),
         namespaces::trials(),

@@ -1,0 +1,116 @@
+//! Runs the `sh` blocks of the README and of the users' pages as they are written, each page against its own daemons.
+//!
+//! A page is one script for `bash -e`. Only the dashboard's port, the date and printed placeholders are filled in.
+
+use std::{fs, os::unix::fs::symlink, path::Path};
+
+use libtest_mimic::Trial;
+use p2p_tests::{
+    drive::{DriveClient, local_command},
+    process::{CommandOutput, ScratchDir},
+};
+
+use crate::{NODE, trial_with};
+
+/// The starts of the lines that are not run. The command line's own tests parse those of `p2p-node`.
+const NOT_RUN: [&str; 8] = [
+    // They build and test the project.
+    "cargo ",
+    "scripts/",
+    // The harness starts the daemons, on the loopback.
+    "p2p-node daemon",
+    // They run until they are stopped.
+    "p2p-node watch",
+    "rclone mount",
+    // They need a browser, spare machines, or a person with the recovery code.
+    "p2p-node web --open",
+    "p2p-node drain",
+    "p2p-node network rotate",
+];
+
+/// The files in the reader's home, and the helpers of the stories.
+const HOME: &str = r#"
+    for file in holiday/{2024/a.jpg,notes.txt} {Documents/,}taxes/2025.ods Music/song scans/beach.pdf a.pdf b.jpg; do
+        mkdir -p "$(dirname $file)" && echo $file >$file
+    done
+    versions() { for n in $(seq $2); do echo $n >$3/count; p2p-node add -q --keep 30 --name $1 $3; done; }
+    mkdir other
+    get_on_other_machine() {
+        p2p-node() { if [ $1 = get ]; then (cd other; P2P_NODE_DATA_DIR=$OTHER command p2p-node "$@"); else command p2p-node "$@"; fi; }
+    }"#;
+
+/// Returns what a page takes for granted, and a check of what it has done. A new page needs neither.
+fn story(page: &str) -> (&'static str, &'static str) {
+    match page {
+        "README" => ("get_on_other_machine", "diff -r holiday other/holiday; p2p-node stat backup/config"),
+        "two-machines" => ("get_on_other_machine", "diff -r holiday other/holiday"),
+        "commands" => ("get_on_other_machine", "p2p-node cat holiday/2024/b.jpg; test -s holiday.car"),
+        "backup" => {
+            ("versions laptop 12 Documents", "grep -x 12 old/count; test -s 2025.ods; restic dump latest ~/a.pdf")
+        }
+        "drive" => ("", "rclone check --download Music store:Music"),
+        "editing" => ("", "p2p-node cat documents/old/a.pdf; p2p-node cat documents/2026/scans/beach.pdf"),
+        "getting-files" => {
+            ("versions photos 1 holiday/2024; versions docs 4 scans", "grep -x 3 out/count; test -s old/a.jpg")
+        }
+        "names" => (
+            "versions documents 1 Documents; versions thesis 2 scans",
+            "test -z \"$(p2p-node ls --removed -q --json)\"",
+        ),
+        "sync" => ("", "diff -r Documents old"),
+        _ => ("", ""),
+    }
+}
+
+pub fn trials() -> Vec<Trial> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let in_docs = fs::read_dir(root.join("docs")).expect("read dir").map(|entry| entry.expect("an entry").path());
+    let pages = in_docs.filter(|path| path.extension().is_some_and(|of| of == "md")).chain([root.join("README.md")]);
+    let trial = |path: &Path| {
+        let (page, script) =
+            (path.file_stem()?.to_str()?.to_owned(), script_of(&fs::read_to_string(path).expect("read")));
+        let programs: &[_] = match (script.contains("restic "), script.contains("rclone ")) {
+            (true, true) => &["bash", "restic", "rclone"],
+            (true, false) => &["bash", "restic"],
+            (false, true) => &["bash", "rclone"],
+            (false, false) => &["bash"],
+        };
+        let name = format!("docs::{page}_works_as_written").to_lowercase().replace('-', "_");
+        (!script.is_empty()).then(|| trial_with(&name, programs, move || run(&page, &script)))
+    };
+    pages.filter_map(|path| trial(&path)).collect()
+}
+
+/// Returns the lines of a page's `sh` blocks that are run.
+fn script_of(page: &str) -> String {
+    let blocks = page.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix("sh\n"));
+    let lines = blocks.flat_map(str::lines).filter(|line| !NOT_RUN.iter().any(|start| line.starts_with(start)));
+    let as_typed = |line: &str| match line.split_once("# prints PASSWORD") {
+        Some((command, _)) => format!("PASSWORD=$({command})\n"),
+        // A line of a crontab begins with its times.
+        None => line.trim_start_matches("0 3 * * * ").replace("=PASSWORD", "=$PASSWORD") + "\n",
+    };
+    lines.filter(|line| !line.is_empty()).map(as_typed).collect::<String>().replace("2026-05-03", "$(date +%F)")
+}
+
+fn run(page: &str, script: &str) -> Result<(), String> {
+    let (before, after) = story(page);
+    let cluster = NODE.cluster(if before.contains("other_machine") { 2 } else { 1 });
+    let work = ScratchDir::new("docs");
+    for folder in ["bin", "home"] {
+        fs::create_dir(work.join(folder)).expect("create dir");
+    }
+    symlink(NODE.0, work.join("bin/p2p-node")).expect("link the program");
+    let script = script.replace("127.0.0.1:4280", &DriveClient::new(&cluster[0]).address.to_string());
+    let mut shell = local_command("bash", &work.join("home"));
+    // restic would ask for its password on a terminal.
+    shell
+        .env("RESTIC_PASSWORD", "test")
+        .env("TMPDIR", work.path())
+        .envs(std::env::var_os("TZ").map(|zone| ("TZ", zone)));
+    shell.env("P2P_NODE_DATA_DIR", cluster[0].data_dir());
+    shell.envs(cluster.nodes.get(1).map(|other| ("OTHER", other.data_dir())));
+    shell.args(["-ec", &format!("PATH=$TMPDIR/bin:$PATH\n{HOME}\n{before}\nset -x\n{script}{after}")]);
+    CommandOutput::run(shell).ok();
+    Ok(())
+}
