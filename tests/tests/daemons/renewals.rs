@@ -1,4 +1,4 @@
-//! Adds that outlast the grace period of unreferenced chunks, and adds that never finish.
+//! Adds and unpublished writes that outlast the grace period of unreferenced chunks, and adds that never finish.
 
 use std::{
     collections::BTreeSet,
@@ -7,12 +7,15 @@ use std::{
     time::Duration,
 };
 
-use p2p_tests::process::{
-    Daemon, ScratchDir,
-    placement::{self, chunks_by_node, wait_for_gc_cycle},
-    text, tree,
-    wait::check,
-    wait_until,
+use p2p_tests::{
+    drive::DriveClient,
+    process::{
+        Daemon, ScratchDir,
+        placement::{self, chunks_by_node, wait_for_gc_cycle},
+        text, tree,
+        wait::check,
+        wait_until,
+    },
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -145,4 +148,24 @@ fn chunks_of_a_killed_add_are_freed_on_every_node() {
     for node in &cluster.nodes {
         node.assert_serves(&root, &kept);
     }
+}
+
+#[test]
+fn write_in_the_outbox_outlasts_a_kill_and_the_grace_period() {
+    let mut cluster = NODE.fast_cluster(2, "2s");
+    let options = NODE.daemon().fast_repair("2s").capacity("0").arguments(["--http", "127.0.0.1:0"]);
+    let mut laptop = options.bootstrap(&cluster[0]).start();
+    laptop.wait_for_peers(2);
+    let drive = DriveClient::new(&laptop);
+    drive.dav("MKCOL documents", &[], "", 201);
+    drive.dav("PUT documents/report.txt", &[], "Friday's work", 201);
+    laptop.kill();
+    wait_for_gc_cycle(&cluster.nodes, 88);
+
+    laptop.restart();
+    cluster[1].wait_for_file("documents/report.txt", Some("Friday's work"));
+    wait_until("the outbox is empty", LONG_TIMEOUT, || check(laptop.status()["chunks"] == 0, laptop.status()));
+    laptop.kill();
+    cluster[0].kill();
+    assert_eq!(cluster[1].run(["cat", "documents/report.txt"]).ok().text(), "Friday's work");
 }
