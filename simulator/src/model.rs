@@ -7,7 +7,6 @@ use std::{
 
 use p2p_protocol::{
     Key,
-    placement::MAX_REPLICAS,
     replication::{KeyRangeSet, history::HistoryVersions, repair_loop::ChunkRole},
     state_machine::StateMachine as _,
 };
@@ -163,8 +162,7 @@ impl World {
     fn missing_reference(&self, node: NodeId, version: Version, ranges: &KeyRangeSet) -> Option<String> {
         let ranges = self.nodes[node].running.as_ref()?.indexer.ranges().get(&version.copies)?.intersection(ranges);
         let (rows, id) = (&self.nodes[node].disk.rows, self.reference_id(version));
-        // A row that has overflowed wants the most copies, and no longer records every reference.
-        let references = |stored: &DiskRow| stored.row.has_reference(id) || stored.row.copies() == MAX_REPLICAS;
+        let references = |stored: &DiskRow| stored.row.has_reference(id);
         let key = self.roots[version.root]
             .keys()
             .find(|key| ranges.contains(key) && !rows.get(key).is_some_and(references))?;

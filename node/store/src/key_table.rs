@@ -155,15 +155,15 @@ impl KeyTable {
     /// after the next commit, a [`KeyTable::flush`], or about a second. A crash loses a suffix of the applied changes.
     /// Fails with [`StoreError::Io`] (`InvalidInput`) if a size limit is exceeded.
     pub fn apply(&self, change: &TableChange) -> Result<bool, StoreError> {
-        self.apply_observed(change, |_, _| {})
+        self.apply_observed(change, |_, _, _| {})
     }
 
-    /// Like [`KeyTable::apply`], but calls `replaced` with the old and new value of each existing entry that changes.
-    /// `replaced` runs under the table's lock.
+    /// Like [`KeyTable::apply`], but calls `replaced` with the position, old value and new value of each edit of an
+    /// existing entry. `replaced` runs under the table's lock.
     pub fn apply_observed(
         &self,
         change: &TableChange,
-        replaced: impl FnMut(&[u8], Option<&[u8]>),
+        replaced: impl FnMut(usize, &[u8], Option<&[u8]>),
     ) -> Result<bool, StoreError> {
         change.check()?;
         self.store.with_index(|table| Ok(table.keys().apply_observed([change], replaced)? == [true]))

@@ -3,7 +3,7 @@
 //! Rows are derived from the catalogue and the manifests. Each reference records its publication, so adding and
 //! removing are idempotent, and interrupted work can simply be repeated.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use bytes::Buf as _;
 use libp2p_identity::PeerId;
@@ -25,8 +25,8 @@ impl LocalTime {
     }
 }
 
-/// Maximum number of references in a row. More set an overflow flag that only a table rebuild clears, so the chunk is
-/// kept too long rather than deleted early.
+/// Maximum number of references in an encoded row. Further ones *spill*: the row's owner stores each by itself, and
+/// changes such a row with [`ReferenceRow::change_with`].
 pub const MAX_REFERENCES: usize = 16;
 
 /// The `copies` value that marks a pin, which keeps the chunk on this node but wants no replicas. No publication can
@@ -55,7 +55,7 @@ pub struct SpanReference {
 
 /// A reference as a row holds it. Only a history has a span.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct RowReference {
+pub struct RowReference {
     by: Referrer,
     span: Option<SpanReference>,
 }
@@ -69,6 +69,24 @@ const HAS_NUMBERS: u8 = 2;
 const MAX_REFERENCE_BYTES: usize = 30;
 
 impl RowReference {
+    /// Returns the key under which a spilled reference is stored: its copies, its referrer and its role.
+    pub fn place(&self) -> Vec<u8> {
+        let role = self.span.map_or(0, |span| 1 + u8::from(span.is_node));
+        [&[self.by.copies][..], &self.by.publication.to_be_bytes(), &[role]].concat()
+    }
+
+    /// Encodes the reference as in a row.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(MAX_REFERENCE_BYTES);
+        self.encode(&mut bytes);
+        bytes
+    }
+
+    /// Decodes the output of [`to_bytes`](Self::to_bytes).
+    pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
+        Self::decode(&mut bytes).filter(|_| bytes.is_empty())
+    }
+
     /// Returns the fields that tell the references of a row apart.
     fn identity(&self) -> (u64, Option<bool>) {
         (self.by.publication, self.span.map(|span| span.is_node))
@@ -127,11 +145,11 @@ impl From<&PeerId> for UploaderId {
 pub struct ReferenceRow {
     /// The chunk's CID and length.
     pub entry: ChunkRef,
-    /// At most [`MAX_REFERENCES`] publications and pins.
+    /// Publications and pins. If some have spilled, one of these wants the most copies of all.
     references: Vec<RowReference>,
-    /// Whether a publication's reference did not fit.
+    /// Whether a publication's reference has spilled.
     overflow: bool,
-    /// Whether a pin's reference did not fit.
+    /// Whether a pin's reference has spilled.
     pin_overflow: bool,
     /// Whether the chunk has ever been referenced.
     was_referenced: bool,
@@ -142,9 +160,6 @@ pub struct ReferenceRow {
     /// The peer that last uploaded or renewed the chunk, until it is first referenced.
     uploader: Option<UploaderId>,
 }
-
-/// Wanted copies assumed for a row whose references overflowed.
-const MAX_COPIES: u8 = crate::placement::MAX_REPLICAS;
 
 impl ReferenceRow {
     /// Creates an unreferenced row for a chunk that arrived or is about to be referenced.
@@ -221,16 +236,8 @@ impl ReferenceRow {
         (self.was_referenced, self.uploader) = (true, None);
         if let Some(known) = self.references.iter_mut().find(|known| known.identity() == reference.identity()) {
             *known = reference;
-        } else if self.references.len() < MAX_REFERENCES {
-            self.references.push(reference);
-        } else if !reference.is_pin() {
-            self.overflow = true;
-        } else if let Some(known) = self.references.iter_mut().find(|known| !known.is_pin()) {
-            // The pin displaces a publication, because an unrecorded pin could never be removed.
-            *known = reference;
-            self.overflow = true;
         } else {
-            self.pin_overflow = true;
+            self.references.push(reference);
         }
     }
 
@@ -301,8 +308,7 @@ impl ReferenceRow {
     /// Returns the wanted copies, or 0 if no publication references the chunk.
     pub fn copies(&self) -> u8 {
         let publications = self.references.iter().filter(|reference| !reference.is_pin());
-        let max = publications.map(|reference| reference.by.copies).max().unwrap_or(0);
-        if self.overflow { max.max(MAX_COPIES) } else { max }
+        publications.map(|reference| reference.by.copies).max().unwrap_or(0)
     }
 
     /// Returns when the chunk became unreferenced, or `None` while it is referenced.
@@ -314,6 +320,61 @@ impl ReferenceRow {
     /// is later. Returns `None` while it is referenced.
     pub fn grace_ends(&self, grace: Duration) -> Option<LocalTime> {
         (!self.is_referenced()).then(|| self.unreferenced_at.max(self.renewed_at).plus(grace))
+    }
+
+    /// Returns whether references have spilled.
+    pub fn has_more(&self) -> bool {
+        self.overflow || self.pin_overflow
+    }
+
+    /// As [`has_more`](Self::has_more), for an encoded row.
+    pub fn spills(bytes: &[u8]) -> bool {
+        bytes.get(ENTRY_BYTES + 16).is_some_and(|flags| flags & (OVERFLOW | PIN_OVERFLOW) != 0)
+    }
+
+    /// Takes spilled references back. The row may then be too long to be encoded.
+    pub fn absorb(&mut self, spilled: impl IntoIterator<Item = RowReference>) {
+        (self.overflow, self.pin_overflow) = (false, false);
+        self.references.extend(spilled);
+    }
+
+    /// Changes a row that has spilled, and returns the references that replace `spilled`. Those must include the
+    /// referrer's own, and for each number of copies either all or at least four.
+    pub fn change_with(
+        &mut self,
+        spilled: impl IntoIterator<Item = RowReference>,
+        change: &RowChange,
+    ) -> Vec<RowReference> {
+        self.absorb(spilled);
+        self.change(change);
+        let publications = self.references.iter().enumerate().filter(|(_, reference)| !reference.is_pin());
+        if let Some((strongest, _)) = publications.min_by_key(|(_, reference)| Reverse(reference.by.copies)) {
+            self.references.swap(0, strongest);
+        }
+        let spilled = self.references.split_off(self.references.len().min(MAX_REFERENCES));
+        self.overflow = spilled.iter().any(|reference| !reference.is_pin());
+        self.pin_overflow = spilled.iter().any(RowReference::is_pin);
+        spilled
+    }
+
+    /// Applies a change, however many references result. The row must hold all references of the referrer.
+    pub fn change(&mut self, change: &RowChange) {
+        match *change {
+            RowChange::Renew(_, now) => {
+                self.renew(now);
+                // This node needs the chunk itself, so no peer is charged.
+                self.uploader = None;
+            }
+            RowChange::Upload(_, uploader, now) => self.record_upload(uploader, now),
+            RowChange::RenewFor(_, uploader, now) => self.renew_for(uploader, now),
+            RowChange::AddReference(_, by, _) => self.add_reference(by),
+            RowChange::RemoveReference(publication, now) => self.remove_reference(publication, now),
+            RowChange::Include(_, by, span, _) => self.include_versions(by, span),
+            RowChange::Exclude(by, span, now) => self.exclude_versions(by.publication, span, now),
+            RowChange::Sweep(history, epoch, now) => self.sweep(history, epoch, now),
+            RowChange::SetReferences(ref row) => *self = Self { renewed_at: self.renewed_at, ..row.clone() },
+            RowChange::DeleteIfEqual(_) => {}
+        }
     }
 
     /// Encodes the row: the entry, two 8-byte times, flags, an optional 8-byte uploader, and the references.
@@ -382,11 +443,26 @@ pub enum RowChange {
     Exclude(Referrer, SpanReference, LocalTime),
     /// [`ReferenceRow::sweep`].
     Sweep(u64, u32, LocalTime),
+    /// Takes the references from the result of [`ReferenceRow::change_with`], and keeps a renewal made meanwhile.
+    SetReferences(ReferenceRow),
     /// Deletes the row if it still has these bytes.
     DeleteIfEqual(Vec<u8>),
 }
 
 impl RowChange {
+    /// Returns the id of the publication, history or pin whose references change.
+    pub fn referrer(&self) -> Option<u64> {
+        match self {
+            Self::AddReference(_, by, _) | Self::Include(_, by, ..) | Self::Exclude(by, ..) => Some(by.publication),
+            Self::RemoveReference(id, _) | Self::Sweep(id, ..) => Some(*id),
+            Self::Renew(..)
+            | Self::Upload(..)
+            | Self::RenewFor(..)
+            | Self::SetReferences(_)
+            | Self::DeleteIfEqual(_) => None,
+        }
+    }
+
     /// Encodes the change for [`merge`], in at most 1 + [`MAX_ROW_BYTES`] bytes.
     pub fn to_bytes(&self) -> Vec<u8> {
         let with_span = |mut bytes: Vec<u8>, by: &Referrer, span: &SpanReference| {
@@ -403,6 +479,7 @@ impl RowChange {
                 [&[2][..], &publication.to_be_bytes(), &now.0.to_be_bytes()].concat()
             }
             Self::DeleteIfEqual(row) => [&[3], &row[..]].concat(),
+            Self::SetReferences(row) => [&[9], &row.to_bytes()[..]].concat(),
             Self::Upload(entry, uploader, now) => {
                 [&[4][..], &entry.to_bytes(), &uploader.0.to_be_bytes(), &now.0.to_be_bytes()].concat()
             }
@@ -445,6 +522,7 @@ impl RowChange {
                 Self::Exclude(by, span?, LocalTime(number(&rest[..8])?))
             }
             (8, 20) => Self::Sweep(number(&rest[..8])?, (&rest[16..]).get_u32(), LocalTime(number(&rest[8..16])?)),
+            (9, _) => Self::SetReferences(ReferenceRow::from_bytes(rest)?),
             _ => return None,
         })
     }
@@ -455,52 +533,29 @@ pub const MAX_ROW_BYTES: usize = ENTRY_BYTES + 25 + MAX_REFERENCE_BYTES * MAX_RE
 
 /// Applies the output of [`RowChange::to_bytes`] to the `current` row. A malformed row counts as absent and is rebuilt
 /// by indexing. A malformed change is ignored.
+///
+/// If the result [spills](ReferenceRow::spills), a change of references was not made: the caller must make it with
+/// [`ReferenceRow::change_with`]. Until then the flag keeps the chunk.
 pub fn merge(current: Option<&[u8]>, change: &[u8]) -> Option<Vec<u8>> {
     let row = current.and_then(ReferenceRow::from_bytes);
-    let changed = match (row, RowChange::from_bytes(change)) {
-        (_, Some(RowChange::DeleteIfEqual(seen))) if current == Some(&seen[..]) => None,
-        (Some(mut row), Some(RowChange::Renew(_, now))) => {
-            row.renew(now);
-            // This node needs the chunk itself, so no peer is charged.
-            row.uploader = None;
-            Some(row)
-        }
-        (row, Some(RowChange::Upload(entry, uploader, now))) => {
-            let mut row = row.unwrap_or_else(|| ReferenceRow::new(entry, now));
-            row.record_upload(uploader, now);
-            Some(row)
-        }
-        (row, Some(RowChange::RenewFor(entry, uploader, now))) => {
-            let mut row = row.unwrap_or_else(|| ReferenceRow::new(entry, now));
-            row.renew_for(uploader, now);
-            Some(row)
-        }
-        (None, Some(RowChange::Renew(entry, now))) => Some(ReferenceRow::new(entry, now)),
-        (row, Some(RowChange::AddReference(entry, reference, now))) => {
-            let mut row = row.unwrap_or_else(|| ReferenceRow::new(entry, now));
-            row.add_reference(reference);
-            Some(row)
-        }
-        (Some(mut row), Some(RowChange::RemoveReference(publication, now))) => {
-            row.remove_reference(publication, now);
-            Some(row)
-        }
-        (row, Some(RowChange::Include(entry, by, span, now))) => {
-            let mut row = row.unwrap_or_else(|| ReferenceRow::new(entry, now));
-            row.include_versions(by, span);
-            Some(row)
-        }
-        (Some(mut row), Some(RowChange::Exclude(by, span, now))) => {
-            row.exclude_versions(by.publication, span, now);
-            Some(row)
-        }
-        (Some(mut row), Some(RowChange::Sweep(history, epoch, now))) => {
-            row.sweep(history, epoch, now);
-            Some(row)
-        }
-        (row, _) => row,
+    let Some(change) = RowChange::from_bytes(change) else { return row.map(|row| row.to_bytes()) };
+    let mut row = match change {
+        RowChange::DeleteIfEqual(ref seen) if current == Some(&seen[..]) => return None,
+        RowChange::Renew(entry, now)
+        | RowChange::Upload(entry, _, now)
+        | RowChange::RenewFor(entry, _, now)
+        | RowChange::AddReference(entry, _, now)
+        | RowChange::Include(entry, _, _, now) => row.unwrap_or_else(|| ReferenceRow::new(entry, now)),
+        _ => row?,
     };
-    changed.map(|row| row.to_bytes())
+    if !row.has_more() || change.referrer().is_none() {
+        row.change(&change);
+    }
+    if row.references.len() > MAX_REFERENCES {
+        row.references.truncate(MAX_REFERENCES);
+        row.overflow = true;
+    }
+    Some(row.to_bytes())
 }
 
 #[cfg(test)]

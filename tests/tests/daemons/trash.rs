@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, time::Duration};
 use p2p_tests::process::{
     Daemon, ScratchDir, TIMEOUT, Watcher,
     placement::{chunks, stored_chunks, wait_for_gc_cycle},
-    text, tree,
+    text, tree, utf8,
     wait::check,
     wait_until,
 };
@@ -121,4 +121,22 @@ fn what_was_added_anew_or_has_no_name_can_be_restored_too() {
     wait_for_removal([laptop], "notes.txt");
     laptop.run(["restore", "notes.txt"]).ok();
     wait_until("the file is back", TIMEOUT, || check(nas.run(["cat", "notes.txt"]).code == 0, "not found"));
+}
+
+#[test]
+fn a_file_in_many_versions_has_its_copies_and_is_freed_with_the_last() {
+    let (cluster, work) = (machines(3, &SHORT), ScratchDir::new("many-references"));
+    let folder = work.join("vault");
+    fs::create_dir(&folder).expect("create dir");
+    fs::write(folder.join("key"), "in every version").expect("write file");
+    for version in 0..20 {
+        fs::write(folder.join("database"), version.to_string()).expect("write file");
+        cluster[0].run(["add", "--name", "vault", "--keep", "0", "--replicas", "1", utf8(&folder)]).ok();
+    }
+    let key = chunks(&cluster[0], "vault/key");
+    wait_for_gc_cycle(&cluster.nodes, 1);
+    // The laptop holds what it added, and one machine holds the copy.
+    assert!(!cluster.nodes[1..].iter().all(|node| stored_chunks(node).contains(&key[0])));
+    cluster[0].run(["rm", "--now", "vault"]).ok();
+    cluster.nodes.iter().for_each(|node| wait_until_freed(node, &key));
 }

@@ -9,10 +9,10 @@ mod checkpoint;
 mod coverage;
 mod histories;
 mod quotas;
+mod spill;
 mod sums;
 
 use std::{
-    collections::BTreeSet,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -46,6 +46,11 @@ pub use self::{
 
 /// Name of the note that holds the local clock: eight bytes, in seconds.
 const CLOCK: &[u8] = b"clock";
+/// Name of the note that repeats the clock while the table has every reference. Earlier releases, which dropped those
+/// beyond sixteen, move the clock without it.
+const WHOLE: &[u8] = b"whole";
+/// Edits and notes per change, which leaves room for the two notes above.
+const MAX_EDITS: usize = MAX_TABLE_CHANGES - 2;
 /// Chunks listed per store scan during a rebuild.
 const PAGE: usize = 4096;
 
@@ -92,6 +97,10 @@ struct ReferenceTableState {
     epochs: Mutex<()>,
     /// The local time at which grace periods stand still, or `u64::MAX`.
     frozen_at: AtomicU64,
+    /// Held while references change, because a row and its notes are read before they are written.
+    spill_lock: Mutex<()>,
+    /// Whether it is known that no reference was dropped.
+    is_whole: AtomicBool,
 }
 
 impl ReferenceTable {
@@ -110,6 +119,7 @@ impl ReferenceTable {
     pub fn open_with(store: Store, grace: Duration) -> Result<Self, StoreError> {
         let keys = store.key_table();
         let note = keys.note(CLOCK)?;
+        let is_whole = AtomicBool::new(keys.note(WHOLE)? == note);
         let clock = note.and_then(|bytes| Some(u64::from_be_bytes(bytes.as_ref().try_into().ok()?)));
         let generation = keys.generation()?.unwrap_or(0);
         let started = (now(), LocalTime(clock.unwrap_or(0)));
@@ -136,6 +146,8 @@ impl ReferenceTable {
             checkpoint,
             epochs: Mutex::default(),
             frozen_at: AtomicU64::new(u64::MAX),
+            spill_lock: Mutex::default(),
+            is_whole,
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -182,11 +194,12 @@ impl ReferenceTable {
                 }
             }
         }
-        let clock = (Bytes::from_static(CLOCK), Bytes::copy_from_slice(&time.0.to_be_bytes()));
-        let applied = rebuild.finish(&[clock])?;
+        let clock = Bytes::copy_from_slice(&time.0.to_be_bytes());
+        let applied = rebuild.finish(&[CLOCK, WHOLE].map(|name| (name.into(), clock.clone())))?;
         if applied {
             self.inner.checkpoint.clear();
             self.inner.generation.store(generation, Ordering::Release);
+            self.mark_whole();
         }
         Ok(applied)
     }
@@ -240,7 +253,7 @@ impl ReferenceTable {
         let held = hashes.iter().map(|hash| self.inner.store.lookup(hash)).collect::<Result<Vec<_>, _>>()?;
         let stored: Vec<_> = held.iter().flatten().collect();
         if self.is_built() {
-            for batch in stored.chunks(MAX_TABLE_CHANGES - 1) {
+            for batch in stored.chunks(MAX_EDITS) {
                 let edits = batch.iter().map(|entry| self.renewal(entry)).collect();
                 let (change, clock) = self.build_change(edits, Vec::new());
                 let saved = self.inner.keys.commit(change).await?;
@@ -288,7 +301,7 @@ impl ReferenceTable {
             }
             rows.push(ScannedRow { key, row, held });
         }
-        for batch in unused.chunks(MAX_TABLE_CHANGES - 1) {
+        for batch in unused.chunks(MAX_EDITS) {
             self.apply(batch.to_vec(), Vec::new())?;
         }
         Ok((rows, ended))
@@ -332,19 +345,14 @@ impl ReferenceTable {
     }
 
     /// Batched [`add_references`](Self::add_references) and [`remove_references`](Self::remove_references) for inline
-    /// listings. Each publication stays within one batch. The [checkpoint](Self::save_checkpoint) takes the place of
-    /// their coverage. Blocks.
+    /// listings. The [checkpoint](Self::save_checkpoint) takes the place of their coverage. Blocks.
     ///
     /// # Errors
     /// Fails if the index cannot be read or written.
     pub fn apply_inline(&self, all: impl IntoIterator<Item = InlineUpdate>) -> Result<(), StoreError> {
         let now = self.local_time();
-        let (mut edits, mut notes) = (Vec::new(), Vec::new());
+        let (mut changes, mut notes) = (Vec::new(), Vec::new());
         for InlineUpdate { reference, entries, add } in all {
-            // One change is reserved for the clock.
-            if edits.len() + notes.len() + entries.len() + 1 >= MAX_TABLE_CHANGES {
-                self.apply(std::mem::take(&mut edits), std::mem::take(&mut notes))?;
-            }
             if !add {
                 self.before_remove([reference.publication])?;
                 notes.push(covered_note(reference.publication, None));
@@ -356,10 +364,11 @@ impl ReferenceTable {
                     true => RowChange::AddReference(entry, reference, now),
                     false => RowChange::RemoveReference(reference.publication, now),
                 };
-                edits.push((key, TableEdit::Merge(merge, change.to_bytes().into())));
+                changes.push((key, change));
             }
         }
-        if edits.is_empty() && notes.is_empty() { Ok(()) } else { self.apply(edits, notes) }
+        self.apply_all(changes.into_iter())?;
+        self.write_notes(&notes)
     }
 
     /// Removes a publication's references from the rows of `keys`. Blocks.
@@ -370,27 +379,6 @@ impl ReferenceTable {
         let now = self.local_time();
         self.before_remove([publication])?;
         self.apply_all(keys.into_iter().map(|key| (key, RowChange::RemoveReference(publication, now))))
-    }
-
-    /// Removes all references of `publications` by scanning every row. Blocks.
-    ///
-    /// # Errors
-    /// Fails if the index cannot be read or written.
-    pub fn purge(&self, publications: &BTreeSet<u64>) -> Result<(), StoreError> {
-        let now = self.local_time();
-        self.before_remove(publications.iter().copied())?;
-        publications.iter().try_for_each(|id| self.forget_history(*id))?;
-        let mut next = Some(KeyRange::ALL);
-        while let Some(range) = next {
-            let page = self.rows(&range)?;
-            let matching = page.rows.iter().flat_map(|scanned| {
-                let matching = scanned.row.publications().filter(|publication| publications.contains(publication));
-                matching.map(|publication| (scanned.key, RowChange::RemoveReference(publication, now)))
-            });
-            self.apply_all(matching)?;
-            next = page.rest;
-        }
-        Ok(())
     }
 
     /// Deletes the rows outside `ranges` whose chunks are neither stored nor pinned. Blocks.
@@ -435,7 +423,7 @@ impl ReferenceTable {
         }
         let freed = to_delete.len() as u64;
         self.inner.store.remove(to_delete).await?;
-        for batch in edits.chunks(MAX_TABLE_CHANGES - 1) {
+        for batch in edits.chunks(MAX_EDITS) {
             self.apply(batch.to_vec(), Vec::new())?;
         }
         Ok(freed)
@@ -500,23 +488,23 @@ impl ReferenceTable {
         Ok(self.inner.store.lookup(&entry.cid.hash)?.is_some())
     }
 
-    fn apply_all(&self, changes: impl Iterator<Item = (Key, RowChange)>) -> Result<(), StoreError> {
-        let mut edits = Vec::with_capacity(MAX_TABLE_CHANGES);
-        for (key, change) in changes {
-            edits.push((key, TableEdit::Merge(merge, change.to_bytes().into())));
-            if edits.len() == MAX_TABLE_CHANGES - 1 {
-                self.apply(std::mem::take(&mut edits), Vec::new())?;
-            }
-        }
-        if edits.is_empty() { Ok(()) } else { self.apply(edits, Vec::new()) }
+    fn apply(&self, entries: Vec<(Key, TableEdit)>, notes: Vec<NoteUpdate>) -> Result<(), StoreError> {
+        self.apply_observed(entries, notes, |_, _, _| {})
     }
 
-    /// Applies the edits, and releases the quota of each charged row that they reference or delete.
-    fn apply(&self, entries: Vec<(Key, TableEdit)>, notes: Vec<NoteUpdate>) -> Result<(), StoreError> {
+    /// Applies the edits, and releases the quota of each charged row that they reference or delete. `observe` is as for
+    /// [`KeyTable::apply_observed`].
+    fn apply_observed(
+        &self,
+        entries: Vec<(Key, TableEdit)>,
+        notes: Vec<NoteUpdate>,
+        mut observe: impl FnMut(usize, &[u8], Option<&[u8]>),
+    ) -> Result<(), StoreError> {
         let (change, clock) = self.build_change(entries, notes);
         let charged = |bytes: &[u8]| ReferenceRow::from_bytes(bytes).filter(|row| row.uploader().is_some());
         let (has_charges, mut released) = (!self.inner.quotas.is_empty(), Vec::new());
-        let saved = self.inner.keys.apply_observed(&change, |old, new| {
+        let saved = self.inner.keys.apply_observed(&change, |position, old, new| {
+            observe(position, old, new);
             if has_charges {
                 released.extend(charged(old).filter(|_| new.and_then(charged).is_none()));
             }
@@ -540,7 +528,9 @@ impl ReferenceTable {
         let time = self.local_time();
         let due = (self.inner.saved_clock.load(Ordering::Acquire) != time.0).then_some(time);
         if due.is_some() {
-            notes.push((Bytes::from_static(CLOCK), Some(Bytes::copy_from_slice(&time.0.to_be_bytes()))));
+            let clock = Bytes::copy_from_slice(&time.0.to_be_bytes());
+            let is_whole = self.inner.is_whole.load(Ordering::Acquire);
+            notes.extend([(WHOLE.into(), is_whole.then(|| clock.clone())), (CLOCK.into(), Some(clock))]);
         }
         (TableChange { generation: self.inner.generation.load(Ordering::Acquire), entries, notes }, due)
     }
@@ -562,7 +552,7 @@ impl ReferenceTable {
 pub struct InlineUpdate {
     /// The publication's id and wanted copies.
     pub reference: Referrer,
-    /// The referenced chunks: fewer than [`MAX_TABLE_CHANGES`] − 2.
+    /// The referenced chunks.
     pub entries: Vec<(Key, ChunkRef)>,
     /// Whether the references are added or removed.
     pub add: bool,

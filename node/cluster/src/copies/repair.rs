@@ -231,6 +231,8 @@ async fn run_until_lost(
     work: &WorkerHandle,
 ) -> Result<(), StoreError> {
     let RepairDeps { references, locate, catalogue, blocking, .. } = deps;
+    let table = references.clone();
+    blocking.run(move || table.discard_if_overflowed()).await??;
     if !references.is_built() {
         tracing::debug!("rebuilding the reference table");
         let table = references.clone();

@@ -140,14 +140,14 @@ impl KeyTableIndex {
         &self,
         changes: impl IntoIterator<Item = &'a TableChange>,
     ) -> Result<Vec<bool>, StoreError> {
-        self.apply_observed(changes, |_, _| {})
+        self.apply_observed(changes, |_, _, _| {})
     }
 
     /// See [`crate::KeyTable::apply_observed`].
     pub(crate) fn apply_observed<'a>(
         &self,
         changes: impl IntoIterator<Item = &'a TableChange>,
-        mut replaced: impl FnMut(&[u8], Option<&[u8]>),
+        mut replaced: impl FnMut(usize, &[u8], Option<&[u8]>),
     ) -> Result<Vec<bool>, StoreError> {
         let mut state = self.state();
         let mut applied = Vec::new();
@@ -160,7 +160,7 @@ impl KeyTableIndex {
             if writes.list.len() + change.entries.len() + change.notes.len() > MAX_BATCH {
                 self.write(&mut state, std::mem::take(&mut writes))?;
             }
-            for (key, edit) in &change.entries {
+            for (position, (key, edit)) in change.entries.iter().enumerate() {
                 let key = entry_key(head.generation, key);
                 // The value is read under the lock, so that no concurrent edit is lost.
                 let before = self.current(&writes, &key)?;
@@ -169,11 +169,11 @@ impl KeyTableIndex {
                     TableEdit::Remove => None,
                     TableEdit::Merge(merge, operand) => merge(before.as_deref(), operand),
                 };
+                if let Some(before) = &before {
+                    replaced(position, before, after.as_deref());
+                }
                 if before.as_deref() == after.as_deref() {
                     continue;
-                }
-                if let Some(before) = &before {
-                    replaced(before, after.as_deref());
                 }
                 head.entries = head.entries + u64::from(after.is_some()) - u64::from(before.is_some());
                 head.update_sum(&key, before.as_deref(), after.as_deref());

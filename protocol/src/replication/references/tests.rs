@@ -18,9 +18,9 @@ proptest! {
     /// Compares a row with a map of references, repeating some steps. 17 copies stand for a pin.
     #[test]
     fn a_row_is_a_set_of_references(
-        steps in vec((0..20_u64, 0..=17_u8, any::<bool>()), 0..60),
+        steps in vec((0..16_u64, 0..=17_u8, any::<bool>()), 0..60),
     ) {
-        let (mut row, mut model, mut overflowed) = (row(), BTreeMap::new(), false);
+        let (mut row, mut model) = (row(), BTreeMap::new());
         for (at, (publication, copies, twice)) in (11..).zip(steps) {
             let copies = if copies > 16 { PIN } else { copies };
             for _ in 0..=u8::from(twice) {
@@ -28,35 +28,30 @@ proptest! {
                     let before = model.len();
                     model.remove(&publication);
                     row.remove_reference(publication, LocalTime(at));
-                    if before == 1 && model.is_empty() && !overflowed {
+                    if before == 1 && model.is_empty() {
                         prop_assert_eq!(row.unreferenced_at(), Some(LocalTime(at)));
                     }
                 } else {
-                    overflowed |= model.len() == MAX_REFERENCES && !model.contains_key(&publication);
-                    if model.len() < MAX_REFERENCES || model.contains_key(&publication) {
-                        model.insert(publication, copies);
-                    }
+                    model.insert(publication, copies);
                     row.add_reference(Referrer { publication, copies });
                     if copies == PIN {
                         prop_assert!(row.is_pinned(), "regardless of other references");
                     }
                 }
             }
-            prop_assert_eq!(row.is_referenced(), overflowed || !model.is_empty());
+            prop_assert_eq!(row.is_referenced(), !model.is_empty());
             prop_assert_eq!(row.unreferenced_at().is_none(), row.is_referenced());
-            if !overflowed {
                 let publications = || model.values().copied().filter(|copies| *copies != PIN);
                 prop_assert_eq!(row.copies(), publications().max().unwrap_or(0));
                 prop_assert_eq!(row.is_published(), publications().count() > 0);
                 prop_assert_eq!(row.is_pinned(), model.values().any(|copies| *copies == PIN));
-            }
             prop_assert_eq!(ReferenceRow::from_bytes(&row.to_bytes()), Some(row.clone()));
         }
     }
 }
 
 #[test]
-fn pin_wants_no_copies_and_is_removable_from_a_full_row() {
+fn pin_wants_no_copies() {
     let pin = |publication| Referrer { publication, copies: PIN };
     let mut row = row();
     row.add_reference(pin(1));
@@ -64,16 +59,6 @@ fn pin_wants_no_copies_and_is_removable_from_a_full_row() {
     assert_eq!((row.copies(), row.grace_ends(GRACE)), (0, None));
     row.remove_reference(1, LocalTime(20));
     assert_eq!((row.is_pinned(), row.grace_ends(GRACE)), (false, Some(LocalTime(120))), "from the end of the pin on");
-    // In a full row, the pin displaces a publication.
-    (1..=20).for_each(|publication| row.add_reference(Referrer { publication, copies: 3 }));
-    row.add_reference(pin(30));
-    assert!(row.has_reference(30) && row.is_pinned());
-    row.remove_reference(30, LocalTime(30));
-    assert!(!row.is_pinned() && row.is_published() && row.copies() == MAX_COPIES);
-    // A pin overflow lasts until the table is rebuilt.
-    (40..60).for_each(|publication| row.add_reference(pin(publication)));
-    (40..60).for_each(|publication| row.remove_reference(publication, LocalTime(40)));
-    assert!(row.is_pinned() && ReferenceRow::from_bytes(&row.to_bytes()).is_some_and(|row| row.is_pinned()));
 }
 
 #[test]

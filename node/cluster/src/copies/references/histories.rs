@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_store::{MAX_TABLE_CHANGES, StoreError};
+use p2p_node_store::StoreError;
 use p2p_protocol::{
     Cid,
     manifest::{ManifestChange, ManifestRef},
@@ -21,7 +21,7 @@ use p2p_protocol::{
 };
 
 use super::{
-    NoteUpdate, ReferenceTable,
+    MAX_EDITS, NoteUpdate, ReferenceTable,
     coverage::{covered_name, covered_note},
 };
 
@@ -145,7 +145,7 @@ impl ReferenceTable {
     /// Sweeps a page of rows and returns the remaining range. After the last page the sweeps are done. Blocks.
     pub(crate) fn sweep(&self, sweeps: &BTreeMap<u64, u32>, range: &KeyRange) -> Result<Option<KeyRange>, StoreError> {
         let (page, now) = (self.rows(range)?, self.local_time());
-        self.apply_all(page.rows.iter().flat_map(|scanned| {
+        self.apply_all(self.with_spilled(page.rows)?.iter().flat_map(|scanned| {
             scanned.row.epochs().filter_map(|(id, epoch)| {
                 let current = sweeps.get(&id).filter(|current| epoch < **current)?;
                 Some((scanned.key, RowChange::Sweep(id, *current, now)))
@@ -180,8 +180,8 @@ impl ReferenceTable {
             .collect())
     }
 
-    fn write_notes(&self, notes: &[NoteUpdate]) -> Result<(), StoreError> {
-        notes.chunks(MAX_TABLE_CHANGES - 1).try_for_each(|batch| self.apply(Vec::new(), batch.to_vec()))
+    pub(super) fn write_notes(&self, notes: &[NoteUpdate]) -> Result<(), StoreError> {
+        notes.chunks(MAX_EDITS).try_for_each(|batch| self.apply(Vec::new(), batch.to_vec()))
     }
 
     fn epoch_note(&self, name: &[u8]) -> Result<Option<u32>, StoreError> {

@@ -14,14 +14,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, PutTarget, StoreError, space_needed};
+use p2p_node_store::{KeyTable, PutOutcome, PutTarget, StoreError, space_needed};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
     Chunk, Key, MAX_CHUNK_BYTES, Multihash, PeerId,
     replication::{KeyRange, ReferenceRow, SCAN_ROWS, UploaderId, key_range, references::RowChange},
 };
 
-use super::{ReferenceTable, edit};
+use super::{MAX_EDITS, ReferenceTable, edit};
 
 /// Quota of an established peer, in quarters (a guess: its adds should reach it only when the disks are nearly full).
 const ESTABLISHED_QUARTERS: u64 = 3;
@@ -249,7 +249,7 @@ impl ReferenceTable {
             renewed.push(true);
         }
         if made {
-            for batch in edits.chunks(MAX_TABLE_CHANGES - 1) {
+            for batch in edits.chunks(MAX_EDITS) {
                 let (change, clock) = self.build_change(batch.to_vec(), Vec::new());
                 self.after_change(clock, self.inner.keys.commit(change).await?);
             }

@@ -13,6 +13,7 @@ use p2p_protocol::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::{RepairDeps, RepairError, RepairService};
+use crate::copies::references::RowPage;
 
 /// Publications re-indexed per check: all of them in a small network. A large network takes them in turns, because
 /// reading every manifest would cost more than all its updates.
@@ -141,7 +142,11 @@ pub(super) async fn check_rows(deps: &RepairDeps, live: &[u64]) -> Result<(Table
         && stale.len() < MAX_STALE
     {
         let references = deps.references.clone();
-        let page = deps.run_throttled(move || references.rows(&range)).await??;
+        let read = move || {
+            let RowPage { rows, rest } = references.rows(&range)?;
+            references.with_spilled(rows).map(|rows| RowPage { rows, rest })
+        };
+        let page = deps.run_throttled(read).await??;
         let ids = page.rows.iter().flat_map(|scanned| scanned.row.publications());
         stale.extend(ids.filter(|id| live.binary_search(id).is_err()));
         next = page.rest;

@@ -1,0 +1,251 @@
+//! References that do not fit their row: each is a note of its own, so that no number of names is special.
+//!
+//! A row holds sixteen references, among them one that wants the most copies, and flags that say whether more exist. So
+//! whoever asks for a chunk's role reads only the row. Notes sort by chunk and then by wanted copies, which lets a
+//! change read a few of them, however many there are. A count would be smaller, but could not be repeated after a crash.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
+};
+
+use bytes::Bytes;
+use p2p_node_store::{StoreError, TableEdit};
+use p2p_node_util::lock;
+use p2p_protocol::{
+    Key,
+    replication::{
+        KeyRange, ReferenceRow, ScannedRow,
+        references::{RowChange, RowReference, merge},
+    },
+};
+
+use super::{MAX_EDITS, ReferenceTable};
+
+/// Prefix of the notes, followed by the chunk's key and the reference's [place](RowReference::place).
+const PREFIX: &[u8] = b"more/";
+/// Notes read at a time. One change takes at most three out of the spill, so the fourth shows whether any stay.
+const SAMPLE: usize = 4;
+
+impl ReferenceTable {
+    /// Applies at most [`MAX_EDITS`] changes in order. Most need only the row, and share one write. Blocks.
+    pub(super) fn apply_changes(&self, changes: &[(Key, RowChange)]) -> Result<(), StoreError> {
+        let _alone = lock(&self.inner.spill_lock);
+        let (mut left, mut deleted) = (Vec::new(), Vec::new());
+        let edits = changes.iter().map(|(key, change)| row_edit(*key, change)).collect();
+        self.apply_observed(edits, Vec::new(), |at, before, after| match after {
+            Some(after) if ReferenceRow::spills(after) => left.push(&changes[at]),
+            None if ReferenceRow::spills(before) => deleted.push(changes[at].0),
+            _ => {}
+        })?;
+        for key in deleted {
+            let notes = self.notes(&prefix(&key), |place, _| Some((note_name(&key, place), None)))?;
+            self.write_notes(&Vec::from_iter(notes))?;
+        }
+        left.into_iter().try_for_each(|(key, change)| self.change_spilled(key, change))
+    }
+
+    /// Applies a change to a row and its notes, atomically.
+    fn change_spilled(&self, key: &Key, change: &RowChange) -> Result<(), StoreError> {
+        let (Some(referrer), Some(mut row)) = (change.referrer(), self.row(key)?) else { return Ok(()) };
+        let read = self.sample(key, referrer)?;
+        let spilled = row.change_with(read.values().copied(), change);
+        let mut notes: BTreeMap<_, _> = read.keys().map(|name| (name.clone(), None)).collect();
+        for reference in spilled {
+            notes.insert(note_name(key, &reference.place()), Some(reference.to_bytes().into()));
+        }
+        self.apply(vec![row_edit(*key, &RowChange::SetReferences(row))], notes.into_iter().collect())
+    }
+
+    /// Returns by name the notes of one referrer, and the first few of each number of copies.
+    fn sample(&self, key: &Key, referrer: u64) -> Result<BTreeMap<Bytes, RowReference>, StoreError> {
+        let (prefix, mut found) = (prefix(key), BTreeMap::new());
+        let read = |place: &[u8]| {
+            let notes = self.inner.keys.notes(Some(&note_name(key, place)), SAMPLE)?;
+            let own = notes.into_iter().filter(|(name, _)| name.starts_with(&prefix));
+            Ok::<Vec<_>, StoreError>(
+                own.filter_map(|(name, value)| Some((name, RowReference::from_bytes(&value)?))).collect(),
+            )
+        };
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let first = read(&[from])?;
+            let Some((_, reference)) = first.first() else { break };
+            let copies = reference.place()[0];
+            found.extend(first);
+            found.extend(read(&[&[copies][..], &referrer.to_be_bytes()].concat())?);
+            next = copies.checked_add(1);
+        }
+        Ok(found)
+    }
+
+    /// Returns rows with all of their references, for those who look for a referrer. They cannot be written back.
+    /// Blocks.
+    pub(crate) fn with_spilled(&self, mut rows: Vec<ScannedRow>) -> Result<Vec<ScannedRow>, StoreError> {
+        for ScannedRow { key, row, .. } in rows.iter_mut().filter(|scanned| scanned.row.has_more()) {
+            let notes =
+                self.notes(&prefix(key), |place, value| Some((place.to_vec(), RowReference::from_bytes(value)?)))?;
+            row.absorb(notes.into_values());
+        }
+        Ok(rows)
+    }
+
+    /// Gives up a table in which an earlier release has dropped references, so that it is rebuilt. That release set the
+    /// same flags and wrote no notes. Reads all rows once after it has run. Blocks.
+    pub(crate) fn discard_if_overflowed(&self) -> Result<(), StoreError> {
+        let mut next = Some(KeyRange::ALL).filter(|_| self.is_built() && !self.inner.is_whole.load(Ordering::Acquire));
+        while let Some(range) = next {
+            let page = self.rows(&range)?;
+            if page.rows.iter().any(|scanned| scanned.row.has_more()) {
+                self.inner.generation.store(0, Ordering::Release);
+                return Ok(());
+            }
+            next = page.rest;
+        }
+        self.mark_whole();
+        Ok(())
+    }
+
+    /// Records with the next change that no reference is missing.
+    pub(super) fn mark_whole(&self) {
+        self.inner.is_whole.store(true, Ordering::Release);
+        self.inner.saved_clock.store(u64::MAX, Ordering::Release);
+    }
+
+    /// Removes all references of `publications` by scanning every row. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read or written.
+    pub fn purge(&self, publications: &BTreeSet<u64>) -> Result<(), StoreError> {
+        let now = self.local_time();
+        self.before_remove(publications.iter().copied())?;
+        publications.iter().try_for_each(|id| self.forget_history(*id))?;
+        let mut next = Some(KeyRange::ALL);
+        while let Some(range) = next {
+            let page = self.rows(&range)?;
+            let rows = self.with_spilled(page.rows)?;
+            let matching = rows.iter().flat_map(|scanned| {
+                let matching = scanned.row.publications().filter(|publication| publications.contains(publication));
+                matching.map(|publication| (scanned.key, RowChange::RemoveReference(publication, now)))
+            });
+            self.apply_all(matching)?;
+            next = page.rest;
+        }
+        Ok(())
+    }
+
+    pub(super) fn apply_all(&self, mut changes: impl Iterator<Item = (Key, RowChange)>) -> Result<(), StoreError> {
+        loop {
+            let batch: Vec<_> = changes.by_ref().take(MAX_EDITS).collect();
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.apply_changes(&batch)?;
+        }
+    }
+}
+
+fn row_edit(key: Key, change: &RowChange) -> (Key, TableEdit) {
+    (key, TableEdit::Merge(merge, change.to_bytes().into()))
+}
+
+fn prefix(key: &Key) -> Vec<u8> {
+    [PREFIX, &key.0].concat()
+}
+
+fn note_name(key: &Key, place: &[u8]) -> Bytes {
+    [PREFIX, &key.0, place].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_node_store::{Store, TableChange};
+    use p2p_protocol::{
+        ChunkRef, Cid, Codec,
+        replication::{KeyRangeSet, LocalTime, PIN, Referrer, SpanReference, history::VersionSpan},
+        rng::SeededRng,
+    };
+
+    use super::{super::CLOCK, *};
+
+    const NOW: LocalTime = LocalTime(0);
+
+    fn table() -> (ReferenceTable, ChunkRef) {
+        let table = ReferenceTable::open(Store::in_memory(1 << 20)).expect("it opens");
+        assert!(table.rebuild().expect("it is made"));
+        (table, ChunkRef { cid: Cid::of(Codec::Raw, b"a chunk"), length: 7 })
+    }
+
+    fn add(table: &ReferenceTable, entry: ChunkRef, ids: std::ops::Range<u64>) {
+        let change = |publication| RowChange::AddReference(entry, Referrer { publication, copies: 3 }, NOW);
+        table.apply_all(ids.map(|id| (entry.key(), change(id)))).expect("it writes");
+    }
+
+    fn notes(table: &ReferenceTable) -> usize {
+        table.notes(PREFIX, |name, _| Some((name.to_vec(), ()))).expect("it reads").len()
+    }
+
+    /// The model is a row that holds any number of references.
+    #[test]
+    fn a_row_and_its_notes_are_a_set_of_references() {
+        for seed in 0..30 {
+            let ((table, entry), mut rng) = (table(), SeededRng::new(seed));
+            let mut model = ReferenceRow::new(entry, NOW);
+            for step in 0..120 {
+                let mut draw = || {
+                    let (publication, kind) = (rng.next_u64() % 60, rng.next_u64() % 10);
+                    // Some seeds have mostly pins.
+                    let copies = [3, 2, PIN, 5, PIN, PIN, 1][((publication + seed) % (2 + seed % 6)) as usize];
+                    let by =
+                        Referrer { publication, copies: if seed % 5 == 0 && publication > 3 { PIN } else { copies } };
+                    let span = SpanReference { epoch: 1, is_node: kind % 2 == 0, versions: VersionSpan::ALL };
+                    match (kind < if step < 40 { 8 } else { 0 }, publication % 2 == 0) {
+                        (true, true) => RowChange::AddReference(entry, by, NOW),
+                        (true, false) => RowChange::Include(entry, by, span, NOW),
+                        (false, false) if kind < 4 => RowChange::Exclude(by, span, NOW),
+                        (false, false) if kind < 7 => RowChange::Sweep(publication, 2, NOW),
+                        (false, _) => RowChange::RemoveReference(publication, NOW),
+                    }
+                };
+                let changes: Vec<_> = (0..=step % 7).map(|_| (entry.key(), draw())).collect();
+                table.apply_changes(&changes).expect("it writes");
+                changes.iter().for_each(|(_, change)| model.change(change));
+                let Some(row) = table.row(&entry.key()).expect("it reads") else { continue };
+                let claims = |row: &ReferenceRow| (row.copies(), row.is_pinned(), row.is_published());
+                assert_eq!(claims(&row), claims(&model), "seed {seed}, step {step}");
+                let whole =
+                    table.with_spilled(vec![ScannedRow { key: entry.key(), row, held: true }]).expect("it reads");
+                let mut ids = [&whole[0].row, &model].map(|row| Vec::from_iter(row.publications()));
+                ids.iter_mut().for_each(|ids| ids.sort_unstable());
+                assert_eq!(ids[0], ids[1], "seed {seed}, step {step}");
+                assert_eq!(notes(&table), ids[1].len().saturating_sub(16));
+            }
+        }
+    }
+
+    #[test]
+    fn notes_go_with_a_purge_and_with_their_row() {
+        let (table, entry) = table();
+        add(&table, entry, 0..600);
+        table.purge(&(0..580).collect()).expect("it writes");
+        assert_eq!(notes(&table), 4);
+        table.narrow(&KeyRangeSet::new()).expect("it writes");
+        assert_eq!((notes(&table), table.row(&entry.key()).expect("it reads")), (0, None));
+    }
+
+    #[test]
+    fn a_table_is_rebuilt_if_an_earlier_release_may_have_dropped_references() {
+        for (references, has_earlier_run, stays) in [(17, false, true), (16, true, true), (17, true, false)] {
+            let (table, entry) = table();
+            add(&table, entry, 0..references);
+            if has_earlier_run {
+                let generation = table.inner.generation.load(Ordering::Acquire);
+                let notes = vec![(CLOCK.into(), Some(Bytes::copy_from_slice(&99_u64.to_be_bytes())))];
+                table.inner.keys.apply(&TableChange { generation, entries: Vec::new(), notes }).expect("it writes");
+            }
+            let table = ReferenceTable::open(table.inner.store.clone()).expect("it opens");
+            table.discard_if_overflowed().expect("it reads");
+            assert_eq!(table.is_built(), stays, "{references} references");
+        }
+    }
+}
