@@ -3,6 +3,7 @@
 //! Everything here is a function of the retained versions and the excluded machines. The catalogue converges on both,
 //! so all nodes find the same heads. Nothing here drops a version: only its publisher's floor does.
 
+mod buried;
 mod next;
 #[cfg(test)]
 mod property_tests;

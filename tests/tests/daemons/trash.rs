@@ -140,3 +140,53 @@ fn a_file_in_many_versions_has_its_copies_and_is_freed_with_the_last() {
     cluster[0].run(["rm", "--now", "vault"]).ok();
     cluster.nodes.iter().for_each(|node| wait_until_freed(node, &key));
 }
+
+#[test]
+fn restore_undoes_the_last_removal_on_a_machine_that_made_the_first() {
+    let (cluster, work) = (machines(3, &[]), ScratchDir::new("last-removal"));
+    save(&cluster[0], "documents", &work.join("laptop"), "old");
+    cluster[1].get("documents", &work.join("nas"));
+    cluster[0].run(["rm", "documents"]).ok();
+    save(&cluster[1], "documents", &work.join("nas"), "new");
+    cluster[2].run(["rm", "documents"]).ok();
+    cluster[0].run(["restore", "documents"]).ok();
+    wait_for_text(&cluster.nodes, "documents", "new");
+}
+
+#[test]
+fn a_history_leaves_the_trash_although_an_earlier_one_was_restored() {
+    let (cluster, work) = (machines(2, &["--trash-period", "15s", "--gc-grace", "2s"]), ScratchDir::new("buried"));
+    let (laptop, mut gone) = (&cluster[0], Vec::new());
+    for (name, restorer) in [("own", laptop), ("other", &cluster[1])] {
+        ["first", "second"].iter().for_each(|draft| drop(save(laptop, name, &work.join(name), draft)));
+        laptop.run(["rm", name]).ok();
+        gone.push(save(laptop, name, &work.join(name), "anew").text().trim().to_owned());
+        laptop.run(["rm", name]).ok();
+        restorer.run(["restore", &format!("laptop/{name}@3")]).ok();
+    }
+    // Here the laptop's mark lies above its own folder of the same name.
+    save(laptop, "namesake", &work.join("kept"), "kept");
+    gone.push(save(&cluster[1], "namesake", &work.join("removed"), "removed").text().trim().to_owned());
+    laptop.run(["rm", "nas/namesake"]).ok();
+    for node in &cluster.nodes {
+        wait_for_keepers(node, &[]);
+        wait_until_freed(node, &gone);
+    }
+    for name in ["own", "other"] {
+        wait_for_text(&cluster.nodes, name, "second");
+        wait_for_text(&cluster.nodes, &format!("{name}@1"), "first");
+    }
+    wait_for_text(&cluster.nodes, "namesake", "kept");
+}
+
+#[test]
+fn restore_warns_if_the_name_then_stands_for_two_folders() {
+    let (cluster, work) = (machines(2, &[]), ScratchDir::new("two-folders"));
+    save(&cluster[0], "notes", &work.join("old"), "old");
+    cluster[0].run(["rm", "notes"]).ok();
+    save(&cluster[1], "notes", &work.join("new"), "new");
+    let said = cluster[0].run(["restore", "notes"]).ok().stderr;
+    assert!(said.contains("warning") && said.contains("laptop/notes") && said.contains("nas/notes"), "{said}");
+    wait_for_text(&cluster.nodes, "laptop/notes", "old");
+    wait_for_text(&cluster.nodes, "nas/notes", "new");
+}

@@ -4,6 +4,7 @@
 //! persists every change in the store's log. Memory holds only the data needed for merging and comparing; the signed
 //! bytes are read from the log ([`lookup`], [`list`]).
 
+mod buried;
 mod changes;
 mod conflicts;
 pub(crate) mod ledger;

@@ -1,6 +1,9 @@
 //! Selects the timelines and versions that a reference names, for removal, restoration and history.
 
-use std::collections::{BTreeSet, HashSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, HashSet},
+};
 
 use p2p_node_cluster::copies::repair::pins::load_pins;
 use p2p_protocol::{
@@ -121,7 +124,11 @@ impl Inspect {
         prefer(&mut lines, |line| !goes_on(&names, line) && (line.is_in_trash() || is_own(line)));
         prefer(&mut lines, Timeline::is_in_trash);
         prefer(&mut lines, Timeline::is_active);
-        prefer(&mut lines, is_own);
+        if matches!(base, ContentPathBase::Name { .. }) && lines[0].is_in_trash() {
+            sort_by_removal(&mut lines);
+        } else {
+            prefer(&mut lines, is_own);
+        }
         let (first, name) = (lines[0], shown(lines[0].current()).to_owned());
         if first.is_active() {
             return Ok(RestoreChoice::NotRemoved(name));
@@ -134,6 +141,18 @@ impl Inspect {
             ContentPathBase::Name { .. } => lines.truncate(1),
         }
         Ok(RestoreChoice::Versions(currents(&lines)))
+    }
+
+    /// Returns a warning if `restored` has a namesake with other content, because the name alone then finds neither.
+    pub fn namesake_warning(&self, restored: &Publication) -> Option<String> {
+        let name = restored.name.as_ref()?;
+        let shared = self.catalogue.named(name);
+        let other = shared.offered().into_iter().map(Timeline::current).find(|other| other.root != restored.root)?;
+        let [own, other] = [restored, other].map(|of| format!("{}/{name}", self.machine_in_reference(&of.publisher)));
+        Some(format!(
+            "There is another {name}, so the name alone no longer says which is meant. The restored one is {own}, and \
+             the other is {other}. Remove or rename one of them to use {name} again."
+        ))
     }
 
     fn version_to_restore(
@@ -275,6 +294,16 @@ fn timelines<'a>(names: &'a [SharedName], base: &ContentPathBase) -> Vec<&'a Tim
 /// Returns whether `line`, one of the timelines in `names`, is active or was added anew.
 fn goes_on(names: &[SharedName], line: &Timeline) -> bool {
     names.iter().any(|name| name.timelines().contains(line) && name.successor_of(line.current()).is_some())
+}
+
+/// Puts the timeline that was removed last in front, in the same way on every machine.
+fn sort_by_removal(lines: &mut [&Timeline]) {
+    // Numbers need no clock. But a withdrawal takes a new number, and repeats only the time of its mark.
+    let is_renumbered = lines.iter().any(|line| line.current().removed);
+    lines.sort_by_key(|line| {
+        let mark = line.current();
+        Reverse((is_renumbered.then_some(mark.time_milliseconds), mark.version, mark.publisher))
+    });
 }
 
 /// Keeps the `preferred` items, if there are any.

@@ -1,7 +1,7 @@
 //! Reads the entries of all publishers of a name as one, and removes and restores them. The rules are those of
 //! [`SharedName`]. In an open network each publisher's entry stands alone.
 
-use std::sync::atomic::Ordering;
+use std::{collections::HashSet, sync::atomic::Ordering};
 
 use futures::TryStreamExt as _;
 use p2p_protocol::{
@@ -153,7 +153,10 @@ impl Catalogue {
         }
         // Releases without prefix trees unlist a version's chunks if it is signed again with a higher floor.
         let may_trim = *self.ledger.prefix_trees.borrow();
+        let saved = if may_trim { self.save_buried(&subject, is_ended.clone()).await? } else { HashSet::new() };
         let withdrawing = self.publish_derived(subject.clone(), move |name, local| {
+            let unburied = name.without_buried(local, &is_ended, |root| saved.contains(root));
+            let name = unburied.as_ref().unwrap_or(name);
             let is_own = |line: &Timeline| is_ended(line) && line.by(local).next().is_some();
             let line = name.timelines().iter().find(|line| is_own(line) && line.keepers().contains(&local))?;
             let removal = name.withdraw(Publication { publisher: local, ..line.current().clone() }, is_own);

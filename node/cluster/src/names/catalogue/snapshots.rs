@@ -114,6 +114,23 @@ impl Catalogue {
         }
         Ok(())
     }
+
+    /// Keeps this node's `version` among the monthly snapshots, and returns whether it is there.
+    pub(super) async fn keep_as_snapshot(&self, version: &Publication) -> Result<bool, PublishError> {
+        let Some(name) = version.name.as_ref().map(|name| SnapshotSeries::Months.name(name)) else { return Ok(false) };
+        let series = self.ledger.read_own(&EntrySubject::Name(name.clone()));
+        let kept: Vec<_> = series.versions().filter(|of| of.is_content()).map(|of| of.lineage.snapshot_of).collect();
+        // A user may have chosen the name of the series.
+        if kept.contains(&None) {
+            return Ok(false);
+        }
+        if !kept.contains(&Some(version.version)) {
+            let draft = PublicationDraft { name: Some(name), ..PublicationDraft::repeating(version, 0) };
+            let lineage = Lineage { snapshot_of: Some(version.version), ..Lineage::default() };
+            self.publish_marked(draft, lineage, version.time_milliseconds).await?;
+        }
+        Ok(true)
+    }
 }
 
 #[cfg(test)]

@@ -67,7 +67,9 @@ async fn restore(node: LocalNode, content: Publication) -> Result<Changed> {
     let services = node.services();
     retain_chunks(services, &content).await.map_err(with_gc_hint)?;
     let restored = services.catalogue.restore(content).await?;
-    let messages = publish::confirm(services, &restored, restored.replicas).await;
+    let mut messages = publish::confirm(services, &restored, restored.replicas).await;
+    let warnings = services.inspect.namesake_warning(&restored).into_iter().chain(messages.warning);
+    messages.warning = warnings.reduce(|first, second| format!("{first} {second}"));
     Ok(change_report(&restored, messages))
 }
 
