@@ -73,7 +73,11 @@ impl FormatFixture {
 }
 
 /// Compares only the recorded fields, because later versions may add more.
-fn assert_lines(lines: &[Value], recorded: &[&Value]) {
+///
+/// # Panics
+/// If they differ.
+#[track_caller]
+pub fn assert_lines(lines: &[Value], recorded: &[&Value]) {
     assert_eq!(lines.len(), recorded.len(), "{lines:?}");
     for (line, recorded) in lines.iter().zip(recorded) {
         let mut fields = recorded.as_object().expect("an object").iter();

@@ -48,6 +48,7 @@ mod sybil;
 mod sync;
 mod trash;
 mod upgrade;
+mod used_directory;
 mod user_files;
 mod user_input;
 mod wan;

@@ -1,19 +1,23 @@
 //! A rolling upgrade of a network that is in use.
 
-use std::{env, fs, path::Path};
+use std::{env, fs, ops::Range, path::Path};
 
 use p2p_node::{cluster::peers::peer_cache, store::Store};
-use p2p_tests::process::{
-    Cluster, Daemon, Program, ScratchDir, TIMEOUT,
-    placement::{chunks_by_node, stored_chunks, wait_for_gc_cycle},
-    tree,
-    wait::check,
-    wait_until,
+use p2p_protocol::{HashCode, Multihash};
+use p2p_tests::{
+    drive::DriveClient,
+    process::{
+        Cluster, Daemon, Program, ScratchDir, TIMEOUT,
+        placement::{chunks_by_node, stored_chunks, wait_for_gc_cycle},
+        tree, utf8,
+        wait::check,
+        wait_until,
+    },
 };
 
 use super::{
     NODE,
-    shared_names::{save, wait_for_text},
+    shared_names::{save, wait_for_removal, wait_for_text},
 };
 
 const MIB: u64 = 1 << 20;
@@ -48,6 +52,102 @@ fn rolling_upgrade_keeps_all_content_available() {
     }
     let catalogues: Vec<_> = cluster.nodes.iter().map(|node| node.json_lines(["ls"]).len()).collect();
     assert_eq!(catalogues, [9; 4]);
+}
+
+/// Writes five names in the five ways, on `node`. Each name starts with `side`, and each round adds a file to it.
+fn write_in_every_way(node: &Daemon, side: &str, round: usize, work: &ScratchDir) {
+    let (file, content) = (format!("{round}"), format!("{side} {round}"));
+    let (synced, added) = (work.join(format!("{side}-synced")), work.join(format!("{side}-added")));
+    for folder in [&synced, &added] {
+        fs::create_dir_all(folder).expect("create dir");
+        fs::write(folder.join(&file), &content).expect("write file");
+    }
+    node.run(["sync", utf8(&synced)]).ok();
+    node.run(["add", "--name", &format!("{side}-added"), utf8(&added)]).ok();
+
+    let (drive, restic) = (DriveClient::new(node), DriveClient::with_password(node, "restic"));
+    let post = |path: &str, body: &str| {
+        let response = restic.request("POST", &format!("/restic/{side}-restic/{path}"), &[], body.as_bytes());
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
+    };
+    if round == 0 {
+        node.run(["mkdir", &format!("{side}-edited")]).ok();
+        drive.dav(&format!("MKCOL {side}-drive"), &[], "", 201);
+        post("?create=true", "");
+        post("config", "config");
+    }
+    node.run(["add", "--into", &format!("{side}-edited"), utf8(&added.join(&file))]).ok();
+    drive.dav(&format!("PUT {side}-drive/{file}"), &[], &content, 201);
+    post(&restic_path(&content), &content);
+}
+
+/// Returns the path of a restic snapshot, which is named after its SHA-256.
+fn restic_path(content: &str) -> String {
+    let hash = Multihash::of(HashCode::Sha2_256, content.as_bytes()).to_bytes();
+    format!("snapshots/{}", String::from_iter(hash[2..].iter().map(|byte| format!("{byte:02x}"))))
+}
+
+/// Waits until all `nodes` read what [`write_in_every_way`] wrote in the `rounds`.
+fn wait_for_every_way(nodes: &[Daemon], side: &str, rounds: Range<usize>) {
+    for (node, round) in nodes.iter().flat_map(|node| rounds.clone().map(move |round| (node, round))) {
+        let content = format!("{side} {round}");
+        for way in ["synced", "added", "edited", "drive"] {
+            node.wait_for_file(&format!("{side}-{way}/{round}"), Some(&content));
+        }
+        node.wait_for_file(&format!("{side}-restic/{}", restic_path(&content)), Some(&content));
+    }
+}
+
+#[test]
+#[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
+fn both_releases_write_in_every_way_and_read_each_other() {
+    // Releases without prefix trees have neither sync nor drives.
+    if version_without_prefix_trees().is_some() {
+        return;
+    }
+    let options = ["--http", "127.0.0.1:0", "--gc-grace", "5s"];
+    let mut cluster = Cluster::start_with(earlier_version(), 3, |_, daemon| daemon.arguments(options));
+    cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
+    let (work, sides) = (ScratchDir::new("every-way"), ["new", "old"]);
+    let write_on_both = |cluster: &Cluster, round: usize| {
+        cluster.wait_for_mesh();
+        sides.iter().zip(&cluster.nodes).for_each(|(side, node)| write_in_every_way(node, side, round, &work));
+        sides.iter().for_each(|side| wait_for_every_way(&cluster.nodes, side, 0..round + 1));
+    };
+    write_on_both(&cluster, 0);
+    cluster[0].restart_with_program(NODE);
+    write_on_both(&cluster, 1);
+
+    for (own, other) in [(0, 1), (1, 0)] {
+        let (node, name) = (&cluster[own], |way: &str| format!("{}-{way}", sides[other]));
+        for way in ["synced", "drive", "restic"] {
+            assert_ne!(node.run(["mkdir", &format!("{}/intruder", name(way))]).code, 0, "{way} has one writer");
+        }
+        node.run(["mv", &name("edited/1"), &name("edited/moved")]).ok();
+        node.run(["rm", &name("edited/0")]).ok();
+        cluster[other].wait_for_file(&name("edited/0"), None);
+        cluster[other].run(["mv", &name("edited/moved"), &name("edited/1")]).ok();
+        cluster[other].run(["add", "--into", &name("edited"), utf8(&work.join(name("added/0")))]).ok();
+        node.run(["rm", &name("added")]).ok();
+        wait_for_removal(&cluster.nodes, &name("added"));
+        cluster[other].run(["restore", &name("added")]).ok();
+
+        let short_lived = save(&cluster[other], &name("short"), &work.join(name("short")), sides[other]);
+        cluster[other].run(["rm", "--now", &name("short")]).ok();
+        wait_until("both releases free it", TIMEOUT, || {
+            let root = short_lived.text().trim().to_owned();
+            check(chunks_by_node(&cluster.nodes).iter().all(|held| !held.contains(&root)), "not yet")
+        });
+    }
+    wait_for_gc_cycle(&cluster.nodes, 1);
+    write_on_both(&cluster, 2);
+
+    (1..3).for_each(|index| cluster[index].restart_with_program(NODE));
+    write_on_both(&cluster, 3);
+    wait_for_gc_cycle(&cluster.nodes, 2);
+    assert_no_bans(&cluster);
+    cluster.nodes[..2].iter_mut().for_each(Daemon::kill);
+    sides.iter().for_each(|side| wait_for_every_way(&cluster.nodes[2..], side, 0..4));
 }
 
 fn format_of(node: &Daemon) -> String {
