@@ -118,7 +118,7 @@ fn the_overflowed_row_and_the_snapshots_are_freed_with_their_names() {
     let Some(UsedDirectory { node, .. }) = &UsedDirectory::start() else { return };
     let gone = [chunks(node, "vault/key"), chunks(node, "Documents@1")].concat();
     node.run(["unpin", "vault"]).ok();
-    node.run(["sync", "--stop", "Documents"]).ok();
+    node.run(["sync", "--stop", &text(&node.json(["sync"])["path"])]).ok();
     ["vault", "Documents"].iter().for_each(|name| drop(node.run(["rm", "--now", name]).ok()));
     wait_until("the chunks are freed", TIMEOUT, || {
         let left = Vec::from_iter(stored_chunks(node).into_iter().filter(|chunk| gone.contains(chunk)));

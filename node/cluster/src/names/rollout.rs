@@ -98,6 +98,11 @@ impl ManifestRollout {
         self.awaited().into_iter().filter(|peer| !is_about_to_greet(peer)).collect()
     }
 
+    /// Tells the catalogue whether all machines read prefix trees. A network of small folders never publishes one.
+    pub(crate) fn check_readers(&self) {
+        self.ledger.all_read_trees.send_replace(self.ledger.reads_prefix_trees() && self.awaited().is_empty());
+    }
+
     async fn may_begin(&self) -> bool {
         if !self.ledger.reads_prefix_trees() {
             return false;
@@ -159,6 +164,9 @@ impl ManifestRollout {
                 self.locate.require_prefix_trees();
             }
             let known = abilities.borrow_and_update().clone();
+            if known != saved && !self.has_begun() {
+                self.check_readers();
+            }
             let changed: BTreeSet<_> =
                 known.keys().chain(saved.keys()).filter(|peer| known.get(peer) != saved.get(peer)).collect();
             let record = |peer: &PeerId| {

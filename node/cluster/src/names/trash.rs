@@ -17,6 +17,7 @@ use p2p_protocol::{
 };
 use tokio::time::sleep;
 
+use super::rollout::ManifestRollout;
 use crate::{
     copies::repair::{RepairDeps, RepairService},
     peers::clock_check::unix_seconds,
@@ -63,11 +64,12 @@ impl TrashClock {
 }
 
 /// Empties the trash until the node stops.
-pub async fn run(repair: RepairService, period: Duration, work: WorkerHandle) {
+pub async fn run(repair: RepairService, rollout: ManifestRollout, period: Duration, work: WorkerHandle) {
     repair.deps().locate.discovered().await;
     repair.deps().catalogue.caught_up().await;
     let mut overdue_since = HashMap::new();
     loop {
+        rollout.check_readers();
         match find_overdue(&repair, period).await {
             Ok(overdue) => withdraw(&repair, overdue, &mut overdue_since).await,
             Err(error) => tracing::debug!(%error, "cannot check the trash"),

@@ -277,7 +277,7 @@ impl Services {
         let sync = SyncService::start(tree.clone(), ingest.clone(), replicas, workers.group())?;
         let top_tasks = workers.group();
         if catalogue.shares_names() {
-            top_tasks.spawn("trash", |work| trash::run(repair.clone(), trash_period, work));
+            top_tasks.spawn("trash", |work| trash::run(repair.clone(), rollout.clone(), trash_period, work));
         }
         let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
         top_tasks.spawn("known publishers", |work| track_known_publishers(task_catalogue, task_locate, work));

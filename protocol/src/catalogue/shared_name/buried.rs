@@ -19,15 +19,14 @@ impl SharedName {
         buried
     }
 
-    /// Returns a version that repeats a head above the buried versions, if one of these is a head, or has content of
-    /// its own and no later version of `local` for its snapshot to count under. It changes no content.
+    /// Returns a version that repeats a head above the buried versions, if one of these is a head, or if no later
+    /// version of `local` is left for its snapshots to count under. It changes no content.
     pub fn lift(&self, local: PeerId, ended: impl Fn(&Timeline) -> bool) -> Option<Publication> {
         let buried = self.buried(local, ended);
         buried.iter().filter(|version| version.is_content()).find_map(|version| {
             let line = self.timeline_of(version)?;
             let head = match line.heads().find(|head| head == version) {
                 Some(own) => own,
-                None if line.has_root_beyond(&buried, &version.root) => return None,
                 None if buried.contains(&line.newest_by(&local)?) => line.current(),
                 None => return None,
             };

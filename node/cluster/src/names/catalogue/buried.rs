@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 use p2p_protocol::{
     Cid,
-    catalogue::{EntrySubject, Publication, SharedName, Timeline},
+    catalogue::{EntrySubject, SharedName, Timeline},
 };
 
 use super::{Catalogue, PublishError, ledger::PublishDecision, shared::unless_gone};

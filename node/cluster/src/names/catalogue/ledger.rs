@@ -67,6 +67,8 @@ pub struct Ledger {
     caught_up: watch::Sender<bool>,
     /// Whether a publication with a prefix tree was retained at startup or since.
     pub(crate) prefix_trees: watch::Sender<bool>,
+    /// Whether every known machine reads prefix trees, even if none was published yet.
+    pub(crate) all_read_trees: watch::Sender<bool>,
 }
 
 /// The retained publications and their pending writes.
@@ -150,6 +152,7 @@ impl Ledger {
             new_publications: Notify::new(),
             caught_up: watch::Sender::new(false),
             prefix_trees: watch::Sender::new(prefix_trees),
+            all_read_trees: watch::Sender::new(false),
         })
     }
 

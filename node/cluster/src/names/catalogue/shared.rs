@@ -152,7 +152,7 @@ impl Catalogue {
             }
         }
         // Releases without prefix trees unlist a version's chunks if it is signed again with a higher floor.
-        let may_trim = *self.ledger.prefix_trees.borrow();
+        let may_trim = *self.ledger.prefix_trees.borrow() || *self.ledger.all_read_trees.borrow();
         let saved = if may_trim { self.save_buried(&subject, is_ended.clone()).await? } else { HashSet::new() };
         let withdrawing = self.publish_derived(subject.clone(), move |name, local| {
             let unburied = name.without_buried(local, &is_ended, |root| saved.contains(root));
