@@ -131,6 +131,7 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
         let mut output = Printer::new(global.json);
         let client = || daemon_dir(global).map(|dir| ApiClient::new(&dir));
         let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
+        let reads_name = matches!(command, CliCommand::Cat(_) | CliCommand::Stat(_) | CliCommand::Export(_));
         let outcome = match command {
             CliCommand::Add(arguments) => add::run(arguments, client, global, &mut output).await,
             CliCommand::Sync(arguments) => sync::run(arguments, &client()?, global, &mut output).await,
@@ -156,7 +157,8 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
             CliCommand::Connect(arguments) => connect::run(&arguments, &client()?, &mut output).await,
             CliCommand::Verify(arguments) => verify::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Network(arguments) => network::run(arguments, client, global, &mut output).await,
-            CliCommand::Status { check } => status::run(check, &client()?, &mut output).await,
+            CliCommand::Status { dismiss: true, .. } => status::dismiss(&client()?, &mut output).await,
+            CliCommand::Status { check, .. } => status::run(check, &client()?, &mut output).await,
             CliCommand::Web(arguments) => web::run(&arguments, &client()?, &mut output).await,
             CliCommand::Daemon(_) | CliCommand::Completions(_) | CliCommand::Man(_) => Ok(()),
         };
@@ -167,6 +169,9 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
             Ok(()) => shows_network && global.quiet == 0,
             Err(failure) => matches!(failure, CliFailure::Error(error) if error.kind == Kind::NotFound),
         };
+        if reads_name && outcome.is_ok() {
+            status::query(&client()?).await.inspect(status::warn_unpublished);
+        }
         if may_be_outdated { status::with_isolation(outcome, &client()?).await } else { outcome }
     });
     // A blocked read of standard input must not delay the exit.

@@ -17,6 +17,7 @@ mod republish;
 mod shared_name;
 mod signed;
 mod table;
+mod terms;
 mod versions;
 
 #[cfg(test)]
@@ -35,6 +36,7 @@ pub use republish::{DisplacedPublication, RepublishOrder, floor_of, republish};
 pub use shared_name::{NextVersion, SharedName, Timeline, VersionParent};
 pub(crate) use signed::decode_ignoring_signature;
 pub use signed::{MAX_ENTRY_BYTES, MAX_NETWORK_BYTES, MAX_SIGNED_BYTES, PublicationId, SignedPublication};
+pub use terms::{DEFAULT_KEEP, NamePolicy, VersionTerms};
 pub use versions::{EntryVersions, MAX_VERSIONS, RetainedVersion, VersionOutcome};
 
 use crate::{Cid, HashCode, Multihash, PeerId, manifest::ChunkListing, seal::WrappedKey};

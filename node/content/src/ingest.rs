@@ -73,7 +73,7 @@ pub use self::{
     dag::{BlockSource, CompleteDag},
     error::AddError,
     forwarded::{ForwardedTree, archive, forward_path},
-    patterns::PATTERN_FILE,
+    patterns::{PATTERN_FILE, is_left_out},
     previous_version::{NoPreviousVersion, PreviousVersion},
     scan::{ScanOptions, TreeScan},
     stage::{StagedFolder, WalkGuide},

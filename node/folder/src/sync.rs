@@ -2,7 +2,7 @@
 //!
 //! Each folder has a [`worker`]. Its [`changes`] come from the system's watches, and a periodic scan finds what those
 //! miss. A [`round`] walks the changed directories under a [`guide`], takes everything else from the previous version,
-//! and publishes the result through the tree service. [`standing`] relates the folder to the versions of its name.
+//! and publishes the result as a transaction. [`standing`] relates the folder to the versions of its name.
 
 mod changes;
 mod guide;
@@ -17,17 +17,17 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use p2p_node_cluster::names::catalogue::PublishError;
+use p2p_node_cluster::{copies::locate::LocateService, names::catalogue::Catalogue};
 use p2p_node_content::ingest::{AddError, IngestService};
-use p2p_node_fs::tree::{EditedVersion, TreeError, TreeService};
-use p2p_node_store::StoreError;
+use p2p_node_fs::{Fs, FsError, Receipt, SyncedSource};
+use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
     io_reason::{SkippedEntry, reason},
     lock,
     progress::JobProgress,
     worker::TaskGroup,
 };
-use p2p_protocol::catalogue::{Publication, WriterKind};
+use p2p_protocol::catalogue::Publication;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinHandle,
@@ -61,12 +61,14 @@ pub enum FolderSyncError {
     Taken { path: PathBuf, name: String },
     #[error("one machine syncs at most {MAX_FOLDERS} folders")]
     TooMany,
-    #[error("{0} is getting a new key, and files that are missing or unreadable now cannot be carried over")]
+    #[error(
+        "{0} is stored anew, with a new key or after a loss, and files that are missing or unreadable now cannot be carried over"
+    )]
     NewKey(String),
     #[error("syncing was stopped")]
     Stopped,
     #[error(transparent)]
-    Tree(#[from] TreeError),
+    Tree(#[from] FsError),
 }
 
 impl From<AddError> for FolderSyncError {
@@ -129,12 +131,26 @@ pub enum SyncDecision {
     Replace,
 }
 
+/// What a command asks of a folder.
+#[derive(Clone, Default, Debug)]
+pub struct SyncCommand {
+    /// The options that are set replace the earlier ones.
+    pub options: SyncOptions,
+    /// What the user decides.
+    pub decision: SyncDecision,
+    /// Whether an empty folder may become the current version of a name with content.
+    pub allow_empty: bool,
+}
+
+/// What the sync service is built on. It changes names only through `fs`.
 #[derive(Clone, Debug)]
-struct SyncDeps {
-    tree: TreeService,
-    ingest: IngestService,
-    /// Default number of copies.
-    replicas: u8,
+#[allow(missing_docs)] // The types document the fields.
+pub struct SyncDeps {
+    pub fs: Fs,
+    pub ingest: IngestService,
+    pub catalogue: Catalogue,
+    pub locate: LocateService,
+    pub store: Store,
 }
 
 #[derive(Debug)]
@@ -157,9 +173,18 @@ impl SyncService {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn start(tree: TreeService, ingest: IngestService, replicas: u8, tasks: TaskGroup) -> Result<Self, StoreError> {
-        let records = SyncRecord::load_all(tree.deps().catalogue.ledger().store())?;
-        let service = Self { deps: SyncDeps { tree, ingest, replicas }, tasks, folders: Arc::default() };
+    pub fn start(deps: SyncDeps, tasks: TaskGroup) -> Result<Self, StoreError> {
+        let records = SyncRecord::load_all(&deps.store)?;
+        let service = Self { deps, tasks, folders: Arc::default() };
+        let folders = Arc::downgrade(&service.folders);
+        service.deps.fs.find_synced_with(move |name| {
+            let folders = folders.upgrade()?;
+            lock(&folders).values().find_map(|folder| {
+                let record = &folder.view.borrow().record;
+                (record.name == name)
+                    .then(|| SyncedSource { path: record.path(), exclude: record.options.exclude.clone() })
+            })
+        });
         lock(&service.folders).extend(records.into_iter().map(|record| (record.path(), service.spawn(record))));
         Ok(service)
     }
@@ -177,8 +202,7 @@ impl SyncService {
     }
 
     /// Keeps a folder under `name` from now on, and returns after a whole scan, with the new version if there is one.
-    /// For a folder that is kept already, the `options` that are set replace the earlier ones. The work goes on if the
-    /// caller is cancelled.
+    /// The work goes on if the caller is cancelled.
     ///
     /// # Errors
     /// Fails if the path is no folder, the name is not this machine's to write, or the scan fails. A folder that was
@@ -186,10 +210,9 @@ impl SyncService {
     pub async fn keep(
         &self,
         (path, name): (&Path, String),
-        options: SyncOptions,
-        decision: SyncDecision,
+        command: SyncCommand,
         progress: watch::Sender<JobProgress>,
-    ) -> Result<(SyncedFolder, Option<EditedVersion>)> {
+    ) -> Result<(SyncedFolder, Option<Receipt>)> {
         let path = canonical(path).await;
         let (requests, view) = {
             let mut folders = lock(&self.folders);
@@ -208,7 +231,7 @@ impl SyncService {
         let service = self.clone();
         let asking = self.tasks.task(async move {
             let (reply, outcome) = oneshot::channel();
-            requests.send(RoundRequest { options, decision, progress, reply }).await.ok()?;
+            requests.send(RoundRequest { command, progress, reply }).await.ok()?;
             let outcome = outcome.await.ok()?;
             if outcome.is_err() && view.borrow().record.base.is_none() {
                 let _unknown = service.forget(&path).await;
@@ -225,16 +248,7 @@ impl SyncService {
     /// Fails if the folder is not synced, or if the store does.
     pub async fn stop(&self, path: &Path) -> Result<SyncedFolder> {
         let folder = self.forget(&canonical(path).await).await?;
-        let services = self.deps.tree.deps();
-        let (shared, local) = (services.catalogue.writable(&folder.name), services.locate.local());
-        let is_marked = |head: &&Publication| head.publisher == local && head.writer_kind() == Some(WriterKind::Sync);
-        if let Some(head) = shared.active().map(|line| line.current()).find(is_marked) {
-            match services.catalogue.release(head.clone()).await {
-                Ok(released) => _ = self.deps.tree.confirm(&released, released.replicas).await,
-                Err(PublishError::NotFound) => {}
-                Err(why) => return Err(TreeError::from(why).into()),
-            }
-        }
+        self.deps.fs.release_synced(&folder.name).await?;
         Ok(folder)
     }
 
@@ -244,7 +258,7 @@ impl SyncService {
         folder.task.abort();
         let _aborted = folder.task.await;
         let view = folder.view.borrow().clone();
-        self.deps.tree.deps().catalogue.ledger().store().remove_record(view.record.key()).await?;
+        self.deps.store.remove_record(view.record.key()).await?;
         Ok(self.describe(&view))
     }
 
@@ -257,7 +271,7 @@ impl SyncService {
     /// Adds what the catalogue says now to what the worker found last.
     fn describe(&self, view: &WorkerView) -> SyncedFolder {
         let WorkerView { record, condition, skipped, unwatched, .. } = view.clone();
-        let standing = FolderStanding::of(&self.deps.tree, &record, None);
+        let standing = FolderStanding::of(&self.deps.fs, &record, None);
         let (condition, since_milliseconds) = match (standing.dispute, condition) {
             (Some(NameDispute::Removed(time)), _) => (FolderCondition::Removed, time),
             (Some(NameDispute::Apart(current)), FolderCondition::InStep) => {

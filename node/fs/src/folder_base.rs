@@ -41,6 +41,12 @@ pub fn identify(path: &Path) -> Option<FolderId> {
     Some([[b"i", &inode[..], created.unwrap_or(path)], [b"p", instance, path]].map(|parts| short_hash(&parts.concat())))
 }
 
+/// Like [`identify`], without blocking the runtime, because the disk may be slow.
+pub async fn identify_async(path: &Path) -> Option<FolderId> {
+    let path = path.to_owned();
+    tokio::task::spawn_blocking(move || identify(&path)).await.ok()?
+}
+
 /// Returns the version of `name` that `folder` was last in step with.
 pub fn recall(catalogue: &Catalogue, name: &str, folder: &FolderId) -> Option<BaseVersion> {
     let (store, prefix) = (catalogue.ledger().store(), prefix(catalogue, name));

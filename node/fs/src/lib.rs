@@ -1,6 +1,149 @@
-//! The file system: names as trees with versions.
+//! The file system: the only maker of versions, and the one way to read them (`docs/dev/file-system.md`).
+//!
+//! A front reads a [`View`] or a [reference](read), and writes a [`Transaction`]. Every version goes through
+//! [`commit`], which checks the name's [`claim`], applies its [`retention`] and has the peers confirm the result. Writes
+//! that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a [`rebase`].
 
+mod claim;
+mod commit;
+mod copies;
+mod error;
 pub mod folder_base;
+mod journal;
+mod names;
+mod notices;
+mod read;
+mod rebase;
+mod records;
+mod remove;
+mod repository;
+mod retention;
 pub mod search;
+mod transaction;
 pub mod tree;
-pub mod volume;
+mod view;
+mod volume;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+    path::PathBuf,
+    sync::{Arc, Mutex, OnceLock},
+    time::Duration,
+};
+
+use p2p_node_cluster::{
+    copies::{
+        baseline::Baselines, fetch::FetchService, locate::LocateService, references::ReferenceTable,
+        replicate::ReplicateService,
+    },
+    names::{catalogue::Catalogue, catch_up::CatchUpService, rollout::ManifestRollout},
+};
+pub use p2p_node_cluster::{
+    copies::{
+        fetch::{ChunkSource, FetchError},
+        replicate::ReplicationReport,
+    },
+    names::{
+        catalogue::{CatalogueChange, ChangeKind, PublishError},
+        catch_up::Confirmation,
+    },
+};
+use p2p_node_content::{
+    export::ExportService, import::ImportService, ingest::IngestService, inspect::Inspect, pin::PinService,
+};
+use p2p_node_net::{Keyring, Network};
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
+
+pub use self::{
+    claim::{Author, SyncedSource},
+    commit::{CopyWait, Receipt, VersionRemark},
+    error::FsError,
+    journal::{UnpublishedWrites, protect_unpublished},
+    notices::FsNotice,
+    remove::RemovalTarget,
+    repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
+    transaction::{AddSource, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest},
+    view::{View, ViewEntry},
+};
+use self::{journal::JournalTotals, search::SearchService, tree::UseCache, volume::VolumeShared};
+
+type Result<T, E = FsError> = std::result::Result<T, E>;
+
+/// What the file system is built on.
+#[derive(Debug)]
+#[allow(missing_docs)] // The types document the fields.
+pub struct FsDeps {
+    pub network: Network,
+    pub store: Store,
+    pub references: ReferenceTable,
+    pub locate: LocateService,
+    pub fetch: FetchService,
+    pub replicate: ReplicateService,
+    pub baselines: Baselines,
+    pub catalogue: Catalogue,
+    pub catch_up: CatchUpService,
+    pub rollout: ManifestRollout,
+    pub inspect: Inspect,
+    pub ingest: IngestService,
+    pub import: ImportService,
+    pub export: ExportService,
+    pub pin: PinService,
+    pub keyring: Option<Keyring>,
+    /// Copies of a new name.
+    pub replicas: u8,
+    /// How long this node keeps what was removed.
+    pub trash_period: Duration,
+    /// How long a chunk stays after its last reference.
+    pub grace_period: Duration,
+    /// Directory for data that does not fit in memory.
+    pub scratch: PathBuf,
+    pub blocking: BlockingPool,
+    pub tasks: TaskGroup,
+}
+
+/// Handle to the file system. Cheap to clone.
+#[derive(Clone)]
+pub struct Fs {
+    deps: Arc<FsDeps>,
+    shared: Arc<FsShared>,
+}
+
+struct FsShared {
+    /// By name in composed Unicode form.
+    volumes: Mutex<HashMap<String, Arc<VolumeShared>>>,
+    /// The names whose acknowledged writes are not on other machines yet.
+    journals: Mutex<BTreeMap<String, JournalTotals>>,
+    uses: UseCache,
+    search: SearchService,
+    synced: OnceLock<Box<claim::SourceLookup>>,
+}
+
+impl fmt::Debug for Fs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Fs").finish_non_exhaustive()
+    }
+}
+
+impl Fs {
+    /// Starts the file system, and takes up the writes that an earlier run left.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn start(deps: FsDeps) -> Result<Self, StoreError> {
+        let search =
+            SearchService::new(deps.catalogue.clone(), deps.fetch.clone(), deps.keyring.clone(), deps.blocking.clone());
+        let shared = FsShared {
+            volumes: Mutex::default(),
+            journals: Mutex::default(),
+            uses: UseCache::default(),
+            search,
+            synced: OnceLock::new(),
+        };
+        let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared) };
+        fs.resume_volumes()?;
+        drop(fs.deps.tasks.task(fs.clone().run_retention()));
+        Ok(fs)
+    }
+}

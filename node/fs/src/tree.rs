@@ -1,74 +1,85 @@
-//! Edits named folders in place: puts, removes and moves entries and makes directories, as one new version.
+//! Trees and their edits, without any rule about versions.
 //!
-//! Each name has a queue, and the requests that wait in it share a version. A [`draft`] rewrites the directories above
-//! the edits. [`uses`] finds the chunks that come and go, and [`commit`] stores them, changes the manifest and
-//! publishes. No file content is read. A name can have a sole [`writer`], which alone edits it.
+//! A [`draft`] rewrites the directories above the edits. [`uses`] finds the chunks that come and go, and [`store`]
+//! stores them and changes the manifest. [`diff`](mod@diff) compares two trees. No file content is read.
 
-mod commit;
+mod diff;
 mod draft;
-mod error;
-mod open;
 mod removed;
-mod retention;
+mod store;
 #[cfg(test)]
 mod tests;
 mod uses;
-mod writer;
 
-use std::{
-    collections::{HashMap, HashSet},
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashSet;
 
-use p2p_node_cluster::{
-    copies::{
-        fetch::{FetchJob, FetchService},
-        locate::LocateService,
-        references::ReferenceTable,
-        replicate::{ReplicateService, ReplicationReport},
-    },
-    names::{catalogue::Catalogue, catch_up::CatchUpService, rollout::ManifestRollout},
-};
-use p2p_node_content::inspect::{Inspect, ReadError};
-use p2p_node_net::Keyring;
-use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
+use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_content::inspect::ReadError;
+use p2p_node_util::plain_text::composed;
 use p2p_protocol::{
-    Cid,
+    Cid, Codec,
     catalogue::{ContentKind, MAX_NAME_BYTES, Publication},
     dag::{ChildLink, DagProfile},
-    seal::{ContentKey, RootKey},
+    seal::{ContentKey, RootKey, WrappedKey},
 };
-use tokio::sync::oneshot;
 
-use self::{
-    draft::{DraftNodes, TreeDraft},
+pub use self::{diff::PathChange, removed::RemovedEntries};
+pub(crate) use self::{
+    diff::diff,
+    draft::{DraftNodes, TreeDraft, apply_groups, fetch_node},
+    store::{StoredTree, confirm_root},
     uses::UseCache,
 };
-pub use self::{
-    error::TreeError, open::OpenTree, removed::RemovedEntries, retention::remember_keep, writer::WholeFolder,
-};
+use crate::{Fs, FsDeps, FsError, Result, names::leads_to};
 
-/// Requests that may wait, over all names. Each has a client connection, and a process has about this many.
-const MAX_WAITING: usize = 1024;
-
-type Result<T, E = TreeError> = std::result::Result<T, E>;
+/// Length of a new path. Linux opens no longer one.
+pub(crate) const MAX_PATH_BYTES: usize = 4096;
 
 /// Path components below the root of a name.
 pub type TreePath = Vec<String>;
 
 /// One change to a tree. Paths match in any Unicode form.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs)] // The variants document their fields.
-pub enum TreeEdit {
+pub(crate) enum TreeEdit {
     /// Links stored content, which has the tree's key, at `path`.
     Put { path: TreePath, link: ChildLink, taken: WhenTaken },
-    /// Removes an entry with all that is in it. Fails if it is not the `expected` content.
-    Remove { path: TreePath, expected: Option<Cid> },
+    /// Removes an entry with all that is in it.
+    Remove { path: TreePath },
+    /// Changes nothing, and fails unless `path` has this root, or for `None` is absent.
+    Expect { path: TreePath, cid: Option<Cid> },
+    /// Makes a change that another tree has got. Fails if this tree has changed the path in another way.
+    Swap(PathChange),
     /// Gives an entry another path. With `replace`, a file may replace a file.
     Move { from: TreePath, to: TreePath, replace: bool },
     /// Makes a directory. With `parents`, also those above it, and it may exist.
     MakeDirectory { path: TreePath, parents: bool },
+}
+
+impl TreeEdit {
+    /// Returns the paths that it changes.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &TreePath> {
+        let paths = match self {
+            Self::Move { from, to, .. } => [Some(from), Some(to)],
+            Self::Put { path, .. } | Self::Remove { path } | Self::MakeDirectory { path, .. } => [Some(path), None],
+            Self::Swap(change) => [Some(&change.path), None],
+            Self::Expect { .. } => [None, None],
+        };
+        paths.into_iter().flatten()
+    }
+
+    /// Returns the path whose content it drops, if that has any.
+    pub(crate) fn overwrites(&self) -> Option<&TreePath> {
+        if let Self::Put { path, .. } | Self::Remove { path } = self { Some(path) } else { None }
+    }
+}
+
+/// The outcome of a group of edits.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Placed {
+    /// The path that the last edit led to, as the tree spells it.
+    pub path: TreePath,
+    /// Number of files that were replaced by other content.
+    pub replaced: u64,
 }
 
 /// What a put does if its path exists. It never drops a directory.
@@ -101,6 +112,11 @@ impl EditableTree {
         self.key.as_ref().map(|root| root.key.clone())
     }
 
+    /// Returns whether another lookup found the same tree, which may have got a new version in between.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.name == other.name && (leads_to(&self.head, &other.head) || leads_to(&other.head, &self.head))
+    }
+
     /// Returns the CID of the root's plaintext.
     pub fn root(&self) -> Cid {
         self.key.as_ref().map_or(self.head.root, |key| Cid { codec: key.codec, ..self.head.root })
@@ -118,82 +134,10 @@ pub struct LocatedEntry {
     pub is_directory: bool,
 }
 
-/// The copies that an edit waits for. The default is all that the name has.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct EditWait {
-    /// Number of copies that suffices.
-    pub copies: Option<u8>,
-    /// Store only on this node.
-    pub local: bool,
-}
-
-/// A version that edits led to. The caller has the peers confirm it.
-#[derive(Clone, Debug)]
-pub struct EditedVersion {
-    /// The version that was edited, if the name existed.
-    pub before: Option<Publication>,
-    /// The new version, or the edited one if nothing changed.
-    pub publication: Publication,
-    /// The copies of the chunks that the tree gained.
-    pub report: ReplicationReport,
-}
-
-/// The outcome of a request.
-#[derive(Debug)]
-pub struct EditOutcome {
-    /// The version that has the groups which succeeded.
-    pub version: EditedVersion,
-    /// For each group, the path that its last edit led to.
-    pub groups: Vec<Result<TreePath>>,
-}
-
-#[derive(Debug)]
-struct QueuedEdits {
-    tree: EditableTree,
-    groups: Vec<Vec<TreeEdit>>,
-    wait: EditWait,
-    reply: oneshot::Sender<Result<EditOutcome>>,
-}
-
-/// What the tree service is built on.
-#[derive(Debug)]
-#[allow(missing_docs)] // The types document the fields.
-pub struct TreeDeps {
-    pub catalogue: Catalogue,
-    pub catch_up: CatchUpService,
-    pub inspect: Inspect,
-    pub locate: LocateService,
-    pub fetch: FetchService,
-    pub references: ReferenceTable,
-    pub replicate: ReplicateService,
-    pub rollout: ManifestRollout,
-    pub keyring: Option<Keyring>,
-    /// Directory for data that does not fit in memory.
-    pub scratch: PathBuf,
-    pub blocking: BlockingPool,
-    pub tasks: TaskGroup,
-}
-
-/// Edits named folders. Cheap to clone.
-#[derive(Clone, Debug)]
-pub struct TreeService {
-    deps: Arc<TreeDeps>,
-    /// A name has a queue exactly while a task works on it.
-    queues: Arc<Mutex<HashMap<String, Vec<QueuedEdits>>>>,
-    uses: Arc<UseCache>,
-    /// Held while a new name is checked and published, so that one new folder does not replace another.
-    creating: Arc<tokio::sync::Mutex<()>>,
-}
-
-impl TreeService {
-    /// Creates the service.
-    pub fn new(deps: TreeDeps) -> Self {
-        Self { deps: Arc::new(deps), queues: Arc::default(), uses: Arc::default(), creating: Arc::default() }
-    }
-
+impl Fs {
     /// Asks the peers for the newest versions of the names in `references`, once for each name.
     pub async fn refresh(&self, references: &[String]) {
-        let TreeDeps { catalogue, catch_up, inspect, locate, .. } = &*self.deps;
+        let FsDeps { catalogue, catch_up, inspect, locate, .. } = &*self.deps;
         locate.discovered().await;
         catalogue.wait_for_first_catch_up().await;
         let mut asked = HashSet::new();
@@ -215,50 +159,50 @@ impl TreeService {
     /// Returns the tree that a reference names, and the path in it, which need not exist. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if the reference is not a head of a name, or if this node may not change it or has no key.
-    pub async fn resolve(&self, reference: &str) -> Result<(EditableTree, TreePath)> {
-        let TreeDeps { catalogue, inspect, locate, .. } = &*self.deps;
+    /// Fails if the reference is not a head of a name that this node can continue, or if this node has no key.
+    pub async fn resolve_tree(&self, reference: &str) -> Result<(EditableTree, TreePath)> {
+        let inspect = &self.deps.inspect;
+        self.prepare_read(reference, false).await?;
         let plain = inspect.disambiguate(reference).await?;
         let (version, path) = match inspect.find_version(&plain) {
             Ok(found) => found,
             Err(why) => {
                 return Err(match inspect.suggest_by_label(&plain, why).await {
-                    ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. } => TreeError::Unnamed(reference.to_owned()),
+                    ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. } => FsError::Unnamed(reference.to_owned()),
                     why => why.into(),
                 });
             }
         };
-        if !catalogue.shares_names() && version.publisher != locate.local() {
-            let publishers = vec![locate.display_name(&version.publisher)];
+        if !self.may_change(&version) {
+            let publishers = vec![self.machine_name(&version.publisher)];
             return Err(ReadError::OtherPublisher { reference: reference.to_owned(), publishers }.into());
         }
-        let tree = self.follow(&version)?;
-        self.check_writer(&tree.head, None)?;
+        let tree = self.open_version(self.follow(&version)?)?;
         // The second lookup tells an old version from a name that has just moved on.
         if tree.head.root != version.root && inspect.find_version(&plain)?.0 == version {
             let machine = inspect.machine_in_reference(&tree.head.publisher);
             let newest = format!("{machine}/{}@{}", tree.name, tree.head.version);
-            return Err(TreeError::OldVersion { reference: reference.to_owned(), newest });
+            return Err(FsError::OldVersion { reference: reference.to_owned(), newest });
         }
         Ok((tree, path))
     }
 
     /// Returns the head that `version` is, or that continues it.
-    fn follow(&self, version: &Publication) -> Result<EditableTree> {
-        let name = version.name.clone().ok_or_else(|| TreeError::Unnamed(version.label.clone()))?;
+    pub(crate) fn follow(&self, version: &Publication) -> Result<Publication> {
+        let name = version.name.clone().ok_or_else(|| FsError::Unnamed(version.label.clone()))?;
         let shared = self.deps.catalogue.writable(&name);
         let line = shared.timeline_of(version).filter(|line| line.is_active());
-        let line = line.ok_or_else(|| TreeError::Changed(name.clone()))?;
+        let line = line.ok_or_else(|| FsError::Changed(name.clone()))?;
         let head = line.heads().find(|head| head.version_key() == version.version_key() || head.continues(version));
-        self.open_version(head.unwrap_or(line.current()).clone())
+        Ok(head.unwrap_or(line.current()).clone())
     }
 
-    /// Finds the key of a version, which need not be a head.
+    /// Finds the key of a version, which need not be a head. Fails if this node lacks it.
     pub fn open_version(&self, head: Publication) -> Result<EditableTree> {
-        let name = head.name.clone().ok_or_else(|| TreeError::Unnamed(head.label.clone()))?;
-        let key = head.wrapped_key.and_then(|wrapped| self.deps.keyring.as_ref()?.current().unwrap(&wrapped));
+        let name = head.name.clone().ok_or_else(|| FsError::Unnamed(head.label.clone()))?;
+        let key = head.wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped));
         if head.kind == ContentKind::Sealed && key.is_none() {
-            return Err(TreeError::NoKey(name));
+            return Err(FsError::NoKey(name));
         }
         Ok(EditableTree { name, head, key })
     }
@@ -266,103 +210,49 @@ impl TreeService {
     /// Checks that new content and file names may be sealed with the tree's key.
     ///
     /// # Errors
-    /// [`TreeError::OldKey`] if the key is from before a rotation, so that an excluded machine may know it.
+    /// [`FsError::OldKey`] if the key is from before a rotation, so that an excluded machine may know it.
     pub fn check_key(&self, tree: &EditableTree) -> Result<()> {
-        let wrapped = tree.key.as_ref().and_then(|key| self.deps.keyring.as_ref()?.current().wrap(key));
-        if wrapped == tree.head.wrapped_key { Ok(()) } else { Err(TreeError::OldKey(tree.name.clone())) }
+        let wrapped = tree.key.as_ref().and_then(|key| self.wrap_key(key));
+        if wrapped == tree.head.wrapped_key { Ok(()) } else { Err(FsError::OldKey(tree.name.clone())) }
     }
 
     /// Looks a path up. Cancel-safe.
     ///
     /// # Errors
-    /// [`TreeError::NotFound`] if it does not exist. Also fails if a directory above it cannot be read.
-    pub async fn entry(&self, tree: &EditableTree, path: &[String]) -> Result<LocatedEntry> {
+    /// [`FsError::NotFound`] if it does not exist. Also fails if a directory above it cannot be read.
+    pub async fn locate_entry(&self, tree: &EditableTree, path: &[String]) -> Result<LocatedEntry> {
         TreeDraft::new(self.nodes(tree), tree.root()).entry(path).await
     }
 
-    /// Returns the link to stored content of `size` bytes that has the tree's key. Cancel-safe.
-    ///
-    /// # Errors
-    /// Fails if its root cannot be read.
-    pub async fn link_to(&self, tree: &EditableTree, root: Cid, size: u64) -> Result<ChildLink> {
-        self.nodes(tree).link_to(root, Some(size)).await
+    pub(crate) fn wrap_key(&self, key: &RootKey) -> Option<WrappedKey> {
+        self.deps.keyring.as_ref()?.current().wrap(key)
     }
 
-    /// Applies `groups` in order, each wholly or not at all, and publishes one version of them and of concurrent
-    /// requests. Once the request has left the queue, it completes even if the caller is cancelled.
-    ///
-    /// # Errors
-    /// Fails if the name was removed, or if the version cannot be stored or published.
-    pub async fn edit(&self, tree: &EditableTree, groups: Vec<Vec<TreeEdit>>, wait: EditWait) -> Result<EditOutcome> {
-        let (reply, outcome) = oneshot::channel();
-        {
-            let mut queues = self.queues();
-            if queues.values().map(Vec::len).sum::<usize>() >= MAX_WAITING {
-                return Err(TreeError::Busy);
-            }
-            if !queues.contains_key(&tree.name) {
-                drop(self.deps.tasks.task(self.clone().run_queue(tree.name.clone())));
-            }
-            queues.entry(tree.name.clone()).or_default().push(QueuedEdits { tree: tree.clone(), groups, wait, reply });
-        }
-        outcome.await.map_err(|_| ReadError::Stopped(tree.name.clone()))?
+    pub(crate) fn unwrap_key(&self, wrapped: &WrappedKey) -> Option<RootKey> {
+        self.deps.keyring.as_ref()?.current().unwrap(wrapped)
     }
 
-    async fn run_queue(self, name: String) {
-        while let Some(mut waiting) = self.take_waiting(&name) {
-            while let Some(first) = waiting.first() {
-                let kind = |of: &QueuedEdits| (of.wait, of.tree.content_key(), self.follow(&of.tree.head).ok());
-                let shared = kind(first);
-                let mut batch = vec![waiting.remove(0)];
-                batch.extend(waiting.extract_if(.., |other| kind(other) == shared));
-                self.run_batch(batch).await;
-            }
-        }
-    }
-
-    /// Takes the requests that still have a caller. Without any, it ends the queue.
-    fn take_waiting(&self, name: &str) -> Option<Vec<QueuedEdits>> {
-        let mut queues = self.queues();
-        let mut waiting = queues.remove(name).filter(|waiting| !waiting.is_empty())?;
-        queues.insert(name.to_owned(), Vec::new());
-        waiting.retain(|request| !request.reply.is_closed());
-        Some(waiting)
-    }
-
-    async fn run_batch(&self, batch: Vec<QueuedEdits>) {
-        let groups: Vec<_> = batch.iter().flat_map(|request| request.groups.clone()).collect();
-        let (mut all, is_alone) = (self.commit(&batch[0].tree, &groups, batch[0].wait, None).await, batch.len() == 1);
-        for QueuedEdits { tree, groups, wait, reply } in batch {
-            let outcome = match &mut all {
-                Ok(all) => {
-                    Ok(EditOutcome { version: all.version.clone(), groups: all.groups.drain(..groups.len()).collect() })
-                }
-                Err(why) if is_alone => Err(why.clone()),
-                // The content of another request may be the cause.
-                Err(_) => self.commit(&tree, &groups, wait, None).await,
-            };
-            let _cancelled = reply.send(outcome);
-        }
-    }
-
-    fn queues(&self) -> MutexGuard<'_, HashMap<String, Vec<QueuedEdits>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns what the service is built on.
-    pub fn deps(&self) -> &TreeDeps {
-        &self.deps
-    }
-
-    /// Starts reading the plaintext of a tree's chunks.
-    pub(crate) fn source(&self, tree: &EditableTree) -> FetchJob {
+    /// Returns the nodes of a version.
+    pub(crate) fn nodes(&self, tree: &EditableTree) -> DraftNodes<FetchJob> {
         let job = self.deps.fetch.begin(tree.head.root, vec![tree.head.publisher], tree.head.replicas);
-        tree.content_key().into_iter().fold(job, |job, key| job.with_key(key, self.deps.blocking.clone()))
+        self.nodes_from(job, &tree.name, tree.content_key())
     }
 
-    fn nodes(&self, tree: &EditableTree) -> DraftNodes<FetchJob> {
-        DraftNodes::new(self.source(tree), &tree.name, DagProfile::STANDARD, tree.content_key())
+    /// Returns the nodes of a tree that is not published yet.
+    pub(crate) fn new_nodes(&self, name: &str, replicas: u8, key: Option<ContentKey>) -> DraftNodes<FetchJob> {
+        // Without a root there are no provider records, so only the replica sets are asked.
+        self.nodes_from(self.deps.fetch.begin(Cid::of(Codec::Raw, &[]), Vec::new(), replicas), name, key)
     }
+
+    fn nodes_from(&self, job: FetchJob, name: &str, key: Option<ContentKey>) -> DraftNodes<FetchJob> {
+        let job = key.iter().cloned().fold(job, |job, key| job.with_key(key, self.deps.blocking.clone()));
+        DraftNodes::new(job, name, DagProfile::STANDARD, key)
+    }
+}
+
+/// Returns a path in composed Unicode form, in which paths that a tree takes for one are equal.
+pub fn composed_path(path: &[String]) -> TreePath {
+    path.iter().map(|name| composed(name).into_owned()).collect()
 }
 
 /// Returns the reference to `path` below the reference `root`.

@@ -8,11 +8,11 @@ use p2p_node_cluster::{
 };
 use p2p_node_content::{export::ExportError, import::ImportError, ingest::AddError, inspect::ReadError, pin::PinError};
 use p2p_node_folder::sync::FolderSyncError;
-use p2p_node_fs::tree::TreeError;
+use p2p_node_fs::FsError;
 use p2p_node_net::NetError;
 use p2p_node_store::StoreError;
 use p2p_node_util::blocking::BlockingError;
-use p2p_protocol::{admission::InvalidRotation, catalogue::WriterKind};
+use p2p_protocol::admission::InvalidRotation;
 
 use crate::{
     error::{Error, Kind},
@@ -111,38 +111,53 @@ impl From<ReadError> for Error {
     }
 }
 
-impl From<TreeError> for Error {
-    fn from(error: TreeError) -> Self {
+impl From<FsError> for Error {
+    fn from(error: FsError) -> Self {
         let message = error.to_string();
         match error {
-            TreeError::Unnamed(_) => Self::usage(message).hint("`p2p-node add --name` gives it a name"),
-            TreeError::OldVersion { .. } => Self::usage(message)
+            FsError::Unnamed(_) => Self::usage(message).hint("`p2p-node add --name` gives it a name"),
+            FsError::OldVersion { .. } => Self::usage(message)
                 .hint("change that one, or first bring the earlier one back with `p2p-node restore`"),
-            TreeError::NoKey(_) => Self::refused(message).hint("get it with its key, change it, and add it again"),
-            TreeError::OldKey(_) => Self::refused(message)
+            FsError::NoKey(_) => Self::refused(message).hint("get it with its key, change it, and add it again"),
+            FsError::OldKey(_) => Self::refused(message)
                 .hint("`p2p-node get` it and add it once with `p2p-node add --name`, which gives it a new key"),
-            TreeError::NotFound(_) => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
-            TreeError::NoFolder(_) => Self::not_found(message).hint("`p2p-node mkdir -p` makes it"),
-            TreeError::Exists(_) | TreeError::Irreplaceable(_) => {
+            FsError::NotFound(_) => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
+            FsError::NoFolder(_) => Self::not_found(message).hint("`p2p-node mkdir -p` makes it"),
+            FsError::Exists(_) | FsError::Irreplaceable(_) => {
                 Self::failed(message).hint("choose another name, or remove it first")
             }
-            TreeError::NotFolder(_) => Self::failed(message),
-            TreeError::IntoItself(_) | TreeError::BadPath { .. } => Self::usage(message),
-            TreeError::Changed(_) | TreeError::Busy => Self::failed(message).hint("try again"),
-            TreeError::Unavailable(_) => Self::not_found(message).hint("try again when a machine with a copy is back"),
-            TreeError::TooLarge(_) => Self::refused(message).hint("change less at once, or add the whole folder again"),
-            TreeError::OtherWriter { kind: WriterKind::Sync, is_local: true, .. } => {
-                Self::refused(message).hint("change the folder itself, which `p2p-node sync` names")
+            FsError::NotFolder(_) => Self::failed(message),
+            FsError::IntoItself(_) | FsError::BadPath { .. } => Self::usage(message),
+            FsError::Changed(_) | FsError::Busy => Self::failed(message).hint("try again"),
+            FsError::Unavailable(_) => Self::not_found(message).hint("try again when a machine with a copy is back"),
+            FsError::TooLarge(_) => Self::refused(message).hint("change less at once, or add the whole folder again"),
+            FsError::SyncedHere { .. } => Self::refused(message).hint("make the change in that folder"),
+            FsError::BadName { .. } => Self::usage(message),
+            FsError::Emptied { .. } => Self::refused(message)
+                .hint("`p2p-node get` fetches the content, and --allow-empty makes an empty version"),
+            FsError::NotSealed => {
+                Self::refused(message).hint("choose another name, or add the files with `p2p-node add --encrypt`")
             }
-            TreeError::OtherWriter { name, .. } => {
+            FsError::ConvergentStream => Self::usage(message).hint("leave =convergent out, or add a file"),
+            FsError::MovesConflict(_) => {
+                Self::refused(message).hint("first choose a version with `p2p-node restore NAME@VERSION`")
+            }
+            FsError::MovesHistory(_) => Self::refused(message).hint("`p2p-node get` it, and add it under the new name"),
+            FsError::SeveralInTrash(_) => {
+                Self::usage(message).hint("give the CID that `p2p-node ls --removed -l` shows")
+            }
+            FsError::AfterLoss(_) => Self::refused(message)
+                .hint("run `p2p-node status --dismiss`, then `restic repair index`, and back up again"),
+            FsError::NoSecondCopy { .. } | FsError::Pin(_) => Self::failed(message),
+            FsError::OtherWriter { name, .. } => {
                 let name = super::system_service::shell_quote(name.as_ref());
                 Self::refused(message).hint(format!("if that is over, run `p2p-node release {name}`"))
             }
-            TreeError::Add(why) => why.into(),
-            TreeError::Read(why) => why.into(),
-            TreeError::Publish(why) => why.into(),
-            TreeError::Store(why) => why.into(),
-            TreeError::Blocking(why) => why.into(),
+            FsError::Add(why) => why.into(),
+            FsError::Read(why) => why.into(),
+            FsError::Publish(why) => why.into(),
+            FsError::Store(why) => why.into(),
+            FsError::Blocking(why) => why.into(),
         }
     }
 }

@@ -34,6 +34,8 @@ use p2p_node_cluster::{
         peer_cache,
     },
 };
+use p2p_node_folder::sync::SyncService;
+use p2p_node_fs::Fs;
 use p2p_node_net as net;
 use p2p_node_net::{Keyring, Listen, NetDriver, NetError, Network, TransportKind, address};
 use p2p_node_store::{Store, StoreError};
@@ -418,6 +420,16 @@ impl LocalNode {
     /// Returns the node's services.
     pub fn services(&self) -> &Services {
         &self.inner.services
+    }
+
+    /// Returns the file system, through which the fronts read and change names.
+    pub fn fs(&self) -> &Fs {
+        &self.inner.services.fs
+    }
+
+    /// Returns the synced folders.
+    pub fn folders(&self) -> &SyncService {
+        &self.inner.services.sync
     }
 
     /// The name of [`services`](Self::services) in version 0.1.0.

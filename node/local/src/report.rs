@@ -9,6 +9,7 @@ mod network;
 mod status;
 mod sync;
 mod time;
+mod writes;
 
 use std::collections::BTreeMap;
 
@@ -31,6 +32,7 @@ pub use self::{
     },
     sync::{SyncLine, SyncState},
     time::{rfc3339, rfc3339_in},
+    writes::{NoticeLine, UnpublishedReport},
 };
 
 /// The type of an entry.
@@ -85,6 +87,9 @@ pub struct AddOptions {
     pub chunker: ChunkerChoice,
     /// Keep modes and modification times.
     pub preserve: bool,
+    /// Store no modes and times, even if the name's last version has them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_preserve: bool,
     /// Store locally and replicate in the background.
     pub local: bool,
     /// Return once every chunk has this many confirmed copies.

@@ -16,15 +16,10 @@ use std::sync::Arc;
 
 use p2p_node_util::worker::{WorkerActivity, WorkerSnapshot};
 
-pub use self::{
-    chunks::GcResponse,
-    counters::NodeCounters,
-    folders::{exact_reference, sync_line},
-    peers::peer_label,
-};
+pub use self::{chunks::GcResponse, counters::NodeCounters, folders::sync_line, peers::peer_label};
 use crate::{
     node::{LocalNode, Services},
-    report::{DiskStatus, IdentityFault, ReplicationStatus, StatusReport, TaskReport, TransferTotals},
+    report::{DiskStatus, IdentityFault, NoticeLine, ReplicationStatus, StatusReport, TaskReport, TransferTotals},
 };
 
 /// Cap on the count of damaged chunks. More than this means a failing disk anyway.
@@ -99,8 +94,14 @@ impl NodeStatus<'_> {
             identity: identity_fault(node),
             alone: isolation::isolation_reason(node),
             wrong_clock: isolation::wrong_clock(node),
-            folders: services.sync.list().into_iter().map(|folder| sync_line(services, folder, MAX_SKIPPED)).collect(),
-            unpublished: services.volumes.stuck().into_iter().map(|(name, why)| (name, why.to_string())).collect(),
+            folders: services
+                .sync
+                .list()
+                .into_iter()
+                .map(|folder| sync_line(&services.fs, folder, MAX_SKIPPED))
+                .collect(),
+            unpublished: services.fs.unpublished().into(),
+            notices: services.fs.notices().iter().map(NoticeLine::from).collect(),
             safety: None,
             machines: Vec::new(),
         }

@@ -56,9 +56,12 @@ pub struct AddArgs {
     /// file share chunks
     #[arg(long, value_name = "size-N|fastcdc", value_parser = parse_chunker, default_value = "size-1048576")]
     pub chunker: ChunkerChoice,
-    /// Also store permissions and modification times (changes the CID)
+    /// Also store permissions and modification times (changes the CID); later versions of the name do so too
     #[arg(long)]
     pub preserve: bool,
+    /// Store no permissions and modification times, even if the name has them
+    #[arg(long, conflicts_with = "preserve")]
+    pub no_preserve: bool,
     /// Print the CID without storing anything (needs no daemon)
     #[arg(long, conflicts_with_all = ["name", "keep", "replicas", "local", "wait"])]
     pub only_hash: bool,
@@ -101,6 +104,7 @@ impl AddArgs {
         Ok(AddOptions {
             chunker: self.chunker,
             preserve: self.preserve,
+            no_preserve: self.no_preserve,
             encrypt: self.encrypt,
             exclude: exclude_patterns(&self.exclude, &self.exclude_from)?,
             one_file_system: self.one_file_system,

@@ -154,6 +154,9 @@ pub enum CliCommand {
         /// Ask the other machines about their copies with --json too, and add `safety` and `machines`
         #[arg(long)]
         check: bool,
+        /// End the notices about lost or unsaved writes, which you have seen, and print them
+        #[arg(long, conflicts_with = "check")]
+        dismiss: bool,
     },
     /// Check and repair the data on this machine, or check a REF across the network
     #[command(after_help = exit_codes(), after_long_help = VERIFY)]

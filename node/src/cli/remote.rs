@@ -18,12 +18,11 @@ use p2p_node_api::{
     client::{ApiClient, ContentStream},
     commands::{
         add::read_options,
-        parent::{RememberRequest, identify},
+        parent::RememberRequest,
         previous_version::{PreviousVersionRequest, PreviousVersionResponse},
         remote::{ForwardedAddRequest, OpenRequest, OpenResponse, ServedChunk, encode_chunk_request},
     },
 };
-use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
     export::{GetOptions, write_out},
@@ -31,6 +30,7 @@ use p2p_node_content::{
     inspect::ResolvedNode,
     scan_record::GUEST_SCANS,
 };
+use p2p_node_fs::{ChunkSource, FetchError, folder_base::identify_async};
 use p2p_node_local::{
     error::{Error, Result},
     report,
@@ -83,7 +83,7 @@ async fn forward(
     options: &AddOptions,
     meter: &ProgressMeter,
 ) -> Result<Added> {
-    let folder = identify(path).await;
+    let folder = identify_async(path).await;
     let request = PreviousVersionRequest {
         name: options.name.clone(),
         path: Vec::new(),
@@ -104,6 +104,7 @@ async fn forward(
         }
     };
     let mut read = read_options(options, known.keep_going);
+    read.preserve |= known.preserve && !options.no_preserve;
     read.key = key.map(ContentKey::new);
     let label = absolute(path)?.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
     let request = ForwardedAddRequest { shown: shown.to_owned(), label, options: options.clone(), key, folder };
@@ -219,7 +220,7 @@ pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, me
     // The daemon's error, if any, explains why the chunks stopped arriving.
     let written = written.map_err(|why| shared.state().failed.take().unwrap_or_else(|| why.into()))?;
     if let Some((name, base)) = opened.base.filter(|_| written.skipped.is_empty())
-        && let Some(folder) = identify(&written.path).await
+        && let Some(folder) = identify_async(&written.path).await
         && let Ok(mut answer) = client.call(&RememberRequest { name, base, folder }).await
     {
         // The files are written, and without the record the next add only continues less.

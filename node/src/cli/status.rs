@@ -1,6 +1,9 @@
 //! `status`: whether the files are safe, then the machines, then details.
 
-use p2p_node_api::{client::ApiClient, commands::status::StatusRequest};
+use p2p_node_api::{
+    client::ApiClient,
+    commands::status::{DismissRequest, StatusRequest},
+};
 use p2p_node_local::{
     error::Kind,
     report::{DiskState, DiskStatus, MachineReport, MachineState, StatusReport, TaskReport},
@@ -29,10 +32,39 @@ pub(super) async fn run(check: bool, client: &ApiClient, output: &mut Printer) -
     if output.is_json() { output.json(&status) } else { output.text(&format_status(&status)) }
 }
 
-/// Adds a warning or hint if this machine is isolated or has a wrong clock, because the result may then be outdated.
+/// Ends the notices, and prints them.
+pub(super) async fn dismiss(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let mut notices = client.call(&DismissRequest {}).await?;
+    while let Some(notice) = notices.next(|_| {}).await? {
+        if output.is_json() {
+            output.json(&notice)
+        } else {
+            output.text(&format!("{}\n", text::escape(&notice.message)))
+        }?;
+    }
+    Ok(())
+}
+
+/// Returns the status that needs no other machine, for the warnings after a command.
+pub(super) async fn query(client: &ApiClient) -> Option<StatusReport> {
+    single_result(client.call(&StatusRequest { check: false }).await.ok()?, |_| {}).await.ok()
+}
+
+/// Names the writes that a command could not see.
+pub(super) fn warn_unpublished(status: &StatusReport) {
+    for (name, why) in &status.unpublished.stuck {
+        warn(&text::escape(&format!(
+            "Only the drive shows the latest changes to {name}, which are not published: {why}"
+        )));
+    }
+}
+
+/// Adds a warning or hint if the result may be outdated: this machine is isolated, has a wrong clock, or has writes that
+/// it cannot publish.
 pub(super) async fn with_isolation(mut outcome: Result<(), CliFailure>, client: &ApiClient) -> Result<(), CliFailure> {
-    let Ok(answer) = client.call(&StatusRequest { check: false }).await else { return outcome };
-    let Ok(StatusReport { alone, wrong_clock, .. }) = single_result(answer, |_| {}).await else { return outcome };
+    let Some(status) = query(client).await else { return outcome };
+    warn_unpublished(&status);
+    let StatusReport { alone, wrong_clock, .. } = status;
     if let Some(wrong_clock) = wrong_clock {
         warn(&wrong_clock);
     }

@@ -43,6 +43,9 @@ pub struct SyncArgs {
     /// Make the folder the next version of NAME, even if other machines have changed it or use it for something else
     #[arg(long, requires = "path")]
     pub replace: bool,
+    /// Let an empty folder become the current version of a name that has content
+    #[arg(long, requires = "path", conflicts_with = "stop")]
+    pub allow_empty: bool,
     /// Skip paths that match PATTERN (.gitignore syntax, as in .p2pignore files); may be repeated
     #[arg(long, value_name = "PATTERN", requires = "path")]
     pub exclude: Vec<String>,
@@ -89,10 +92,10 @@ pub(super) async fn run(
     if args.stop {
         return print(&single_result(client.call(&SyncStopRequest { path }).await?, |_| {}).await?, output);
     }
-    let SyncArgs { name, confirm, replace, preserve, encrypt, replicas, .. } = args.clone();
+    let SyncArgs { name, confirm, replace, allow_empty, preserve, encrypt, replicas, .. } = args.clone();
     let options =
         SyncOptions { exclude: exclude_patterns(&args.exclude, &args.exclude_from)?, preserve, encrypt, replicas };
-    let answer = client.call(&SyncStartRequest { path, name, options, confirm, replace }).await?;
+    let answer = client.call(&SyncStartRequest { path, name, options, confirm, replace, allow_empty }).await?;
     let meter = ProgressMeter::new("sync", &shown.to_string_lossy(), global);
     let line = single_result(answer, |progress| meter.show(progress)).await;
     meter.finish();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    MAX_EXTENSION_BYTES, Publication,
+    MAX_EXTENSION_BYTES, Publication, VersionTerms,
     body::{take, take_cid},
 };
 use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of, seal::WRAPPED_BYTES};
@@ -90,18 +90,20 @@ pub struct Lineage {
     pub writer: Option<SoleWriter>,
     /// Set if this is a *snapshot*: the number of the version, of another name, whose content it keeps.
     pub snapshot_of: Option<u64>,
+    /// Encoded as an item of their own. A version without terms has the policy of those that it continues.
+    pub terms: Option<VersionTerms>,
 }
 
 impl Lineage {
     /// Returns the part that does not relate this version to those of other publishers.
     #[must_use]
     pub fn own_part(&self) -> Self {
-        Self { writer: self.writer, snapshot_of: self.snapshot_of, ..Self::default() }
+        Self { writer: self.writer, snapshot_of: self.snapshot_of, terms: self.terms, ..Self::default() }
     }
 
-    /// Returns whether this is the default, which is not encoded.
+    /// Returns whether this is the default, which is not encoded. The terms do not count.
     pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        *self == Self { terms: self.terms, ..Self::default() }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -148,13 +150,13 @@ impl Lineage {
         };
         let snapshot_of = if flags & SNAPSHOT == 0 { None } else { Some(take_varint(&mut rest)?) };
         let (yields, trash) = (flags & YIELDS != 0, flags & TRASH != 0);
-        let lineage = Self { origins, continues, spares, yields, trash, writer, snapshot_of };
+        let lineage = Self { origins, continues, spares, yields, trash, writer, snapshot_of, terms: None };
         (lineage.encode() == bytes[..bytes.len() - rest.len()]).then_some((lineage, rest))
     }
 }
 
 /// Reads a varint. The caller rejects overlong forms by encoding the result again.
-fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+pub(super) fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let (digits, tail) = rest.split_at(rest.iter().position(|byte| byte & 0x80 == 0)? + 1);
     *rest = tail;
     Some(digits.iter().rev().fold(0, |number, byte| number << 7 | u64::from(byte & 0x7f)))
@@ -169,6 +171,11 @@ impl Publication {
     /// Returns how the publisher writes this version, if it alone may edit it.
     pub fn writer_kind(&self) -> Option<WriterKind> {
         self.lineage.writer.map(|writer| writer.kind)
+    }
+
+    /// Returns the terms, or the default for a version that has none.
+    pub fn terms(&self) -> VersionTerms {
+        self.lineage.terms.unwrap_or_default()
     }
 
     /// Returns the origins of this version, at least one.
@@ -190,6 +197,11 @@ impl Publication {
     /// Returns whether this version directly replaces `other`, a version of the same timeline.
     pub fn continues(&self, other: &Self) -> bool {
         other.version < self.version && self.includes(other.place())
+    }
+
+    /// Returns whether this is the version `number` of `publisher`, or replaces it.
+    pub fn contains(&self, publisher: &PeerId, number: u64) -> bool {
+        self.includes((publisher.into(), number))
     }
 
     /// Returns the publisher and number, as lineages refer to them.
@@ -238,6 +250,14 @@ impl BaseVersion {
             let highest = self.versions.entry(publisher).or_default();
             *highest = number.max(*highest);
         }
+    }
+
+    /// Makes an add from this base replace `head`, as if the folder had come from it.
+    pub fn take_over(&mut self, head: &Publication) {
+        if self.versions.values().all(|number| *number <= head.version) {
+            self.root = head.root;
+        }
+        self.join(head);
     }
 
     /// Makes an add from this base leave `head` standing, even if it is the adding machine's own.

@@ -43,8 +43,12 @@ pub fn floor_of(version: u64, keep: u64, current_floor: u64) -> u64 {
 pub fn republish(retained: &[Publication], floor: u64, mut displaced: Vec<DisplacedPublication>) -> Vec<Publication> {
     displaced.sort_by_key(|displaced| time_key(&displaced.publication));
     let current = retained.first();
-    let mut plan =
-        RepublishPlan { version: current.map_or(0, |current| current.version), floor, publications: Vec::new() };
+    let mut plan = RepublishPlan {
+        version: current.map_or(0, |current| current.version),
+        floor,
+        current,
+        publications: Vec::new(),
+    };
     // A removal of unknown order is not republished.
     let unordered = displaced.iter().filter(|displaced| {
         !matches!(displaced.order, RepublishOrder::Newest(_)) && displaced.publication.is_content()
@@ -91,20 +95,31 @@ fn time_key(publication: &Publication) -> (u64, [u8; crate::cid::CID_BYTES]) {
 }
 
 /// The new publications, with the version and floor of the last.
-struct RepublishPlan {
+struct RepublishPlan<'a> {
+    /// The highest retained version.
+    current: Option<&'a Publication>,
     version: u64,
     floor: u64,
     publications: Vec<Publication>,
 }
 
-impl RepublishPlan {
+impl RepublishPlan<'_> {
     fn push(&mut self, publication: &Publication, keep: u64) {
         let continued = publication.continued().map(|(_, number)| number).fold(self.version, u64::max);
         // Only a forged version can reach `u64::MAX`, which leaves no number to use.
         let Some(version) = continued.checked_add(1) else { return };
         self.version = version;
-        self.floor = if publication.removed { version } else { floor_of(version, keep, self.floor) };
-        self.publications.push(Publication { version, floor: self.floor, ..publication.clone() });
+        let mut lineage = publication.lineage.clone();
+        // The rest of an edited tree is outdated, so it stays beside the head until its changes are applied to that.
+        match self.current.filter(|current| publication.terms().is_edit && current.is_content()) {
+            Some(current) if current.root != publication.root => {
+                lineage.spares.insert(current.place());
+                lineage.yields = true;
+            }
+            _ if publication.removed => self.floor = version,
+            _ => self.floor = floor_of(version, keep, self.floor),
+        }
+        self.publications.push(Publication { version, floor: self.floor, lineage, ..publication.clone() });
     }
 }
 

@@ -16,7 +16,7 @@ use std::{
 };
 
 pub use self::next::{NextVersion, VersionParent};
-use super::{Publication, ShortPublisher, TimelineOrigin};
+use super::{NamePolicy, Publication, ShortPublisher, TimelineOrigin};
 use crate::PeerId;
 
 /// Versions above a larger gap in the numbers are not counted, so that one publisher cannot use the numbers up.
@@ -157,7 +157,7 @@ impl Timeline {
         if heads.iter().any(|head| trust.covers(&versions[*head])) {
             heads.retain(|head| trust.covers(&versions[*head]));
         }
-        heads.sort_by_key(|head| versions[*head].lineage.yields);
+        heads.sort_by_key(|head| (versions[*head].lineage.yields, versions[*head].terms().is_provisional));
         Self { origins: versions.iter().flat_map(Publication::origins).collect(), versions, heads }
     }
 
@@ -181,8 +181,8 @@ impl Timeline {
         !self.is_active() && self.versions.iter().any(|version| !version.removed)
     }
 
-    /// Returns the highest head that does not yield, or else the highest. Without a head, returns the highest mark or
-    /// removal, which describes the removed content.
+    /// Returns the highest head. Provisional ones come after the others, and those that yield last. Without a head,
+    /// returns the highest mark or removal, which describes the removed content.
     pub fn current(&self) -> &Publication {
         let mark = || self.versions.iter().find(|version| version.lineage.trash);
         self.heads().next().or_else(mark).unwrap_or(&self.versions[0])
@@ -191,6 +191,15 @@ impl Timeline {
     /// Returns the heads whose content differs from the current one's.
     pub fn others(&self) -> impl Iterator<Item = &Publication> {
         self.heads().filter(|head| head.root != self.current().root)
+    }
+
+    /// Returns the strongest policy of the heads, or `None` if only earlier releases have published them.
+    pub fn policy(&self) -> Option<NamePolicy> {
+        let inherited = |head: &Publication| {
+            let mut past = self.versions.iter().filter(|old| head.contains(&old.publisher, old.version));
+            past.find_map(|old| Some(old.lineage.terms?.policy))
+        };
+        self.heads().filter_map(inherited).reduce(NamePolicy::stronger)
     }
 
     /// Returns the newest version with content of one publisher.

@@ -15,7 +15,7 @@ use crate::{Chunk, Cid};
 /// A partly read directory. Its result equals that of a [`DirectoryBuilder`] with the same entries.
 ///
 /// Before a name is used, [`supply`](Self::supply) its shards until [`shard_for`](Self::shard_for) returns `None`.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct DirectoryEditor {
     /// Mode and time of the directory.
     pub metadata: FileMetadata,
@@ -64,6 +64,13 @@ impl DirectoryEditor {
     /// Returns the next few unread shards, or none if all entries are known.
     pub fn unread_shards(&self) -> Vec<Cid> {
         self.unread.values().take(MAX_SHARD_REQUESTS).map(|link| link.cid).collect()
+    }
+
+    /// Forgets the unread shards that `other` has too, in both. What is left to read then has all their differences.
+    pub fn drop_shared_shards(&mut self, other: &mut Self) {
+        let is_shared = |at: &ShardPosition, link: &mut ChildLink| other.unread.get(at) == Some(link);
+        let shared: Vec<_> = self.unread.extract_if(.., is_shared).collect();
+        shared.iter().for_each(|(at, _)| _ = other.unread.remove(at));
     }
 
     /// Takes an unread shard. An error leaves the editor unchanged.

@@ -4,44 +4,29 @@ use std::time::Duration;
 
 use p2p_node::{
     cluster::{copies::references::ReferenceTable, names::catch_up::record_log_origin},
-    fs::tree::{EditableTree, TreeEdit, WholeFolder},
+    fs::{Author, Durability, TreeParent, TreeRequest, tree::EditableTree},
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
     store::Store,
 };
-use p2p_protocol::{
-    catalogue::{SoleWriter, VersionParent, WriterKind},
-    replication::KeyRange,
-};
+use p2p_protocol::{catalogue::VersionParent, replication::KeyRange};
 use tokio::time::{advance, sleep};
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// Noon of 2030-01-01 in UTC, in Unix milliseconds.
 const NEW_YEAR: u64 = 1_893_499_200_000;
 
-fn directory(path: [String; 2]) -> TreeEdit {
-    TreeEdit::MakeDirectory { path: path.into(), parents: true }
-}
-
 /// Publishes the version of a day, which replaces one folder.
 async fn publish(node: &Services, day: u64) {
-    let (tree, _) = node.tree.resolve("docs").await.expect("the name exists");
-    let edits = vec![
-        TreeEdit::Remove { path: vec!["today".into()], expected: None },
-        directory(["today".into(), day.to_string()]),
-    ];
-    let folder = WholeFolder {
-        name: "docs".into(),
-        root: tree.head.root,
-        key: None,
-        edits,
-        previous: Some(tree),
-        parent: VersionParent::default(),
-        replicas: 1,
-        writer: SoleWriter { kind: WriterKind::Sync, sequence: day + 1 },
-        time_milliseconds: NEW_YEAR + day * DAY.as_millis() as u64,
-    };
-    node.tree.publish_folder(folder).await.expect("it is published");
+    let (tree, _) = node.fs.resolve_tree("docs").await.expect("the name exists");
+    let parent = TreeParent::Given(VersionParent::Unknown);
+    let request = TreeRequest { name: Some("docs".into()), parent, ..TreeRequest::default() };
+    let mut transaction = node.fs.begin_tree(request, Author::Sync(day + 1)).await.expect("it has no other writer");
+    transaction.set_root(tree.root(), Some(tree));
+    transaction.set_time(NEW_YEAR + day * DAY.as_millis() as u64);
+    transaction.remove(&["today".into()]);
+    transaction.mkdir(&["today".into(), day.to_string()], true);
+    transaction.commit(Durability::Copies).await.expect("it is published");
 }
 
 /// Returns the numbers of versions, of snapshots, and of rows that something references.
@@ -67,8 +52,9 @@ async fn a_year_of_snapshots_adds_no_entry_and_only_the_rows_of_each_month() {
     record_log_origin(&store, &peer, true).await.expect("the store is writable");
     let node = Services::build(fabric.join(peer), store, keypair, config).await.expect("the services start");
     let folders = (0..100).map(|number| number.to_string()).chain(["today".into()]);
-    let edits = folders.map(|name| directory([name.clone(), format!("in {name}")])).collect();
-    node.tree.create("docs", edits, 1, None).await.expect("it is published");
+    let mut transaction = node.fs.begin_new("docs").await.expect("the name is unused");
+    folders.for_each(|name| transaction.mkdir(&[name.clone(), format!("in {name}")], true));
+    transaction.commit(Durability::Copies).await.expect("it is published");
 
     let mut seen = Vec::new();
     for day in 0..365 {
@@ -88,6 +74,6 @@ async fn a_year_of_snapshots_adds_no_entry_and_only_the_rows_of_each_month() {
     for (date, day) in [("2030-02-28", "58"), ("2030-12-05", "338")] {
         let (head, _) = node.inspect.find_version(&format!("docs@{date}")).expect("there is a snapshot");
         let tree = EditableTree { name: "docs".into(), head, key: None };
-        node.tree.entry(&tree, &["today".into(), day.into()]).await.expect("it has that day's folder");
+        node.fs.locate_entry(&tree, &["today".into(), day.into()]).await.expect("it has that day's folder");
     }
 }

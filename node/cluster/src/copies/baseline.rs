@@ -151,6 +151,21 @@ impl BaselineQuery {
         }
     }
 
+    /// Makes `new` the baseline if `old` is. What it has beyond `old` was acknowledged in this many `copies`.
+    pub async fn carry(&self, old: &Publication, new: &Publication, copies: u8) {
+        let store = &self.deps().store;
+        let Some(record) = store.record(&self.record_key).ok().flatten() else { return };
+        let Some(&before) = record.first().filter(|of| encode_record(old, **of).as_ref() == Some(&record)) else {
+            return;
+        };
+        let copies = copies.min(before);
+        if let Some(record) = encode_record(new, copies).filter(|_| !self.replication.local && self.is_enough(copies))
+            && let Err(error) = store.tidy_records(vec![(self.record_key.clone(), Some(record))]).await
+        {
+            tracing::debug!(%error, "cannot record a baseline");
+        }
+    }
+
     /// Returns the chunks that have lost a copy, or `None` if that cannot be determined.
     async fn find_lacking(&self, publication: &Publication) -> Option<BTreeSet<Key>> {
         let damaged =

@@ -4,6 +4,8 @@
 //! Command-line patterns override files, and deeper files override shallower ones. Names and patterns are compared in
 //! composed Unicode form.
 
+use std::{fs, path::Path};
+
 use ignore::{
     Match,
     gitignore::{Gitignore, GitignoreBuilder},
@@ -62,6 +64,27 @@ impl ExcludePatterns {
         let from_files = || self.from_files.iter().rev().find_map(|(depth, patterns)| verdict(patterns, *depth));
         global.or_else(from_files).unwrap_or(false)
     }
+}
+
+/// Returns whether a walk of the folder at `root` would not find `path`: a pattern excludes it or a directory above it,
+/// or it is not on the disk. Blocks.
+pub fn is_left_out(root: &Path, exclude: &[String], path: &[String]) -> bool {
+    let Ok(mut patterns) = ExcludePatterns::new(exclude) else { return false };
+    let (mut at, path) = (root.to_owned(), Vec::from_iter(path.iter().map(String::as_str)));
+    for (depth, name) in path.iter().enumerate() {
+        let Ok(directory) = fs::File::open(&at) else { return false };
+        if let Ok(text) = super::file_system::read_patterns(&directory.into()) {
+            let _invalid = patterns.enter(depth, &text);
+        }
+        at.push(name);
+        match fs::symlink_metadata(&at) {
+            Ok(found) if patterns.is_excluded(&path[..=depth], found.is_dir()) => return true,
+            Ok(found) if found.is_dir() => {}
+            Ok(_) => return depth + 1 < path.len(),
+            Err(why) => return why.kind() == std::io::ErrorKind::NotFound,
+        }
+    }
+    false
 }
 
 fn compile<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Gitignore, String> {

@@ -82,6 +82,7 @@ pub async fn stage(
                     new.lineage = Lineage {
                         trash: old.lineage.trash,
                         snapshot_of: old.lineage.snapshot_of,
+                        terms: old.lineage.terms,
                         ..Lineage::default()
                     };
                 }

@@ -14,7 +14,10 @@ use p2p_node_content::{
     distinct_chunks::DistinctChunks,
     ingest::{PreviousVersion, WalkGuide},
 };
-use p2p_node_fs::tree::{EditableTree, OpenTree, TreePath, TreeService};
+use p2p_node_fs::{
+    Fs, View,
+    tree::{EditableTree, TreePath},
+};
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink};
 use rustix::fs::Stat;
 use tokio::time::Instant;
@@ -97,25 +100,28 @@ impl WalkGuide for RoundGuide {
 
 /// Looks up links in the previous version. Their sizes and kinds are not set, because directories store neither.
 pub(super) struct PreviousLinks {
-    service: TreeService,
-    tree: EditableTree,
-    open: tokio::sync::Mutex<OpenTree>,
+    fs: Fs,
+    view: Mutex<View>,
 }
 
 impl PreviousLinks {
-    pub(super) fn new(service: &TreeService, tree: &EditableTree) -> Self {
-        Self { service: service.clone(), tree: tree.clone(), open: OpenTree::new(service, tree).into() }
+    pub(super) fn new(fs: &Fs, tree: &EditableTree) -> Self {
+        Self { fs: fs.clone(), view: View::of(fs, tree.clone()).into() }
+    }
+
+    fn view(&self) -> View {
+        let mut view = lock(&self.view);
+        if view.is_crowded() {
+            *view = View::of(&self.fs, view.tree().clone());
+        }
+        view.clone()
     }
 }
 
 impl PreviousVersion for PreviousLinks {
     fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
         async move {
-            let mut open = self.open.lock().await;
-            if open.is_crowded() {
-                *open = OpenTree::new(&self.service, &self.tree);
-            }
-            let link = open.link(&path).await.map_err(|why| why.to_string())?;
+            let link = self.view().link(&path).await.map_err(|why| why.to_string())?;
             Ok(link.map(|link| (DagLink { cid: link.cid, size: 0, tsize: link.tsize }, ContentKind::File)))
         }
         .boxed()

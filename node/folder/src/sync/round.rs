@@ -3,16 +3,19 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use p2p_node_cluster::{copies::replicate::ReplicationOptions, names::catalogue::now_milliseconds};
-use p2p_node_content::ingest::{AddError, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder};
+use p2p_node_content::{
+    ingest::{AddError, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
+    inspect::ReadError,
+};
 use p2p_node_fs::{
-    folder_base,
-    tree::{EditableTree, EditedVersion, RemovedEntries, TreeEdit, TreeError, TreePath, WhenTaken, WholeFolder},
+    Author, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
+    tree::{EditableTree, RemovedEntries, TreePath, WhenTaken},
 };
 use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
 use p2p_protocol::{
     Cid,
-    catalogue::{BaseVersion, ContentKind, Publication, SoleWriter, VersionParent, WriterKind},
-    seal::ContentKey,
+    catalogue::{BaseVersion, ContentKind, Publication, VersionParent, WriterKind},
+    dag::ChildLink,
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -37,6 +40,8 @@ pub(super) struct RoundPlan {
     pub(super) changed: ChangedPaths,
     /// What the user decided, if a command asked for the round.
     pub(super) decision: Option<SyncDecision>,
+    /// Whether the user lets an empty folder replace content.
+    pub(super) allow_empty: bool,
     /// Whether every file is read, because chunks that the scan record names are gone.
     pub(super) reread: bool,
     pub(super) progress: watch::Sender<JobProgress>,
@@ -49,19 +54,18 @@ fn is_unusual(vanished: u64, files: u64) -> bool {
 
 impl SyncWorker {
     /// Runs a round, and returns the version if it made one.
-    pub(super) async fn round(&mut self, plan: RoundPlan) -> Result<Option<EditedVersion>> {
-        let (tree, path, name) = (self.deps.tree.clone(), self.record.path(), self.record.name.clone());
-        let (services, is_first) = (tree.deps(), self.record.base.is_none());
+    pub(super) async fn round(&mut self, plan: RoundPlan) -> Result<Option<Receipt>> {
+        let fs = self.deps.fs.clone();
+        let (path, name) = (self.record.path(), self.record.name.clone());
+        let is_first = self.record.base.is_none();
         check_folder(&path).await?;
-        services.catalogue.check_quota(Some(&name), 1).map_err(TreeError::from)?;
         if plan.decision.is_some() {
-            tree.refresh(std::slice::from_ref(&name)).await;
+            fs.refresh(std::slice::from_ref(&name)).await;
         }
-        let at = path.clone();
-        let id = services.blocking.run(move || folder_base::identify(&at)).await.map_err(TreeError::from)?;
-        let recalled = id.and_then(|id| folder_base::recall(&services.catalogue, &name, &id));
-        let mut standing = FolderStanding::of(&tree, &self.record, recalled);
-        let heads_before = FolderStanding::of(&tree, &self.record, None).heads;
+        let folder = folder_base::identify_async(&path).await;
+        let recalled = folder.and_then(|id| folder_base::recall(&self.deps.catalogue, &name, &id));
+        let mut standing = FolderStanding::of(&fs, &self.record, recalled);
+        let heads_before = FolderStanding::of(&fs, &self.record, None).heads;
 
         // A confirmation answers the one question that the folder's state shows.
         let (confirms, replaces) =
@@ -72,87 +76,114 @@ impl SyncWorker {
         match (&standing.dispute, &mut standing.parent) {
             (Some(NameDispute::Removed(_)), _) if !confirms && !replaces => return Ok(None),
             (_, parent) if replaces => *parent = VersionParent::Everything,
-            (_, VersionParent::Folder(base)) if takes_over => standing.heads.iter().for_each(|head| base.join(head)),
+            (_, VersionParent::Folder(base)) if takes_over => {
+                standing.heads.iter().for_each(|head| base.take_over(head))
+            }
             _ => {}
         }
-        if let Some(current) = standing.heads.first().filter(|_| is_first && !replaces) {
-            tree.check_writer(current, Some(WriterKind::Sync))?;
-        }
-
-        let (previous, key) = self.choose_key(standing.previous.clone());
-        let is_key_new =
-            previous.is_none() && standing.previous.as_ref().is_some_and(|old| old.kind != ContentKind::File);
-        let inherited = standing.previous.as_ref().map(|previous| previous.replicas);
-        let replicas = self.record.options.replicas.or(inherited).unwrap_or(self.deps.replicas);
+        // The date keeps a data directory from a backup from using a mark again.
+        let sequence = now_milliseconds().max(standing.sequence + 1);
+        let options = &self.record.options;
+        let request = TreeRequest {
+            name: Some(name.clone()),
+            parent: TreeParent::Given(standing.parent),
+            folder,
+            replicas: options.replicas,
+            key: if options.encrypt { KeyChoice::Random } else { KeyChoice::Inherited },
+            preserve: options.preserve.then_some(true),
+            // A folder that was emptied has had its own question.
+            allow_empty: plan.allow_empty || !is_first && !takes_over,
+            is_resumed: !is_first,
+            ..TreeRequest::default()
+        };
+        let mut transaction = fs.begin_tree(request, Author::Sync(sequence)).await?;
+        let previous = self.usable(standing.previous.clone(), &transaction, &plan).await?;
         let is_whole = plan.reread || previous.is_none() || !standing.is_exact;
         let changed = if is_whole { ChangedPaths::everything() } else { plan.changed.clone() };
         let plan = RoundPlan { changed, ..plan };
-        let staged = self.walk(&plan, previous.as_ref(), (key.clone(), replicas), accepts_mounts).await?;
+        let staged = self.walk(&plan, previous.as_ref(), &transaction, accepts_mounts).await?;
         // A long walk, or a start before the peers were reached, must not publish over a version that it did not see.
-        services.catch_up.refresh(&name).await;
-        if FolderStanding::of(&tree, &self.record, None).heads != heads_before {
-            return Err(TreeError::Changed(name).into());
+        transaction.refresh().await;
+        if FolderStanding::of(&fs, &self.record, None).heads != heads_before {
+            return Err(FsError::Changed(name).into());
         }
         let StagedFolder { link, files, mut skipped } = staged;
-        if is_key_new
-            && !deletes
-            && (!skipped.is_empty() || is_unusual(self.record.files.saturating_sub(files), self.record.files))
-        {
+        let removed = match &previous {
+            _ if deletes => Some(RemovedEntries::default()),
+            Some(previous) => match fs.removed_entries(previous, link.cid).await {
+                Err(why) if plan.reread && self.is_beyond_reach(&why) => None,
+                removed => Some(removed?),
+            },
+            None => None,
+        };
+        // Without the previous version, only the count of files shows that some have vanished.
+        let had_folder = standing.previous.as_ref().is_some_and(|old| old.kind != ContentKind::File);
+        let has_shrunk = is_unusual(self.record.files.saturating_sub(files), self.record.files);
+        if removed.is_none() && had_folder && (!skipped.is_empty() || has_shrunk) {
             return Err(FolderSyncError::NewKey(name));
         }
-
-        let removed = match &previous {
-            Some(previous) if !deletes => tree.removed_entries(previous, link.cid).await?,
-            _ => RemovedEntries::default(),
-        };
         let is_emptied = plan.changed.is_everything() && files == 0;
         let counted = plan.changed.is_everything().then_some(files);
-        let edits = self.put_back(removed, (counted, is_emptied), &mut skipped);
+        for (path, link) in self.put_back(removed.unwrap_or_default(), (counted, is_emptied), &mut skipped) {
+            transaction.put(&path, link, WhenTaken::Refuse);
+        }
         self.revisit.extend(skipped.iter().map(|entry| changed_path(&path, Path::new(&entry.path))));
         self.skipped = skipped.into();
 
+        let replicas = transaction.replicas();
         let is_marked = |old: &Publication| old.writer_kind() == Some(WriterKind::Sync) && old.replicas == replicas;
         let is_settled = previous.as_ref().is_some_and(|old| is_marked(&old.head) || standing.dispute.is_some());
-        let is_saved = |root: Cid| standing.is_exact && root.hash == link.cid.hash;
+        let is_saved = |root: Cid| standing.is_exact && root.hash == link.cid.hash && !plan.reread;
         if !is_first && !takes_over && is_settled && previous.as_ref().is_some_and(|old| is_saved(old.root())) {
             self.save().await?;
             return Ok(None);
         }
-        // The date keeps a data directory from a backup from using a mark again.
-        self.record.sequence = now_milliseconds().max(standing.sequence + 1);
+        self.record.sequence = sequence;
         self.save().await?;
-        let folder = WholeFolder {
-            name: name.clone(),
-            root: link.cid,
-            key,
-            edits,
-            previous,
-            parent: standing.parent,
-            replicas,
-            writer: SoleWriter { kind: WriterKind::Sync, sequence: self.record.sequence },
-            time_milliseconds: now_milliseconds(),
-        };
-        let version = tree.publish_folder(folder).await?;
-        let (publication, base) = (&version.publication, BaseVersion::of(&version.publication));
-        if let Some(id) = id {
-            folder_base::remember(&services.catalogue, &name, &id, &base).await;
-        }
-        (self.record.base, self.record.base_sequence) = (Some(base.to_bytes()), self.record.sequence);
+        // After a loss, every chunk is confirmed.
+        transaction.set_root(link.cid, previous.filter(|_| !plan.reread));
+        let version = transaction.commit(Durability::Copies).await?;
+        let publication = &version.publication;
+        self.record.base = Some(BaseVersion::of(publication).to_bytes());
+        // A tree that is sent again unchanged makes no version.
+        self.record.base_sequence = publication.lineage.writer.map_or(sequence, |writer| writer.sequence);
         (self.record.version, self.record.time_milliseconds) =
             (Some(publication.version), publication.time_milliseconds);
         self.save().await?;
         Ok(Some(version))
     }
 
-    /// Returns the key of the next version, and the previous version if that is a folder with the same key.
-    fn choose_key(&self, previous: Option<Publication>) -> (Option<EditableTree>, Option<ContentKey>) {
-        let is_sealed = self.record.options.encrypt || previous.as_ref().is_some_and(|old| old.wrapped_key.is_some());
+    /// Returns the `previous` version if it is a folder with the key of the next, and can be read. Fails if a part of it
+    /// must be sent again. A whole scan checks that if a user waits for it, or if a machine has come or gone.
+    async fn usable(
+        &mut self,
+        previous: Option<Publication>,
+        next: &Transaction,
+        plan: &RoundPlan,
+    ) -> Result<Option<EditableTree>> {
+        let fs = &self.deps.fs;
         let folder = previous.filter(|old| matches!(old.kind, ContentKind::Directory | ContentKind::Sealed));
-        let tree = folder.and_then(|old| self.deps.tree.open_version(old).ok());
-        match tree.filter(|old| old.key.is_some() == is_sealed && self.deps.tree.check_key(old).is_ok()) {
-            Some(tree) => (Some(tree.clone()), tree.content_key()),
-            None => (None, is_sealed.then(|| ContentKey::new(rand::random()))),
+        let tree = folder.and_then(|old| fs.open_version(old).ok()).filter(|old| old.content_key() == next.key());
+        let Some(tree) = tree else { return Ok(None) };
+        if plan.reread {
+            let read = View::of(fs, tree.clone()).is_directory(&[]).await;
+            return Ok(Some(tree).filter(|_| !read.is_err_and(|why| self.is_beyond_reach(&why))));
         }
+        let peer_changes = Some(*self.deps.locate.changes().borrow());
+        let is_due = plan.decision.is_some() || plan.changed.is_everything() && self.copies_checked != peer_changes;
+        if is_due && self.deps.locate.reachable() > 0 {
+            if !fs.has_copies(&tree.head).await? {
+                return Err(FsError::Unavailable(tree.name).into());
+            }
+            self.copies_checked = peer_changes;
+        }
+        Ok(Some(tree))
+    }
+
+    /// Returns whether an error means that a chunk is on none of the machines, and not just that this one is offline.
+    fn is_beyond_reach(&self, why: &FsError) -> bool {
+        let is_offline = self.deps.locate.reachable() == 0 && !self.deps.locate.missing().is_empty();
+        matches!(why, FsError::Read(ReadError::Missing { .. })) && !is_offline
     }
 
     /// Stores what is new in the changed directories.
@@ -160,7 +191,7 @@ impl SyncWorker {
         &mut self,
         plan: &RoundPlan,
         previous: Option<&EditableTree>,
-        (key, wanted): (Option<ContentKey>, u8),
+        transaction: &Transaction,
         accepts_mounts: bool,
     ) -> Result<StagedFolder> {
         let guide = Arc::new(RoundGuide {
@@ -173,10 +204,11 @@ impl SyncWorker {
             postponed: Default::default(),
         });
         let links: Arc<dyn PreviousVersion> = match previous {
-            Some(previous) => Arc::new(PreviousLinks::new(&self.deps.tree, previous)),
+            Some(previous) => Arc::new(PreviousLinks::new(&self.deps.fs, previous)),
             None => Arc::new(NoPreviousVersion),
         };
-        let (exclude, preserve) = (self.record.options.exclude.clone(), self.record.options.preserve);
+        let (key, preserve, wanted) = (transaction.key(), transaction.preserves(), transaction.replicas());
+        let exclude = self.record.options.exclude.clone();
         let read =
             ReadOptions { key, exclude, preserve, keep_going: true, reread: plan.reread, ..ReadOptions::default() };
         let (path, options) = (self.record.path(), (read, ReplicationOptions { wanted, wait: None, local: false }));
@@ -194,13 +226,13 @@ impl SyncWorker {
         Ok(staged)
     }
 
-    /// Returns the edits that put back what must not count as deleted yet. `counted` is the number of files on the disk.
+    /// Returns the entries to put back, which must not count as deleted yet. `counted` is the number of files on the disk.
     fn put_back(
         &mut self,
         RemovedEntries { mut entries, files: vanished }: RemovedEntries,
         (counted, is_emptied): (Option<u64>, bool),
         skipped: &mut Vec<SkippedEntry>,
-    ) -> Vec<TreeEdit> {
+    ) -> Vec<(TreePath, ChildLink)> {
         // Some systems remove the mount point together with the disk.
         let has_mount = |path: &TreePath| self.record.mounts.iter().any(|mount| mount.starts_with(path));
         let mut kept: Vec<_> = entries.extract_if(.., |(path, _)| has_mount(path)).collect();
@@ -222,11 +254,11 @@ impl SyncWorker {
         (self.record.files, self.record.deletions_wait, self.record.has_put_back) = (files, waits, !kept.is_empty());
         self.vanished = vanished;
         self.revisit.extend(kept.iter().map(|(path, _)| path.clone()));
-        kept.into_iter().map(|(path, link)| TreeEdit::Put { path, link, taken: WhenTaken::Refuse }).collect()
+        kept
     }
 
     async fn save(&self) -> Result<()> {
-        self.record.save(self.deps.tree.deps().catalogue.ledger().store()).await?;
+        self.record.save(&self.deps.store).await?;
         self.view.send_modify(|view| view.record = self.record.clone());
         Ok(())
     }

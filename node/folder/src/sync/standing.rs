@@ -3,7 +3,7 @@
 //! A folder never replaces a version that did not come from it, whether another machine made that, or `restore`, or
 //! this machine before it was restored from a backup. The folder is then saved beside that version, and yields to it.
 
-use p2p_node_fs::tree::TreeService;
+use p2p_node_fs::Fs;
 use p2p_protocol::catalogue::{BaseVersion, Publication, VersionParent, WriterKind};
 
 use super::record::SyncRecord;
@@ -34,10 +34,9 @@ pub(super) struct FolderStanding {
 
 impl FolderStanding {
     /// `recalled` is the version that an `add`, a `get` or a round last left the folder in step with.
-    pub(super) fn of(tree: &TreeService, record: &SyncRecord, recalled: Option<BaseVersion>) -> Self {
-        let (catalogue, local) = (&tree.deps().catalogue, tree.deps().locate.local());
-        let (shared, saved) =
-            (catalogue.writable(&record.name), record.base.as_deref().and_then(BaseVersion::from_bytes));
+    pub(super) fn of(fs: &Fs, record: &SyncRecord, recalled: Option<BaseVersion>) -> Self {
+        let local = fs.local();
+        let (shared, saved) = (fs.writable(&record.name), record.base.as_deref().and_then(BaseVersion::from_bytes));
         let (is_started, base) = (saved.is_some(), recalled.or(saved));
         let root = base.as_ref().map(|base| base.root);
         let sequence_of = |version: &Publication| {

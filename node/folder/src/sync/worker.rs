@@ -4,7 +4,7 @@ use std::{collections::HashMap, mem, sync::Arc, time::Duration};
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::inspect::ReadError;
-use p2p_node_fs::tree::{EditedVersion, TreeError, TreePath};
+use p2p_node_fs::{FsError, Receipt, tree::TreePath};
 use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::{
-    FolderCondition, FolderSyncError, Result, SyncDecision, SyncDeps, SyncOptions,
+    FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps,
     changes::{ChangeInbox, ChangedPaths, FolderWatcher},
     lock,
     record::SyncRecord,
@@ -36,10 +36,9 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
 /// A command's wish for a whole scan.
 #[derive(Debug)]
 pub(super) struct RoundRequest {
-    pub(super) options: SyncOptions,
-    pub(super) decision: SyncDecision,
+    pub(super) command: SyncCommand,
     pub(super) progress: watch::Sender<JobProgress>,
-    pub(super) reply: oneshot::Sender<Result<Option<EditedVersion>>>,
+    pub(super) reply: oneshot::Sender<Result<Option<Receipt>>>,
 }
 
 /// What a worker shows of itself.
@@ -71,6 +70,8 @@ pub(super) struct SyncWorker {
     pub(super) skipped: Arc<[SkippedEntry]>,
     /// Whether all files were read since the last success. Another reading would not help.
     has_reread: bool,
+    /// The count of changes among the peers when the copies were last found whole.
+    pub(super) copies_checked: Option<u64>,
 }
 
 impl SyncWorker {
@@ -95,12 +96,14 @@ impl SyncWorker {
             vanished: 0,
             skipped: Arc::default(),
             has_reread: false,
+            copies_checked: None,
         };
         (worker, receiver)
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<RoundRequest>) {
-        self.deps.tree.deps().inspect.wait_for_catalogue().await;
+        self.deps.locate.discovered().await;
+        self.deps.catalogue.caught_up().await;
         // A new folder has no options until its command arrives.
         let is_resumed = self.record.sequence > 0;
         let mut scan_at = Instant::now() + if is_resumed { Duration::ZERO } else { MAX_PAUSE };
@@ -134,9 +137,8 @@ impl SyncWorker {
             match outcome {
                 Ok(version) => {
                     retry_pause = VERSION_INTERVAL;
-                    if let Some(EditedVersion { publication, .. }) = version {
+                    if version.is_some() {
                         not_before = began + VERSION_INTERVAL;
-                        self.deps.tree.confirm(&publication, publication.replicas).await;
                     }
                     if is_whole {
                         let is_watched = self.watcher.failure().is_none();
@@ -152,21 +154,21 @@ impl SyncWorker {
         }
     }
 
-    async fn answer(&mut self, request: RoundRequest) -> Result<Option<EditedVersion>> {
-        let (RoundRequest { options, decision, progress, reply }, before) = (request, self.record.options.clone());
-        self.record.options.update(options);
+    async fn answer(&mut self, request: RoundRequest) -> Result<Option<Receipt>> {
+        let RoundRequest { command, progress, reply } = request;
+        let before = self.record.options.clone();
+        self.record.options.update(command.options.clone());
         if self.watcher.failure().is_some() {
             self.watcher = Arc::new(FolderWatcher::new(&self.record.path(), self.inbox.clone()));
         }
         // From here on the folder is resumed after a restart, even if its first round takes days.
         self.record.sequence = self.record.sequence.max(1);
-        let saved = self.record.save(self.deps.tree.deps().catalogue.ledger().store()).await;
+        let saved = self.record.save(&self.deps.store).await;
         let outcome = match saved {
-            Ok(()) => self.run_round(ChangedPaths::everything(), Some(decision), progress).await,
+            Ok(()) => self.run_round(ChangedPaths::everything(), Some(command), progress).await,
             Err(why) => Err(why.into()),
         };
-        if let Err(FolderSyncError::Tree(TreeError::Add(p2p_node_content::ingest::AddError::BadPattern { .. }))) =
-            outcome
+        if let Err(FolderSyncError::Tree(FsError::Add(p2p_node_content::ingest::AddError::BadPattern { .. }))) = outcome
         {
             self.record.options = before;
         }
@@ -178,16 +180,17 @@ impl SyncWorker {
     async fn run_round(
         &mut self,
         changed: ChangedPaths,
-        decision: Option<SyncDecision>,
+        command: Option<SyncCommand>,
         progress: watch::Sender<JobProgress>,
-    ) -> Result<Option<EditedVersion>> {
-        let plan = RoundPlan { changed, decision, reread: false, progress };
+    ) -> Result<Option<Receipt>> {
+        let decision = command.as_ref().map(|command| command.decision);
+        let allow_empty = command.is_some_and(|command| command.allow_empty);
+        let plan = RoundPlan { changed, decision, allow_empty, reread: false, progress };
         let mut outcome = self.round(plan.clone()).await;
-        if let Err(FolderSyncError::Tree(TreeError::Changed(_))) = outcome {
+        if let Err(FolderSyncError::Tree(FsError::Changed(_))) = outcome {
             outcome = self.round(plan.clone()).await;
         }
-        if let Err(FolderSyncError::Tree(TreeError::Unavailable(_) | TreeError::Read(ReadError::Missing { .. }))) =
-            outcome
+        if let Err(FolderSyncError::Tree(FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }))) = outcome
             && (!mem::replace(&mut self.has_reread, true) || decision.is_some())
         {
             outcome = self.round(RoundPlan { reread: true, ..plan }).await;

@@ -23,7 +23,7 @@ pub mod parent;
 pub mod peers;
 pub mod pin;
 pub mod previous_version;
-pub mod publish;
+mod receipt;
 pub mod release;
 pub mod remote;
 pub mod restore;
@@ -184,6 +184,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<peers::PeersRequest>();
     registry.register::<connect::ConnectRequest>();
     registry.register::<status::StatusRequest>();
+    registry.register::<status::DismissRequest>();
     registry.register::<network::ShowRequest>();
     registry.register::<network::CodeRequest>();
     registry.register::<network::RotateRequest>();

@@ -151,6 +151,7 @@ fn status_and_peers() {
         &StatusReport {
             folders: Vec::new(),
             unpublished: Default::default(),
+            notices: Vec::new(),
             peer_id: "12D3".into(),
             label: Some("nas".into()),
             listen: vec!["/ip4/127.0.0.1/tcp/1/p2p/12D3".into()],

@@ -5,4 +5,3 @@ pub mod commands;
 pub mod content;
 pub mod files;
 pub mod range;
-pub mod repository;

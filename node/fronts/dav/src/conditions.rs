@@ -1,7 +1,7 @@
 //! Conditional requests: the headers of HTTP (RFC 9110, 13) and WebDAV's `If` (RFC 4918, 10.4).
 
 use axum::http::{Method, StatusCode};
-use p2p_node_fs::volume::VolumeEntry;
+use p2p_node_fs::ViewEntry;
 
 use super::{DavCall, HttpResult, entity_tag, failure, parse_http_date};
 
@@ -41,7 +41,7 @@ fn parse_if(mut text: &str) -> Option<Vec<IfList<'_>>> {
 }
 
 impl DavCall {
-    /// Evaluates the `If` header, and returns the lock tokens in it. No volume may be locked meanwhile.
+    /// Evaluates the `If` header, and returns the lock tokens in it.
     pub(super) async fn check_if(&self) -> HttpResult<Vec<&str>> {
         let Some(text) = self.header("if") else { return Ok(Vec::new()) };
         let lists = parse_if(text).ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the If header is malformed"))?;
@@ -57,8 +57,14 @@ impl DavCall {
         Err(failure(StatusCode::PRECONDITION_FAILED, "the file has changed, or its lock has ended"))
     }
 
+    /// Returns whether the request depends on what is at its path.
+    pub(super) fn is_conditional(&self) -> bool {
+        let names_tag = self.header("if").is_some_and(|lists| lists.contains('['));
+        names_tag || ["if-match", "if-none-match", "if-unmodified-since"].iter().any(|name| self.header(name).is_some())
+    }
+
     /// Evaluates the conditional headers of HTTP for what is at the request's path.
-    pub(super) fn check_validators(&self, entry: Option<&VolumeEntry>) -> HttpResult<()> {
+    pub(super) fn check_validators(&self, entry: Option<&ViewEntry>) -> HttpResult<()> {
         let current = entry.and_then(entity_tag);
         let is_listed = |tags: &str| {
             let mut tags = tags.split(',').map(|tag| tag.trim().trim_start_matches("W/"));

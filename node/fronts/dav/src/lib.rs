@@ -12,8 +12,6 @@ mod properties;
 mod write;
 mod xml;
 
-use std::sync::Arc;
-
 use axum::{
     Router,
     extract::{Request, State},
@@ -26,17 +24,13 @@ use jiff::{
     fmt::rfc2822::{DateTimeParser, DateTimePrinter},
 };
 use p2p_node_api::{
-    commands::edit::is_unused_name,
-    http::{
-        files::{
-            HttpFailure, HttpResult, IncomingBody, OwnerRights, failure, file_response, header_text, path_below_top,
-        },
-        repository::is_closed_to_drive,
+    http::files::{
+        HttpFailure, HttpResult, IncomingBody, OwnerRights, failure, file_response, header_text, path_below_top,
     },
     routes::ApiState,
 };
-use p2p_node_fs::volume::{Volume, VolumeEntry};
-use p2p_node_local::node::{LocalNode, Services};
+use p2p_node_fs::{Fs, ViewEntry};
+use p2p_node_local::node::LocalNode;
 use p2p_protocol::catalogue::ContentKind;
 
 use self::{address::DriveAddress, locks::DavLocks};
@@ -75,12 +69,17 @@ async fn serve(State((api, locks)): State<(ApiState<LocalNode>, DavLocks)>, requ
     DavCall { api, locks, request, body: IncomingBody::new(body), address, path }.dispatch().await
 }
 
+/// Returns the name that `path` is in, and the path within it.
+fn split_name(path: &[String]) -> HttpResult<(&String, &[String])> {
+    path.split_first().ok_or_else(|| failure(StatusCode::FORBIDDEN, "the top of the drive cannot be changed"))
+}
+
 fn not_found(path: &[String]) -> HttpFailure {
     failure(StatusCode::NOT_FOUND, format!("there is no {}", path.join("/")))
 }
 
 /// Returns the entity tag of a file. It depends on the bytes alone, so that new properties break no conditional write.
-fn entity_tag(entry: &VolumeEntry) -> Option<String> {
+fn entity_tag(entry: &ViewEntry) -> Option<String> {
     let cid = if entry.content.size == 0 { "empty".to_owned() } else { entry.content.cid.to_string() };
     // Some clients have little space for a condition. These characters hold over 120 bits of the hash.
     (entry.kind == ContentKind::File).then(|| format!("\"{}\"", &cid[cid.len().saturating_sub(26)..]))
@@ -98,7 +97,7 @@ fn parse_http_date(text: &str) -> Option<i64> {
 }
 
 /// Adds the entity tag and time of a file to a response.
-fn with_validators(mut response: Response, file: &VolumeEntry) -> Response {
+fn with_validators(mut response: Response, file: &ViewEntry) -> Response {
     for (name, value) in [(header::ETAG, entity_tag(file)), (header::LAST_MODIFIED, Some(http_date(file.modified)))] {
         response
             .headers_mut()
@@ -135,39 +134,42 @@ impl DavCall {
         if path.is_empty() || self.request.extensions.get::<OwnerRights>().is_some() {
             return Ok(());
         }
-        let (volume, _) = self.volume(path)?;
-        volume.refresh().await;
-        match is_closed_to_drive(self.services(), &volume).await {
+        self.fs().refresh_name(&path[0]).await;
+        match self.fs().is_closed_to_drive(&path[0]).await {
             Ok(true) => Err(failure(
                 StatusCode::FORBIDDEN,
                 format!("{} is a restic repository, which the drive only reads", path[0]),
             )),
-            Err(why) if !is_unused_name(&why) => Err(why.into()),
+            Err(why) if !why.is_unused_name() => Err(why.into()),
             _ => Ok(()),
         }
     }
 
-    fn services(&self) -> &Services {
-        self.api.node.services()
+    fn fs(&self) -> &Fs {
+        self.api.node.fs()
     }
 
     fn header(&self, name: &str) -> Option<&str> {
         header_text(&self.request.headers, name)
     }
 
-    /// Returns the volume that `path` is in, and the path within it.
-    fn volume<'a>(&self, path: &'a [String]) -> HttpResult<(Arc<Volume>, &'a [String])> {
-        let top = || failure(StatusCode::FORBIDDEN, "the top of the drive cannot be changed");
-        path.split_first().map(|(name, inside)| (self.services().volumes.open(name), inside)).ok_or_else(top)
+    /// Returns what is at `path`, which is not the top.
+    async fn lookup(&self, path: &[String]) -> HttpResult<Option<ViewEntry>> {
+        let (name, inside) = split_name(path)?;
+        let view = match self.fs().view(name).await {
+            Err(why) if why.is_unused_name() => return Ok(None),
+            view => view?,
+        };
+        let mut found = view.lookup(inside).await?;
+        if let Some((_, above)) = inside.split_last() {
+            view.date(above, found.as_mut_slice(), false).await;
+        }
+        Ok(found)
     }
 
-    /// Returns the file or folder at `path`, which is not the top. WebDAV has no symbolic links, so those are hidden.
-    async fn entry(&self, path: &[String]) -> HttpResult<Option<VolumeEntry>> {
-        let (volume, inside) = self.volume(path)?;
-        match volume.entry(inside).await {
-            Err(why) if is_unused_name(&why) => Ok(None),
-            found => Ok(found?.filter(|entry| entry.kind != ContentKind::Symlink)),
-        }
+    /// Returns the file or folder at `path`. WebDAV has no symbolic links, so those are hidden.
+    async fn entry(&self, path: &[String]) -> HttpResult<Option<ViewEntry>> {
+        Ok(self.lookup(path).await?.filter(|entry| entry.kind != ContentKind::Symlink))
     }
 
     async fn get(&self) -> HttpResult {
@@ -186,7 +188,7 @@ impl DavCall {
                 let is_same =
                     |of: &str| entity_tag(&file).as_deref() == Some(of) || parse_http_date(of) == Some(file.modified);
                 let range = self.header("range").filter(|_| self.header("if-range").is_none_or(is_same));
-                file_response(&self.api, (&self.volume(&self.path)?.0, &file), &self.request.method, range).await?
+                file_response(&self.api, &file, &self.request.method, range).await?
             }
         };
         Ok(with_validators(response, &file))

@@ -6,12 +6,11 @@ use std::{
 };
 
 use axum::{http::StatusCode, response::IntoResponse as _};
-use p2p_node_util::plain_text::composed;
-use p2p_protocol::catalogue::WriterKind::Drive;
+use p2p_node_fs::{Durability, FsError, If, tree::composed_path};
 use tokio::time::Instant;
 
 use super::{
-    DavCall, DriveAddress, HttpResult, failure,
+    DavCall, DriveAddress, HttpResult, failure, split_name,
     xml::{self, DECLARATION, child, inner_xml},
 };
 
@@ -55,10 +54,6 @@ impl DavLock {
     }
 }
 
-fn normalised(path: &[String]) -> Vec<String> {
-    path.iter().map(|name| composed(name).into_owned()).collect()
-}
-
 /// The locks of the whole drive. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct DavLocks(Arc<Mutex<Vec<DavLock>>>);
@@ -73,7 +68,7 @@ impl DavLocks {
 
     /// Returns whether `token` is that of a lock on `path`, or on the folder that it is in.
     pub(super) fn is_held(&self, path: &[String], token: &str) -> bool {
-        let path = normalised(path);
+        let path = composed_path(path);
         self.live().iter().any(|lock| {
             lock.token == token
                 && (lock.covers(&path) || path.split_last().is_some_and(|(_, above)| lock.path == above))
@@ -83,7 +78,7 @@ impl DavLocks {
     /// Checks that `tokens` allow a change of `path`. One that `adds_or_removes` it changes its folder too, and all that
     /// is below it.
     pub(super) fn check(&self, path: &[String], adds_or_removes: bool, tokens: &[&str]) -> HttpResult<()> {
-        let (locks, path) = (self.live(), normalised(path));
+        let (locks, path) = (self.live(), composed_path(path));
         let is_around = |lock: &DavLock| {
             lock.path.starts_with(&path) || path.split_last().is_some_and(|(_, above)| lock.path == above)
         };
@@ -101,14 +96,14 @@ impl DavLocks {
 
     /// Ends the locks at and below a path that is gone.
     pub(super) fn forget(&self, path: &[String]) {
-        let path = normalised(path);
+        let path = composed_path(path);
         self.live().retain(|lock| !lock.path.starts_with(&path));
     }
 
     /// Returns the content of the property `lockdiscovery`.
     pub(super) fn discover(&self, path: &[String], address: &DriveAddress) -> String {
         let locks = self.live();
-        let path = if locks.is_empty() { Vec::new() } else { normalised(path) };
+        let path = if locks.is_empty() { Vec::new() } else { composed_path(path) };
         let mut shown = String::new();
         for lock in locks.iter().filter(|lock| lock.covers(&path)).map(|lock| lock.to_xml(address)) {
             if shown.len() + lock.len() > MAX_SHOWN_BYTES {
@@ -136,7 +131,7 @@ impl DavLocks {
 impl DavCall {
     /// Makes a lock, or without a body refreshes one.
     pub(super) async fn lock(&self) -> HttpResult {
-        let (text, tokens, path) = (self.xml_text().await?, self.check_if().await?, normalised(&self.path));
+        let (text, tokens, path) = (self.xml_text().await?, self.check_if().await?, composed_path(&self.path));
         let asked =
             self.header("timeout").and_then(|of| of.split(',').next()?.trim().strip_prefix("Second-")?.parse().ok());
         let expires = Instant::now() + asked.map_or(MAX_LIFETIME, Duration::from_secs).min(MAX_LIFETIME);
@@ -168,23 +163,25 @@ impl DavCall {
         let lock = DavLock { token, path, is_deep: self.header("depth") != Some("0"), is_shared, owner, expires };
 
         // A machine that may not write refuses the lock, so that programs open the file for reading.
-        let (volume, inside) = self.volume(&self.path)?;
-        let existing = self.lock_volume(&volume).await?.entry(inside).await?;
+        let (name, inside) = split_name(&self.path)?;
+        let mut transaction = self.begin(&self.path).await?;
+        self.fs().claim_for_drive(name).await?;
+        let existing = self.lookup(&self.path).await?;
         self.check_validators(existing.as_ref())?;
         self.locks.insert(&lock)?;
         if existing.is_some() {
             return Ok(answer(StatusCode::OK, &lock));
         }
         let made = async {
-            let tree = self.lock_volume(&volume).await?.tree().clone();
-            let file = volume.stage((&tree, Drive), inside, Box::new(tokio::io::empty()), None).await?;
-            let mut guard = self.lock_volume(&volume).await?;
-            if guard.entry(inside).await?.is_none() {
-                self.locks.check(&self.path, true, &[&tokens[..], &[&lock.token]].concat())?;
-                let put = guard.put(inside, &file)?;
-                guard.write(Drive, vec![put], true).await?;
+            let file = transaction.stage(inside, Box::new(tokio::io::empty()), None).await?;
+            self.locks.check(&self.path, true, &[&tokens[..], &[&lock.token]].concat())?;
+            transaction.expect(inside, If::Absent);
+            transaction.put_file(inside, file);
+            match transaction.commit(Durability::Journal).await {
+                // Another request has made the file.
+                Ok(_) | Err(FsError::Changed(_)) => Ok(answer(StatusCode::CREATED, &lock)),
+                Err(why) => Err(why.into()),
             }
-            Ok(answer(StatusCode::CREATED, &lock))
         };
         made.await.inspect_err(|_| self.locks.live().retain(|other| other.token != lock.token))
     }
@@ -192,7 +189,7 @@ impl DavCall {
     pub(super) fn unlock(&self) -> HttpResult {
         let token =
             self.header("lock-token").ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the lock's token is missing"))?;
-        let (token, path) = (token.trim_matches(['<', '>']), normalised(&self.path));
+        let (token, path) = (token.trim_matches(['<', '>']), composed_path(&self.path));
         match self.locks.live().extract_if(.., |lock| lock.token == token && lock.covers(&path)).count() {
             0 => Err(failure(StatusCode::CONFLICT, "the lock has ended")),
             _ => Ok(StatusCode::NO_CONTENT.into_response()),

@@ -11,18 +11,15 @@ use axum::{
     http::StatusCode,
 };
 use futures::stream;
-use p2p_node_fs::volume::VolumeEntry;
-use p2p_protocol::{
-    catalogue::{ContentKind, WriterKind::Drive},
-    dag::MAX_ATTRIBUTE_BYTES,
-};
+use p2p_node_fs::{Author, If, ViewEntry};
+use p2p_protocol::{catalogue::ContentKind, dag::MAX_ATTRIBUTE_BYTES};
 use roxmltree::Node;
 use serde::{Deserialize, Serialize};
 
 use super::{
     DavCall, DriveAddress, HttpResult, entity_tag, failure, http_date,
     locks::DavLocks,
-    not_found, parse_http_date,
+    not_found, parse_http_date, split_name,
     xml::{self, DAV, DECLARATION, child, element, escape, inner_xml},
 };
 
@@ -62,7 +59,7 @@ pub(super) struct DavAttributes {
 
 impl DavAttributes {
     /// Reads the attributes of a file. Any machine may have written them, so XML that is not well-formed is dropped.
-    pub(super) fn of(file: &VolumeEntry) -> Self {
+    pub(super) fn of(file: &ViewEntry) -> Self {
         let mut attributes: Self = serde_json::from_slice(&file.annotation.attributes).unwrap_or_default();
         attributes.properties.retain(|((namespace, name), inner)| {
             let text = format!("<D:prop xmlns:D=\"DAV:\">{}</D:prop>", element(namespace, name, inner));
@@ -98,7 +95,7 @@ pub(super) struct DavResource {
 }
 
 impl DavResource {
-    pub(super) fn of(path: Vec<String>, entry: &VolumeEntry) -> Self {
+    pub(super) fn of(path: Vec<String>, entry: &ViewEntry) -> Self {
         let size = (entry.kind == ContentKind::File).then_some(entry.content.size);
         Self { path, size, modified: entry.modified, tag: entity_tag(entry), attributes: DavAttributes::of(entry) }
     }
@@ -205,12 +202,8 @@ impl DavCall {
             let error = format!("{DECLARATION}<D:error xmlns:D=\"DAV:\"><D:propfind-finite-depth/></D:error>");
             return Ok(xml::response(StatusCode::FORBIDDEN, error));
         }
-        let (text, usage) = (self.xml_text().await?, self.services().store.usage());
-        let space = if usage.capacity_bytes == 0 {
-            (0, 0)
-        } else {
-            (usage.bytes, usage.capacity_bytes.saturating_sub(usage.bytes))
-        };
+        let text = self.xml_text().await?;
+        let space = self.api.node.status().space().map_or((0, 0), |space| (space.used_bytes, space.free_bytes));
         let mut query = PropertyQuery {
             names: None,
             has_values: true,
@@ -255,9 +248,13 @@ impl DavCall {
             return Ok(Box::new(self.top_resources(with_members).await?.into_iter()));
         }
         let entry = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
-        let (volume, inside) = self.volume(&self.path)?;
-        let members =
-            if with_members && entry.kind == ContentKind::Directory { volume.list(inside).await? } else { Vec::new() };
+        let mut members = Vec::new();
+        if with_members && entry.kind == ContentKind::Directory {
+            let (name, inside) = split_name(&self.path)?;
+            let view = self.fs().view(name).await?;
+            members = view.list(inside).await?;
+            view.date(inside, &mut members, true).await;
+        }
         let above = self.path.clone();
         let members = members.into_iter().filter(|member| member.kind != ContentKind::Symlink);
         let members =
@@ -267,9 +264,9 @@ impl DavCall {
 
     pub(super) async fn patch_properties(&self) -> HttpResult {
         let (changes, tokens) = (parse_changes(&self.xml_text().await?)?, self.check_if().await?);
-        let (volume, inside) = self.volume(&self.path)?;
-        let mut guard = volume.lock_for(Drive).await?;
-        let entry = guard.entry(inside).await?.ok_or_else(|| not_found(&self.path))?;
+        let (name, inside) = split_name(&self.path)?;
+        let mut transaction = self.fs().begin_write(name, Author::Drive).await?;
+        let entry = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
         self.check_validators(Some(&entry))?;
         self.locks.check(&self.path, false, &tokens)?;
         let is_file = entry.kind == ContentKind::File && !inside.is_empty();
@@ -307,9 +304,12 @@ impl DavCall {
         }
         let succeeds = statuses.iter().all(StatusCode::is_success);
         if succeeds && is_file && annotation != entry.annotation {
-            let file = guard.annotate(&entry, &annotation).await?;
-            let put = guard.put(inside, &file)?;
-            guard.write(Drive, vec![put], entry.content.size == 0).await?;
+            // A file without a stored time keeps the date that it is shown with.
+            annotation.metadata.mtime.get_or_insert((entry.modified, 0));
+            let file = transaction.annotate(&entry, &annotation).await?;
+            transaction.expect(inside, If::Is(entry.link.cid));
+            transaction.put_file(inside, file);
+            self.commit(transaction).await?;
         }
         let mut by_status = BTreeMap::<_, String>::new();
         for (PropertyChange { name, .. }, status) in changes.iter().zip(statuses) {

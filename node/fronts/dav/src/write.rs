@@ -10,19 +10,18 @@ use axum::{
     http::{HeaderValue, StatusCode},
     response::IntoResponse as _,
 };
-use p2p_node_api::{commands::edit::is_unused_name, http::files::BodyClaims};
-use p2p_node_fs::{
-    tree::{TreeEdit, WhenTaken},
-    volume::{Volume, VolumeEntry, VolumeGuard},
-};
+use p2p_node_api::http::files::BodyClaims;
+use p2p_node_fs::{Author, Durability, FsError, If, Transaction, View, ViewEntry, tree::WhenTaken};
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::{
-    catalogue::{ContentKind, WriterKind::Drive},
+    catalogue::ContentKind,
     dag::{FileAnnotation, FileMetadata},
 };
 use tokio_util::io::InspectReader;
 
-use super::{DavCall, HttpFailure, HttpResult, failure, not_found, properties::DavAttributes, with_validators};
+use super::{
+    DavCall, HttpFailure, HttpResult, failure, not_found, properties::DavAttributes, split_name, with_validators,
+};
 
 fn created_or_replaced(existed: bool) -> HttpResult {
     Ok(if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED }.into_response())
@@ -32,8 +31,13 @@ fn only_folders() -> HttpFailure {
     failure(StatusCode::FORBIDDEN, "the top of the drive has only folders: make one there, and put things into it")
 }
 
-fn removal(path: &[String]) -> TreeEdit {
-    TreeEdit::Remove { path: path.to_vec(), expected: None }
+/// Makes `transaction` depend on what was `found` at `path`. A folder has no root until its writes are published.
+fn expect(transaction: &mut Transaction, path: &[String], found: Option<&ViewEntry>) {
+    match found {
+        None => transaction.expect(path, If::Absent),
+        Some(found) if found.kind == ContentKind::Directory => {}
+        Some(found) => transaction.expect(path, If::Is(found.link.cid)),
+    }
 }
 
 /// Returns whether `path` is `above` or below it, in any Unicode form.
@@ -42,20 +46,47 @@ fn is_within(path: &[String], above: &[String]) -> bool {
 }
 
 impl DavCall {
-    /// Locks a volume to put something into it.
-    pub(super) async fn lock_volume(&self, volume: &Arc<Volume>) -> HttpResult<VolumeGuard> {
-        match volume.lock_for(Drive).await {
-            Err(why) if is_unused_name(&why) => Err(failure(StatusCode::CONFLICT, why.to_string())),
-            locked => Ok(locked?),
+    /// Begins a write that puts something at `path`.
+    pub(super) async fn begin(&self, path: &[String]) -> HttpResult<Transaction> {
+        match self.fs().begin_write(split_name(path)?.0, Author::Drive).await {
+            Err(why) if why.is_unused_name() => Err(failure(StatusCode::CONFLICT, why.to_string())),
+            begun => Ok(begun?),
         }
     }
 
+    pub(super) async fn commit(&self, transaction: Transaction) -> HttpResult<()> {
+        match transaction.commit(Durability::Journal).await {
+            Err(why @ FsError::Changed(_)) if self.is_conditional() => {
+                Err(failure(StatusCode::PRECONDITION_FAILED, why.to_string()))
+            }
+            committed => Ok(committed.map(drop)?),
+        }
+    }
+
+    /// Refuses to drop `entry`, which is at `path`, if it is or has a symbolic link. The client cannot see those.
+    async fn check_visible(&self, path: &[String], entry: &ViewEntry) -> HttpResult<()> {
+        let (name, inside) = split_name(path)?;
+        let is_link = |_: &[String], entry: &ViewEntry| entry.kind == ContentKind::Symlink;
+        let link = match entry.kind {
+            ContentKind::Directory => self.fs().view(name).await?.search(inside, usize::MAX, is_link).await?,
+            _ => is_link(inside, entry).then(|| inside.to_vec()),
+        };
+        let Some(link) = link else { return Ok(()) };
+        let why = format!(
+            "{name}/{} is a symbolic link, which the drive hides: remove it with `p2p-node rm`",
+            link.join("/")
+        );
+        Err(failure(StatusCode::FORBIDDEN, why))
+    }
+
     /// Checks that the request may put a file at its path, and returns the file that is there.
-    async fn check_put(&self, guard: &mut VolumeGuard, tokens: &[&str]) -> HttpResult<Option<VolumeEntry>> {
-        let inside = &self.path[1..];
-        let existing = guard.entry(inside).await?;
+    async fn check_put(&self, tokens: &[&str]) -> HttpResult<Option<ViewEntry>> {
+        let existing = self.lookup(&self.path).await?;
         if existing.as_ref().is_some_and(|existing| existing.kind == ContentKind::Directory) {
             return Err(failure(StatusCode::METHOD_NOT_ALLOWED, "a file cannot replace a folder"));
+        }
+        if let Some(existing) = &existing {
+            self.check_visible(&self.path, existing).await?;
         }
         self.check_validators(existing.as_ref())?;
         self.locks.check(&self.path, existing.is_none(), tokens)?;
@@ -63,23 +94,21 @@ impl DavCall {
     }
 
     pub(super) async fn put(&self) -> HttpResult {
-        let (volume, inside) = self.volume(&self.path)?;
+        let (name, inside) = split_name(&self.path)?;
         let (_, above) = inside.split_last().ok_or_else(only_folders)?;
         if self.header("content-range").is_some() {
             return Err(failure(StatusCode::BAD_REQUEST, "a file is written as a whole"));
         }
         // All is checked before the content is read, and again when it is put.
         let tokens = self.check_if().await?;
-        let mut guard = self.lock_volume(&volume).await?;
-        let existing = self.check_put(&mut guard, &tokens).await?;
-        if existing.is_none() && !guard.is_directory(above).await? {
+        let mut transaction = self.begin(&self.path).await?;
+        let existing = self.check_put(&tokens).await?;
+        if existing.is_none() && !self.fs().view(name).await?.is_directory(above).await? {
             return Err(failure(
                 StatusCode::CONFLICT,
                 format!("there is no folder {}", self.path[..=above.len()].join("/")),
             ));
         }
-        let tree = guard.tree().clone();
-        drop(guard);
 
         let given_time = self.header("x-oc-mtime").and_then(|time| time.split('.').next()?.parse().ok());
         let seconds = given_time.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed());
@@ -104,7 +133,7 @@ impl DavCall {
             }
             FileAnnotation { metadata, attributes: attributes.encode() }
         };
-        let file = volume.stage((&tree, Drive), inside, reader, Some(Box::new(annotation))).await?;
+        let file = transaction.stage(inside, reader, Some(Box::new(annotation))).await?;
         if claimed_md5.is_some_and(|of| !of.eq_ignore_ascii_case(&format!("{:x}", lock(&computed).clone().finalize())))
         {
             return Err(failure(
@@ -114,16 +143,18 @@ impl DavCall {
         }
 
         self.check_if().await?;
-        let mut guard = self.lock_volume(&volume).await?;
-        let existed = self.check_put(&mut guard, &tokens).await?.is_some();
-        let put = guard.put(inside, &file)?;
-        guard.write(Drive, vec![put], file.link.size == 0).await?;
-        let mut response = created_or_replaced(existed)?;
+        let (existing, root) = (self.check_put(&tokens).await?, file.link.cid);
+        if self.is_conditional() {
+            expect(&mut transaction, inside, existing.as_ref());
+        }
+        transaction.put_file(inside, file);
+        self.commit(transaction).await?;
+        let mut response = created_or_replaced(existing.is_some())?;
         if given_time.is_some() {
             response.headers_mut().insert("x-oc-mtime", HeaderValue::from_static("accepted"));
         }
         // The validators must be those of this content, which another request may have replaced by now.
-        let stored = self.entry(&self.path).await.ok().flatten().filter(|stored| stored.link.cid == file.link.cid);
+        let stored = self.entry(&self.path).await.ok().flatten().filter(|stored| stored.link.cid == root);
         Ok(stored.iter().fold(response, with_validators))
     }
 
@@ -151,31 +182,35 @@ impl DavCall {
             return exists();
         }
         self.locks.check(&self.path, true, &self.check_if().await?)?;
-        let (volume, inside) = self.volume(&self.path)?;
+        let (name, inside) = split_name(&self.path)?;
         if inside.is_empty() {
-            volume.refresh().await;
-            self.create_name(&self.path[0]).await?;
-        } else {
-            let mut guard = self.lock_volume(&volume).await?;
-            if guard.entry(inside).await?.is_some() {
-                return exists();
-            }
-            guard.write(Drive, vec![TreeEdit::MakeDirectory { path: inside.to_vec(), parents: false }], false).await?;
+            self.create_name(name).await?;
+            return created_or_replaced(false);
         }
-        created_or_replaced(false)
+        let mut transaction = self.begin(&self.path).await?;
+        transaction.mkdir(inside, false);
+        match transaction.commit(Durability::Journal).await {
+            Err(FsError::Exists(_)) => exists(),
+            made => made.map_err(HttpFailure::from).and_then(|_| created_or_replaced(false)),
+        }
     }
 
     pub(super) async fn delete(&self) -> HttpResult {
-        let ((volume, inside), tokens) = (self.volume(&self.path)?, self.check_if().await?);
-        let mut guard = volume.lock_for(Drive).await?;
-        let entry = guard.entry(inside).await?.ok_or_else(|| not_found(&self.path))?;
+        let (name, inside) = split_name(&self.path)?;
+        let tokens = self.check_if().await?;
+        let mut transaction = self.fs().begin_write(name, Author::Drive).await?;
+        let entry = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
         self.check_validators(Some(&entry))?;
         self.locks.check(&self.path, true, &tokens)?;
+        self.check_visible(&self.path, &entry).await?;
         if inside.is_empty() {
-            drop(guard);
-            self.remove_name(&self.path[0]).await?;
+            self.fs().remove(self.fs().published(name).await?.head, false).await?;
         } else {
-            guard.write(Drive, vec![removal(inside)], false).await?;
+            if self.is_conditional() {
+                expect(&mut transaction, inside, Some(&entry));
+            }
+            transaction.remove(inside);
+            self.commit(transaction).await?;
         }
         self.locks.forget(&self.path);
         created_or_replaced(true)
@@ -197,8 +232,7 @@ impl DavCall {
         }
         self.locks.check(&to, true, &tokens)?;
         let existed = if moves && is_within(&to, &self.path[..1]) {
-            let (from, to) = (self.path[1..].to_vec(), &to);
-            self.place(to, TreeEdit::Move { from, to: to[1..].to_vec(), replace: false }).await?
+            self.place(&to, |transaction| transaction.rename(&self.path[1..], &to[1..], false)).await?
         } else {
             self.copy(entry, &to, moves).await?
         };
@@ -209,13 +243,18 @@ impl DavCall {
     }
 
     /// Makes `edit` in place of whatever is at `to`, and returns whether something was.
-    async fn place(&self, to: &[String], edit: TreeEdit) -> HttpResult<bool> {
-        let (volume, inside) = self.volume(to)?;
-        let mut guard = self.lock_volume(&volume).await?;
-        let existed = guard.entry(inside).await?.is_some();
-        self.check_overwrite(existed)?;
-        guard.write(Drive, existed.then(|| removal(inside)).into_iter().chain([edit]).collect(), false).await?;
-        Ok(existed)
+    async fn place(&self, to: &[String], edit: impl FnOnce(&mut Transaction)) -> HttpResult<bool> {
+        let mut transaction = self.begin(to).await?;
+        let existing = self.lookup(to).await?;
+        self.check_overwrite(existing.is_some())?;
+        expect(&mut transaction, &to[1..], existing.as_ref());
+        if let Some(existing) = &existing {
+            self.check_visible(to, existing).await?;
+            transaction.remove(&to[1..]);
+        }
+        edit(&mut transaction);
+        self.commit(transaction).await?;
+        Ok(existing.is_some())
     }
 
     fn check_overwrite(&self, exists: bool) -> HttpResult<()> {
@@ -224,53 +263,47 @@ impl DavCall {
     }
 
     /// Copies `entry` from the request's path, and if it `moves` to another name removes it afterwards.
-    async fn copy(&self, mut entry: VolumeEntry, to: &[String], moves: bool) -> HttpResult<bool> {
-        let ((source, from), (target, inside)) = (self.volume(&self.path)?, self.volume(to)?);
-        match from {
-            [] if moves => self.check_name_moves(&self.path[0]).await?,
-            _ if moves => drop(source.lock_for(Drive).await?),
-            _ => {}
+    async fn copy(&self, mut entry: ViewEntry, to: &[String], moves: bool) -> HttpResult<bool> {
+        let fs = self.fs();
+        let (source, from) = split_name(&self.path)?;
+        let (target, inside) = split_name(to)?;
+        let is_folder = entry.kind == ContentKind::Directory;
+        let departure = if moves { Some(fs.begin_write(source, Author::Drive).await?) } else { None };
+        let tree = if is_folder { fs.published(source).await? } else { fs.view(source).await?.tree().clone() };
+        if is_folder {
+            entry.link = fs.locate_entry(&tree, from).await?.link;
+            View::of(fs, tree.clone()).check_path_lengths(from, target, inside).await?;
         }
-        // Only a version has the root of a folder with all its writes.
-        if entry.kind == ContentKind::Directory {
-            source.publish().await?;
+        if moves && from.is_empty() {
+            fs.check_whole_move(&tree)?;
         }
-        let tree = source.lock().await?.tree().clone();
-        if entry.kind == ContentKind::Directory {
-            entry.link = self.services().tree.entry(&tree, from).await?.link;
-        }
+        let is_shallow = is_folder && !moves && self.header("depth") == Some("0");
         let existed = if inside.is_empty() {
             self.check_overwrite(self.entry(to).await?.is_some())?;
-            if !from.is_empty() {
-                return Err(only_folders());
+            match from {
+                [_, ..] if !is_folder => return Err(only_folders()),
+                _ if is_shallow => self.create_name(target).await?,
+                _ => self.copy_to_top(&tree, from, target).await?,
             }
-            self.copy_name(&tree, &to[0]).await.map(|()| false)?
-        } else if self.lock_volume(&target).await?.tree().content_key() != tree.content_key() {
-            return Err(failure(
-                StatusCode::BAD_GATEWAY,
-                "these folders are not encrypted alike: copy through this computer",
-            ));
-        } else if entry.kind == ContentKind::Directory && !moves && self.header("depth") == Some("0") {
-            self.place(to, TreeEdit::MakeDirectory { path: inside.to_vec(), parents: false }).await?
+            false
+        } else if self.begin(to).await?.key() != tree.content_key() {
+            let why = "these folders are not encrypted alike: copy through this computer";
+            return Err(failure(StatusCode::BAD_GATEWAY, why));
+        } else if is_shallow {
+            self.place(to, |transaction| transaction.mkdir(inside, false)).await?
         } else {
-            self.place(to, TreeEdit::Put { path: inside.to_vec(), link: entry.link, taken: WhenTaken::Replace }).await?
+            self.place(to, |transaction| transaction.put(inside, entry.link, WhenTaken::Replace)).await?
         };
-        if moves {
-            // Content leaves a name only after a version of the other has it.
-            target.publish().await?;
-            source.publish().await?;
-            let mut guard = source.lock_for(Drive).await?;
-            if guard.has_unpublished(from) || guard.entry(from).await?.is_none_or(|now| now.link.cid != entry.link.cid)
-            {
-                return Err(failure(StatusCode::CONFLICT, "the source changed meanwhile, so it was only copied"));
+        let Some(mut departure) = departure else { return Ok(existed) };
+        // Content leaves a name only after a version of the other has it.
+        fs.published(target).await?;
+        departure.expect(from, If::Is(entry.link.cid));
+        departure.remove(from);
+        match if from.is_empty() { fs.remove_moved(&tree).await } else { departure.commit(Durability::Journal).await } {
+            Err(FsError::Changed(_)) => {
+                Err(failure(StatusCode::CONFLICT, "the source changed meanwhile, so it was only copied"))
             }
-            if from.is_empty() {
-                drop(guard);
-                self.remove_name(&self.path[0]).await?;
-            } else {
-                guard.write(Drive, vec![removal(from)], false).await?;
-            }
+            removed => Ok(removed.map(|_| existed)?),
         }
-        Ok(existed)
     }
 }

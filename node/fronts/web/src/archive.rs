@@ -6,9 +6,10 @@ use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use p2p_node_api::{commands::ResponseStream, encoding::ContentPiece, routes::ApiState};
 use p2p_node_content::inspect::ResolvedNode;
+use p2p_node_fs::Fs;
 use p2p_node_local::{
     error::{Error, Result},
-    node::{LocalNode, Services},
+    node::LocalNode,
 };
 use p2p_protocol::dag::DagNode;
 use tar::{Builder, EntryType, Header};
@@ -25,7 +26,7 @@ const MAX_DEPTH: usize = 256;
 
 /// Writes tar entries to a response channel.
 struct TarStreamer {
-    services: Services,
+    fs: Fs,
     pieces: mpsc::Sender<Result<ContentPiece>>,
 }
 
@@ -37,7 +38,7 @@ pub(super) fn tar(
     name: String,
 ) -> ResponseStream<ContentPiece> {
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
-    let streamer = TarStreamer { services: api.node.services().clone(), pieces };
+    let streamer = TarStreamer { fs: api.node.fs().clone(), pieces };
     drop(api.tasks().task(async move {
         let made = match streamer.append_entry(found, reference, name, 0).await {
             Ok(()) => streamer.send(Bytes::from_static(&[0; END_BYTES])).await,
@@ -85,16 +86,16 @@ impl TarStreamer {
             self.send(header_bytes(|builder| builder.append_data(&mut header, &named, io::empty())).map_err(cannot)?)
                 .await?;
             if let Some(size) = size {
-                let mut bytes = self.services.export.read(found, &reference, 0, None)?;
+                let mut bytes = self.fs.read(found, &reference, 0, None)?;
                 while let Some(piece) = bytes.next().await {
                     self.send(piece?).await?;
                 }
                 let rest = size.next_multiple_of(BLOCK) - size;
                 return self.send(Bytes::from(vec![0; rest as usize])).await;
             }
-            for entry in self.services.inspect.entries(&found, &reference).await? {
+            for entry in self.fs.entries(&found, &reference).await? {
                 let (reference, path) = (format!("{reference}/{}", entry.name), format!("{path}/{}", entry.name));
-                let inside = self.services.inspect.resolve_child(&found, entry, &reference).await?;
+                let inside = self.fs.child(&found, entry, &reference).await?;
                 self.append_entry(inside, reference, path, depth + 1).await?;
             }
             Ok(())

@@ -10,10 +10,8 @@ use axum::{
 };
 use futures::{StreamExt as _, stream};
 use p2p_node_api::{http::commands::stream_response, routes::ApiState};
-use p2p_node_local::{
-    node::{LocalNode, Services},
-    report::LabelledPeer,
-};
+use p2p_node_fs::Fs;
+use p2p_node_local::{node::LocalNode, report::LabelledPeer};
 use p2p_node_util::plain_text;
 use p2p_protocol::catalogue::{Publication, Timeline};
 use serde::{Deserialize, Serialize};
@@ -58,12 +56,12 @@ pub(super) fn routes(api: ApiState<LocalNode>) -> Router {
 
 /// Answers with one line, or with none if no timeline matches.
 async fn entry(State(api): State<ApiState<LocalNode>>, Query(query): Query<EntryQuery>) -> Response {
-    let found = plain_text::unicode_forms(&query.name).iter().find_map(|name| find(api.node.services(), name, &query));
+    let found = plain_text::unicode_forms(&query.name).iter().find_map(|name| find(api.node.fs(), name, &query));
     stream_response(&api, stream::iter(found.map(Ok)).boxed(), false).await
 }
 
-fn find(services: &Services, name: &str, query: &EntryQuery) -> Option<EntryTimeline> {
-    let shared = services.catalogue.named(name);
+fn find(fs: &Fs, name: &str, query: &EntryQuery) -> Option<EntryTimeline> {
+    let shared = fs.named(name);
     let matches = |version: &&Publication| {
         version.is_content()
             && query.version.is_none_or(|number| number == version.version)
@@ -71,7 +69,7 @@ fn find(services: &Services, name: &str, query: &EntryQuery) -> Option<EntryTime
             && version.root.to_string().ends_with(&query.cid)
     };
     let find = |line: &Timeline| {
-        let snapshot = || services.catalogue.snapshots(line).iter().find(matches).cloned();
+        let snapshot = || fs.snapshots(line).iter().find(matches).cloned();
         line.versions().iter().find(matches).cloned().or_else(snapshot)
     };
     let candidates = shared.active().filter_map(|line| Some((line, find(line)?)));
@@ -85,20 +83,9 @@ fn find(services: &Services, name: &str, query: &EntryQuery) -> Option<EntryTime
     let owner = publishers.find(|publisher| shared.timeline_by(publisher) == Some(line));
     Some(EntryTimeline {
         reference: owner.map_or_else(|| line.current().root.to_string(), |owner| format!("{owner}/{name}")),
-        target: edit_target(services, name, line.current()),
-        owner: owner.map(|owner| LabelledPeer {
-            peer_id: owner.to_string(),
-            label: services.locate.label(&owner).map(|label| label.to_string()),
-        }),
-        changeable: services.catalogue.shares_names() || line.current().publisher == services.network.local(),
+        target: fs.edit_reference(name, line.current()),
+        owner: owner.map(|owner| LabelledPeer { peer_id: owner.to_string(), label: fs.label(&owner) }),
+        changeable: fs.may_change(line.current()),
         heads: [line.current()].into_iter().chain(line.others()).map(head).collect(),
     })
-}
-
-/// Returns the plain name if it can only mean `current` and its successors, or else a reference to that one version.
-pub(super) fn edit_target(services: &Services, name: &str, current: &Publication) -> String {
-    if services.catalogue.named(name).active().count() == 1 && services.locate.peers_with_label(name).is_empty() {
-        return name.to_owned();
-    }
-    format!("{}/{name}@{}", current.publisher, current.version)
 }

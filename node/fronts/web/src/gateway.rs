@@ -31,8 +31,8 @@ use p2p_node_api::{
     },
     routes::ApiState,
 };
-use p2p_node_cluster::copies::fetch::ChunkSource as _;
 use p2p_node_content::inspect::{ReadError, ResolvedNode};
+use p2p_node_fs::ChunkSource as _;
 use p2p_node_local::{
     error::{Error, Kind, Result},
     node::LocalNode,
@@ -181,11 +181,11 @@ impl GatewayRequest {
 
 impl Gateway {
     async fn respond(&self, request: GatewayRequest, format: GatewayFormat) -> Result<Response> {
-        let services = self.api.node.services();
+        let fs = self.api.node.fs();
         let cached = request.header(header::CACHE_CONTROL).is_some_and(|how| how.contains("only-if-cached"));
         if cached
             && let Some(root) = &request.root
-            && services.store.lookup(&root.hash).map_err(Error::from)?.is_none()
+            && !fs.has_chunk(&root).map_err(Error::from)?
         {
             return Ok((StatusCode::PRECONDITION_FAILED, "the content is not on this node\n").into_response());
         }
@@ -198,7 +198,7 @@ impl Gateway {
 
     /// Resolves the reference and returns the response once its first bytes are available.
     async fn resolve_and_respond(&self, request: GatewayRequest, format: GatewayFormat) -> Result<Response> {
-        let found = match self.api.node.services().inspect.resolve(&request.reference).await {
+        let found = match self.api.node.fs().resolve(&request.reference, false).await {
             Err(why @ ReadError::Missing { .. }) => return Ok(content_unavailable(&why.into())),
             found => found?,
         };
@@ -266,7 +266,7 @@ impl Gateway {
                 self.respond_with_range(part, bytes.len() as u64, read_range).await?
             }
             GatewayFormat::Car(archived) => {
-                let pieces = self.api.node.services().export.archive(found, &request.reference, archived)?;
+                let pieces = self.api.node.fs().archive(found, &request.reference, archived)?;
                 let mut response =
                     stream_response(&self.api, pieces.map_ok(ContentPiece).err_into().boxed(), false).await;
                 response.headers_mut().insert(header::ACCEPT_RANGES, HeaderValue::from_static("none"));
@@ -290,7 +290,7 @@ impl Gateway {
 
     /// Serves a file, a symlink's target, or a directory's index page or listing.
     async fn respond_with_content(&self, request: GatewayRequest, mut found: ResolvedNode) -> Result<Response> {
-        let services = self.api.node.services();
+        let fs = self.api.node.fs();
         let mut tag = format!("\"{}\"", found.chunk.cid());
         let mut name = found.label.clone();
         if found.node().is_directory() {
@@ -302,14 +302,14 @@ impl Gateway {
                 return Ok((StatusCode::MOVED_PERMANENTLY, [(header::LOCATION, inside)]).into_response());
             }
             let page = format!("{}/{INDEX}", request.reference.trim_end_matches('/'));
-            match services.inspect.resolve(&page).await {
+            match fs.resolve(&page, false).await {
                 Ok(index) if index.node().file_size().is_some() => (found, name) = (index, INDEX.to_owned()),
                 Err(ReadError::NoEntry { .. }) | Ok(_) => {
                     tag = directory_page::etag(found.chunk.cid());
                     if request.has_cached(&tag) {
                         return Ok(not_modified(&tag));
                     }
-                    let entries = services.inspect.entries(&found, &request.reference).await?;
+                    let entries = fs.entries(&found, &request.reference).await?;
                     let mut response = directory_page::page(request.uri.path(), &request.reference, entries);
                     let headers = response.headers_mut();
                     headers.extend(HeaderValue::try_from(tag).ok().map(|value| (header::ETAG, value)));
@@ -332,7 +332,7 @@ impl Gateway {
             let part = request.byte_range(&tag, size);
             let reference = &request.reference;
             let read_range = |offset, length| {
-                let bytes = services.export.read(found, reference, offset, Some(length))?;
+                let bytes = fs.read(found, reference, offset, Some(length))?;
                 Ok(bytes.map_ok(ContentPiece).err_into().boxed())
             };
             self.respond_with_range(part, size, read_range).await?

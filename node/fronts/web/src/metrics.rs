@@ -191,7 +191,7 @@ impl Collector for MetricsSnapshot {
             "Synced folders with unreadable files",
             folders(|of| !of.skipped.is_empty()),
         )?;
-        let unpublished = status.unpublished.len() as u64;
+        let unpublished = status.unpublished.stuck.len() as u64;
         writer.gauge("unpublished_names", "Names whose acknowledged writes cannot be published", unpublished)?;
         let gossip = counters.gossip.map(ConstCounter::new);
         let verdicts: [(&str, &dyn EncodeMetric); 3] =

@@ -1,61 +1,88 @@
 //! Applies edits to a tree in memory. Only the directories above an edit are read and written again.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::{Arc, Mutex},
+};
 
 use futures::future::try_join_all;
 use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_node_content::inspect::{ReadError, dag_error, fetch_error};
-use p2p_node_util::plain_text::unicode_forms;
+use p2p_node_util::{lock, plain_text::unicode_forms};
 use p2p_protocol::{
     Chunk, Cid, Codec, Multihash,
     dag::{ChildLink, DagError, DagProfile, DirectoryEditor, MAX_ENTRIES, decode, links},
     seal::{ContentKey, OVERHEAD_BYTES},
 };
 
-use super::{LocatedEntry, Result, TreeEdit, TreeError, TreePath, WhenTaken, join_path, numbered_name};
+use super::{
+    LocatedEntry, MAX_PATH_BYTES, PathChange, Placed, TreeEdit, TreePath, WhenTaken, join_path, numbered_name,
+};
+use crate::{FsError, Result};
 
 /// Size hint for a node: a directory of a few hundred entries.
 const NODE_BYTES: u64 = 16 << 10;
 /// Directory entries that a draft may hold, at about 200 bytes each with their new chunks.
 const MAX_OPEN_ENTRIES: usize = 1 << 19;
-/// Length of a new path. Linux opens no longer one.
-const MAX_PATH_BYTES: usize = 4096;
+
+/// Fetches the plaintext of a stored node of the tree `name`.
+pub(crate) async fn fetch_node(source: &impl ChunkSource, name: &str, cid: Cid) -> Result<Chunk> {
+    Ok(source.chunk(cid, NODE_BYTES).await.map_err(|why| fetch_error(name, &why))?.0)
+}
+
+/// Stands in for the source while a read must not wait.
+#[derive(Default)]
+struct NodeSupply {
+    fetched: HashMap<Cid, Chunk>,
+    /// The other nodes that were asked for. Their reads never end.
+    wanted: Vec<Cid>,
+}
 
 /// The nodes of a tree, including new ones that are not stored yet.
 #[derive(Clone)]
-pub(super) struct DraftNodes<S> {
-    pub(super) source: S,
+pub(crate) struct DraftNodes<S> {
+    pub(crate) source: S,
     /// The tree's name, for errors.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// The new nodes, as they are stored. Some may not be in the final tree.
-    pub(super) made: HashMap<Multihash, Chunk>,
+    pub(crate) made: HashMap<Multihash, Chunk>,
+    supply: Option<Arc<Mutex<NodeSupply>>>,
     profile: DagProfile,
     key: Option<ContentKey>,
 }
 
 impl<S: ChunkSource> DraftNodes<S> {
-    pub(super) fn new(source: S, name: &str, profile: DagProfile, key: Option<ContentKey>) -> Self {
+    pub(crate) fn new(source: S, name: &str, profile: DagProfile, key: Option<ContentKey>) -> Self {
         let profile = key.iter().cloned().fold(profile, DagProfile::with_key);
-        Self { source, name: name.to_owned(), made: HashMap::new(), profile, key }
+        Self { source, name: name.to_owned(), made: HashMap::new(), supply: None, profile, key }
     }
 
     /// Returns the plaintext of a node.
-    pub(super) async fn read(&self, cid: Cid) -> Result<Chunk> {
+    pub(crate) async fn read(&self, cid: Cid) -> Result<Chunk> {
         Ok(match (self.made.get(&cid.hash).cloned(), &self.key) {
             (Some(chunk), Some(key)) => key.open(cid, chunk).map_err(|_| ReadError::WrongKey(self.name.clone()))?,
             (Some(chunk), None) => chunk,
-            (None, _) => self.source.chunk(cid, NODE_BYTES).await.map_err(|why| fetch_error(&self.name, &why))?.0,
+            (None, _) => self.fetch(cid).await?,
         })
     }
 
+    async fn fetch(&self, cid: Cid) -> Result<Chunk> {
+        let Some(supply) = &self.supply else { return fetch_node(&self.source, &self.name, cid).await };
+        if let Some(chunk) = lock(supply).fetched.get(&cid) {
+            return Ok(chunk.clone());
+        }
+        lock(supply).wanted.push(cid);
+        std::future::pending().await
+    }
+
     /// Returns the CID and length under which a chunk with `bytes` of plaintext is stored.
-    pub(super) fn stored(&self, cid: Cid, bytes: u64) -> (Cid, u32) {
+    pub(crate) fn stored(&self, cid: Cid, bytes: u64) -> (Cid, u32) {
         let (codec, overhead) = if self.key.is_some() { (Codec::Raw, OVERHEAD_BYTES as u64) } else { (cid.codec, 0) };
         (Cid { codec, ..cid }, u32::try_from(bytes.saturating_add(overhead)).unwrap_or(u32::MAX))
     }
 
     /// Returns the link that an add would make to `cid`. A leaf is not read if its `size` is known.
-    pub(super) async fn link_to(&self, cid: Cid, size: Option<u64>) -> Result<ChildLink> {
+    pub(crate) async fn link_to(&self, cid: Cid, size: Option<u64>) -> Result<ChildLink> {
         let tsize = match (cid.codec, size) {
             (Codec::Raw, Some(size)) => size,
             (Codec::Raw, None) => self.read(cid).await?.len() as u64,
@@ -68,12 +95,12 @@ impl<S: ChunkSource> DraftNodes<S> {
         Ok(ChildLink { cid, tsize })
     }
 
-    pub(super) fn valid<T>(&self, decoded: Result<T, DagError>) -> Result<T> {
+    pub(crate) fn valid<T>(&self, decoded: Result<T, DagError>) -> Result<T> {
         decoded.map_err(|why| dag_error(&self.name, why).into())
     }
 
     /// Makes the chunks of a directory.
-    pub(super) async fn write(&mut self, mut directory: DirectoryEditor) -> Result<ChildLink> {
+    pub(crate) async fn write(&mut self, mut directory: DirectoryEditor) -> Result<ChildLink> {
         while directory.needs_shards(&self.profile) {
             self.read_shards(&mut directory, MAX_OPEN_ENTRIES).await?;
         }
@@ -82,9 +109,9 @@ impl<S: ChunkSource> DraftNodes<S> {
     }
 
     /// Returns all entries of a directory, or `None` if `cid` is none.
-    pub(super) async fn entries(&self, cid: Cid) -> Result<Option<BTreeMap<String, ChildLink>>> {
+    pub(crate) async fn entries(&self, cid: Cid) -> Result<Option<BTreeMap<String, ChildLink>>> {
         let mut directory = match self.open(cid, &[]).await {
-            Err(TreeError::NotFolder(_)) => return Ok(None),
+            Err(FsError::NotFolder(_)) => return Ok(None),
             opened => opened?,
         };
         while !directory.unread_shards().is_empty() {
@@ -93,28 +120,28 @@ impl<S: ChunkSource> DraftNodes<S> {
         Ok(Some(directory.entries().clone()))
     }
 
-    async fn is_directory(&self, cid: Cid) -> Result<bool> {
+    pub(super) async fn is_directory(&self, cid: Cid) -> Result<bool> {
         Ok(cid.codec != Codec::Raw && self.valid(decode(&self.read(cid).await?))?.is_directory())
     }
 
-    async fn open(&self, cid: Cid, path: &[String]) -> Result<DirectoryEditor> {
+    pub(super) async fn open(&self, cid: Cid, path: &[String]) -> Result<DirectoryEditor> {
         let opened = if cid.codec == Codec::Raw { None } else { Some(DirectoryEditor::new(&self.read(cid).await?)) };
         match opened {
-            None | Some(Err(DagError::NotADirectory(_))) => Err(TreeError::NotFolder(join_path(&self.name, path))),
+            None | Some(Err(DagError::NotADirectory(_))) => Err(FsError::NotFolder(join_path(&self.name, path))),
             Some(opened) => self.valid(opened),
         }
     }
 
-    async fn read_shards(&self, directory: &mut DirectoryEditor, max_entries: usize) -> Result<()> {
+    pub(super) async fn read_shards(&self, directory: &mut DirectoryEditor, max_entries: usize) -> Result<()> {
         if directory.entries().len() > max_entries {
-            return Err(TreeError::TooLarge(self.name.clone()));
+            return Err(FsError::TooLarge(self.name.clone()));
         }
         let shards = try_join_all(directory.unread_shards().into_iter().map(|cid| self.read(cid))).await?;
         self.valid(shards.iter().try_for_each(|shard| directory.supply(shard)))
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct DraftDirectory {
     editor: DirectoryEditor,
     /// An unchanged directory keeps its CID, even if another program laid it out differently.
@@ -122,7 +149,8 @@ struct DraftDirectory {
 }
 
 /// A tree with the edits made so far.
-pub(super) struct TreeDraft<S> {
+#[derive(Clone)]
+pub(crate) struct TreeDraft<S> {
     nodes: DraftNodes<S>,
     root: Cid,
     /// The directories above an open one are open too. The link to an open directory is stale until the end.
@@ -130,24 +158,24 @@ pub(super) struct TreeDraft<S> {
     open_entries: usize,
     /// Whether the current group has changed anything.
     is_touched: bool,
+    /// The files that it has replaced.
+    replaced: u64,
 }
 
 /// Applies each group wholly or not at all, unless its entry in `results` is an error already. Returns the nodes, the
-/// new root, and the last path of each group.
-pub(super) async fn apply_groups<S: ChunkSource>(
+/// new root, and the outcome of each group.
+pub(crate) async fn apply_groups<S: ChunkSource>(
     nodes: &DraftNodes<S>,
     root: Cid,
     groups: &[Vec<TreeEdit>],
-    mut results: Vec<Result<TreePath>>,
-) -> Result<(DraftNodes<S>, Cid, Vec<Result<TreePath>>)> {
+    mut results: Vec<Result<Placed>>,
+) -> Result<(DraftNodes<S>, Cid, Vec<Result<Placed>>)> {
     'draft: loop {
         let mut draft = TreeDraft::new(nodes.clone(), root);
         for (group, result) in groups.iter().zip(&mut results) {
             draft.is_touched = false;
-            for edit in group {
-                if result.is_ok() {
-                    *result = draft.apply(edit).await;
-                }
+            if result.is_ok() {
+                *result = draft.apply_all(group).await;
             }
             // Failing halfway is rare, so starting over is cheaper than a copy for each group.
             if result.is_err() && draft.is_touched {
@@ -160,11 +188,11 @@ pub(super) async fn apply_groups<S: ChunkSource>(
 }
 
 impl<S: ChunkSource> TreeDraft<S> {
-    pub(super) fn new(nodes: DraftNodes<S>, root: Cid) -> Self {
-        Self { nodes, root, open: BTreeMap::new(), open_entries: 0, is_touched: false }
+    pub(crate) fn new(nodes: DraftNodes<S>, root: Cid) -> Self {
+        Self { nodes, root, open: BTreeMap::new(), open_entries: 0, is_touched: false, replaced: 0 }
     }
 
-    pub(super) async fn entry(&mut self, path: &[String]) -> Result<LocatedEntry> {
+    pub(crate) async fn entry(&mut self, path: &[String]) -> Result<LocatedEntry> {
         let (path, link) = match path {
             [] => (Vec::new(), self.nodes.link_to(self.root, None).await?),
             _ => self.existing(path).await?,
@@ -172,13 +200,52 @@ impl<S: ChunkSource> TreeDraft<S> {
         Ok(LocatedEntry { path, link, is_directory: self.nodes.is_directory(link.cid).await? })
     }
 
-    /// Returns the link at `path`. That of a changed directory is stale.
-    pub(super) async fn link(&mut self, path: &[String]) -> Result<ChildLink> {
-        if path.is_empty() { self.nodes.link_to(self.root, None).await } else { Ok(self.existing(path).await?.1) }
+    /// Runs `read`, which must not wait, with the nodes that were `fetched`. Also returns those that it lacked.
+    pub(crate) fn with_nodes<T>(
+        &mut self,
+        fetched: &mut HashMap<Cid, Chunk>,
+        read: impl FnOnce(&mut Self) -> T,
+    ) -> (T, Vec<Cid>) {
+        let supply = Arc::new(Mutex::new(NodeSupply { fetched: std::mem::take(fetched), wanted: Vec::new() }));
+        self.nodes.supply = Some(supply.clone());
+        let result = read(self);
+        self.nodes.supply = None;
+        let supply = std::mem::take(&mut *lock(&supply));
+        *fetched = supply.fetched;
+        (result, supply.wanted)
+    }
+
+    /// Returns the link at `path`, if there is one. That of a changed directory is stale.
+    pub(crate) async fn link(&mut self, path: &[String]) -> Result<Option<ChildLink>> {
+        if path.is_empty() {
+            return self.nodes.link_to(self.root, None).await.map(Some);
+        }
+        Ok(self.find(path).await?.map(|(_, link)| link))
+    }
+
+    /// Returns the root at `path` if there is one, or nothing for a directory that has changed.
+    pub(crate) async fn unedited_cid(&mut self, path: &[String]) -> Result<Option<Option<Cid>>> {
+        Ok(match self.find(path).await? {
+            Some((path, _)) if self.is_edited(&path) => None,
+            found => Some(found.map(|(_, link)| link.cid)),
+        })
+    }
+
+    fn is_edited(&self, path: &[String]) -> bool {
+        let mut inside = self.open.range(path.to_vec()..).take_while(|(open, _)| open.starts_with(path));
+        inside.any(|(_, open)| open.is_changed)
+    }
+
+    /// Returns the root at `path`, if there is one.
+    async fn exact_cid(&mut self, path: &[String]) -> Result<Option<Cid>> {
+        if self.unedited_cid(path).await?.is_none() {
+            self.close().await?;
+        }
+        Ok(self.link(path).await?.map(|link| link.cid))
     }
 
     /// Returns the entries of a directory, with links as for [`link`](Self::link).
-    pub(super) async fn list(&mut self, path: &[String]) -> Result<&BTreeMap<String, ChildLink>> {
+    pub(crate) async fn list(&mut self, path: &[String]) -> Result<Vec<(String, ChildLink)>> {
         let path = self.open_directory(path, false).await?;
         let editor = &mut self.open.entry(path).or_default().editor;
         while !editor.unread_shards().is_empty() {
@@ -186,35 +253,39 @@ impl<S: ChunkSource> TreeDraft<S> {
             self.nodes.read_shards(editor, MAX_OPEN_ENTRIES / 2).await?;
             self.open_entries += editor.entries().len() - known;
         }
-        Ok(editor.entries())
+        Ok(editor.entries().iter().map(|(name, link)| (name.clone(), *link)).collect())
     }
 
     /// Returns whether `cid` is a directory that only this draft has.
-    pub(super) fn has_made(&self, cid: Cid) -> bool {
+    pub(crate) fn has_made(&self, cid: Cid) -> bool {
         cid.codec != Codec::Raw && self.nodes.made.contains_key(&cid.hash)
     }
 
     /// Returns whether so much is open that the next listing may not fit.
-    pub(super) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_crowded(&self) -> bool {
         self.open_entries + self.open.len() > MAX_OPEN_ENTRIES / 4
     }
 
-    /// Applies one edit. After an error it may be half made.
-    pub(super) async fn apply(&mut self, edit: &TreeEdit) -> Result<TreePath> {
+    /// Applies a group of edits. After an error it may be half made.
+    pub(crate) async fn apply_all(&mut self, edits: &[TreeEdit]) -> Result<Placed> {
+        let mut path = TreePath::new();
+        self.replaced = 0;
+        for edit in edits {
+            path = self.apply(edit).await?;
+        }
+        Ok(Placed { path, replaced: self.replaced })
+    }
+
+    async fn apply(&mut self, edit: &TreeEdit) -> Result<TreePath> {
         match edit {
             TreeEdit::Put { path, link, taken } => self.put(path, *link, *taken).await,
-            TreeEdit::Remove { path, expected } => {
-                if expected.is_some() && self.open.contains_key(path) {
-                    self.close().await?;
-                }
-                let (path, link) = self.existing(path).await?;
-                if expected.is_some_and(|expected| expected != link.cid) {
-                    return Err(TreeError::Changed(self.shown(&path)));
-                }
-                self.set(&path, None)?;
-                self.open.retain(|open, _| !open.starts_with(&path));
-                Ok(path)
+            TreeEdit::Remove { path } => {
+                let (path, _) = self.existing(path).await?;
+                self.replace(&path, None).map(|()| path)
             }
+            TreeEdit::Expect { path, cid } if self.exact_cid(path).await? == *cid => Ok(path.clone()),
+            TreeEdit::Expect { path, .. } => Err(FsError::Changed(self.shown(path))),
+            TreeEdit::Swap(change) => self.swap(change.clone()).await.map(|()| change.path.clone()),
             TreeEdit::Move { from, to, replace } => self.rename(from, to, *replace).await,
             TreeEdit::MakeDirectory { path, parents: true } => self.open_directory(path, true).await,
             TreeEdit::MakeDirectory { path, parents: false } => {
@@ -224,11 +295,44 @@ impl<S: ChunkSource> TreeDraft<S> {
         }
     }
 
+    /// Sets an entry that was looked up before, and forgets the directories in its place.
+    fn replace(&mut self, path: &[String], link: Option<ChildLink>) -> Result<()> {
+        self.set(path, link)?;
+        self.open.retain(|open, _| !open.starts_with(path));
+        Ok(())
+    }
+
+    async fn swap(&mut self, change: PathChange) -> Result<()> {
+        let mut changes = vec![change];
+        while let Some(PathChange { path, old, new }) = changes.pop() {
+            let here = self.exact_cid(&path).await?;
+            if here == new.map(|new| new.cid) {
+                continue;
+            }
+            // A file that was changed on one side and removed on the other stays.
+            if here.is_none() || here == old.map(|old| old.cid) {
+                self.open_directory(&path[..path.len().saturating_sub(1)], true).await?;
+                let (path, _) = self.locate(&path).await?;
+                self.replace(&path, new)?;
+                continue;
+            }
+            // Both sides may have made a directory of this name.
+            let added = match here.zip(new).filter(|_| old.is_none()) {
+                Some((here, new)) if self.nodes.is_directory(here).await? => self.nodes.entries(new.cid).await?,
+                _ => None,
+            };
+            for (name, link) in added.ok_or_else(|| FsError::Changed(self.shown(&path)))? {
+                changes.push(PathChange { path: [&path[..], &[name]].concat(), old: None, new: Some(link) });
+            }
+        }
+        Ok(())
+    }
+
     async fn rename(&mut self, from: &[String], to: &[String], replace: bool) -> Result<TreePath> {
         let (from, link) = self.existing(from).await?;
         let (target, _) = self.locate(to).await?;
         if target.starts_with(&from) && target != from {
-            return Err(TreeError::IntoItself(self.shown(&from)));
+            return Err(FsError::IntoItself(self.shown(&from)));
         }
         // The entry goes first, so that it can take another Unicode form of its own name.
         self.set(&from, None)?;
@@ -275,7 +379,7 @@ impl<S: ChunkSource> TreeDraft<S> {
         let (name, mut number) = (path.last().cloned().unwrap_or_default(), 1);
         while let Some(ChildLink { cid, .. }) = old {
             if taken == WhenTaken::Refuse {
-                return Err(TreeError::Exists(self.shown(&path)));
+                return Err(FsError::Exists(self.shown(&path)));
             }
             if taken != WhenTaken::Replace && cid == link.cid && !self.open.contains_key(&path) {
                 return Ok(path);
@@ -286,8 +390,11 @@ impl<S: ChunkSource> TreeDraft<S> {
                     return Ok(path);
                 }
                 (WhenTaken::KeepBoth, ..) => number += 1,
-                (_, false, false) => break,
-                _ => return Err(TreeError::Irreplaceable(self.shown(&path))),
+                (_, false, false) => {
+                    self.replaced += u64::from(cid != link.cid);
+                    break;
+                }
+                _ => return Err(FsError::Irreplaceable(self.shown(&path))),
             }
             path.pop();
             (path, old) = self.child(&path, unicode_forms(&numbered_name(&name, number))).await?;
@@ -299,20 +406,27 @@ impl<S: ChunkSource> TreeDraft<S> {
     async fn existing(&mut self, path: &[String]) -> Result<(TreePath, ChildLink)> {
         match self.locate(path).await {
             Ok((path, Some(link))) => Ok((path, link)),
-            Ok(_) | Err(TreeError::NoFolder(_)) => Err(TreeError::NotFound(self.shown(path))),
+            Ok(_) | Err(FsError::NoFolder(_)) => Err(FsError::NotFound(self.shown(path))),
             Err(why) => Err(why),
+        }
+    }
+
+    async fn find(&mut self, path: &[String]) -> Result<Option<(TreePath, ChildLink)>> {
+        match self.existing(path).await {
+            Err(FsError::NotFound(_) | FsError::NotFolder(_)) => Ok(None),
+            found => found.map(Some),
         }
     }
 
     /// Opens the directory above `path`. Returns the path as the tree spells it, and what is there.
     async fn locate(&mut self, path: &[String]) -> Result<(TreePath, Option<ChildLink>)> {
-        let (name, above) = path.split_last().ok_or_else(|| TreeError::Exists(self.shown(path)))?;
+        let (name, above) = path.split_last().ok_or_else(|| FsError::Exists(self.shown(path)))?;
         let above = self.open_directory(above, false).await?;
         self.child(&above, unicode_forms(name)).await
     }
 
     /// Opens the directories along `path`, and returns it as the tree spells it.
-    pub(super) async fn open_directory(&mut self, path: &[String], make: bool) -> Result<TreePath> {
+    pub(crate) async fn open_directory(&mut self, path: &[String], make: bool) -> Result<TreePath> {
         let (mut at, mut cid, mut rest) = (Vec::new(), self.root, path.iter());
         loop {
             if !self.open.contains_key(&at) {
@@ -328,7 +442,7 @@ impl<S: ChunkSource> TreeDraft<S> {
                     self.set(&child, Some(empty))?;
                     (child, empty.cid)
                 }
-                (child, None) => return Err(TreeError::NoFolder(self.shown(&child))),
+                (child, None) => return Err(FsError::NoFolder(self.shown(&child))),
             };
         }
     }
@@ -336,7 +450,7 @@ impl<S: ChunkSource> TreeDraft<S> {
     /// Returns the first of `names` that an open directory has, or else the path of the first name.
     async fn child(&mut self, above: &[String], names: Vec<String>) -> Result<(TreePath, Option<ChildLink>)> {
         if self.open_entries > MAX_OPEN_ENTRIES {
-            return Err(TreeError::TooLarge(self.nodes.name.clone()));
+            return Err(FsError::TooLarge(self.nodes.name.clone()));
         }
         let editor = &mut self.open.entry(above.to_vec()).or_default().editor;
         for (at, name) in names.iter().enumerate() {
@@ -355,11 +469,11 @@ impl<S: ChunkSource> TreeDraft<S> {
     /// Sets an entry that was looked up before.
     fn set(&mut self, path: &[String], link: Option<ChildLink>) -> Result<()> {
         let shown = self.shown(path);
-        let Some((name, above)) = path.split_last() else { return Err(TreeError::Exists(shown)) };
+        let Some((name, above)) = path.split_last() else { return Err(FsError::Exists(shown)) };
         if link.is_some() && shown.len() > MAX_PATH_BYTES {
-            return Err(TreeError::BadPath { path: shown, why: format!("it is over {MAX_PATH_BYTES} bytes long") });
+            return Err(FsError::BadPath { path: shown, why: format!("it is over {MAX_PATH_BYTES} bytes long") });
         }
-        self.change(above).set(name, link).map_err(|why| TreeError::BadPath { path: shown, why: why.to_string() })
+        self.change(above).set(name, link).map_err(|why| FsError::BadPath { path: shown, why: why.to_string() })
     }
 
     fn change(&mut self, path: &[String]) -> &mut DirectoryEditor {
@@ -374,9 +488,13 @@ impl<S: ChunkSource> TreeDraft<S> {
         while let Some((path, DraftDirectory { editor, is_changed })) = self.open.pop_last() {
             if is_changed {
                 let link = self.nodes.write(editor).await?;
-                match path[..] {
-                    [] => self.root = link.cid,
-                    _ => self.set(&path, Some(link))?,
+                // The path may have become too long by a move above it, which was acknowledged.
+                match path.split_last() {
+                    None => self.root = link.cid,
+                    Some((name, above)) => {
+                        let set = self.change(above).set(name, Some(link));
+                        self.nodes.valid(set)?;
+                    }
                 }
                 tokio::task::coop::consume_budget().await;
             }

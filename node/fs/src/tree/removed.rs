@@ -1,12 +1,13 @@
-//! Finds what a new tree lacks of an old one, reading only the directories that differ.
+//! Finds what a new tree lacks of an old one.
 
 use std::collections::{HashMap, HashSet};
 
 use futures::future::try_join_all;
 use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_protocol::{Cid, Codec, dag::ChildLink};
+use p2p_protocol::{Cid, dag::ChildLink};
 
-use super::{EditableTree, Result, TreeError, TreePath, TreeService, draft::DraftNodes};
+use super::{DraftNodes, EditableTree, TreePath, diff};
+use crate::{Fs, FsError, Result};
 
 /// Nodes read at once, which hides the latency of a slow link.
 const CONCURRENT_READS: usize = 64;
@@ -22,29 +23,14 @@ pub struct RemovedEntries {
     pub files: u64,
 }
 
-impl TreeService {
+impl Fs {
     /// Compares `old` with the stored tree at `new`, which has the same key. Cancel-safe.
     pub async fn removed_entries(&self, old: &EditableTree, new: Cid) -> Result<RemovedEntries> {
-        let (nodes, mut entries, mut added) = (self.nodes(old), Vec::new(), HashSet::new());
-        let mut changed = vec![(TreePath::new(), old.root(), new)];
-        while let Some((path, old, new)) = changed.pop() {
-            if old == new || [old.codec, new.codec].contains(&Codec::Raw) {
-                continue;
-            }
-            let Some(before) = nodes.entries(old).await? else { continue };
-            let Some(mut after) = nodes.entries(new).await? else { continue };
-            for (name, link) in before {
-                match after.remove(&name) {
-                    Some(now) if now.cid == link.cid => {}
-                    Some(now) => {
-                        added.extend(Some(now.cid).filter(|cid| cid.codec == Codec::Raw));
-                        changed.push(([&path[..], &[name]].concat(), link.cid, now.cid));
-                    }
-                    None => entries.push(([&path[..], &[name]].concat(), link)),
-                }
-            }
-            added.extend(after.values().map(|link| link.cid));
-        }
+        let nodes = self.nodes(old);
+        let changes = diff(&nodes, old.root(), new).await?;
+        let added: HashSet<_> = changes.iter().filter_map(|change| Some(change.new?.cid)).collect();
+        let removed = changes.into_iter().filter(|change| change.new.is_none());
+        let mut entries: Vec<_> = removed.filter_map(|change| Some((change.path, change.old?))).collect();
         entries.retain(|(_, link)| !added.contains(&link.cid));
         // A million vanished files take 16 MiB by the start of their hashes.
         let short = |cid: Cid| cid.hash.digest.first_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -71,7 +57,7 @@ async fn visit_files(nodes: &DraftNodes<FetchJob>, mut unread: Vec<Cid>, mut vis
         }
         visited += round.len();
         if visited + unread.len() > MAX_VISITED {
-            return Err(TreeError::TooLarge(nodes.name.clone()));
+            return Err(FsError::TooLarge(nodes.name.clone()));
         }
         tokio::task::coop::consume_budget().await;
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use p2p_node_content::{distinct_chunks::DistinctChunks, memory_source::MemorySource};
+use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 use p2p_protocol::{
     Chunk, ChunkRef, Codec, Key,
     dag::{DagLink, DirectoryBuilder, FileBuilder, FileMetadata},
@@ -10,7 +11,7 @@ use p2p_protocol::{
     rng::SeededRng,
 };
 
-use super::{draft::apply_groups, uses::add_difference, *};
+use super::{uses::add_difference, *};
 
 /// Each path with the number of its content, or `None` for a directory.
 type TreeModel = BTreeMap<TreePath, Option<usize>>;
@@ -72,10 +73,16 @@ impl EditedFixture {
         let old = self.root.unwrap_or_else(|| store(&self.source, model, &[]).cid);
         let nodes = DraftNodes::new(self.source.clone(), "it", profile(), None);
         let (nodes, root, results) =
-            apply_groups(&nodes, old, groups, vec![Ok(Vec::new()); groups.len()]).await.expect("it can be read");
+            apply_groups(&nodes, old, groups, vec![Ok(Placed::default()); groups.len()]).await.expect("it can be read");
+        // The changes between the two trees make the new one of the old.
+        let swaps: Vec<_> = diff(&nodes, old, root).await.expect("read").into_iter().map(TreeEdit::Swap).collect();
+        let (_, swapped, _) = apply_groups(&nodes, old, &[swaps], vec![Ok(Placed::default())]).await.expect("read");
+        assert_eq!(swapped, root, "{groups:?}");
         let disk = (self.scratch.path(), &BlockingPool::new(TaskGroup::detached()));
         let (mut difference, growth) =
-            add_difference(&nodes, (self.root, root), DistinctChunks::new(disk.0), disk).await.expect("it can be read");
+            add_difference(&nodes, (self.root, root), DistinctChunks::new(disk.0), disk, |_, _| false)
+                .await
+                .expect("it can be read");
         let all = |set: &mut DistinctChunks| set.snapshot().and_then(|mut all| all.take(usize::MAX)).expect("read");
         for node in all(&mut difference).iter().filter_map(|gained| nodes.made.get(&gained.cid.hash)) {
             self.source.insert(node.clone());
@@ -106,7 +113,7 @@ fn draw(rng: &mut SeededRng, source: &MemorySource, model: &mut TreeModel, grows
     match rng.below(if grows { 9 } else { 2 }) {
         0 => {
             let is_valid = model.extract_if(.., |path, _| path.starts_with(&from)).count() > 0;
-            (TreeEdit::Remove { path: from, expected: None }, is_valid)
+            (TreeEdit::Remove { path: from }, is_valid)
         }
         1 => {
             let moved: Vec<_> = model.extract_if(.., |path, _| path.starts_with(&from)).collect();
@@ -163,9 +170,9 @@ async fn a_large_directory_is_neither_read_for_an_edit_nor_for_a_move() {
     let model = |above: &str, first| files((first..3000).map(|number| (format!("{above}/{number}"), number)));
     let mut tree = EditedFixture::new(&model("a/b/large", 0)).await;
     assert!(tree.source.take_requested().len() > 1500);
-    tree.edit(&[vec![TreeEdit::Remove { path: path("a/b/large/0"), expected: None }]], &model("a/b/large", 1)).await;
+    tree.edit(&[vec![TreeEdit::Remove { path: path("a/b/large/0") }]], &model("a/b/large", 1)).await;
     let moving = TreeEdit::Move { from: path("a/b/large"), to: path("large"), replace: false };
-    tree.edit(&[vec![moving, TreeEdit::Remove { path: path("a"), expected: None }]], &model("large", 1)).await;
+    tree.edit(&[vec![moving, TreeEdit::Remove { path: path("a") }]], &model("large", 1)).await;
     let read = tree.source.take_requested().len();
     assert!(read < 40, "{read}");
 }
@@ -181,7 +188,11 @@ async fn folders_are_merged() {
         let mut tree = EditedFixture::new(&files(old)).await;
         let put = vec![TreeEdit::Put { path: path("d"), link: store(&tree.source, &files(new), &path("d")), taken }];
         let expected = Some(store(&tree.source, &files(old), &path("d")).cid);
-        let groups = [put.clone(), put, vec![TreeEdit::Remove { path: path("d"), expected }]];
+        let groups = [
+            put.clone(),
+            put,
+            vec![TreeEdit::Expect { path: path("d"), cid: expected }, TreeEdit::Remove { path: path("d") }],
+        ];
         assert_eq!(tree.edit(&groups, &files(old.into_iter().chain(changes))).await, [true, true, false]);
     }
 }

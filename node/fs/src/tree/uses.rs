@@ -9,7 +9,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_node_content::{distinct_chunks::DistinctChunks, inspect::ReadError};
 use p2p_node_util::blocking::BlockingPool;
@@ -18,7 +18,8 @@ use p2p_protocol::{
     dag::{DagNode, decode, links},
 };
 
-use super::{Result, TreeError, draft::DraftNodes};
+use super::DraftNodes;
+use crate::{FsError, Result};
 
 /// Nodes read per round trip, which hides the latency of a slow link.
 const MAX_ROUND: usize = 64;
@@ -34,7 +35,7 @@ const MIN_CACHED_CHUNKS: u64 = 64;
 
 /// The use counts of the trees edited last, each with its name and root.
 #[derive(Default, Debug)]
-pub(super) struct UseCache(Mutex<VecDeque<(String, Cid, DistinctChunks)>>);
+pub(crate) struct UseCache(Mutex<VecDeque<(String, Cid, DistinctChunks)>>);
 
 impl UseCache {
     pub(super) fn take(&self, name: &str) -> Option<(Cid, DistinctChunks)> {
@@ -53,13 +54,15 @@ impl UseCache {
 }
 
 /// Adds the uses of the tree `new` to `uses`, and subtracts those of `old`. Also returns the growth in content bytes.
+/// A node that cannot be read counts as a leaf if `is_lost` says so of its error and its change in uses.
 pub(super) async fn add_difference<S: ChunkSource>(
     nodes: &DraftNodes<S>,
     (old, new): (Option<Cid>, Cid),
     mut uses: DistinctChunks,
     (scratch, blocking): (&Path, &BlockingPool),
+    is_lost: impl Fn(&FsError, i64) -> bool,
 ) -> Result<(DistinctChunks, i128)> {
-    let too_large = || TreeError::TooLarge(nodes.name.clone());
+    let too_large = || FsError::TooLarge(nodes.name.clone());
     // The key is the subtree's size, its root, and whether it is a part of a file.
     let mut unread: BTreeMap<(u64, Cid, bool), i64> = BTreeMap::new();
     if old != Some(new) {
@@ -75,9 +78,15 @@ pub(super) async fn add_difference<S: ChunkSource>(
         let round: Vec<_> = (0..(2 + read / 8).min(MAX_ROUND)).map_while(next).collect();
         read += round.len();
         let cids: Vec<_> = round.iter().map(|((_, cid, _), _)| *cid).collect();
-        let chunks = try_join_all(cids.into_iter().map(|cid| nodes.read(cid))).await?;
+        let chunks = join_all(cids.into_iter().map(|cid| nodes.read(cid))).await;
         let mut found = Vec::new();
-        for (((_, cid, in_file), count), chunk) in round.into_iter().zip(chunks) {
+        for (((bytes, cid, in_file), count), chunk) in round.into_iter().zip(chunks) {
+            if bytes < u64::MAX && chunk.as_ref().is_err_and(|why| is_lost(why, count)) {
+                found.push((nodes.stored(cid, bytes.min(p2p_protocol::MAX_CHUNK_BYTES as u64 / 2)), count));
+                growth = growth.saturating_add(i128::from(if in_file { 0 } else { bytes }) * i128::from(count));
+                continue;
+            }
+            let chunk = chunk?;
             found.push((nodes.stored(cid, chunk.len() as u64), count));
             let node = nodes.valid(decode(&chunk))?;
             let children: Vec<_> = match &node {

@@ -30,13 +30,8 @@ use p2p_node_content::{
     export::ExportService, import::ImportService, ingest, ingest::IngestService, inspect::Inspect, pin::PinService,
     scan_record::SCANS,
 };
-use p2p_node_folder::sync::SyncService;
-use p2p_node_fs::{
-    search::SearchService,
-    tree::{TreeDeps, TreeService},
-    volume,
-    volume::VolumeService,
-};
+use p2p_node_folder::sync::{SyncDeps, SyncService};
+use p2p_node_fs::{Fs, FsDeps, protect_unpublished};
 use p2p_node_net::{Keyring, Network};
 use p2p_node_store::Store;
 use p2p_node_util::{
@@ -135,14 +130,10 @@ pub struct Services {
     pub inspect: Inspect,
     /// Writes DAGs out as files.
     pub export: ExportService,
-    /// Edits named folders in place.
-    pub tree: TreeService,
-    /// Serves named folders to restic and WebDAV clients.
-    pub volumes: VolumeService,
+    /// Reads and changes names.
+    pub fs: Fs,
     /// Keeps local folders in the store.
     pub sync: SyncService,
-    /// Finds files and folders by name.
-    pub search: SearchService,
     /// Default number of copies for an add.
     pub replicas: u8,
     /// How long this node keeps its versions of removed content.
@@ -174,7 +165,7 @@ impl Services {
         let blocking = BlockingPool::new(workers.group());
         let scratch = ingest::scratch(data_dir);
         let references = ReferenceTable::open_with(store.clone(), replication.grace)?;
-        volume::protect_unpublished(&store, &references)?;
+        protect_unpublished(&store, &references)?;
         let tasks = workers.group();
         let transfer =
             TransferService::start(network.clone(), store.clone(), references.clone(), network_name, storing, &tasks)
@@ -256,25 +247,46 @@ impl Services {
             scratch.clone(),
             blocking.clone(),
         );
-        let search = SearchService::new(catalogue.clone(), fetch.clone(), keyring.clone(), blocking.clone());
-        let tree = TreeService::new(TreeDeps {
-            catalogue: catalogue.clone(),
-            catch_up: catch_up.clone(),
-            inspect: inspect.clone(),
+        let pin = PinService::new(store.clone(), repair.clone(), fetch.clone(), inspect.clone(), blocking.clone());
+        let export = ExportService::new(
+            inspect.clone(),
+            scratch.clone(),
+            data_dir.map(|data| data.join(SCANS)),
+            blocking.clone(),
+        );
+        let baselines = Baselines::new(repair.clone());
+        let fs = Fs::start(FsDeps {
+            network: network.clone(),
+            store: store.clone(),
             locate: locate.clone(),
             fetch: fetch.clone(),
-            references,
             replicate: replicate.clone(),
+            baselines: baselines.clone(),
+            catalogue: catalogue.clone(),
+            catch_up: catch_up.clone(),
             rollout: rollout.clone(),
+            inspect: inspect.clone(),
+            ingest: ingest.clone(),
+            import: import.clone(),
+            export: export.clone(),
+            pin: pin.clone(),
+            references,
             keyring,
-            scratch: scratch.clone(),
-            blocking: blocking.clone(),
+            replicas,
+            trash_period,
+            grace_period: replication.grace,
+            scratch,
+            blocking,
             tasks: workers.group(),
-        });
-        let pin = PinService::new(store.clone(), repair.clone(), fetch.clone(), inspect.clone(), blocking.clone());
-        let export = ExportService::new(inspect.clone(), scratch, data_dir.map(|data| data.join(SCANS)), blocking);
-        let volumes = VolumeService::start(tree.clone(), ingest.clone(), export.clone(), workers.group())?;
-        let sync = SyncService::start(tree.clone(), ingest.clone(), replicas, workers.group())?;
+        })?;
+        let sync_deps = SyncDeps {
+            fs: fs.clone(),
+            ingest: ingest.clone(),
+            catalogue: catalogue.clone(),
+            locate: locate.clone(),
+            store: store.clone(),
+        };
+        let sync = SyncService::start(sync_deps, workers.group())?;
         let top_tasks = workers.group();
         if catalogue.shares_names() {
             top_tasks.spawn("trash", |work| trash::run(repair.clone(), rollout.clone(), trash_period, work));
@@ -288,7 +300,7 @@ impl Services {
             locate,
             replicate,
             ingest,
-            baselines: Baselines::new(repair.clone()),
+            baselines,
             import,
             fetch,
             catalogue,
@@ -301,10 +313,8 @@ impl Services {
             scrub,
             inspect,
             export,
-            tree,
-            volumes,
+            fs,
             sync,
-            search,
             replicas,
             trash_period,
             workers,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use p2p_node_store::DiskStatus;
 use serde::{Deserialize, Serialize};
 
-use super::{IdentityFault, SyncLine};
+use super::{IdentityFault, NoticeLine, SyncLine, UnpublishedReport};
 
 /// Output of `status --json`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -75,9 +75,12 @@ pub struct StatusReport {
     /// The folders that this machine syncs. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub folders: Vec<SyncLine>,
-    /// For each name with writes of restic or WebDAV that cannot be published: why. Omitted if there are none.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub unpublished: BTreeMap<String, String>,
+    /// The writes of restic and WebDAV that this machine has acknowledged, and that no other has yet.
+    #[serde(default)]
+    pub unpublished: UnpublishedReport,
+    /// What became of acknowledged writes that did not fit their name, until `status --dismiss`. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<NoticeLine>,
     /// Whether the files are safe, and what to do. Present with `--check`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub safety: Option<SafetyReport>,

@@ -88,7 +88,7 @@ impl NodeStatus<'_> {
     pub async fn verify_reference(self, reference: &str, progress: &Sender<JobProgress>) -> Result<VerifyReport> {
         let began = Instant::now();
         let services = self.services;
-        let mut found = services.inspect.check(reference, progress).await?;
+        let mut found = services.fs.check(reference, progress).await?;
         let named = std::mem::take(&mut found.damaged_hashes);
         let unnamed = found.damaged - named.len() as u64;
         let left = if named.is_empty() { 0 } else { services.scrub.wait_for_repair(named).await? };

@@ -1,16 +1,15 @@
 //! The state of a synced folder, in words.
 
 use p2p_node_folder::sync::{FolderCondition, SyncedFolder};
-use p2p_protocol::catalogue::Publication;
+use p2p_node_fs::Fs;
 
 use crate::{
     error::Error,
-    node::Services,
     report::{SkippedFile, SyncLine, SyncState, rfc3339},
 };
 
 /// Puts a folder's state into words, and lists up to `max_skipped` unreadable files.
-pub fn sync_line(services: &Services, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
+pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
     let (state, summary, confirm) = match folder.condition {
         FolderCondition::Saving => (SyncState::Saving, "saving changes".to_owned(), None),
         FolderCondition::InStep => (SyncState::InStep, "in step".to_owned(), None),
@@ -21,9 +20,10 @@ pub fn sync_line(services: &Services, folder: SyncedFolder, max_skipped: usize) 
             (SyncState::DeletionsWait, question, Some(format!("Remove {them}")))
         }
         FolderCondition::Apart(current) => {
-            let current = exact_reference(services, &current);
-            let question =
-                format!("the name gives {current}, which did not come from this folder: use the folder instead?");
+            let current = fs.exact_reference(&current);
+            let question = format!(
+                "the current version is {current}, which did not come from this folder: use the folder instead?"
+            );
             (SyncState::Apart, question, Some("Use the folder".to_owned()))
         }
         FolderCondition::Removed => {
@@ -45,10 +45,4 @@ pub fn sync_line(services: &Services, folder: SyncedFolder, max_skipped: usize) 
         warnings: Vec::new(),
         short: None,
     }
-}
-
-/// Returns `MACHINE/NAME@VERSION`, or the CID of unnamed content.
-pub fn exact_reference(services: &Services, version: &Publication) -> String {
-    let Some(name) = &version.name else { return version.root.to_string() };
-    format!("{}/{name}@{}", services.inspect.machine_in_reference(&version.publisher), version.version)
 }

@@ -10,6 +10,14 @@ use super::NodeStatus;
 use crate::{error::Result, report::PeerLine};
 
 impl NodeStatus<'_> {
+    /// Returns whether every machine of the network is connected.
+    pub fn is_all_connected(self) -> bool {
+        let network = &self.services.network;
+        let table = network.peers().borrow().clone();
+        let is_connected = |peer| peer == network.local() || table.peers.get(&peer).is_some_and(|peer| peer.connected);
+        self.node.members().is_ok_and(|members| members.iter().all(|(peer, _)| is_connected(*peer)))
+    }
+
     /// Lists the connected peers.
     pub fn peers(self) -> Vec<PeerLine> {
         let table = Arc::clone(&self.services.network.peers().borrow());

@@ -88,11 +88,22 @@ fn faults(status: &StatusReport) -> Vec<SafetyReport> {
         let finding = report(Warning, format!("The folder {} needs attention", folder.name));
         found.push(finding.advise("Run `p2p-node sync` to see why."));
     }
-    for (name, why) in &status.unpublished {
+    for (name, why) in &status.unpublished.stuck {
         found.push(
             report(Warning, format!("The latest changes to {name} are only on this machine"))
                 .note(format!("The cause: {why}.")),
         );
+    }
+    if status.unpublished.writes > 0 && status.unpublished.stuck.is_empty() {
+        found.push(report(Warning, "The latest changes are only on this machine").note("They are being copied."));
+    }
+    for notice in &status.notices {
+        let level = if notice.kind == "lost" { Critical } else { Warning };
+        let advice = match &*notice.kind {
+            "conflict" => "`p2p-node ls` names both versions, and `p2p-node restore` chooses one.",
+            _ => "Run `p2p-node status --dismiss` once you have seen to that.",
+        };
+        found.push(report(level, &notice.message).advise(advice));
     }
     if status.draining {
         found.push(

@@ -121,7 +121,9 @@ fn field_rows(parent: &Declaration, path: &str, types: &DeclaredTypes) -> Vec<[S
         field.assert_supported(&["default", "flatten", "skip_serializing_if"]);
         let (name, rust) = field.code.split_once(": ").expect("a named field");
         let (present, mut nested) = (type_argument(rust, "Option").unwrap_or(rust), Vec::new());
-        if field.serde.contains_key("flatten") {
+        if field.serde.contains_key("flatten") && rust.starts_with("BTreeMap<String, String") {
+            rows.push([format!("`{path}.*`"), "string".to_owned(), field.doc.clone()]);
+        } else if field.serde.contains_key("flatten") {
             rows.push([String::new(), String::new(), format!("**{}**", types[present].doc)]);
             describe(present, path, types, &mut nested);
         } else {

@@ -24,6 +24,13 @@ pub enum VersionParent {
     Folder(BaseVersion),
     /// An edit of exactly this version.
     Edit(Box<Publication>),
+    /// The changes of the publisher's own version, made again on a head that lacked them.
+    Rebase {
+        /// The head.
+        onto: Box<Publication>,
+        /// The version that had the changes.
+        own: Box<Publication>,
+    },
     /// The user wants it to replace every head.
     Everything,
 }
@@ -55,14 +62,16 @@ impl SharedName {
         related.iter().filter(|line| !line.is_active()).flat_map(|line| line.versions()).for_each(|old| base.join(old));
 
         // An add replaces its publisher's own heads, unless that would hide work of other machines. An edit does not.
-        let is_edit = matches!(parent, VersionParent::Edit(_));
+        let is_edit = matches!(parent, VersionParent::Edit(_) | VersionParent::Rebase { .. });
+        let is_rebased =
+            |head: &Publication| matches!(parent, VersionParent::Rebase { own, .. } if own.root == head.root);
         let mut spares = BTreeSet::new();
         for line in self.active() {
             let is_related = !line.origins.is_disjoint(&base.origins);
             for head in line.heads().filter(|head| head.publisher == local) {
                 let has_past = base.has_past_of(head);
                 let is_apart = if is_edit {
-                    ![base.root, content.root].contains(&head.root)
+                    ![base.root, content.root].contains(&head.root) && !is_rebased(head)
                 } else {
                     base.spares.contains(&head.place()) || !has_past && head == line.current()
                 };
@@ -86,12 +95,13 @@ impl SharedName {
         let lineage = Lineage { spares, ..content.lineage.own_part() };
         let mut next = self.numbered(content, base, lineage)?;
         let joined: Vec<_> = self.active().filter(|line| line.includes(&next)).collect();
-        next.lineage.yields =
-            joined.iter().any(|line| self.trust.covers(line.current()) && !next.continues(line.current()));
+        let is_behind = joined.iter().any(|line| self.trust.covers(line.current()) && !next.continues(line.current()));
+        next.lineage.yields = is_behind;
         if let [line] = joined[..]
             && let Some(last) = line.by(local).next()
             && last.has_same_content(&next)
-            && (next.lineage.yields || line.current().root == next.root)
+            && next.lineage.terms.is_none_or(|terms| is_behind || terms.policy == line.policy().unwrap_or_default())
+            && (is_behind || line.current().root == next.root)
             && line.heads().all(|head| head.root == next.root || !next.continues(head))
             && self.lowest_by(local) >= Some(self.floor_for(last, keep))
         {
@@ -113,7 +123,9 @@ impl SharedName {
                 }
                 None => own(),
             },
-            VersionParent::Edit(edited) => self.versions().find(|version| *version == &**edited),
+            VersionParent::Edit(edited) | VersionParent::Rebase { onto: edited, .. } => {
+                self.versions().find(|version| *version == &**edited)
+            }
             VersionParent::Everything => self.timeline_by(local).or(self.active().next()).map(Timeline::current),
         }
     }
@@ -169,11 +181,23 @@ impl SharedName {
         staying.flat_map(|line| line.by(local)).map(|own| own.version).min()
     }
 
+    /// Returns the highest version of `local` with the floor that keeps `keep` versions, if that drops any.
+    pub fn thin(&self, local: PeerId, keep: u64) -> Option<Publication> {
+        let highest = self.by(local).max_by_key(|own| own.version).filter(|own| own.is_content())?;
+        let floor = self.floor_for(highest, keep);
+        (self.lowest_by(local)? < floor).then(|| Publication { floor, ..highest.clone() })
+    }
+
     /// Returns what an add continues for certain.
     fn starting_point(&self, content: &Publication, parent: &VersionParent) -> BaseVersion {
         let local = content.publisher;
         let mut base = match parent {
             VersionParent::Edit(edited) => return BaseVersion::of(edited),
+            VersionParent::Rebase { onto, own } => {
+                let mut base = BaseVersion::of(own);
+                base.join(onto);
+                return BaseVersion { root: onto.root, ..base };
+            }
             VersionParent::Everything if self.active().next().is_some() => {
                 let mut base = BaseVersion::empty(content.root, []);
                 self.active().flat_map(Timeline::versions).for_each(|version| base.join(version));
@@ -234,6 +258,8 @@ impl SharedName {
         if lineage.encode().len() > MAX_LINEAGE_BYTES {
             self.shorten(&mut lineage);
         }
+        lineage.terms =
+            lineage.terms.filter(|terms| lineage.encode().len() + terms.encode().len() <= MAX_LINEAGE_BYTES);
         let floor = self.by(local).map(|own| own.floor).fold(1, u64::max);
         Some(Publication { version, floor, lineage, removed: false, ..content })
     }

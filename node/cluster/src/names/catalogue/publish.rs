@@ -188,7 +188,7 @@ fn next_version(ledger: &Ledger, content: Publication, parent: &VersionParent, k
     if content.name.is_none() && name.versions().all(|version| version.lineage.is_empty()) {
         name = ledger.read_own(&content.subject());
     }
-    if let VersionParent::Edit(edited) = parent
+    if let VersionParent::Edit(edited) | VersionParent::Rebase { onto: edited, .. } = parent
         && !name
             .active()
             .flat_map(|line| line.heads())

@@ -175,6 +175,11 @@ impl Ledger {
         self.own.has_compared() || timeout(within, compared.wait_for(|compared| *compared)).await.is_ok()
     }
 
+    /// Returns whether a displaced publication of the entry `key` waits for its new number.
+    pub async fn is_renumbering(&self, key: &EntryKey) -> bool {
+        self.own.publishing.lock().await.displaced.get(key).is_some_and(|displaced| !displaced.is_empty())
+    }
+
     /// Returns whether any publication [is held back](Self::is_held_back).
     pub(crate) fn holds_back(&self) -> bool {
         !self.own.has_compared() && self.own.confirmed.load(Ordering::Relaxed) < self.own.last.load(Ordering::Relaxed)

@@ -6,7 +6,7 @@ use std::{collections::HashSet, sync::atomic::Ordering};
 use futures::TryStreamExt as _;
 use p2p_protocol::{
     PeerId,
-    catalogue::{EntrySubject, NextVersion, Publication, SharedName, Timeline, VersionParent},
+    catalogue::{EntrySubject, Publication, SharedName, Timeline},
 };
 
 use super::{
@@ -181,22 +181,6 @@ impl Catalogue {
                 PublishDecision::Unchanged(line.current().clone())
             } else {
                 PublishDecision::Publish(restored)
-            })
-        })
-        .await
-    }
-
-    /// Repeats `head` without its sole writer, so that every machine may edit the name again.
-    ///
-    /// # Errors
-    /// [`PublishError::NotFound`] if it is no longer a head; otherwise as [`publish`](Self::publish).
-    pub async fn release(&self, head: Publication) -> Result<Publication> {
-        self.publish_derived(head.subject(), move |name, local| {
-            name.timeline_of(&head)?.heads().find(|other| other.version_key() == head.version_key())?;
-            let content = Publication { lineage: Default::default(), ..reissued(&head, local) };
-            Some(match name.add(content, &VersionParent::Edit(Box::new(head)), 0)? {
-                NextVersion::Unchanged(same) => PublishDecision::Unchanged(same),
-                NextVersion::New(next) => PublishDecision::Publish(next),
             })
         })
         .await

@@ -1,13 +1,14 @@
-//! Snapshots keep the last version of a day and of a month after the name's own floor has passed it.
+//! Snapshots keep the last version of a day and of a month after the name's own floor has passed it, and the
+//! versions from which a command has deleted a path.
 //!
 //! Each series is one more entry of the same publisher, whose versions are the snapshots. Its floor drops the oldest,
 //! so there are no removals, and rows reference a whole series once. Snapshots in the name's own history would make
 //! versions go from its middle, and each of those rebuilds the history's rows.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::HashSet};
 
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
-use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, Timeline};
+use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline};
 
 use super::{
     Catalogue, PublicationDraft, PublishError, ledger::PublishDecision, publish::removal_of, shared::unless_gone,
@@ -20,26 +21,28 @@ const STEM_BYTES: usize = 200;
 enum SnapshotSeries {
     Days,
     Months,
+    /// The versions before deletions. Their publisher drops them after its trash period.
+    Deleted,
 }
 
 impl SnapshotSeries {
-    const ALL: [Self; 2] = [Self::Days, Self::Months];
+    const ALL: [Self; 3] = [Self::Days, Self::Months, Self::Deleted];
 
     /// Returns the name of the entry. The hash tells long names apart, and keeps clear of names that people choose.
     fn name(self, of: &str) -> String {
         let (stem, hash) = (&of[..of.floor_char_boundary(STEM_BYTES)], blake3::hash(of.as_bytes()).to_hex());
-        format!("{stem}@{}-{}", ["days", "months"][self as usize], &hash[..16])
+        format!("{stem}@{}-{}", ["days", "months", "deleted"][self as usize], &hash[..16])
     }
 
     /// Returns the number of snapshots that stay (0: all).
     fn keep(self) -> u64 {
-        [31, 0][self as usize]
+        [31, 0, 0][self as usize]
     }
 
     /// Returns the first day of the period that a time falls in.
     fn period(self, time_milliseconds: u64) -> Date {
         let date = local_date(time_milliseconds);
-        [date, date.first_of_month()][self as usize]
+        if matches!(self, Self::Months) { date.first_of_month() } else { date }
     }
 
     /// Returns whether a version of the time `made` is the last of its period at the time `now`. `newest` is the time
@@ -64,33 +67,116 @@ impl Catalogue {
         let series = SnapshotSeries::ALL.map(|series| self.named(&series.name(name)));
         let as_version = |snapshot: &Publication| {
             let version = snapshot.lineage.snapshot_of.filter(|_| snapshot.is_content())?;
-            let lowest =
-                line.by(snapshot.publisher).rfind(|own| own.is_content()).filter(|own| version < own.version)?;
-            let lineage = Lineage { origins: lowest.origins(), ..snapshot.lineage.own_part() };
+            let newest = line.newest_by(&snapshot.publisher).filter(|own| version < own.version)?;
+            let lineage = Lineage { origins: newest.origins(), ..snapshot.lineage.own_part() };
             Some(Publication { name: Some(name.clone()), version, floor: version, lineage, ..snapshot.clone() })
         };
         let mut versions: Vec<_> = series.iter().flat_map(|series| series.versions()).filter_map(as_version).collect();
+        let mut seen: HashSet<_> = line.versions().iter().map(|version| (version.version, version.root)).collect();
         versions.sort_by_key(|version| Reverse((version.version, version.publisher)));
-        versions.dedup_by_key(|version| (version.version, version.publisher));
+        versions.retain(|version| seen.insert((version.version, version.root)));
         versions
     }
 
-    /// Makes snapshots of this node's `version` for each period that has ended by the time `now`.
-    pub async fn take_snapshots(&self, version: &Publication, now: u64) -> Result<(), PublishError> {
-        let Some(name) = &version.name else { return Ok(()) };
-        for series in SnapshotSeries::ALL {
-            let name = series.name(name);
-            let newest = self.current(&version.publisher, &EntrySubject::Name(name.clone()).key(&version.publisher));
-            let newest = newest.filter(|newest| !newest.removed);
-            let is_chosen = newest.as_ref().is_some_and(|newest| newest.lineage.snapshot_of.is_none());
-            if !is_chosen && series.is_due(version.time_milliseconds, now, newest.map(|of| of.time_milliseconds)) {
-                let draft =
-                    PublicationDraft { name: Some(name), ..PublicationDraft::repeating(version, series.keep()) };
-                let lineage = Lineage { snapshot_of: Some(version.version), ..Lineage::default() };
-                self.publish_marked(draft, lineage, version.time_milliseconds).await?;
+    /// Makes a snapshot of each of this node's `versions` of a name, given oldest first, that is the last of a period.
+    /// `now` is the time of the version that follows them.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn take_snapshots(&self, name: &str, versions: &[&Publication], now: u64) -> Result<(), PublishError> {
+        for series in [SnapshotSeries::Days, SnapshotSeries::Months] {
+            let mut newest = self.newest_of(series, name);
+            let next_times = versions.iter().skip(1).map(|next| next.time_milliseconds).chain([now]);
+            for (version, next_time) in versions.iter().zip(next_times) {
+                let is_later = newest.as_ref().is_none_or(|of| of.lineage.snapshot_of < Some(version.version));
+                let newest_time = newest.as_ref().map(|newest| newest.time_milliseconds);
+                if is_later && series.is_due(version.time_milliseconds, next_time, newest_time) {
+                    newest = self.take_snapshot(series, name, version).await?;
+                }
             }
         }
         Ok(())
+    }
+
+    /// Returns this node's newest snapshot from before a deletion.
+    pub fn snapshot_before_deletion(&self, name: &str) -> Option<Publication> {
+        self.newest_of(SnapshotSeries::Deleted, name).filter(|newest| newest.lineage.snapshot_of.is_some())
+    }
+
+    /// Keeps `version`, of any publisher, because a path of it is about to be deleted. Returns the snapshot, if any.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn keep_before_deletion(
+        &self,
+        name: &str,
+        version: &Publication,
+    ) -> Result<Option<Publication>, PublishError> {
+        self.take_snapshot(SnapshotSeries::Deleted, name, version).await
+    }
+
+    /// Drops this node's snapshots from before deletions, up to the number `last` of their series.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn drop_before_deletion(&self, name: &str, last: u64) -> Result<(), PublishError> {
+        let Some(newest) = self.snapshot_before_deletion(name) else { return Ok(()) };
+        if newest.version <= last {
+            return self.remove_series(newest).await;
+        }
+        let trimmed = Publication { floor: last + 1, ..newest.clone() };
+        let trim = move |_: &_, _| (newest.floor <= last).then_some(PublishDecision::Publish(trimmed));
+        unless_gone(self.publish_derived(EntrySubject::Name(SnapshotSeries::Deleted.name(name)), trim).await)
+    }
+
+    /// Drops this node's versions of a name but for `keep`, without a new version.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn thin(&self, name: &str, keep: u64) -> Result<(), PublishError> {
+        let thin = move |name: &SharedName, local| name.thin(local, keep).map(PublishDecision::Publish);
+        unless_gone(self.publish_derived(EntrySubject::Name(name.to_owned()), thin).await)
+    }
+
+    /// Removes all of this node's snapshots of a name.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn drop_own_snapshots(&self, name: &str) -> Result<(), PublishError> {
+        for series in SnapshotSeries::ALL {
+            if let Some(newest) = self.newest_of(series, name).filter(|of| of.lineage.snapshot_of.is_some()) {
+                self.remove_series(newest).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns this node's newest version of a series. It is no snapshot if a user has chosen that name.
+    fn newest_of(&self, series: SnapshotSeries, name: &str) -> Option<Publication> {
+        let local = self.ledger.local();
+        self.current(&local, &EntrySubject::Name(series.name(name)).key(&local)).filter(|newest| !newest.removed)
+    }
+
+    async fn take_snapshot(
+        &self,
+        series: SnapshotSeries,
+        name: &str,
+        version: &Publication,
+    ) -> Result<Option<Publication>, PublishError> {
+        let is_chosen = self.newest_of(series, name).is_some_and(|newest| newest.lineage.snapshot_of.is_none());
+        if is_chosen {
+            return Ok(None);
+        }
+        let draft =
+            PublicationDraft { name: Some(series.name(name)), ..PublicationDraft::repeating(version, series.keep()) };
+        let lineage = Lineage { snapshot_of: Some(version.version), ..Lineage::default() };
+        self.publish_marked(draft, lineage, version.time_milliseconds).await.map(Some)
+    }
+
+    async fn remove_series(&self, newest: Publication) -> Result<(), PublishError> {
+        let subject = newest.subject();
+        let removal = |_: &_, _| removal_of(Some(newest)).ok().map(PublishDecision::Publish);
+        unless_gone(self.publish_derived(subject, removal).await)
     }
 
     /// Removes the snapshots of this node and of excluded machines, where these have no content of the name left.
@@ -104,9 +190,7 @@ impl Catalogue {
                     continue;
                 }
                 if newest.publisher == self.ledger.local() {
-                    let subject = newest.subject();
-                    let removal = |_: &_, _| removal_of(Some(newest)).ok().map(PublishDecision::Publish);
-                    unless_gone(self.publish_derived(subject, removal).await)?;
+                    self.remove_series(newest).await?;
                 } else if self.is_excluded(&newest.publisher) {
                     unless_gone(self.remove_on_behalf(newest.publisher, newest.key()).await)?;
                 }

@@ -302,11 +302,16 @@ impl CatchUpService {
         }
     }
 
-    /// Asks for the newest versions of a name before it is changed, and gives up quietly. Cancel-safe.
-    pub async fn refresh(&self, name: &str) {
-        if self.ledger.shares_names() && !capable_peers(&self.network.peers().borrow(), &self.protocol).is_empty() {
-            let _ = timeout(REFRESH_TIMEOUT, self.fresh_read(None, name)).await;
+    /// Asks for the newest versions of a name before it is changed, and gives up quietly. Returns whether this node now
+    /// knows every committed version that it could continue. Cancel-safe.
+    pub async fn refresh(&self, name: &str) -> bool {
+        if !self.ledger.shares_names() {
+            return self.members_at_start().is_empty() || self.ledger.has_compared(Duration::ZERO).await;
         }
+        if capable_peers(&self.network.peers().borrow(), &self.protocol).is_empty() {
+            return self.is_complete() && self.members().is_empty();
+        }
+        timeout(REFRESH_TIMEOUT, self.fresh_read(None, name)).await.is_ok_and(|read| read.is_ok())
     }
 
     /// Returns whether this node's responses count towards a quorum.

@@ -29,10 +29,8 @@ impl ApiCommand for CatRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ContentPiece> {
         let Self { reference, offset, length, fresh } = self;
         async move {
-            if fresh {
-                node.services().inspect.fresh_read(&reference).await?;
-            }
-            Ok(node.services().export.cat(&reference, offset, length).await?.map_ok(ContentPiece).err_into().boxed())
+            let file = node.fs().resolve(&reference, fresh).await?;
+            Ok(node.fs().read(file, &reference, offset, length)?.map_ok(ContentPiece).err_into().boxed())
         }
         .boxed()
     }

@@ -3,12 +3,12 @@
 use std::io;
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use p2p_node_cluster::copies::fetch::ChunkSource as _;
 use p2p_node_content::{
     export::{CarOptions, GetOptions},
     ingest,
     ingest::ReadOptions,
 };
+use p2p_node_fs::ChunkSource as _;
 use p2p_node_local::{
     error::{Error, Result},
     node::LocalNode,
@@ -42,16 +42,13 @@ impl ApiCommand for ExportRequest {
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<ContentPiece> {
         let Self { reference, fresh } = self;
         async move {
-            let services = node.services();
-            if fresh {
-                services.inspect.fresh_read(&reference).await?;
-            }
-            let found = services.inspect.resolve(&reference).await?;
+            let fs = node.fs();
+            let found = fs.resolve(&reference, fresh).await?;
             if found.source.decrypts() {
                 let preserve = found.node().metadata() != FileMetadata::default();
                 return export_decrypted(&node, reference, preserve, &call.progress).await;
             }
-            Ok(services.export.archive(found, &reference, CarOptions::ALL)?.map_ok(ContentPiece).err_into().boxed())
+            Ok(fs.archive(found, &reference, CarOptions::ALL)?.map_ok(ContentPiece).err_into().boxed())
         }
         .boxed()
     }
@@ -71,7 +68,7 @@ async fn export_decrypted(
     let (path, directory) = (scratch.path().join("it"), scratch.path().to_owned());
     let options =
         GetOptions { reference: reference.clone(), output: Some(path.clone()), directory, ..GetOptions::default() };
-    node.services().export.get(options, progress).await?;
+    node.fs().get(options, false, progress).await?;
     let (pieces, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let work = move || {
         // The scratch directory must live until the archive is written.

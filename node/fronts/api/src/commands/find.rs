@@ -1,14 +1,12 @@
 //! `find`: searches the names of files and folders.
 
 use futures::FutureExt as _;
-use p2p_node_fs::{search::TreeMatches, tree::TreeError};
+use p2p_node_fs::{FsError, search::TreeMatches};
 use p2p_node_local::{error::Error, node::LocalNode, report::FoundLine};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiCommand, CommandContext, ResponseFuture,
-    edit::short_reference,
-    item_stream,
+    ApiCommand, CommandContext, ResponseFuture, item_stream,
     ls::{display_name, entry_kind},
 };
 
@@ -37,24 +35,24 @@ impl ApiCommand for FindRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<FoundLine> {
         async move {
-            let services = node.services();
+            let fs = node.fs();
             let text = self.text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}".contains(c));
             if text.is_empty() || text.contains('/') {
                 return Err(Error::usage("The text to find must be a part of a file name, without a slash"));
             }
             let limit = self.limit.unwrap_or(DEFAULT_MATCHES).min(MAX_MATCHES) as usize;
             if let Some(reference) = self.reference {
-                let folder = services.inspect.resolve(&reference).await?;
+                let folder = fs.resolve(&reference, false).await?;
                 if !folder.node().is_directory() {
-                    return Err(TreeError::NotFolder(reference).into());
+                    return Err(FsError::NotFolder(reference).into());
                 }
                 let root = reference.trim().trim_end_matches('/').to_owned();
-                return Ok(item_stream(lines(root.clone(), root, services.search.find_in(&folder, text, limit).await)));
+                return Ok(item_stream(lines(root.clone(), root, fs.find_in(&folder, text, limit).await)));
             }
-            services.catalogue.wait_for_first_catch_up().await;
-            let trees = services.search.find(text, limit).await?;
+
+            let trees = fs.find(text, limit).await?;
             Ok(item_stream(trees.into_iter().flat_map(move |(version, matches)| {
-                lines(display_name(&version), short_reference(node.services(), &version), matches)
+                lines(display_name(&version), node.fs().short_reference(&version), matches)
             })))
         }
         .boxed()

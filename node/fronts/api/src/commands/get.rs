@@ -2,12 +2,11 @@
 
 use futures::FutureExt as _;
 use p2p_node_content::export::{GetOptions, OverwritePolicy};
-use p2p_node_fs::folder_base;
-use p2p_node_local::{node::LocalNode, report::Got, status::peer_label};
+use p2p_node_local::{node::LocalNode, report::Got};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{ApiCommand, CommandContext, ResponseFuture, names::others_of, parent::identify, single_item};
+use super::{ApiCommand, CommandContext, ResponseFuture, names::others_of, single_item};
 use crate::wire::WirePath;
 
 /// `get`.
@@ -45,25 +44,16 @@ impl ApiCommand for GetRequest {
             directory: self.directory.0,
             existing: overwrite_policy(self.force, self.merge),
             umask: self.umask,
-            records: node.services().export.records(),
+            records: node.fs().get_records(),
         };
         async move {
             let began = Instant::now();
-            if fresh {
-                node.services().inspect.fresh_read(&options.reference).await?;
-            }
             let reference = options.reference.clone();
-            let written = node.services().export.get(options, &call.progress).await?;
-            if let Some((name, base)) = &written.base
-                && let Some(folder) = identify(&written.path).await
-            {
-                folder_base::remember(&node.services().catalogue, name, &folder, base).await;
-            }
-            let locate = &node.services().locate;
-            let labels =
-                written.from.keys().filter_map(|peer| Some((peer.to_base58(), peer_label(locate, peer)?))).collect();
+            let written = node.fs().get(options, fresh, &call.progress).await?;
+            let fs = node.fs();
+            let labels = written.from.keys().filter_map(|peer| Some((peer.to_base58(), fs.label(peer)?))).collect();
             Ok(single_item(Got {
-                others: others_of(node.services(), &reference),
+                others: others_of(node.fs(), &reference),
                 ..Got::of(written, began.elapsed(), labels)
             }))
         }

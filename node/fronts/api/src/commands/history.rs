@@ -1,11 +1,10 @@
 //! `history`: lists the stored versions of a name.
 
 use futures::FutureExt as _;
-use p2p_node_cluster::copies::locate::LocateService;
+use p2p_node_fs::Fs;
 use p2p_node_local::{
     node::LocalNode,
     report::{VersionLine, rfc3339},
-    status::peer_label,
 };
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
@@ -13,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::{
     ApiCommand, CommandContext, ResponseFuture, item_stream,
     ls::{display_name, entry_kind},
-    rm::find_after_catch_up,
 };
 
 /// `history NAME`.
@@ -30,17 +28,14 @@ impl ApiCommand for HistoryRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<VersionLine> {
         async move {
-            let services = node.services();
-            let versions =
-                find_after_catch_up(services, &self.reference, || services.inspect.history(&self.reference)).await?;
-            let locate = services.locate.clone();
-            Ok(item_stream(versions.into_iter().map(move |version| version_line(&version, &locate))))
+            let versions = node.fs().history(&self.reference).await?;
+            Ok(item_stream(versions.into_iter().map(move |version| version_line(&version, node.fs()))))
         }
         .boxed()
     }
 }
 
-fn version_line(version: &Publication, locate: &LocateService) -> VersionLine {
+fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
     VersionLine {
         name: display_name(version),
         version: version.version,
@@ -48,7 +43,7 @@ fn version_line(version: &Publication, locate: &LocateService) -> VersionLine {
         kind: entry_kind(version.kind),
         size: version.size,
         publisher: version.publisher.to_string(),
-        publisher_label: peer_label(locate, &version.publisher),
+        publisher_label: fs.label(&version.publisher),
         time: rfc3339(version.time_milliseconds),
         removed: !version.is_content(),
         snapshot: version.lineage.snapshot_of.is_some(),

@@ -4,18 +4,17 @@ use std::collections::VecDeque;
 
 use futures::{FutureExt as _, StreamExt as _, future::ready, stream};
 use p2p_node_content::{import::VerifiedCar, ingest::CompleteDag};
+use p2p_node_fs::AddSource;
 use p2p_node_local::{
     error::{Error, Result},
     node::LocalNode,
     report::{AddOptions, Added},
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use super::{
     ApiCommand, CommandContext, ResponseFuture,
-    add::{plan_add, publish_added, validate_options},
-    parent::AddParent,
+    add::{Adding, begin_tree, check_no_folder},
 };
 
 /// File extension of CAR archives.
@@ -36,14 +35,15 @@ impl ApiCommand for ImportRequest {
     type Answer = Added;
 
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Added> {
-        let Self { shown, mut options } = self;
+        let shown = self.shown;
+        let options = AddOptions { encrypt: None, ..self.options };
         let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
         async move {
-            let services = node.services();
-            validate_options(services, &mut options)?;
-            let parent = AddParent::find(services, &options, None).await;
-            parent.check_plain()?;
-            let archive = services.import.read(content, &shown, &call.progress).await?;
+            let fs = node.fs();
+            check_no_folder(&options)?;
+            // What would be refused is refused before the archive is read.
+            begin_tree(fs, &options, None).await?.take_key(None)?;
+            let archive = fs.archives().read(content, &shown, &call.progress).await?;
             if options.name.is_some() && archive.roots.len() > 1 {
                 return Err(Error::usage(format!(
                     "{shown} has {} roots, which cannot have one name",
@@ -57,8 +57,7 @@ impl ApiCommand for ImportRequest {
                 roots.push_back(archive.complete_dag(*root).await?);
             }
             let label = if roots.len() == 1 { label(&shown) } else { String::new() };
-            let importing =
-                ImportJob { node: node.clone(), archive, roots, label, options, parent, progress: call.progress };
+            let importing = ImportJob { node: node.clone(), archive, roots, label, options, progress: call.progress };
             Ok(stream::try_unfold(importing, ImportJob::next).boxed())
         }
         .boxed()
@@ -77,7 +76,6 @@ struct ImportJob {
     archive: VerifiedCar,
     roots: VecDeque<CompleteDag>,
     label: String,
-    parent: AddParent,
     options: AddOptions,
     progress: tokio::sync::watch::Sender<p2p_node_util::progress::JobProgress>,
 }
@@ -85,15 +83,10 @@ struct ImportJob {
 impl ImportJob {
     async fn next(mut self) -> Result<Option<(Added, Self)>> {
         let Some(whole) = self.roots.pop_front() else { return Ok(None) };
-        let (services, began, shown) = (self.node.services(), Instant::now(), whole.shown.clone());
-        let blocks = self.archive.blocks();
-        let ingested = services
-            .ingest
-            .add_dag(blocks, whole, plan_add(services, &self.options, &self.label).await, &self.progress)
-            .await?;
-        let added =
-            publish_added(&self.node, ingested, (None, &self.parent), &self.options, self.label.clone(), shown, began)
-                .await?;
+        let shown = whole.shown.clone();
+        let adding =
+            Adding { node: &self.node, options: &self.options, label: &self.label, shown: &shown, folder: None };
+        let added = adding.run(AddSource::Archive(&self.archive, whole), &self.progress).await?;
         Ok(Some((added, self)))
     }
 }

@@ -1,12 +1,11 @@
 //! `ls`: lists the catalogue or a directory.
 
-use futures::{FutureExt as _, StreamExt as _, future::ready};
-use p2p_node_cluster::copies::locate::LocateService;
+use futures::{FutureExt as _, StreamExt as _};
 use p2p_node_content::inspect::DirectoryItem;
+use p2p_node_fs::Fs;
 use p2p_node_local::{
     node::LocalNode,
     report::{CatalogueLine, DirectoryLine, EntryKind, OtherVersion, rfc3339},
-    status::peer_label,
 };
 use p2p_protocol::catalogue::{ContentKind, Publication};
 use serde::{Deserialize, Serialize};
@@ -26,12 +25,15 @@ impl ApiCommand for LsRequest {
     type Answer = CatalogueLine;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CatalogueLine> {
-        let lines = node.services().catalogue.list().map(move |entry| {
-            let (entry, services) = (entry?, node.services());
-            let others = services.catalogue.others(&entry).iter().map(|other| other_version(services, other)).collect();
-            Ok(CatalogueLine { others, ..catalogue_line(&entry, &services.locate) })
-        });
-        ready(Ok(lines.boxed())).boxed()
+        async move {
+            let lines = node.fs().names().await.map(move |entry| {
+                let (entry, fs) = (entry?, node.fs());
+                let others = fs.others(&entry).iter().map(|other| other_version(fs, other)).collect();
+                Ok(CatalogueLine { others, ..catalogue_line(&entry, fs) })
+            });
+            Ok(lines.boxed())
+        }
+        .boxed()
     }
 }
 
@@ -52,11 +54,8 @@ impl ApiCommand for LsInsideRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DirectoryLine> {
         async move {
-            if self.fresh {
-                node.services().inspect.fresh_read(&self.reference).await?;
-            }
-            let items = node.services().inspect.list_path(&self.reference).await?;
-            let others = others_of(node.services(), &self.reference);
+            let items = node.fs().list(&self.reference, self.fresh).await?;
+            let others = others_of(node.fs(), &self.reference);
             Ok(item_stream(items.into_iter().map(move |item| directory_line(item, others.clone()))))
         }
         .boxed()
@@ -67,14 +66,14 @@ fn directory_line(line: DirectoryItem, others: Vec<OtherVersion>) -> DirectoryLi
     DirectoryLine { name: line.name, cid: line.cid.to_string(), kind: entry_kind(line.kind), size: line.size, others }
 }
 
-pub(super) fn catalogue_line(publication: &Publication, locate: &LocateService) -> CatalogueLine {
+pub(super) fn catalogue_line(publication: &Publication, fs: &Fs) -> CatalogueLine {
     CatalogueLine {
         name: display_name(publication),
         cid: publication.root.to_string(),
         kind: entry_kind(publication.kind),
         size: publication.size,
         publisher: publication.publisher.to_string(),
-        publisher_label: peer_label(locate, &publication.publisher),
+        publisher_label: fs.label(&publication.publisher),
         version: publication.version,
         updated: rfc3339(publication.time_milliseconds),
         pinned: None,

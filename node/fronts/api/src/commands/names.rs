@@ -3,10 +3,10 @@
 use std::{cmp::Reverse, future::ready};
 
 use futures::FutureExt as _;
+use p2p_node_fs::Fs;
 use p2p_node_local::{
-    node::{LocalNode, Services},
+    node::LocalNode,
     report::{LabelledPeer, OtherVersion, RemovedLine, rfc3339},
-    status::{exact_reference, peer_label},
 };
 use p2p_protocol::catalogue::{MAX_TIME_MILLISECONDS, Publication, Timeline};
 use serde::{Deserialize, Serialize};
@@ -27,33 +27,32 @@ impl ApiCommand for LsRemovedRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RemovedLine> {
         async move {
-            let mut trashed = node.services().catalogue.trashed().await;
+            let mut trashed = node.fs().trashed().await;
             trashed.sort_by_key(|line| Reverse(line.current().time_milliseconds));
-            Ok(item_stream(trashed.into_iter().map(move |line| removed_line(node.services(), &line))))
+            Ok(item_stream(trashed.into_iter().map(move |line| removed_line(node.fs(), &line))))
         }
         .boxed()
     }
 }
 
-fn removed_line(services: &Services, line: &Timeline) -> RemovedLine {
-    let (mark, period) = (line.current(), u64::try_from(services.trash_period.as_millis()).unwrap_or(u64::MAX));
-    let labelled = |peer| LabelledPeer { label: peer_label(&services.locate, &peer), peer_id: peer.to_string() };
-    let is_only = |name: &&String| {
-        services.catalogue.named(name).timelines().iter().all(|other| other == line || other.keepers().is_empty())
-    };
+fn removed_line(fs: &Fs, line: &Timeline) -> RemovedLine {
+    let (mark, period) = (line.current(), u64::try_from(fs.trash_period().as_millis()).unwrap_or(u64::MAX));
+    let labelled = |peer| LabelledPeer { label: fs.label(&peer), peer_id: peer.to_string() };
+    let is_only =
+        |name: &&String| fs.named(name).timelines().iter().all(|other| other == line || other.keepers().is_empty());
     RemovedLine {
         name: display_name(mark),
         cid: mark.root.to_string(),
         kind: entry_kind(mark.kind),
         size: mark.size,
         publisher: mark.publisher.to_string(),
-        publisher_label: peer_label(&services.locate, &mark.publisher),
+        publisher_label: fs.label(&mark.publisher),
         version: mark.version,
         updated: rfc3339(mark.time_milliseconds),
         until: rfc3339(mark.time_milliseconds.saturating_add(period).min(MAX_TIME_MILLISECONDS)),
         versions: line.versions().iter().filter(|version| version.is_content()).count().max(1) as u64,
         waits_for: line.keepers().into_iter().map(labelled).collect(),
-        reference: mark.name.as_ref().filter(is_only).cloned().unwrap_or_else(|| exact_reference(services, mark)),
+        reference: mark.name.as_ref().filter(is_only).cloned().unwrap_or_else(|| fs.exact_reference(mark)),
     }
 }
 
@@ -70,21 +69,21 @@ impl ApiCommand for OthersRequest {
     type Answer = OtherVersion;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<OtherVersion> {
-        ready(Ok(item_stream(others_of(node.services(), &self.reference)))).boxed()
+        ready(Ok(item_stream(others_of(node.fs(), &self.reference)))).boxed()
     }
 }
 
 /// Returns the versions that `reference` passes over.
-pub(super) fn others_of(services: &Services, reference: &str) -> Vec<OtherVersion> {
-    services.inspect.others(reference).iter().map(|other| other_version(services, other)).collect()
+pub(super) fn others_of(fs: &Fs, reference: &str) -> Vec<OtherVersion> {
+    fs.passed_over(reference).iter().map(|other| other_version(fs, other)).collect()
 }
 
-pub(super) fn other_version(services: &Services, version: &Publication) -> OtherVersion {
+pub(super) fn other_version(fs: &Fs, version: &Publication) -> OtherVersion {
     OtherVersion {
         publisher: version.publisher.to_string(),
-        label: peer_label(&services.locate, &version.publisher),
+        label: fs.label(&version.publisher),
         version: version.version,
         cid: version.root.to_string(),
-        reference: exact_reference(services, version),
+        reference: fs.exact_reference(version),
     }
 }

@@ -29,7 +29,7 @@ impl ApiCommand for PinRequest {
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<PinReport> {
         async move {
             let began = Instant::now();
-            let whole = node.services().pin.pin(&self.reference, &call.progress).await?;
+            let whole = node.fs().pin(&self.reference, &call.progress).await?;
             let ResolvedPin { content, .. } = &whole.pinned;
             Ok(single_item(PinReport {
                 cid: content.root.to_string(),
@@ -58,7 +58,7 @@ impl ApiCommand for UnpinRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<UnpinReport> {
         async move {
-            let (cid, name) = node.services().pin.unpin(&self.reference).await?;
+            let (cid, name) = node.fs().unpin(&self.reference).await?;
             Ok(single_item(UnpinReport { cid: cid.to_string(), name }))
         }
         .boxed()
@@ -76,11 +76,10 @@ impl ApiCommand for LsPinnedRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CatalogueLine> {
         async move {
-            let locate = node.services().locate.clone();
-            let pinned = node.services().pin.list_all()?;
+            let pinned = node.fs().pins()?;
             Ok(item_stream(pinned.into_iter().map(move |pinned| CatalogueLine {
                 pinned: Some(pinned_by(&pinned)),
-                ..catalogue_line(&pinned.content, &locate)
+                ..catalogue_line(&pinned.content, node.fs())
             })))
         }
         .boxed()

@@ -1,69 +1,16 @@
 //! The previous version of a name, from which `add` takes any files that are unreadable now.
 
-use futures::{
-    FutureExt as _,
-    future::{BoxFuture, ready},
-};
-use p2p_node_content::{
-    distinct_chunks::DistinctChunks,
-    ingest::PreviousVersion,
-    inspect::{Inspect, ReadError},
-};
+use futures::FutureExt as _;
 use p2p_node_fs::folder_base::FolderId;
 use p2p_node_local::{
-    error::{Error, Result},
+    error::Error,
     node::LocalNode,
-    report::AddOptions,
+    report::{AddOptions, Encryption},
 };
-use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink, seal::ContentKey};
+use p2p_protocol::{catalogue::ContentKind, dag::DagLink};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ApiCommand, CommandContext, ResponseFuture, add::published_form, add_into::TargetFolder, ls::display_name,
-    parent::AddParent, single_item,
-};
-
-/// The version that an add changes.
-#[derive(Clone, Debug)]
-pub(super) struct LocalPreviousVersion {
-    inspect: Inspect,
-    /// Reference to the version; `None` if there is none.
-    reference: Option<String>,
-    /// Whether the new version is encrypted differently, so that its links into this version would be unreadable.
-    key_differs: bool,
-}
-
-impl LocalPreviousVersion {
-    /// Opens the previous version for a new one that is encrypted with `key`, or unencrypted for `None`.
-    pub(super) fn for_key(node: &LocalNode, parent: &AddParent, key: Option<&ContentKey>) -> Self {
-        let previous = parent.previous.as_ref();
-        let earlier = previous.and_then(|previous| node.membership().unwrap(&previous.wrapped_key?));
-        Self {
-            inspect: node.services().inspect.clone(),
-            reference: previous
-                .map(|previous| format!("{}/{}@{}", previous.publisher, display_name(previous), previous.version)),
-            key_differs: earlier.as_ref().map(|root| &root.key) != key,
-        }
-    }
-}
-
-impl PreviousVersion for LocalPreviousVersion {
-    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
-        let Some(reference) = &self.reference else { return ready(Ok(None)).boxed() };
-        let reference = format!("{reference}/{}", path.join("/"));
-        async move { self.inspect.link(&reference).await.map_err(|why: ReadError| why.to_string()) }.boxed()
-    }
-
-    fn list(&self, root: Cid, distinct: DistinctChunks) -> BoxFuture<'_, Result<DistinctChunks, String>> {
-        let Some(reference) = &self.reference else { return ready(Ok(distinct)).boxed() };
-        if self.key_differs {
-            let why = "some files cannot be read, and cannot be kept from the previous version, which is encrypted \
-                 differently; nothing was published; --dry-run names them, and --exclude leaves them out";
-            return ready(Err(why.to_owned())).boxed();
-        }
-        async move { self.inspect.list_chunks(reference, root, distinct).await.map_err(|why| why.to_string()) }.boxed()
-    }
-}
+use super::{ApiCommand, CommandContext, ResponseFuture, add::begin_tree, add_into::TargetFolder, single_item};
 
 /// Queries the previous version, for a client that reads the files of an `add` itself (see [`super::remote`]).
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -93,6 +40,9 @@ pub struct PreviousVersionRequest {
 pub struct PreviousVersionResponse {
     /// The daemon's default for skipping unreadable files.
     pub keep_going: bool,
+    /// Whether the name is stored with modes and times.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub preserve: bool,
     /// The entry at the requested path, if any.
     pub entry: Option<PreviousVersionEntry>,
     /// The content key, if encryption was requested or the name is encrypted.
@@ -130,33 +80,32 @@ impl ApiCommand for PreviousVersionRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<PreviousVersionResponse> {
         async move {
-            let name = self.name.map(|name| published_form(node.services(), &name));
-            let (services, keep_going) = (node.services(), node.keeps_going());
+            let (fs, keep_going) = (node.fs(), node.keeps_going());
             // Only the first request of an add, which has no path, asks the peers.
             let options = AddOptions {
-                name,
+                name: self.name,
+                encrypt: self.key.then_some(Encryption::Random),
                 into: self.into,
                 replace: self.replace,
                 local: self.local || !self.path.is_empty(),
                 ..AddOptions::default()
             };
-            let parent = AddParent::find(services, &options, self.folder).await;
-            let into = TargetFolder::find(services, &options).await?;
-            let key = into.map_or_else(|| parent.key(&node.membership(), self.key), |into| into.key());
-            let key = key.map(|key| *key.bytes());
-            let reread_period = services.ingest.reread_period().map(|period| period.as_secs_f64().ceil() as u64);
-            if self.path.is_empty() {
-                return Ok(single_item(PreviousVersionResponse { keep_going, entry: None, key, reread_period }));
-            }
+            let transaction = match TargetFolder::find(fs, &options).await? {
+                Some(into) => into.transaction,
+                None => begin_tree(fs, &options, self.folder).await?,
+            };
+            let (key, preserve) = (transaction.key().map(|key| *key.bytes()), transaction.preserves());
+            let reread_period = fs.reread_period().map(|period| period.as_secs_f64().ceil() as u64);
+            let previous = transaction.previous_version();
             let found =
-                LocalPreviousVersion::for_key(&node, &parent, None).entry(self.path).await.map_err(Error::failed)?;
+                if self.path.is_empty() { None } else { previous.entry(self.path).await.map_err(Error::failed)? };
             let entry = found.map(|(link, kind)| PreviousVersionEntry {
                 cid: link.cid.to_string(),
                 size: link.size,
                 tsize: link.tsize,
                 kind: kind.code(),
             });
-            Ok(single_item(PreviousVersionResponse { keep_going, entry, key, reread_period }))
+            Ok(single_item(PreviousVersionResponse { keep_going, preserve, entry, key, reread_period }))
         }
         .boxed()
     }

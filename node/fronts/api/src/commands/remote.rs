@@ -5,9 +5,8 @@ use std::io;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::{FutureExt as _, StreamExt as _, future::ready, stream};
-use p2p_node_cluster::copies::fetch::ChunkSource;
-use p2p_node_content::{ingest::NoPreviousVersion, inspect::fetch_error};
-use p2p_node_fs::folder_base::FolderId;
+use p2p_node_content::inspect::fetch_error;
+use p2p_node_fs::{AddSource, ChunkSource, folder_base::FolderId};
 use p2p_node_local::{
     error::Error,
     node::LocalNode,
@@ -15,19 +14,9 @@ use p2p_node_local::{
 };
 use p2p_protocol::{Chunk, Cid, PeerId, seal::ContentKey};
 use serde::{Deserialize, Serialize};
-use tokio::{
-    io::{AsyncRead, AsyncReadExt as _},
-    time::Instant,
-};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{
-    ApiCommand, CommandContext, ResponseFuture,
-    add::{plan_add, publish_added, validate_options},
-    add_into::TargetFolder,
-    parent::AddParent,
-    previous_version::LocalPreviousVersion,
-    single_item,
-};
+use super::{ApiCommand, CommandContext, ResponseFuture, add::Adding, single_item};
 use crate::encoding::ContentPiece;
 
 /// Maximum concurrent chunk fetches per client.
@@ -55,37 +44,12 @@ impl ApiCommand for ForwardedAddRequest {
     type Answer = Added;
 
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Added> {
-        let Self { shown, label, mut options, key, folder } = self;
+        let Self { shown, label, options, key, folder } = self;
         let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
         async move {
-            let (services, began) = (node.services(), Instant::now());
-            let key = key.map(ContentKey::new);
-            if let Some(into) = TargetFolder::find(services, &options).await? {
-                into.check_key(key)?;
-                let plan = into.plan(services, &label, &shown).await?;
-                let ingested =
-                    services.ingest.add_forwarded(content, &shown, plan, &NoPreviousVersion, &call.progress).await?;
-                return Ok(single_item(into.finish(services, ingested, label, shown).await?));
-            }
-            validate_options(services, &mut options)?;
-            let parent = AddParent::find(services, &options, folder).await;
-            if key.is_none() {
-                parent.check_plain()?;
-            }
-            let ingested = {
-                let previous = LocalPreviousVersion::for_key(&node, &parent, key.as_ref());
-                services
-                    .ingest
-                    .add_forwarded(
-                        content,
-                        &shown,
-                        plan_add(services, &options, &label).await,
-                        &previous,
-                        &call.progress,
-                    )
-                    .await?
-            };
-            Ok(single_item(publish_added(&node, ingested, (key, &parent), &options, label, shown, began).await?))
+            let adding = Adding { node: &node, options: &options, label: &label, shown: &shown, folder };
+            let source = AddSource::Forwarded(content, key.map(ContentKey::new));
+            Ok(single_item(adding.run(source, &call.progress).await?))
         }
         .boxed()
     }
@@ -195,10 +159,7 @@ impl ApiCommand for OpenRequest {
         let Self { reference, fresh } = self;
         let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
         async move {
-            if fresh {
-                node.services().inspect.fresh_read(&reference).await?;
-            }
-            let found = node.services().inspect.resolve(&reference).await?;
+            let found = node.fs().resolve(&reference, fresh).await?;
             let opened = OpenResponse {
                 label: found.label.clone(),
                 origin: found.origin.clone(),
@@ -221,7 +182,7 @@ impl ApiCommand for OpenRequest {
                     Err(why) => Some((Err(Error::failed(format!("Cannot read a chunk request: {why}"))), None)),
                 }
             });
-            let (source, window) = (found.source, node.services().export.window());
+            let (source, window) = (found.source, node.fs().read_ahead());
             let answers = requests.enumerate().map(move |(at, request)| {
                 let (source, reference, window) = (source.clone(), reference.clone(), window.clone());
                 async move {

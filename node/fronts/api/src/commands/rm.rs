@@ -2,23 +2,19 @@
 //! removed by an edit.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use p2p_node_content::inspect::{ContentPathForm, ReadError};
-use p2p_node_fs::tree::{EditableTree, TreeEdit, TreePath, join_path};
+use p2p_node_fs::{
+    Durability, RemovalTarget, Transaction,
+    tree::{EditableTree, TreePath, join_path},
+};
 use p2p_node_local::{
     error::{Error, Result},
-    node::{LocalNode, Services},
-    report::{AddOptions, Changed, rfc3339_in},
-    status::exact_reference,
+    node::LocalNode,
+    report::{Changed, rfc3339_in},
 };
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ApiCommand, CommandContext, ResponseFuture,
-    edit::{self, EditPlan},
-    ls::display_name,
-    publish,
-};
+use super::{ApiCommand, CommandContext, ResponseFuture, receipt};
 
 /// `rm REF…`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -63,142 +59,70 @@ impl ApiCommand for RmRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RmResponse> {
         async move {
-            let services = node.services();
+            let fs = node.fs();
             let mut all: Vec<Publication> = Vec::new();
-            let mut paths = Vec::new();
-            let is_inside =
-                |reference: &String| matches!(services.inspect.reference_form(reference), Ok(ContentPathForm::Inside));
-            let inside: Vec<_> = self.references.iter().filter(|reference| is_inside(reference)).cloned().collect();
-            if !inside.is_empty() {
-                services.tree.refresh(&inside).await;
-            }
+            let mut inside: Vec<(EditableTree, Vec<TreePath>)> = Vec::new();
+            fs.refresh(&Vec::from_iter(self.references.iter().filter(|of| of.contains('/')).cloned())).await;
             // All references are resolved first, so that nothing is removed if one fails.
             for reference in &self.references {
-                let reference = &services.inspect.disambiguate(reference).await?;
-                refresh(services, reference).await;
-                let find = || services.inspect.entries_to_remove(reference, self.now);
-                if is_inside(reference) {
-                    match find_path(services, reference, self.now).await {
-                        Ok(found) => {
-                            paths.push(found);
-                            continue;
-                        }
-                        Err(why) if matches!(find(), Err(ReadError::PathNotAllowed(_))) => return Err(why),
-                        // It also reads as a machine and a name in the trash.
-                        Err(_) => {}
+                match fs.find_to_remove(reference, self.now).await? {
+                    RemovalTarget::Whole(mut currents) => {
+                        currents.retain(|current| !all.contains(current));
+                        all.extend(currents);
                     }
-                }
-                for current in find_after_catch_up(services, reference, find).await? {
-                    if !all.contains(&current) {
-                        all.push(current);
+                    RemovalTarget::Path(..) if self.now => {
+                        let why = format!("--now cannot remove {reference} from the earlier versions of its folder");
+                        return Err(
+                            Error::usage(why).hint("leave --now out; `p2p-node add --keep` drops earlier versions")
+                        );
+                    }
+                    RemovalTarget::Path(tree, path) => {
+                        match inside.iter_mut().find(|(known, _)| known.is_same(&tree)) {
+                            Some((_, paths)) => paths.push(path),
+                            None => inside.push((*tree, vec![path])),
+                        }
                     }
                 }
             }
-            // What is inside a folder goes before the folder.
-            paths.sort_by(|(a, a_path), (b, b_path)| (&a.name, b_path).cmp(&(&b.name, a_path)));
-            paths.dedup();
-            let (mut plan, editor) = (EditPlan::default(), node.clone());
-            paths.into_iter().for_each(|(tree, path)| plan.push(&tree, TreeEdit::Remove { path, expected: None }));
-            let edited = stream::iter(plan.0).then(move |(tree, edits)| remove_paths(editor.clone(), tree, edits));
+            let mut edits = Vec::new();
+            for (tree, mut paths) in inside {
+                paths.sort_unstable();
+                paths.dedup();
+                let shown = paths.iter().map(|path| join_path(&tree.name, path)).collect();
+                let mut transaction = fs.begin_removal(tree, &paths).await?;
+                // What is inside a folder goes before the folder.
+                paths.iter().rev().for_each(|path| transaction.remove(path));
+                edits.push((transaction, shown));
+            }
+            let editor = node.clone();
+            let edited =
+                stream::iter(edits).then(move |(transaction, paths)| remove_paths(editor.clone(), transaction, paths));
             Ok(edited.chain(stream::iter(all).then(move |current| remove(node.clone(), current, self.now))).boxed())
         }
         .boxed()
     }
 }
 
-async fn find_path(services: &Services, reference: &str, now: bool) -> Result<(EditableTree, TreePath)> {
-    let (tree, path) = services.tree.resolve(reference).await?;
-    let path = services.tree.entry(&tree, &path).await?.path;
-    if now {
-        return Err(Error::usage(format!("--now cannot remove {reference} from the earlier versions of its folder"))
-            .hint("leave --now out; `p2p-node add --keep` drops earlier versions"));
-    }
-    Ok((tree, path))
-}
-
-async fn remove_paths(node: LocalNode, tree: EditableTree, edits: Vec<TreeEdit>) -> Result<RmResponse> {
-    let services = node.services();
-    let shown = |edit: &TreeEdit| match edit {
-        TreeEdit::Remove { path, .. } => Some(join_path(&tree.name, path)),
-        _ => None,
-    };
-    let paths = edits.iter().rev().filter_map(shown).collect();
-    let version = edit::apply(services, &tree, edits).await?;
-    let changed = edit::confirm(services, &version, &AddOptions::default()).await;
-    let undo = version.before.map(|old| UndoHint { reference: exact_reference(services, &old), until: String::new() });
-    Ok(RmResponse { changed, all_connected: all_connected(&node), undo, paths })
-}
-
-fn all_connected(node: &LocalNode) -> bool {
-    let network = &node.services().network;
-    let table = network.peers().borrow().clone();
-    let is_connected = |peer| peer == network.local() || table.peers.get(&peer).is_some_and(|peer| peer.connected);
-    node.members().is_ok_and(|members| members.iter().all(|(peer, _)| is_connected(*peer)))
-}
-
-/// Removes the timeline of `current` as a whole.
-pub async fn remove(node: LocalNode, current: Publication, now: bool) -> Result<RmResponse> {
-    let services = node.services();
-    let removed = if !services.catalogue.shares_names() {
-        services.catalogue.remove(current.key()).await?
-    } else if now || services.trash_period.is_zero() {
-        services.catalogue.remove_now(current).await?
-    } else {
-        services.catalogue.move_to_trash(current).await?
-    };
-    if now {
-        services.pin.unpin_timeline(&removed).await?;
-    }
-    let kept_for = if removed.removed { services.repair.grace_period() } else { services.trash_period };
-    let until = rfc3339_in(kept_for);
-    let messages = publish::confirm(services, &removed, removed.replicas).await;
-    let reference = removed.name.clone().unwrap_or_else(|| removed.root.to_string());
+async fn remove_paths(node: LocalNode, transaction: Transaction, paths: Vec<String>) -> Result<RmResponse> {
+    let (fs, receipt) = (node.fs(), transaction.commit(Durability::Copies).await?);
+    let undo = receipt.before.as_ref().map(|old| UndoHint { reference: fs.exact_reference(old), until: String::new() });
     Ok(RmResponse {
-        changed: change_report(&removed, messages),
-        all_connected: all_connected(&node),
-        paths: Vec::new(),
-        undo: Some(UndoHint { reference, until }),
+        changed: receipt::plain(fs, &receipt),
+        all_connected: node.status().is_all_connected(),
+        undo,
+        paths,
     })
 }
 
-/// Asks the peers for the newest versions of the name in `reference`, so that a change applies to them.
-pub(super) async fn refresh(services: &Services, reference: &str) {
-    if services.catalogue.shares_names() {
-        services.locate.discovered().await;
-        services.catalogue.wait_for_first_catch_up().await;
-        if let Ok(ContentPathForm::Name(_, name)) = services.inspect.reference_form(reference) {
-            services.catch_up.refresh(&name).await;
-        }
-    }
-}
-
-/// Runs `find`. If the entry is unknown, waits for the catalogue to catch up and tries again.
-pub(super) async fn find_after_catch_up<T>(
-    services: &Services,
-    reference: &str,
-    find: impl Fn() -> Result<T, ReadError>,
-) -> Result<T> {
-    match find() {
-        Err(why) if why.may_be_outdated() => {
-            services.inspect.wait_for_catalogue().await;
-            match find() {
-                Ok(found) => Ok(found),
-                Err(why) => Err(services.inspect.suggest_by_label(reference, why).await.into()),
-            }
-        }
-        found => Ok(found?),
-    }
-}
-
-pub(super) fn change_report(
-    publication: &Publication,
-    publish::ConfirmMessages { short, warning }: publish::ConfirmMessages,
-) -> Changed {
-    Changed {
-        cid: publication.root.to_string(),
-        name: display_name(publication),
-        version: publication.version,
-        warnings: warning.into_iter().collect(),
-        short,
-    }
+/// Removes the timeline of `current` as a whole.
+async fn remove(node: LocalNode, current: Publication, now: bool) -> Result<RmResponse> {
+    let (fs, receipt) = (node.fs(), node.fs().remove(current, now).await?);
+    let removed = &receipt.publication;
+    let reference = removed.name.clone().unwrap_or_else(|| removed.root.to_string());
+    Ok(RmResponse {
+        changed: receipt::plain(fs, &receipt),
+        all_connected: node.status().is_all_connected(),
+        paths: Vec::new(),
+        undo: Some(UndoHint { reference, until: rfc3339_in(fs.kept_after(removed)) }),
+    })
 }

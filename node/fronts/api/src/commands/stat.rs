@@ -7,7 +7,6 @@ use p2p_node_content::inspect::{ChunkCopies, DagStat};
 use p2p_node_local::{
     node::LocalNode,
     report::{LocalChunk, PlacementLine, StatCopies, StatReport},
-    status::peer_label,
 };
 use p2p_protocol::PeerId;
 use serde::{Deserialize, Serialize};
@@ -77,13 +76,10 @@ impl ApiCommand for StatRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<StatPart> {
         async move {
-            if self.fresh {
-                node.services().inspect.fresh_read(&self.reference).await?;
-            }
-            let survey = node.services().inspect.stat(&self.reference, self.placement).await?;
-            let locate = node.services().locate.clone();
-            let others = others_of(node.services(), &self.reference);
-            Ok(item_stream(StatPart::of(survey, move |peer| peer_label(&locate, peer)).map(move |part| match part {
+            let survey = node.fs().stat(&self.reference, self.fresh, self.placement).await?;
+            let fs = node.fs().clone();
+            let others = others_of(node.fs(), &self.reference);
+            Ok(item_stream(StatPart::of(survey, move |peer| fs.label(peer)).map(move |part| match part {
                 StatPart::Stat(stat) => StatPart::Stat(StatReport { others: others.clone(), ..stat }),
                 placement => placement,
             })))

@@ -1,10 +1,13 @@
 //! `status`: summarises the node's state.
 
 use futures::FutureExt as _;
-use p2p_node_local::{node::LocalNode, report::StatusReport};
+use p2p_node_local::{
+    node::LocalNode,
+    report::{NoticeLine, StatusReport},
+};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
 
 /// `status`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -25,5 +28,19 @@ impl ApiCommand for StatusRequest {
             Ok(single_item(if self.check { status.checked_report().await } else { status.report() }))
         }
         .boxed()
+    }
+}
+
+/// `status --dismiss`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DismissRequest {}
+
+impl ApiCommand for DismissRequest {
+    const PATH: &'static str = "dismiss";
+    type Answer = NoticeLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<NoticeLine> {
+        async move { Ok(item_stream(node.fs().dismiss_notices().await?.into_iter().map(|of| NoticeLine::from(&of)))) }
+            .boxed()
     }
 }

@@ -3,18 +3,17 @@
 use std::{future::ready, path::Path, time::Duration};
 
 use futures::FutureExt as _;
-use p2p_node_folder::sync::{SyncDecision, SyncOptions, SyncedFolder};
+use p2p_node_folder::sync::{SyncCommand, SyncDecision, SyncOptions, SyncedFolder};
+use p2p_node_fs::VersionRemark;
 use p2p_node_local::{
     error::{Error, Result},
-    node::{LocalNode, Services},
-    report::{AddOptions, SyncLine, SyncState, rfc3339_in},
+    node::LocalNode,
+    report::{SyncLine, SyncState, rfc3339_in},
     status::sync_line,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ApiCommand, CommandContext, ResponseFuture, add::assess_copies, edit::new_name, item_stream, publish, single_item,
-};
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, receipt, single_item};
 use crate::wire::WirePath;
 
 /// `sync DIR`.
@@ -30,6 +29,9 @@ pub struct SyncStartRequest {
     pub confirm: bool,
     /// Whether the folder replaces whatever has its name.
     pub replace: bool,
+    /// Whether an empty folder may become the current version of a name with content.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_empty: bool,
 }
 
 impl ApiCommand for SyncStartRequest {
@@ -38,10 +40,10 @@ impl ApiCommand for SyncStartRequest {
     type Answer = SyncLine;
 
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
-        let Self { path: WirePath(path), name, options, confirm, replace } = self;
+        let Self { path: WirePath(path), name, options, confirm, replace, allow_empty } = self;
         async move {
-            let services = node.services();
-            let known = services.sync.name_of(&path).await;
+            let fs = node.fs();
+            let known = node.folders().name_of(&path).await;
             if confirm && known.is_none() {
                 return Err(p2p_node_folder::sync::FolderSyncError::Unknown(path).into());
             }
@@ -54,7 +56,8 @@ impl ApiCommand for SyncStartRequest {
                 (_, true) => SyncDecision::Confirm,
                 _ => SyncDecision::Scan,
             };
-            Ok(single_item(keep(services, (&path, new_name(services, &name)?), options, decision, call).await?))
+            let command = SyncCommand { options, decision, allow_empty };
+            Ok(single_item(keep(&node, (&path, fs.valid_name(name.trim())?), command, call).await?))
         }
         .boxed()
     }
@@ -70,23 +73,21 @@ async fn file_name(path: &Path) -> Result<String> {
 }
 
 async fn keep(
-    services: &Services,
-    (path, name): (&Path, String),
-    options: SyncOptions,
-    decision: SyncDecision,
+    node: &LocalNode,
+    folder: (&Path, String),
+    command: SyncCommand,
     call: CommandContext,
 ) -> Result<SyncLine> {
-    let (folder, version) = services.sync.keep((path, name), options, decision, call.progress).await?;
-    let mut line = sync_line(services, folder, usize::MAX);
-    let Some(version) = version else { return Ok(line) };
-    let (publication, report) = (&version.publication, &version.report);
-    let confirmed = publish::confirm(services, publication, publication.replicas).await;
-    let name = |peer: &_| services.locate.display_name(peer);
-    let reasons = publish::format_failures(&report.failures, &services.locate.missing(), name);
-    (line.warnings, line.short) = assess_copies(report, &reasons, publication.replicas, &AddOptions::default());
-    line.short = line.short.or(confirmed.short);
-    if services.catalogue.by_name(&line.name).iter().any(|other| other.origins().is_disjoint(&publication.origins())) {
-        let own = services.inspect.machine_in_reference(&publication.publisher);
+    let fs = node.fs();
+    let (folder, receipt) = node.folders().keep(folder, command, call.progress).await?;
+    let mut line = sync_line(fs, folder, usize::MAX);
+    let Some(mut receipt) = receipt else { return Ok(line) };
+    // The folder's state says that in its own words.
+    receipt.remarks.retain(|remark| !matches!(remark, VersionRemark::Yields(_)));
+    let changed = receipt::plain(fs, &receipt);
+    (line.warnings, line.short) = (changed.warnings, changed.short);
+    if fs.named(&line.name).offered().iter().any(|other| !other.includes(&receipt.publication)) {
+        let own = fs.machine_in_reference(&receipt.publication.publisher);
         line.warnings.push(format!(
             "Another machine uses the name too, so this is {own}/{}; --replace makes them one.",
             line.name
@@ -105,8 +106,8 @@ impl ApiCommand for SyncListRequest {
     type Answer = SyncLine;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
-        let folders = node.services().sync.list().into_iter();
-        ready(Ok(item_stream(folders.map(move |folder| sync_line(node.services(), folder, usize::MAX))))).boxed()
+        let folders = node.folders().list().into_iter();
+        ready(Ok(item_stream(folders.map(move |folder| sync_line(node.fs(), folder, usize::MAX))))).boxed()
     }
 }
 
@@ -125,14 +126,15 @@ impl ApiCommand for SyncConfirmRequest {
 
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
         async move {
-            let services = node.services();
+            let fs = node.fs();
             let asks = |folder: &SyncedFolder| {
-                let line = sync_line(services, folder.clone(), 0);
+                let line = sync_line(fs, folder.clone(), 0);
                 line.name == self.name && line.state == self.state && line.confirm.is_some()
             };
-            let folder = services.sync.list().into_iter().find(asks);
+            let folder = node.folders().list().into_iter().find(asks);
             let folder = folder.ok_or_else(|| Error::not_found(format!("{} no longer asks that", self.name)))?;
-            let kept = keep(services, (&folder.path, folder.name), SyncOptions::default(), SyncDecision::Confirm, call);
+            let command = SyncCommand { decision: SyncDecision::Confirm, ..SyncCommand::default() };
+            let kept = keep(&node, (&folder.path, folder.name), command, call);
             Ok(single_item(kept.await?))
         }
         .boxed()
@@ -153,7 +155,7 @@ impl ApiCommand for SyncStopRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
         async move {
-            let last = sync_line(node.services(), node.services().sync.stop(&self.path.0).await?, 0);
+            let last = sync_line(node.fs(), node.folders().stop(&self.path.0).await?, 0);
             let (state, summary) = (SyncState::Stopped, "no longer synced; its versions stay".to_owned());
             Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
         }

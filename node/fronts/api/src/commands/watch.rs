@@ -1,15 +1,11 @@
 //! `watch`: streams catalogue updates, from now or from an earlier position.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use p2p_node_cluster::{
-    copies::locate::LocateService,
-    names::catalogue::{CatalogueChange, ChangeKind},
-};
+use p2p_node_fs::{CatalogueChange, ChangeKind, Fs};
 use p2p_node_local::{
     error::Error,
     node::LocalNode,
     report::{Update, rfc3339},
-    status::peer_label,
 };
 use serde::{Deserialize, Serialize};
 
@@ -32,11 +28,11 @@ impl ApiCommand for WatchRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Update> {
         async move {
             // The subscription precedes the response stream, so that the client misses no later update.
-            let changes = node.services().catalogue.changes(self.since).await?;
-            let locate = node.services().locate.clone();
-            let updates = stream::try_unfold((changes, locate), |(mut changes, locate)| async move {
+            let changes = node.fs().watch(self.since).await?;
+            let fs = node.fs().clone();
+            let updates = stream::try_unfold((changes, fs), |(mut changes, fs)| async move {
                 let Some(change) = changes.next().await.transpose()? else { return Ok::<_, Error>(None) };
-                Ok(Some((update(&change, &locate), (changes, locate))))
+                Ok(Some((update(&change, &fs), (changes, fs))))
             });
             Ok(updates.boxed())
         }
@@ -44,7 +40,7 @@ impl ApiCommand for WatchRequest {
     }
 }
 
-fn update(change: &CatalogueChange, locate: &LocateService) -> Update {
+fn update(change: &CatalogueChange, fs: &Fs) -> Update {
     let publication = &change.publication;
     let event = match change.event {
         ChangeKind::Added => "added",
@@ -57,7 +53,7 @@ fn update(change: &CatalogueChange, locate: &LocateService) -> Update {
         name: display_name(publication),
         size: publication.size,
         publisher: publication.publisher.to_string(),
-        publisher_label: peer_label(locate, &publication.publisher),
+        publisher_label: fs.label(&publication.publisher),
         version: publication.version,
         time: rfc3339(publication.time_milliseconds),
         position: change.position,

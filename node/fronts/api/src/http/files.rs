@@ -10,21 +10,16 @@ use axum::{
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::ext::ReasonPhrase;
-use p2p_node_cluster::names::catalogue::PublishError;
 use p2p_node_content::{
     export::ExportError,
     ingest::AddError,
     inspect::{ReadError, check_lengths},
 };
-use p2p_node_fs::{
-    tree::TreeError,
-    volume::{Volume, VolumeEntry},
-};
+use p2p_node_fs::{FsError, ViewEntry};
 use p2p_node_local::{
     error::{Error, Kind},
     node::LocalNode,
 };
-use p2p_node_store::StoreError;
 use percent_encoding::percent_decode_str;
 use tokio::{io::AsyncRead, sync::Mutex};
 use tokio_util::io::StreamReader;
@@ -77,32 +72,28 @@ impl IntoResponse for HttpFailure {
     }
 }
 
-impl From<TreeError> for HttpFailure {
-    fn from(error: TreeError) -> Self {
+impl From<FsError> for HttpFailure {
+    fn from(error: FsError) -> Self {
         let status = match &error {
             // The hints of the command line would mislead here.
-            TreeError::NotFound(_) | TreeError::Read(ReadError::UnknownName(_) | ReadError::InTrash(_)) => {
+            FsError::NotFound(_) | FsError::Read(ReadError::UnknownName(_) | ReadError::InTrash(_)) => {
                 return failure(StatusCode::NOT_FOUND, error.to_string());
             }
-            TreeError::NoFolder(_) | TreeError::NotFolder(_) | TreeError::Exists(_) | TreeError::Irreplaceable(_) => {
+            FsError::NoFolder(_) | FsError::NotFolder(_) | FsError::Exists(_) | FsError::Irreplaceable(_) => {
                 return failure(StatusCode::CONFLICT, error.to_string());
             }
-            TreeError::Add(AddError::Stream(why)) => {
+            FsError::Add(AddError::Stream(why)) => {
                 return failure(StatusCode::BAD_REQUEST, format!("nothing was stored: {why}"));
             }
-            TreeError::Read(ReadError::Ambiguous { .. }) => StatusCode::CONFLICT,
-            TreeError::OldVersion { .. } | TreeError::IntoItself(_) => StatusCode::FORBIDDEN,
+            FsError::Read(ReadError::Ambiguous { .. }) => StatusCode::CONFLICT,
+            FsError::OldVersion { .. } | FsError::IntoItself(_) => StatusCode::FORBIDDEN,
             // Clients take "not found" for a deletion.
-            TreeError::Read(ReadError::Missing { .. } | ReadError::Stopped(_))
-            | TreeError::Unavailable(_)
-            | TreeError::Changed(_)
-            | TreeError::Busy => StatusCode::SERVICE_UNAVAILABLE,
-            TreeError::Add(AddError::Full { .. })
-            | TreeError::Read(ReadError::NoSpace { .. })
-            | TreeError::Store(StoreError::NoSpace { .. } | StoreError::ReadOnly)
-            | TreeError::Publish(PublishError::Store(StoreError::NoSpace { .. }) | PublishError::QuotaExceeded(_)) => {
-                StatusCode::INSUFFICIENT_STORAGE
-            }
+            FsError::Read(ReadError::Missing { .. } | ReadError::Stopped(_))
+            | FsError::Unavailable(_)
+            | FsError::Changed(_)
+            | FsError::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            _ if error.is_out_of_space() => StatusCode::INSUFFICIENT_STORAGE,
+            FsError::NoSecondCopy { .. } => StatusCode::SERVICE_UNAVAILABLE,
             _ => return Error::from(error).into(),
         };
         failure(status, Error::from(error).to_string())
@@ -112,7 +103,7 @@ impl From<TreeError> for HttpFailure {
 impl From<ExportError> for HttpFailure {
     fn from(error: ExportError) -> Self {
         match error {
-            ExportError::Read(why) => TreeError::Read(why).into(),
+            ExportError::Read(why) => FsError::Read(why).into(),
             error => Error::from(error).into(),
         }
     }
@@ -217,7 +208,7 @@ impl IncomingBody {
 /// Answers a `GET` or `HEAD` of a file, with its `range` if there is one.
 pub async fn file_response(
     api: &ApiState<LocalNode>,
-    (volume, file): (&Volume, &VolumeEntry),
+    file: &ViewEntry,
     method: &Method,
     range: Option<&str>,
 ) -> HttpResult {
@@ -232,7 +223,7 @@ pub async fn file_response(
     };
     let mut response = Response::default();
     if method != Method::HEAD && length > 0 {
-        let mut pieces = volume.read(file, offset, length).await?;
+        let mut pieces = api.node.fs().open(file, offset, length).await?;
         // The first piece decides the status. A later error breaks the connection.
         let first = pieces.try_next().await?.unwrap_or_default();
         response = if first.len() as u64 == length {

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use p2p_node_api::commands::add::read_options;
 use p2p_node_content::inspect::ReadError;
 use p2p_node_fs::tree::{join_path, numbered_name};
 use p2p_node_local::{
@@ -18,7 +17,6 @@ use p2p_protocol::{
 use tokio::{sync::watch, time::Instant};
 
 use super::{ReceivedUpload, UploadLine};
-use crate::entry::edit_target;
 
 /// The names that uploads are about to take or edit: two for each running upload at most.
 #[derive(Clone, Default)]
@@ -129,28 +127,15 @@ impl UploadNaming {
             return Ok(NameOccupant::Unrelated);
         }
         let node = self.upload.api.node.clone();
-        let (services, forms) = (node.services(), plain_text::unicode_forms(name));
-        let current = || -> Vec<Publication> {
-            let names: Vec<_> = forms.iter().map(|form| services.catalogue.writable(form)).collect();
-            names.iter().flat_map(|name| name.active()).map(|line| line.current().clone()).collect()
-        };
-        if current().is_empty() {
-            services.inspect.wait_for_catalogue().await;
-            services.catch_up.refresh(name).await;
-        }
-        let current = current();
+        let fs = node.fs();
+        let current = fs.currents(name).await;
         for version in &current {
             if self.cid(version.wrapped_key).await?.hash == version.root.hash {
                 return Ok(NameOccupant::Same(format!("{}/{name}@{}", version.publisher, version.version)));
             }
         }
-        let (cid, local) = (self.cid(None).await?, services.network.local());
-        let is_kept = |entry: &Publication| {
-            let shared = services.catalogue.shared(&entry.subject());
-            shared.active().any(|line| services.catalogue.shares_names() || line.current().publisher == local)
-        };
-        let same = services.catalogue.by_root(&cid);
-        if same.iter().any(|entry| entry.name.is_none() && forms.contains(&entry.label) && is_kept(entry)) {
+        let cid = self.cid(None).await?;
+        if fs.has_unnamed(&cid, name) {
             return Ok(NameOccupant::Same(cid.to_string()));
         }
         Ok(match &current[..] {
@@ -163,11 +148,12 @@ impl UploadNaming {
 
     async fn occupant_in(&mut self, folder: &str, name: &str) -> Result<NameOccupant> {
         let node = self.upload.api.node.clone();
-        let services = node.services();
+        let fs = node.fs();
         // If the folder cannot be found, the add says why.
+        let _published = fs.resolve_tree(folder).await;
         let Some((top, current, path)) = self.upload.current_of(folder) else { return Ok(NameOccupant::Nothing) };
         let reference = format!("{}/{top}@{}/{}/{name}", current.publisher, current.version, path.join("/"));
-        let found = match services.inspect.resolve(&reference).await {
+        let found = match fs.resolve(&reference, false).await {
             // The add compares again, and brings back a file that is lost.
             Err(ReadError::NoEntry { .. } | ReadError::Missing { .. }) => return Ok(NameOccupant::Nothing),
             found => found?,
@@ -188,9 +174,8 @@ impl UploadNaming {
         if let Some((_, cid)) = self.hashed.filter(|(key, _)| *key == wrapped) {
             return Ok(cid);
         }
-        let (node, mut read) = (&self.upload.api.node, read_options(&AddOptions::default(), false));
-        read.key = wrapped.and_then(|wrapped| node.membership().unwrap(&wrapped)).map(|root| root.key);
-        let cid = node.services().ingest.root_of(&self.upload.path(&self.file_name), &self.file_name, read).await?;
+        let cid =
+            self.upload.api.node.fs().root_of(&self.upload.path(&self.file_name), &self.file_name, wrapped).await?;
         self.hashed = Some((wrapped, cid));
         Ok(cid)
     }
@@ -199,7 +184,7 @@ impl UploadNaming {
     async fn add_beside(&self, choice: ChosenName) -> Result<UploadLine> {
         let name = choice.name.clone();
         let Some(same) = &choice.same else { return self.add_as(name, false).await };
-        let stat = self.upload.api.node.services().inspect.stat(same, false).await;
+        let stat = self.upload.api.node.fs().stat(same, false, false).await;
         let Some(stat) = stat.ok().filter(|stat| stat.min > 0) else { return self.add_as(name, false).await };
         let added = Added {
             cid: stat.root.to_string(),
@@ -240,9 +225,9 @@ impl UploadNaming {
 impl ReceivedUpload {
     /// Returns a folder's name, current version and path. An upload may take long, and others publish meanwhile.
     fn current_of(&self, folder: &str) -> Option<(String, Publication, Vec<String>)> {
-        let services = self.api.node.services();
-        let (version, path) = services.inspect.find_version(folder).ok()?;
-        let current = services.catalogue.shared(&version.subject()).timeline_of(&version)?.current().clone();
+        let fs = self.api.node.fs();
+        let (version, path) = fs.find_version(folder).ok()?;
+        let current = fs.named(version.name.as_ref()?).timeline_of(&version)?.current().clone();
         Some((version.name?, current, path))
     }
 
@@ -251,7 +236,7 @@ impl ReceivedUpload {
         let target = async {
             let turn = self.jobs.names.lock(format!("/{}", self.current_of(folder)?.0)).await;
             let (name, current, path) = self.current_of(folder)?;
-            let target = edit_target(self.api.node.services(), &name, &current);
+            let target = self.api.node.fs().edit_reference(&name, &current);
             Some((join_path(&target, &path), (target != name).then_some(turn)))
         };
         let (into, turn) = target.await.unwrap_or_else(|| (folder.to_owned(), None));

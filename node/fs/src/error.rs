@@ -1,4 +1,4 @@
-//! Errors from editing a tree.
+//! Errors of the file system.
 
 use p2p_node_cluster::names::catalogue::PublishError;
 use p2p_node_content::{ingest::AddError, inspect::ReadError};
@@ -6,10 +6,10 @@ use p2p_node_store::StoreError;
 use p2p_node_util::blocking::BlockingError;
 use p2p_protocol::catalogue::WriterKind;
 
-/// Why an edit was not made. The texts are names, or paths that start with their name.
+/// Why a name was not read or changed. The texts are names, or paths that start with their name.
 #[derive(Clone, Debug, thiserror::Error)]
 #[allow(missing_docs)] // The messages document the variants.
-pub enum TreeError {
+pub enum FsError {
     #[error("{0} cannot be changed: only content with a name has versions")]
     Unnamed(String),
     #[error("{reference} is in an earlier version, which cannot be changed: the newest is {newest}")]
@@ -20,6 +20,28 @@ pub enum TreeError {
     OldKey(String),
     #[error("{name} is {} on {machine}, and can be changed only {}", role(*kind), if *is_local { "in that way" } else { "there" })]
     OtherWriter { name: String, kind: WriterKind, machine: String, is_local: bool },
+    #[error("{name} is a backup of {}", folder.display())]
+    SyncedHere { name: String, folder: std::path::PathBuf },
+    #[error("the name {name:?} cannot be used: {why}")]
+    BadName { name: String, why: p2p_protocol::catalogue::NameError },
+    #[error("{shown} {} empty, and {name} has content: it was left unchanged", if shown == "Standard input" { "was" } else { "is" })]
+    Emptied { shown: String, name: String },
+    #[error("This name is encrypted, and the content is not")]
+    NotSealed,
+    #[error("Convergent encryption reads the content twice, which is not possible with standard input")]
+    ConvergentStream,
+    #[error("{0} has a conflict between several machines, and cannot be moved")]
+    MovesConflict(String),
+    #[error("{0} cannot be moved: without a trash, its earlier versions would be lost")]
+    MovesHistory(String),
+    #[error("Several files called {0} are in the trash")]
+    SeveralInTrash(String),
+    #[error("the backup would have no second copy{reasons}")]
+    NoSecondCopy { are_full: bool, reasons: String },
+    #[error("{0} was written and is lost, so the backup would be incomplete")]
+    AfterLoss(String),
+    #[error("{0}")]
+    Pin(String),
     #[error("there is no {0}")]
     NotFound(String),
     #[error("there is no folder {0}")]
@@ -54,9 +76,28 @@ pub enum TreeError {
     Blocking(#[from] BlockingError),
 }
 
+impl FsError {
+    /// Returns whether a lookup failed because nothing has that name.
+    pub fn is_unused_name(&self) -> bool {
+        matches!(self, Self::Read(ReadError::UnknownName(_) | ReadError::InTrash(_) | ReadError::NotCidOrName(_)))
+    }
+
+    /// Returns whether a write failed for lack of space, here or on the other machines.
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(
+            self,
+            Self::Add(AddError::Full { .. })
+                | Self::Read(ReadError::NoSpace { .. })
+                | Self::Store(StoreError::NoSpace { .. } | StoreError::ReadOnly)
+                | Self::Publish(PublishError::Store(StoreError::NoSpace { .. }) | PublishError::QuotaExceeded(_))
+                | Self::NoSecondCopy { are_full: true, .. }
+        )
+    }
+}
+
 fn role(kind: WriterKind) -> &'static str {
     match kind {
-        WriterKind::Sync => "kept in step with a folder",
+        WriterKind::Sync => "synced from a folder",
         WriterKind::Restic => "written by restic",
         WriterKind::Drive => "written as a drive",
     }

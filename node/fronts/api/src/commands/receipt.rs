@@ -1,0 +1,191 @@
+//! Puts the receipt of a commit into words: the copies that are missing, and the version's place among the others.
+
+use p2p_node_fs::{Confirmation, Fs, Receipt, ReplicationReport, VersionRemark};
+use p2p_node_local::{
+    messages::machines,
+    report::{AddOptions, Changed},
+};
+
+use super::ls::display_name;
+
+/// Reports a commit that waited for the copies that `options` ask for.
+pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Changed {
+    let version = &receipt.publication;
+    let assess = |report: &ReplicationReport| {
+        assess_copies(report, &fs.describe_failures(&report.failures), version.replicas, options)
+    };
+    let (mut warnings, mut short) = receipt.report.as_ref().map(assess).unwrap_or_default();
+    if let Some((confirmed, expected)) = &receipt.confirmation {
+        short = short.or_else(|| shortfall_error(confirmed, &fs.describe_failures(&confirmed.failures), *expected));
+        warnings.extend(quorum_warning(confirmed, fs.away().len()));
+    }
+    let name = display_name(version);
+    let own = || fs.exact_reference(version);
+    warnings.extend(receipt.remarks.iter().filter_map(|remark| {
+        Some(match remark {
+            VersionRemark::Yields(current) => format!(
+                "{name} still gives {}, whose changes this copy lacks. This copy is kept as {}. To make it the \
+                 current one, add it with --replace.",
+                fs.exact_reference(current),
+                own()
+            ),
+            VersionRemark::Conflict => {
+                format!("{name} has a conflict with another machine's changes. This change is only in {}.", own())
+            }
+            VersionRemark::Ambiguous(why) => why.clone(),
+            VersionRemark::Incomplete(why) => format!("Some earlier files of {name} have no copy yet: {why}."),
+            VersionRemark::HistoryStays(old) => {
+                format!("The earlier versions do not move along: they go to the trash as {old}.")
+            }
+            VersionRemark::Namesake(_) | VersionRemark::Replaces(_) => return None,
+        })
+    }));
+    Changed { cid: version.root.to_string(), name, version: version.version, warnings, short }
+}
+
+/// Like [`changed`], for a command without options about copies.
+pub(super) fn plain(fs: &Fs, receipt: &Receipt) -> Changed {
+    changed(fs, receipt, &AddOptions::default())
+}
+
+/// Says so if a whole tree began a namesake, or replaced a version of this machine that its folder never had.
+pub(super) fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
+    let name = display_name(&receipt.publication);
+    let note = |remark: &VersionRemark| match remark {
+        VersionRemark::Namesake(other) => {
+            let [other, own] = [&**other, &receipt.publication].map(|of| fs.machine_in_reference(&of.publisher));
+            Some(format!("there is also {other}/{name}, so this one is {own}/{name}; --replace makes them one"))
+        }
+        VersionRemark::Replaces(replaced) => {
+            Some(format!("this replaces {}, which did not come from this path", fs.exact_reference(replaced)))
+        }
+        _ => None,
+    };
+    receipt.remarks.iter().filter_map(note).collect()
+}
+
+/// Warns if too few peers have the version for every fresh read to find it. `away` counts the unreachable peers.
+fn quorum_warning(confirmed: &Confirmation, away: usize) -> Option<String> {
+    let cause = match away {
+        _ if confirmed.missing_acks == 0 => return None,
+        0 => "Some machines will learn of this version later.".to_owned(),
+        1 => "1 machine is away and will learn of this version when it is back.".to_owned(),
+        _ => format!("{away} machines are away and will learn of this version when they are back."),
+    };
+    Some(format!("{cause} Until then, --fresh on another machine may miss it."))
+}
+
+fn shortfall_error(confirmed: &Confirmation, details: &str, expected: u8) -> Option<String> {
+    let Confirmation { copies, .. } = confirmed;
+    if *copies >= expected {
+        return None;
+    }
+    Some(format!(
+        "only {copies} of {expected} machines confirmed the change{details}; the others will \
+         receive it later"
+    ))
+}
+
+/// Returns warnings about the copies, and the error for exit code 5, if any. `reasons` names the machines that did not
+/// take a copy.
+fn assess_copies(
+    report: &ReplicationReport,
+    reasons: &str,
+    wanted: u8,
+    options: &AddOptions,
+) -> (Vec<String>, Option<String>) {
+    if options.local {
+        return (Vec::new(), None);
+    }
+    let required = options.wait.unwrap_or(wanted);
+    let available = u8::try_from(report.seen).unwrap_or(u8::MAX);
+    let min = report.min;
+    if options.wait.is_some_and(|wait| wait > available) {
+        let short = format!(
+            "--wait {required} asks for more copies than there are machines ({available}): {min} of \
+             {required} were confirmed{reasons}"
+        );
+        return (Vec::new(), Some(short));
+    }
+    if options.wait.is_some_and(|wait| wait > wanted) {
+        // Copies beyond the replica count would not be kept, so they do not count.
+        let short = format!(
+            "--wait {required} asks for more copies than are made ({wanted}; use --replicas {required}): {min} of \
+             {required} were confirmed{reasons}"
+        );
+        return (Vec::new(), Some(short));
+    }
+    if min < required.min(available) {
+        let short =
+            format!("only {min} of {required} copies were confirmed: some machines did not take their copy{reasons}");
+        return (Vec::new(), Some(short));
+    }
+    if min < wanted && options.wait.is_none() {
+        return (vec![too_few_machines(min, wanted)], None);
+    }
+    (Vec::new(), None)
+}
+
+/// Returns the warning for a network that has fewer machines than `wanted` copies.
+fn too_few_machines(copies: u8, wanted: u8) -> String {
+    let rest = match (wanted - copies, wanted) {
+        (1, 2) => "The second copy is made when a second machine joins.".to_owned(),
+        (1, 3) => "The third copy is made when a third machine joins.".to_owned(),
+        (1, _) => "The last copy is made when another machine joins.".to_owned(),
+        (missing, _) => format!("The other {missing} copies are made when more machines join."),
+    };
+    format!("Kept on {}. {rest}", machines(copies.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(min: u8, seen: usize) -> ReplicationReport {
+        ReplicationReport { min, seen, failures: Vec::new(), is_here: true }
+    }
+
+    #[test]
+    fn fewer_peers_than_copies_is_a_warning() {
+        let (warnings, short) = assess_copies(&report(1, 1), "", 3, &AddOptions::default());
+        assert_eq!((warnings.len(), short), (1, None));
+        assert_eq!(warnings, ["Kept on 1 machine. The other 2 copies are made when more machines join."]);
+    }
+
+    #[test]
+    fn a_peer_that_did_not_take_its_copy_is_exit_code_5() {
+        let away = " (laptop: no room)";
+        let (warnings, short) = assess_copies(&report(2, 3), away, 3, &AddOptions::default());
+        assert!(warnings.is_empty());
+        assert!(short.is_some_and(|short| short.contains(away)), "the message names the machine");
+        let enough = assess_copies(&report(3, 5), "", 3, &AddOptions::default());
+        assert_eq!(enough, (Vec::new(), None));
+    }
+
+    #[test]
+    fn wait_sets_the_required_number_of_copies() {
+        let waiting = |wait| AddOptions { wait: Some(wait), ..AddOptions::default() };
+        assert!(assess_copies(&report(2, 2), "", 3, &waiting(4)).1.is_some(), "more than there are");
+        assert_eq!(
+            assess_copies(&report(2, 5), "", 3, &waiting(2)),
+            (Vec::new(), None),
+            "the rest goes on in the background"
+        );
+        assert!(assess_copies(&report(1, 5), "", 3, &waiting(2)).1.is_some(), "fewer than asked");
+        let short = assess_copies(&report(3, 5), "", 3, &waiting(4)).1.expect("only three copies are made");
+        assert!(short.contains("--replicas 4") && !short.contains("did not take"), "{short}");
+        let short = assess_copies(&report(3, 5), "", 3, &waiting(9)).1.expect("there are five");
+        assert!(short.contains("machines (5)"), "{short}");
+    }
+
+    #[test]
+    fn unconfirmed_changes_are_reported() {
+        let confirmed = |copies| Confirmation { copies, failures: Vec::new(), missing_acks: 0 };
+        assert_eq!((shortfall_error(&confirmed(3), "", 3), shortfall_error(&confirmed(0), "", 0)), (None, None));
+        let message = shortfall_error(&confirmed(1), " (nas: no room)", 3).expect("two are missing");
+        assert!(message.contains("1 of 3") && message.contains("nas: no room"), "{message}");
+        assert_eq!(quorum_warning(&confirmed(1), 1), None);
+        let warning = quorum_warning(&Confirmation { missing_acks: 2, ..confirmed(3) }, 3).expect("two are missing");
+        assert!(warning.contains("3 machines are away"), "{warning}");
+    }
+}

@@ -1,0 +1,99 @@
+//! Law 8: a writer's claim binds every way in.
+//!
+//! A version names its writer: a synced folder, restic or a drive on its publisher. Machines that know of the claim
+//! refuse other changes. If two machines write all the same, their versions are heads in conflict.
+
+use std::path::PathBuf;
+
+use p2p_node_content::{ingest::is_left_out, inspect::ReadError};
+use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
+
+use crate::{Fs, FsError, Result};
+
+/// The way in of a transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Author {
+    /// A command, the dashboard or the library. It claims nothing.
+    Command,
+    /// A synced folder, with the number of this attempt to publish it.
+    Sync(u64),
+    /// A restic client.
+    Restic,
+    /// A program that uses the store as a drive.
+    Drive,
+}
+
+impl Author {
+    pub(crate) fn kind(self) -> Option<WriterKind> {
+        match self {
+            Self::Command => None,
+            Self::Sync(_) => Some(WriterKind::Sync),
+            Self::Restic => Some(WriterKind::Restic),
+            Self::Drive => Some(WriterKind::Drive),
+        }
+    }
+}
+
+/// The folder on this machine that a name follows.
+#[derive(Clone, Debug)]
+pub struct SyncedSource {
+    /// Its canonical path.
+    pub path: PathBuf,
+    /// Its exclude patterns.
+    pub exclude: Vec<String>,
+}
+
+pub(crate) type SourceLookup = dyn Fn(&str) -> Option<SyncedSource> + Send + Sync;
+
+impl Fs {
+    /// Says how to find the folder that a name follows. Only the first call counts.
+    pub fn find_synced_with(&self, lookup: impl Fn(&str) -> Option<SyncedSource> + Send + Sync + 'static) {
+        let _earlier = self.shared.synced.set(Box::new(lookup));
+    }
+
+    fn synced_source(&self, head: &Publication) -> Option<SyncedSource> {
+        let is_synced_here = self.own_claim(head)?.kind == WriterKind::Sync;
+        self.shared.synced.get().filter(|_| is_synced_here)?(head.name.as_ref()?)
+    }
+
+    /// Returns this machine's claim on `head`, which its next version repeats.
+    pub(crate) fn own_claim(&self, head: &Publication) -> Option<SoleWriter> {
+        head.lineage.writer.filter(|_| head.publisher == self.local())
+    }
+
+    /// Checks that this machine may change `head` as a writer of this `kind`, or with `None` by a command.
+    pub(crate) fn check_claim(&self, head: &Publication, kind: Option<WriterKind>) -> Result<()> {
+        let name = || head.name.clone().unwrap_or_default();
+        let machine = || self.machine_name(&head.publisher);
+        let is_local = head.publisher == self.local();
+        if !is_local && !self.shares_names() {
+            return Err(ReadError::OtherPublisher { reference: name(), publishers: vec![machine()] }.into());
+        }
+        let Some(theirs) = head.writer_kind().filter(|_| !self.deps.catalogue.is_excluded(&head.publisher)) else {
+            return Ok(());
+        };
+        if is_local && (theirs == WriterKind::Drive || kind == Some(theirs)) {
+            return Ok(());
+        }
+        Err(match self.synced_source(head) {
+            Some(source) => FsError::SyncedHere { name: name(), folder: source.path },
+            None => FsError::OtherWriter { name: name(), kind: theirs, machine: machine(), is_local },
+        })
+    }
+
+    /// Returns whether writes that were acknowledged to a writer of this `kind` may still go into `head`. Two drives
+    /// or two restic servers that did not know of each other write different files, as a rule, and both are wanted.
+    pub(crate) fn takes_late_writes(&self, head: &Publication, kind: Option<WriterKind>) -> bool {
+        let is_alike = kind == head.writer_kind() && kind != Some(WriterKind::Sync);
+        is_alike || self.check_claim(head, kind).is_ok()
+    }
+
+    /// Checks that a command may remove `path` of `head`. A folder that is synced here allows it for a path that its
+    /// next scan would not put back.
+    pub(crate) async fn check_removal(&self, head: &Publication, path: &[String]) -> Result<()> {
+        let Err(refusal) = self.check_claim(head, None) else { return Ok(()) };
+        let Some(SyncedSource { path: folder, exclude }) = self.synced_source(head) else { return Err(refusal) };
+        let path = path.to_vec();
+        if self.deps.blocking.run(move || is_left_out(&folder, &exclude, &path)).await? { Ok(()) } else { Err(refusal) }
+    }
+}

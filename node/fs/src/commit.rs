@@ -1,0 +1,155 @@
+//! Law 1: the one way in which a version is published and confirmed.
+//!
+//! A [`whole`] tree and a set of [`edits`] are stored in their own ways. Both end in [`Fs::publish`], which decides the
+//! policy and the retention, and in [`Fs::confirm`].
+
+mod edits;
+mod whole;
+
+use p2p_node_cluster::{
+    copies::replicate::{ReplicationOptions, ReplicationReport},
+    names::{
+        catalogue::{PublicationDraft, now_milliseconds},
+        catch_up::Confirmation,
+    },
+};
+use p2p_protocol::{
+    catalogue::{Lineage, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent, VersionTerms},
+    placement::EXTRA_CANDIDATES,
+};
+
+pub(crate) use self::{
+    edits::{EditSource, QueuedEdits},
+    whole::{NewRoot, WholeTree},
+};
+use crate::{Fs, Result, retention::RetentionRule, tree::Placed};
+
+/// The copies that a commit waits for. The default is all that the name has.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct CopyWait {
+    /// Number of copies that suffices.
+    pub copies: Option<u8>,
+    /// Store only on this node, and ask no other.
+    pub local: bool,
+}
+
+impl CopyWait {
+    pub(crate) fn replication(self, wanted: u8) -> ReplicationOptions {
+        ReplicationOptions { wanted, wait: self.copies, local: self.local }
+    }
+}
+
+/// What a commit has achieved.
+#[derive(Clone, Debug)]
+pub struct Receipt {
+    /// The version that was changed, if there was one.
+    pub before: Option<Publication>,
+    /// The new version, mark or removal. It is the old version if nothing changed, or if the write is in the journal.
+    pub publication: Publication,
+    /// The copies of the new chunks, if there are any.
+    pub report: Option<ReplicationReport>,
+    /// The machines that have the publication on disk, and how many should. `None` if none was asked.
+    pub confirmation: Option<(Confirmation, u8)>,
+    /// The outcome of each group of edits.
+    pub placed: Vec<Result<Placed>>,
+    /// What the user should know about the version's place among the others.
+    pub remarks: Vec<VersionRemark>,
+}
+
+impl Receipt {
+    pub(crate) fn of(publication: Publication) -> Self {
+        Self { before: None, publication, report: None, confirmation: None, placed: Vec::new(), remarks: Vec::new() }
+    }
+}
+
+/// A fact about a new version that its author may not expect.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum VersionRemark {
+    /// The tree is outdated, so this other version stays current.
+    Yields(Box<Publication>),
+    /// The name is in conflict: another head has changes that this version lacks.
+    Conflict,
+    /// This version of unrelated content has the name too.
+    Namesake(Box<Publication>),
+    /// The name now stands for several folders, as this text explains.
+    Ambiguous(String),
+    /// The tree replaces this version of the same machine, which its folder never had.
+    Replaces(Box<Publication>),
+    /// A part of the unchanged content is on no reachable machine, for this reason.
+    Incomplete(String),
+    /// The earlier versions of this name went to the trash with it.
+    HistoryStays(String),
+}
+
+/// A stored tree that is about to be published.
+pub(crate) struct NewVersion {
+    /// Its `keep` is not set.
+    pub(crate) draft: PublicationDraft,
+    pub(crate) writer: Option<SoleWriter>,
+    /// Their policy is not set.
+    pub(crate) terms: VersionTerms,
+    /// The count of versions that the user asks for.
+    pub(crate) keep: Option<u64>,
+    /// Whether the user asks for modes and times, or for none.
+    pub(crate) preserve: Option<bool>,
+    /// The policy of the name that the tree was copied from.
+    pub(crate) copied: Option<NamePolicy>,
+    /// Unix milliseconds.
+    pub(crate) time: u64,
+}
+
+impl NewVersion {
+    pub(crate) fn new(draft: PublicationDraft, writer: Option<SoleWriter>, terms: VersionTerms) -> Self {
+        Self { draft, writer, terms, keep: None, preserve: None, copied: None, time: now_milliseconds() }
+    }
+}
+
+impl Fs {
+    /// Returns the timeline that a version with this parent continues.
+    pub(crate) fn continued<'a>(&self, shared: &'a SharedName, parent: &VersionParent) -> Option<&'a Timeline> {
+        shared.timeline_of(shared.previous(&self.local(), parent)?)
+    }
+
+    /// Returns the policy that a version with this parent inherits.
+    pub(crate) fn inherited(&self, shared: &SharedName, parent: &VersionParent) -> Option<NamePolicy> {
+        match parent {
+            VersionParent::Everything => shared.active().map(|line| self.policy_of(line)).reduce(NamePolicy::stronger),
+            _ => self.continued(shared, parent).map(|line| self.policy_of(line)),
+        }
+    }
+
+    /// Publishes a version. The caller holds the name's lock.
+    pub(crate) async fn publish(&self, new: NewVersion) -> Result<Publication> {
+        let NewVersion { mut draft, writer, terms, keep, preserve, copied, time } = new;
+        let catalogue = &self.deps.catalogue;
+        let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
+        // A data directory from a backup gets its later versions and their policy back first.
+        catalogue.wait_for_first_catch_up().await;
+        let shared = catalogue.writable(&name);
+        let inherited = self.inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
+        let policy = NamePolicy { keep: keep.or(inherited.keep), preserve: preserve.unwrap_or(inherited.preserve) };
+        let rule = keep.map_or(RetentionRule::of(writer.map(|of| of.kind), terms.is_edit), RetentionRule::Exactly);
+        draft.keep = self.retain(&name, self.continued(&shared, &draft.parent), rule, policy, time).await?;
+        let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
+        let publication = catalogue.publish_marked(draft, lineage, time).await?;
+        // Who asks for all versions does not mean to lose the oldest.
+        if keep.is_some_and(|keep| keep > 0) {
+            self.end_retention(&name).await?;
+        }
+        Ok(publication)
+    }
+
+    /// Stores a receipt's publication on the storing peers nearest to its entry. A named entry also goes to enough
+    /// peers for every fresh read to see it.
+    pub(crate) async fn confirm(&self, mut receipt: Receipt, wait: CopyWait) -> Receipt {
+        if !wait.local {
+            let (publication, locate) = (&receipt.publication, &self.deps.locate);
+            let wanted = publication.replicas.min(wait.copies.unwrap_or(u8::MAX));
+            let candidates = locate.ranked(&publication.key().address(), usize::from(wanted) + EXTRA_CANDIDATES).await;
+            let expected = wanted.min(u8::try_from(locate.seen()).unwrap_or(u8::MAX));
+            receipt.confirmation =
+                Some((self.deps.catch_up.confirm(publication, candidates, expected).await, expected));
+        }
+        receipt
+    }
+}

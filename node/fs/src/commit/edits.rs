@@ -1,0 +1,238 @@
+//! Turns edits into a version of the head that they find. No file content is read.
+//!
+//! Commands that wait for the same name share a version.
+
+use std::collections::HashSet;
+
+use p2p_node_cluster::names::catalogue::{PublicationDraft, PublishError};
+use p2p_node_content::inspect::ReadError;
+use p2p_node_util::lock;
+use p2p_protocol::catalogue::{Publication, SoleWriter, VersionParent, VersionTerms};
+use tokio::sync::oneshot;
+
+use super::{CopyWait, NewVersion, Receipt, VersionRemark};
+use crate::{
+    FsError, Result,
+    tree::{EditableTree, PathChange, Placed, StoredTree, TreeEdit, apply_groups, confirm_root, diff},
+    volume::{Publisher, Volume},
+};
+
+/// Attempts at a name that others keep changing. Each failure means that another version succeeded.
+const MAX_ATTEMPTS: usize = 16;
+/// Commands that may wait for one name. Each has a client connection, and a process has about this many.
+const MAX_WAITING: usize = 1024;
+
+/// Where edits come from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum EditSource<'a> {
+    /// A command that waits for its answer.
+    Command,
+    /// The journal, whose writer was checked when the writes were acknowledged.
+    Journal(SoleWriter),
+    /// This version of this machine, which the head lacks.
+    Rebase(&'a Publication),
+}
+
+/// The edits of a command that waits for its turn.
+#[derive(Debug)]
+pub(crate) struct QueuedEdits {
+    tree: EditableTree,
+    groups: Vec<Vec<TreeEdit>>,
+    wait: CopyWait,
+    reply: oneshot::Sender<Result<Receipt>>,
+}
+
+impl Volume {
+    /// Applies a command's `groups` in order, each wholly or not at all, and publishes one version of them and of
+    /// concurrent commands. Once they have left the queue, that completes even if the caller is cancelled.
+    pub(crate) async fn edit(&self, tree: EditableTree, groups: Vec<Vec<TreeEdit>>, wait: CopyWait) -> Result<Receipt> {
+        let (reply, receipt) = oneshot::channel();
+        {
+            let mut queue = lock(&self.queue);
+            if queue.len() >= MAX_WAITING {
+                return Err(FsError::Busy);
+            }
+            if queue.is_empty() {
+                drop(self.fs.deps.tasks.task(self.clone().run_queue()));
+            }
+            queue.push(QueuedEdits { tree, groups, wait, reply });
+        }
+        receipt.await.map_err(|_| ReadError::Stopped(self.name.clone()))?
+    }
+
+    async fn run_queue(self) {
+        let mut publisher = self.publisher.lock().await;
+        let earlier = self.publish_earlier_writes(&mut publisher).await;
+        let mut waiting = std::mem::take(&mut *lock(&self.queue));
+        waiting.retain(|request| !request.reply.is_closed());
+        if let Err(why) = earlier {
+            return waiting.into_iter().for_each(|request| drop(request.reply.send(Err(why.clone()))));
+        }
+        while let Some(first) = waiting.first() {
+            let kind = |of: &QueuedEdits| (of.wait, of.tree.content_key(), self.fs.follow(&of.tree.head).ok());
+            let shared = kind(first);
+            let mut batch = vec![waiting.remove(0)];
+            batch.extend(waiting.extract_if(.., |other| kind(other) == shared));
+            self.run_batch(&mut publisher, batch).await;
+        }
+    }
+
+    async fn run_batch(&self, publisher: &mut Publisher, batch: Vec<QueuedEdits>) {
+        let groups: Vec<_> = batch.iter().flat_map(|request| request.groups.clone()).collect();
+        let is_alone = batch.len() == 1;
+        let mut all = self.commit_edits(publisher, &batch[0].tree, &groups, batch[0].wait, EditSource::Command).await;
+        let mut placed = all.as_mut().map(|all| std::mem::take(&mut all.placed)).unwrap_or_default().into_iter();
+        for QueuedEdits { tree, groups, wait, reply } in batch {
+            let receipt = match &all {
+                Ok(all) => Ok(Receipt { placed: placed.by_ref().take(groups.len()).collect(), ..all.clone() }),
+                Err(why) if is_alone => Err(why.clone()),
+                // The content of another request may be the cause.
+                Err(_) => self.commit_edits(publisher, &tree, &groups, wait, EditSource::Command).await,
+            };
+            let _cancelled = reply.send(receipt);
+        }
+    }
+
+    /// Applies `groups` to the head that continues `seen`, and again if another version comes first.
+    pub(crate) async fn commit_edits(
+        &self,
+        publisher: &mut Publisher,
+        seen: &EditableTree,
+        groups: &[Vec<TreeEdit>],
+        wait: CopyWait,
+        source: EditSource<'_>,
+    ) -> Result<Receipt> {
+        for _ in 0..MAX_ATTEMPTS {
+            let tree = self.fs.open_version(self.fs.follow(&seen.head)?)?;
+            if tree.content_key() != seen.content_key() {
+                break;
+            }
+            match self.commit_to(publisher, tree, groups, wait, source).await {
+                Err(FsError::Publish(PublishError::Outdated(_))) => {}
+                receipt => return receipt,
+            }
+        }
+        Err(FsError::Changed(seen.name.clone()))
+    }
+
+    /// Checks that a group may be applied to `tree`.
+    async fn admit(&self, tree: &EditableTree, group: &[TreeEdit], source: EditSource<'_>) -> Result<()> {
+        let kind = match source {
+            EditSource::Journal(writer) => Some(writer.kind),
+            EditSource::Rebase(own) => own.writer_kind(),
+            EditSource::Command => {
+                for edit in group {
+                    match edit {
+                        TreeEdit::Expect { .. } => {}
+                        // A removal seals nothing that the holder of an old key could not read before.
+                        TreeEdit::Remove { path } => self.fs.check_removal(&tree.head, path).await?,
+                        _ => self.fs.check_claim(&tree.head, None).and_then(|()| self.fs.check_key(tree))?,
+                    }
+                }
+                return Ok(());
+            }
+        };
+        if self.fs.takes_late_writes(&tree.head, kind) { Ok(()) } else { self.fs.check_claim(&tree.head, kind) }
+    }
+
+    async fn commit_to(
+        &self,
+        publisher: &mut Publisher,
+        tree: EditableTree,
+        groups: &[Vec<TreeEdit>],
+        wait: CopyWait,
+        source: EditSource<'_>,
+    ) -> Result<Receipt> {
+        let fs = &self.fs;
+        let mut admitted = Vec::new();
+        for group in groups {
+            admitted.push(self.admit(&tree, group, source).await.map(|()| Placed::default()));
+        }
+        let (nodes, root, placed) = apply_groups(&fs.nodes(&tree), tree.root(), groups, admitted).await?;
+        let head = Box::new(tree.head.clone());
+        let (writer, parent) = match source {
+            EditSource::Command => (fs.own_claim(&head), VersionParent::Edit(head)),
+            EditSource::Journal(writer) => (Some(writer), VersionParent::Edit(head)),
+            // A version with a change that does not fit stays a head.
+            EditSource::Rebase(own) if placed.iter().any(Result::is_err) => {
+                (own.lineage.writer.or(fs.own_claim(&head)), VersionParent::Edit(head))
+            }
+            EditSource::Rebase(own) => {
+                let writer = own.lineage.writer.or(fs.own_claim(&head));
+                (writer, VersionParent::Rebase { onto: head, own: Box::new(own.clone()) })
+            }
+        };
+        let job = fs.begin_job(wait.replication(tree.head.replicas)).await?;
+        let mut receipt = Receipt { before: Some(tree.head.clone()), placed, ..Receipt::of(tree.head.clone()) };
+        if root == tree.root() && matches!(parent, VersionParent::Edit(_)) {
+            if receipt.placed.iter().any(Result::is_ok) {
+                confirm_root(&nodes, root, &job).await?;
+            }
+            // The edits may well change a newer version.
+            self.ask_peers(wait).await;
+            if fs.follow(&tree.head)?.root != tree.head.root {
+                return Err(PublishError::Outdated(tree.name).into());
+            }
+            return Ok(Receipt { report: Some(job.finish().await?), ..receipt });
+        }
+
+        let StoredTree { listing, chunks, size } = fs.store_tree(&nodes, Some(&tree), root, &job).await?;
+        let incomplete = if wait.local { None } else { fs.copy_untrusted(&tree.head).await.err() };
+        let report = job.finish().await?;
+        // Asking as late as possible leaves other machines the least time to edit the same version.
+        let is_provisional = !self.ask_peers(wait).await;
+        if fs.follow(&tree.head)?.root != tree.head.root {
+            return Err(PublishError::Outdated(tree.name).into());
+        }
+        let is_command = matches!(source, EditSource::Command);
+        let changes = if is_command || is_provisional { Some(diff(&nodes, tree.root(), root).await?) } else { None };
+        if is_command {
+            fs.keep_before_deletion(&tree, &deleted(changes.as_deref().unwrap_or_default())).await?;
+        }
+        let root = nodes.stored(root, 0).0;
+        let draft =
+            PublicationDraft { root, size, chunks, listing, parent, ..PublicationDraft::repeating(&tree.head, 0) };
+        let is_uncopied = wait.local || incomplete.is_some();
+        let terms = VersionTerms { is_edit: true, is_uncopied, is_provisional, ..VersionTerms::default() };
+        let publication =
+            self.publish_edit(publisher, &tree.head, NewVersion::new(draft, writer, terms), changes).await?;
+        fs.baseline(&publication, wait).carry(&tree.head, &publication, report.min).await;
+
+        receipt.remarks.extend(incomplete.map(|why| VersionRemark::Incomplete(why.to_string())));
+        receipt.remarks.extend(fs.deps.catalogue.others(&publication).first().map(|_| VersionRemark::Conflict));
+        Ok(Receipt { publication, report: Some(report), ..receipt })
+    }
+
+    /// Repeats the head that continues `seen` with another claim, or with none.
+    pub(crate) async fn commit_claim(&self, seen: &Publication, writer: Option<SoleWriter>) -> Result<Receipt> {
+        let mut publisher = self.publisher.lock().await;
+        // This machine's own last writes would claim the name again.
+        self.publish_earlier_writes(&mut publisher).await?;
+        let is_provisional = !self.ask_peers(CopyWait::default()).await;
+        let head = self.fs.follow(seen)?;
+        let kind = writer.map(|writer| writer.kind);
+        if kind.is_some() {
+            self.fs.check_claim(&head, kind)?;
+        }
+        if head.writer_kind() == kind && (kind.is_none() || head.publisher == self.fs.local()) {
+            return Ok(Receipt::of(head));
+        }
+        let parent = VersionParent::Edit(Box::new(head.clone()));
+        let draft = PublicationDraft { parent, ..PublicationDraft::repeating(&head, 0) };
+        let terms = VersionTerms { is_edit: true, is_provisional, ..head.terms() };
+        let new = NewVersion::new(draft, writer, terms);
+        Ok(Receipt::of(self.publish_edit(&mut publisher, &head, new, Some(Vec::new())).await?))
+    }
+
+    /// Asks for newer versions, and returns whether none can be missing.
+    async fn ask_peers(&self, wait: CopyWait) -> bool {
+        !wait.local && self.fs.deps.catch_up.refresh(&self.published_name()).await
+    }
+}
+
+/// Returns the entries that `changes` delete or replace. One that only moves is not among them.
+fn deleted(changes: &[PathChange]) -> Vec<(Vec<String>, p2p_protocol::Cid)> {
+    let added: HashSet<_> = changes.iter().filter_map(|change| Some(change.new?.cid)).collect();
+    let gone = changes.iter().filter_map(|change| Some((change.path.clone(), change.old?.cid)));
+    gone.filter(|(_, cid)| !added.contains(cid)).collect()
+}

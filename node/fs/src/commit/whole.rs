@@ -1,0 +1,277 @@
+//! Turns a whole tree into a version: an add, an import, a round of a synced folder, or a new name.
+
+use p2p_node_cluster::{copies::replicate::ReplicationReport, names::catalogue::PublicationDraft};
+use p2p_node_content::ingest::IngestOutcome;
+use p2p_protocol::{
+    Cid, Codec,
+    catalogue::{
+        BaseVersion, ContentKind, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent,
+        VersionTerms, WriterKind,
+    },
+    dag::DirectoryEditor,
+    seal::{ContentKey, RootKey},
+};
+
+use super::{CopyWait, NewVersion, Receipt, VersionRemark};
+use crate::{
+    Author, Fs, FsError, Result, TreeParent, TreeRequest, folder_base,
+    tree::{EditableTree, StoredTree, TreeEdit, apply_groups, confirm_root},
+};
+
+/// The root that a transaction gives a name.
+#[derive(Debug)]
+pub(crate) enum NewRoot {
+    /// An empty folder.
+    Empty,
+    /// Content whose chunks are stored and listed.
+    Listed {
+        content: Box<IngestOutcome>,
+        /// Its file name, if it has one.
+        label: String,
+        /// Its path as the user typed it.
+        shown: String,
+    },
+    /// A stored folder. Only what it has beyond the version `old`, which has the same key, is examined.
+    Folder { root: Cid, old: Option<Box<EditableTree>> },
+    /// The content of a version of another name.
+    Copy(Box<Publication>),
+}
+
+/// A transaction's whole tree, and what was decided for it when the transaction began.
+#[derive(Debug)]
+pub(crate) struct WholeTree {
+    pub(crate) request: TreeRequest,
+    pub(crate) parent: VersionParent,
+    /// The version that the tree is a change of.
+    pub(crate) previous: Option<Publication>,
+    pub(crate) key: Option<ContentKey>,
+    /// Whether the name is encrypted.
+    pub(crate) is_sealed: bool,
+    pub(crate) replicas: u8,
+    pub(crate) preserve: bool,
+    /// The policy of the name that the tree is copied from.
+    pub(crate) copied: Option<NamePolicy>,
+    /// Whether a quorum answered, once the peers have been asked for newer versions.
+    pub(crate) is_fresh: Option<bool>,
+    pub(crate) root: NewRoot,
+    /// Unix milliseconds, if the version's time is not that of its commit.
+    pub(crate) time: Option<u64>,
+}
+
+impl Fs {
+    /// Checks that `author` may continue what `whole` does, and returns the claim of the new version.
+    pub(crate) fn claim_whole(
+        &self,
+        whole: &WholeTree,
+        shared: &SharedName,
+        author: Author,
+    ) -> Result<Option<SoleWriter>> {
+        let current = self.continued(shared, &whole.parent).filter(|line| line.is_active()).map(Timeline::current);
+        if whole.request.parent == TreeParent::Nothing && shared.active().next().is_some() {
+            return Err(FsError::Exists(whole.request.name.clone().unwrap_or_default()));
+        }
+        // A synced folder that has begun is saved beside another writer's version, and replaces nothing.
+        let is_free = whole.parent == VersionParent::Everything || whole.request.is_resumed;
+        if let Some(current) = current.filter(|_| !is_free) {
+            self.check_claim(current, author.kind())?;
+        }
+        Ok(match author {
+            Author::Sync(sequence) => Some(SoleWriter { kind: WriterKind::Sync, sequence }),
+            _ => current.and_then(|current| self.own_claim(current)).filter(|own| own.kind == WriterKind::Drive),
+        })
+    }
+
+    /// Stores `whole` with `edits` applied to it, and publishes it.
+    pub(crate) async fn commit_whole(
+        &self,
+        mut whole: WholeTree,
+        edits: Vec<TreeEdit>,
+        author: Author,
+        wait: CopyWait,
+    ) -> Result<Receipt> {
+        let root = std::mem::replace(&mut whole.root, NewRoot::Empty);
+        let (draft, report) = self.store_whole(&whole, &root, edits, wait).await?;
+        let mut receipt = match whole.request.name.clone() {
+            Some(name) => self.publish_whole(&name, &whole, (&root, draft), author, wait).await?,
+            None => Receipt::of(self.publish(NewVersion::new(draft, None, VersionTerms::default())).await?),
+        };
+        let publication = &receipt.publication;
+        match &root {
+            NewRoot::Listed { content, .. } => {
+                if let Some(baseline) = &content.baseline {
+                    baseline.record(publication, report.min).await;
+                }
+                self.announce(publication.root);
+            }
+            NewRoot::Folder { old: Some(old), .. } => {
+                self.baseline(publication, wait).carry(&old.head, publication, report.min).await;
+            }
+            NewRoot::Folder { old: None, .. } => self.baseline(publication, wait).record(publication, report.min).await,
+            NewRoot::Empty | NewRoot::Copy(_) => {}
+        }
+        receipt.report = Some(report);
+        Ok(Receipt { before: whole.previous, ..receipt })
+    }
+
+    async fn store_whole(
+        &self,
+        whole: &WholeTree,
+        root: &NewRoot,
+        edits: Vec<TreeEdit>,
+        wait: CopyWait,
+    ) -> Result<(PublicationDraft, ReplicationReport)> {
+        let name = whole.request.name.clone().unwrap_or_default();
+        let (root, old) = match root {
+            NewRoot::Listed { content, label, .. } => {
+                let stored =
+                    StoredTree { listing: content.listing.clone(), chunks: content.chunks, size: content.size };
+                let mut draft = self.draft(whole, content.root, content.kind, stored);
+                draft.label = self.label_for(&draft, label);
+                return Ok((draft, content.report.clone()));
+            }
+            NewRoot::Copy(source) => {
+                let source = self.open_version((**source).clone())?;
+                let job = self.begin_job(wait.replication(source.head.replicas)).await?;
+                confirm_root(&self.nodes(&source), source.root(), &job).await?;
+                let mut draft = PublicationDraft::repeating(&source.head, 0);
+                // A file keeps its original name only for an extension that the new name lacks.
+                if draft.kind != ContentKind::File || name.contains('.') {
+                    draft.label.clone_from(&name);
+                }
+                return Ok((PublicationDraft { name: Some(name), ..draft }, job.finish().await?));
+            }
+            NewRoot::Empty => (None, None),
+            NewRoot::Folder { root, old } => (Some(*root), old.as_deref()),
+        };
+        let mut nodes =
+            old.map_or_else(|| self.new_nodes(&name, whole.replicas, whole.key.clone()), |of| self.nodes(of));
+        let root = match root {
+            Some(root) => root,
+            None => nodes.write(DirectoryEditor::default()).await?.cid,
+        };
+        let (nodes, root, mut placed) = apply_groups(&nodes, root, &[edits], vec![Ok(Default::default())]).await?;
+        placed.pop().transpose()?;
+        let job = self.begin_job(wait.replication(whole.replicas)).await?;
+        let trusted = old.filter(|old| self.trusts(&old.head, whole.replicas));
+        let stored = self.store_tree(&nodes, trusted, root, &job).await?;
+        Ok((self.draft(whole, root, ContentKind::Directory, stored), job.finish().await?))
+    }
+
+    fn draft(&self, whole: &WholeTree, root: Cid, kind: ContentKind, stored: StoredTree) -> PublicationDraft {
+        let name = whole.request.name.clone();
+        // All members can read named content; unnamed content needs the printed key.
+        let wrap = |key| self.wrap_key(&RootKey { codec: root.codec, key });
+        let is_sealed = whole.key.is_some();
+        PublicationDraft {
+            label: name.clone().unwrap_or_default(),
+            root: if is_sealed { Cid { codec: Codec::Raw, ..root } } else { root },
+            kind: if is_sealed { ContentKind::Sealed } else { kind },
+            size: stored.size,
+            replicas: whole.replicas,
+            chunks: stored.chunks,
+            listing: stored.listing,
+            keep: 0,
+            wrapped_key: whole.key.clone().filter(|_| name.is_some()).and_then(wrap),
+            parent: whole.parent.clone(),
+            name,
+        }
+    }
+
+    /// Returns the label of added content with this file name, which is empty for a stream.
+    fn label_for(&self, draft: &PublicationDraft, file_name: &str) -> String {
+        let is_own = |entry: &Publication| entry.publisher == self.local() && entry.name.is_none();
+        let earlier = || self.deps.catalogue.by_root(&draft.root).into_iter().find(is_own).map(|entry| entry.label);
+        let label = match file_name {
+            // A file name would leak information about encrypted content.
+            _ if draft.kind == ContentKind::Sealed => None,
+            "" if draft.name.is_some() => None,
+            "" => earlier(),
+            _ => Some(file_name.to_owned()),
+        };
+        label.unwrap_or_else(|| draft.root.to_string())
+    }
+
+    async fn publish_whole(
+        &self,
+        name: &str,
+        whole: &WholeTree,
+        (root, draft): (&NewRoot, PublicationDraft),
+        author: Author,
+        wait: CopyWait,
+    ) -> Result<Receipt> {
+        let catalogue = &self.deps.catalogue;
+        let is_unchanged = whole.previous.as_ref().is_some_and(|previous| previous.root == draft.root);
+        let is_fresh = match whole.is_fresh {
+            Some(is_fresh) => is_fresh,
+            None if wait.local => false,
+            // An unchanged folder replaces nothing, so it need not ask.
+            None => is_unchanged || self.deps.catch_up.refresh(name).await,
+        };
+        let volume = self.volume(name);
+        let mut publisher = volume.publisher.lock().await;
+        volume.publish_earlier_writes(&mut publisher).await?;
+        let before = catalogue.writable(name);
+        let writer = self.claim_whole(whole, &before, author)?;
+        if let Some(shown) = emptiness(root, &draft).filter(|_| !whole.request.allow_empty)
+            && before.active().flat_map(Timeline::heads).any(|head| head.size > 0)
+        {
+            return Err(FsError::Emptied { shown, name: name.to_owned() });
+        }
+        let terms = VersionTerms {
+            is_edit: matches!(root, NewRoot::Empty),
+            is_uncopied: wait.local,
+            is_provisional: !is_fresh,
+            ..VersionTerms::default()
+        };
+        let new = NewVersion::new(draft, writer, terms);
+        let TreeRequest { keep, preserve, .. } = whole.request;
+        let time = whole.time.unwrap_or(new.time);
+        let publication = self.publish(NewVersion { keep, preserve, copied: whole.copied, time, ..new }).await?;
+        drop(publisher);
+        if let Some(folder) = &whole.request.folder {
+            folder_base::remember(catalogue, name, folder, &BaseVersion::of(&publication)).await;
+        }
+        let remarks = self.remarks(&whole.parent, &before, &publication);
+        Ok(Receipt { remarks, ..Receipt::of(publication) })
+    }
+
+    /// Returns what is remarkable about the place of `added` among the versions that were there `before`.
+    fn remarks(&self, parent: &VersionParent, before: &SharedName, added: &Publication) -> Vec<VersionRemark> {
+        let boxed = |version: &Publication| Box::new(version.clone());
+        let is_other = |other: &&Publication| other.root != added.root;
+        let Some(line) = before.timeline_of(added) else {
+            let namesake = before.offered().into_iter().map(Timeline::current).find(is_other);
+            return Vec::from_iter(namesake.map(boxed).map(VersionRemark::Namesake));
+        };
+        let after = self.deps.catalogue.writable(added.name.as_deref().unwrap_or_default());
+        let current = after.timeline_of(added).filter(|line| line.is_active()).map(Timeline::current);
+        let mut remarks = Vec::from_iter(current.filter(is_other).map(boxed).map(VersionRemark::Yields));
+        if let VersionParent::Folder(base) = parent {
+            let replaced = line.heads().filter(is_other).find(|head| added.continues(head) && head.root != base.root);
+            remarks.extend(replaced.map(boxed).map(VersionRemark::Replaces));
+        }
+        remarks
+    }
+
+    /// Announces a provider record, which helps readers find the publisher. That fails on a lone node.
+    fn announce(&self, root: Cid) {
+        let network = self.deps.network.clone();
+        drop(self.deps.tasks.task(async move {
+            if let Err(error) = network.provide(root.hash.to_bytes().to_vec()).await {
+                tracing::debug!(%root, %error, "the root was not announced as a provider record");
+            }
+        }));
+    }
+}
+
+/// Describes a root without any content. Empty input usually means a failed producer, and an empty folder a disk that
+/// is not mounted, or a new machine.
+fn emptiness(root: &NewRoot, draft: &PublicationDraft) -> Option<String> {
+    match root {
+        _ if draft.size > 0 => None,
+        NewRoot::Listed { shown, .. } if shown == "-" => Some("Standard input".to_owned()),
+        NewRoot::Listed { content, shown, .. } if content.kind == ContentKind::Directory => Some(shown.clone()),
+        NewRoot::Folder { .. } => Some("The folder".to_owned()),
+        _ => None,
+    }
+}

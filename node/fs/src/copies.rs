@@ -1,0 +1,99 @@
+//! Law 5: a published version is whole.
+//!
+//! A commit trusts a version that was acknowledged with its copies and is still live, because no machine frees its
+//! chunks and repair keeps their copies. It has the holders renew every other chunk.
+
+use p2p_node_cluster::copies::{
+    baseline::BaselineQuery,
+    replicate::{ReplicationJob, ReplicationOptions},
+};
+use p2p_node_content::inspect::{PublicationChunks, ReadError, fetch_error};
+use p2p_protocol::{ChunkRef, catalogue::Publication};
+
+use crate::{CopyWait, Fs, FsError, Result};
+
+/// Chunks checked per step, which fit one request.
+const RENEWAL_BATCH: usize = 1024;
+
+impl Fs {
+    pub(crate) async fn begin_job(&self, options: ReplicationOptions) -> Result<ReplicationJob> {
+        self.deps.replicate.check_disk()?;
+        Ok(self.deps.replicate.begin(options).await)
+    }
+
+    pub(crate) fn baseline(&self, version: &Publication, wait: CopyWait) -> BaselineQuery {
+        self.deps.baselines.query(version.name.as_deref(), &version.label, wait.replication(version.replicas))
+    }
+
+    /// Returns whether the chunks of `version` need no renewal for a new version with this many copies.
+    pub(crate) fn trusts(&self, version: &Publication, replicas: u8) -> bool {
+        let live = self.deps.catalogue.version(&version.publisher, &version.key(), version.version);
+        live.is_some_and(|live| live.root == version.root)
+            && version.replicas >= replicas
+            && !version.terms().is_uncopied
+    }
+
+    /// Makes the copies of a head that is about to be edited, unless it can be trusted.
+    pub(crate) async fn copy_untrusted(&self, head: &Publication) -> Result<()> {
+        if self.trusts(head, head.replicas) { Ok(()) } else { self.renew(head, |_| true).await.map(drop) }
+    }
+
+    /// Returns whether the machines that can be reached have all of a version, and makes the copies that it lacks. A
+    /// writer that has the files sends them again otherwise. This costs a comparison with the neighbours if the
+    /// version is this machine's baseline, and else a question for each chunk.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn has_copies(&self, version: &Publication) -> Result<bool> {
+        let query = self.baseline(version, CopyWait::default());
+        let baseline = query.find().await.filter(|baseline| baseline.publication.root == version.root);
+        let renewed = match &baseline {
+            Some(baseline) if baseline.is_whole() => return Ok(true),
+            Some(baseline) => self.renew(version, |chunk| baseline.lacks(chunk)).await,
+            None => self.renew(version, |_| true).await,
+        };
+        match renewed {
+            Ok(copies) => query.record(version, copies).await,
+            Err(FsError::Read(ReadError::Missing { .. })) => return Ok(false),
+            Err(why) => return Err(why),
+        }
+        Ok(true)
+    }
+
+    /// Has the holders keep the `wanted` chunks of `version`, and returns their fewest copies. A chunk that no holder
+    /// has is fetched from any peer. Fails at the first that is nowhere.
+    pub(crate) async fn renew(&self, version: &Publication, wanted: impl Fn(&ChunkRef) -> bool) -> Result<u8> {
+        let job = self.deps.replicate.begin_renewal(version.replicas).await;
+        let name = version.name.as_ref().unwrap_or(&version.label);
+        let fetching = self.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
+        let mut chunks = PublicationChunks::new(version, name, &fetching);
+        // Chunks that have all their copies are not counted by the job.
+        job.assume_copies(
+            self.deps.locate.ranked_cached(&p2p_protocol::Key([0; 32]), version.replicas.into()).len() as u8
+        );
+        loop {
+            let mut batch = chunks.next(RENEWAL_BATCH).await?;
+            if batch.is_empty() {
+                // Finishing waits for the fetched chunks to be replicated, and renews the chunks checked long ago.
+                return Ok(job.finish().await?.min);
+            }
+            batch.retain(&wanted);
+            for entry in job.renew_existing(&batch).await? {
+                let found = fetching.sized_chunk(entry.cid, entry.length.into()).await;
+                job.submit(found.map_err(|why| fetch_error(name, &why))?.0).await?;
+            }
+        }
+    }
+
+    /// Returns whether an error means that a chunk is gone, rather than on a machine that is away.
+    pub(crate) fn is_lost(&self, why: &FsError) -> bool {
+        matches!(why, FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. })) && self.is_all_connected()
+    }
+
+    /// Returns whether every machine that may hold a copy is connected.
+    pub(crate) fn is_all_connected(&self) -> bool {
+        let connected = self.deps.locate.connected();
+        let is_here = |member| self.deps.catalogue.is_excluded(member) || connected.contains(member);
+        self.deps.catch_up.is_complete() && self.deps.catch_up.members().iter().all(is_here)
+    }
+}

@@ -1,0 +1,189 @@
+//! Law 3: writes that are acknowledged before they are published.
+//!
+//! Such a write has its chunks and a [`record`] on this machine's disk, and views show it on top of the newest version.
+//! The [`publish`] task turns the journal into a version, which claims the name for this machine. Until then no chunk
+//! is freed whose grace period was running at the time of the write.
+
+mod publish;
+mod record;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    pin::pin,
+};
+
+use futures::{future::maybe_done, poll};
+use p2p_node_cluster::{copies::references::ReferenceTable, names::catalogue::now_milliseconds};
+use p2p_node_content::inspect::ReadError;
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::lock;
+use p2p_protocol::{catalogue::WriterKind, replication::LocalTime};
+use tokio::{task::coop::unconstrained, time::Instant};
+
+pub(crate) use self::record::{JournalEntry, load};
+use crate::{
+    Fs, FsError, Receipt, Result,
+    tree::{EditableTree, TreeEdit},
+    volume::{Volume, VolumeState},
+};
+
+/// Unpublished writes per name, at about 400 bytes each. Only a very slow link lets so many pile up.
+const MAX_UNPUBLISHED: usize = 1 << 16;
+
+/// What one name's journal holds.
+#[derive(Clone, Debug)]
+pub(crate) struct JournalTotals {
+    /// The time of its oldest write.
+    since: LocalTime,
+    writes: u64,
+    bytes: u64,
+    /// Why it could not be published, if it could not.
+    failure: Option<FsError>,
+}
+
+/// The writes that this machine has acknowledged, and that no other machine has yet.
+#[derive(Clone, Default, Debug)]
+pub struct UnpublishedWrites {
+    /// Their number.
+    pub writes: u64,
+    /// The size of their files.
+    pub bytes: u64,
+    /// The names whose writes could not be published, each with the cause.
+    pub stuck: BTreeMap<String, FsError>,
+}
+
+/// Protects the chunks of the writes that an earlier run left. Call it before garbage collection can start.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub fn protect_unpublished(store: &Store, references: &ReferenceTable) -> Result<(), StoreError> {
+    references.freeze_grace(load(store)?.iter().map(|entry| entry.time).min());
+    Ok(())
+}
+
+impl Fs {
+    /// Returns what the journals hold.
+    pub fn unpublished(&self) -> UnpublishedWrites {
+        let mut all = UnpublishedWrites::default();
+        for (name, totals) in lock(&self.shared.journals).iter() {
+            all.writes += totals.writes;
+            all.bytes = all.bytes.saturating_add(totals.bytes);
+            all.stuck.extend(totals.failure.clone().map(|why| (name.clone(), why)));
+        }
+        all
+    }
+
+    /// Counts a name's journal anew, and protects the chunks of all journals.
+    pub(crate) fn count_journal(&self, name: &str, journal: &VecDeque<JournalEntry>, failure: Option<FsError>) {
+        let mut journals = lock(&self.shared.journals);
+        let bytes = journal.iter().map(JournalEntry::bytes).fold(0, u64::saturating_add);
+        match journal.iter().map(|entry| entry.time).min() {
+            Some(since) => {
+                journals.insert(name.to_owned(), JournalTotals { since, writes: journal.len() as u64, bytes, failure })
+            }
+            None => journals.remove(name),
+        };
+        self.deps.references.freeze_grace(journals.values().map(|totals| totals.since).min());
+    }
+
+    fn count_write(&self, entry: &JournalEntry) {
+        let mut journals = lock(&self.shared.journals);
+        let none = JournalTotals { since: entry.time, writes: 0, bytes: 0, failure: None };
+        let totals = journals.entry(entry.name.clone()).or_insert(none);
+        totals.writes += 1;
+        totals.bytes = totals.bytes.saturating_add(entry.bytes());
+        if totals.writes == 1 {
+            self.deps.references.freeze_grace(journals.values().map(|totals| totals.since).min());
+        }
+    }
+}
+
+impl Volume {
+    /// Checks that a writer of this `kind` may add to the journal of `tree`.
+    pub(crate) fn check_journal(&self, state: &VolumeState, tree: &EditableTree, kind: WriterKind) -> Result<()> {
+        self.fs.check_claim(&tree.head, Some(kind))?;
+        // The claim of unpublished writes binds too.
+        if state.journal.back().is_some_and(|entry| entry.kind == WriterKind::Restic && kind != entry.kind) {
+            let machine = self.fs.machine_name(&self.fs.local());
+            return Err(FsError::OtherWriter {
+                name: self.name.clone(),
+                kind: WriterKind::Restic,
+                machine,
+                is_local: true,
+            });
+        }
+        if state.journal.len() >= MAX_UNPUBLISHED {
+            return Err(FsError::Busy);
+        }
+        self.fs.check_key(tree)?;
+        self.fs.deps.catalogue.check_quota(Some(&tree.name), 1)?;
+        Ok(self.fs.deps.replicate.check_disk()?)
+    }
+
+    /// Makes all of `edits` or none, durably. `is_placeholder` says that they only put an empty file, whose content may
+    /// follow. Once begun, the write completes even if the caller is cancelled. After an error of the store it may
+    /// still be published.
+    pub(crate) async fn write(
+        &self,
+        seen: EditableTree,
+        kind: WriterKind,
+        edits: Vec<TreeEdit>,
+        is_placeholder: bool,
+    ) -> Result<Receipt> {
+        let written = self.fs.deps.tasks.graceful_task(self.clone().append(seen, kind, edits, is_placeholder)).await;
+        written.ok().flatten().ok_or_else(|| ReadError::Stopped(self.name.clone()))?
+    }
+
+    async fn append(
+        self,
+        seen: EditableTree,
+        kind: WriterKind,
+        mut edits: Vec<TreeEdit>,
+        is_placeholder: bool,
+    ) -> Result<Receipt> {
+        let mut state = self.state.lock().await;
+        let view = self.view(&mut state).await?;
+        let tree = view.tree().clone();
+        if tree.content_key() != seen.content_key() {
+            return Err(FsError::Changed(tree.name));
+        }
+        self.check_journal(&state, &tree, kind)?;
+        let mut expects = Vec::new();
+        // A placeholder can be put twice, and replaces nothing that its content would not.
+        for path in edits.iter().filter(|_| !is_placeholder).filter_map(TreeEdit::overwrites) {
+            expects.extend(view.published_cid(path).await?.map(|cid| (path.clone(), cid)));
+        }
+        // The view is changed in place unless a reader has it. It is dropped unless all edits succeed.
+        state.view = None;
+        let (view, placed) = view.with(&edits).await?;
+        edits.retain(|edit| !matches!(edit, TreeEdit::Expect { .. }));
+
+        // The date keeps a data directory from a backup from using a number that counts as published.
+        state.last = now_milliseconds().max(state.last + 1);
+        let entry = JournalEntry {
+            name: self.name.clone(),
+            sequence: state.last,
+            kind,
+            wrapped_key: tree.head.wrapped_key,
+            replicas: tree.head.replicas,
+            time: self.fs.deps.references.local_time(),
+            expects,
+            edits,
+            at: Instant::now(),
+            is_placeholder,
+        };
+        // The record is queued under the lock, which keeps the order. The sync is awaited without it, and so is shared.
+        let mut saving = pin!(maybe_done(self.fs.deps.store.put_record(entry.key(), entry.encode())));
+        let _queued = poll!(unconstrained(saving.as_mut()));
+        self.fs.count_write(&entry);
+        state.view = Some(view);
+        state.journal.push_back(entry);
+        if !std::mem::replace(&mut state.has_publisher_task, true) {
+            drop(self.fs.deps.tasks.task(self.clone().run_publisher()));
+        }
+        drop(state);
+        saving.as_mut().await;
+        saving.take_output().unwrap_or(Ok(()))?;
+        Ok(Receipt { placed: vec![Ok(placed)], ..Receipt::of(tree.head) })
+    }
+}

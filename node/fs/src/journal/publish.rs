@@ -1,0 +1,189 @@
+//! Turns the journal of a name into versions.
+
+use std::{collections::HashSet, time::Duration};
+
+use p2p_node_content::inspect::ReadError;
+use p2p_node_util::lock;
+use p2p_protocol::catalogue::SoleWriter;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::JournalEntry;
+use crate::{
+    CopyWait, FsError, Receipt, Result,
+    commit::EditSource,
+    tree::{TreeEdit, TreePath, composed_path},
+    volume::{Publisher, Volume, VolumeState},
+};
+
+/// Time without a write after which a version is made. A program that saves in several steps takes less.
+const QUIET: Duration = Duration::from_secs(2);
+/// Age at which a write is published although others follow. That leaves 2 s of the promised ten for the copies.
+const MAX_AGE: Duration = Duration::from_secs(8);
+/// Writes per version, which bounds the directories that its draft holds.
+const MAX_BATCH: usize = 4096;
+/// Bounds of the doubling pause after a failure. The lower is also the pause while only placeholders wait.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+impl Volume {
+    /// Publishes all writes that were acknowledged so far, and returns the last version that this run made of any. It
+    /// completes even if the caller is cancelled. After an error the writes stay in the journal.
+    pub(crate) async fn publish(&self) -> Result<Option<Receipt>> {
+        let volume = self.clone();
+        let publishing = self.fs.deps.tasks.task(async move {
+            let mut publisher = volume.publisher.lock().await;
+            volume.publish_earlier_writes(&mut publisher).await?;
+            Ok(publisher.last.as_ref().map(|(receipt, _)| receipt.clone()))
+        });
+        publishing.await.ok().flatten().ok_or_else(|| ReadError::Stopped(self.name.clone()))?
+    }
+
+    /// Makes the head contain all that this machine has acknowledged, as far as it knows of newer versions.
+    pub(crate) async fn publish_earlier_writes(&self, publisher: &mut Publisher) -> Result<()> {
+        self.rebase_if_behind(publisher).await;
+        let last = self.state.lock().await.last;
+        while self.state.lock().await.journal.front().is_some_and(|entry| entry.sequence <= last) {
+            self.publish_batch(publisher, false).await?;
+        }
+        Ok(())
+    }
+
+    /// Publishes writes as they become due, until the journal is empty.
+    pub(crate) async fn run_publisher(self) {
+        self.fs.deps.inspect.wait_for_catalogue().await;
+        let mut pause = MIN_PAUSE;
+        loop {
+            let due = {
+                let mut state = self.state.lock().await;
+                let times = state.journal.iter().map(|entry| entry.at);
+                let Some((first, last)) = times.clone().min().zip(times.max()) else {
+                    state.has_publisher_task = false;
+                    return;
+                };
+                (first + MAX_AGE).min(last + QUIET)
+            };
+            if due > Instant::now() {
+                sleep_until(due).await;
+                continue;
+            }
+            let mut publisher = self.publisher.lock().await;
+            self.rebase_if_behind(&mut publisher).await;
+            let outcome = self.publish_batch(&mut publisher, true).await;
+            drop(publisher);
+            match outcome {
+                Ok(0) => sleep(MIN_PAUSE).await,
+                Ok(_) => pause = MIN_PAUSE,
+                Err(error) => {
+                    if pause == MIN_PAUSE {
+                        tracing::warn!("The latest changes to {} are only on this machine: {error}", self.name);
+                    }
+                    self.fs.count_journal(&self.name, &self.state.lock().await.journal, Some(error));
+                    sleep(pause).await;
+                    pause = (2 * pause).min(MAX_PAUSE);
+                }
+            }
+        }
+    }
+
+    /// Publishes the oldest writes, and returns their number.
+    async fn publish_batch(&self, publisher: &mut Publisher, spares_placeholders: bool) -> Result<usize> {
+        let mut state = self.state.lock().await;
+        let tree = match self.update(&mut state).await {
+            Ok(tree) => Some(tree),
+            Err(why) if why.is_unused_name() || matches!(why, FsError::NoKey(_)) => None,
+            Err(why) => return Err(why),
+        };
+        let due = if spares_placeholders { self.hold_placeholders_back(&mut state).await? } else { usize::MAX };
+        let mut batch = Vec::from_iter(state.journal.iter().take(due.min(MAX_BATCH)).cloned());
+        let published = state.published;
+        drop(state);
+
+        let (mut version, mut homeless) = (None, Vec::new());
+        while let Some(last) = batch.last() {
+            let source = EditSource::Journal(SoleWriter { kind: last.kind, sequence: last.sequence });
+            let unpublished = batch.iter().filter(|entry| entry.sequence > published);
+            let (fitting, others): (Vec<_>, Vec<_>) =
+                unpublished.partition(|entry| tree.as_ref().is_some_and(|tree| entry.applies_to(tree, published)));
+            // They are saved first, because the new version will count them as done.
+            self.save_entries_elsewhere(&others).await?;
+            let Some(tree) = tree.as_ref().filter(|_| !fitting.is_empty()) else { break };
+            let groups: Vec<_> = fitting.iter().map(|entry| entry.checked_edits()).collect();
+            match self.commit_edits(publisher, tree, &groups, CopyWait::default(), source).await {
+                Ok(mut receipt) => {
+                    let failed = fitting.iter().zip(receipt.placed.drain(..)).filter(|(_, placed)| placed.is_err());
+                    homeless.extend(failed.map(|(entry, _)| (*entry).clone()));
+                    version = Some(receipt);
+                }
+                // One write whose content is lost must not hold up all others.
+                Err(why) if self.fs.is_lost(&why) && batch.len() > 1 => {
+                    batch.truncate(batch.len() / 2);
+                    continue;
+                }
+                Err(why) if self.fs.is_lost(&why) => homeless.clone_from(&batch),
+                Err(why) => return Err(why),
+            }
+            break;
+        }
+        self.save_entries_elsewhere(&homeless.iter().collect::<Vec<_>>()).await?;
+        self.fs.deps.store.change_records(batch.iter().map(|entry| (entry.key(), None)).collect()).await?;
+        let mut state = self.state.lock().await;
+        state.journal.drain(..batch.len());
+        if !batch.is_empty() {
+            state.view = None;
+            publisher.last = version.clone().map(|receipt| (receipt, Instant::now())).or(publisher.last.take());
+            drop(self.fs.deps.tasks.task(self.clone().confirm_and_count(version)));
+        }
+        Ok(batch.len())
+    }
+
+    /// Has the peers confirm a version of the journal. Its writes count as unpublished until then.
+    async fn confirm_and_count(self, version: Option<Receipt>) {
+        if let Some(receipt) = version {
+            self.fs.confirm(receipt, CopyWait::default()).await;
+        }
+        self.fs.count_journal(&self.name, &self.state.lock().await.journal, None);
+    }
+
+    /// Moves the placeholders whose content may still come to the end of the journal, and returns the number of entries
+    /// before them. Finder and Explorer put an empty file first, and that must not become a version.
+    async fn hold_placeholders_back(&self, state: &mut VolumeState) -> Result<usize> {
+        let uploads = lock(&self.uploads).clone();
+        let mut changed_later = HashSet::<TreePath>::new();
+        let (mut due, mut held) = (Vec::new(), Vec::new());
+        for entry in state.journal.iter().rev() {
+            let paths: Vec<_> = entry.edits.iter().flat_map(TreeEdit::paths).map(|path| composed_path(path)).collect();
+            let waits = |path: &TreePath| {
+                (entry.at.elapsed() < MAX_AGE || uploads.contains(path))
+                    && !(1..=path.len()).any(|end| changed_later.contains(&path[..end]))
+            };
+            if entry.is_placeholder && entry.sequence > state.published && paths.iter().all(waits) {
+                held.push(entry.clone());
+            } else {
+                changed_later.extend(paths);
+                due.push(entry.clone());
+            }
+        }
+        let count = due.len();
+        if held.last().zip(due.first()).is_some_and(|(first, last)| first.sequence < last.sequence) {
+            // If a crash leaves both records, the same empty file is put twice.
+            let old = held.iter().map(|entry| (entry.key(), None)).collect();
+            for entry in held.iter_mut().rev() {
+                state.last += 1;
+                entry.sequence = state.last;
+            }
+            let store = &self.fs.deps.store;
+            store.change_records(held.iter().map(|entry| (entry.key(), Some(entry.encode()))).collect()).await?;
+            store.change_records(old).await?;
+            state.journal = held.into_iter().chain(due).rev().collect();
+        }
+        Ok(count)
+    }
+
+    async fn save_entries_elsewhere(&self, entries: &[&JournalEntry]) -> Result<()> {
+        for entries in entries.chunk_by(|a, b| a.wrapped_key == b.wrapped_key) {
+            let files = entries.iter().flat_map(|entry| entry.files()).collect();
+            self.fs.save_elsewhere(&self.name, files, entries[0].replicas, entries[0].wrapped_key).await?;
+        }
+        Ok(())
+    }
+}

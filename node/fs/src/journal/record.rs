@@ -1,0 +1,151 @@
+//! The records of acknowledged writes that no version contains yet (`SPEC.md`, "Local records of writers").
+//!
+//! A move cannot be applied twice. So each version names the last entry that it contains, and a start skips those.
+
+use bytes::Bytes;
+use p2p_node_store::{Store, StoreError};
+use p2p_protocol::{Cid, catalogue::WriterKind, dag::ChildLink, replication::LocalTime, seal::WrappedKey};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::{
+    records::{self, JOURNAL},
+    tree::{EditableTree, TreeEdit, TreePath, WhenTaken},
+};
+
+/// One write.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct JournalEntry {
+    pub(crate) name: String,
+    pub(crate) sequence: u64,
+    pub(crate) kind: WriterKind,
+    /// The key with which its content is sealed.
+    pub(crate) wrapped_key: Option<WrappedKey>,
+    pub(crate) replicas: u8,
+    pub(crate) time: LocalTime,
+    /// What was at the paths that it overwrites. Other content there is not this write's to drop.
+    pub(crate) expects: Vec<(TreePath, Option<Cid>)>,
+    /// A put replaces a file, and nothing else does.
+    pub(crate) edits: Vec<TreeEdit>,
+    /// When this run made or loaded it.
+    pub(crate) at: Instant,
+    /// Whether it only puts an empty file. This is not saved.
+    pub(crate) is_placeholder: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct JournalRecord {
+    name: String,
+    sequence: u64,
+    kind: u8,
+    key: Option<Vec<u8>>,
+    replicas: u8,
+    time: u64,
+    edits: Vec<RecordedEdit>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    expects: Vec<(TreePath, Option<String>)>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum RecordedEdit {
+    Put(TreePath, String, u64),
+    Remove(TreePath),
+    Move(TreePath, TreePath),
+    Directory(TreePath, bool),
+}
+
+impl JournalEntry {
+    /// Returns whether this write has yet to be applied to `tree`, which contains the entries up to `published`.
+    pub(crate) fn applies_to(&self, tree: &EditableTree, published: u64) -> bool {
+        self.sequence > published && self.wrapped_key == tree.head.wrapped_key
+    }
+
+    /// Returns its edits, which fail if another version has changed what they overwrite.
+    pub(crate) fn checked_edits(&self) -> Vec<TreeEdit> {
+        let expects = self.expects.iter().map(|(path, cid)| TreeEdit::Expect { path: path.clone(), cid: *cid });
+        expects.chain(self.edits.iter().cloned()).collect()
+    }
+
+    /// Returns the content that it puts.
+    pub(crate) fn files(&self) -> impl Iterator<Item = (TreePath, ChildLink)> {
+        let put = |edit: &TreeEdit| {
+            if let TreeEdit::Put { path, link, .. } = edit { Some((path.clone(), *link)) } else { None }
+        };
+        self.edits.iter().filter_map(put)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.files().map(|(_, link)| link.tsize).fold(0, u64::saturating_add)
+    }
+
+    pub(crate) fn key(&self) -> Bytes {
+        JOURNAL.key(&self.name, &self.sequence.to_be_bytes())
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let recorded = |edit| match edit {
+            TreeEdit::Put { path, link, .. } => Some(RecordedEdit::Put(path, link.cid.to_string(), link.tsize)),
+            TreeEdit::Remove { path } => Some(RecordedEdit::Remove(path)),
+            TreeEdit::Move { from, to, .. } => Some(RecordedEdit::Move(from, to)),
+            TreeEdit::MakeDirectory { path, parents } => Some(RecordedEdit::Directory(path, parents)),
+            TreeEdit::Expect { .. } | TreeEdit::Swap(_) => None,
+        };
+        let record = JournalRecord {
+            name: self.name.clone(),
+            sequence: self.sequence,
+            kind: self.kind as u8,
+            key: self.wrapped_key.map(Vec::from),
+            replicas: self.replicas,
+            time: self.time.0,
+            edits: self.edits.iter().cloned().filter_map(recorded).collect(),
+            expects: self.expects.iter().map(|(path, cid)| (path.clone(), cid.map(|cid| cid.to_string()))).collect(),
+        };
+        records::encode(&record)
+    }
+
+    fn decode(record: JournalRecord) -> Option<Self> {
+        let JournalRecord { name, sequence, kind, key, replicas, time, edits, expects } = record;
+        let expect = |(path, cid): (_, Option<String>)| Some((path, cid.map(|cid| cid.parse()).transpose().ok()?));
+        let edit = |recorded| {
+            Some(match recorded {
+                RecordedEdit::Put(path, cid, tsize) => {
+                    TreeEdit::Put { path, link: ChildLink { cid: cid.parse().ok()?, tsize }, taken: WhenTaken::Replace }
+                }
+                RecordedEdit::Remove(path) => TreeEdit::Remove { path },
+                RecordedEdit::Move(from, to) => TreeEdit::Move { from, to, replace: false },
+                RecordedEdit::Directory(path, parents) => TreeEdit::MakeDirectory { path, parents },
+            })
+        };
+        Some(Self {
+            name,
+            sequence,
+            kind: WriterKind::from_code(kind)?,
+            wrapped_key: key.map(WrappedKey::try_from).transpose().ok()?,
+            replicas,
+            time: LocalTime(time),
+            expects: expects.into_iter().map(expect).collect::<Option<_>>()?,
+            edits: edits.into_iter().map(edit).collect::<Option<_>>()?,
+            at: Instant::now(),
+            is_placeholder: false,
+        })
+    }
+}
+
+/// Returns all entries, those of each name in order.
+pub(crate) fn load(store: &Store) -> Result<Vec<JournalEntry>, StoreError> {
+    Ok(JOURNAL.load(store, None)?.into_iter().filter_map(|(_, record)| JournalEntry::decode(record)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_of_a_write_is_stable() {
+        let record = r#"{"name":"docs","sequence":7,"kind":3,"key":null,"replicas":3,"time":60,"edits":[{"directory":[["a"],true]},{"put":[["a","b"],"bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku",4]},{"move":[["a"],["c"]]},{"remove":["d"]}]}"#;
+        let entry = JournalEntry::decode(serde_json::from_str(record).expect("JSON")).expect("a valid record");
+        assert_eq!((entry.kind, entry.edits.iter().flat_map(TreeEdit::paths).count()), (WriterKind::Drive, 5));
+        assert_eq!(entry.encode(), record);
+    }
+}

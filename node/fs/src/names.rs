@@ -1,0 +1,224 @@
+//! What the catalogue says of names, their versions and their machines.
+
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use p2p_node_cluster::names::catalogue::{ChangeStream, ReplayError};
+use p2p_node_content::inspect::ReadError;
+use p2p_node_store::StoreError;
+use p2p_node_util::plain_text::{composed, unicode_forms};
+use p2p_protocol::{
+    Cid, PeerId,
+    catalogue::{Publication, SharedName, Timeline},
+};
+
+use crate::{Fs, tree::TreePath};
+
+/// Maximum number of unreachable machines named in a message.
+const MAX_NAMED: usize = 16;
+
+impl Fs {
+    /// Streams the current version of every name and of all unnamed content.
+    pub async fn names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
+        self.prepare_listing().await;
+        self.deps.catalogue.list()
+    }
+
+    /// Like [`names`](Self::names), for a reader that shows no CID or version number and must miss no name.
+    pub async fn all_names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
+        self.deps.inspect.wait_for_catalogue().await;
+        self.deps.catalogue.list()
+    }
+
+    /// Returns the timelines in the trash, in no order.
+    pub async fn trashed(&self) -> Vec<Timeline> {
+        self.deps.catalogue.trashed().await
+    }
+
+    /// Streams the changes of all names, from now or from an earlier position. Fails if that lies ahead.
+    pub async fn watch(&self, since: Option<u64>) -> Result<ChangeStream, ReplayError> {
+        self.deps.catalogue.changes(since).await
+    }
+
+    /// Returns the versions and snapshots of a name, newest first. Fails if it is unknown or ambiguous.
+    pub async fn history(&self, reference: &str) -> Result<Vec<Publication>, ReadError> {
+        self.prepare_read(reference, false).await?;
+        self.find_after_catch_up(reference, || self.deps.inspect.history(reference)).await
+    }
+
+    /// Returns the versions of a name from all machines.
+    pub fn named(&self, name: &str) -> SharedName {
+        self.deps.catalogue.named(name)
+    }
+
+    /// Returns the versions of a name that this machine can continue.
+    pub fn writable(&self, name: &str) -> SharedName {
+        self.deps.catalogue.writable(name)
+    }
+
+    /// Returns the versions of a timeline that only snapshots keep, newest first.
+    pub fn snapshots(&self, line: &Timeline) -> Vec<Publication> {
+        self.deps.catalogue.snapshots(line)
+    }
+
+    /// Returns the published version that a reference reads from, and the path in it. Fails if it is no known name.
+    pub fn find_version(&self, reference: &str) -> Result<(Publication, TreePath), ReadError> {
+        self.deps.inspect.find_version(reference)
+    }
+
+    /// Returns the current versions, in any Unicode form, that a whole tree under this name could continue. The peers
+    /// are asked if there are none.
+    pub async fn currents(&self, name: &str) -> Vec<Publication> {
+        self.publish_for_reader(&self.volume(name)).await;
+        let currents = || -> Vec<_> {
+            let names: Vec<_> = unicode_forms(name).iter().map(|form| self.writable(form)).collect();
+            names.iter().flat_map(SharedName::active).map(|line| line.current().clone()).collect()
+        };
+        if currents().is_empty() {
+            self.deps.inspect.wait_for_catalogue().await;
+            self.deps.catch_up.refresh(name).await;
+        }
+        currents()
+    }
+
+    /// Returns whether this content is stored without a name, under this label, and is this machine's to keep.
+    pub fn has_unnamed(&self, root: &Cid, label: &str) -> bool {
+        let is_kept = |entry: &Publication| {
+            let shared = self.deps.catalogue.shared(&entry.subject());
+            shared.active().any(|line| self.may_change(line.current()))
+        };
+        let forms = unicode_forms(label);
+        let same = self.deps.catalogue.by_root(root);
+        same.iter().any(|entry| entry.name.is_none() && forms.contains(&entry.label) && is_kept(entry))
+    }
+
+    /// Returns the heads that are in conflict with `current`.
+    pub fn others(&self, current: &Publication) -> Vec<Publication> {
+        self.deps.catalogue.others(current)
+    }
+
+    /// Returns the heads that a reference passes over because it names neither a machine nor a version.
+    pub fn passed_over(&self, reference: &str) -> Vec<Publication> {
+        self.deps.inspect.others(reference)
+    }
+
+    /// Runs `find`. If the entry is unknown, waits for the catalogue to catch up and tries again.
+    pub(crate) async fn find_after_catch_up<T>(
+        &self,
+        reference: &str,
+        find: impl Fn() -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
+        match find() {
+            Err(why) if why.may_be_outdated() => self.deps.inspect.wait_for_catalogue().await,
+            found => return found,
+        }
+        match find() {
+            Err(why) => Err(self.deps.inspect.suggest_by_label(reference, why).await),
+            found => found,
+        }
+    }
+
+    /// Returns the Unicode form in which `name` is already published, or else NFC. The forms look identical to users.
+    pub(crate) fn published_form(&self, name: &str) -> String {
+        let mut forms = unicode_forms(name).into_iter().filter(|_| !name.is_ascii());
+        let known = forms.find(|form| !self.deps.catalogue.by_name(form).is_empty());
+        known.unwrap_or_else(|| composed(name).into_owned())
+    }
+
+    /// Returns `MACHINE/NAME@VERSION`, or the CID of unnamed content.
+    pub fn exact_reference(&self, version: &Publication) -> String {
+        let Some(name) = &version.name else { return version.root.to_string() };
+        format!("{}/{name}@{}", self.machine_in_reference(&version.publisher), version.version)
+    }
+
+    /// Returns the plain name if it resolves to `version` or to what became of it, and else an exact reference.
+    pub fn short_reference(&self, version: &Publication) -> String {
+        let given = version.name.as_ref().and_then(|name| self.find_version(name).ok());
+        let given = given.filter(|(given, _)| given.root == version.root || leads_to(version, given));
+        given.and_then(|(given, _)| given.name).unwrap_or_else(|| self.exact_reference(version))
+    }
+
+    /// Returns the plain name if it can only mean `current` and its successors, or else a reference to that one version.
+    pub fn edit_reference(&self, name: &str, current: &Publication) -> String {
+        if self.named(name).active().count() == 1 && self.deps.locate.peers_with_label(name).is_empty() {
+            return name.to_owned();
+        }
+        format!("{}/{name}@{}", current.publisher, current.version)
+    }
+
+    /// Returns this machine's id.
+    pub fn local(&self) -> PeerId {
+        self.deps.locate.local()
+    }
+
+    /// Returns whether every machine may change every name, as in a private network.
+    pub fn shares_names(&self) -> bool {
+        self.deps.catalogue.shares_names()
+    }
+
+    /// Returns whether this machine may make a version that continues `version`.
+    pub fn may_change(&self, version: &Publication) -> bool {
+        self.shares_names() || version.publisher == self.local()
+    }
+
+    /// Returns how long this machine keeps what was removed.
+    pub fn trash_period(&self) -> Duration {
+        self.deps.trash_period
+    }
+
+    /// Returns a machine's label, if it is known.
+    pub fn label(&self, peer: &PeerId) -> Option<String> {
+        self.deps.locate.label(peer).map(|label| label.to_string())
+    }
+
+    /// Returns what a machine is called in messages.
+    pub fn machine_name(&self, peer: &PeerId) -> String {
+        self.deps.locate.display_name(peer)
+    }
+
+    /// Returns the text that denotes a machine in a reference.
+    pub fn machine_in_reference(&self, peer: &PeerId) -> String {
+        self.deps.inspect.machine_in_reference(peer)
+    }
+
+    /// Returns the machines that store copies, were seen within an hour, and are unreachable now.
+    pub fn away(&self) -> Vec<PeerId> {
+        self.deps.locate.missing()
+    }
+
+    /// Lists in parentheses the machines that did not take a copy and why, and those that are away. Empty for none.
+    pub fn describe_failures(&self, failures: &[(PeerId, String)]) -> String {
+        format_failures(failures, &self.away(), |peer| self.machine_name(peer))
+    }
+}
+
+/// Returns whether `new` is `old`, or what became of it.
+pub(crate) fn leads_to(old: &Publication, new: &Publication) -> bool {
+    old == new || new.continues(old) && !new.origins().is_disjoint(&old.origins())
+}
+
+fn format_failures(failures: &[(PeerId, String)], away: &[PeerId], name: impl Fn(&PeerId) -> String) -> String {
+    let failed = failures.iter().map(|(peer, reason)| {
+        let id = peer.to_string();
+        // Many reasons already contain the peer id.
+        if reason.contains(&id) { reason.replace(&id, &name(peer)) } else { format!("{}: {reason}", name(peer)) }
+    });
+    let away = away.iter().filter(|peer| failures.iter().all(|(failed, _)| failed != *peer));
+    let away = away.take(MAX_NAMED).map(|peer| format!("{} is away", name(peer)));
+    let reasons: Vec<String> = failed.chain(away).collect();
+    if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_machines_are_named_once() {
+        let (peer, away) = (PeerId::random(), PeerId::random());
+        let name = |of: &PeerId| if *of == peer { "nas" } else { "laptop" }.to_owned();
+        assert_eq!(format_failures(&[(peer, format!("{peer} has no room"))], &[], name), " (nas has no room)");
+        let failures = [(peer, "no room".to_owned())];
+        assert_eq!(format_failures(&failures, &[away, peer], name), " (nas: no room; laptop is away)");
+    }
+}

@@ -1,0 +1,124 @@
+//! What became of acknowledged writes that could not go where they were meant to: `status` says it until a person has
+//! seen it.
+
+use p2p_node_store::StoreError;
+use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Fs, Result,
+    records::{self, NOTICES},
+    tree::{TreeEdit, TreePath, WhenTaken, join_path, numbered_name},
+};
+
+/// Bytes of a name that the name for its unsaved files repeats.
+const STEM_BYTES: usize = 200;
+/// Notices per name. Each is also in the log.
+const MAX_NOTICES: usize = 100;
+
+/// Something about acknowledged writes that needs a person.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "kind")]
+#[allow(missing_docs)] // The variants document their fields.
+pub enum FsNotice {
+    /// Changes of this machine did not fit the current version of `name`, and stay beside it.
+    Conflict { name: String },
+    /// Files that were written to `name` are in the name `saved_as`.
+    Unsaved { name: String, saved_as: String },
+    /// The content that was written to `path`, which starts with `name`, is on no machine.
+    Lost { name: String, path: String },
+}
+
+impl FsNotice {
+    fn name(&self) -> &str {
+        let (Self::Conflict { name } | Self::Unsaved { name, .. } | Self::Lost { name, .. }) = self;
+        name
+    }
+}
+
+impl std::fmt::Display for FsNotice {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Conflict { name } => write!(f, "{name} has a conflict: it was changed here and on another machine"),
+            Self::Unsaved { name, saved_as } => {
+                write!(f, "{name} changed while files were written to it: they are in \"{saved_as}\"")
+            }
+            Self::Lost { path, .. } => write!(f, "{path} was written, and its content is lost"),
+        }
+    }
+}
+
+impl Fs {
+    /// Returns the notices that no person has dismissed. That of a conflict ends with the conflict.
+    pub fn notices(&self) -> Vec<FsNotice> {
+        let is_open = |notice: &FsNotice| match notice {
+            FsNotice::Conflict { name } => {
+                self.deps.catalogue.writable(name).active().any(|line| line.others().next().is_some())
+            }
+            _ => true,
+        };
+        // The status must be available on a failing disk too.
+        let saved = NOTICES.load(&self.deps.store, None).unwrap_or_default();
+        saved.into_iter().map(|(_, notice)| notice).filter(is_open).collect()
+    }
+
+    /// Ends all notices, which a person has seen, and returns them.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn dismiss_notices(&self) -> Result<Vec<FsNotice>> {
+        let open = self.notices();
+        let saved = NOTICES.load::<FsNotice>(&self.deps.store, None)?;
+        self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await?;
+        Ok(open)
+    }
+
+    /// Returns a path of `name` whose loss no person has seen yet.
+    pub(crate) fn unseen_loss(&self, name: &str) -> Result<Option<String>, StoreError> {
+        let mut notices = NOTICES.load(&self.deps.store, Some(name))?.into_iter();
+        Ok(notices.find_map(|(_, notice)| if let FsNotice::Lost { path, .. } = notice { Some(path) } else { None }))
+    }
+
+    pub(crate) async fn give_notice(&self, notice: FsNotice) -> Result<(), StoreError> {
+        tracing::warn!("{}.", notice.to_string().escape_debug());
+        if NOTICES.load::<FsNotice>(&self.deps.store, Some(notice.name()))?.len() >= MAX_NOTICES {
+            return Ok(());
+        }
+        let value = records::encode(&notice);
+        self.deps.store.put_record(NOTICES.key(notice.name(), &blake3::hash(&value).as_bytes()[..16]), value).await
+    }
+
+    /// Publishes `files` that no longer fit `name` under a new name, and names those whose content is lost.
+    pub(crate) async fn save_elsewhere(
+        &self,
+        name: &str,
+        files: Vec<(TreePath, ChildLink)>,
+        replicas: u8,
+        wrapped_key: Option<WrappedKey>,
+    ) -> Result<()> {
+        let key = wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
+        let (nodes, mut edits) = (self.new_nodes(name, replicas, key.clone()), Vec::new());
+        for (path, link) in files {
+            match self.confirm_subtree(&nodes, link, replicas).await {
+                // Without the directories, no path can be in the way of another.
+                Ok(()) => edits.push(TreeEdit::Put {
+                    path: path.last().into_iter().cloned().collect(),
+                    link,
+                    taken: WhenTaken::KeepBoth,
+                }),
+                Err(why) if self.is_lost(&why) => {
+                    self.give_notice(FsNotice::Lost { name: name.to_owned(), path: join_path(name, &path) }).await?;
+                }
+                Err(why) => return Err(why),
+            }
+        }
+        if edits.is_empty() {
+            return Ok(());
+        }
+        let wanted = format!("{} unsaved", &name[..name.floor_char_boundary(STEM_BYTES)]);
+        let mut names = std::iter::once(wanted.clone()).chain((2..).map(|number| numbered_name(&wanted, number)));
+        let saved_as = names.find(|name| self.deps.catalogue.by_name(name).is_empty()).unwrap_or_default();
+        self.create_with_key(saved_as.clone(), replicas, key, edits).await?;
+        Ok(self.give_notice(FsNotice::Unsaved { name: name.to_owned(), saved_as }).await?)
+    }
+}

@@ -1,0 +1,233 @@
+//! Law 2: reads by reference.
+//!
+//! A reference resolves to a CID, which only a published version has. So these reads first publish what this machine has
+//! acknowledged. If that fails they get the last published version, and [`Fs::unpublished`] has the cause.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{future::join_all, stream::BoxStream};
+use p2p_node_content::{
+    export::{CarOptions, ExportError, ExportOutcome, GetOptions, ReadAheadWindow},
+    inspect::{DagCheck, DagStat, DirectoryItem, ReadError, ResolvedNode},
+    pin::{CompletedPin, PinError, ResolvedPin},
+};
+use p2p_node_store::StoreError;
+use p2p_node_util::{lock, progress::JobProgress};
+use p2p_protocol::{
+    Cid,
+    catalogue::{BaseVersion, Publication},
+    dag::DirectoryEntry,
+};
+use tokio::{
+    sync::watch::Sender,
+    time::{sleep_until, timeout},
+};
+
+use crate::{
+    Fs, FsError,
+    folder_base::{self, FolderId},
+    search::TreeMatches,
+    volume::Volume,
+};
+
+/// How long a reader waits for a publication, which then goes on without it.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Least time between two versions of a journal that listings of all names ask for. A dashboard lists them again after
+/// each version.
+const LISTING_INTERVAL: Duration = Duration::from_secs(2);
+
+type Result<T, E = ReadError> = std::result::Result<T, E>;
+type ByteStream = BoxStream<'static, Result<Bytes, ExportError>>;
+
+impl Fs {
+    /// Makes the catalogue's version of the name in `reference` contain this machine's writes. With `fresh` it also
+    /// contains every version that was committed anywhere.
+    pub(crate) async fn prepare_read(&self, reference: &str, fresh: bool) -> Result<()> {
+        if fresh {
+            self.deps.inspect.fresh_read(reference).await?;
+        }
+        if !self.pending_volumes().is_empty()
+            && let Ok((Publication { name: Some(name), .. }, _)) = self.find_version(reference)
+        {
+            self.publish_for_reader(&self.volume(&name)).await;
+        }
+        Ok(())
+    }
+
+    /// Makes the catalogue contain all of this machine's writes.
+    pub(crate) async fn prepare_listing(&self) {
+        let publish = |volume: Volume| async move {
+            let last = volume.publisher.try_lock().ok().and_then(|publisher| Some(publisher.last.as_ref()?.1));
+            if let Some(last) = last
+                && !volume.state.lock().await.journal.is_empty()
+            {
+                sleep_until(last + LISTING_INTERVAL).await;
+            }
+            self.publish_for_reader(&volume).await;
+        };
+        join_all(self.pending_volumes().into_iter().map(publish)).await;
+    }
+
+    fn pending_volumes(&self) -> Vec<Volume> {
+        let mut names: Vec<_> = lock(&self.shared.journals).keys().cloned().collect();
+        let open = lock(&self.shared.volumes);
+        names.extend(open.values().filter(|of| of.is_unsettled.load(Ordering::Relaxed)).map(|of| of.name.clone()));
+        drop(open);
+        names.sort_unstable();
+        names.dedup();
+        names.iter().map(|name| self.volume(name)).collect()
+    }
+
+    pub(crate) async fn publish_for_reader(&self, volume: &Volume) {
+        let has_journal = !volume.state.lock().await.journal.is_empty();
+        let is_behind = || {
+            let shared = self.deps.catalogue.writable(&volume.published_name());
+            shared.active().any(|line| line.others().next().is_some())
+        };
+        if has_journal || volume.is_unsettled.load(Ordering::Relaxed) && is_behind() {
+            let failure = match timeout(PUBLISH_TIMEOUT, volume.publish()).await {
+                Ok(Ok(_)) => return,
+                Ok(Err(why)) => why,
+                Err(_) => FsError::Busy,
+            };
+            self.count_journal(&volume.name, &volume.state.lock().await.journal, Some(failure));
+        }
+    }
+
+    /// Resolves a reference as [`Inspect::resolve`](p2p_node_content::inspect::Inspect::resolve) does. With `fresh`,
+    /// a quorum is asked for the newest version of its name. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the reference is malformed, unknown or ambiguous, or a chunk along its path is unavailable.
+    pub async fn resolve(&self, reference: &str, fresh: bool) -> Result<ResolvedNode> {
+        self.prepare_read(reference, fresh).await?;
+        self.deps.inspect.resolve(reference).await
+    }
+
+    /// Lists a directory sorted by name, or a single file. Fails as [`resolve`](Self::resolve) does.
+    pub async fn list(&self, reference: &str, fresh: bool) -> Result<Vec<DirectoryItem>> {
+        self.prepare_read(reference, fresh).await?;
+        self.deps.inspect.list_path(reference).await
+    }
+
+    /// Returns the size and the copies of content. Fails as [`resolve`](Self::resolve) does.
+    pub async fn stat(&self, reference: &str, fresh: bool, placement: bool) -> Result<DagStat> {
+        self.prepare_read(reference, fresh).await?;
+        self.deps.inspect.stat(reference, placement).await
+    }
+
+    /// Checks that content is complete. Fails as [`resolve`](Self::resolve) does.
+    pub async fn check(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<DagCheck> {
+        self.prepare_read(reference, false).await?;
+        self.deps.inspect.check(reference, progress).await
+    }
+
+    /// Writes content to this machine's disk. The next add of a whole name from there continues its version.
+    ///
+    /// # Errors
+    /// Fails if the content cannot be read, or the destination written.
+    pub async fn get(
+        &self,
+        options: GetOptions,
+        fresh: bool,
+        progress: &Sender<JobProgress>,
+    ) -> Result<ExportOutcome, ExportError> {
+        self.prepare_read(&options.reference, fresh).await?;
+        let written = self.deps.export.get(options, progress).await?;
+        if let Some((name, base)) = &written.base
+            && let Some(folder) = folder_base::identify_async(&written.path).await
+        {
+            self.remember_base(name, &folder, base).await;
+        }
+        Ok(written)
+    }
+
+    /// Records that a local folder has the content of a version of `name`.
+    pub async fn remember_base(&self, name: &str, folder: &FolderId, base: &BaseVersion) {
+        folder_base::remember(&self.deps.catalogue, name, folder, base).await;
+    }
+
+    /// Returns the directory of the records by which a `get` finds what an earlier one wrote.
+    pub fn get_records(&self) -> Option<PathBuf> {
+        self.deps.export.records()
+    }
+
+    /// Returns the bound on the bytes that all readers fetch ahead.
+    pub fn read_ahead(&self) -> Arc<ReadAheadWindow> {
+        self.deps.export.window()
+    }
+
+    /// Streams `length` bytes of a resolved file, or the rest, from `offset`. Fails if it is no file.
+    pub fn read(
+        &self,
+        file: ResolvedNode,
+        reference: &str,
+        offset: u64,
+        length: Option<u64>,
+    ) -> Result<ByteStream, ExportError> {
+        self.deps.export.read(file, reference, offset, length)
+    }
+
+    /// Streams resolved content as a CAR. Fails if it is encrypted.
+    pub fn archive(
+        &self,
+        found: ResolvedNode,
+        reference: &str,
+        options: CarOptions,
+    ) -> Result<ByteStream, ExportError> {
+        self.deps.export.archive(found, reference, options)
+    }
+
+    /// Returns the entries of a resolved directory, sorted by name. Fails if a part of it is unavailable.
+    pub async fn entries(&self, directory: &ResolvedNode, reference: &str) -> Result<Vec<DirectoryEntry>> {
+        self.deps.inspect.entries(directory, reference).await
+    }
+
+    /// Resolves one entry of a resolved directory. Fails if its root is unavailable.
+    pub async fn child(
+        &self,
+        directory: &ResolvedNode,
+        entry: DirectoryEntry,
+        reference: &str,
+    ) -> Result<ResolvedNode> {
+        self.deps.inspect.resolve_child(directory, entry, reference).await
+    }
+
+    /// Returns whether this machine has a chunk. Fails if the store does.
+    pub fn has_chunk(&self, cid: &Cid) -> Result<bool, StoreError> {
+        Ok(self.deps.store.lookup(&cid.hash)?.is_some())
+    }
+
+    /// Finds up to `limit` entries whose names contain `text` in a resolved directory.
+    pub async fn find_in(&self, directory: &ResolvedNode, text: &str, limit: usize) -> TreeMatches {
+        self.shared.search.find_in(directory, text, limit).await
+    }
+
+    /// Finds up to `limit` entries whose names contain `text` in all current versions. Fails if the store does.
+    pub async fn find(&self, text: &str, limit: usize) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
+        self.deps.catalogue.wait_for_first_catch_up().await;
+        self.prepare_listing().await;
+        self.shared.search.find(text, limit).await
+    }
+
+    /// Keeps a whole copy of content on this machine. Fails if it cannot be read or has no room.
+    pub async fn pin(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<CompletedPin, PinError> {
+        self.prepare_read(reference, false).await?;
+        self.deps.pin.pin(reference, progress).await
+    }
+
+    /// Ends a pin, and returns its root and name. Fails if there is none.
+    pub async fn unpin(&self, reference: &str) -> Result<(Cid, Option<String>), PinError> {
+        self.deps.pin.unpin(reference).await
+    }
+
+    /// Returns all pins. Fails if the store does.
+    pub fn pins(&self) -> Result<Vec<ResolvedPin>, StoreError> {
+        self.deps.pin.list_all()
+    }
+}

@@ -1,0 +1,303 @@
+//! Law 4: a write to a path is a change, not a tree.
+//!
+//! An edit is published at once, on the newest version that this machine knows. It stays *unsettled* until a quorum has
+//! confirmed that the current version contains it. If a head turns up that lacks it, its changes are made again on that
+//! head. The changes of a provisional edit are on disk, because the version that it edited may be freed by then.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use bytes::Bytes;
+use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_store::{Store, StoreError};
+use p2p_protocol::{
+    Cid, PeerId,
+    catalogue::{Publication, Timeline},
+    dag::ChildLink,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    CopyWait, FsError, FsNotice, Result,
+    commit::{EditSource, NewVersion},
+    records::{self, UNSETTLED},
+    tree::{PathChange, TreeEdit, TreePath, diff},
+    volume::{Publisher, Volume},
+};
+
+/// Bounds of the doubling pause between two attempts to settle. A machine that connects ends the pause. The lower bound
+/// gives gossip the time to bring an edit that another machine made at the same moment.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(300);
+/// Unsettled versions per name: nine hours of a drive that writes without a pause and without a quorum. Beyond that the
+/// oldest are forgotten, and a head that lacks them is a conflict.
+const MAX_UNSETTLED: usize = 4096;
+/// Bytes of paths per record. Escaped for JSON, that and one more path fit the 64 KiB of a value.
+const RECORD_PATH_BYTES: usize = 4096;
+
+/// An edit of this machine that the real head may lack.
+#[derive(Clone, Debug)]
+pub(crate) struct UnsettledVersion {
+    /// Orders the records of a name.
+    sequence: u64,
+    root: Cid,
+    /// The version that was edited: its publisher, number and root.
+    base: (PeerId, u64, Cid),
+    is_on_disk: bool,
+}
+
+/// A part of the changes of a provisional version. Each part repeats the fields of the version.
+#[derive(Serialize, Deserialize)]
+struct UnsettledRecord {
+    name: String,
+    sequence: u64,
+    root: String,
+    base: (String, u64, String),
+    /// Each path with its old and its new link.
+    changes: Vec<(TreePath, RecordedLink, RecordedLink)>,
+}
+
+type RecordedLink = Option<(String, u64)>;
+
+fn recorded_link(link: &RecordedLink) -> Option<ChildLink> {
+    link.as_ref().and_then(|(cid, tsize)| Some(ChildLink { cid: cid.parse().ok()?, tsize: *tsize }))
+}
+
+/// Returns the unsettled versions that an earlier run left, those of each name in order.
+pub(crate) fn load(store: &Store) -> Result<Vec<(String, UnsettledVersion)>, StoreError> {
+    let version = |(_, UnsettledRecord { name, sequence, root, base, .. })| {
+        let base = (base.0.parse().ok()?, base.1, base.2.parse().ok()?);
+        Some((name, UnsettledVersion { sequence, root: root.parse().ok()?, base, is_on_disk: true }))
+    };
+    let mut versions: Vec<_> = UNSETTLED.load(store, None)?.into_iter().filter_map(version).collect();
+    versions.dedup_by_key(|(name, version)| (name.clone(), version.sequence));
+    Ok(versions)
+}
+
+/// Returns whether `head` has the content of `version`, or replaces it.
+fn contains(head: &Publication, version: &Publication) -> bool {
+    head.root == version.root || head.continues(version)
+}
+
+impl Volume {
+    /// Publishes an edit of `base`, and watches over it until it is settled. A provisional one needs its `changes`.
+    pub(crate) async fn publish_edit(
+        &self,
+        publisher: &mut Publisher,
+        base: &Publication,
+        new: NewVersion,
+        changes: Option<Vec<PathChange>>,
+    ) -> Result<Publication> {
+        let last = publisher.unsettled.last();
+        let version = UnsettledVersion {
+            sequence: now_milliseconds().max(last.map_or(0, |last| last.sequence + 1)),
+            root: new.draft.root,
+            base: (base.publisher, base.version, base.root),
+            is_on_disk: new.terms.is_provisional,
+        };
+        // A version that a crash keeps from being published is forgotten at the next attempt to settle it.
+        if version.is_on_disk {
+            self.save_changes(&version, changes.unwrap_or_default()).await?;
+        }
+        let published = self.fs.publish(new).await;
+        match &published {
+            Ok(_) => publisher.unsettled.push(version),
+            Err(_) => self.forget(vec![version]).await?,
+        }
+        let excess = publisher.unsettled.len().saturating_sub(MAX_UNSETTLED);
+        self.forget(publisher.unsettled.drain(..excess).collect()).await?;
+        self.watch_unsettled();
+        published
+    }
+
+    fn record_key(&self, version: &UnsettledVersion, part: &[u8]) -> Bytes {
+        UNSETTLED.key(&self.name, &[&version.sequence.to_be_bytes(), part].concat())
+    }
+
+    async fn save_changes(&self, version: &UnsettledVersion, changes: Vec<PathChange>) -> Result<(), StoreError> {
+        let link = |link: Option<ChildLink>| link.map(|link| (link.cid.to_string(), link.tsize));
+        let (mut parts, mut bytes) = (vec![Vec::new()], 0);
+        for PathChange { path, old, new } in changes {
+            if bytes > RECORD_PATH_BYTES {
+                parts.push(Vec::new());
+                bytes = 0;
+            }
+            // The two links take about as much as a name of 40 bytes does once it is escaped.
+            bytes += 40 + path.iter().map(|name| name.len() + 1).sum::<usize>();
+            let last = parts.len() - 1;
+            parts[last].push((path, link(old), link(new)));
+        }
+        let (publisher, number, root) = version.base;
+        let record = |(part, changes): (u32, _)| {
+            let base = (publisher.to_string(), number, root.to_string());
+            let (name, sequence, root) = (self.name.clone(), version.sequence, version.root.to_string());
+            let record = UnsettledRecord { name, sequence, root, base, changes };
+            (self.record_key(version, &part.to_be_bytes()), Some(records::encode(&record)))
+        };
+        self.fs.deps.store.change_records((0..).zip(parts).map(record).collect()).await
+    }
+
+    /// Returns the changes of `versions`, of which `own` is the last, in order.
+    async fn changes_of(&self, versions: &[UnsettledVersion], own: &Publication) -> Result<Vec<PathChange>> {
+        let tree = self.fs.open_version(own.clone())?;
+        let saved = UNSETTLED.load::<UnsettledRecord>(&self.fs.deps.store, Some(&self.name))?;
+        let mut changes = Vec::new();
+        for version in versions {
+            if !version.is_on_disk {
+                let [old, new] = [version.base.2, version.root].map(|root| Cid { codec: tree.root().codec, ..root });
+                changes.extend(diff(&self.fs.nodes(&tree), old, new).await?);
+                continue;
+            }
+            let first = saved.partition_point(|(_, part)| part.sequence < version.sequence);
+            let parts = saved[first..].iter().map(|(_, part)| part).take_while(|of| of.sequence == version.sequence);
+            for (path, old, new) in parts.flat_map(|part| &part.changes) {
+                changes.push(PathChange { path: path.clone(), old: recorded_link(old), new: recorded_link(new) });
+            }
+        }
+        Ok(changes)
+    }
+
+    async fn forget(&self, versions: Vec<UnsettledVersion>) -> Result<(), StoreError> {
+        let (store, mut removals) = (&self.fs.deps.store, Vec::new());
+        for version in versions.iter().filter(|version| version.is_on_disk) {
+            for record in store.each_record(&self.record_key(version, &[])) {
+                removals.push((record?.0, None));
+            }
+        }
+        if removals.is_empty() { Ok(()) } else { store.change_records(removals).await }
+    }
+
+    /// Starts the task that settles this name's versions, unless it runs.
+    pub(crate) fn watch_unsettled(&self) {
+        if !self.is_unsettled.swap(true, Ordering::Relaxed) {
+            drop(self.fs.deps.tasks.task(self.clone().run_settler()));
+        }
+    }
+
+    async fn run_settler(self) {
+        let deps = &self.fs.deps;
+        let (mut peers, mut pause) = (deps.locate.changes(), MIN_PAUSE);
+        loop {
+            sleep(MIN_PAUSE).await;
+            peers.mark_unchanged();
+            deps.inspect.wait_for_catalogue().await;
+            // The answer says nothing about a version that is published while it is awaited.
+            let asked_for = self.publisher.lock().await.unsettled.last().map(|last| last.sequence);
+            let is_fresh = deps.catch_up.refresh(&self.published_name()).await;
+            let mut publisher = self.publisher.lock().await;
+            let settled = self.settle(&mut publisher, asked_for.filter(|_| is_fresh)).await;
+            if publisher.unsettled.is_empty() {
+                return self.is_unsettled.store(false, Ordering::Relaxed);
+            }
+            drop(publisher);
+            if let Err(error) = &settled {
+                tracing::debug!(%error, name = self.name, "cannot apply this machine's changes to a newer version");
+            }
+            let is_news = is_fresh && settled.is_ok() || timeout(pause, peers.changed()).await.is_ok();
+            pause = if is_news { MIN_PAUSE } else { (2 * pause).min(MAX_PAUSE) };
+        }
+    }
+
+    /// Applies the unsettled changes to the current version, if this machine knows of one that lacks them. After a
+    /// failure the task tries again.
+    pub(crate) async fn rebase_if_behind(&self, publisher: &mut Publisher) {
+        if let Err(error) = self.settle(publisher, None).await {
+            tracing::debug!(%error, name = self.name, "cannot apply this machine's changes to a newer version");
+        }
+    }
+
+    /// Forgets the versions up to the sequence number `confirmed` if the current version has them, and else rebases.
+    async fn settle(&self, publisher: &mut Publisher, confirmed: Option<u64>) -> Result<()> {
+        let (catalogue, name) = (&self.fs.deps.catalogue, self.published_name());
+        while let Some(last) = publisher.unsettled.last() {
+            let key = p2p_protocol::catalogue::EntryKey::named(&self.fs.local(), &name);
+            if catalogue.ledger().is_renumbering(&key).await {
+                return Ok(());
+            }
+            let shared = catalogue.writable(&name);
+            // A data directory from a backup gives its versions new numbers, so they are known by their roots.
+            let found = shared.timelines().iter().find_map(|line| Some((line, self.own_version(line, last.root)?)));
+            let Some((line, own)) = found else {
+                self.forget(publisher.unsettled.pop().into_iter().collect()).await?;
+                continue;
+            };
+            let mut settled = publisher.unsettled.len();
+            if line.is_active() && !contains(line.current(), own) {
+                self.rebase(publisher, line, own).await?;
+            } else {
+                settled = publisher.unsettled.partition_point(|version| Some(version.sequence) <= confirmed);
+                if line.is_active() && settled > 0 {
+                    self.check_revived(&publisher.unsettled[..settled], line, own).await?;
+                }
+            }
+            return Ok(self.forget(publisher.unsettled.drain(..settled).collect()).await?);
+        }
+        Ok(())
+    }
+
+    fn own_version<'a>(&self, line: &'a Timeline, root: Cid) -> Option<&'a Publication> {
+        line.by(self.fs.local()).find(|own| own.is_content() && own.root == root)
+    }
+
+    /// Makes the changes up to the version `own` again on the current version of `line`.
+    async fn rebase(&self, publisher: &mut Publisher, line: &Timeline, own: &Publication) -> Result<()> {
+        let current = line.current();
+        let is_in_head = |version: &UnsettledVersion| {
+            self.own_version(line, version.root).is_some_and(|published| contains(current, published))
+        };
+        let lacking = &publisher.unsettled[publisher.unsettled.iter().rposition(is_in_head).map_or(0, |at| at + 1)..];
+        // Otherwise the version has more than these changes beyond the head: it is one side of a conflict already.
+        let is_change_of_head = lacking.first().is_some_and(|first| current.contains(&first.base.0, first.base.1))
+            && lacking.windows(2).all(|pair| pair[1].base.2 == pair[0].root);
+        let is_applied = is_change_of_head && own.wrapped_key == current.wrapped_key && {
+            let changes = self.changes_of(lacking, own).await;
+            match self.apply_again(publisher, current, own, changes).await {
+                Err(why) if self.fs.is_lost(&why) || matches!(why, FsError::NotFolder(_) | FsError::NoKey(_)) => false,
+                applied => applied?,
+            }
+        };
+        if !is_applied {
+            self.fs.give_notice(FsNotice::Conflict { name: self.published_name() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Publishes those of the changes of `own` that fit `head`, and returns whether all did.
+    async fn apply_again(
+        &self,
+        publisher: &mut Publisher,
+        head: &Publication,
+        own: &Publication,
+        changes: Result<Vec<PathChange>>,
+    ) -> Result<bool> {
+        let groups: Vec<_> = changes?.into_iter().map(|change| vec![TreeEdit::Swap(change)]).collect();
+        let head = self.fs.open_version(head.clone())?;
+        let committing = self.commit_edits(publisher, &head, &groups, CopyWait::default(), EditSource::Rebase(own));
+        let receipt = Box::pin(committing).await?;
+        let is_whole = receipt.placed.iter().all(Result::is_ok);
+        let fs = self.fs.clone();
+        drop(self.fs.deps.tasks.task(async move { fs.confirm(receipt, CopyWait::default()).await }));
+        Ok(is_whole)
+    }
+
+    /// An edit cancels a removal that its machine did not know of. If the content was freed meanwhile, the removal
+    /// stands, and the files that the `versions` brought get a name of their own.
+    async fn check_revived(&self, versions: &[UnsettledVersion], line: &Timeline, own: &Publication) -> Result<()> {
+        let is_provisional = versions.iter().any(|version| version.is_on_disk);
+        let is_removal = |version: &Publication| version.removed;
+        let is_base = |version: &Publication| version.is_content() && version.root == versions[0].base.2;
+        let was_withdrawn = line.versions().iter().any(is_removal) || !line.versions().iter().any(is_base);
+        if !is_provisional || !was_withdrawn || line.current().root != own.root {
+            return Ok(());
+        }
+        match self.fs.renew(own, |_| true).await {
+            Err(why) if self.fs.is_lost(&why) && line.versions().iter().any(is_removal) => {}
+            Err(why) if self.fs.is_lost(&why) => return Ok(()),
+            renewed => return renewed.map(drop),
+        }
+        let changes = self.changes_of(versions, own).await?;
+        let files = changes.into_iter().filter_map(|change| Some((change.path, change.new?))).collect();
+        Box::pin(self.fs.save_elsewhere(&self.name, files, own.replicas, own.wrapped_key)).await?;
+        self.fs.withdraw(own.clone(), true).await.map(drop)
+    }
+}

@@ -1,0 +1,221 @@
+//! Changes of a name as a whole: removing, restoring, releasing and renaming. The first three work on every machine,
+//! whatever claims the name.
+
+use std::time::Duration;
+
+use p2p_node_cluster::names::catalogue::PublishError;
+use p2p_node_content::inspect::{ContentPathForm, ReadError, RestoreChoice};
+use p2p_node_util::plain_text::unicode_forms;
+use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
+
+use crate::{
+    CopyWait, Fs, FsError, Receipt, Result, VersionRemark,
+    records::DATES,
+    tree::{EditableTree, TreePath},
+};
+
+/// What a reference to remove stands for.
+#[derive(Clone, Debug)]
+pub enum RemovalTarget {
+    /// The current versions of whole timelines.
+    Whole(Vec<Publication>),
+    /// A path inside a name.
+    Path(Box<EditableTree>, TreePath),
+}
+
+impl Fs {
+    /// Looks up what removing `reference` would remove. `now` lets it match what is in the trash.
+    ///
+    /// # Errors
+    /// Fails if it matches nothing that this machine may remove, or is ambiguous.
+    pub async fn find_to_remove(&self, reference: &str, now: bool) -> Result<RemovalTarget> {
+        let inspect = &self.deps.inspect;
+        let is_inside = |reference: &str| matches!(inspect.reference_form(reference), Ok(ContentPathForm::Inside));
+        self.prepare_read(reference, false).await?;
+        let reference = &inspect.disambiguate(reference).await?;
+        self.refresh_whole(reference).await;
+        let find = || inspect.entries_to_remove(reference, now);
+        if is_inside(reference) {
+            let found = async {
+                let (tree, path) = self.resolve_tree(reference).await?;
+                let path = self.locate_entry(&tree, &path).await?.path;
+                Ok(RemovalTarget::Path(Box::new(tree), path))
+            };
+            match found.await {
+                // It also reads as a machine and a name in the trash.
+                Err(_) if !matches!(find(), Err(ReadError::PathNotAllowed(_))) => {}
+                found => return found,
+            }
+        }
+        Ok(RemovalTarget::Whole(self.find_after_catch_up(reference, find).await?))
+    }
+
+    /// Moves the timeline of `current` to the trash, with this machine's acknowledged writes. With `now`, this
+    /// machine's versions are withdrawn at once, and its pin ends.
+    ///
+    /// # Errors
+    /// Fails if it was removed already, or if the store fails.
+    pub async fn remove(&self, current: Publication, now: bool) -> Result<Receipt> {
+        let Some(name) = current.name.clone() else { return self.withdraw(current, now).await };
+        let volume = self.volume(&name);
+        let mut publisher = volume.publisher.lock().await;
+        // A journal that cannot be published must not keep a name from being removed. Its files are saved elsewhere.
+        let _stuck = volume.publish_earlier_writes(&mut publisher).await;
+        let receipt = self.withdraw(current, now).await?;
+        self.deps.store.remove_records(&DATES.key(&name, &[])).await?;
+        Ok(receipt)
+    }
+
+    pub(crate) async fn withdraw(&self, current: Publication, now: bool) -> Result<Receipt> {
+        let catalogue = &self.deps.catalogue;
+        let removed = if !self.shares_names() {
+            catalogue.remove(current.key()).await?
+        } else if now || self.deps.trash_period.is_zero() {
+            catalogue.remove_now(current).await?
+        } else {
+            catalogue.move_to_trash(current).await?
+        };
+        if now {
+            self.deps.pin.unpin_timeline(&removed).await.map_err(|why| FsError::Pin(why.to_string()))?;
+        }
+        Ok(self.confirm(Receipt::of(removed), CopyWait::default()).await)
+    }
+
+    /// Returns how long this machine keeps the content of a mark or a removal.
+    pub fn kept_after(&self, removal: &Publication) -> Duration {
+        if removal.removed { self.deps.grace_period } else { self.deps.trash_period }
+    }
+
+    /// Returns the versions that restoring `reference` would bring back. Unnamed content is also found by its label.
+    ///
+    /// # Errors
+    /// Fails if it matches nothing that this machine may restore, or is ambiguous.
+    pub async fn find_to_restore(&self, reference: &str) -> Result<Vec<Publication>> {
+        self.prepare_read(reference, false).await?;
+        self.refresh_whole(reference).await;
+        let why = match self.find_after_catch_up(reference, || self.deps.inspect.entries_to_restore(reference)).await {
+            Ok(RestoreChoice::Versions(versions)) => return Ok(versions),
+            Ok(RestoreChoice::NotRemoved(name)) => return Err(PublishError::NotRemoved(name).into()),
+            Err(why @ (ReadError::UnknownName(_) | ReadError::InTrash(_) | ReadError::OnlyLabel { .. })) => why,
+            Err(why) => return Err(why.into()),
+        };
+        let (forms, trashed) = (unicode_forms(reference), self.trashed().await);
+        let mut marks =
+            trashed.iter().map(|line| line.current()).filter(|mark| mark.name.is_none() && forms.contains(&mark.label));
+        let first = marks.next().ok_or(why)?;
+        if marks.any(|other| other.root != first.root) {
+            return Err(FsError::SeveralInTrash(reference.to_owned()));
+        }
+        Ok(vec![first.clone()])
+    }
+
+    /// Makes the content of `version` current again. Its chunks are renewed first, or the first could be freed while
+    /// the last are checked.
+    ///
+    /// # Errors
+    /// Fails if a chunk is lost, or if the version is no longer retained.
+    pub async fn restore(&self, version: Publication) -> Result<Receipt> {
+        self.renew(&version, |_| true).await?;
+        let volume = self.volume(version.name.as_deref().unwrap_or_default());
+        let mut publisher = volume.publisher.lock().await;
+        volume.publish_earlier_writes(&mut publisher).await?;
+        let restored = self.deps.catalogue.restore(version).await?;
+        drop(publisher);
+        let remarks = Vec::from_iter(self.deps.inspect.namesake_warning(&restored).map(VersionRemark::Ambiguous));
+        Ok(self.confirm(Receipt { remarks, ..Receipt::of(restored) }, CopyWait::default()).await)
+    }
+
+    /// Ends the claim on a name, so that every machine may write it again.
+    ///
+    /// # Errors
+    /// Fails if the reference is not a whole name, or if this machine may not change it.
+    pub async fn release(&self, reference: &str) -> Result<Receipt> {
+        self.refresh_whole(reference).await;
+        let (version, path) = self.find_after_catch_up(reference, || self.find_version(reference)).await?;
+        if !path.is_empty() {
+            return Err(ReadError::PathNotAllowed(reference.to_owned()).into());
+        }
+        if !self.shares_names() && version.publisher != self.local() {
+            self.check_claim(&version, None)?;
+        }
+        self.set_claim(&version, None).await
+    }
+
+    /// Ends this machine's claim on a name that it no longer syncs.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn release_synced(&self, name: &str) -> Result<()> {
+        let shared = self.deps.catalogue.writable(name);
+        let is_synced = |head: &&Publication| self.own_claim(head).is_some_and(|own| own.kind == WriterKind::Sync);
+        match shared.active().map(|line| line.current()).find(is_synced) {
+            Some(head) => self.set_claim(head, None).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Claims a name for this machine's drive before its first write, so that no other machine grants a lock in it.
+    ///
+    /// # Errors
+    /// Fails if the name has another writer, or gets one at the same moment.
+    pub async fn claim_for_drive(&self, name: &str) -> Result<()> {
+        let head = self.view(name).await?.tree().head.clone();
+        if self.own_claim(&head).is_some() {
+            return self.check_claim(&head, Some(WriterKind::Drive));
+        }
+        let claimed = self.set_claim(&head, Some(SoleWriter { kind: WriterKind::Drive, sequence: 0 })).await?;
+        // Of two machines that claim at once, at least one sees the other now.
+        self.deps.catch_up.refresh(&self.published_form(name)).await;
+        let shared = self.named(&self.published_form(name));
+        let line = shared.timeline_of(&claimed.publication);
+        line.map_or(Ok(()), |line| self.check_claim(line.current(), Some(WriterKind::Drive)))
+    }
+
+    async fn set_claim(&self, head: &Publication, writer: Option<SoleWriter>) -> Result<Receipt> {
+        let receipt = self.volume(head.name.as_deref().unwrap_or_default()).commit_claim(head, writer).await?;
+        Ok(self.confirm(receipt, CopyWait::default()).await)
+    }
+
+    /// Checks that a whole name can be moved. Neither other heads nor earlier versions move along.
+    ///
+    /// # Errors
+    /// Fails if it has another writer or a conflict, or if its earlier versions have no trash to go to.
+    pub fn check_whole_move(&self, EditableTree { name, head, .. }: &EditableTree) -> Result<Option<VersionRemark>> {
+        self.check_claim(head, None)?;
+        if !self.others(head).is_empty() {
+            return Err(FsError::MovesConflict(name.clone()));
+        }
+        let shared = self.deps.catalogue.writable(name);
+        let has_history = shared.timeline_of(head).is_some_and(|line| line.versions().len() > 1);
+        if has_history && (!self.shares_names() || self.deps.trash_period.is_zero()) {
+            return Err(FsError::MovesHistory(name.clone()));
+        }
+        Ok(has_history.then(|| VersionRemark::HistoryStays(name.clone())))
+    }
+
+    /// Removes a name whose content `moved` has arrived elsewhere.
+    ///
+    /// # Errors
+    /// [`FsError::Changed`] if it has been written since, and stays.
+    pub async fn remove_moved(&self, moved: &EditableTree) -> Result<Receipt> {
+        let volume = self.volume(&moved.name);
+        let mut publisher = volume.publisher.lock().await;
+        volume.publish_earlier_writes(&mut publisher).await?;
+        let head = self.follow(&moved.head)?;
+        if head.root != moved.head.root {
+            return Err(FsError::Changed(moved.name.clone()));
+        }
+        self.withdraw(head, false).await
+    }
+
+    /// Asks the peers for the newest versions of the name in `reference`, so that a change applies to them.
+    async fn refresh_whole(&self, reference: &str) {
+        if self.shares_names() {
+            self.deps.locate.discovered().await;
+            self.deps.catalogue.wait_for_first_catch_up().await;
+            if let Ok(ContentPathForm::Name(_, name)) = self.deps.inspect.reference_form(reference) {
+                self.deps.catch_up.refresh(&name).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! restic's repositories: how they are told from other names, and their locks.
+//!
+//! A lock is a record on the machine that its client uses, and makes no version. All clients that write use one machine,
+//! so they see each other's locks. A client of another machine can change nothing, and need not hold them back.
+
+use bytes::Bytes;
+use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_protocol::catalogue::{ContentKind, WriterKind};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Fs, FsError, Result, View, ViewEntry,
+    records::{self, LOCKS},
+};
+
+/// The only file at the root of a repository.
+pub const REPOSITORY_CONFIG: &str = "config";
+/// The folders at the root of a repository.
+pub const REPOSITORY_FOLDERS: [&str; 5] = ["data", "index", KEYS, "locks", "snapshots"];
+const KEYS: &str = "keys";
+/// Maximum size of a lock, which has about 200 bytes.
+pub const MAX_LOCK_BYTES: usize = 4096;
+/// Locks of all repositories.
+const MAX_LOCKS: usize = 1024;
+/// restic replaces its lock every five minutes, and takes it for stale after thirty.
+const LOCK_MILLISECONDS: u64 = 3_600_000;
+
+#[derive(Serialize, Deserialize)]
+struct RepositoryLock {
+    id: String,
+    /// Unix milliseconds.
+    time: u64,
+    content: Vec<u8>,
+}
+
+/// Returns whether `name` is one that restic gives its files: a SHA-256 digest in hex.
+pub fn is_restic_id(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+fn is_restic_folder(entry: &ViewEntry) -> bool {
+    entry.kind == ContentKind::Directory && REPOSITORY_FOLDERS.contains(&&*entry.name)
+}
+
+/// Returns whether a name has restic's keys and nothing that restic would not make. A repository has no writer after
+/// a release, or if it was added from a disk.
+async fn has_repository_layout(view: &View) -> Result<bool> {
+    // The keys come first, which spares most other names a listing of their root.
+    let keys = match view.list(&[KEYS.to_owned()]).await {
+        Err(FsError::NotFound(_) | FsError::NoFolder(_) | FsError::NotFolder(_)) => return Ok(false),
+        keys => keys?,
+    };
+    let is_key = |entry: &ViewEntry| entry.kind == ContentKind::File && is_restic_id(&entry.name);
+    let is_config = |entry: &ViewEntry| entry.kind == ContentKind::File && entry.name == REPOSITORY_CONFIG;
+    let belongs = |entry: &ViewEntry| is_restic_folder(entry) || is_config(entry);
+    Ok(!keys.is_empty() && keys.iter().all(is_key) && view.list(&[]).await?.iter().all(belongs))
+}
+
+impl Fs {
+    /// Returns whether restic's password opens a name: it is a repository, or no version of it has more than restic's
+    /// empty folders.
+    ///
+    /// # Errors
+    /// Fails if the name is unknown, or cannot be read.
+    pub async fn is_open_to_restic(&self, name: &str) -> Result<bool> {
+        let view = self.view(name).await?;
+        let head = &view.tree().head;
+        if self.own_writer(name).await.or(head.writer_kind()) == Some(WriterKind::Restic)
+            || has_repository_layout(&view).await?
+        {
+            return Ok(true);
+        }
+        let shared = self.named(&view.tree().name);
+        let mut versions = shared.active().flat_map(|line| [line.versions(), &self.snapshots(line)].concat());
+        if versions.any(|version| version.is_content() && version.root != head.root) || !view.is_directory(&[]).await? {
+            return Ok(false);
+        }
+        for entry in view.list(&[]).await? {
+            if !is_restic_folder(&entry) || !view.links(&[entry.name]).await?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns whether a name is a repository that the drive's password must leave alone. One that came in through a
+    /// drive stays the drive's until restic writes it.
+    ///
+    /// # Errors
+    /// Fails if the name is unknown, or cannot be read.
+    pub async fn is_closed_to_drive(&self, name: &str) -> Result<bool> {
+        let view = self.view(name).await?;
+        let head = &view.tree().head;
+        let last_writer = self.own_writer(name).await.or(head.writer_kind()).or_else(|| {
+            let shared = self.named(&view.tree().name);
+            shared.timeline_of(head)?.versions().iter().find_map(|version| version.writer_kind())
+        });
+        match last_writer {
+            Some(WriterKind::Drive) => Ok(false),
+            Some(WriterKind::Restic) if head.writer_kind().is_some() => Ok(true),
+            _ => has_repository_layout(&view).await,
+        }
+    }
+
+    /// Returns the id and content of each lock of a repository. Fails if the store does.
+    pub fn repository_locks(&self, name: &str) -> Result<Vec<(String, Bytes)>> {
+        let locks = LOCKS.load::<RepositoryLock>(&self.deps.store, Some(name))?;
+        Ok(locks.into_iter().map(|(_, lock)| (lock.id, lock.content.into())).collect())
+    }
+
+    /// Keeps a lock, also over a restart, and ends those that are long stale.
+    ///
+    /// # Errors
+    /// Fails if there are too many, or if the store does.
+    pub async fn lock_repository(&self, name: &str, id: &str, content: Vec<u8>) -> Result<()> {
+        let (now, all) = (now_milliseconds(), LOCKS.load::<RepositoryLock>(&self.deps.store, None)?);
+        let (stale, live): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|(_, lock)| lock.time.abs_diff(now) > LOCK_MILLISECONDS);
+        if live.len() >= MAX_LOCKS {
+            return Err(FsError::Busy);
+        }
+        let lock = records::encode(&RepositoryLock { id: id.to_owned(), time: now, content });
+        let changes = stale.into_iter().map(|(key, _)| (key, None)).chain([(lock_key(name, id), Some(lock))]);
+        // A machine whose disk is full must still be able to restore, which takes a lock. No client can write to it.
+        Ok(self.deps.store.tidy_records(changes.collect()).await?)
+    }
+
+    /// Ends a lock, and returns whether it existed. Fails if the store does.
+    pub async fn unlock_repository(&self, name: &str, id: &str) -> Result<bool> {
+        let exists = self.deps.store.record(&lock_key(name, id))?.is_some();
+        if exists {
+            self.deps.store.tidy_records(vec![(lock_key(name, id), None)]).await?;
+        }
+        Ok(exists)
+    }
+}
+
+fn lock_key(name: &str, id: &str) -> Bytes {
+    LOCKS.key(name, &blake3::hash(id.as_bytes()).as_bytes()[..16])
+}

@@ -1,0 +1,264 @@
+//! Laws 6 and 7: a name's policy travels with it, and what leaves the current version can be had back.
+//!
+//! Edits, drives and synced folders keep every version for a day, then daily and monthly snapshots. A whole add keeps
+//! a count of versions. Periods run on this node's own clock, because a wrong date would end them at once.
+
+use std::time::Duration;
+
+use p2p_node_store::StoreError;
+use p2p_protocol::{
+    Cid,
+    catalogue::{DEFAULT_KEEP, NamePolicy, Publication, Timeline, WriterKind},
+    manifest::ManifestForm,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::{
+    Fs, Result, View,
+    records::{self, EARLIER_KEEP, RETENTION},
+    tree::{EditableTree, TreePath},
+};
+
+const HOUR: u64 = 3600;
+/// A day, from the end of the hour in which a version was replaced.
+const YOUNG_SECONDS: u64 = 25 * HOUR;
+/// Periods are checked this often per trash period, but at least hourly and at most once a second.
+const CHECKS_PER_PERIOD: u64 = 24;
+
+/// The rule by which a new version drops older ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RetentionRule {
+    /// Every version for a day, then snapshots.
+    Timed,
+    /// The name's count of versions, and those that the timed rule still protects.
+    Counted,
+    /// The user has just asked for this count (0: all), and for no snapshots.
+    Exactly(u64),
+    /// One version. A repository has its own history, and older versions would keep what `prune` removes.
+    Repository,
+}
+
+impl RetentionRule {
+    pub(crate) fn of(writer: Option<WriterKind>, is_edit: bool) -> Self {
+        match writer {
+            Some(WriterKind::Restic) => Self::Repository,
+            Some(_) => Self::Timed,
+            None if is_edit => Self::Timed,
+            None => Self::Counted,
+        }
+    }
+}
+
+fn is_timed(version: &Publication) -> bool {
+    RetentionRule::of(version.writer_kind(), version.terms().is_edit) == RetentionRule::Timed
+}
+
+/// The periods that run for one name. Losing the record only makes them start again.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+struct RetentionRecord {
+    name: String,
+    /// The start of each of the last 25 hours with a version, and the version that was current then.
+    hours: Vec<(u64, u64)>,
+    /// Since when another machine has lowered the count of versions, and the count before that.
+    lowered: Option<(u64, u64)>,
+    /// When snapshots were taken before deletions, and the last one's number in its series.
+    deletions: Vec<(u64, u64)>,
+}
+
+impl RetentionRecord {
+    /// Ends the periods that are over, and returns the last snapshot that is due.
+    fn expire(&mut self, now: u64, trash_seconds: u64) -> Option<u64> {
+        // The clock goes back if the index is rebuilt.
+        let starts = self.hours.iter_mut().chain(&mut self.lowered).chain(&mut self.deletions);
+        starts.for_each(|(start, _)| *start = now.min(*start));
+        self.hours.retain(|(start, _)| now - start < YOUNG_SECONDS);
+        self.lowered = self.lowered.filter(|(start, _)| now - start <= trash_seconds);
+        self.deletions.extract_if(.., |(start, _)| now - *start > trash_seconds).map(|(_, number)| number).max()
+    }
+
+    /// Returns how many versions of `line` stay: those from the number `oldest` on, and at least `count`.
+    fn keeps(&self, line: &Timeline, oldest: u64, count: u64) -> u64 {
+        let young = line.versions().iter().filter(|old| old.is_content() && old.version >= oldest).count() as u64;
+        young.max(count).max(self.lowered.map_or(0, |(_, before)| before))
+    }
+}
+
+impl Fs {
+    /// Returns the policy that the next version of `line` inherits.
+    pub(crate) fn policy_of(&self, line: &Timeline) -> NamePolicy {
+        line.policy().unwrap_or_else(|| {
+            // An earlier release noted the count on the adding machine alone. Elsewhere the versions show it.
+            let key = EARLIER_KEEP.key(line.current().name.as_deref().unwrap_or_default(), &[]);
+            let noted = self.deps.store.record(&key).ok().flatten().and_then(|value| value.first_chunk().copied());
+            let added = line.versions().iter().filter(|old| old.is_content() && old.writer_kind().is_none()).count();
+            let shown = Some(added as u64).filter(|added| *added > DEFAULT_KEEP);
+            NamePolicy { keep: noted.map(u64::from_be_bytes).or(shown), preserve: false }
+        })
+    }
+
+    /// Takes the snapshots that are due before a new version of `line` at the time `time`, and returns how many
+    /// versions stay with it (0: all). The caller holds the name's lock.
+    pub(crate) async fn retain(
+        &self,
+        name: &str,
+        line: Option<&Timeline>,
+        rule: RetentionRule,
+        policy: NamePolicy,
+        time: u64,
+    ) -> Result<u64> {
+        let line = match (rule, line) {
+            (RetentionRule::Exactly(keep), _) => return Ok(keep),
+            (RetentionRule::Repository, _) => return Ok(policy.keep.unwrap_or(1)),
+            (_, None) => return Ok(policy.keep.unwrap_or(DEFAULT_KEEP)),
+            (_, Some(line)) => line,
+        };
+        let own: Vec<_> = line.by(self.local()).rev().filter(|own| own.is_content()).collect();
+        let timed: Vec<_> = own.iter().copied().filter(|own| rule == RetentionRule::Timed || is_timed(own)).collect();
+        let (saved, now) = (self.retention_record(name)?, self.now());
+        let mut record = saved.clone().unwrap_or_default();
+        // Snapshots are dropped by the background task alone.
+        let deletions = record.deletions.clone();
+        record.expire(now, self.deps.trash_period.as_secs());
+        record.deletions = deletions;
+
+        let own_count = own.last().and_then(|last| last.lineage.terms).map_or(0, |terms| terms.policy.versions());
+        if own_count > policy.versions() && record.lowered.is_none_or(|(_, before)| before < own_count) {
+            record.lowered = Some((now, own_count));
+        }
+        let is_young = rule == RetentionRule::Timed || !timed.is_empty();
+        if is_young && record.hours.last().is_none_or(|(start, _)| now - start >= HOUR) {
+            // Without a record the age of the versions is unknown.
+            record.hours.push((now, if saved.is_some() { line.versions()[0].version } else { 0 }));
+        }
+        let day_ago = record.hours.first().map_or(u64::MAX, |(_, current)| *current);
+        let keep = if rule == RetentionRule::Timed {
+            record.keeps(line, day_ago, policy.versions().max(DEFAULT_KEEP) - 1).saturating_add(1)
+        } else {
+            let oldest = timed.iter().map(|own| own.version).find(|version| *version >= day_ago);
+            record.keeps(line, oldest.unwrap_or(u64::MAX), policy.versions() - 1).saturating_add(1)
+        };
+        if record != saved.unwrap_or_default() {
+            self.save_retention(name, record).await?;
+        }
+        // A name that keeps all versions needs snapshots only for the day when it has more than an entry can hold.
+        let first = if keep == u64::MAX { timed.len().saturating_sub(1) } else { 0 };
+        if self.has_snapshots().await {
+            self.deps.catalogue.take_snapshots(name, &timed[first..], time).await?;
+        }
+        Ok(if keep == u64::MAX { 0 } else { keep })
+    }
+
+    /// Ends all periods of a name, whose user has chosen a count of versions. The caller holds the name's lock.
+    pub(crate) async fn end_retention(&self, name: &str) -> Result<()> {
+        self.deps.catalogue.drop_own_snapshots(name).await?;
+        if self.retention_record(name)?.is_some() {
+            self.deps.store.remove_record(RETENTION.key(name, &[])).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps `tree` for the trash period, because a command is about to delete or replace these entries of it. The last
+    /// such snapshot serves if it has them all. The caller holds the name's lock.
+    pub(crate) async fn keep_before_deletion(&self, tree: &EditableTree, gone: &[(TreePath, Cid)]) -> Result<()> {
+        if gone.is_empty() || self.deps.trash_period.is_zero() || !self.has_snapshots().await {
+            return Ok(());
+        }
+        let mut snapshot = self.deps.catalogue.snapshot_before_deletion(&tree.name);
+        if !self.has_all(snapshot.clone(), gone).await {
+            snapshot = self.deps.catalogue.keep_before_deletion(&tree.name, &tree.head).await?;
+        }
+        let Some(snapshot) = snapshot else { return Ok(()) };
+        let mut record = self
+            .retention_record(&tree.name)?
+            .unwrap_or_else(|| RetentionRecord { hours: vec![(self.now(), 0)], ..RetentionRecord::default() });
+        // The period starts again for a snapshot that serves once more. Ending it a little late bounds the list.
+        let start = self.now().next_multiple_of(self.check_interval());
+        record.deletions.retain(|(earlier, number)| *number != snapshot.version && *earlier != start);
+        record.deletions.push((start, snapshot.version));
+        Ok(self.save_retention(&tree.name, record).await?)
+    }
+
+    async fn has_all(&self, version: Option<Publication>, entries: &[(TreePath, Cid)]) -> bool {
+        let Some(tree) = version.and_then(|version| self.open_version(version).ok()) else { return false };
+        let view = View::of(self, tree);
+        for (path, cid) in entries {
+            if !view.link(path).await.is_ok_and(|link| link.is_some_and(|link| link.cid == *cid)) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Thins the versions and snapshots of names that nothing writes, until the node stops.
+    pub(crate) async fn run_retention(self) {
+        loop {
+            sleep(Duration::from_secs(self.check_interval())).await;
+            let records = RETENTION.load::<RetentionRecord>(&self.deps.store, None).unwrap_or_default();
+            for (_, record) in records {
+                if let Err(error) = self.thin(record).await {
+                    tracing::debug!(%error, "cannot thin the versions of a name");
+                }
+            }
+        }
+    }
+
+    async fn thin(&self, seen: RetentionRecord) -> Result<()> {
+        let (trash_seconds, name) = (self.deps.trash_period.as_secs(), &seen.name);
+        let mut expired = seen.clone();
+        expired.expire(self.now(), trash_seconds);
+        // A data directory from a backup would sign an old version again.
+        if expired == seen || !self.deps.catch_up.refresh(name).await {
+            return Ok(());
+        }
+        let volume = self.volume(name);
+        let _publisher = volume.publisher.lock().await;
+        let Some(mut record) = self.retention_record(name)? else { return Ok(()) };
+        if let Some(last) = record.expire(self.now(), trash_seconds) {
+            self.deps.catalogue.drop_before_deletion(name, last).await?;
+        }
+        let shared = self.deps.catalogue.writable(name);
+        if let Some(line) = shared.timeline_by(&self.local())
+            && let Some(newest) = line.newest_by(&self.local()).filter(|newest| is_timed(newest))
+            && self.has_snapshots().await
+        {
+            let older: Vec<_> = line.by(self.local()).rev().filter(|own| own.is_content() && *own != newest).collect();
+            let count = newest.terms().policy.stronger(self.policy_of(line)).versions().max(DEFAULT_KEEP);
+            let keep = record.keeps(line, record.hours.first().map_or(u64::MAX, |(_, current)| *current), count);
+            if keep < u64::MAX {
+                self.deps.catalogue.take_snapshots(name, &older, newest.time_milliseconds).await?;
+                self.deps.catalogue.thin(name, keep).await?;
+            }
+        }
+        Ok(self.save_retention(name, record).await?)
+    }
+
+    /// Returns whether every machine's program knows snapshots, and a version that is signed with a higher floor.
+    async fn has_snapshots(&self) -> bool {
+        self.deps.rollout.form().await == ManifestForm::PrefixTree
+    }
+
+    /// Returns the seconds between two checks of the periods.
+    fn check_interval(&self) -> u64 {
+        let trash_seconds = self.deps.trash_period.as_secs();
+        if trash_seconds == 0 { HOUR } else { (trash_seconds / CHECKS_PER_PERIOD).clamp(1, HOUR) }
+    }
+
+    fn now(&self) -> u64 {
+        self.deps.references.local_time().0
+    }
+
+    fn retention_record(&self, name: &str) -> Result<Option<RetentionRecord>, StoreError> {
+        Ok(RETENTION.load(&self.deps.store, Some(name))?.pop().map(|(_, record)| record))
+    }
+
+    async fn save_retention(&self, name: &str, record: RetentionRecord) -> Result<(), StoreError> {
+        let record = RetentionRecord { name: name.to_owned(), ..record };
+        let is_over = record.hours.is_empty() && record.lowered.is_none() && record.deletions.is_empty();
+        self.deps
+            .store
+            .change_records(vec![(RETENTION.key(name, &[]), (!is_over).then(|| records::encode(&record)))])
+            .await
+    }
+}

@@ -1,0 +1,287 @@
+//! Law 1: every change of a name is a transaction.
+//!
+//! A transaction changes paths of a head, or gives a name a whole tree. It refuses at its [`begin`] what its commit
+//! would refuse, so that no content is read in vain. Content is [`stage`]d with the name's key and copies.
+
+mod begin;
+mod stage;
+
+use p2p_node_cluster::copies::replicate::ReplicationReport;
+use p2p_protocol::{
+    Cid,
+    catalogue::{ContentKind, Publication, WriterKind},
+    dag::ChildLink,
+    seal::ContentKey,
+};
+
+pub use self::{
+    begin::{KeyChoice, TreeParent, TreeRequest},
+    stage::{AddSource, StagedFile},
+};
+use crate::{
+    Author, CopyWait, Fs, FsError, Receipt, Result, View,
+    commit::{NewRoot, WholeTree},
+    tree::{EditableTree, MAX_PATH_BYTES, TreeEdit, TreePath, WhenTaken, join_path},
+};
+
+/// Entries below a directory that are examined when it gets a longer path. Longer paths that this misses do no harm to
+/// the name, but only `get` of a folder above them reaches them.
+const MAX_EXAMINED: usize = 2048;
+/// Copies without which a write of restic fails, if there are as many machines. A backup thus goes on while one of three
+/// is away, and what it stored outlasts the loss of any machine.
+const MIN_REPOSITORY_COPIES: u8 = 2;
+
+/// When a commit returns.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Durability {
+    /// When the write is on this machine's disk. It is published within seconds. Only a drive and restic have a
+    /// journal, and only for content that this machine has room for.
+    Journal,
+    /// When the write is published, and other machines have its copies.
+    Copies,
+}
+
+/// What must be at a path for a transaction to succeed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum If {
+    /// Nothing.
+    Absent,
+    /// The entry with this root.
+    Is(Cid),
+}
+
+#[derive(Debug)]
+enum TransactionBase {
+    Head(Box<EditableTree>),
+    Whole(Box<WholeTree>),
+}
+
+/// Changes of one name that are made together. Dropping it changes nothing.
+#[derive(Debug)]
+pub struct Transaction {
+    fs: Fs,
+    author: Author,
+    base: TransactionBase,
+    wait: CopyWait,
+    /// Each group succeeds wholly or not at all. Edits go into the last.
+    groups: Vec<Vec<TreeEdit>>,
+    /// The files that are put. They count as arriving until the commit has ended.
+    files: Vec<StagedFile>,
+}
+
+impl Transaction {
+    fn new(fs: &Fs, author: Author, base: TransactionBase) -> Self {
+        Self { fs: fs.clone(), author, base, wait: CopyWait::default(), groups: vec![Vec::new()], files: Vec::new() }
+    }
+
+    /// Sets the copies that staging and the commit wait for.
+    #[must_use]
+    pub fn waiting_for(self, wait: CopyWait) -> Self {
+        Self { wait, ..self }
+    }
+
+    /// Returns the key with which new content is sealed.
+    pub fn key(&self) -> Option<ContentKey> {
+        match &self.base {
+            TransactionBase::Head(tree) => tree.content_key(),
+            TransactionBase::Whole(whole) => whole.key.clone(),
+        }
+    }
+
+    /// Returns the number of copies that new content gets.
+    pub fn replicas(&self) -> u8 {
+        match &self.base {
+            TransactionBase::Head(tree) => tree.head.replicas,
+            TransactionBase::Whole(whole) => whole.replicas,
+        }
+    }
+
+    /// Returns whether a whole tree is stored with modes and times.
+    pub fn preserves(&self) -> bool {
+        self.whole().is_some_and(|whole| whole.preserve)
+    }
+
+    /// Returns the version that the transaction changes, as of its begin.
+    pub fn previous(&self) -> Option<&Publication> {
+        match &self.base {
+            TransactionBase::Head(tree) => Some(&tree.head),
+            TransactionBase::Whole(whole) => whole.previous.as_ref(),
+        }
+    }
+
+    fn name(&self) -> &str {
+        match &self.base {
+            TransactionBase::Head(tree) => &tree.name,
+            TransactionBase::Whole(whole) => whole.request.name.as_deref().unwrap_or_default(),
+        }
+    }
+
+    fn whole(&self) -> Option<&WholeTree> {
+        if let TransactionBase::Whole(whole) = &self.base { Some(whole) } else { None }
+    }
+
+    fn change_whole(&mut self, change: impl FnOnce(&mut WholeTree)) {
+        if let TransactionBase::Whole(whole) = &mut self.base {
+            change(whole);
+        }
+    }
+
+    fn push(&mut self, edit: TreeEdit) {
+        self.groups.last_mut().into_iter().for_each(|group| group.push(edit.clone()));
+    }
+
+    /// Begins a group of edits that may fail without the others. Only a command on a head has several, and an empty one
+    /// has no outcome.
+    pub fn next_group(&mut self) {
+        self.groups.push(Vec::new());
+    }
+
+    /// Makes the group fail with [`FsError::Changed`] unless `path` is as expected at the commit.
+    pub fn expect(&mut self, path: &[String], condition: If) {
+        let cid = if let If::Is(cid) = condition { Some(cid) } else { None };
+        self.push(TreeEdit::Expect { path: path.to_vec(), cid });
+    }
+
+    /// Links stored content, which has the name's key, at `path`.
+    pub fn put(&mut self, path: &[String], link: ChildLink, taken: WhenTaken) {
+        self.push(TreeEdit::Put { path: path.to_vec(), link, taken });
+    }
+
+    /// Puts a staged file at `path`, in place of any file there.
+    pub fn put_file(&mut self, path: &[String], file: StagedFile) {
+        self.put(path, ChildLink { cid: file.link.cid, tsize: file.link.tsize }, WhenTaken::Replace);
+        self.files.push(file);
+    }
+
+    /// Makes a directory. With `parents`, also those above it, and it may exist.
+    pub fn mkdir(&mut self, path: &[String], parents: bool) {
+        self.push(TreeEdit::MakeDirectory { path: path.to_vec(), parents });
+    }
+
+    /// Gives an entry another path. With `replace`, a file may replace a file.
+    pub fn rename(&mut self, from: &[String], to: &[String], replace: bool) {
+        self.push(TreeEdit::Move { from: from.to_vec(), to: to.to_vec(), replace });
+    }
+
+    /// Removes an entry with all that is in it.
+    pub fn remove(&mut self, path: &[String]) {
+        self.push(TreeEdit::Remove { path: path.to_vec() });
+    }
+
+    /// Makes a stored folder the whole tree. Only what it has beyond `old`, which has the same key, is examined.
+    pub fn set_root(&mut self, root: Cid, old: Option<EditableTree>) {
+        self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: old.map(Box::new) });
+    }
+
+    /// Gives a whole tree a time in Unix milliseconds, in place of that of its commit.
+    pub fn set_time(&mut self, time: u64) {
+        self.change_whole(|whole| whole.time = Some(time));
+    }
+
+    /// Asks the peers for newer versions now, rather than at the commit of a whole tree.
+    pub async fn refresh(&mut self) {
+        let is_fresh = self.fs.deps.catch_up.refresh(self.name()).await;
+        self.change_whole(|whole| whole.is_fresh = Some(is_fresh));
+    }
+
+    /// Makes the changes. A transaction of one group fails if that does. The receipt has the outcomes of several.
+    ///
+    /// # Errors
+    /// Fails if the name has got another writer or key, was removed, or if the version cannot be stored or published.
+    pub async fn commit(self, durability: Durability) -> Result<Receipt> {
+        let Self { fs, author, base, wait, mut groups, files } = self;
+        let receipt = match (base, author.kind()) {
+            (TransactionBase::Whole(whole), _) => fs.commit_whole(*whole, groups.concat(), author, wait).await?,
+            (TransactionBase::Head(tree), Some(kind)) => {
+                return fs.commit_write(*tree, kind, groups.concat(), &files, durability).await;
+            }
+            (TransactionBase::Head(tree), None) => {
+                fs.check_moves(&View::of(&fs, (*tree).clone()), groups.iter().flatten()).await?;
+                let is_single = groups.len() == 1;
+                groups.retain(|group| !group.is_empty());
+                let receipt = fs.volume(&tree.name).edit(*tree, groups, wait).await?;
+                if let (true, [Err(why)]) = (is_single, &receipt.placed[..]) {
+                    return Err(why.clone());
+                }
+                receipt
+            }
+        };
+        Ok(fs.confirm(receipt, wait).await)
+    }
+}
+
+impl Fs {
+    /// Commits a write of a drive or of restic through the journal.
+    async fn commit_write(
+        &self,
+        tree: EditableTree,
+        kind: WriterKind,
+        edits: Vec<TreeEdit>,
+        files: &[StagedFile],
+        durability: Durability,
+    ) -> Result<Receipt> {
+        let (volume, is_repository) = (self.volume(&tree.name), kind == WriterKind::Restic);
+        let wanted = if is_repository && !files.is_empty() { tree.head.replicas } else { 0 };
+        files.iter().try_for_each(|file| self.check_copies(file.report.min, wanted, &file.report))?;
+        // An index or a snapshot must not refer to a pack that is lost.
+        if let Some(path) = self.unseen_loss(&tree.name)?.filter(|_| wanted > 0 && durability == Durability::Copies) {
+            return Err(FsError::AfterLoss(path));
+        }
+        if edits.iter().any(|edit| matches!(edit, TreeEdit::Move { .. })) {
+            self.check_moves(&self.view(&tree.name).await?, &edits).await?;
+        }
+        let is_placeholder = !is_repository && !files.is_empty() && files.iter().all(|file| file.link.size == 0);
+        let written = volume.write(tree, kind, edits, is_placeholder).await?;
+        if durability == Durability::Journal && files.iter().all(|file| file.report.is_here) {
+            return Ok(written);
+        }
+        let Some(published) = volume.publish().await? else { return Ok(written) };
+        let receipt = self.confirm(Receipt { placed: written.placed, ..published }, CopyWait::default()).await;
+        if let (Some(mut report), Some((confirmed, _))) = (receipt.report.clone(), &receipt.confirmation) {
+            report.failures.extend(confirmed.failures.iter().cloned());
+            self.check_copies(report.min.min(confirmed.copies), wanted, &report)?;
+        }
+        // The publication may have found the loss.
+        match self.unseen_loss(&volume.name)? {
+            Some(path) if wanted > 0 && durability == Durability::Copies => Err(FsError::AfterLoss(path)),
+            _ => Ok(receipt),
+        }
+    }
+
+    fn check_copies(&self, copies: u8, wanted: u8, report: &ReplicationReport) -> Result<()> {
+        let locate = &self.deps.locate;
+        if usize::from(copies) >= locate.seen().min(wanted.min(MIN_REPOSITORY_COPIES).into()) {
+            return Ok(());
+        }
+        let lacks_space = |peer: &_| report.failures.iter().any(|(of, why)| of == peer && why.contains("space"));
+        let are_full = locate.missing().is_empty()
+            && locate.storing().iter().any(|(peer, _, flags)| flags.full || lacks_space(peer));
+        Err(FsError::NoSecondCopy { are_full, reasons: self.describe_failures(&report.failures) })
+    }
+
+    async fn check_moves(&self, view: &View, edits: impl IntoIterator<Item = &TreeEdit>) -> Result<()> {
+        let as_move = |edit| if let &TreeEdit::Move { ref from, ref to, .. } = edit { Some((from, to)) } else { None };
+        for (from, to) in Vec::from_iter(edits.into_iter().filter_map(as_move)) {
+            view.check_path_lengths(from, &view.tree().name, to).await?;
+        }
+        Ok(())
+    }
+}
+
+impl View {
+    /// Checks that no path below `from` gets too long if that entry goes to `to` in the name `name`.
+    ///
+    /// # Errors
+    /// [`FsError::BadPath`] if one would.
+    pub async fn check_path_lengths(&self, from: &[String], name: &str, to: &[String]) -> Result<()> {
+        let growth = join_path(name, to).len().saturating_sub(join_path(&self.tree().name, from).len());
+        if growth == 0 || !self.lookup(from).await?.is_some_and(|entry| entry.kind == ContentKind::Directory) {
+            return Ok(());
+        }
+        let is_too_long = |path: &[String], _: &_| join_path(&self.tree().name, path).len() + growth > MAX_PATH_BYTES;
+        // What cannot be read now does not keep its folder from moving.
+        let found: Option<TreePath> = self.search(from, MAX_EXAMINED, is_too_long).await.unwrap_or_default();
+        let why = format!("a path in it would be over {MAX_PATH_BYTES} bytes long");
+        found.map_or(Ok(()), |_| Err(FsError::BadPath { path: join_path(name, to), why }))
+    }
+}

@@ -1,0 +1,243 @@
+//! Begins transactions: finds what they continue, and the key and copies that the name has.
+
+use futures::{FutureExt as _, future::BoxFuture};
+use p2p_node_util::plain_text::composed;
+use p2p_protocol::{
+    catalogue::{SharedName, VersionParent, check_name},
+    seal::{ContentKey, WrappedKey},
+};
+
+use super::{Durability, Transaction, TransactionBase};
+use crate::{
+    Author, CopyWait, Fs, FsError, Receipt, Result,
+    commit::{NewRoot, WholeTree},
+    folder_base::{self, FolderId},
+    tree::{EditableTree, TreeEdit},
+};
+
+/// What a whole tree continues.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub enum TreeParent {
+    /// The version that its folder was last added or written as, or else this machine's last one.
+    #[default]
+    Recalled,
+    /// All versions of the name, on any machine and with any writer.
+    Everything,
+    /// Nothing. The name must be unused.
+    Nothing,
+    /// What a synced folder has found, which has asked the peers itself.
+    Given(VersionParent),
+}
+
+/// The encryption that a user asks for. A name that is encrypted stays so.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum KeyChoice {
+    /// That of the name.
+    #[default]
+    Inherited,
+    /// The name's key, or a new one.
+    Random,
+    /// A key that follows from the content.
+    Convergent,
+}
+
+/// What a user asks of a whole tree. What is not asked for is inherited from the name.
+#[derive(Clone, Default, Debug)]
+pub struct TreeRequest {
+    /// The name, or none for content that is known by its CID.
+    pub name: Option<String>,
+    /// What the tree continues.
+    pub parent: TreeParent,
+    /// The local folder or file that the tree comes from.
+    pub folder: Option<FolderId>,
+    /// The count of versions (0: all).
+    pub keep: Option<u64>,
+    /// The number of copies.
+    pub replicas: Option<u8>,
+    /// The encryption.
+    pub key: KeyChoice,
+    /// Whether modes and times are stored.
+    pub preserve: Option<bool>,
+    /// Whether a tree without content may follow one with content.
+    pub allow_empty: bool,
+    /// Whether it is a synced folder that has been saved before.
+    pub is_resumed: bool,
+    /// The copies to wait for.
+    pub wait: CopyWait,
+}
+
+impl Fs {
+    /// Begins a command's edits of `tree`, or of the head that continues it by the commit.
+    ///
+    /// # Errors
+    /// Fails if the name has a writer, or a key that an excluded machine may know.
+    pub fn begin(&self, tree: EditableTree) -> Result<Transaction> {
+        self.check_claim(&tree.head, None)?;
+        self.check_key(&tree)?;
+        self.deps.catalogue.check_quota(Some(&tree.name), 1)?;
+        Ok(Transaction::new(self, Author::Command, TransactionBase::Head(Box::new(tree))))
+    }
+
+    /// Begins a command that only removes, and checks that it may remove `paths`.
+    ///
+    /// # Errors
+    /// Fails if the name has a writer. A folder that is synced here allows the removal of what it leaves out.
+    pub async fn begin_removal(&self, tree: EditableTree, paths: &[Vec<String>]) -> Result<Transaction> {
+        for path in paths {
+            self.check_removal(&tree.head, path).await?;
+        }
+        Ok(Transaction::new(self, Author::Command, TransactionBase::Head(Box::new(tree))))
+    }
+
+    /// Begins a write of a drive or of restic to the newest state of a name.
+    ///
+    /// # Errors
+    /// Fails if the name is unknown or has another writer, or if this machine cannot store the write.
+    pub async fn begin_write(&self, name: &str, author: Author) -> Result<Transaction> {
+        self.refresh_name(name).await;
+        let tree = self.view(name).await?.tree().clone();
+        let volume = self.volume(name);
+        if composed(&tree.name) != volume.name {
+            return Err(FsError::OldVersion { reference: name.to_owned(), newest: tree.name });
+        }
+        if let Some(kind) = author.kind() {
+            volume.check_journal(&*volume.state.lock().await, &tree, kind)?;
+        }
+        Ok(Transaction::new(self, author, TransactionBase::Head(Box::new(tree))))
+    }
+
+    /// Begins a new name, which is an empty folder until it is edited.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or in use.
+    pub async fn begin_new(&self, name: &str) -> Result<Transaction> {
+        let request =
+            TreeRequest { name: Some(name.to_owned()), parent: TreeParent::Nothing, ..TreeRequest::default() };
+        self.begin_tree(request, Author::Command).await
+    }
+
+    /// Begins a new name with the content, key, copies and policy of `source`, or of the folder at `path` in it.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or in use, or if `path` is no folder.
+    pub async fn begin_copy(&self, name: &str, source: &EditableTree, path: &[String]) -> Result<Transaction> {
+        let mut transaction = self.begin_new(name).await?;
+        let root = if path.is_empty() {
+            NewRoot::Copy(Box::new(source.head.clone()))
+        } else {
+            self.check_key(source)?;
+            NewRoot::Folder { root: self.locate_entry(source, path).await?.link.cid, old: None }
+        };
+        let copied = self.deps.catalogue.writable(&source.name).timeline_of(&source.head).map(|of| self.policy_of(of));
+        transaction.change_whole(|whole| {
+            whole.root = root;
+            whole.copied = copied;
+            whole.key = source.content_key();
+            whole.replicas = source.head.replicas;
+        });
+        Ok(transaction)
+    }
+
+    /// Publishes a new name whose content is sealed with `key` already.
+    pub(crate) fn create_with_key(
+        &self,
+        name: String,
+        replicas: u8,
+        key: Option<ContentKey>,
+        edits: Vec<TreeEdit>,
+    ) -> BoxFuture<'_, Result<Receipt>> {
+        async move {
+            let mut transaction = self.begin_new(&name).await?;
+            transaction.change_whole(|whole| {
+                whole.key = key;
+                whole.replicas = replicas;
+            });
+            transaction.groups = vec![edits];
+            transaction.commit(Durability::Copies).await
+        }
+        .boxed()
+    }
+
+    /// Begins a whole tree.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or has another writer, or if the catalogue has no room for a version.
+    pub async fn begin_tree(&self, mut request: TreeRequest, author: Author) -> Result<Transaction> {
+        let catalogue = &self.deps.catalogue;
+        request.name = request.name.map(|name| self.valid_name(&name)).transpose()?;
+        let (mut shared, mut is_fresh) = (SharedName::default(), None);
+        if let Some(name) = &request.name {
+            if !request.wait.local && !matches!(request.parent, TreeParent::Given(_)) {
+                self.deps.locate.discovered().await;
+                catalogue.wait_for_first_catch_up().await;
+                // A name that is new here may be encrypted elsewhere.
+                if request.parent == TreeParent::Everything || catalogue.by_name(name).is_empty() {
+                    is_fresh = Some(self.deps.catch_up.refresh(name).await);
+                }
+            }
+            shared = catalogue.writable(name);
+        }
+        let recalled =
+            request.name.as_ref().zip(request.folder).and_then(|(name, id)| folder_base::recall(catalogue, name, &id));
+        let own = recalled.map(VersionParent::Folder).unwrap_or_default();
+        let parent = match &request.parent {
+            TreeParent::Recalled | TreeParent::Nothing => own.clone(),
+            TreeParent::Everything => VersionParent::Everything,
+            TreeParent::Given(parent) => parent.clone(),
+        };
+        let nearest = if matches!(request.parent, TreeParent::Given(_)) { &parent } else { &own };
+        let previous = shared.previous(&self.local(), nearest).or_else(|| shared.previous(&self.local(), &parent));
+        let policy = self.inherited(&shared, &parent).unwrap_or_default();
+        catalogue.check_quota(request.name.as_deref(), request.keep.or(policy.keep).unwrap_or(policy.versions()))?;
+
+        let continued = self.continued(&shared, &parent).filter(|_| parent != VersionParent::Everything);
+        let heads: Vec<_> = match continued {
+            Some(line) => line.heads().collect(),
+            None if parent == VersionParent::Everything => shared.active().flat_map(|line| line.heads()).collect(),
+            None => Vec::new(),
+        };
+        // A name stays encrypted even if it is added anew, on another machine or after a removal.
+        let known =
+            shared.timelines().iter().filter(|line| continued.is_none() && (line.is_active() || line.is_in_trash()));
+        let wrapped = heads.iter().copied().chain(known.map(|line| line.current())).find_map(|head| head.wrapped_key);
+        let inherited = heads.iter().map(|head| head.replicas).max();
+        // A synced folder keeps fewer copies too. An add has always been a way to ask for the default.
+        let least = if author == Author::Command || inherited.is_none() { self.deps.replicas } else { 0 };
+        let whole = WholeTree {
+            key: self.key_for(wrapped, request.key != KeyChoice::Inherited),
+            is_sealed: wrapped.is_some(),
+            replicas: request.replicas.unwrap_or(inherited.unwrap_or(0).max(least)),
+            preserve: request.preserve.unwrap_or(policy.preserve),
+            previous: previous.cloned(),
+            copied: None,
+            root: NewRoot::Empty,
+            time: None,
+            is_fresh,
+            parent,
+            request,
+        };
+        self.claim_whole(&whole, &shared, author)?;
+        let wait = whole.request.wait;
+        Ok(Transaction::new(self, author, TransactionBase::Whole(Box::new(whole))).waiting_for(wait))
+    }
+
+    /// Returns the key for a new version if it is `requested` or the name has one. A name keeps its key until the
+    /// network's key is rotated, so that versions share chunks.
+    fn key_for(&self, wrapped: Option<WrappedKey>, requested: bool) -> Option<ContentKey> {
+        let known = wrapped.and_then(|wrapped| self.unwrap_key(&wrapped));
+        let current = known.filter(|key| self.wrap_key(key) == wrapped).map(|root| root.key);
+        current.or_else(|| (requested || wrapped.is_some()).then(|| ContentKey::new(rand::random())))
+    }
+
+    /// Returns `name` in the Unicode form in which it will be published.
+    ///
+    /// # Errors
+    /// [`FsError::BadName`] if it cannot be a name.
+    pub fn valid_name(&self, name: &str) -> Result<String> {
+        let name = self.published_form(name);
+        match check_name(&name) {
+            Ok(()) => Ok(name),
+            Err(why) => Err(FsError::BadName { name, why }),
+        }
+    }
+}

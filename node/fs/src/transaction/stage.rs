@@ -1,0 +1,238 @@
+//! Stores the content of a transaction, with its name's key and copies, before the commit links it.
+
+use std::{path::Path, sync::Arc};
+
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, ready},
+};
+use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport};
+use p2p_node_content::{
+    distinct_chunks::DistinctChunks,
+    import::VerifiedCar,
+    ingest::{AddPlan, AnnotationMaker, CompleteDag, IngestOutcome, PreviousVersion, ReadOptions},
+    inspect::Inspect,
+};
+use p2p_node_util::{lock, progress::JobProgress};
+use p2p_protocol::{
+    Cid,
+    catalogue::ContentKind,
+    dag::{ChildLink, DagLink, DagProfile, FileAnnotation},
+    seal::{ContentKey, WrappedKey},
+};
+use tokio::{io::AsyncRead, sync::watch};
+
+use super::{KeyChoice, Transaction, TransactionBase};
+use crate::{
+    Author, Fs, FsError, Result, ViewEntry,
+    commit::NewRoot,
+    tree::{TreePath, composed_path, join_path},
+    volume::Volume,
+};
+
+/// Where the content of an add comes from.
+pub enum AddSource<'a> {
+    /// A file, folder or link on this machine, by its absolute path.
+    Path(&'a Path),
+    /// The bytes of one file.
+    Stream(Box<dyn AsyncRead + Send + Unpin>),
+    /// The chunks that another process has made of its files, and the key with which it has sealed them.
+    Forwarded(Box<dyn AsyncRead + Send + Unpin>, Option<ContentKey>),
+    /// One root of an archive.
+    Archive(&'a VerifiedCar, CompleteDag),
+}
+
+/// A file that is stored, and in no directory yet.
+#[derive(Debug)]
+pub struct StagedFile {
+    /// Its root.
+    pub link: DagLink,
+    pub(super) report: ReplicationReport,
+    /// Lasts until the file is put, so that its placeholder is not published just before.
+    _upload: Option<UploadNote>,
+}
+
+/// Lists a path among the uploads until it is dropped.
+#[derive(Debug)]
+struct UploadNote(Volume, TreePath);
+
+impl Drop for UploadNote {
+    fn drop(&mut self) {
+        let mut uploads = lock(&self.0.uploads);
+        uploads.iter().position(|path| *path == self.1).map(|at| uploads.swap_remove(at));
+    }
+}
+
+impl Transaction {
+    /// Stores the content of an add. It becomes the root of a whole tree, or can be [linked](Self::link_to) into a
+    /// head. `label` is its file name, if it has one, and `shown` its path as the user typed it.
+    ///
+    /// # Errors
+    /// Fails if it cannot be read or stored, or is not sealed as the name is.
+    pub async fn add(
+        &mut self,
+        source: AddSource<'_>,
+        label: &str,
+        shown: &str,
+        mut read: ReadOptions,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<IngestOutcome> {
+        let deps = self.fs.deps.clone();
+        read.preserve |= self.preserves();
+        let is_convergent = self.whole().is_some_and(|whole| whole.request.key == KeyChoice::Convergent);
+        match &source {
+            AddSource::Path(path) if is_convergent => {
+                // The content is read twice, because the key is needed before the first chunk is built.
+                let root = deps.ingest.root_of(path, shown, read.clone()).await?;
+                self.take_key(deps.keyring.as_ref().map(|keyring| keyring.current().content_key(&root)))?;
+            }
+            AddSource::Stream(_) if is_convergent => return Err(FsError::ConvergentStream),
+            AddSource::Forwarded(_, key) => self.take_key(key.clone())?,
+            AddSource::Archive(..) => self.take_key(None)?,
+            AddSource::Path(_) | AddSource::Stream(_) => {}
+        }
+        read.key = self.key();
+        let replication = self.wait.replication(self.replicas());
+        if !replication.local {
+            deps.locate.discovered().await;
+        }
+        let baseline =
+            self.whole().map(|whole| deps.baselines.query(whole.request.name.as_deref(), label, replication));
+        let plan = AddPlan { replication, form: deps.rollout.form().await, baseline };
+        let previous = self.previous_version();
+        let content = match source {
+            AddSource::Path(path) => deps.ingest.add_path(path, shown, plan, read, previous, progress).await?,
+            AddSource::Stream(bytes) => deps.ingest.add_stream(bytes, plan, read, progress).await?,
+            AddSource::Forwarded(chunks, _) => {
+                deps.ingest.add_forwarded(chunks, shown, plan, &*previous, progress).await?
+            }
+            AddSource::Archive(archive, dag) => deps.ingest.add_dag(archive.blocks(), dag, plan, progress).await?,
+        };
+        let (label, shown) = (label.to_owned(), shown.to_owned());
+        self.change_whole(|whole| whole.root = NewRoot::Listed { content: Box::new(content.clone()), label, shown });
+        Ok(content)
+    }
+
+    /// Accepts content that is sealed with `key`, or not at all.
+    ///
+    /// # Errors
+    /// Fails if a head has another key, or if an encrypted name would get plain content.
+    pub fn take_key(&mut self, key: Option<ContentKey>) -> Result<()> {
+        match &mut self.base {
+            TransactionBase::Head(tree) if tree.content_key() != key => Err(FsError::Changed(tree.name.clone())),
+            TransactionBase::Head(_) => Ok(()),
+            TransactionBase::Whole(whole) if whole.is_sealed && key.is_none() => Err(FsError::NotSealed),
+            TransactionBase::Whole(whole) => {
+                whole.key = key;
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the version from which a whole tree takes the files that are unreadable now. An edit merges folders, so
+    /// such files stay as they are without it.
+    pub fn previous_version(&self) -> Arc<dyn PreviousVersion> {
+        let previous = self.whole().and_then(|whole| whole.previous.as_ref());
+        let earlier = previous.and_then(|previous| self.fs.unwrap_key(&previous.wrapped_key?));
+        Arc::new(EarlierTree {
+            inspect: self.fs.deps.inspect.clone(),
+            reference: previous.map(|of| format!("{}/{}@{}", of.publisher, self.name(), of.version)),
+            key_differs: earlier.map(|root| root.key) != self.key(),
+        })
+    }
+
+    /// Returns the link to stored content of `size` bytes that has the name's key. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if its root cannot be read.
+    pub async fn link_to(&self, root: Cid, size: u64) -> Result<ChildLink> {
+        let nodes = match &self.base {
+            TransactionBase::Head(tree) => self.fs.nodes(tree),
+            TransactionBase::Whole(_) => self.fs.new_nodes(self.name(), self.replicas(), self.key()),
+        };
+        nodes.link_to(root, Some(size)).await
+    }
+
+    /// Stores the bytes of `reader` as a file for `path`, which gets the `annotation` if there is one.
+    ///
+    /// # Errors
+    /// Fails if the reader does, or the store.
+    pub async fn stage(
+        &self,
+        path: &[String],
+        reader: Box<dyn AsyncRead + Send + Unpin>,
+        annotation: Option<AnnotationMaker>,
+    ) -> Result<StagedFile> {
+        let upload = UploadNote(self.fs.volume(self.name()), composed_path(path));
+        lock(&upload.0.uploads).push(upload.1.clone());
+        let options = (ReadOptions { key: self.key(), ..ReadOptions::default() }, self.staging());
+        let shown = join_path(self.name(), path);
+        let (link, report) = self.fs.deps.ingest.stage_stream(reader, &shown, options, annotation).await?;
+        Ok(StagedFile { link, report, _upload: Some(upload) })
+    }
+
+    /// Stores a new root that gives a file another annotation.
+    ///
+    /// # Errors
+    /// Fails if the attributes are too long, or if the store does.
+    pub async fn annotate(&self, file: &ViewEntry, annotation: &FileAnnotation) -> Result<StagedFile> {
+        let profile = self.key().into_iter().fold(DagProfile::STANDARD, DagProfile::with_key);
+        let (root, link) =
+            annotation.wrap(file.content, &profile).ok_or_else(|| FsError::TooLarge(file.name.clone()))?;
+        let job = self.fs.deps.replicate.begin_staging(self.staging()).await;
+        job.submit(root).await?;
+        Ok(StagedFile { link, report: job.finish().await?, _upload: None })
+    }
+
+    /// A drive answers as fast as a local disk, and its copies are made with the version.
+    fn staging(&self) -> ReplicationOptions {
+        ReplicationOptions { local: self.author == Author::Drive, ..self.wait.replication(self.replicas()) }
+    }
+}
+
+impl Fs {
+    /// Returns the root that the content at `path` would have in a name with this key. Nothing is stored.
+    ///
+    /// # Errors
+    /// Fails if it cannot be read.
+    pub async fn root_of(&self, path: &Path, shown: &str, key: Option<WrappedKey>) -> Result<Cid> {
+        let key = key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
+        Ok(self.deps.ingest.root_of(path, shown, ReadOptions { key, ..ReadOptions::default() }).await?)
+    }
+
+    /// Returns the service that verifies archives, which stores nothing.
+    pub fn archives(&self) -> &p2p_node_content::import::ImportService {
+        &self.deps.import
+    }
+
+    /// Returns the period within which unchanged files are read again, if scan records are kept.
+    pub fn reread_period(&self) -> Option<std::time::Duration> {
+        self.deps.ingest.reread_period()
+    }
+}
+
+/// The version that a whole tree changes.
+struct EarlierTree {
+    inspect: Inspect,
+    /// `None` if there is no such version.
+    reference: Option<String>,
+    /// Whether the new version is encrypted differently, so that its links into this version would be unreadable.
+    key_differs: bool,
+}
+
+impl PreviousVersion for EarlierTree {
+    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
+        let Some(reference) = &self.reference else { return ready(Ok(None)).boxed() };
+        async move { self.inspect.link(&join_path(reference, &path)).await.map_err(|why| why.to_string()) }.boxed()
+    }
+
+    fn list(&self, root: Cid, distinct: DistinctChunks) -> BoxFuture<'_, Result<DistinctChunks, String>> {
+        let Some(reference) = &self.reference else { return ready(Ok(distinct)).boxed() };
+        if self.key_differs {
+            let why = "some files cannot be read, and cannot be kept from the previous version, which is encrypted \
+                       differently; nothing was published; a dry run names them, and they can be excluded";
+            return ready(Err(why.to_owned())).boxed();
+        }
+        async move { self.inspect.list_chunks(reference, root, distinct).await.map_err(|why| why.to_string()) }.boxed()
+    }
+}

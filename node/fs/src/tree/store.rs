@@ -1,0 +1,175 @@
+//! Stores what a tree has beyond a version that can be trusted: its new nodes and its changed manifest.
+
+use std::io;
+
+use futures::{StreamExt as _, future::try_join_all, stream};
+use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
+use p2p_node_content::{distinct_chunks::DistinctChunks, inspect::ReadError};
+use p2p_protocol::{
+    Chunk, ChunkRef, Cid, Codec, Key, MAX_CHUNK_BYTES,
+    dag::ChildLink,
+    manifest::{ChunkListing, MAX_INLINE_ENTRIES, ManifestEditStep, ManifestEditor, ManifestRef},
+};
+
+use super::{DraftNodes, EditableTree, uses::add_difference};
+use crate::{CopyWait, Fs, FsDeps, FsError, Result};
+
+/// Changed chunks up to which a manifest is edited in memory, in about 30 MiB. Beyond that it is written anew.
+const MAX_MANIFEST_CHANGES: usize = 4096;
+/// Chunks confirmed per step, which fit one request.
+const CONFIRM_BATCH: usize = 1024;
+/// Concurrent reads of manifest nodes, of about 2 KB each.
+const CONCURRENT_READS: usize = 64;
+
+/// A tree whose chunks and manifest are stored.
+pub(crate) struct StoredTree {
+    pub(crate) listing: ChunkListing,
+    pub(crate) chunks: u64,
+    pub(crate) size: u64,
+}
+
+impl Fs {
+    /// Stores what the tree at `root` has beyond `old`, and its manifest.
+    pub(crate) async fn store_tree(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        old: Option<&EditableTree>,
+        root: Cid,
+        job: &ReplicationJob,
+    ) -> Result<StoredTree> {
+        let FsDeps { scratch, blocking, rollout, .. } = &*self.deps;
+        if let Some(EditableTree { head, .. }) = old.filter(|old| old.root() == root) {
+            confirm_root(nodes, root, job).await?;
+            return Ok(StoredTree { listing: head.listing.clone(), chunks: head.chunks, size: head.size });
+        }
+        let roots = (old.map(EditableTree::root), root);
+        let (mut difference, growth) = self.confirm_gained(nodes, roots, job).await?;
+        let size = growth.saturating_add(old.map_or(0, |old| old.head.size).into()).clamp(0, u64::MAX.into()) as u64;
+        let uses = self.uses_of(nodes, roots.0).await?;
+        let update = move |uses: &mut DistinctChunks| {
+            let keys = difference.few_keys(MAX_MANIFEST_CHANGES);
+            uses.append(difference)?;
+            keys.map(|keys| uses.look_up(keys)).transpose()
+        };
+        let (mut uses, changes) = self.on_disk(uses, update).await?;
+        let (listing, chunks) = if let Some(changes) = changes
+            && let Some(manifest) = old.and_then(|old| old.head.listing.prefix_tree(old.head.chunks))
+            && let Some((manifest, made)) = edit_manifest(&nodes.source, manifest, changes).await
+        {
+            submit_all(made, job).await?;
+            (ChunkListing::PrefixTree(manifest.root), manifest.entries)
+        } else {
+            let sorted;
+            (uses, sorted) = self.on_disk(uses, DistinctChunks::snapshot).await?;
+            let scratch_error = |why| ReadError::scratch(scratch, &why).into();
+            let (submit, too_large) = (|_, made| submit_all(made, job), |_| FsError::TooLarge(nodes.name.clone()));
+            sorted.list_in_steps(rollout.form().await, blocking, submit, scratch_error, too_large).await?
+        };
+        self.shared.uses.insert(&nodes.name, root, uses, chunks);
+        Ok(StoredTree { listing, chunks, size })
+    }
+
+    /// Stores or confirms the chunks that the second of `roots` has beyond the first. Returns the difference of their
+    /// use counts, and the growth in content bytes.
+    async fn confirm_gained(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        roots: (Option<Cid>, Cid),
+        job: &ReplicationJob,
+    ) -> Result<(DistinctChunks, i128)> {
+        let (empty, disk) = (DistinctChunks::new(&self.deps.scratch), (&*self.deps.scratch, &self.deps.blocking));
+        let is_lost = |why: &FsError, uses: i64| uses < 0 && self.is_lost(why);
+        let (difference, growth) = add_difference(nodes, roots, empty, disk, is_lost).await?;
+        let (difference, mut gained) = self.on_disk(difference, DistinctChunks::snapshot).await?;
+        loop {
+            let mut batch;
+            (gained, batch) = self.on_disk(gained, |gained| gained.take(CONFIRM_BATCH)).await?;
+            if batch.is_empty() {
+                return Ok((difference, growth));
+            }
+            let made = batch.iter().filter_map(|chunk| nodes.made.get(&chunk.cid.hash).cloned()).collect();
+            submit_all(made, job).await?;
+            batch.retain(|chunk| !nodes.made.contains_key(&chunk.cid.hash));
+            confirm(batch, &nodes.name, job).await?;
+        }
+    }
+
+    /// Checks that stored content is whole, and renews it.
+    pub(crate) async fn confirm_subtree(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        link: ChildLink,
+        replicas: u8,
+    ) -> Result<()> {
+        let job = self.begin_job(CopyWait::default().replication(replicas)).await?;
+        if link.cid.codec == Codec::Raw {
+            let (cid, length) = nodes.stored(link.cid, link.tsize);
+            confirm(vec![ChunkRef { cid, length }], &nodes.name, &job).await?;
+        } else {
+            self.confirm_gained(nodes, (None, link.cid), &job).await?;
+        }
+        Ok(job.finish().await.map(drop)?)
+    }
+
+    /// Returns the use counts of `root`: from those of another version if that can still be read, or else by a walk.
+    async fn uses_of(&self, nodes: &DraftNodes<FetchJob>, root: Option<Cid>) -> Result<DistinctChunks> {
+        let (disk, empty) = ((&*self.deps.scratch, &self.deps.blocking), DistinctChunks::new(&self.deps.scratch));
+        let Some(root) = root else { return Ok(empty) };
+        // A file that is lost already blocks no other change.
+        let is_lost = |why: &FsError, _| self.is_lost(why);
+        if let Some((cached, uses)) = self.shared.uses.take(&nodes.name)
+            && let Ok((uses, _)) = add_difference(nodes, (Some(cached), root), uses, disk, is_lost).await
+        {
+            return Ok(uses);
+        }
+        Ok(add_difference(nodes, (None, root), empty, disk, is_lost).await?.0)
+    }
+
+    /// Runs `work` on a blocking thread, and hands `state` back.
+    async fn on_disk<S: Send + 'static, T: Send + 'static>(
+        &self,
+        mut state: S,
+        work: impl FnOnce(&mut S) -> io::Result<T> + Send + 'static,
+    ) -> Result<(S, T)> {
+        let done = self.deps.blocking.run(move || work(&mut state).map(|result| (state, result))).await?;
+        Ok(done.map_err(|why| ReadError::scratch(&self.deps.scratch, &why))?)
+    }
+}
+
+/// Returns the changed manifest and its new nodes, or `None` if the listing must be written anew.
+async fn edit_manifest(
+    source: &FetchJob,
+    old: ManifestRef,
+    changes: Vec<(Key, Option<ChunkRef>)>,
+) -> Option<(ManifestRef, Vec<Chunk>)> {
+    let mut editor = ManifestEditor::new(old, changes);
+    loop {
+        match editor.next_step()? {
+            ManifestEditStep::Need(wanted) => {
+                let read = stream::iter(wanted).map(|node| async move { source.manifest_node(node).await.ok()? });
+                let read: Vec<_> = read.buffered(CONCURRENT_READS).collect().await;
+                editor.supply(&read.into_iter().collect::<Option<Vec<_>>>()?).ok()?;
+            }
+            ManifestEditStep::Done(new, made) => {
+                return (new.entries > MAX_INLINE_ENTRIES as u64).then_some((new, made));
+            }
+        }
+    }
+}
+
+async fn submit_all(chunks: Vec<Chunk>, job: &ReplicationJob) -> Result<()> {
+    try_join_all(chunks.into_iter().map(|chunk| job.submit(chunk))).await?;
+    Ok(())
+}
+
+/// Has the holders confirm stored chunks, and makes the copies that are missing.
+async fn confirm(chunks: Vec<ChunkRef>, name: &str, job: &ReplicationJob) -> Result<()> {
+    let can_exist = chunks.iter().all(|chunk| chunk.length as usize <= MAX_CHUNK_BYTES);
+    if can_exist && job.confirm_unsent(chunks).await? { Ok(()) } else { Err(FsError::Unavailable(name.to_owned())) }
+}
+
+/// Confirms the root of an unchanged tree, whose copies then stand for the tree's.
+pub(crate) async fn confirm_root(nodes: &DraftNodes<FetchJob>, root: Cid, job: &ReplicationJob) -> Result<()> {
+    let (cid, length) = nodes.stored(root, nodes.read(root).await?.len() as u64);
+    confirm(vec![ChunkRef { cid, length }], &nodes.name, job).await
+}

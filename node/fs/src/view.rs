@@ -1,0 +1,153 @@
+//! Law 2: a name as every reader on this machine sees it, with the writes that this machine has acknowledged.
+
+mod dates;
+mod entry;
+
+use std::{
+    collections::HashMap,
+    fmt,
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+};
+
+use futures::{FutureExt as _, future::try_join_all};
+use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_util::lock;
+use p2p_protocol::{Cid, catalogue::WriterKind, dag::ChildLink};
+
+pub use self::entry::ViewEntry;
+use crate::{
+    Fs, FsError, Result,
+    tree::{EditableTree, Placed, TreeDraft, TreeEdit, fetch_node},
+};
+
+/// One state of a name, which never changes. It holds no lock while it waits for a peer. Cheap to clone, and all its
+/// reads are cancel-safe.
+#[derive(Clone)]
+pub struct View {
+    fs: Fs,
+    tree: Arc<EditableTree>,
+    source: FetchJob,
+    /// The version with the unpublished writes. It keeps the directories that were read.
+    draft: Arc<Mutex<TreeDraft<FetchJob>>>,
+}
+
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("View").field("name", &self.tree.name).finish_non_exhaustive()
+    }
+}
+
+impl Fs {
+    /// Returns the newest known state of a name, or an earlier version for `NAME@VERSION`. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the name is unknown or ambiguous, or its key is missing.
+    pub async fn view(&self, name: &str) -> Result<View> {
+        let volume = self.volume(name);
+        let view = volume.view(&mut *volume.state.lock().await).await?;
+        let is_behind = volume.is_unsettled.load(Ordering::Relaxed) && !self.others(&view.tree.head).is_empty();
+        if !is_behind {
+            return Ok(view);
+        }
+        drop(view);
+        self.publish_for_reader(&volume).await;
+        volume.view(&mut *volume.state.lock().await).await
+    }
+
+    /// Publishes a name's journal, and returns the version that has its writes. Only that has the root of a folder.
+    ///
+    /// # Errors
+    /// As [`view`](Self::view). Also fails if the journal cannot be published.
+    pub async fn published(&self, name: &str) -> Result<EditableTree> {
+        self.volume(name).publish().await?;
+        Ok(self.view(name).await?.tree().clone())
+    }
+
+    /// Asks the peers for newer versions of a name, unless this machine is its writer. Cancel-safe.
+    pub async fn refresh_name(&self, name: &str) {
+        if self.own_writer(name).await.is_none() {
+            self.refresh(&[name.to_owned()]).await;
+        }
+    }
+
+    /// Returns how this machine writes a name, if it does. Unpublished writes count.
+    pub(crate) async fn own_writer(&self, name: &str) -> Option<WriterKind> {
+        let volume = self.volume(name);
+        let mut state = volume.state.lock().await;
+        let head = volume.update(&mut state).await.ok()?.head;
+        state.journal.back().map(|entry| entry.kind).or(self.own_claim(&head).map(|own| own.kind))
+    }
+}
+
+impl View {
+    /// Returns the view of one version.
+    pub fn of(fs: &Fs, tree: EditableTree) -> Self {
+        let nodes = fs.nodes(&tree);
+        let source = nodes.source.clone();
+        let draft = Arc::new(Mutex::new(TreeDraft::new(nodes, tree.root())));
+        Self { fs: fs.clone(), tree: Arc::new(tree), source, draft }
+    }
+
+    /// Returns the version, without the unpublished writes.
+    pub fn tree(&self) -> &EditableTree {
+        &self.tree
+    }
+
+    /// Returns the view that has `edits` too. It copies the open directories only if another reader has this view.
+    pub(crate) async fn with(self, edits: &[TreeEdit]) -> Result<(Self, Placed)> {
+        let mut draft = match Arc::try_unwrap(self.draft) {
+            Ok(only) => only.into_inner().unwrap_or_else(PoisonError::into_inner),
+            Err(shared) => lock(&shared).clone(),
+        };
+        let placed = draft.apply_all(edits).await?;
+        Ok((Self { draft: Arc::new(Mutex::new(draft)), ..self }, placed))
+    }
+
+    /// Runs `read`, which polls a read of the draft once, until that lacks no node. Nodes are fetched without the lock.
+    async fn read<T>(&self, read: impl Fn(&mut TreeDraft<FetchJob>) -> Option<Result<T>>) -> Result<T> {
+        let mut fetched = HashMap::new();
+        loop {
+            let (done, wanted) = lock(&self.draft).with_nodes(&mut fetched, &read);
+            if let Some(done) = done {
+                return done;
+            }
+            let chunks = try_join_all(wanted.iter().map(|cid| fetch_node(&self.source, &self.tree.name, *cid)));
+            fetched.extend(wanted.iter().copied().zip(chunks.await?));
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    /// Returns the link at `path`, if there is one. The link to an edited directory tells only that it is a directory.
+    ///
+    /// # Errors
+    /// Fails if a directory above it cannot be read.
+    pub async fn link(&self, path: &[String]) -> Result<Option<ChildLink>> {
+        self.read(|draft| draft.link(path).now_or_never()).await
+    }
+
+    /// Returns what a version with this view's writes has at `path`, unless it is an edited directory.
+    pub(crate) async fn published_cid(&self, path: &[String]) -> Result<Option<Option<Cid>>> {
+        self.read(|draft| draft.unedited_cid(path).now_or_never()).await
+    }
+
+    /// Returns whether `path` is a directory.
+    ///
+    /// # Errors
+    /// Fails if it cannot be read.
+    pub async fn is_directory(&self, path: &[String]) -> Result<bool> {
+        match self.read(|draft| draft.open_directory(path, false).now_or_never()).await {
+            Err(FsError::NoFolder(_) | FsError::NotFolder(_)) => Ok(false),
+            opened => opened.map(|_| true),
+        }
+    }
+
+    /// Returns the names and links in a directory, sorted by name.
+    pub(crate) async fn links(&self, path: &[String]) -> Result<Vec<(String, ChildLink)>> {
+        self.read(|draft| draft.list(path).now_or_never()).await
+    }
+
+    /// Returns whether it holds so many directories that it should be opened anew.
+    pub fn is_crowded(&self) -> bool {
+        lock(&self.draft).is_crowded()
+    }
+}

@@ -1,0 +1,103 @@
+//! Dates for entries that have no stored time. Sync clients take a new date for a change, and an old one for none.
+//!
+//! An entry's date is that of the oldest version that has it unchanged. Versions are thinned, so this machine records
+//! the date when it first shows it. The record ends with the entry.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use p2p_node_store::StoreError;
+use p2p_node_util::plain_text::composed;
+use p2p_protocol::{Cid, catalogue::Publication};
+
+use super::{View, ViewEntry};
+use crate::records::DATES;
+
+/// Bytes of a hash in a key or value. A collision within one directory gives an entry a wrong date.
+const HASH_BYTES: usize = 8;
+/// The newest versions that are all examined. Older ones are sampled at doubling distances.
+const EXAMINED_VERSIONS: usize = 16;
+
+fn short_hash(text: &str) -> [u8; HASH_BYTES] {
+    blake3::hash(composed(text).as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default()
+}
+
+fn encode(cid: Cid, seconds: i64) -> Bytes {
+    [&cid.hash.digest[..HASH_BYTES], &seconds.to_be_bytes()].concat().into()
+}
+
+/// Returns a record's date, and whether it is that of the content `cid`.
+fn decode(value: &[u8], cid: Cid) -> Option<(i64, bool)> {
+    let (hash, seconds) = value.split_last_chunk()?;
+    Some((i64::from_be_bytes(*seconds), *hash == cid.hash.digest[..HASH_BYTES]))
+}
+
+impl View {
+    /// Gives those of the `entries` of a directory that have no stored time the date of their last change. `is_all`
+    /// says that the directory has no others.
+    pub async fn date(&self, directory: &[String], entries: &mut [ViewEntry], is_all: bool) {
+        // A disk that is full or failing must not end a listing. The dates are then found anew each time.
+        if let Err(error) = self.record_dates(directory, entries, is_all).await {
+            tracing::debug!(%error, "cannot record the dates of files");
+        }
+    }
+
+    async fn record_dates(
+        &self,
+        directory: &[String],
+        entries: &mut [ViewEntry],
+        is_all: bool,
+    ) -> Result<(), StoreError> {
+        let store = &self.fs.deps.store;
+        let prefix = DATES.key(&self.tree.name, &short_hash(&directory.join("/")));
+        let key = |entry: &ViewEntry| Bytes::from([&prefix[..], &short_hash(&entry.name)].concat());
+        let mut recorded: HashMap<_, _> =
+            if is_all { store.each_record(&prefix).collect::<Result<_, _>>()? } else { HashMap::new() };
+        let mut changed = Vec::new();
+        for entry in entries.iter_mut().filter(|entry| entry.annotation.metadata.mtime.is_none()) {
+            let record = if is_all { recorded.remove(&key(entry)) } else { store.record(&key(entry))? };
+            match record.and_then(|record| decode(&record, entry.link.cid)) {
+                Some((seconds, true)) => entry.modified = seconds,
+                earlier => changed.push((entry, earlier.map(|(seconds, _)| seconds))),
+            }
+        }
+        if changed.is_empty() && recorded.is_empty() {
+            return Ok(());
+        }
+        let shared = self.fs.named(&self.tree.name);
+        let Some(line) = shared.timeline_of(&self.tree.head) else { return Ok(()) };
+        let mut older = [line.versions(), &self.fs.snapshots(line)].concat();
+        older.retain(|old| old.is_content() && old.version < self.tree.head.version);
+        self.find_dates(directory, changed.iter_mut().map(|(entry, _)| &mut **entry).collect(), older).await;
+        if line.current().version != self.tree.head.version {
+            return Ok(());
+        }
+        let mut changes: Vec<_> = recorded.into_keys().map(|gone| (gone, None)).collect();
+        for (entry, earlier) in changed {
+            // Other content has a later date, also within one second or after a `restore`.
+            entry.modified = entry.modified.max(earlier.map_or(i64::MIN, |earlier| earlier.saturating_add(1)));
+            changes.push((key(entry), Some(encode(entry.link.cid, entry.modified))));
+        }
+        store.change_records(changes).await
+    }
+
+    /// Dates each of the `unchanged` entries back as far as the `older` versions, newest first, have it too.
+    async fn find_dates(&self, directory: &[String], mut unchanged: Vec<&mut ViewEntry>, older: Vec<Publication>) {
+        let last = older.len().saturating_sub(1);
+        let is_examined = |at: usize| at < EXAMINED_VERSIONS || at.is_power_of_two() || at == last;
+        for (_, version) in older.into_iter().enumerate().filter(|(at, _)| is_examined(*at)) {
+            let seconds = (version.time_milliseconds / 1000).cast_signed();
+            let Some(tree) = self.fs.open_version(version).ok().filter(|_| !unchanged.is_empty()) else { return };
+            let view = View::of(&self.fs, tree);
+            for entry in std::mem::take(&mut unchanged) {
+                let Ok(link) = view.link(&[directory, std::slice::from_ref(&entry.name)].concat()).await else {
+                    return;
+                };
+                if link.is_some_and(|link| link.cid == entry.link.cid) {
+                    entry.modified = entry.modified.min(seconds);
+                    unchanged.push(entry);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Describes and reads the files of a view.
+
+use bytes::Bytes;
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use p2p_node_cluster::copies::fetch::{ChunkSource, FetchJob};
+use p2p_node_content::{
+    export::ExportError,
+    inspect::{ResolvedNode, dag_error, fetch_error},
+};
+use p2p_node_util::lock;
+use p2p_protocol::{
+    Codec,
+    catalogue::ContentKind,
+    dag::{ChildLink, DagLink, DagNode, FileAnnotation, decode},
+};
+
+use super::View;
+use crate::{Fs, Result, tree::TreePath};
+
+/// Roots that a listing reads at once.
+const CONCURRENT_READS: usize = 64;
+/// Size hint for the root of a file.
+const ROOT_BYTES: u64 = 1024;
+
+/// A file, directory or symbolic link in a view.
+#[derive(Clone, Debug)]
+pub struct ViewEntry {
+    /// The last component of its path.
+    pub name: String,
+    /// What it is.
+    pub kind: ContentKind,
+    /// Its root. That of a directory may lack unpublished writes.
+    pub link: ChildLink,
+    /// A file's bytes without the annotation. Its CID is the same for the same content, whatever its attributes.
+    pub content: DagLink,
+    /// Its mode, time and attributes.
+    pub annotation: FileAnnotation,
+    /// Its time in Unix seconds. Without a stored one it is that of the version, until [`View::date`] has set it.
+    pub modified: i64,
+    source: FetchJob,
+}
+
+impl View {
+    /// Returns what is at `path`.
+    ///
+    /// # Errors
+    /// Fails if it, or a directory above it, cannot be read.
+    pub async fn lookup(&self, path: &[String]) -> Result<Option<ViewEntry>> {
+        let Some(link) = self.link(path).await? else { return Ok(None) };
+        self.describe(path.last().unwrap_or(&self.tree.name).clone(), link).await.map(Some)
+    }
+
+    /// Returns all entries of a directory, sorted by name.
+    ///
+    /// # Errors
+    /// Fails if any of them cannot be read, because clients take a missing entry for a deleted one.
+    pub async fn list(&self, path: &[String]) -> Result<Vec<ViewEntry>> {
+        let links = stream::iter(self.links(path).await?);
+        links.map(|(name, link)| self.describe(name, link)).buffered(CONCURRENT_READS).try_collect().await
+    }
+
+    /// Returns a path below the directory `top` whose entry is `wanted`. Directories with long names are searched
+    /// first, and the search gives up after `max_entries`.
+    ///
+    /// # Errors
+    /// As [`list`](Self::list).
+    pub async fn search(
+        &self,
+        top: &[String],
+        mut max_entries: usize,
+        wanted: impl Fn(&[String], &ViewEntry) -> bool,
+    ) -> Result<Option<TreePath>> {
+        // The directories are opened in a copy, so that the view of all readers does not keep them.
+        let (mut view, mut unread) = (self.clone().with(&[]).await?.0, vec![top.to_vec()]);
+        while let Some(directory) = unread.pop().filter(|_| max_entries > 0) {
+            if view.is_crowded() {
+                view = self.clone().with(&[]).await?.0;
+            }
+            let mut links = view.links(&directory).await?;
+            links.sort_by_key(|(name, _)| name.len());
+            let links = links.split_off(links.len().saturating_sub(max_entries));
+            max_entries -= links.len();
+            let mut entries =
+                stream::iter(links).map(|(name, link)| view.describe(name, link)).buffered(CONCURRENT_READS);
+            while let Some(entry) = entries.try_next().await? {
+                let path = [&directory[..], std::slice::from_ref(&entry.name)].concat();
+                if wanted(&path, &entry) {
+                    return Ok(Some(path));
+                }
+                unread.extend((entry.kind == ContentKind::Directory).then_some(path));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn describe(&self, name: String, link: ChildLink) -> Result<ViewEntry> {
+        let mut content = DagLink { cid: link.cid, size: link.tsize, tsize: link.tsize };
+        let (mut kind, mut annotation) = (ContentKind::File, FileAnnotation::default());
+        let is_unstored = lock(&self.draft).has_made(link.cid);
+        if is_unstored {
+            kind = ContentKind::Directory;
+        } else if link.cid.codec != Codec::Raw {
+            let read = ChunkSource::chunk(&self.source, link.cid, ROOT_BYTES).await;
+            let (root, _) = read.map_err(|why| fetch_error(&name, &why))?;
+            let node = decode(&root).map_err(|why| dag_error(&name, why))?;
+            annotation = FileAnnotation::of(&root).map_err(|why| dag_error(&name, why))?;
+            content.size = node.file_size().unwrap_or(0);
+            match node {
+                DagNode::File { parts, inline, .. } if parts.len() == 1 && inline.is_empty() => {
+                    (content.cid, content.tsize) = (parts[0].cid, parts[0].tsize);
+                }
+                DagNode::File { .. } | DagNode::Leaf(_) => {}
+                DagNode::Directory { .. } | DagNode::Shard { .. } => kind = ContentKind::Directory,
+                DagNode::Symlink { .. } => kind = ContentKind::Symlink,
+            }
+        }
+        let published = (self.tree.head.time_milliseconds / 1000).cast_signed();
+        let modified = annotation.metadata.mtime.map_or(published, |(seconds, _)| seconds);
+        Ok(ViewEntry { name, kind, link, content, annotation, modified, source: self.source.clone() })
+    }
+}
+
+impl Fs {
+    /// Streams `length` bytes of a file from `offset`.
+    ///
+    /// # Errors
+    /// Fails if its root cannot be read.
+    pub async fn open(
+        &self,
+        file: &ViewEntry,
+        offset: u64,
+        length: u64,
+    ) -> Result<BoxStream<'static, Result<Bytes, ExportError>>, ExportError> {
+        let root = ChunkSource::chunk(&file.source, file.content.cid, ROOT_BYTES).await;
+        let (root, from) = root.map_err(|why| fetch_error(&file.name, &why))?;
+        let resolved = ResolvedNode::new(root, from, file.name.clone(), None, file.source.clone());
+        self.deps.export.read(resolved.map_err(|why| dag_error(&file.name, why))?, &file.name, offset, Some(length))
+    }
+}

@@ -1,0 +1,50 @@
+//! Reports of acknowledged writes that are not where they were meant to be.
+
+use std::collections::BTreeMap;
+
+use p2p_node_fs::{FsNotice, UnpublishedWrites};
+use serde::{Deserialize, Serialize};
+
+/// Writes that are on this machine alone.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct UnpublishedReport {
+    /// Their number.
+    #[serde(default)]
+    pub writes: u64,
+    /// The size of their files.
+    #[serde(default)]
+    pub bytes: u64,
+    /// For each name whose writes cannot be published: why.
+    #[serde(flatten)]
+    pub stuck: BTreeMap<String, String>,
+}
+
+impl From<UnpublishedWrites> for UnpublishedReport {
+    fn from(UnpublishedWrites { writes, bytes, stuck }: UnpublishedWrites) -> Self {
+        // A folder's name can be that of a field. With a slash it is not, and still denotes the folder.
+        let key = |name: String| if matches!(&*name, "writes" | "bytes") { name + "/" } else { name };
+        Self { writes, bytes, stuck: stuck.into_iter().map(|(name, why)| (key(name), why.to_string())).collect() }
+    }
+}
+
+/// Output of `status --dismiss --json`, one line for each notice that has ended.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NoticeLine {
+    /// `conflict`, `unsaved` or `lost`.
+    pub kind: String,
+    /// The name that was written.
+    pub name: String,
+    /// What happened, in words.
+    pub message: String,
+}
+
+impl From<&FsNotice> for NoticeLine {
+    fn from(notice: &FsNotice) -> Self {
+        let (kind, name) = match notice {
+            FsNotice::Conflict { name } => ("conflict", name),
+            FsNotice::Unsaved { name, .. } => ("unsaved", name),
+            FsNotice::Lost { name, .. } => ("lost", name),
+        };
+        Self { kind: kind.to_owned(), name: name.clone(), message: notice.to_string() }
+    }
+}

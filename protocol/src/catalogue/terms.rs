@@ -1,0 +1,102 @@
+//! The policy that travels with a name, and how a version was made (`SPEC.md`, "Terms").
+//!
+//! The item follows the lineage in the extension area, where earlier releases skip and forward it.
+
+use super::{body::take, lineage::take_varint};
+use crate::dag::put_varint;
+
+/// Tag of the terms in the extension area.
+const TAG: u8 = 4;
+const HAS_KEEP: u8 = 1;
+const PRESERVE: u8 = 2;
+const EDIT: u8 = 4;
+const UNCOPIED: u8 = 8;
+const PROVISIONAL: u8 = 16;
+/// Versions that a name keeps unless a user has chosen a number.
+pub const DEFAULT_KEEP: u64 = 10;
+
+/// What users have asked of a name. Copies, key and writer are fields of the publication itself.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct NamePolicy {
+    /// The number of versions to keep (0: all), if a user has chosen one.
+    pub keep: Option<u64>,
+    /// Whether modes and times are stored.
+    pub preserve: bool,
+}
+
+impl NamePolicy {
+    /// Returns the number of versions to keep, with `u64::MAX` for all.
+    pub fn versions(&self) -> u64 {
+        self.keep.map_or(DEFAULT_KEEP, |keep| if keep == 0 { u64::MAX } else { keep })
+    }
+
+    /// Returns the policy that keeps all that either does.
+    #[must_use]
+    pub fn stronger(self, other: Self) -> Self {
+        let longer = std::cmp::max_by_key(self, other, |policy| (policy.versions(), policy.keep));
+        Self { keep: longer.keep, preserve: self.preserve || other.preserve }
+    }
+}
+
+/// The policy of a version, and how it was made.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct VersionTerms {
+    /// The name's policy from this version on.
+    pub policy: NamePolicy,
+    /// Whether the version changes some paths of the one before it, and says nothing about the rest of the tree.
+    pub is_edit: bool,
+    /// Whether it was published before its chunks were copied.
+    pub is_uncopied: bool,
+    /// Whether its publisher could not ask a quorum for newer versions. A head that could takes precedence.
+    pub is_provisional: bool,
+}
+
+impl VersionTerms {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let flags = u8::from(self.policy.keep.is_some()) * HAS_KEEP
+            + u8::from(self.policy.preserve) * PRESERVE
+            + u8::from(self.is_edit) * EDIT
+            + u8::from(self.is_uncopied) * UNCOPIED
+            + u8::from(self.is_provisional) * PROVISIONAL;
+        let mut bytes = vec![TAG, flags];
+        self.policy.keep.into_iter().for_each(|keep| put_varint(&mut bytes, keep));
+        bytes
+    }
+
+    /// Splits canonical terms off the start of `bytes`. Anything else is an unknown extension.
+    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let mut rest = bytes.strip_prefix(&[TAG])?;
+        let [flags] = take(&mut rest).ok()?;
+        let keep = if flags & HAS_KEEP == 0 { None } else { Some(take_varint(&mut rest)?) };
+        let policy = NamePolicy { keep, preserve: flags & PRESERVE != 0 };
+        let [is_edit, is_uncopied, is_provisional] = [EDIT, UNCOPIED, PROVISIONAL].map(|flag| flags & flag != 0);
+        let terms = Self { policy, is_edit, is_uncopied, is_provisional };
+        (terms.encode() == bytes[..bytes.len() - rest.len()]).then_some((terms, rest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn terms_have_one_encoding() {
+        let policy = NamePolicy { keep: Some(300), preserve: true };
+        let terms = VersionTerms { policy, is_edit: true, ..VersionTerms::default() };
+        assert_eq!(terms.encode(), [4, 7, 0xac, 2]);
+        assert_eq!(VersionTerms::decode(&[4, 7, 0xac, 2, 9]), Some((terms, &[9][..])));
+        assert_eq!(VersionTerms::default().encode(), [4, 0]);
+        for unknown in [&[4, 32][..], &[4, 1], &[4, 1, 0x81, 0], &[5, 0]] {
+            assert_eq!(VersionTerms::decode(unknown), None);
+        }
+    }
+
+    #[test]
+    fn the_stronger_policy_keeps_more() {
+        let keeping = |keep| NamePolicy { keep, preserve: false };
+        for (weak, strong) in [(Some(3), None), (None, Some(30)), (Some(30), Some(0))] {
+            assert_eq!(keeping(weak).stronger(keeping(strong)), keeping(strong));
+            assert_eq!(keeping(strong).stronger(keeping(weak)), keeping(strong));
+        }
+    }
+}
