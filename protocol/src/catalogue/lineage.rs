@@ -210,7 +210,7 @@ impl Publication {
     }
 
     /// Returns whether `place` is this version or one that it replaces.
-    fn includes(&self, place: (ShortPublisher, u64)) -> bool {
+    pub(super) fn includes(&self, place: (ShortPublisher, u64)) -> bool {
         (place == self.place() || !self.lineage.spares.contains(&place))
             && self.continued().chain([self.place()]).any(|(publisher, last)| publisher == place.0 && place.1 <= last)
     }

@@ -111,7 +111,13 @@ impl RepublishPlan<'_> {
         self.version = version;
         let mut lineage = publication.lineage.clone();
         // The rest of an edited tree is outdated, so it stays beside the head until its changes are applied to that.
-        match self.current.filter(|current| publication.terms().is_edit && current.is_content()) {
+        // A whole tree replaces its publisher's own versions, but not what those took over from other machines.
+        let hides_others = |current: &Publication| {
+            publication.is_content()
+                && current.continued().any(|place| current.includes(place) && !publication.includes(place))
+        };
+        let is_outdated = |current: &&Publication| publication.terms().is_edit || hides_others(current);
+        match self.current.filter(|current| current.is_content()).filter(is_outdated) {
             Some(current) if current.root != publication.root => {
                 lineage.spares.insert(current.place());
                 lineage.yields = true;
