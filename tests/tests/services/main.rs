@@ -9,6 +9,7 @@ mod drift;
 mod fresh_history;
 mod introductions;
 mod lookups;
+mod model;
 mod retention;
 mod rollout;
 mod simulation;

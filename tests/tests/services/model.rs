@@ -1,0 +1,127 @@
+//! The model test: whole nodes in one process, on the simulated network and a paused clock, against a record of what
+//! they acknowledged. It knows only the fronts. `docs/dev/testing.md` describes it.
+//!
+//! ```text
+//! steps.rs     the table of operations and events, and traces of them
+//! fronts.rs    the operations             events.rs    what happens to machines
+//! client.rs    calls of the fronts        machines.rs  the nodes, their disks and their links
+//! record.rs    what was acknowledged      laws.rs      the checks, one for each law
+//! ```
+//!
+//! A seed determines the trace, but not the order in which threads finish. So the record demands an exact tree only
+//! where every order gives the same one.
+
+mod client;
+mod events;
+mod fronts;
+mod laws;
+mod machines;
+mod record;
+mod steps;
+mod stories;
+
+use std::{env, time::Duration};
+
+use tokio::time::sleep;
+
+use self::{
+    laws::{Verdict, Violation},
+    machines::Machines,
+    record::Record,
+    steps::{Pace, Step},
+};
+
+/// Seeds of a run without `P2P_TEST_RUNS`.
+const DEFAULT_RUNS: u64 = 3;
+/// Time in which connected machines publish their journals and learn of each other's versions.
+const SETTLE: Duration = Duration::from_secs(30);
+
+/// The machines, and what they have promised.
+struct World {
+    machines: Machines,
+    record: Record,
+}
+
+impl World {
+    async fn take(&mut self, step: &Step) -> Verdict {
+        for _ in 1..step.times {
+            self.take_once(&Step { pace: Pace::Hurried, ..*step }).await?;
+        }
+        self.take_once(step).await?;
+        if step.pace == Pace::Settled {
+            self.wait(SETTLE).await;
+            laws::after_step(self, step).await?;
+        }
+        Ok(())
+    }
+
+    async fn take_once(&mut self, step: &Step) -> Verdict {
+        tracing::info!("step: {step}");
+        if step.row.is_operation() && !self.machines.is_running(step.machine) {
+            self.machines.start(step.machine).await;
+        }
+        (step.row.run)(self, step).await?;
+        self.record.may_spread(&self.machines.groups());
+        Ok(())
+    }
+
+    /// Lets at least [`SETTLE`] pass.
+    async fn wait(&mut self, duration: Duration) {
+        sleep(duration).await;
+        self.record.may_spread(&self.machines.groups());
+        self.record.spread(&self.machines.quorum());
+    }
+}
+
+/// Runs a trace on new machines. A violation comes with the number of steps that led to it.
+fn run(seed: u64, trace: &[Step]) -> Result<(), (usize, Violation)> {
+    if let Ok(filter) = env::var("P2P_TEST_LOG") {
+        let _already_set = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
+    }
+    // The directory outlasts the runtime, whose threads write to it.
+    let directory = tempfile::tempdir().expect("a directory");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+    runtime.expect("a runtime").block_on(async {
+        let mut world = World { machines: Machines::found(directory.path(), seed).await, record: Record::default() };
+        world.wait(SETTLE).await;
+        for (index, step) in trace.iter().enumerate() {
+            world.take(step).await.map_err(|violation| (index + 1, violation))?;
+        }
+        laws::at_the_end(&mut world).await.map_err(|violation| (trace.len(), violation))
+    })
+}
+
+/// Runs a trace. If it breaks a law, returns a report with the shortest trace that breaks the same law.
+fn check(seed: u64, mut trace: Vec<Step>) -> Result<(), String> {
+    let Err((taken, mut violation)) = run(seed, &trace) else { return Ok(()) };
+    trace.truncate(taken);
+    println!("seed {seed}: {violation}\n  P2P_TEST_TRACE='{}'", steps::to_text(&trace));
+    let mut stride = if env::var_os("P2P_TEST_NO_SHRINK").is_some() { 0 } else { trace.len().div_ceil(4) };
+    while stride > 0 {
+        let mut end = trace.len();
+        while end > 0 {
+            let start = end.saturating_sub(stride);
+            let mut shorter = [&trace[..start], &trace[end..]].concat();
+            if let Err((taken, again)) = run(seed, &shorter)
+                && again.law == violation.law
+            {
+                shorter.truncate(taken);
+                (trace, violation) = (shorter, again);
+            }
+            end = start.min(trace.len());
+        }
+        stride /= 2;
+    }
+    Err(format!("seed {seed}: {violation}\nThe shortest trace:\n  P2P_TEST_TRACE='{}'", steps::to_text(&trace)))
+}
+
+#[test]
+fn random_traces_obey_the_laws() {
+    let number = |name| env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    let (seed, given) = (number("P2P_TEST_SEED"), env::var("P2P_TEST_TRACE").ok());
+    let runs = number("P2P_TEST_RUNS").unwrap_or(if seed.is_some() || given.is_some() { 1 } else { DEFAULT_RUNS });
+    let trace = |seed| given.as_deref().map_or_else(|| steps::draw(seed), steps::parse);
+    let seeds = (seed.unwrap_or(1)..).take(runs as usize);
+    let failures: Vec<_> = seeds.filter_map(|seed| check(seed, trace(seed)).err()).collect();
+    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+}

@@ -1,0 +1,190 @@
+//! Calls one node's fronts in the same process: the commands, the HTTP routes and the library.
+
+use std::{collections::BTreeMap, fmt};
+
+use axum::{
+    Router,
+    body::{Body, to_bytes},
+    http::{Request, header},
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures::TryStreamExt as _;
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
+use p2p_node::{
+    Error, Kind, Node,
+    api::{
+        commands::{
+            ApiCommand, CommandContext, CommandHandler as _,
+            cat::CatRequest,
+            history::HistoryRequest,
+            ls::{LsInsideRequest, LsRequest},
+            status::StatusRequest,
+        },
+        server::ServerShutdown,
+    },
+    identity::web::{self, DashboardAccess},
+    node::LocalNode,
+    report::{CatalogueLine, EntryKind, SafetyLevel, StatusReport, VersionLine},
+};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+/// The address in the requests. Nothing listens on it.
+const HOST: &str = "127.0.0.1:4280";
+
+/// The files of a folder: their contents by path. Every write has a content of its own.
+pub type Tree = BTreeMap<String, String>;
+
+/// Why a call failed.
+pub struct Failure {
+    /// Whether the front said that it changed nothing.
+    pub is_refusal: bool,
+    /// The HTTP status, if it was a request.
+    pub status: Option<u16>,
+    pub message: String,
+}
+
+impl Failure {
+    /// Returns a failure after which the change may or may not have been made.
+    pub fn undecided(message: impl fmt::Display) -> Self {
+        Self { is_refusal: false, status: None, message: message.to_string() }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self {
+            is_refusal: matches!(error.kind, Kind::Usage | Kind::NotFound | Kind::Refused),
+            ..Self::undecided(error)
+        }
+    }
+}
+
+impl fmt::Debug for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.message.trim())
+    }
+}
+
+pub type Answer<T = ()> = Result<T, Failure>;
+
+/// Whose secret a request carries.
+#[derive(Clone, Copy)]
+pub enum Login {
+    Dashboard,
+    Drive,
+    Restic,
+}
+
+#[derive(Clone)]
+pub struct Client {
+    pub library: Node,
+    router: Router,
+    access: DashboardAccess,
+}
+
+impl Client {
+    pub fn new(node: LocalNode) -> Self {
+        let address = HOST.parse().expect("an address");
+        let access = web::save(node.data_dir(), Some(address), Vec::new()).expect("a writable data directory");
+        let stop = ServerShutdown { stopping: node.stopping(), cancelled: node.stopping() };
+        let router =
+            p2p_node::web::router(address, (&access, Default::default()), node.clone(), Default::default(), &stop);
+        Self { library: node.into(), router, access }
+    }
+
+    /// Runs a command, given as the JSON that the command line would send.
+    pub async fn command<V: ApiCommand>(&self, request: Value) -> Answer<Vec<V::Answer>> {
+        let request: V = serde_json::from_value(request).expect("a valid request");
+        let call = CommandContext { progress: watch::Sender::default(), content: None };
+        Ok(self.library.handle_command(request, call).await?.try_collect().await?)
+    }
+
+    /// Sends a request such as `GET /path`, which may go on with the path for `Destination`.
+    pub async fn http(&self, login: Login, line: &str, body: impl Into<Body>) -> Answer<String> {
+        let basic = |password: &str| format!("Basic {}", BASE64_STANDARD.encode(format!("me:{password}")));
+        let authorization = match login {
+            Login::Dashboard => format!("Bearer {}", *self.access.token),
+            Login::Drive => basic(&self.access.drive_password()),
+            Login::Restic => basic(&self.access.restic_password()),
+        };
+        let words: Vec<_> = line.split(' ').collect();
+        let mut request = Request::builder().method(words[0]).uri(words[1]);
+        request = request.header(header::HOST, HOST).header(header::AUTHORIZATION, authorization);
+        if let Some(destination) = words.get(2) {
+            request = request.header("destination", *destination);
+        }
+        let request = request.body(body.into()).expect("a valid request");
+        let Ok(response) = TowerToHyperService::new(self.router.clone()).call(request).await;
+        let status = response.status();
+        let text = text(&to_bytes(response.into_body(), usize::MAX).await.map_err(Failure::undecided)?);
+        if status.is_success() {
+            return Ok(text);
+        }
+        let message = format!("{line}: {status}: {text}");
+        Err(Failure { is_refusal: status.is_client_error(), status: Some(status.as_u16()), message })
+    }
+
+    pub async fn cat(&self, reference: &str) -> Answer<String> {
+        let pieces = self.command::<CatRequest>(json!({ "reference": reference, "offset": 0 })).await?;
+        Ok(pieces.iter().map(|piece| text(&piece.0)).collect())
+    }
+
+    /// Reads a file in every way, and returns each reader's answer. The drive is first, because it publishes nothing.
+    pub async fn read_everywhere(&self, file: &str) -> [(&'static str, Answer<String>); 4] {
+        let library = async { Ok(self.library.read(file).await?.map_ok(|piece| text(&piece)).try_collect().await?) };
+        [
+            ("the drive", self.http(Login::Drive, &format!("GET /dav/{file}"), "").await),
+            ("the dashboard", self.http(Login::Dashboard, &format!("GET /content/{file}"), "").await),
+            ("cat", self.cat(file).await),
+            ("the library", library.await),
+        ]
+    }
+
+    pub async fn tree(&self, reference: &str) -> Answer<Tree> {
+        self.tree_with(reference, &mut BTreeMap::new()).await
+    }
+
+    /// Reads a folder with `ls` and `cat`. `read` has the parts that need no second reading, by CID.
+    pub async fn tree_with(&self, reference: &str, read: &mut BTreeMap<String, Tree>) -> Answer<Tree> {
+        let mut tree = Tree::new();
+        for line in self.command::<LsInsideRequest>(json!({ "reference": reference })).await? {
+            if !read.contains_key(&line.cid) {
+                let inner = format!("{reference}/{}", line.name);
+                let part = match line.kind {
+                    EntryKind::Directory => {
+                        let below = Box::pin(self.tree_with(&inner, read)).await?;
+                        below.into_iter().map(|(path, content)| (format!("/{path}"), content)).collect()
+                    }
+                    _ => Tree::from([(String::new(), self.cat(&inner).await?)]),
+                };
+                read.insert(line.cid.clone(), part);
+            }
+            tree.extend(
+                read[&line.cid].iter().map(|(rest, content)| (format!("{}{rest}", line.name), content.clone())),
+            );
+        }
+        Ok(tree)
+    }
+
+    pub async fn ls(&self) -> Vec<CatalogueLine> {
+        self.command::<LsRequest>(json!({})).await.expect("the catalogue is local")
+    }
+
+    pub async fn history(&self, reference: &str) -> Answer<Vec<VersionLine>> {
+        self.command::<HistoryRequest>(json!({ "reference": reference })).await
+    }
+
+    pub async fn status(&self) -> StatusReport {
+        self.command::<StatusRequest>(json!({ "check": true })).await.expect("there is always a status").remove(0)
+    }
+
+    pub async fn is_safe(&self) -> bool {
+        self.status().await.safety.is_some_and(|safety| safety.level == SafetyLevel::Safe)
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

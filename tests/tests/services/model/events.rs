@@ -1,0 +1,138 @@
+//! The events: what happens to machines, their disks and the clock.
+
+use p2p_protocol::replication::GC_WAIT_GRACES;
+
+use super::{
+    SETTLE, World,
+    laws::{self, Verdict},
+    machines::{GRACE, LABELS, LAPTOP, Machine, REPAIR_DELAY, TRASH_PERIOD},
+    record::{DAY, MachineImage},
+    steps::Step,
+};
+
+/// The machine stays off until an operation or `heal` needs it.
+pub async fn kill(world: &mut World, step: &Step) -> Verdict {
+    world.machines.kill(step.machine).await;
+    Ok(())
+}
+
+pub async fn restart(world: &mut World, step: &Step) -> Verdict {
+    world.machines.kill(step.machine).await;
+    world.machines.start(step.machine).await;
+    Ok(())
+}
+
+pub async fn offline(world: &mut World, step: &Step) -> Verdict {
+    world.machines.move_to(step.machine, step.machine + 1);
+    Ok(())
+}
+
+/// Cuts the machine and the next one off from the other two.
+pub async fn split(world: &mut World, step: &Step) -> Verdict {
+    for machine in [step.machine, (step.machine + 1) % LABELS.len()] {
+        world.machines.move_to(machine, step.machine + 1);
+    }
+    Ok(())
+}
+
+pub async fn online(world: &mut World, step: &Step) -> Verdict {
+    world.machines.move_to(step.machine, 0);
+    world.machines.start(step.machine).await;
+    Ok(())
+}
+
+/// The disk stays full until a restart or `heal`.
+pub async fn fill_disk(world: &mut World, step: &Step) -> Verdict {
+    world.machines.set_full(step.machine, true);
+    Ok(())
+}
+
+/// Restarts the laptop, whatever the step's machine, with a capacity of 0.
+pub async fn no_capacity(world: &mut World, step: &Step) -> Verdict {
+    world.machines.remove_capacity(LAPTOP);
+    restart(world, &Step { machine: LAPTOP, ..*step }).await
+}
+
+pub async fn image(world: &mut World, step: &Step) -> Verdict {
+    world.record.take_image(step.machine, world.machines.image(step.machine));
+    Ok(())
+}
+
+/// Puts the machine's last image back, or an empty disk, and starts it offline.
+pub async fn put_back(world: &mut World, step: &Step) -> Verdict {
+    lose_disk(world, step.machine, world.record.images[step.machine].clone()).await?;
+    offline(world, step).await?;
+    world.machines.start(step.machine).await;
+    Ok(())
+}
+
+/// Leaves the machine nothing but its identity.
+pub async fn wipe(world: &mut World, step: &Step) -> Verdict {
+    lose_disk(world, step.machine, MachineImage::default()).await?;
+    world.machines.start(step.machine).await;
+    Ok(())
+}
+
+/// Replaces a disk as soon as that should lose nothing: at once if its machine says "safe", and else after `heal`.
+async fn lose_disk(world: &mut World, machine: Machine, image: MachineImage) -> Verdict {
+    if !(world.machines.is_running(machine) && world.machines.client(machine).is_safe().await) {
+        reunite(world).await;
+        laws::after_healing(world, machine).await?;
+    }
+    world.record.put_back(machine, &image);
+    world.machines.replace_disk(machine, image.disk).await;
+    Ok(())
+}
+
+/// Wipes all other machines at once. Nothing is owed any more, but what is written from now on must be whole.
+pub async fn lose_others(world: &mut World, step: &Step) -> Verdict {
+    let others = (0..LABELS.len()).filter(|other| *other != step.machine);
+    for other in others.clone() {
+        world.record.put_back(other, &MachineImage::default());
+        world.machines.replace_disk(other, MachineImage::default().disk).await;
+    }
+    for other in others {
+        world.machines.start(other).await;
+    }
+    world.record.has_lost_copies = true;
+    world.record.names.values_mut().for_each(|name| name.dispute());
+    Ok(())
+}
+
+pub async fn wait_repair(world: &mut World, _: &Step) -> Verdict {
+    world.wait(REPAIR_DELAY + SETTLE).await;
+    Ok(())
+}
+
+/// Waits until what nothing refers to is freed, even if a machine is away.
+pub async fn wait_grace(world: &mut World, _: &Step) -> Verdict {
+    world.wait(GRACE * (GC_WAIT_GRACES + 3)).await;
+    Ok(())
+}
+
+pub async fn wait_trash(world: &mut World, step: &Step) -> Verdict {
+    // The trash waits for absent machines too.
+    world.wait(TRASH_PERIOD + GRACE * GC_WAIT_GRACES).await;
+    wait_grace(world, step).await
+}
+
+pub async fn wait_day(world: &mut World, step: &Step) -> Verdict {
+    world.wait(DAY + DAY / 12).await;
+    wait_grace(world, step).await
+}
+
+/// Ends all faults, and checks every law on the step's machine.
+pub async fn heal(world: &mut World, step: &Step) -> Verdict {
+    reunite(world).await;
+    laws::after_healing(world, step.machine).await
+}
+
+/// Ends all faults, and waits for the longest pause between two tries of a failed write.
+pub async fn reunite(world: &mut World) {
+    for machine in 0..LABELS.len() {
+        world.machines.set_full(machine, false);
+        world.machines.move_to(machine, 0);
+        world.machines.start(machine).await;
+    }
+    world.wait(SETTLE * 12).await;
+}

@@ -1,0 +1,202 @@
+//! The machines of the model test: their nodes, their disks and the links between them.
+
+use std::{
+    fs,
+    io::Write as _,
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use libp2p::PeerId;
+use p2p_node::{
+    Settings,
+    net::simulated::{self, LinkProfile, SimulatedNetwork, Topology},
+    node::LocalNode,
+    store::{Store, StoreImage},
+};
+use p2p_protocol::{Label, admission::Admission};
+
+use super::client::Client;
+
+/// An index into [`LABELS`].
+pub type Machine = usize;
+
+pub const LABELS: [&str; 4] = ["nas", "desk", "pi", "laptop"];
+/// The only machine that may lose its capacity, so that three remain for three copies.
+pub const LAPTOP: Machine = 3;
+
+/// The periods are short, because idle machines cost processor time too, but far longer than any step.
+pub const REPAIR_DELAY: Duration = Duration::from_secs(120);
+pub const GRACE: Duration = Duration::from_secs(300);
+pub const TRASH_PERIOD: Duration = Duration::from_secs(3600);
+const CAPACITY_BYTES: u64 = 1 << 30;
+
+/// A machine's disk, apart from its identity.
+#[derive(Clone, Default)]
+pub struct DiskImage {
+    store: StoreImage,
+    /// The files in the folders of the data directory, such as scan records.
+    files: Vec<(PathBuf, Vec<u8>)>,
+}
+
+struct Host {
+    settings: Settings,
+    peer: PeerId,
+    running: Option<(Client, Store)>,
+    /// The store as the last kill left it.
+    stopped: StoreImage,
+    is_full: bool,
+    /// Machines reach each other if they are on the same side.
+    side: usize,
+}
+
+pub struct Machines {
+    root: PathBuf,
+    network: SimulatedNetwork,
+    hosts: Vec<Host>,
+    seed: u64,
+}
+
+impl Machines {
+    /// Starts a private network of all machines.
+    pub async fn found(root: &Path, seed: u64) -> Self {
+        let link = LinkProfile { latency: Duration::from_millis(1), ..LinkProfile::LAN };
+        let network = SimulatedNetwork::new(seed, Topology::Full, link);
+        let mut machines = Self { root: root.to_owned(), network, hosts: Vec::new(), seed };
+        for (machine, label) in LABELS.into_iter().enumerate() {
+            let mut settings = Settings::new(&root.join(label).join("data")).expect("an absolute path");
+            settings.label = Label::new(label);
+            settings.capacity_bytes = Some(CAPACITY_BYTES);
+            settings.duty.repair_delay = REPAIR_DELAY;
+            settings.duty.grace = GRACE;
+            settings.trash_period = TRASH_PERIOD;
+            if machine > 0 {
+                settings.network = machines.client(0).library.join_code().map(Admission::Invited);
+            }
+            // Identities decide where chunks go. A node takes a pending one at its start.
+            let key = simulated::keypair(seed.wrapping_mul(16) + machine as u64);
+            fs::create_dir_all(&settings.data_dir).expect("a writable directory");
+            let mut options = fs::OpenOptions::new();
+            let file = options.write(true).create_new(true).mode(0o600).open(settings.data_dir.join("identity.next"));
+            file.and_then(|mut file| file.write_all(&key.to_protobuf_encoding().expect("a key"))).expect("a new file");
+            let (peer, stopped) = (key.public().to_peer_id(), StoreImage::default());
+            machines.hosts.push(Host { settings, peer, running: None, stopped, is_full: false, side: 0 });
+            machines.start(machine).await;
+        }
+        machines
+    }
+
+    /// Returns a path among the files of a machine's user.
+    pub fn home(&self, machine: Machine, path: &str) -> PathBuf {
+        self.root.join(LABELS[machine]).join("home").join(path)
+    }
+
+    pub fn client(&self, machine: Machine) -> Client {
+        self.hosts[machine].running.as_ref().expect("the machine runs").0.clone()
+    }
+
+    pub fn is_running(&self, machine: Machine) -> bool {
+        self.hosts[machine].running.is_some()
+    }
+
+    pub fn is_full(&self, machine: Machine) -> bool {
+        self.hosts[machine].is_full
+    }
+
+    /// Returns the running machines, grouped by who reaches whom.
+    pub fn groups(&self) -> Vec<Vec<Machine>> {
+        let on_side = |side| (0..LABELS.len()).filter(move |at| self.is_running(*at) && self.hosts[*at].side == side);
+        (0..=LABELS.len()).map(|side| on_side(side).collect()).collect()
+    }
+
+    /// Returns the machines that reach each other and can write, if at most one is missing.
+    pub fn quorum(&self) -> Vec<Machine> {
+        let mut groups = self.groups();
+        groups.iter_mut().for_each(|group| group.retain(|machine| !self.is_full(*machine)));
+        groups.into_iter().find(|group| group.len() + 1 >= LABELS.len()).unwrap_or_default()
+    }
+
+    /// Starts a machine, unless it runs.
+    pub async fn start(&mut self, machine: Machine) {
+        let host = &mut self.hosts[machine];
+        if host.running.is_some() {
+            return;
+        }
+        fs::create_dir_all(host.settings.data_dir.join("tmp")).expect("a data directory");
+        let store = Store::from_image(host.stopped.clone(), host.settings.capacity_bytes.unwrap_or_default());
+        self.seed = self.seed.wrapping_mul(31).wrapping_add(1);
+        let node = LocalNode::start_simulated(host.settings.clone(), store.clone(), &self.network, self.seed).await;
+        let node = node.expect("the node starts");
+        assert_eq!(node.ready().peer_id, host.peer.to_string());
+        host.running = Some((Client::new(node), store));
+    }
+
+    /// Kills a machine, if it runs. What its node writes while it stops is thrown away.
+    pub async fn kill(&mut self, machine: Machine) {
+        let host = &mut self.hosts[machine];
+        let Some((client, store)) = host.running.take() else { return };
+        host.stopped = store.image().expect("the store is open");
+        host.is_full = false;
+        self.network.kill(host.peer);
+        let _thrown_away = client.library.stop().await;
+    }
+
+    /// Moves a machine to a side of the network. Side 0 is the main one.
+    pub fn move_to(&mut self, machine: Machine, side: usize) {
+        self.hosts[machine].side = side;
+        let peer = self.hosts[machine].peer;
+        for other in &self.hosts {
+            match other.side == side {
+                true => self.network.connect(peer, other.peer),
+                false => self.network.sever(peer, other.peer),
+            }
+        }
+    }
+
+    pub fn set_full(&mut self, machine: Machine, is_full: bool) {
+        let host = &mut self.hosts[machine];
+        if let Some((_, store)) = &host.running {
+            store.set_disk_full(is_full);
+            host.is_full = is_full;
+        }
+    }
+
+    /// Sets the capacity for the next start to 0.
+    pub fn remove_capacity(&mut self, machine: Machine) {
+        self.hosts[machine].settings.capacity_bytes = Some(0);
+    }
+
+    pub fn image(&self, machine: Machine) -> DiskImage {
+        let host = &self.hosts[machine];
+        let running = host.running.as_ref().map(|(_, store)| store.image().expect("the store is open"));
+        let files = self.data_files(machine).into_iter().filter_map(|path| Some((path.clone(), fs::read(path).ok()?)));
+        DiskImage { store: running.unwrap_or_else(|| host.stopped.clone()), files: files.collect() }
+    }
+
+    /// Kills a machine and replaces its disk.
+    pub async fn replace_disk(&mut self, machine: Machine, image: DiskImage) {
+        self.kill(machine).await;
+        for path in self.data_files(machine) {
+            let _gone_already = fs::remove_file(path);
+        }
+        for (path, bytes) in image.files {
+            fs::create_dir_all(path.parent().expect("a folder")).expect("a writable directory");
+            fs::write(path, bytes).expect("a writable directory");
+        }
+        self.hosts[machine].stopped = image.store;
+    }
+
+    fn data_files(&self, machine: Machine) -> Vec<PathBuf> {
+        let data_dir = &self.hosts[machine].settings.data_dir;
+        let mut paths = files_below(data_dir);
+        paths.retain(|path| path.parent() != Some(data_dir));
+        paths
+    }
+}
+
+/// Returns the paths of all files below a directory.
+pub fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}

@@ -1,0 +1,403 @@
+//! The model: what the machines have acknowledged, and what follows from that.
+//!
+//! Changes of different paths commute, so a name's tree is the result of its changes in the order of the trace. That
+//! holds until a machine changes something that it may not have heard the last of. The name is then *disputed*: the
+//! tree is open, and only the files are owed. A dispute ends when the machines meet and show a single head.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::{
+    client::Tree,
+    machines::{DiskImage, LABELS, Machine, TRASH_PERIOD},
+};
+
+pub const DAY: Duration = Duration::from_secs(86_400);
+
+/// The ways in, as far as the laws tell them apart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Way {
+    /// A command or the dashboard changes a path.
+    Edit,
+    Drive,
+    Restic,
+    /// `add --name` of a folder that came from the name, or of the name's first.
+    Add,
+    Sync,
+    /// `restore`, `--replace` and `--confirm`, which pass every claim, as do the next two.
+    Replace,
+    Remove,
+    Release,
+}
+
+impl Way {
+    fn claims(self) -> bool {
+        matches!(self, Self::Drive | Self::Restic | Self::Sync)
+    }
+
+    fn passes_claims(self) -> bool {
+        matches!(self, Self::Replace | Self::Remove | Self::Release)
+    }
+
+    fn publishes_a_tree(self) -> bool {
+        matches!(self, Self::Add | Self::Sync | Self::Replace | Self::Remove)
+    }
+}
+
+/// What an operation is about to do to a name.
+pub struct Intent {
+    pub way: Way,
+    /// The new content of each path, or `None` to remove it. For a whole tree, all its files.
+    pub writes: BTreeMap<String, Option<String>>,
+    /// Whether it makes sense in the recorded tree: `rm` needs its file, for example.
+    pub is_valid: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ending {
+    Acknowledged,
+    Refused,
+    /// It failed or was interrupted, and may take effect all the same.
+    Undecided,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Claim {
+    #[default]
+    Free,
+    Held(Machine, Way),
+    /// The laws leave open who has it.
+    Open,
+}
+
+struct Change {
+    id: usize,
+    /// The paths that it touched, or `None` if it meets every other change.
+    paths: Option<BTreeSet<String>>,
+    is_edit: bool,
+    claimant: Option<Machine>,
+}
+
+/// An acknowledged file that no later change has knowingly replaced.
+pub struct OwedFile {
+    change: usize,
+    writer: Machine,
+    pub path: String,
+    pub content: String,
+    /// Whether it was in a version when it was acknowledged. Otherwise the next write may overtake it in the journal.
+    is_published: bool,
+}
+
+/// A file that has left the current version.
+pub struct FormerFile {
+    pub content: String,
+    /// End of the day for which every version stays.
+    in_versions_until: Instant,
+    /// End of the trash period, if a command removed it.
+    in_trash_until: Instant,
+    /// Whether the name keeps all versions.
+    pub is_kept_for_ever: bool,
+}
+
+impl FormerFile {
+    pub fn is_retained(&self) -> bool {
+        self.is_kept_for_ever || Instant::now() < self.in_versions_until.max(self.in_trash_until)
+    }
+}
+
+#[derive(Default)]
+pub struct NameRecord {
+    /// The current files, or `None` if there is no such name.
+    pub files: Option<Tree>,
+    /// The files when the name was last removed, and the end of their trash period.
+    pub trashed: Option<(Tree, Instant)>,
+    pub is_disputed: bool,
+    /// Whether the dispute is one between edits, so that the machine whose edit does not fit must report it.
+    pub has_edits_apart: bool,
+    /// Paths whose last change was undecided.
+    pub undecided: BTreeSet<String>,
+    pub claim: Claim,
+    /// Whether it was added encrypted, with four copies and all versions.
+    pub has_policy: bool,
+    /// The machines that sync a folder to it.
+    pub syncing: BTreeSet<Machine>,
+    pub owed: Vec<OwedFile>,
+    pub former: Vec<FormerFile>,
+    changes: Vec<Change>,
+    /// All that was ever acknowledged.
+    contents: BTreeSet<String>,
+}
+
+impl NameRecord {
+    /// Returns whether `tree` is what the record expects.
+    pub fn matches(&self, tree: &Tree) -> bool {
+        let decided = |(path, _): &(&String, &String)| !self.undecided.contains(*path);
+        tree.iter().filter(decided).eq(self.files.iter().flatten().filter(decided))
+    }
+
+    /// Gives up the exact tree.
+    pub fn dispute(&mut self) {
+        self.is_disputed = true;
+        self.has_policy = false;
+        self.trashed = None;
+    }
+
+    /// Ends a dispute with the tree that all machines show.
+    pub fn settle(&mut self, files: Option<Tree>) {
+        self.files = files;
+        self.is_disputed = false;
+        self.undecided.clear();
+    }
+
+    /// Returns whether the claim lets a change through, if the laws say.
+    pub fn admits(&self, machine: Machine, way: Way) -> Option<bool> {
+        match self.claim {
+            _ if way.passes_claims() => Some(true),
+            Claim::Free => Some(true),
+            Claim::Open => None,
+            Claim::Held(writer, _) if writer != machine => Some(false),
+            Claim::Held(_, held) => Some(held == way || held == Way::Drive),
+        }
+    }
+}
+
+/// The changes that a machine has heard of. The truth lies between the two sets.
+#[derive(Clone, Default)]
+struct Knowledge {
+    surely: BTreeSet<usize>,
+    possibly: BTreeSet<usize>,
+}
+
+/// A machine's disk, with what the machine knew and did at the time.
+#[derive(Clone, Default)]
+pub struct MachineImage {
+    pub disk: DiskImage,
+    knowledge: Knowledge,
+    syncing: Vec<&'static str>,
+}
+
+#[derive(Default)]
+pub struct Record {
+    pub names: BTreeMap<&'static str, NameRecord>,
+    /// Contents without a name, by CID.
+    pub unnamed: BTreeMap<String, String>,
+    pub images: [MachineImage; LABELS.len()],
+    /// Whether more copies were destroyed than the laws cover.
+    pub has_lost_copies: bool,
+    knowledge: [Knowledge; LABELS.len()],
+    counter: usize,
+}
+
+impl Record {
+    pub fn name(&mut self, name: &'static str) -> &mut NameRecord {
+        self.names.entry(name).or_default()
+    }
+
+    /// Returns a number that no other call returns.
+    pub fn next_number(&mut self) -> usize {
+        self.counter += 1;
+        self.counter
+    }
+
+    pub fn new_content(&mut self) -> String {
+        format!("content-{}", self.next_number())
+    }
+
+    /// Returns whether the record has the name's exact tree, and the machine has surely heard of all its changes.
+    pub fn is_certain(&self, machine: Machine, name: &str) -> bool {
+        let knows = |change: &Change| self.knowledge[machine].surely.contains(&change.id);
+        self.names.get(name).is_none_or(|name| !name.is_disputed && name.changes.iter().all(knows))
+    }
+
+    /// Returns whether no machine has a change of the name left to publish.
+    pub fn is_quiet(&self, name: &str) -> bool {
+        (0..LABELS.len()).all(|machine| self.is_certain(machine, name))
+    }
+
+    /// Notes that these machines have had time to tell each other everything.
+    pub fn spread(&mut self, group: &[Machine]) {
+        let all: BTreeSet<_> = group.iter().flat_map(|machine| self.knowledge[*machine].surely.clone()).collect();
+        group.iter().for_each(|machine| self.knowledge[*machine].surely.clone_from(&all));
+    }
+
+    /// Notes that the machines of each group are connected.
+    pub fn may_spread(&mut self, groups: &[Vec<Machine>]) {
+        for group in groups {
+            let all: BTreeSet<_> = group.iter().flat_map(|machine| self.knowledge[*machine].possibly.clone()).collect();
+            group.iter().for_each(|machine| self.knowledge[*machine].possibly.clone_from(&all));
+        }
+    }
+
+    pub fn take_image(&mut self, machine: Machine, disk: DiskImage) {
+        let syncing = self.names.iter().filter(|(_, name)| name.syncing.contains(&machine)).map(|(name, _)| *name);
+        self.images[machine] =
+            MachineImage { disk, knowledge: self.knowledge[machine].clone(), syncing: syncing.collect() };
+    }
+
+    /// Notes that a machine is as it was in `image`. Its user's folders stay as they are.
+    pub fn put_back(&mut self, machine: Machine, image: &MachineImage) {
+        self.knowledge[machine] = image.knowledge.clone();
+        for (name, record) in &mut self.names {
+            record.has_edits_apart = false;
+            if record.syncing.remove(&machine) {
+                record.claim = Claim::Open;
+            }
+            if image.syncing.contains(name) {
+                record.syncing.insert(machine);
+                record.claim = Claim::Open;
+                record.dispute();
+            }
+        }
+    }
+
+    /// Records an operation. `has_quorum` says that the machine could ask the others first.
+    pub fn apply(&mut self, machine: Machine, name: &'static str, intent: &Intent, ending: Ending, has_quorum: bool) {
+        if ending == Ending::Refused {
+            return;
+        }
+        let (id, way) = (self.next_number(), intent.way);
+        let was_certain = self.is_certain(machine, name);
+        let name = self.names.entry(name).or_default();
+        let paths = touched_paths(name, intent, was_certain && has_quorum);
+        let change = Change {
+            id,
+            is_edit: paths.is_some() && way != Way::Add,
+            paths,
+            claimant: way.claims().then_some(machine),
+        };
+
+        let knowledge = &self.knowledge[machine];
+        let meets = |earlier: &Change| {
+            let overlaps = earlier.paths.as_ref().zip(change.paths.as_ref()).is_none_or(|(a, b)| !a.is_disjoint(b));
+            // A claim that was made out of reach is the one that yields.
+            let is_first = has_quorum && !way.claims() && !knowledge.possibly.contains(&earlier.id);
+            overlaps || earlier.claimant.is_some_and(|claimant| claimant != machine && !is_first)
+        };
+        let is_apart = name.changes.iter().filter(|earlier| !knowledge.surely.contains(&earlier.id)).any(meets);
+        let is_open = ending == Ending::Undecided && (way.publishes_a_tree() || change.paths.is_none());
+        // A synced folder goes on publishing by itself, beside whatever else came in.
+        let meets_a_folder = name.syncing.iter().any(|syncing| (*syncing, way) != (machine, Way::Sync));
+        let mut unknown = name.changes.iter().filter(|earlier| !knowledge.surely.contains(&earlier.id));
+        let are_edits = change.is_edit && unknown.all(|earlier| earlier.is_edit);
+        name.has_edits_apart = !name.is_disputed && is_apart && are_edits && !meets_a_folder;
+        if is_apart || is_open || meets_a_folder {
+            name.dispute();
+        }
+
+        let is_shared = |id| (0..LABELS.len()).filter(|at| self.knowledge[*at].surely.contains(&id)).count() > 1;
+        let is_replaced = |file: &mut OwedFile| {
+            // An add replaces its own machine's versions, even those that a restored disk has forgotten.
+            let is_own = file.writer == machine && matches!(way, Way::Add | Way::Replace);
+            (is_own || knowledge.possibly.contains(&file.change))
+                && (way.publishes_a_tree() || intent.writes.contains_key(&file.path))
+        };
+        let mut replaced: Vec<_> = name.owed.extract_if(.., is_replaced).collect();
+        if ending == Ending::Acknowledged {
+            owe(name, id, machine, intent, &mut replaced);
+        }
+        replaced.retain(|file| file.is_published || is_shared(file.change));
+        retain(name, way, replaced);
+        update_tree(name, intent, ending);
+        name.claim = match way {
+            _ if name.is_disputed && (way.claims() || name.claim != Claim::Free) => Claim::Open,
+            _ if way.claims() && ending == Ending::Acknowledged => Claim::Held(machine, way),
+            Way::Release => Claim::Free,
+            Way::Edit | Way::Add => name.claim,
+            // An old version or the trash may bring an old claim back.
+            _ if way.claims() || name.changes.iter().any(|change| change.claimant.is_some()) => Claim::Open,
+            _ => name.claim,
+        };
+        name.changes.push(change);
+        self.knowledge[machine].surely.insert(id);
+        self.knowledge[machine].possibly.insert(id);
+    }
+}
+
+/// Returns the paths that an intent changes, or `None` if it cannot be combined with any other change.
+fn touched_paths(name: &NameRecord, intent: &Intent, is_on_the_head: bool) -> Option<BTreeSet<String>> {
+    let files = name.files.as_ref()?;
+    match intent.way {
+        Way::Edit | Way::Drive | Way::Restic => Some(intent.writes.keys().cloned().collect()),
+        Way::Add if is_on_the_head && name.undecided.is_empty() => {
+            let differs = |path: &&String| files.get(*path) != intent.writes.get(*path).and_then(Option::as_ref);
+            Some(files.keys().chain(intent.writes.keys()).filter(differs).cloned().collect())
+        }
+        _ => None,
+    }
+}
+
+/// Notes the files of an acknowledged change. One that it only moves or repeats still belongs to the change that wrote
+/// it, because whoever knows that one may remove the file.
+fn owe(name: &mut NameRecord, change: usize, writer: Machine, intent: &Intent, replaced: &mut Vec<OwedFile>) {
+    // In a dispute, a move may have taken another content than the one that was read for it.
+    if name.is_disputed && intent.writes.values().any(Option::is_none) {
+        return;
+    }
+    let is_published = intent.way != Way::Drive;
+    for (path, content) in intent.writes.iter().filter_map(|(path, content)| Some((path.clone(), content.clone()?))) {
+        if let Some(at) = replaced.iter().position(|file| file.content == content) {
+            name.owed.push(OwedFile { path, ..replaced.swap_remove(at) });
+        } else if name.contents.insert(content.clone()) {
+            name.owed.push(OwedFile { change, writer, path, content, is_published });
+        }
+    }
+}
+
+/// Notes for how long the files that a change replaces can be had back, and what it takes from earlier promises.
+fn retain(name: &mut NameRecord, way: Way, replaced: Vec<OwedFile>) {
+    let now = Instant::now();
+    let (in_versions, in_trash) = match way {
+        Way::Edit => (DAY, TRASH_PERIOD),
+        Way::Drive | Way::Sync => (DAY, Duration::ZERO),
+        Way::Remove => (Duration::ZERO, TRASH_PERIOD),
+        Way::Add | Way::Replace | Way::Restic | Way::Release => (Duration::ZERO, Duration::ZERO),
+    };
+    name.former.extend(replaced.into_iter().map(|file| FormerFile {
+        content: file.content,
+        in_versions_until: now + in_versions,
+        in_trash_until: now + in_trash,
+        is_kept_for_ever: name.has_policy,
+    }));
+    for file in &mut name.former {
+        match way {
+            Way::Remove => {
+                file.in_versions_until = file.in_versions_until.min(now + TRASH_PERIOD);
+                file.is_kept_for_ever = false;
+            }
+            // An add keeps its count of versions, however young they are.
+            Way::Add | Way::Replace => file.in_versions_until = now,
+            _ => {}
+        }
+    }
+}
+
+fn update_tree(name: &mut NameRecord, intent: &Intent, ending: Ending) {
+    if ending == Ending::Undecided {
+        name.undecided.extend(intent.writes.keys().cloned());
+        return;
+    }
+    if intent.way == Way::Remove {
+        let is_exact = !name.is_disputed && name.undecided.is_empty();
+        name.trashed = name.files.take().filter(|_| is_exact).map(|files| (files, Instant::now() + TRASH_PERIOD));
+        name.has_policy = false;
+        return;
+    }
+    // A move of an undecided file leaves its target undecided.
+    if intent.writes.keys().any(|path| name.undecided.contains(path)) {
+        name.undecided.extend(intent.writes.keys().cloned());
+    }
+    let files = name.files.get_or_insert_default();
+    if intent.way.publishes_a_tree() {
+        files.clear();
+    }
+    for (path, content) in &intent.writes {
+        match content {
+            Some(content) => files.insert(path.clone(), content.clone()),
+            None => files.remove(path),
+        };
+    }
+}

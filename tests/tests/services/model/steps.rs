@@ -1,0 +1,202 @@
+//! The table of operations and events, and traces: drawn from a seed, printed and parsed.
+//!
+//! A step reads `MACHINE WORD [NAME[/PATH]] [xTIMES] [hurried | killed-MILLISECONDS]`, and `;` separates steps.
+
+use std::fmt;
+
+use futures::future::LocalBoxFuture;
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+use super::{
+    World, events, fronts,
+    laws::Verdict,
+    machines::{LABELS, Machine},
+};
+
+/// Few names and paths, so that the steps meet.
+pub const FOLDERS: [&str; 2] = ["docs", "photos"];
+pub const REPOSITORY: &str = "backup";
+pub const PATHS: [&str; 4] = ["a", "b", "c", "sub/d"];
+const STEPS_PER_SEED: usize = 40;
+
+/// What a row acts on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    /// It is an event.
+    Machine,
+    Folder,
+    Repository,
+    AnyName,
+}
+
+/// An operation or an event.
+pub struct Row {
+    word: &'static str,
+    target: Target,
+    /// How often it is drawn, relative to the others. Each seed leaves out half of the rows below 5.
+    weight: u32,
+    pub run: for<'a> fn(&'a mut World, &'a Step) -> LocalBoxFuture<'a, Verdict>,
+}
+
+impl Row {
+    pub fn is_operation(&self) -> bool {
+        self.target != Target::Machine
+    }
+}
+
+macro_rules! table {
+    ($($word:literal $target:ident $weight:literal $run:path,)*) => {
+        &[$(Row { word: $word, target: Target::$target, weight: $weight, run: |w, step| Box::pin($run(w, step)) }),*]
+    };
+}
+
+static TABLE: &[Row] = table![
+    "add"             Folder      4  fronts::add,
+    "add-with-policy" Folder      2  fronts::add_with_policy,
+    "add-replace"     Folder      2  fronts::add_replace,
+    "add-into"        Folder      8  fronts::add_into,
+    "mkdir"           Folder      2  fronts::mkdir,
+    "mv"              Folder      3  fronts::mv,
+    "rm"              Folder      4  fronts::rm,
+    "rm-name"         AnyName     1  fronts::rm_name,
+    "restore"         AnyName     3  fronts::restore,
+    "release"         AnyName     3  fronts::release,
+    "upload"          Folder      3  fronts::upload,
+    "sync"            Folder      3  fronts::sync,
+    "sync-delete"     Folder      1  fronts::sync_delete,
+    "sync-confirm"    Folder      1  fronts::sync_confirm,
+    "sync-stop"       Folder      3  fronts::sync_stop,
+    "drive-put"       Folder      4  fronts::drive_put,
+    "drive-move"      Folder      2  fronts::drive_move,
+    "drive-delete"    Folder      2  fronts::drive_delete,
+    "restic-backup"   Repository  4  fronts::restic_backup,
+    "restic-forget"   Repository  1  fronts::restic_forget,
+    "restic-look"     Repository  2  fronts::restic_look,
+    "library-add"     Folder      2  fronts::library_add,
+    "library-remove"  Folder      1  fronts::library_remove,
+    "add-unnamed"     Folder      2  fronts::add_unnamed,
+    "add-slowly"      Folder      1  fronts::add_slowly,
+    "wrong-password"  Folder      1  fronts::wrong_password,
+
+    "kill"            Machine     2  events::kill,
+    "restart"         Machine     3  events::restart,
+    "offline"         Machine     5  events::offline,
+    "split"           Machine     1  events::split,
+    "online"          Machine     3  events::online,
+    "fill-disk"       Machine     1  events::fill_disk,
+    "no-capacity"     Machine     1  events::no_capacity,
+    "image"           Machine     2  events::image,
+    "put-back"        Machine     2  events::put_back,
+    "wipe"            Machine     1  events::wipe,
+    "lose-others"     Machine     0  events::lose_others,
+    "wait-repair"     Machine     1  events::wait_repair,
+    "wait-grace"      Machine     1  events::wait_grace,
+    "wait-trash"      Machine     1  events::wait_trash,
+    "wait-day"        Machine     1  events::wait_day,
+    "heal"            Machine     5  events::heal,
+];
+
+/// What follows a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pace {
+    /// The checks, and time for the machines to agree.
+    Settled,
+    /// The next step, at once. Nothing is read, because a reader may publish the journal.
+    Hurried,
+    /// The machine is killed this many milliseconds into the operation, or at its end.
+    Killed(u64),
+}
+
+/// A row with its arguments. Every step is possible in every state, so any part of a trace is a trace.
+#[derive(Clone, Copy)]
+pub struct Step {
+    pub machine: Machine,
+    pub row: &'static Row,
+    pub name: &'static str,
+    pub path: &'static str,
+    pub times: u32,
+    pub pace: Pace,
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", LABELS[self.machine], self.row.word)?;
+        match self.row.target {
+            Target::Machine | Target::Repository => {}
+            Target::AnyName => write!(f, " {}", self.name)?,
+            Target::Folder => write!(f, " {}/{}", self.name, self.path)?,
+        }
+        if self.times > 1 {
+            write!(f, " x{}", self.times)?;
+        }
+        match self.pace {
+            Pace::Settled => Ok(()),
+            Pace::Hurried => write!(f, " hurried"),
+            Pace::Killed(milliseconds) => write!(f, " killed-{milliseconds}"),
+        }
+    }
+}
+
+pub fn to_text(trace: &[Step]) -> String {
+    trace.iter().map(Step::to_string).collect::<Vec<_>>().join("; ")
+}
+
+pub fn parse(text: &str) -> Vec<Step> {
+    let steps = text.split(';').filter(|step| !step.trim().is_empty());
+    steps.map(|step| parse_step(step).unwrap_or_else(|| panic!("not a step: {step}"))).collect()
+}
+
+fn parse_step(text: &str) -> Option<Step> {
+    let mut words = text.split_whitespace();
+    let (label, word) = (words.next()?, words.next()?);
+    let machine = LABELS.iter().position(|known| *known == label)?;
+    let row = TABLE.iter().find(|row| row.word == word)?;
+    let mut step = Step { machine, row, name: REPOSITORY, path: PATHS[0], times: 1, pace: Pace::Settled };
+    for word in words {
+        if word == "hurried" {
+            step.pace = Pace::Hurried;
+        } else if let Some(milliseconds) = word.strip_prefix("killed-") {
+            step.pace = Pace::Killed(milliseconds.parse().ok()?);
+        } else if let Some(times) = word.strip_prefix('x') {
+            step.times = times.parse().ok()?;
+        } else {
+            let (name, path) = word.split_once('/').unwrap_or((word, PATHS[0]));
+            step.name = FOLDERS.into_iter().chain([REPOSITORY]).find(|known| *known == name)?;
+            step.path = PATHS.into_iter().find(|known| *known == path)?;
+        }
+    }
+    Some(step)
+}
+
+/// Returns the trace of a seed.
+pub fn draw(seed: u64) -> Vec<Step> {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let capacity = if seed.is_multiple_of(2) { "laptop no-capacity;" } else { "" };
+    let mut trace = parse(&format!("{capacity} nas add docs/a; desk add photos/b"));
+    trace.extend(LABELS.iter().flat_map(|label| parse(&format!("{label} image hurried"))));
+    // With all rows in every trace, a claim or a namesake would soon refuse most operations.
+    let rows: Vec<_> = TABLE.iter().filter(|row| row.weight > 4 || rng.random_bool(0.5)).collect();
+    let mut machine = 0;
+    for _ in 0..STEPS_PER_SEED {
+        // Faults hide where an operation follows an event on the same machine.
+        if rng.random_bool(0.5) {
+            machine = rng.random_range(0..LABELS.len());
+        }
+        let row = *rows.choose_weighted(&mut rng, |row| row.weight).expect("rows with weights");
+        let name = match row.target {
+            Target::Machine | Target::Repository => REPOSITORY,
+            Target::AnyName if rng.random_bool(0.2) => REPOSITORY,
+            Target::AnyName | Target::Folder => FOLDERS[usize::from(rng.random_bool(0.3))],
+        };
+        let pace = match rng.random_range(0..10) {
+            0 if row.is_operation() => Pace::Killed(rng.random_range(0..40)),
+            0..3 => Pace::Hurried,
+            _ => Pace::Settled,
+        };
+        // Eighteen versions exceed the ten that an add keeps and the sixteen references of a chunk's row.
+        let times = if row.target == Target::Folder && rng.random_bool(0.02) { 18 } else { 1 };
+        let path = if row.target == Target::Folder { PATHS[rng.random_range(0..PATHS.len())] } else { PATHS[0] };
+        trace.push(Step { machine, row, name, path, times, pace });
+    }
+    trace
+}

@@ -1,0 +1,52 @@
+//! Fixed traces, so that every run reaches the stories that have lost data before.
+
+macro_rules! stories {
+    ($($name:ident: $trace:literal,)*) => {$(
+        #[test]
+        fn $name() {
+            if let Err(report) = super::check(1, super::steps::parse($trace)) {
+                panic!("\n{report}");
+            }
+        }
+    )*};
+}
+
+stories! {
+    restored_machine_does_not_set_restic_back:
+        "nas restic-backup; nas image; nas restic-backup; nas put-back; nas restic-look hurried",
+    restored_drive_adds_to_the_real_head:
+        "nas add docs/a; nas drive-put docs/b; nas image; nas drive-put docs/c; nas put-back; nas drive-put docs/a",
+    restored_add_does_not_hide_another_machine:
+        "desk add docs/a; desk image; nas add-into docs/b; desk add docs/c; desk put-back; desk add docs/a",
+    write_without_capacity_outlasts_a_weekend:
+        "laptop no-capacity; nas add docs/a; laptop drive-put docs/b killed-1000; nas wait-grace",
+    add_across_an_absence_is_whole_or_fails:
+        "laptop no-capacity; laptop add-slowly docs",
+    claims_refuse_other_ways_in:
+        "laptop sync docs/a; laptop upload docs; desk add docs/b; desk drive-put docs/c; laptop sync docs/b;
+         nas add photos/a; nas drive-put photos/b; pi library-add photos/c; nas add-into photos/c",
+    small_folder_is_freed_after_many_versions:
+        "nas sync docs/a; nas sync docs/b x18",
+    new_disk_keeps_the_history:
+        "nas add-with-policy docs/a x13; nas wipe; nas drive-put docs/b hurried; nas wait-day",
+    policy_is_inherited_on_other_machines:
+        "nas add-with-policy docs/a; desk add docs/a x12; pi add-into docs/b",
+    replaced_file_outlasts_further_versions:
+        "nas add docs/a; nas add-into docs/a; nas add-into docs/b x12; nas add docs/c x11",
+    synced_versions_stay_for_a_day:
+        "nas sync docs/a x14; nas wait-trash",
+    offline_edit_of_a_freed_name_is_whole:
+        "nas add docs/a; nas upload docs x12; pi offline; nas rm-name docs; nas wait-trash; pi add-into docs/b",
+    offline_edits_of_different_paths_combine:
+        "laptop no-capacity; nas add docs/a; nas add-into docs/c; pi offline; nas rm docs/a; pi add-into docs/b",
+    offline_edits_of_one_path_both_stay:
+        "laptop no-capacity; nas add docs/a; pi offline; nas add-into docs/a; pi add-into docs/a",
+    sync_replaces_lost_copies:
+        "laptop no-capacity; laptop sync docs/sub/d; laptop sync docs/a; laptop lose-others; laptop sync-confirm docs",
+    safe_covers_the_journal:
+        "nas add docs/a; nas drive-put docs/b; nas drive-put docs/c hurried; nas wipe",
+    confirmed_folder_becomes_current:
+        "nas sync docs/a x3; desk restore docs; nas sync-confirm docs",
+    restore_undoes_the_last_removal:
+        "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
+}
