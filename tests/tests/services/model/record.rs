@@ -178,6 +178,8 @@ pub struct MachineImage {
     pub disk: DiskImage,
     knowledge: Knowledge,
     syncing: Vec<&'static str>,
+    /// The names whose journal may hold writes. The machine cannot know offline that it has published them since.
+    unpublished: Vec<&'static str>,
 }
 
 #[derive(Default)]
@@ -234,8 +236,15 @@ impl Record {
 
     pub fn take_image(&mut self, machine: Machine, disk: DiskImage) {
         let syncing = self.names.iter().filter(|(_, name)| name.syncing.contains(&machine)).map(|(name, _)| *name);
-        self.images[machine] =
-            MachineImage { disk, knowledge: self.knowledge[machine].clone(), syncing: syncing.collect() };
+        let is_unpublished =
+            |change: &Change| change.claimant == Some(machine) && !is_shared(&self.knowledge, change.id);
+        let unpublished = self.names.iter().filter(|(_, name)| name.changes.iter().any(is_unpublished));
+        self.images[machine] = MachineImage {
+            disk,
+            knowledge: self.knowledge[machine].clone(),
+            syncing: syncing.collect(),
+            unpublished: unpublished.map(|(name, _)| *name).collect(),
+        };
     }
 
     /// Notes that a machine is as it was in `image`. Its user's folders stay as they are.
@@ -248,6 +257,8 @@ impl Record {
             }
             if image.syncing.contains(name) {
                 record.syncing.insert(machine);
+            }
+            if image.syncing.contains(name) || image.unpublished.contains(name) {
                 record.claim = Claim::Open;
                 record.dispute();
             }
@@ -288,7 +299,6 @@ impl Record {
             name.dispute();
         }
 
-        let is_shared = |id| (0..LABELS.len()).filter(|at| self.knowledge[*at].surely.contains(&id)).count() > 1;
         let is_replaced = |file: &mut OwedFile| {
             // An add replaces its own machine's versions, even those that a restored disk has forgotten.
             let is_own = file.writer == machine && matches!(way, Way::Add | Way::Replace);
@@ -299,7 +309,7 @@ impl Record {
         if ending == Ending::Acknowledged {
             owe(name, id, machine, intent, &mut replaced);
         }
-        replaced.retain(|file| file.is_published || is_shared(file.change));
+        replaced.retain(|file| file.is_published || is_shared(&self.knowledge, file.change));
         retain(name, way, replaced);
         update_tree(name, intent, ending);
         name.claim = match way {
@@ -315,6 +325,11 @@ impl Record {
         self.knowledge[machine].surely.insert(id);
         self.knowledge[machine].possibly.insert(id);
     }
+}
+
+/// Returns whether a change has surely left its machine.
+fn is_shared(machines: &[Knowledge], change: usize) -> bool {
+    machines.iter().filter(|knowledge| knowledge.surely.contains(&change)).count() > 1
 }
 
 /// Returns the paths that an intent changes, or `None` if it cannot be combined with any other change.
