@@ -296,6 +296,8 @@ async fn can_be_had_back(
     for (history, is_trashed) in current.map(|line| (format!("{}/{}", line.publisher, line.name), false)).chain(trashed)
     {
         let versions = readable(CAN_BE_HAD_BACK, &format!("the history of {history}"), client.history(&history).await)?;
+        // A CID that is also in use stands for that history, and not for the one in the trash.
+        is_all_read &= !is_trashed || versions.iter().any(|version| version.removed);
         for version in versions.iter().filter(|version| !version.removed) {
             let reference = match version.kind {
                 EntryKind::Encrypted if is_trashed => {
