@@ -20,7 +20,9 @@ mod walk_directory;
 mod walk_file;
 
 pub use annotate::{FileAnnotation, MAX_ATTRIBUTE_BYTES};
-pub use build_directory::{DirectoryBuilder, MAX_ENTRIES, MAX_TARGET_BYTES, symlink, symlink_with_profile};
+pub use build_directory::{
+    DirectoryBuilder, MAX_ENTRIES, MAX_TARGET_BYTES, check_new_name, symlink, symlink_with_profile,
+};
 pub use build_file::FileBuilder;
 pub(crate) use build_file::node_bytes;
 use bytes::Bytes;

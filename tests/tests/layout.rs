@@ -117,6 +117,27 @@ fn lower_layers_name_no_option_or_command() {
     }
 }
 
+/// Cargo keeps the fronts from naming the lower crates, but not from reaching their services through the node.
+#[test]
+fn fronts_see_only_the_file_system_the_folders_and_the_status() {
+    for folder in ["node/fronts", "node/src"] {
+        assert_none(&matching_lines(folder, |code| code.contains(".services()") || code.contains(".rooms()")));
+    }
+    for manifest in files("node/fronts", "toml") {
+        let shipped = manifest.text.split("[dev-dependencies]").next().unwrap_or_default();
+        let lower = ["p2p-node-cluster", "p2p-node-store", "p2p-node-net"];
+        assert!(!lower.iter().any(|name| shipped.contains(name)), "{}", manifest.path.display());
+    }
+}
+
+#[test]
+fn only_the_file_system_makes_versions() {
+    let calls = [".publish(", ".publish_marked(", ".move_to_trash(", ".remove_now(", "catalogue.restore("];
+    for folder in ["node/src", "node/fronts", "node/local", "node/folder", "node/content"] {
+        assert_none(&matching_lines(folder, |code| calls.iter().any(|call| code.contains(call))));
+    }
+}
+
 fn uses_io_or_entropy(code: &str) -> bool {
     ["tokio", "std::fs", "std::net", "std::thread", "SystemTime", "rand::", "getrandom", "async fn"]
         .iter()

@@ -88,6 +88,8 @@ pub(crate) struct NewVersion {
     pub(crate) writer: Option<SoleWriter>,
     /// Their policy is not set.
     pub(crate) terms: VersionTerms,
+    /// How older versions are dropped, unless the user asks for a count.
+    pub(crate) rule: RetentionRule,
     /// The count of versions that the user asks for.
     pub(crate) keep: Option<u64>,
     /// Whether the user asks for modes and times, or for none.
@@ -100,7 +102,8 @@ pub(crate) struct NewVersion {
 
 impl NewVersion {
     pub(crate) fn new(draft: PublicationDraft, writer: Option<SoleWriter>, terms: VersionTerms) -> Self {
-        Self { draft, writer, terms, keep: None, preserve: None, copied: None, time: now_milliseconds() }
+        let rule = RetentionRule::of(writer.map(|writer| writer.kind), terms.is_edit);
+        Self { draft, writer, terms, rule, keep: None, preserve: None, copied: None, time: now_milliseconds() }
     }
 }
 
@@ -120,7 +123,7 @@ impl Fs {
 
     /// Publishes a version. The caller holds the name's lock.
     pub(crate) async fn publish(&self, new: NewVersion) -> Result<Publication> {
-        let NewVersion { mut draft, writer, terms, keep, preserve, copied, time } = new;
+        let NewVersion { mut draft, writer, terms, rule, keep, preserve, copied, time } = new;
         let catalogue = &self.deps.catalogue;
         let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
         // A data directory from a backup gets its later versions and their policy back first.
@@ -128,11 +131,11 @@ impl Fs {
         let shared = catalogue.writable(&name);
         let inherited = self.inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
         let policy = NamePolicy { keep: keep.or(inherited.keep), preserve: preserve.unwrap_or(inherited.preserve) };
-        let rule = keep.map_or(RetentionRule::of(writer.map(|of| of.kind), terms.is_edit), RetentionRule::Exactly);
+        let rule = keep.map_or(rule, RetentionRule::Exactly);
         draft.keep = self.retain(&name, self.continued(&shared, &draft.parent), rule, policy, time).await?;
         let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
         let publication = catalogue.publish_marked(draft, lineage, time).await?;
-        // Who asks for all versions does not mean to lose the oldest.
+        // A user who asks for all versions does not mean to lose the oldest.
         if keep.is_some_and(|keep| keep > 0) {
             self.end_retention(&name).await?;
         }

@@ -1,6 +1,7 @@
 //! What became of acknowledged writes that could not go where they were meant to: `status` says it until a person has
 //! seen it.
 
+use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_store::StoreError;
 use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
 use serde::{Deserialize, Serialize};
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fs, Result,
     records::{self, NOTICES},
-    tree::{TreeEdit, TreePath, WhenTaken, join_path, numbered_name},
+    tree::{DraftNodes, TreeEdit, TreePath, WhenTaken, join_path, numbered_name},
 };
 
 /// Bytes of a name that the name for its unsaved files repeats.
@@ -25,13 +26,17 @@ pub enum FsNotice {
     Conflict { name: String },
     /// Files that were written to `name` are in the name `saved_as`.
     Unsaved { name: String, saved_as: String },
+    /// `name` was removed and freed while this machine changed it, and has only the files that were written here.
+    Revived { name: String },
     /// The content that was written to `path`, which starts with `name`, is on no machine.
     Lost { name: String, path: String },
 }
 
 impl FsNotice {
-    fn name(&self) -> &str {
-        let (Self::Conflict { name } | Self::Unsaved { name, .. } | Self::Lost { name, .. }) = self;
+    /// Returns the name that was written.
+    pub fn name(&self) -> &str {
+        let (Self::Conflict { name } | Self::Unsaved { name, .. } | Self::Revived { name } | Self::Lost { name, .. }) =
+            self;
         name
     }
 }
@@ -42,6 +47,9 @@ impl std::fmt::Display for FsNotice {
             Self::Conflict { name } => write!(f, "{name} has a conflict: it was changed here and on another machine"),
             Self::Unsaved { name, saved_as } => {
                 write!(f, "{name} changed while files were written to it: they are in \"{saved_as}\"")
+            }
+            Self::Revived { name } => {
+                write!(f, "{name} was removed on another machine: it has only what was added here")
             }
             Self::Lost { path, .. } => write!(f, "{path} was written, and its content is lost"),
         }
@@ -80,12 +88,30 @@ impl Fs {
     }
 
     pub(crate) async fn give_notice(&self, notice: FsNotice) -> Result<(), StoreError> {
-        tracing::warn!("{}.", notice.to_string().escape_debug());
+        tracing::warn!("{}.", notice.to_string().replace(char::is_control, "?"));
         if NOTICES.load::<FsNotice>(&self.deps.store, Some(notice.name()))?.len() >= MAX_NOTICES {
             return Ok(());
         }
         let value = records::encode(&notice);
         self.deps.store.put_record(NOTICES.key(notice.name(), &blake3::hash(&value).as_bytes()[..16]), value).await
+    }
+
+    /// Returns whether the content that was written to `path` is whole, and gives notice if it is lost.
+    pub(crate) async fn is_stored(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        path: &[String],
+        link: ChildLink,
+        replicas: u8,
+    ) -> Result<bool> {
+        match self.confirm_subtree(nodes, link, replicas).await {
+            Err(why) if self.is_lost(&why) => {
+                self.give_notice(FsNotice::Lost { name: nodes.name.clone(), path: join_path(&nodes.name, path) })
+                    .await?;
+                Ok(false)
+            }
+            confirmed => confirmed.map(|()| true),
+        }
     }
 
     /// Publishes `files` that no longer fit `name` under a new name, and names those whose content is lost.
@@ -99,17 +125,10 @@ impl Fs {
         let key = wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
         let (nodes, mut edits) = (self.new_nodes(name, replicas, key.clone()), Vec::new());
         for (path, link) in files {
-            match self.confirm_subtree(&nodes, link, replicas).await {
+            if self.is_stored(&nodes, &path, link, replicas).await? {
                 // Without the directories, no path can be in the way of another.
-                Ok(()) => edits.push(TreeEdit::Put {
-                    path: path.last().into_iter().cloned().collect(),
-                    link,
-                    taken: WhenTaken::KeepBoth,
-                }),
-                Err(why) if self.is_lost(&why) => {
-                    self.give_notice(FsNotice::Lost { name: name.to_owned(), path: join_path(name, &path) }).await?;
-                }
-                Err(why) => return Err(why),
+                let path = path.last().into_iter().cloned().collect();
+                edits.push(TreeEdit::Put { path, link, taken: WhenTaken::KeepBoth });
             }
         }
         if edits.is_empty() {

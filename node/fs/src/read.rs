@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// How long a reader waits for a publication, which then goes on without it.
-const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Least time between two versions of a journal that listings of all names ask for. A dashboard lists them again after
 /// each version.
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,16 +59,18 @@ impl Fs {
         Ok(())
     }
 
-    /// Makes the catalogue contain all of this machine's writes.
+    /// Makes the catalogue contain this machine's writes, but for empty files whose content is about to follow.
     pub(crate) async fn prepare_listing(&self) {
         let publish = |volume: Volume| async move {
             let last = volume.publisher.try_lock().ok().and_then(|publisher| Some(publisher.last.as_ref()?.1));
-            if let Some(last) = last
-                && !volume.state.lock().await.journal.is_empty()
-            {
+            if volume.state.lock().await.journal.is_empty() {
+                return self.publish_for_reader(&volume).await;
+            }
+            if let Some(last) = last {
                 sleep_until(last + LISTING_INTERVAL).await;
             }
-            self.publish_for_reader(&volume).await;
+            // The journal's own task reports a failure.
+            let _late = timeout(PUBLISH_TIMEOUT, self.deps.tasks.task(volume.publish_due())).await;
         };
         join_all(self.pending_volumes().into_iter().map(publish)).await;
     }

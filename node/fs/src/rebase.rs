@@ -7,21 +7,22 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
-use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_cluster::names::catalogue::{PublicationDraft, now_milliseconds};
 use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
     Cid, PeerId,
-    catalogue::{Publication, Timeline},
-    dag::ChildLink,
+    catalogue::{EntryKey, Publication, Timeline, VersionParent, VersionTerms},
+    dag::{ChildLink, DirectoryEditor},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    CopyWait, FsError, FsNotice, Result,
+    CopyWait, FsError, FsNotice, Receipt, Result,
     commit::{EditSource, NewVersion},
     records::{self, UNSETTLED},
-    tree::{PathChange, TreeEdit, TreePath, diff},
+    retention::RetentionRule,
+    tree::{PathChange, Placed, StoredTree, TreeEdit, TreePath, apply_groups, diff},
     volume::{Publisher, Volume},
 };
 
@@ -210,7 +211,7 @@ impl Volume {
     async fn settle(&self, publisher: &mut Publisher, confirmed: Option<u64>) -> Result<()> {
         let (catalogue, name) = (&self.fs.deps.catalogue, self.published_name());
         while let Some(last) = publisher.unsettled.last() {
-            let key = p2p_protocol::catalogue::EntryKey::named(&self.fs.local(), &name);
+            let key = EntryKey::named(&self.fs.local(), &name);
             if catalogue.ledger().is_renumbering(&key).await {
                 return Ok(());
             }
@@ -227,7 +228,7 @@ impl Volume {
             } else {
                 settled = publisher.unsettled.partition_point(|version| Some(version.sequence) <= confirmed);
                 if line.is_active() && settled > 0 {
-                    self.check_revived(&publisher.unsettled[..settled], line, own).await?;
+                    self.check_revived(&publisher.unsettled, line, own).await?;
                 }
             }
             return Ok(self.forget(publisher.unsettled.drain(..settled).collect()).await?);
@@ -280,24 +281,39 @@ impl Volume {
         Ok(is_whole)
     }
 
-    /// An edit cancels a removal that its machine did not know of. If the content was freed meanwhile, the removal
-    /// stands, and the files that the `versions` brought get a name of their own.
+    /// An edit cancels a removal that its machine did not know of. If the content was freed meanwhile, the name
+    /// keeps only the files that the `versions` brought.
     async fn check_revived(&self, versions: &[UnsettledVersion], line: &Timeline, own: &Publication) -> Result<()> {
+        let fs = &self.fs;
         let is_provisional = versions.iter().any(|version| version.is_on_disk);
-        let is_removal = |version: &Publication| version.removed;
-        let is_base = |version: &Publication| version.is_content() && version.root == versions[0].base.2;
-        let was_withdrawn = line.versions().iter().any(is_removal) || !line.versions().iter().any(is_base);
-        if !is_provisional || !was_withdrawn || line.current().root != own.root {
+        let was_withdrawn = line.versions().iter().any(|version| version.removed);
+        if !is_provisional || !was_withdrawn || line.current() != own {
             return Ok(());
         }
-        match self.fs.renew(own, |_| true).await {
-            Err(why) if self.fs.is_lost(&why) && line.versions().iter().any(is_removal) => {}
-            Err(why) if self.fs.is_lost(&why) => return Ok(()),
+        match fs.renew(own, |_| true).await {
+            Err(why) if fs.is_lost(&why) => {}
             renewed => return renewed.map(drop),
         }
-        let changes = self.changes_of(versions, own).await?;
-        let files = changes.into_iter().filter_map(|change| Some((change.path, change.new?))).collect();
-        Box::pin(self.fs.save_elsewhere(&self.name, files, own.replicas, own.wrapped_key)).await?;
-        self.fs.withdraw(own.clone(), true).await.map(drop)
+        let mut nodes = fs.nodes(&fs.open_version(own.clone())?);
+        let mut groups = Vec::new();
+        for change in self.changes_of(versions, own).await? {
+            match change.new {
+                Some(link) if !fs.is_stored(&nodes, &change.path, link, own.replicas).await? => {}
+                _ => groups.push(vec![TreeEdit::Swap(change)]),
+            }
+        }
+        let empty = nodes.write(DirectoryEditor::default()).await?.cid;
+        let (nodes, root, _) = apply_groups(&nodes, empty, &groups, vec![Ok(Placed::default()); groups.len()]).await?;
+        let job = fs.begin_job(CopyWait::default().replication(own.replicas)).await?;
+        let StoredTree { listing, chunks, size } = fs.store_tree(&nodes, None, root, &job).await?;
+        job.finish().await?;
+        let (root, parent) = (nodes.stored(root, 0).0, VersionParent::Edit(Box::new(own.clone())));
+        let draft = PublicationDraft { root, size, chunks, listing, parent, ..PublicationDraft::repeating(own, 0) };
+        let new = NewVersion::new(draft, own.lineage.writer, VersionTerms { is_edit: true, ..VersionTerms::default() });
+        // The earlier versions cannot be read.
+        let whole = fs.publish(NewVersion { rule: RetentionRule::Exactly(1), ..new }).await?;
+        fs.give_notice(FsNotice::Revived { name: self.published_name() }).await?;
+        fs.confirm(Receipt::of(whole), CopyWait::default()).await;
+        Ok(())
     }
 }

@@ -66,7 +66,7 @@ impl Fs {
         Ok(receipt)
     }
 
-    pub(crate) async fn withdraw(&self, current: Publication, now: bool) -> Result<Receipt> {
+    async fn withdraw(&self, current: Publication, now: bool) -> Result<Receipt> {
         let catalogue = &self.deps.catalogue;
         let removed = if !self.shares_names() {
             catalogue.remove(current.key()).await?

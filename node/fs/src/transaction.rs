@@ -7,6 +7,7 @@ mod begin;
 mod stage;
 
 use p2p_node_cluster::copies::replicate::ReplicationReport;
+use p2p_node_content::inspect::MAX_PATH_BYTES;
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication, WriterKind},
@@ -21,7 +22,7 @@ pub use self::{
 use crate::{
     Author, CopyWait, Fs, FsError, Receipt, Result, View,
     commit::{NewRoot, WholeTree},
-    tree::{EditableTree, MAX_PATH_BYTES, TreeEdit, TreePath, WhenTaken, join_path},
+    tree::{EditableTree, TreeEdit, TreePath, WhenTaken, join_path},
 };
 
 /// Entries below a directory that are examined when it gets a longer path. Longer paths that this misses do no harm to

@@ -14,12 +14,12 @@ mod uses;
 use std::collections::HashSet;
 
 use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_node_content::inspect::ReadError;
+use p2p_node_content::inspect::{MAX_PATH_BYTES, ReadError};
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::{
     Cid, Codec,
     catalogue::{ContentKind, MAX_NAME_BYTES, Publication},
-    dag::{ChildLink, DagProfile},
+    dag::{ChildLink, DagProfile, check_new_name},
     seal::{ContentKey, RootKey, WrappedKey},
 };
 
@@ -31,9 +31,6 @@ pub(crate) use self::{
     uses::UseCache,
 };
 use crate::{Fs, FsDeps, FsError, Result, names::leads_to};
-
-/// Length of a new path. Linux opens no longer one.
-pub(crate) const MAX_PATH_BYTES: usize = 4096;
 
 /// Path components below the root of a name.
 pub type TreePath = Vec<String>;
@@ -248,6 +245,17 @@ impl Fs {
         let job = key.iter().cloned().fold(job, |job, key| job.with_key(key, self.deps.blocking.clone()));
         DraftNodes::new(job, name, DagProfile::STANDARD, key)
     }
+}
+
+/// Checks that the tree `name` can have an entry at `path`.
+pub(crate) fn check_new_path(name: &str, path: &[String]) -> Result<()> {
+    let shown = join_path(name, path);
+    let why = match path.last().map(|last| check_new_name(last)) {
+        Some(Err(why)) => why.to_string(),
+        _ if shown.len() > MAX_PATH_BYTES => format!("it is over {MAX_PATH_BYTES} bytes long"),
+        _ => return Ok(()),
+    };
+    Err(FsError::BadPath { path: shown, why })
 }
 
 /// Returns a path in composed Unicode form, in which paths that a tree takes for one are equal.

@@ -13,10 +13,12 @@ use futures::{FutureExt as _, future::try_join_all};
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_util::lock;
 use p2p_protocol::{Cid, catalogue::WriterKind, dag::ChildLink};
+use tokio::time::timeout;
 
 pub use self::entry::ViewEntry;
 use crate::{
     Fs, FsError, Result,
+    read::PUBLISH_TIMEOUT,
     tree::{EditableTree, Placed, TreeDraft, TreeEdit, fetch_node},
 };
 
@@ -50,7 +52,9 @@ impl Fs {
             return Ok(view);
         }
         drop(view);
-        self.publish_for_reader(&volume).await;
+        let behind = volume.clone();
+        let rebase = async move { behind.rebase_if_behind(&mut *behind.publisher.lock().await).await };
+        let _late = timeout(PUBLISH_TIMEOUT, self.deps.tasks.task(rebase)).await;
         volume.view(&mut *volume.state.lock().await).await
     }
 

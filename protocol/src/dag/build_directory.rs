@@ -87,7 +87,7 @@ impl DirectoryBuilder {
 }
 
 /// Checks a name that is about to be written.
-pub(super) fn check_new_name(name: &str) -> Result<(), DagError> {
+pub fn check_new_name(name: &str) -> Result<(), DagError> {
     check_name(name.as_bytes())?;
     if name.len() > MAX_NAME_BYTES {
         let name = String::from_utf8_lossy(&name.as_bytes()[..MAX_NAME_BYTES]).into_owned();

@@ -143,18 +143,6 @@ fn wrong_edits_are_refused_and_moves_cross_names() {
 }
 
 #[test]
-fn edits_keep_the_history_that_was_asked_for() {
-    let (cluster, work) = (Cluster::start(NODE, 2), ScratchDir::new("kept"));
-    write(&work.join("it"), ["a"]);
-    for (name, keep, editor, expected) in [("a", "10", 0, 10), ("b", "12", 0, 12), ("c", "0", 0, 14), ("d", "0", 1, 14)]
-    {
-        cluster[0].json(["add", "--name", name, "--keep", keep, utf8(&work.join("it"))]);
-        (0..13).for_each(|number| drop(cluster[editor].json(["mkdir", &format!("{name}/{number}")])));
-        assert_eq!(versions(&cluster[editor], name), expected, "{name}");
-    }
-}
-
-#[test]
 fn an_encrypted_name_is_edited_with_its_key_until_a_rotation() {
     let (node, work) = (NODE.daemon().environment("P2P_NODE_JOIN", "").start(), ScratchDir::new("sealed"));
     let (docs, new, file) = (work.join("docs"), work.join("docs/new"), work.join("docs/file"));

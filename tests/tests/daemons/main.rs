@@ -27,6 +27,7 @@ mod io_counters;
 mod isolation;
 mod journal;
 mod large_catalogue;
+mod laws;
 mod messages;
 mod metrics;
 mod migration;

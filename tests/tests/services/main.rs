@@ -11,6 +11,7 @@ mod introductions;
 mod lookups;
 mod model;
 mod retention;
+mod retention_days;
 mod rollout;
 mod simulation;
 mod snapshots;

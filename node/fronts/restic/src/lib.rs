@@ -120,7 +120,10 @@ impl ResticCall<'_> {
         self.fs.refresh_name(self.name).await;
         self.check_access().await?;
         if self.fs.view(self.name).await.is_err_and(|why| why.is_unused_name()) {
-            let mut transaction = self.fs.begin_new(self.name.trim()).await?;
+            let mut transaction = self.fs.begin_new(self.name.trim()).await.map_err(|why| match why {
+                FsError::BadName { .. } => lasting(why.into()),
+                why => why.into(),
+            })?;
             FOLDERS.into_iter().for_each(|name| transaction.mkdir(&[name.to_owned()], true));
             transaction.commit(Durability::Copies).await?;
         }

@@ -206,8 +206,10 @@ impl Volume {
     /// Repeats the head that continues `seen` with another claim, or with none.
     pub(crate) async fn commit_claim(&self, seen: &Publication, writer: Option<SoleWriter>) -> Result<Receipt> {
         let mut publisher = self.publisher.lock().await;
-        // This machine's own last writes would claim the name again.
-        self.publish_earlier_writes(&mut publisher).await?;
+        if writer.is_none() {
+            // This machine's own last writes would claim the name again.
+            self.publish_earlier_writes(&mut publisher).await?;
+        }
         let is_provisional = !self.ask_peers(CopyWait::default()).await;
         let head = self.fs.follow(seen)?;
         let kind = writer.map(|writer| writer.kind);

@@ -38,6 +38,13 @@ impl Volume {
         publishing.await.ok().flatten().ok_or_else(|| ReadError::Stopped(self.name.clone()))?
     }
 
+    /// Publishes the oldest writes, except for placeholders that still wait, and returns their number.
+    pub(crate) async fn publish_due(self) -> Result<usize> {
+        let mut publisher = self.publisher.lock().await;
+        self.rebase_if_behind(&mut publisher).await;
+        self.publish_batch(&mut publisher, true).await
+    }
+
     /// Makes the head contain all that this machine has acknowledged, as far as it knows of newer versions.
     pub(crate) async fn publish_earlier_writes(&self, publisher: &mut Publisher) -> Result<()> {
         self.rebase_if_behind(publisher).await;
@@ -66,11 +73,7 @@ impl Volume {
                 sleep_until(due).await;
                 continue;
             }
-            let mut publisher = self.publisher.lock().await;
-            self.rebase_if_behind(&mut publisher).await;
-            let outcome = self.publish_batch(&mut publisher, true).await;
-            drop(publisher);
-            match outcome {
+            match self.clone().publish_due().await {
                 Ok(0) => sleep(MIN_PAUSE).await,
                 Ok(_) => pause = MIN_PAUSE,
                 Err(error) => {

@@ -26,7 +26,7 @@ use super::{KeyChoice, Transaction, TransactionBase};
 use crate::{
     Author, Fs, FsError, Result, ViewEntry,
     commit::NewRoot,
-    tree::{TreePath, composed_path, join_path},
+    tree::{TreePath, check_new_path, composed_path, join_path},
     volume::Volume,
 };
 
@@ -163,6 +163,7 @@ impl Transaction {
         reader: Box<dyn AsyncRead + Send + Unpin>,
         annotation: Option<AnnotationMaker>,
     ) -> Result<StagedFile> {
+        check_new_path(self.name(), path)?;
         let upload = UploadNote(self.fs.volume(self.name()), composed_path(path));
         lock(&upload.0.uploads).push(upload.1.clone());
         let options = (ReadOptions { key: self.key(), ..ReadOptions::default() }, self.staging());

@@ -16,7 +16,7 @@ use p2p_protocol::{
 };
 
 use super::{
-    LocatedEntry, MAX_PATH_BYTES, PathChange, Placed, TreeEdit, TreePath, WhenTaken, join_path, numbered_name,
+    LocatedEntry, PathChange, Placed, TreeEdit, TreePath, WhenTaken, check_new_path, join_path, numbered_name,
 };
 use crate::{FsError, Result};
 
@@ -470,8 +470,8 @@ impl<S: ChunkSource> TreeDraft<S> {
     fn set(&mut self, path: &[String], link: Option<ChildLink>) -> Result<()> {
         let shown = self.shown(path);
         let Some((name, above)) = path.split_last() else { return Err(FsError::Exists(shown)) };
-        if link.is_some() && shown.len() > MAX_PATH_BYTES {
-            return Err(FsError::BadPath { path: shown, why: format!("it is over {MAX_PATH_BYTES} bytes long") });
+        if link.is_some() {
+            check_new_path(&self.nodes.name, path)?;
         }
         self.change(above).set(name, link).map_err(|why| FsError::BadPath { path: shown, why: why.to_string() })
     }

@@ -30,7 +30,7 @@ impl From<UnpublishedWrites> for UnpublishedReport {
 /// Output of `status --dismiss --json`, one line for each notice that has ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NoticeLine {
-    /// `conflict`, `unsaved` or `lost`.
+    /// `conflict`, `unsaved`, `revived` or `lost`.
     pub kind: String,
     /// The name that was written.
     pub name: String,
@@ -40,11 +40,12 @@ pub struct NoticeLine {
 
 impl From<&FsNotice> for NoticeLine {
     fn from(notice: &FsNotice) -> Self {
-        let (kind, name) = match notice {
-            FsNotice::Conflict { name } => ("conflict", name),
-            FsNotice::Unsaved { name, .. } => ("unsaved", name),
-            FsNotice::Lost { name, .. } => ("lost", name),
+        let kind = match notice {
+            FsNotice::Conflict { .. } => "conflict",
+            FsNotice::Unsaved { .. } => "unsaved",
+            FsNotice::Revived { .. } => "revived",
+            FsNotice::Lost { .. } => "lost",
         };
-        Self { kind: kind.to_owned(), name: name.clone(), message: notice.to_string() }
+        Self { kind: kind.to_owned(), name: notice.name().to_owned(), message: notice.to_string() }
     }
 }

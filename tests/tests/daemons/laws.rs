@@ -1,0 +1,73 @@
+//! The laws of the file system (`docs/dev/file-system.md`), where two ways of writing meet.
+
+mod behind;
+mod claims;
+mod drive;
+mod policy;
+
+use std::{fs, path::Path, process::Command};
+
+use p2p_tests::{
+    drive::DriveClient,
+    process::{CommandOutput, Daemon, ScratchDir, TIMEOUT, utf8, wait::check, wait_until},
+};
+use sha2::{Digest as _, Sha256};
+
+use super::{NODE, shared_names::change};
+
+fn alone(arguments: &[&str]) -> Daemon {
+    NODE.daemon().arguments(["--replicas", "1", "--label", "nas"]).arguments(arguments.iter().copied()).start()
+}
+
+fn write(path: &Path, content: &str) {
+    fs::create_dir_all(path.parent().expect("a folder")).expect("create dir");
+    fs::write(path, content).expect("write file");
+}
+
+/// Puts a file with this content at `reference`, with `add --into`.
+#[track_caller]
+fn put(node: &Daemon, reference: &str, content: &str) -> CommandOutput {
+    let (work, (folder, file)) = (ScratchDir::new("put"), reference.rsplit_once('/').expect("a path"));
+    write(&work.join(file), content);
+    change(node, &["add", utf8(&work.join(file)), "--into", folder])
+}
+
+#[track_caller]
+fn cat(node: &Daemon, reference: &str) -> String {
+    node.run(["cat", reference]).ok().text()
+}
+
+/// Saves a file of a repository as restic does, and returns its path.
+#[track_caller]
+fn restic_save(node: &Daemon, folder: &str, content: &str) -> String {
+    let path = format!("backup/{folder}/{:x}", Sha256::digest(content));
+    let response = DriveClient::new(node).request("POST", &format!("/restic/{path}"), &[], content.as_bytes());
+    assert_eq!(response.status, 200, "{}", response.text());
+    path
+}
+
+fn restic_init(node: &Daemon) {
+    assert_eq!(DriveClient::new(node).request("POST", "/restic/backup/?create=true", &[], b"").status, 200);
+    restic_save(node, "keys", "key");
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
+}
+
+/// Waits for the one notice of a machine, and returns its kind.
+#[track_caller]
+fn wait_for_notice(node: &Daemon) -> String {
+    wait_until("there is a notice", TIMEOUT, || {
+        let status = node.status();
+        status["notices"][0]["kind"].as_str().map(str::to_owned).ok_or(status)
+    })
+}
+
+#[track_caller]
+fn wait_for_one_head(node: &Daemon) {
+    wait_until("no name has a conflict", TIMEOUT, || {
+        let names = node.json_lines(["ls"]);
+        check(names.iter().all(|name| name.get("others").is_none()), format!("{names:?}"))
+    });
+}

@@ -1,0 +1,148 @@
+//! Laws 3 to 5: a machine that was restored, offline or left without its holders loses nothing and sets nothing back.
+
+use std::fs;
+
+use p2p_tests::{
+    drive::DriveClient,
+    process::{Cluster, ScratchDir, TIMEOUT, tree, utf8, wait::check, wait_until},
+};
+
+use super::{
+    super::shared_names::{machines, versions},
+    NODE, cat, change, copy_directory, put, restic_init, restic_save, wait_for_notice, wait_for_one_head, write,
+};
+
+/// Lets the laptop do something while the others are off, and then lets all meet.
+fn while_alone(cluster: &mut Cluster, action: impl FnOnce(&Cluster)) {
+    cluster.nodes[1..].iter_mut().for_each(|node| _ = node.terminate());
+    cluster.nodes[0].restart();
+    action(cluster);
+    cluster.nodes[1..].iter_mut().for_each(|node| node.restart());
+    cluster.wait_for_mesh();
+}
+
+#[test]
+fn a_restored_machine_applies_its_writes_to_the_real_head() {
+    let (mut cluster, work) = (machines(2, &[]), ScratchDir::new("restored"));
+    change(&cluster[0], &["mkdir", "docs", "drive"]);
+    restic_init(&cluster[0]);
+    let data = cluster[0].data_dir().to_owned();
+    cluster[0].terminate();
+    copy_directory(&data, &work.join("image"));
+    cluster[0].restart();
+    cluster.wait_for_mesh();
+    let snapshot = restic_save(&cluster[0], "snapshots", "tuesday");
+    put(&cluster[0], "docs/tuesday", "t");
+    DriveClient::new(&cluster[0]).dav("PUT drive/tuesday", &[], "t", 201);
+    assert_eq!(cat(&cluster[0], "drive/tuesday"), "t");
+    cluster[1].wait_for_file("drive/tuesday", Some("t"));
+
+    cluster[0].terminate();
+    fs::remove_dir_all(&data).expect("remove");
+    copy_directory(&work.join("image"), &data);
+    while_alone(&mut cluster, |cluster| {
+        let before = versions(&cluster[0], "backup");
+        restic_save(&cluster[0], "locks", "a lock");
+        assert_eq!(versions(&cluster[0], "backup"), before, "a lock makes no version");
+        put(&cluster[0], "docs/friday", "f");
+        put(&cluster[0], "docs/saturday", "s");
+        DriveClient::new(&cluster[0]).dav("PUT drive/friday", &[], "f", 201);
+        assert_eq!(cat(&cluster[0], "drive/friday"), "f");
+    });
+    for node in &cluster.nodes {
+        for (file, content) in [("docs/friday", "f"), ("docs/saturday", "s"), ("drive/friday", "f")] {
+            node.wait_for_file(file, Some(content));
+        }
+        wait_for_one_head(node);
+        for (file, content) in [("docs/tuesday", "t"), ("drive/tuesday", "t"), (&snapshot, "tuesday")] {
+            node.wait_for_file(file, Some(content));
+        }
+    }
+}
+
+#[test]
+fn offline_edits_join_the_head_and_a_conflict_is_reported() {
+    let mut cluster = machines(2, &[]);
+    change(&cluster[0], &["mkdir", "-p", "docs/old", "notes"]);
+    for file in ["docs/old/a", "docs/gone", "notes/both"] {
+        put(&cluster[0], file, file);
+    }
+    cluster[0].terminate();
+    put(&cluster[1], "docs/new/nas", "n");
+    put(&cluster[1], "notes/both", "nas");
+    while_alone(&mut cluster, |cluster| {
+        put(&cluster[0], "docs/new/laptop", "l");
+        change(&cluster[0], &["mv", "docs/old", "docs/moved"]);
+        change(&cluster[0], &["rm", "docs/gone"]);
+        put(&cluster[0], "notes/both", "laptop");
+        put(&cluster[0], "notes/more", "m");
+    });
+    for node in &cluster.nodes {
+        for (file, content) in [("docs/new/nas", "n"), ("docs/new/laptop", "l"), ("docs/moved/a", "docs/old/a")] {
+            node.wait_for_file(file, Some(content));
+        }
+        node.wait_for_file("docs/gone", None);
+        node.wait_for_file("docs/old/a", None);
+    }
+    // Both machines were without a quorum, so either may find that the other's version is current.
+    let reporter = wait_until("a machine reports the conflict", TIMEOUT, || {
+        cluster.nodes.iter().find(|node| node.status()["notices"][0]["kind"] == "conflict").ok_or("none does")
+    });
+    assert!(reporter.status_text().contains("notes has a conflict"));
+    let sides = ["laptop", "nas"].map(|machine| cat(reporter, &format!("{machine}/notes/both")));
+    assert!(sides.contains(&cat(reporter, "notes/both")));
+    let kept = versions(reporter, "notes");
+    change(reporter, &["restore", &format!("notes@{}", kept[0])]);
+    assert!(reporter.status().get("notices").is_none(), "the notice ends with the conflict");
+}
+
+#[test]
+fn an_offline_edit_of_a_freed_name_keeps_only_its_own_files() {
+    let mut cluster = machines(2, &["--gc-grace", "1s", "--trash-period", "1s", "--replicas", "1"]);
+    let work = ScratchDir::new("freed");
+    (0..40).for_each(|number| write(&work.join(format!("docs/{number}")), &format!("file {number}")));
+    change(&cluster[1], &["add", "--name", "docs", utf8(&work.join("docs"))]);
+    // With one copy of each chunk, this leaves the laptop its share of the files, and the folder.
+    put(&cluster[0], "docs/first", "f");
+    cluster[0].terminate();
+    change(&cluster[1], &["rm", "--now", "docs"]);
+    wait_until("the NAS has freed its share", TIMEOUT, || {
+        let chunks = cluster[1].json_lines(["stat", "--local"]);
+        check(chunks.is_empty(), chunks.len())
+    });
+    while_alone(&mut cluster, |cluster| drop(put(&cluster[0], "docs/note", "n")));
+    assert_eq!(wait_for_notice(&cluster[0]), "revived");
+    cluster[1].wait_for_file("docs/0", None);
+    cluster[1].get("docs", &work.join("got"));
+    assert_eq!(fs::read_to_string(work.join("got/note")).expect("read"), "n");
+    assert_eq!(cluster[0].json_lines(["status", "--dismiss"])[0]["name"], "docs");
+    assert!(cluster[0].status().get("notices").is_none());
+}
+
+#[test]
+fn sync_sends_again_what_the_holders_have_lost() {
+    let storing = || NODE.daemon().arguments(["--replicas", "1"]);
+    let mut cluster = Cluster::start_with(NODE, 1, |_, _| storing());
+    let laptop = storing().capacity("0").bootstrap(&cluster[0]).start();
+    laptop.wait_for_peers(1);
+    let work = ScratchDir::new("lost");
+    (0..80).for_each(|number| write(&work.join(format!("docs/sub/{number}")), &format!("file {number}")));
+    let sync = || change(&laptop, &["sync", utf8(&work.join("docs"))]);
+    sync();
+    for is_changed in [false, true] {
+        cluster.destroy(0);
+        laptop.wait_for_peers(0);
+        cluster.nodes.push(storing().bootstrap(&laptop).start());
+        laptop.wait_for_peers(1);
+        if is_changed {
+            write(&work.join("docs/new"), "new");
+        }
+        sync();
+        let copy = ScratchDir::new("copy");
+        wait_until("the folder can be read", TIMEOUT, || {
+            let got = cluster[0].run(["get", "docs", "--force", "-o", utf8(&copy.join("docs"))]);
+            check(got.code == 0 && copy.join("docs/new").exists() == is_changed, got)
+        });
+        tree::assert_same(&work.join("docs"), &copy.join("docs"));
+    }
+}

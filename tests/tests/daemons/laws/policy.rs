@@ -1,0 +1,89 @@
+//! Laws 6 and 7: a name's policy travels with it, and what leaves the current version can be had back.
+
+use std::fs;
+
+use p2p_tests::{
+    drive::DriveClient,
+    process::{ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until},
+};
+
+use super::{
+    super::shared_names::{machines, save, versions},
+    alone, cat, change, put, restic_init, restic_save, write,
+};
+
+#[test]
+fn every_writer_inherits_the_policy_of_a_name() {
+    let (mut cluster, work) = (machines(2, &["--replicas", "1"]), ScratchDir::new("policy"));
+    let folder = work.join("docs");
+    write(&folder.join("text"), "0");
+    change(&cluster[0], &["add", "--name", "docs", "--keep", "0", "--replicas", "2", "--preserve", utf8(&folder)]);
+    (1..12).for_each(|number| drop(save(&cluster[0], "docs", &folder, &number.to_string())));
+
+    // The machine keeps nothing but its identity.
+    cluster[0].terminate();
+    for entry in fs::read_dir(cluster[0].data_dir()).expect("list").map(|entry| entry.expect("list").path()) {
+        if !entry.ends_with("identity.key") && !entry.ends_with("network.toml") {
+            fs::remove_dir_all(&entry).or_else(|_| fs::remove_file(&entry)).expect("remove");
+        }
+    }
+    let nas = cluster[1].listen()[0].clone();
+    cluster[0].restart();
+    cluster[0].run(["connect", &nas]).ok();
+    cluster[0].wait_for_file("docs/text", Some("11"));
+    save(&cluster[0], "docs", &folder, "12");
+    cluster[1].wait_for_file("docs/text", Some("12"));
+    cluster[1].get("docs", &work.join("copy"));
+    save(&cluster[1], "docs", &work.join("copy"), "13");
+    DriveClient::new(&cluster[0]).dav("PUT docs/y", &[], "y", 201);
+    assert_eq!(versions(&cluster[0], "docs").len(), 15);
+
+    assert_eq!(cluster[1].json(["stat", "docs"])["replicas"]["wanted"], 2);
+    let hash = |options: &[&str]| cluster[1].run([&["add", "--only-hash", utf8(&work.join("copy"))], options].concat());
+    assert_eq!(text(&cluster[1].json(["stat", "docs@14"])["cid"]), hash(&["--preserve"]).text().trim());
+    let plain = cluster[1].json(["add", "--name", "docs", "--replace", "--no-preserve", utf8(&work.join("copy"))]);
+    assert_eq!(text(&plain["cid"]), hash(&[]).text().trim());
+}
+
+#[test]
+fn a_lowered_count_spares_the_versions_of_another_machine() {
+    let (cluster, work) = (machines(2, &[]), ScratchDir::new("lowered"));
+    (1..=4).for_each(|number| drop(save(&cluster[0], "docs", &work.join("laptop"), &number.to_string())));
+    cluster[1].get("docs", &work.join("nas"));
+    write(&work.join("nas/text"), "5");
+    change(&cluster[1], &["add", "--name", "docs", "--keep", "1", utf8(&work.join("nas"))]);
+    cluster[0].get("docs", &work.join("again"));
+    save(&cluster[0], "docs", &work.join("again"), "6");
+    assert_eq!(cat(&cluster[0], "docs@1/text"), "1");
+}
+
+#[test]
+fn a_replaced_or_removed_file_stays_for_the_trash_period() {
+    let (node, work) = (alone(&[]), ScratchDir::new("replaced"));
+    // Snapshots begin with the first folder of more than eight chunks.
+    (0..10).for_each(|number| write(&work.join(format!("photos/{number}")), &number.to_string()));
+    change(&node, &["add", "--name", "photos", utf8(&work.join("photos"))]);
+    assert!(!put(&node, "photos/picture", "wedding").to_string().contains("replaced"));
+    assert!(put(&node, "photos/picture", "holiday").to_string().contains("replaced"));
+    change(&node, &["rm", "photos/0"]);
+    (0..11).for_each(|number| drop(put(&node, &format!("photos/new {number}"), "new")));
+    assert_eq!(versions(&node, "photos").len(), 15, "every version stays for a day");
+    assert_eq!(cat(&node, "photos@2/picture"), "wedding");
+
+    change(&node, &["add", "--name", "photos", "--keep", "1", utf8(&work.join("photos"))]);
+    assert_eq!(versions(&node, "photos"), [16], "an explicit count drops the snapshots too");
+}
+
+#[test]
+fn what_restic_deletes_is_freed_without_a_further_write() {
+    let node = alone(&["--gc-grace", "1s"]);
+    restic_init(&node);
+    let pack = restic_save(&node, "data", &"x".repeat(300_000));
+    restic_save(&node, "index", "index");
+    assert!(node.status()["bytes"].as_u64() > Some(300_000));
+    assert_eq!(DriveClient::new(&node).request("DELETE", &format!("/restic/{pack}"), &[], b"").status, 200);
+    wait_until("the pack is freed", TIMEOUT, || {
+        let bytes = node.status()["bytes"].as_u64().expect("a number");
+        check(bytes < 100_000, bytes)
+    });
+}
