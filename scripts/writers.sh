@@ -3,7 +3,7 @@
 #
 #   scripts/writers.sh [-d DIVISOR] [sync] [restic] [webdav] [whole]
 #
-#   sync    a million small files: the time and traffic from a save to three copies, and the cost at rest
+#   sync    a million small files: the time and traffic from a save to three copies, the cost at rest, and an add
 #   restic  backup and restore of 5 GB, beside rest-server
 #   webdav  2,000 small files and one of 1 GiB, in and out, beside `rclone serve webdav`
 #   whole   10,000 files from 0 bytes to 5 GB through rclone, compared after they are read on another node
@@ -71,6 +71,15 @@ part_sync() {
   ticks=$(cpu_ms a)
   row "a whole scan; 200 times as long passes until the next" "$(timed on a sync "$input/tree") s, $(($(cpu_ms a) - ticks)) ms of CPU"
   row "memory after it" "$(memory a VmRSS) MiB" "250 MiB"
+  on a sync --stop "$input/tree" >/dev/null 2>&1
+  for number in first second; do
+    echo "$number" >"$input/tree/00/00/saved"
+    settle 1
+    bytes=$(sent_bytes)
+    began=$(timed on a add --name tree "$input/tree")
+    settle 1
+    row "the $number add after the sync, one file changed" "$began s, $((($(sent_bytes) - bytes + 999) / 1000)) KB"
+  done
 }
 
 part_restic() {

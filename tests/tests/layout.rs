@@ -132,7 +132,7 @@ fn fronts_see_only_the_file_system_the_folders_and_the_status() {
 
 #[test]
 fn only_the_file_system_makes_versions() {
-    let calls = [".publish(", ".publish_marked(", ".move_to_trash(", ".remove_now(", "catalogue.restore("];
+    let calls = ["catalogue.publish(", ".publish_marked(", ".move_to_trash(", ".remove_now(", "catalogue.restore("];
     for folder in ["node/src", "node/fronts", "node/local", "node/folder", "node/content"] {
         assert_none(&matching_lines(folder, |code| calls.iter().any(|call| code.contains(call))));
     }

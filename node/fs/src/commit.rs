@@ -67,8 +67,8 @@ impl Receipt {
 pub enum VersionRemark {
     /// The tree is outdated, so this other version stays current.
     Yields(Box<Publication>),
-    /// The name is in conflict: another head has changes that this version lacks.
-    Conflict,
+    /// The name is in conflict: this head has changes that the version lacks.
+    Conflict(Box<Publication>),
     /// This version of unrelated content has the name too.
     Namesake(Box<Publication>),
     /// The name now stands for several folders, as this text explains.
@@ -77,6 +77,8 @@ pub enum VersionRemark {
     Replaces(Box<Publication>),
     /// A part of the unchanged content is on no reachable machine, for this reason.
     Incomplete(String),
+    /// The version is from before the name was encrypted.
+    Unsealed,
     /// The earlier versions of this name went to the trash with it.
     HistoryStays(String),
 }

@@ -18,6 +18,8 @@ pub enum FsError {
     NoKey(String),
     #[error("{0} is encrypted with a key from before the last key rotation, which an excluded machine may know")]
     OldKey(String),
+    #[error("{0} is an encrypted name, and its current version is from before the encryption")]
+    Unsealed(String),
     #[error("{name} is {} on {machine}, and can be changed only {}", role(*kind), if *is_local { "in that way" } else { "there" })]
     OtherWriter { name: String, kind: WriterKind, machine: String, is_local: bool },
     #[error("{name} is a backup of {}", folder.display())]

@@ -65,7 +65,7 @@ pub use self::{
     remove::RemovalTarget,
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
     transaction::{AddSource, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest},
-    view::{View, ViewEntry},
+    view::{FsEntry, View},
 };
 use self::{journal::JournalTotals, search::SearchService, tree::UseCache, volume::VolumeShared};
 

@@ -114,14 +114,19 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if a chunk is lost, or if the version is no longer retained.
-    pub async fn restore(&self, version: Publication) -> Result<Receipt> {
+    pub async fn restore(&self, mut version: Publication) -> Result<Receipt> {
+        // The name keeps the copies that it has got since.
+        let shared = self.deps.catalogue.shared(&version.subject());
+        let heads = shared.timeline_of(&version).into_iter().flat_map(|line| line.heads());
+        version.replicas = heads.map(|head| head.replicas).fold(version.replicas, u8::max);
         self.renew(&version, |_| true).await?;
         let volume = self.volume(version.name.as_deref().unwrap_or_default());
         let mut publisher = volume.publisher.lock().await;
         volume.publish_earlier_writes(&mut publisher).await?;
         let restored = self.deps.catalogue.restore(version).await?;
         drop(publisher);
-        let remarks = Vec::from_iter(self.deps.inspect.namesake_warning(&restored).map(VersionRemark::Ambiguous));
+        let mut remarks = Vec::from_iter(self.deps.inspect.namesake_warning(&restored).map(VersionRemark::Ambiguous));
+        remarks.extend(self.is_unsealed(&restored).then_some(VersionRemark::Unsealed));
         Ok(self.confirm(Receipt { remarks, ..Receipt::of(restored) }, CopyWait::default()).await)
     }
 

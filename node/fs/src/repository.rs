@@ -9,7 +9,7 @@ use p2p_protocol::catalogue::{ContentKind, WriterKind};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fs, FsError, Result, View, ViewEntry,
+    Fs, FsEntry, FsError, Result, View,
     records::{self, LOCKS},
 };
 
@@ -38,7 +38,7 @@ pub fn is_restic_id(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-fn is_restic_folder(entry: &ViewEntry) -> bool {
+fn is_restic_folder(entry: &FsEntry) -> bool {
     entry.kind == ContentKind::Directory && REPOSITORY_FOLDERS.contains(&&*entry.name)
 }
 
@@ -50,9 +50,9 @@ async fn has_repository_layout(view: &View) -> Result<bool> {
         Err(FsError::NotFound(_) | FsError::NoFolder(_) | FsError::NotFolder(_)) => return Ok(false),
         keys => keys?,
     };
-    let is_key = |entry: &ViewEntry| entry.kind == ContentKind::File && is_restic_id(&entry.name);
-    let is_config = |entry: &ViewEntry| entry.kind == ContentKind::File && entry.name == REPOSITORY_CONFIG;
-    let belongs = |entry: &ViewEntry| is_restic_folder(entry) || is_config(entry);
+    let is_key = |entry: &FsEntry| entry.kind == ContentKind::File && is_restic_id(&entry.name);
+    let is_config = |entry: &FsEntry| entry.kind == ContentKind::File && entry.name == REPOSITORY_CONFIG;
+    let belongs = |entry: &FsEntry| is_restic_folder(entry) || is_config(entry);
     Ok(!keys.is_empty() && keys.iter().all(is_key) && view.list(&[]).await?.iter().all(belongs))
 }
 

@@ -18,7 +18,7 @@ use p2p_node_content::inspect::{MAX_PATH_BYTES, ReadError};
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::{
     Cid, Codec,
-    catalogue::{ContentKind, MAX_NAME_BYTES, Publication},
+    catalogue::{ContentKind, MAX_NAME_BYTES, Publication, Timeline},
     dag::{ChildLink, DagProfile, check_new_name},
     seal::{ContentKey, RootKey, WrappedKey},
 };
@@ -208,9 +208,20 @@ impl Fs {
     ///
     /// # Errors
     /// [`FsError::OldKey`] if the key is from before a rotation, so that an excluded machine may know it.
+    /// [`FsError::Unsealed`] if the tree has no key, and its name is encrypted.
     pub fn check_key(&self, tree: &EditableTree) -> Result<()> {
+        // A writer passed this check before its claim, which spares each of its writes a look at all versions.
+        if tree.head.lineage.writer.is_none() && self.is_unsealed(&tree.head) {
+            return Err(FsError::Unsealed(tree.name.clone()));
+        }
         let wrapped = tree.key.as_ref().and_then(|key| self.wrap_key(key));
         if wrapped == tree.head.wrapped_key { Ok(()) } else { Err(FsError::OldKey(tree.name.clone())) }
+    }
+
+    /// Returns whether `head` is not encrypted although its name is, as after a restore of an early version.
+    pub(crate) fn is_unsealed(&self, head: &Publication) -> bool {
+        let has_key = |name: &String| self.writable(name).timeline_of(head).and_then(last_key).is_some();
+        head.wrapped_key.is_none() && head.name.as_ref().is_some_and(has_key)
     }
 
     /// Looks a path up. Cancel-safe.
@@ -245,6 +256,11 @@ impl Fs {
         let job = key.iter().cloned().fold(job, |job, key| job.with_key(key, self.deps.blocking.clone()));
         DraftNodes::new(job, name, DagProfile::STANDARD, key)
     }
+}
+
+/// Returns the key of the last encrypted version of a timeline.
+pub(crate) fn last_key(line: &Timeline) -> Option<WrappedKey> {
+    line.versions().iter().find_map(|version| version.wrapped_key)
 }
 
 /// Checks that the tree `name` can have an entry at `path`.

@@ -15,7 +15,7 @@ use p2p_node_util::lock;
 use p2p_protocol::{Cid, catalogue::WriterKind, dag::ChildLink};
 use tokio::time::timeout;
 
-pub use self::entry::ViewEntry;
+pub use self::entry::FsEntry;
 use crate::{
     Fs, FsError, Result,
     read::PUBLISH_TIMEOUT,

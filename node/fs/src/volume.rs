@@ -9,7 +9,10 @@ use std::{
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
 use p2p_node_util::{lock, plain_text::composed};
-use p2p_protocol::{catalogue::Publication, reconcile::Fingerprint};
+use p2p_protocol::{
+    catalogue::{Publication, Timeline, WriterKind},
+    reconcile::Fingerprint,
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -151,13 +154,18 @@ impl Volume {
         Ok(tree)
     }
 
-    /// Returns the version that the name resolves to. Of several namesakes it is this machine's own.
+    /// Returns the version that the name resolves to. Of several namesakes it is this machine's own, or else the only
+    /// one that restic or a drive writes, whose clients cannot name a machine.
     fn find_version(&self) -> Result<Publication, ReadError> {
         match self.fs.deps.inspect.find_version(&self.name) {
             Ok((version, _)) => Ok(version),
             Err(why @ ReadError::Ambiguous { .. }) => {
                 let shared = self.fs.named(&self.published_name());
-                shared.timeline_by(&self.fs.local()).map(|line| line.current().clone()).ok_or(why)
+                let is_served =
+                    |line: &&Timeline| line.current().writer_kind().is_some_and(|of| of != WriterKind::Sync);
+                let mut served = shared.active().filter(is_served);
+                let only_served = served.next().filter(|_| served.next().is_none());
+                shared.timeline_by(&self.fs.local()).or(only_served).map(|line| line.current().clone()).ok_or(why)
             }
             // `Photos@2024` is a name like any other, unless Photos has that version.
             Err(

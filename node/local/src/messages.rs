@@ -119,7 +119,7 @@ impl From<FsError> for Error {
             FsError::OldVersion { .. } => Self::usage(message)
                 .hint("change that one, or first bring the earlier one back with `p2p-node restore`"),
             FsError::NoKey(_) => Self::refused(message).hint("get it with its key, change it, and add it again"),
-            FsError::OldKey(_) => Self::refused(message)
+            FsError::OldKey(_) | FsError::Unsealed(_) => Self::refused(message)
                 .hint("`p2p-node get` it and add it once with `p2p-node add --name`, which gives it a new key"),
             FsError::NotFound(_) => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
             FsError::NoFolder(_) => Self::not_found(message).hint("`p2p-node mkdir -p` makes it"),

@@ -8,7 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::worker::TaskGroup;
 
 /// Concurrent blocking jobs across all adds and gets of a node; more than any disk can use. The runtime's thread limit
-/// decides how many actually run (`front/cli/daemon.rs`).
+/// decides how many actually run (`cli/daemon.rs`).
 const MAX_CONCURRENT: usize = 16;
 
 /// A blocking job panicked, or the runtime is shutting down.

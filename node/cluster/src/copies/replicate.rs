@@ -1,7 +1,7 @@
 //! Stores chunks on the k nearest storing peers: the fast path of an add.
 //!
 //! This module does not remember missing copies. Once the publication references a chunk, the repair loops of its
-//! replica set fetch it (`service/repair`).
+//! replica set fetch it (`copies/repair`).
 
 mod chain;
 #[cfg(test)]

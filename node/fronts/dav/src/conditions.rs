@@ -1,7 +1,7 @@
 //! Conditional requests: the headers of HTTP (RFC 9110, 13) and WebDAV's `If` (RFC 4918, 10.4).
 
 use axum::http::{Method, StatusCode};
-use p2p_node_fs::ViewEntry;
+use p2p_node_fs::FsEntry;
 
 use super::{DavCall, HttpResult, entity_tag, failure, parse_http_date};
 
@@ -64,7 +64,7 @@ impl DavCall {
     }
 
     /// Evaluates the conditional headers of HTTP for what is at the request's path.
-    pub(super) fn check_validators(&self, entry: Option<&ViewEntry>) -> HttpResult<()> {
+    pub(super) fn check_validators(&self, entry: Option<&FsEntry>) -> HttpResult<()> {
         let current = entry.and_then(entity_tag);
         let is_listed = |tags: &str| {
             let mut tags = tags.split(',').map(|tag| tag.trim().trim_start_matches("W/"));

@@ -29,7 +29,7 @@ use p2p_node_api::{
     },
     routes::ApiState,
 };
-use p2p_node_fs::{Fs, ViewEntry};
+use p2p_node_fs::{Fs, FsEntry};
 use p2p_node_local::node::LocalNode;
 use p2p_protocol::catalogue::ContentKind;
 
@@ -79,7 +79,7 @@ fn not_found(path: &[String]) -> HttpFailure {
 }
 
 /// Returns the entity tag of a file. It depends on the bytes alone, so that new properties break no conditional write.
-fn entity_tag(entry: &ViewEntry) -> Option<String> {
+fn entity_tag(entry: &FsEntry) -> Option<String> {
     let cid = if entry.content.size == 0 { "empty".to_owned() } else { entry.content.cid.to_string() };
     // Some clients have little space for a condition. These characters hold over 120 bits of the hash.
     (entry.kind == ContentKind::File).then(|| format!("\"{}\"", &cid[cid.len().saturating_sub(26)..]))
@@ -97,7 +97,7 @@ fn parse_http_date(text: &str) -> Option<i64> {
 }
 
 /// Adds the entity tag and time of a file to a response.
-fn with_validators(mut response: Response, file: &ViewEntry) -> Response {
+fn with_validators(mut response: Response, file: &FsEntry) -> Response {
     for (name, value) in [(header::ETAG, entity_tag(file)), (header::LAST_MODIFIED, Some(http_date(file.modified)))] {
         response
             .headers_mut()
@@ -154,7 +154,7 @@ impl DavCall {
     }
 
     /// Returns what is at `path`, which is not the top.
-    async fn lookup(&self, path: &[String]) -> HttpResult<Option<ViewEntry>> {
+    async fn lookup(&self, path: &[String]) -> HttpResult<Option<FsEntry>> {
         let (name, inside) = split_name(path)?;
         let view = match self.fs().view(name).await {
             Err(why) if why.is_unused_name() => return Ok(None),
@@ -168,7 +168,7 @@ impl DavCall {
     }
 
     /// Returns the file or folder at `path`. WebDAV has no symbolic links, so those are hidden.
-    async fn entry(&self, path: &[String]) -> HttpResult<Option<ViewEntry>> {
+    async fn entry(&self, path: &[String]) -> HttpResult<Option<FsEntry>> {
         Ok(self.lookup(path).await?.filter(|entry| entry.kind != ContentKind::Symlink))
     }
 

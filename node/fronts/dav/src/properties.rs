@@ -11,7 +11,7 @@ use axum::{
     http::StatusCode,
 };
 use futures::stream;
-use p2p_node_fs::{Author, If, ViewEntry};
+use p2p_node_fs::{Author, FsEntry, If};
 use p2p_protocol::{catalogue::ContentKind, dag::MAX_ATTRIBUTE_BYTES};
 use roxmltree::Node;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ pub(super) struct DavAttributes {
 
 impl DavAttributes {
     /// Reads the attributes of a file. Any machine may have written them, so XML that is not well-formed is dropped.
-    pub(super) fn of(file: &ViewEntry) -> Self {
+    pub(super) fn of(file: &FsEntry) -> Self {
         let mut attributes: Self = serde_json::from_slice(&file.annotation.attributes).unwrap_or_default();
         attributes.properties.retain(|((namespace, name), inner)| {
             let text = format!("<D:prop xmlns:D=\"DAV:\">{}</D:prop>", element(namespace, name, inner));
@@ -95,7 +95,7 @@ pub(super) struct DavResource {
 }
 
 impl DavResource {
-    pub(super) fn of(path: Vec<String>, entry: &ViewEntry) -> Self {
+    pub(super) fn of(path: Vec<String>, entry: &FsEntry) -> Self {
         let size = (entry.kind == ContentKind::File).then_some(entry.content.size);
         Self { path, size, modified: entry.modified, tag: entity_tag(entry), attributes: DavAttributes::of(entry) }
     }

@@ -11,7 +11,7 @@ use axum::{
     response::IntoResponse as _,
 };
 use p2p_node_api::http::files::BodyClaims;
-use p2p_node_fs::{Author, Durability, FsError, If, Transaction, View, ViewEntry, tree::WhenTaken};
+use p2p_node_fs::{Author, Durability, FsEntry, FsError, If, Transaction, View, tree::WhenTaken};
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::{
     catalogue::ContentKind,
@@ -32,7 +32,7 @@ fn only_folders() -> HttpFailure {
 }
 
 /// Makes `transaction` depend on what was `found` at `path`. A folder has no root until its writes are published.
-fn expect(transaction: &mut Transaction, path: &[String], found: Option<&ViewEntry>) {
+fn expect(transaction: &mut Transaction, path: &[String], found: Option<&FsEntry>) {
     match found {
         None => transaction.expect(path, If::Absent),
         Some(found) if found.kind == ContentKind::Directory => {}
@@ -64,9 +64,9 @@ impl DavCall {
     }
 
     /// Refuses to drop `entry`, which is at `path`, if it is or has a symbolic link. The client cannot see those.
-    async fn check_visible(&self, path: &[String], entry: &ViewEntry) -> HttpResult<()> {
+    async fn check_visible(&self, path: &[String], entry: &FsEntry) -> HttpResult<()> {
         let (name, inside) = split_name(path)?;
-        let is_link = |_: &[String], entry: &ViewEntry| entry.kind == ContentKind::Symlink;
+        let is_link = |_: &[String], entry: &FsEntry| entry.kind == ContentKind::Symlink;
         let link = match entry.kind {
             ContentKind::Directory => self.fs().view(name).await?.search(inside, usize::MAX, is_link).await?,
             _ => is_link(inside, entry).then(|| inside.to_vec()),
@@ -80,7 +80,7 @@ impl DavCall {
     }
 
     /// Checks that the request may put a file at its path, and returns the file that is there.
-    async fn check_put(&self, tokens: &[&str]) -> HttpResult<Option<ViewEntry>> {
+    async fn check_put(&self, tokens: &[&str]) -> HttpResult<Option<FsEntry>> {
         let existing = self.lookup(&self.path).await?;
         if existing.as_ref().is_some_and(|existing| existing.kind == ContentKind::Directory) {
             return Err(failure(StatusCode::METHOD_NOT_ALLOWED, "a file cannot replace a folder"));
@@ -263,7 +263,7 @@ impl DavCall {
     }
 
     /// Copies `entry` from the request's path, and if it `moves` to another name removes it afterwards.
-    async fn copy(&self, mut entry: ViewEntry, to: &[String], moves: bool) -> HttpResult<bool> {
+    async fn copy(&self, mut entry: FsEntry, to: &[String], moves: bool) -> HttpResult<bool> {
         let fs = self.fs();
         let (source, from) = split_name(&self.path)?;
         let (target, inside) = split_name(to)?;

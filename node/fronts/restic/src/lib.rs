@@ -19,8 +19,8 @@ use p2p_node_api::{
     routes::ApiState,
 };
 use p2p_node_fs::{
-    Author, Durability, Fs, FsError, If, MAX_LOCK_BYTES, REPOSITORY_CONFIG as CONFIG, REPOSITORY_FOLDERS as FOLDERS,
-    View, ViewEntry, is_restic_id, tree::TreePath,
+    Author, Durability, Fs, FsEntry, FsError, If, MAX_LOCK_BYTES, REPOSITORY_CONFIG as CONFIG,
+    REPOSITORY_FOLDERS as FOLDERS, View, is_restic_id, tree::TreePath,
 };
 use p2p_node_local::node::LocalNode;
 use p2p_protocol::catalogue::ContentKind;
@@ -120,7 +120,10 @@ impl ResticCall<'_> {
         self.fs.refresh_name(self.name).await;
         self.check_access().await?;
         if self.fs.view(self.name).await.is_err_and(|why| why.is_unused_name()) {
-            let mut transaction = self.fs.begin_new(self.name.trim()).await.map_err(|why| match why {
+            if self.name.trim() != self.name {
+                return Err(failure(StatusCode::FORBIDDEN, "a name cannot begin or end with a space"));
+            }
+            let mut transaction = self.fs.begin_new(self.name).await.map_err(|why| match why {
                 FsError::BadName { .. } => lasting(why.into()),
                 why => why.into(),
             })?;
@@ -149,7 +152,7 @@ impl ResticCall<'_> {
         Ok(([(header::CONTENT_TYPE, if is_v2 { V2 } else { V1 })], Json(items)).into_response())
     }
 
-    async fn lookup(&self, path: &[String]) -> HttpResult<Option<ViewEntry>> {
+    async fn lookup(&self, path: &[String]) -> HttpResult<Option<FsEntry>> {
         Ok(self.fs.view(self.name).await?.lookup(path).await?)
     }
 
@@ -207,7 +210,7 @@ impl ResticCall<'_> {
 }
 
 /// Lists a directory, which is empty until it is made.
-async fn entries_of(view: &View, path: &[String]) -> HttpResult<Vec<ViewEntry>> {
+async fn entries_of(view: &View, path: &[String]) -> HttpResult<Vec<FsEntry>> {
     match view.list(path).await {
         Err(FsError::NoFolder(_)) => Ok(Vec::new()),
         entries => Ok(entries?),

@@ -248,7 +248,7 @@ async fn add(
     }
     // A name or path that is too long is refused before its content arrives.
     for reference in name.iter().chain(&into) {
-        if let Err(why @ ReadError::TooLong { .. }) = api.node.services().inspect.find_version(reference) {
+        if let Err(why @ ReadError::TooLong { .. }) = api.node.fs().find_version(reference) {
             return Err(why.into());
         }
     }

@@ -199,7 +199,7 @@ impl Volume {
         fs.baseline(&publication, wait).carry(&tree.head, &publication, report.min).await;
 
         receipt.remarks.extend(incomplete.map(|why| VersionRemark::Incomplete(why.to_string())));
-        receipt.remarks.extend(fs.deps.catalogue.others(&publication).first().map(|_| VersionRemark::Conflict));
+        receipt.remarks.extend(fs.others(&publication).into_iter().take(1).map(Box::new).map(VersionRemark::Conflict));
         Ok(Receipt { publication, report: Some(report), ..receipt })
     }
 

@@ -12,7 +12,7 @@ use crate::{
     Author, CopyWait, Fs, FsError, Receipt, Result,
     commit::{NewRoot, WholeTree},
     folder_base::{self, FolderId},
-    tree::{EditableTree, TreeEdit},
+    tree::{EditableTree, TreeEdit, last_key},
 };
 
 /// What a whole tree continues.
@@ -199,7 +199,8 @@ impl Fs {
         // A name stays encrypted even if it is added anew, on another machine or after a removal.
         let known =
             shared.timelines().iter().filter(|line| continued.is_none() && (line.is_active() || line.is_in_trash()));
-        let wrapped = heads.iter().copied().chain(known.map(|line| line.current())).find_map(|head| head.wrapped_key);
+        let wrapped = heads.iter().find_map(|head| head.wrapped_key);
+        let wrapped = wrapped.or_else(|| continued.into_iter().chain(known).find_map(last_key));
         let inherited = heads.iter().map(|head| head.replicas).max();
         // A synced folder keeps fewer copies too. An add has always been a way to ask for the default.
         let least = if author == Author::Command || inherited.is_none() { self.deps.replicas } else { 0 };

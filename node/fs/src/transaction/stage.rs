@@ -24,7 +24,7 @@ use tokio::{io::AsyncRead, sync::watch};
 
 use super::{KeyChoice, Transaction, TransactionBase};
 use crate::{
-    Author, Fs, FsError, Result, ViewEntry,
+    Author, Fs, FsEntry, FsError, Result,
     commit::NewRoot,
     tree::{TreePath, check_new_path, composed_path, join_path},
     volume::Volume,
@@ -176,7 +176,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if the attributes are too long, or if the store does.
-    pub async fn annotate(&self, file: &ViewEntry, annotation: &FileAnnotation) -> Result<StagedFile> {
+    pub async fn annotate(&self, file: &FsEntry, annotation: &FileAnnotation) -> Result<StagedFile> {
         let profile = self.key().into_iter().fold(DagProfile::STANDARD, DagProfile::with_key);
         let (root, link) =
             annotation.wrap(file.content, &profile).ok_or_else(|| FsError::TooLarge(file.name.clone()))?;

@@ -22,7 +22,8 @@ pub struct PathChange {
     pub new: Option<ChildLink>,
 }
 
-/// Returns the changes from the directory `old` to `new`. No path is below another. Cancel-safe.
+/// Returns the changes from the directory `old` to `new`. No path is below another. Removals come first, because
+/// a name that only gets another Unicode form would remove itself otherwise. Cancel-safe.
 pub(crate) async fn diff<S: ChunkSource>(nodes: &DraftNodes<S>, old: Cid, new: Cid) -> Result<Vec<PathChange>> {
     let mut changes = Vec::new();
     let mut differing = Vec::from_iter((old != new).then(|| (TreePath::new(), old, new)));
@@ -51,5 +52,6 @@ pub(crate) async fn diff<S: ChunkSource>(nodes: &DraftNodes<S>, old: Cid, new: C
         }
         tokio::task::coop::consume_budget().await;
     }
+    changes.sort_by_key(|change| change.new.is_some());
     Ok(changes)
 }

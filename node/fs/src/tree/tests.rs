@@ -74,10 +74,6 @@ impl EditedFixture {
         let nodes = DraftNodes::new(self.source.clone(), "it", profile(), None);
         let (nodes, root, results) =
             apply_groups(&nodes, old, groups, vec![Ok(Placed::default()); groups.len()]).await.expect("it can be read");
-        // The changes between the two trees make the new one of the old.
-        let swaps: Vec<_> = diff(&nodes, old, root).await.expect("read").into_iter().map(TreeEdit::Swap).collect();
-        let (_, swapped, _) = apply_groups(&nodes, old, &[swaps], vec![Ok(Placed::default())]).await.expect("read");
-        assert_eq!(swapped, root, "{groups:?}");
         let disk = (self.scratch.path(), &BlockingPool::new(TaskGroup::detached()));
         let (mut difference, growth) =
             add_difference(&nodes, (self.root, root), DistinctChunks::new(disk.0), disk, |_, _| false)
@@ -100,6 +96,15 @@ impl EditedFixture {
         }
         assert!(all(&mut self.uses).iter().eq(listed.values()));
         results.iter().map(Result::is_ok).collect()
+    }
+
+    /// Asserts that the changes since the root `old` make the current tree of it, as in a rebase.
+    async fn assert_changes_repeat(&self, old: Option<Cid>) {
+        let (old, new) = old.zip(self.root).expect("roots");
+        let nodes = DraftNodes::new(self.source.clone(), "it", profile(), None);
+        let swaps = [diff(&nodes, old, new).await.expect("read").into_iter().map(TreeEdit::Swap).collect()];
+        let (_, swapped, _) = apply_groups(&nodes, old, &swaps, vec![Ok(Placed::default())]).await.expect("read");
+        assert_eq!(swapped, new, "{swaps:?}");
     }
 }
 
@@ -151,8 +156,20 @@ async fn random_edits_equal_a_fresh_add() {
                 groups.push(group);
                 expected.push(!valid.contains(&false));
             }
+            let old = tree.root;
             assert_eq!(tree.edit(&groups, &model).await, expected, "seed {seed}, round {round}");
+            tree.assert_changes_repeat(old).await;
         }
+    }
+}
+
+#[tokio::test]
+async fn a_move_to_another_unicode_form_is_repeated() {
+    for (from, to) in [("é", "e\u{301}"), ("e\u{301}", "é")] {
+        let mut tree = EditedFixture::new(&files([(from, 1)])).await;
+        let old = tree.root;
+        tree.edit(&[vec![TreeEdit::Move { from: path(from), to: path(to), replace: false }]], &files([(to, 1)])).await;
+        tree.assert_changes_repeat(old).await;
     }
 }
 

@@ -10,7 +10,7 @@ use p2p_node_store::StoreError;
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::{Cid, catalogue::Publication};
 
-use super::{View, ViewEntry};
+use super::{FsEntry, View};
 use crate::records::DATES;
 
 /// Bytes of a hash in a key or value. A collision within one directory gives an entry a wrong date.
@@ -35,7 +35,7 @@ fn decode(value: &[u8], cid: Cid) -> Option<(i64, bool)> {
 impl View {
     /// Gives those of the `entries` of a directory that have no stored time the date of their last change. `is_all`
     /// says that the directory has no others.
-    pub async fn date(&self, directory: &[String], entries: &mut [ViewEntry], is_all: bool) {
+    pub async fn date(&self, directory: &[String], entries: &mut [FsEntry], is_all: bool) {
         // A disk that is full or failing must not end a listing. The dates are then found anew each time.
         if let Err(error) = self.record_dates(directory, entries, is_all).await {
             tracing::debug!(%error, "cannot record the dates of files");
@@ -45,12 +45,12 @@ impl View {
     async fn record_dates(
         &self,
         directory: &[String],
-        entries: &mut [ViewEntry],
+        entries: &mut [FsEntry],
         is_all: bool,
     ) -> Result<(), StoreError> {
         let store = &self.fs.deps.store;
         let prefix = DATES.key(&self.tree.name, &short_hash(&directory.join("/")));
-        let key = |entry: &ViewEntry| Bytes::from([&prefix[..], &short_hash(&entry.name)].concat());
+        let key = |entry: &FsEntry| Bytes::from([&prefix[..], &short_hash(&entry.name)].concat());
         let mut recorded: HashMap<_, _> =
             if is_all { store.each_record(&prefix).collect::<Result<_, _>>()? } else { HashMap::new() };
         let mut changed = Vec::new();
@@ -82,7 +82,7 @@ impl View {
     }
 
     /// Dates each of the `unchanged` entries back as far as the `older` versions, newest first, have it too.
-    async fn find_dates(&self, directory: &[String], mut unchanged: Vec<&mut ViewEntry>, older: Vec<Publication>) {
+    async fn find_dates(&self, directory: &[String], mut unchanged: Vec<&mut FsEntry>, older: Vec<Publication>) {
         let last = older.len().saturating_sub(1);
         let is_examined = |at: usize| at < EXAMINED_VERSIONS || at.is_power_of_two() || at == last;
         for (_, version) in older.into_iter().enumerate().filter(|(at, _)| is_examined(*at)) {

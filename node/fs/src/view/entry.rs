@@ -27,7 +27,7 @@ const ROOT_BYTES: u64 = 1024;
 
 /// A file, directory or symbolic link in a view.
 #[derive(Clone, Debug)]
-pub struct ViewEntry {
+pub struct FsEntry {
     /// The last component of its path.
     pub name: String,
     /// What it is.
@@ -48,7 +48,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if it, or a directory above it, cannot be read.
-    pub async fn lookup(&self, path: &[String]) -> Result<Option<ViewEntry>> {
+    pub async fn lookup(&self, path: &[String]) -> Result<Option<FsEntry>> {
         let Some(link) = self.link(path).await? else { return Ok(None) };
         self.describe(path.last().unwrap_or(&self.tree.name).clone(), link).await.map(Some)
     }
@@ -57,7 +57,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if any of them cannot be read, because clients take a missing entry for a deleted one.
-    pub async fn list(&self, path: &[String]) -> Result<Vec<ViewEntry>> {
+    pub async fn list(&self, path: &[String]) -> Result<Vec<FsEntry>> {
         let links = stream::iter(self.links(path).await?);
         links.map(|(name, link)| self.describe(name, link)).buffered(CONCURRENT_READS).try_collect().await
     }
@@ -71,7 +71,7 @@ impl View {
         &self,
         top: &[String],
         mut max_entries: usize,
-        wanted: impl Fn(&[String], &ViewEntry) -> bool,
+        wanted: impl Fn(&[String], &FsEntry) -> bool,
     ) -> Result<Option<TreePath>> {
         // The directories are opened in a copy, so that the view of all readers does not keep them.
         let (mut view, mut unread) = (self.clone().with(&[]).await?.0, vec![top.to_vec()]);
@@ -96,7 +96,7 @@ impl View {
         Ok(None)
     }
 
-    async fn describe(&self, name: String, link: ChildLink) -> Result<ViewEntry> {
+    async fn describe(&self, name: String, link: ChildLink) -> Result<FsEntry> {
         let mut content = DagLink { cid: link.cid, size: link.tsize, tsize: link.tsize };
         let (mut kind, mut annotation) = (ContentKind::File, FileAnnotation::default());
         let is_unstored = lock(&self.draft).has_made(link.cid);
@@ -119,7 +119,7 @@ impl View {
         }
         let published = (self.tree.head.time_milliseconds / 1000).cast_signed();
         let modified = annotation.metadata.mtime.map_or(published, |(seconds, _)| seconds);
-        Ok(ViewEntry { name, kind, link, content, annotation, modified, source: self.source.clone() })
+        Ok(FsEntry { name, kind, link, content, annotation, modified, source: self.source.clone() })
     }
 }
 
@@ -130,7 +130,7 @@ impl Fs {
     /// Fails if its root cannot be read.
     pub async fn open(
         &self,
-        file: &ViewEntry,
+        file: &FsEntry,
         offset: u64,
         length: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ExportError>>, ExportError> {

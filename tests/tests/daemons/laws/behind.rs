@@ -4,7 +4,7 @@ use std::fs;
 
 use p2p_tests::{
     drive::DriveClient,
-    process::{Cluster, ScratchDir, TIMEOUT, tree, utf8, wait::check, wait_until},
+    process::{Cluster, Daemon, ScratchDir, TIMEOUT, tree, utf8, wait::check, wait_until},
 };
 
 use super::{
@@ -98,24 +98,32 @@ fn offline_edits_join_the_head_and_a_conflict_is_reported() {
 
 #[test]
 fn an_offline_edit_of_a_freed_name_keeps_only_its_own_files() {
-    let mut cluster = machines(2, &["--gc-grace", "1s", "--trash-period", "1s", "--replicas", "1"]);
+    let mut cluster = machines(3, &["--gc-grace", "1s", "--trash-period", "1s", "--replicas", "1"]);
     let work = ScratchDir::new("freed");
-    (0..40).for_each(|number| write(&work.join(format!("docs/{number}")), &format!("file {number}")));
-    change(&cluster[1], &["add", "--name", "docs", utf8(&work.join("docs"))]);
-    // With one copy of each chunk, this leaves the laptop its share of the files, and the folder.
-    put(&cluster[0], "docs/first", "f");
+    let held = |node: &Daemon| node.json_lines(["stat", "--local"]);
+    // Finds a folder that the laptop can edit alone, and of which it lacks a file.
+    let is_partly_held = |name: &String| {
+        (0..4).for_each(|number| write(&work.join(format!("{name}/{number}")), &format!("{name} {number}")));
+        let before = held(&cluster[0]).len();
+        let root = cluster[1].json_lines(["add", "--name", name, utf8(&work.join(name))]).remove(0)["cid"].clone();
+        let chunks = held(&cluster[0]);
+        chunks.iter().any(|chunk| chunk["cid"] == root) && chunks.len() < before + 5
+    };
+    let names: Vec<_> = (0..100).map(|number| format!("docs-{number}")).collect();
+    let names = &names[..=names.iter().position(is_partly_held).expect("every third is")];
+    let docs = &names[names.len() - 1];
     cluster[0].terminate();
-    change(&cluster[1], &["rm", "--now", "docs"]);
-    wait_until("the NAS has freed its share", TIMEOUT, || {
-        let chunks = cluster[1].json_lines(["stat", "--local"]);
-        check(chunks.is_empty(), chunks.len())
+    names.iter().for_each(|name| drop(change(&cluster[1], &["rm", "--now", name])));
+    wait_until("the others have freed their share", TIMEOUT, || {
+        let chunks = held(&cluster[1]).len() + held(&cluster[2]).len();
+        check(chunks == 0, chunks)
     });
-    while_alone(&mut cluster, |cluster| drop(put(&cluster[0], "docs/note", "n")));
+    while_alone(&mut cluster, |cluster| drop(put(&cluster[0], &format!("{docs}/note"), "n")));
     assert_eq!(wait_for_notice(&cluster[0]), "revived");
-    cluster[1].wait_for_file("docs/0", None);
-    cluster[1].get("docs", &work.join("got"));
+    cluster[1].wait_for_file(&format!("{docs}/0"), None);
+    cluster[1].get(docs, &work.join("got"));
     assert_eq!(fs::read_to_string(work.join("got/note")).expect("read"), "n");
-    assert_eq!(cluster[0].json_lines(["status", "--dismiss"])[0]["name"], "docs");
+    assert_eq!(cluster[0].json_lines(["status", "--dismiss"])[0]["name"], **docs);
     assert!(cluster[0].status().get("notices").is_none());
 }
 

@@ -72,6 +72,18 @@ fn a_synced_folder_and_a_repository_refuse_every_other_way_in() {
 }
 
 #[test]
+fn an_unrelated_folder_hides_no_repository_from_a_third_machine() {
+    let (cluster, work) = (machines(3, &[]), ScratchDir::new("namesake"));
+    restic_init(&cluster[0]);
+    let snapshot = restic_save(&cluster[0], "snapshots", "monday");
+    write(&work.join("backup/a"), "a");
+    change(&cluster[1], &["add", "--name", "backup", utf8(&work.join("backup"))]);
+    assert_ne!(cluster[2].run(["cat", "--fresh", "backup/a"]).code, 0, "the name is ambiguous");
+    let response = DriveClient::new(&cluster[2]).request("GET", &format!("/restic/{snapshot}"), &[], b"");
+    assert_eq!(response.text(), "monday");
+}
+
+#[test]
 fn an_empty_folder_replaces_no_content_unless_that_is_allowed() {
     let (cluster, work) = (machines(2, &[]), ScratchDir::new("empty"));
     write(&work.join("old/docs/a"), "a");

@@ -87,3 +87,20 @@ fn what_restic_deletes_is_freed_without_a_further_write() {
         check(bytes < 100_000, bytes)
     });
 }
+
+#[test]
+fn a_restore_lowers_neither_encryption_nor_copies() {
+    let (node, work) = (alone(&[]), ScratchDir::new("restore"));
+    let (folder, file) = (work.join("docs"), work.join("docs/a"));
+    write(&file, "a");
+    change(&node, &["add", "--name", "docs", utf8(&folder)]);
+    change(&node, &["add", "--name", "docs", "--encrypt", "--replicas", "2", utf8(&folder)]);
+    assert!(change(&node, &["restore", "docs@1"]).stderr.contains("not encrypted"));
+    assert_eq!(node.json_lines(["history", "docs"])[0]["replicas"], 2);
+    change(&node, &["rm", "docs/a"]);
+    assert!(node.run_json(["add", utf8(&file), "--into", "docs"]).failure(6, "refused").contains("encrypted"));
+    DriveClient::new(&node).dav("PUT docs/b", &[], "b", 403);
+    change(&node, &["add", "--name", "docs", "--replace", utf8(&folder)]);
+    assert_eq!(node.json_lines(["history", "docs"])[0]["kind"], node.json_lines(["history", "docs"])[3]["kind"]);
+    put(&node, "docs/b", "b");
+}

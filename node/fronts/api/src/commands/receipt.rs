@@ -29,14 +29,20 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
                 fs.exact_reference(current),
                 own()
             ),
-            VersionRemark::Conflict => {
-                format!("{name} has a conflict with another machine's changes. This change is only in {}.", own())
-            }
+            VersionRemark::Conflict(other) => format!(
+                "{name} has a conflict. This change is only in {}, which lacks the changes made in {}.",
+                own(),
+                fs.exact_reference(other)
+            ),
             VersionRemark::Ambiguous(why) => why.clone(),
             VersionRemark::Incomplete(why) => format!("Some earlier files of {name} have no copy yet: {why}."),
             VersionRemark::HistoryStays(old) => {
                 format!("The earlier versions do not move along: they go to the trash as {old}.")
             }
+            VersionRemark::Unsealed => format!(
+                "This version of {name} is not encrypted. To encrypt it and allow edits again, get it and add it with \
+                 --name."
+            ),
             VersionRemark::Namesake(_) | VersionRemark::Replaces(_) => return None,
         })
     }));

@@ -15,7 +15,7 @@ use p2p_node_content::{
     ingest::AddError,
     inspect::{ReadError, check_lengths},
 };
-use p2p_node_fs::{FsError, ViewEntry};
+use p2p_node_fs::{FsEntry, FsError};
 use p2p_node_local::{
     error::{Error, Kind},
     node::LocalNode,
@@ -208,7 +208,7 @@ impl IncomingBody {
 /// Answers a `GET` or `HEAD` of a file, with its `range` if there is one.
 pub async fn file_response(
     api: &ApiState<LocalNode>,
-    file: &ViewEntry,
+    file: &FsEntry,
     method: &Method,
     range: Option<&str>,
 ) -> HttpResult {
