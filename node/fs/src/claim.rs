@@ -69,7 +69,11 @@ impl Fs {
         if !is_local && !self.shares_names() {
             return Err(ReadError::OtherPublisher { reference: name(), publishers: vec![machine()] }.into());
         }
-        let Some(theirs) = head.writer_kind().filter(|_| !self.deps.catalogue.is_excluded(&head.publisher)) else {
+        // A restored repository is for restic alone, through whichever machine comes first.
+        let restored =
+            (kind != Some(WriterKind::Restic) && self.is_restored_repository(head)).then_some(WriterKind::Restic);
+        let claimed = head.writer_kind().or(restored);
+        let Some(theirs) = claimed.filter(|_| !self.deps.catalogue.is_excluded(&head.publisher)) else {
             return Ok(());
         };
         if is_local && (theirs == WriterKind::Drive || kind == Some(theirs)) {
@@ -79,6 +83,15 @@ impl Fs {
             Some(source) => FsError::SyncedHere { name: name(), folder: source.path },
             None => FsError::OtherWriter { name: name(), kind: theirs, machine: machine(), is_local },
         })
+    }
+
+    /// Returns whether `head` brings back a version that restic wrote. A restoration has neither writer nor terms.
+    pub(crate) fn is_restored_repository(&self, head: &Publication) -> bool {
+        let is_restoration = head.lineage.writer.is_none() && head.lineage.terms.is_none();
+        let Some(name) = head.name.as_ref().filter(|_| is_restoration) else { return false };
+        let shared = self.writable(name);
+        let same = shared.versions().filter(|old| old.root == head.root && old.lineage.terms.is_some());
+        same.max_by_key(|old| old.version).is_some_and(|old| old.writer_kind() == Some(WriterKind::Restic))
     }
 
     /// Returns whether writes that were acknowledged to a writer of this `kind` may still go into `head`. Two drives

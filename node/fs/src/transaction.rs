@@ -64,6 +64,8 @@ pub struct Transaction {
     author: Author,
     base: TransactionBase,
     wait: CopyWait,
+    /// Whether the files that a command adds to a head get no modes and times, whatever the name's policy.
+    omits_attributes: bool,
     /// Each group succeeds wholly or not at all. Edits go into the last.
     groups: Vec<Vec<TreeEdit>>,
     /// The files that are put. They count as arriving until the commit has ended.
@@ -72,7 +74,8 @@ pub struct Transaction {
 
 impl Transaction {
     fn new(fs: &Fs, author: Author, base: TransactionBase) -> Self {
-        Self { fs: fs.clone(), author, base, wait: CopyWait::default(), groups: vec![Vec::new()], files: Vec::new() }
+        let (wait, groups) = (CopyWait::default(), vec![Vec::new()]);
+        Self { fs: fs.clone(), author, base, wait, omits_attributes: false, groups, files: Vec::new() }
     }
 
     /// Sets the copies that staging and the commit wait for.
@@ -97,9 +100,22 @@ impl Transaction {
         }
     }
 
-    /// Returns whether a whole tree is stored with modes and times.
+    /// Returns whether added files are stored with modes and times.
     pub fn preserves(&self) -> bool {
-        self.whole().is_some_and(|whole| whole.preserve)
+        match &self.base {
+            TransactionBase::Head(tree) => {
+                let shared = self.fs.writable(&tree.name);
+                !self.omits_attributes
+                    && shared.timeline_of(&tree.head).is_some_and(|of| self.fs.policy_of(of).preserve)
+            }
+            TransactionBase::Whole(whole) => whole.preserve,
+        }
+    }
+
+    /// With `omits`, stores the files that are added to a head without modes and times. The name's policy stays.
+    #[must_use]
+    pub fn omitting_attributes(self, omits: bool) -> Self {
+        Self { omits_attributes: omits, ..self }
     }
 
     /// Returns the version that the transaction changes, as of its begin.
@@ -190,7 +206,7 @@ impl Transaction {
     /// # Errors
     /// Fails if the name has got another writer or key, was removed, or if the version cannot be stored or published.
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
-        let Self { fs, author, base, wait, mut groups, files } = self;
+        let Self { fs, author, base, wait, mut groups, files, .. } = self;
         let receipt = match (base, author.kind()) {
             (TransactionBase::Whole(whole), _) => fs.commit_whole(*whole, groups.concat(), author, wait).await?,
             (TransactionBase::Head(tree), Some(kind)) => {

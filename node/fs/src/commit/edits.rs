@@ -216,7 +216,9 @@ impl Volume {
         if kind.is_some() {
             self.fs.check_claim(&head, kind)?;
         }
-        if head.writer_kind() == kind && (kind.is_none() || head.publisher == self.fs.local()) {
+        let is_so =
+            if kind.is_none() { !self.fs.is_restored_repository(&head) } else { head.publisher == self.fs.local() };
+        if head.writer_kind() == kind && is_so {
             return Ok(Receipt::of(head));
         }
         let parent = VersionParent::Edit(Box::new(head.clone()));

@@ -69,6 +69,11 @@ fn a_synced_folder_and_a_repository_refuse_every_other_way_in() {
 
     change(&cluster[1], &["release", "backup"]);
     restic_save(&cluster[1], "snapshots", "from the NAS");
+    change(&cluster[1], &["rm", "backup"]);
+    change(&cluster[1], &["restore", "backup"]);
+    assert_closed(&cluster[1], "backup", "restic");
+    change(&cluster[1], &["release", "backup"]);
+    change(&cluster[1], &["mkdir", "backup/locks/released"]);
 }
 
 #[test]

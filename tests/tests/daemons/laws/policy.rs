@@ -41,6 +41,8 @@ fn every_writer_inherits_the_policy_of_a_name() {
     assert_eq!(cluster[1].json(["stat", "docs"])["replicas"]["wanted"], 2);
     let hash = |options: &[&str]| cluster[1].run([&["add", "--only-hash", utf8(&work.join("copy"))], options].concat());
     assert_eq!(text(&cluster[1].json(["stat", "docs@14"])["cid"]), hash(&["--preserve"]).text().trim());
+    let added = cluster[1].json(["add", utf8(&work.join("copy")), "--into", "docs"]);
+    assert_eq!(text(&added["cid"]), hash(&["--preserve"]).text().trim());
     let plain = cluster[1].json(["add", "--name", "docs", "--replace", "--no-preserve", utf8(&work.join("copy"))]);
     assert_eq!(text(&plain["cid"]), hash(&[]).text().trim());
 }

@@ -46,7 +46,8 @@ impl TargetFolder {
             true => Error::from(why).hint("`p2p-node mkdir` makes a new folder; `p2p-node ls` lists those there are"),
             false => why.into(),
         })?;
-        let transaction = fs.begin(tree.clone())?.waiting_for(copy_wait(options));
+        let transaction =
+            fs.begin(tree.clone())?.waiting_for(copy_wait(options)).omitting_attributes(options.no_preserve);
         match fs.locate_entry(&tree, &path).await {
             Ok(entry) if !entry.is_directory => Err(FsError::NotFolder(join_path(&tree.name, &path)).into()),
             Ok(_) | Err(FsError::NotFound(_)) => Ok(Some(Self { transaction, path, options: options.clone() })),
