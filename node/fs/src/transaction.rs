@@ -213,7 +213,7 @@ impl Transaction {
                 return fs.commit_write(*tree, kind, groups.concat(), &files, durability).await;
             }
             (TransactionBase::Head(tree), None) => {
-                fs.check_moves(&View::of(&fs, (*tree).clone()), groups.iter().flatten()).await?;
+                fs.check_moves(&View::of(&fs, (*tree).clone()), &groups.concat()).await?;
                 let is_single = groups.len() == 1;
                 groups.retain(|group| !group.is_empty());
                 let receipt = fs.volume(&tree.name).edit(*tree, groups, wait).await?;
@@ -276,10 +276,11 @@ impl Fs {
         Err(FsError::NoSecondCopy { are_full, reasons: self.describe_failures(&report.failures) })
     }
 
-    async fn check_moves(&self, view: &View, edits: impl IntoIterator<Item = &TreeEdit>) -> Result<()> {
-        let as_move = |edit| if let &TreeEdit::Move { ref from, ref to, .. } = edit { Some((from, to)) } else { None };
-        for (from, to) in Vec::from_iter(edits.into_iter().filter_map(as_move)) {
-            view.check_path_lengths(from, &view.tree().name, to).await?;
+    async fn check_moves(&self, view: &View, edits: &[TreeEdit]) -> Result<()> {
+        for edit in edits {
+            if let TreeEdit::Move { from, to, .. } = edit {
+                view.check_path_lengths(from, &view.tree().name, to).await?;
+            }
         }
         Ok(())
     }
@@ -292,7 +293,7 @@ impl View {
     /// [`FsError::BadPath`] if one would.
     pub async fn check_path_lengths(&self, from: &[String], name: &str, to: &[String]) -> Result<()> {
         let growth = join_path(name, to).len().saturating_sub(join_path(&self.tree().name, from).len());
-        if growth == 0 || !self.lookup(from).await?.is_some_and(|entry| entry.kind == ContentKind::Directory) {
+        if growth == 0 || self.lookup(from).await?.is_none_or(|entry| entry.kind != ContentKind::Directory) {
             return Ok(());
         }
         let is_too_long = |path: &[String], _: &_| join_path(&self.tree().name, path).len() + growth > MAX_PATH_BYTES;

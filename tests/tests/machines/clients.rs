@@ -56,7 +56,7 @@ fn restic() -> Result<(), String> {
     let size = |cluster: &Cluster| cluster[1].json(["stat", "backup"])["size"].as_u64().expect("a size");
     let before = size(&cluster);
     restic(&writer, &["forget", "--path", work.join("first").to_str().expect("UTF-8"), "latest", "--prune"]);
-    assert!(size(&cluster) < before - 5 * MIB);
+    wait_until("the pruned packs are gone", TIMEOUT, || check(size(&cluster) < before - 5 * MIB, before));
 
     cluster.destroy(0);
     assert!(restic(&reader, &["check", "--read-data"]).contains("no errors were found"));

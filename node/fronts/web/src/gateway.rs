@@ -185,7 +185,7 @@ impl Gateway {
         let cached = request.header(header::CACHE_CONTROL).is_some_and(|how| how.contains("only-if-cached"));
         if cached
             && let Some(root) = &request.root
-            && !fs.has_chunk(&root).map_err(Error::from)?
+            && !fs.has_chunk(root).map_err(Error::from)?
         {
             return Ok((StatusCode::PRECONDITION_FAILED, "the content is not on this node\n").into_response());
         }
