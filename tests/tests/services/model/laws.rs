@@ -260,7 +260,7 @@ async fn machines_agree(world: &World, listed: &[CatalogueLine]) -> Verdict {
     Ok(())
 }
 
-/// Law 3: every acknowledged file that nobody knowingly replaced is in a head of the name, or in "NAME unsaved".
+/// Law 3: every acknowledged file that no writer knowingly replaced is in a head of the name, or in "NAME unsaved".
 async fn acknowledged_is_kept(
     client: &Client,
     listed: &[CatalogueLine],
@@ -319,7 +319,7 @@ async fn can_be_had_back(
     Ok(())
 }
 
-/// Law 6: a name stays encrypted and keeps its number of copies, whoever wrote it last.
+/// Law 6: a name stays encrypted and keeps its number of copies, whichever machine wrote it last.
 async fn policy_belongs_to_the_name(client: &Client, listed: &[CatalogueLine], name: &str) -> Verdict {
     let is_encrypted = listed.iter().any(|line| line.name == name && line.kind == EntryKind::Encrypted);
     require!(POLICY_BELONGS_TO_THE_NAME, is_encrypted, "{name} is no longer encrypted");

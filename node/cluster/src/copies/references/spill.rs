@@ -1,7 +1,7 @@
 //! References that do not fit their row: each is a note of its own, so that no number of names is special.
 //!
 //! A row holds sixteen references, among them one that wants the most copies, and flags that say whether more exist. So
-//! whoever asks for a chunk's role reads only the row. Notes sort by chunk and then by wanted copies, which lets a
+//! a query of a chunk's role reads only the row. Notes sort by chunk and then by wanted copies, which lets a
 //! change read a few of them, however many there are. A count would be smaller, but could not be repeated after a crash.
 
 use std::{

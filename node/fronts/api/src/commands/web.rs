@@ -45,7 +45,7 @@ pub struct NewTokenRequest {}
 
 impl ApiCommand for NewTokenRequest {
     const PATH: &'static str = "web-new-token";
-    // Whoever has the token must not lock the owner's devices out.
+    // A holder of the token must not lock the owner's devices out.
     const LOCAL_ONLY: bool = true;
     type Answer = ReplacedToken;
 

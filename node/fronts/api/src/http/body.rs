@@ -1,4 +1,4 @@
-//! The time that a request's body may take, on every route, and what becomes of a body that nobody reads.
+//! The time that a request's body may take, on every route, and what becomes of a body that no route reads.
 //!
 //! A deadline for the whole body would end large uploads, and one for each read lets a client that drips bytes keep its
 //! connection for ever. So a body has a store of patience, which waiting uses up and bytes fill again.
