@@ -1,4 +1,4 @@
-//! Stores content without listing its chunks. The [tree service](p2p_node_fs::tree) finds those by the difference of trees.
+//! Stores content without listing its chunks. The file system finds those by the difference of trees.
 
 use std::{fmt::Debug, path::Path, sync::Arc};
 

@@ -102,6 +102,8 @@ impl SharedName {
             && last.has_same_content(&next)
             && next.lineage.terms.is_none_or(|terms| is_behind || terms.policy == line.policy().unwrap_or_default())
             && (is_behind || line.current().root == next.root)
+            // The release of a restored repository differs from the restoration by its terms alone.
+            && (last.lineage.terms.is_some() || !next.terms().is_edit)
             && line.heads().all(|head| head.root == next.root || !next.continues(head))
             && self.lowest_by(local) >= Some(self.floor_for(last, keep))
         {

@@ -41,7 +41,7 @@ fn every_writer_inherits_the_policy_of_a_name() {
     assert_eq!(cluster[1].json(["stat", "docs"])["replicas"]["wanted"], 2);
     let hash = |options: &[&str]| cluster[1].run([&["add", "--only-hash", utf8(&work.join("copy"))], options].concat());
     assert_eq!(text(&cluster[1].json(["stat", "docs@14"])["cid"]), hash(&["--preserve"]).text().trim());
-    let added = cluster[1].json(["add", utf8(&work.join("copy")), "--into", "docs"]);
+    let added = cluster[0].json(["add", utf8(&work.join("copy")), "--into", "docs"]);
     assert_eq!(text(&added["cid"]), hash(&["--preserve"]).text().trim());
     let plain = cluster[1].json(["add", "--name", "docs", "--replace", "--no-preserve", utf8(&work.join("copy"))]);
     assert_eq!(text(&plain["cid"]), hash(&[]).text().trim());
@@ -98,11 +98,12 @@ fn a_restore_lowers_neither_encryption_nor_copies() {
     change(&node, &["add", "--name", "docs", utf8(&folder)]);
     change(&node, &["add", "--name", "docs", "--encrypt", "--replicas", "2", utf8(&folder)]);
     assert!(change(&node, &["restore", "docs@1"]).stderr.contains("not encrypted"));
-    assert_eq!(node.json_lines(["history", "docs"])[0]["replicas"], 2);
+    assert_eq!(node.json(["stat", "docs"])["replicas"]["wanted"], 2);
     change(&node, &["rm", "docs/a"]);
     assert!(node.run_json(["add", utf8(&file), "--into", "docs"]).failure(6, "refused").contains("encrypted"));
     DriveClient::new(&node).dav("PUT docs/b", &[], "b", 403);
     change(&node, &["add", "--name", "docs", "--replace", utf8(&folder)]);
-    assert_eq!(node.json_lines(["history", "docs"])[0]["kind"], node.json_lines(["history", "docs"])[3]["kind"]);
+    let history = node.json_lines(["history", "docs"]);
+    assert_eq!(text(&history[0]["kind"]), text(&history[3]["kind"]));
     put(&node, "docs/b", "b");
 }
