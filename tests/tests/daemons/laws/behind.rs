@@ -4,7 +4,7 @@ use std::fs;
 
 use p2p_tests::{
     drive::DriveClient,
-    process::{Cluster, Daemon, ScratchDir, TIMEOUT, tree, utf8, wait::check, wait_until},
+    process::{Cluster, Daemon, ScratchDir, TIMEOUT, text, tree, utf8, wait::check, wait_until},
 };
 
 use super::{
@@ -98,7 +98,15 @@ fn offline_edits_join_the_head_and_a_conflict_is_reported() {
 
 #[test]
 fn an_offline_edit_of_a_freed_name_keeps_only_its_own_files() {
-    let mut cluster = machines(3, &["--gc-grace", "1s", "--trash-period", "1s", "--replicas", "1"]);
+    // Without a founder, a machine cannot know for minutes that it has met all others, and takes nothing for lost.
+    let arguments = ["--gc-grace", "1s", "--trash-period", "1s", "--replicas", "1"];
+    let joining = |code: &str| NODE.daemon().arguments(arguments).environment("P2P_NODE_JOIN", code);
+    let mut cluster = Cluster::start_with(NODE, 1, |_, _| joining(""));
+    let code = text(&cluster[0].json(["network", "code"])["code"]).to_owned();
+    for _ in 0..2 {
+        cluster.join(joining(&code));
+    }
+    cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
     let work = ScratchDir::new("freed");
     let held = |node: &Daemon| node.json_lines(["stat", "--local"]);
     // Finds a folder that the laptop can edit alone, and of which it lacks a file.
