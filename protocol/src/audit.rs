@@ -130,6 +130,7 @@ mod tests {
         assert_ne!(challenge.proof(b"a chunk "), proof);
     }
 
+    /// A full catalogue may never equal its neighbour's, and the two must still audit each other.
     #[test]
     fn catalogues_are_comparable_if_equal_or_overflowed() {
         let [one, other] = [Fingerprint([1; 16]), Fingerprint([2; 16])];

@@ -32,24 +32,22 @@
 //! ends after seven grace periods. A cached copy is evicted only when space is needed and each of the k nearest peers,
 //! in view for a day, has proved possession.
 //!
-//! # Tests for each rule
+//! # Rules for deletion
 //!
-//! These tests fail if the rule is removed. They are in `rules_tests.rs` unless stated otherwise.
+//! `rules_tests.rs`, the tests of the submodules and the simulator's scenarios check these rules.
 //!
-//! | rule | tests |
-//! | --- | --- |
-//! | an acknowledgement restarts the grace period | `grace_runs_…` in `references.rs`; `add_longer_…` and `chunks_added_again_…` in the simulator |
-//! | catch-ups are awaited, for at most seven grace periods | `unreferenced_chunk_is_freed_…`; `long_partition_…` in the simulator |
-//! | a departed peer counts for seven grace periods; a catch-up counts from its start | `catch_up_counts_from_…` |
-//! | an unreadable manifest pauses deletion, also by `gc`, for seven grace periods | `unreferenced_chunk_is_freed_…`; `unreadable_manifest_…` in `indexer/tests.rs` |
-//! | a row is checked again before deletion | `chunks_added_again_…` in the simulator |
-//! | a pinned chunk is always assigned | `pinned_chunk_is_…` (three tests) |
-//! | a root's publications are re-indexed when its pin ends | `unpinned_published_chunks_…` in the simulator |
-//! | a draining node has no assignment and is not in view | `pinned_chunk_is_assigned_…`; `view_excludes_…` in `view.rs` |
-//! | eviction needs low space and k honest holders in view for a day | `eviction_needs_low_space_…` |
-//! | all k holders must prove; a short response proves nothing | `copy_is_evicted_only_…` in `evictions.rs` |
-//! | a view change invalidates proofs | `replica_set_change_…` |
-//! | a peer that failed a proof is not asked again; eviction needs k peers | `copy_stays_after_…` |
+//! - An acknowledgement restarts the grace period.
+//! - Catch-ups are awaited, for at most seven grace periods.
+//! - A departed peer counts for seven grace periods. A catch-up counts from its start.
+//! - An unreadable manifest pauses deletion, also by `gc`, for seven grace periods.
+//! - A row is checked again before deletion.
+//! - A pinned chunk is always assigned.
+//! - A root's publications are re-indexed when its pin ends.
+//! - A draining node is assigned only its pinned chunks, and is not in view.
+//! - Eviction needs low space and k honest holders in view for a day, so it never happens with fewer than k peers.
+//! - All k holders must prove possession. A short response proves nothing.
+//! - A view change invalidates proofs.
+//! - A peer that failed a proof is not asked again.
 
 pub mod history;
 pub mod indexer;

@@ -194,6 +194,7 @@ mod tests {
         assert_eq!(quorum.status(&members), QuorumStatus::Fresh);
     }
 
+    /// An answer counts only if its sender knows all the reader's members.
     #[test]
     fn new_members_are_queried_and_earlier_responders_are_queried_again() {
         let mut members = node(2);

@@ -133,6 +133,7 @@ fn frees(outputs: &[RepairOutput]) -> bool {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
+    /// Liars are not credible, nor are full peers that are not known to hold the chunk.
     #[test]
     fn chunk_is_assigned_to_the_k_nearest_credible_peers_within_k_plus_four(
         count in 1..14_u8, states in vec(0..4_u8, 14), name: u64,
@@ -190,6 +191,7 @@ fn peer_that_lacks_a_chunk_is_credible_for_the_repair_delay() {
     assert_eq!(role(&node, HOUR), ChunkRole::Cached);
 }
 
+/// Missing chunks are remembered only for neighbours: a peer that has left the view comes back without that record.
 #[test]
 fn returning_neighbour_is_not_assumed_to_be_filling() {
     let (all, chunk, other) = (peers(9), entry("a chunk"), entry("another"));
@@ -231,6 +233,7 @@ fn pinned(mut row: ReferenceRow) -> ReferenceRow {
     row
 }
 
+/// A pinned chunk is assigned however distant it is. A draining node has no other assignment.
 #[test]
 fn pinned_chunk_is_assigned_even_while_leaving() {
     let (all, chunk) = (peers(12), entry("a chunk"));
@@ -286,6 +289,7 @@ fn pinned_chunk_is_counted_and_never_freed_or_evicted() {
     assert!(proofs(&node.send(RepairInput::Space { used: 92, capacity: 100 })).is_empty());
 }
 
+/// Catch-ups are awaited for at most seven grace periods. An unreadable manifest pauses deletion, also by `gc`.
 #[test]
 fn unreferenced_chunk_is_freed_after_grace_and_catch_ups() {
     let (all, chunk) = (peers(3), entry("a chunk"));
@@ -411,6 +415,7 @@ fn eviction_needs_low_space_and_proofs_from_k_holders_past_probation() {
     assert!(proofs(&node.send(RepairInput::Space { used: 92, capacity: 100 })).is_empty());
 }
 
+/// A peer that failed a proof is known to lack the chunk, and is not asked again.
 #[test]
 fn copy_stays_after_a_failed_proof_or_with_fewer_than_k_peers() {
     let (all, chunk) = (peers(9), entry("a chunk"));

@@ -67,6 +67,7 @@ fn root_pin_outlives_removal_and_unpinning_frees_its_chunks() {
     assert!(held(&world, 5).is_empty() && pinned(&world, 5) == 0);
 }
 
+/// A root's publications are indexed again when its pin ends, so its chunks do not count as unreferenced.
 #[test]
 fn unpinned_published_chunks_stay_cached() {
     // With 40 nodes, most chunks are outside the assigned ranges, where only stored chunks are indexed.

@@ -167,6 +167,7 @@ fn disk_that_refuses_below_capacity_causes_no_query_storm() {
     assert!(asked > 24 && asked < 24 * 6 * 3 * 2, "{asked} queries");
 }
 
+/// Deletion waits for catch-ups, so removed chunks stay while the other side may still reference them.
 #[test]
 fn long_partition_copies_only_new_content_after_healing() {
     let settings = quick_settings();
@@ -294,6 +295,7 @@ fn aborted_add_leaves_nothing_after_grace() {
     assert!((0..10).all(|node| held(&world, node).is_empty()));
 }
 
+/// The add renews its unpublished chunks, and each acknowledgement restarts their grace period.
 #[test]
 fn add_longer_than_three_grace_periods_loses_nothing() {
     let settings = quick_settings();
@@ -376,6 +378,7 @@ fn restore_at_the_end_of_grace_is_complete_or_refused() {
     assert!(whole > 5 && refused > 5, "{whole} were in time, {refused} were not");
 }
 
+/// An acknowledgement restarts the grace period, and a row is checked again just before its chunk is deleted.
 #[test]
 fn chunks_added_again_during_gc_survive() {
     let settings = quick_settings();

@@ -1,4 +1,6 @@
 //! Random traces on small networks: 200 seeds, each with a few dozen events over three days.
+//!
+//! The traces also check that each node recounts its assigned chunks when holdings or references change.
 
 use std::ops::Range;
 

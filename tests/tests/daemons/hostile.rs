@@ -83,6 +83,7 @@ fn garbage_and_partial_handshakes_are_harmless() {
     late.assert_serves(&root, &file);
 }
 
+/// One address gets only a share of the inbound connections, so a peer at another address can still connect.
 #[test]
 fn reconnecting_idle_connections_do_not_block_peers() {
     let node = NODE.daemon().start();
@@ -262,6 +263,7 @@ fn unknown_frames_are_answered_with_bounded_memory_and_no_ban() {
     assert!(!log.contains("violated the"), "{log}");
 }
 
+/// Strangers get only a share of the chunk bytes in flight, however slowly they send.
 #[test]
 fn slow_puts_from_unknown_peers_do_not_block_known_peers() {
     const MIB: usize = 1 << 20;

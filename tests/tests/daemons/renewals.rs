@@ -80,6 +80,7 @@ fn add_longer_than_the_grace_period_loses_no_chunks() {
     assert_eq!(cluster[4].run(["cat", &root]).ok().stdout, content);
 }
 
+/// A peer that stops replying does not hold up the renewals on the other peers.
 #[test]
 fn add_over_several_grace_periods_with_a_paused_peer_loses_no_chunks() {
     let cluster = NODE.fast_cluster(5, "8s");

@@ -78,6 +78,7 @@ fn verify_finds_damage_and_repairs_it_from_peers() {
     cluster[2].assert_serves(&root, &file);
 }
 
+/// An index rebuild does not take the overwritten records for damage.
 #[test]
 fn scrub_overwrites_freed_chunks_in_live_segments() {
     let settings = ["--scrub-period", "0", "--gc-grace", "1s"];

@@ -188,6 +188,7 @@ fn drain_reports_fewer_copies_when_a_peer_is_full() {
     assert!(stdout.contains("is on 2 other machines (3 were wanted, no other can take a copy now)"), "{stdout}");
 }
 
+/// A draining node accepts no chunks. The cancellation survives a restart too.
 #[test]
 fn drain_persists_across_restarts_until_cancelled() {
     let mut cluster = Cluster::start_with(NODE, 4, |_, options| options.arguments(["--repair-delay", "3s"]));

@@ -193,6 +193,7 @@ fn a_rename_that_changes_only_case_is_a_rename() {
     node.wait_for_file("docs/Notes/later", Some("later"));
 }
 
+/// The restored machine's folder is saved as a conflict, and becomes the current version only with `--confirm`.
 #[test]
 fn a_machine_from_a_backup_does_not_set_the_name_back() {
     let (mut cluster, folder) = (machines(2, &["--replicas", "2"]), LocalFolder::new(["text"]));

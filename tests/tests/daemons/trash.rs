@@ -123,6 +123,7 @@ fn what_was_added_anew_or_has_no_name_can_be_restored_too() {
     wait_until("the file is back", TIMEOUT, || check(nas.run(["cat", "notes.txt"]).code == 0, "not found"));
 }
 
+/// Twenty versions refer to the chunk, which is more than the sixteen references that its row holds.
 #[test]
 fn a_file_in_many_versions_has_its_copies_and_is_freed_with_the_last() {
     let (cluster, work) = (machines(3, &SHORT), ScratchDir::new("many-references"));
@@ -153,6 +154,7 @@ fn restore_undoes_the_last_removal_on_a_machine_that_made_the_first() {
     wait_for_text(&cluster.nodes, "documents", "new");
 }
 
+/// A removed history is freed, whatever lies below it in its publisher's entry.
 #[test]
 fn a_history_leaves_the_trash_although_an_earlier_one_was_restored() {
     let (cluster, work) = (machines(2, &["--trash-period", "15s", "--gc-grace", "2s"]), ScratchDir::new("buried"));

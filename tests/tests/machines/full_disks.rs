@@ -166,6 +166,7 @@ fn full_machine() {
     cluster[FULL].assert_serves(&second_root, &second);
 }
 
+/// A full node notices disk space that another program frees, and fetches its replicas.
 /// Another program fills the disk of one of four nodes while a peer publishes.
 fn space_freed_externally() -> Result<Completion, Failed> {
     let disk = match SmallDisk::new(192) {

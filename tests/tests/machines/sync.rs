@@ -19,6 +19,7 @@ fn alone() -> DaemonOptions {
     NODE.daemon().arguments(["--replicas", "1"])
 }
 
+/// Files stay stored when their disk is unmounted or another is mounted over them. Deleting them needs `--confirm`.
 fn mounts() -> Result<(), String> {
     let disk = SmallDisk::new(8)?;
     let shell = |line: &str| assert!(disk.shell(line).0, "{line}");
@@ -62,6 +63,8 @@ fn too_few_watches() -> Result<(), String> {
     Ok(())
 }
 
+/// Versions are dropped by running time, so a clock that jumps by decades loses neither the first version nor a
+/// snapshot.
 fn wrong_clocks() -> Result<(), String> {
     let library = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
     let library = String::from_utf8_lossy(&library.map_err(|why| why.to_string())?.stdout).trim().to_owned();

@@ -31,6 +31,7 @@ fn content(number: u64) -> Vec<u8> {
     tree::seeded_bytes(number, 1 + (number as usize % 7) * 20_000)
 }
 
+/// A write that was acknowledged to restic or a WebDAV client outlasts a power cut.
 /// A copy of the image of a frozen machine has only what was synced.
 fn power_cuts() -> Result<(), String> {
     let work = ScratchDir::new("power");
@@ -132,6 +133,7 @@ fn full_disk() -> Result<(), String> {
     Ok(())
 }
 
+/// Content that cannot be reached gives 503, never "not found". So does a restic write that cannot get its copies.
 fn missing_machine() -> Result<(), String> {
     let work = ScratchDir::new("missing");
     let mut cluster = Cluster::start_with(NODE, 2, |index, options| {

@@ -155,6 +155,7 @@ async fn store_one_mib_chunk(node: &Services) -> Multihash {
     hash
 }
 
+/// A session answers at most 2,048 comparisons, and each peer has its own budget of processor time.
 #[tokio::test(start_paused = true)]
 async fn comparisons_are_limited_per_session_and_by_cpu_time() {
     let mut fixture = BudgetFixture::new().await;
@@ -172,6 +173,7 @@ async fn comparisons_are_limited_per_session_and_by_cpu_time() {
     assert!((2000..=max + 1).contains(&stats.answers), "{stats:?} in {elapsed:?}");
 }
 
+/// The limits count the bytes read. Asking for an absent chunk also costs budget.
 #[tokio::test(start_paused = true)]
 async fn proof_reads_are_limited_per_peer_and_per_response() {
     let mut fixture = BudgetFixture::new().await;
@@ -204,6 +206,7 @@ async fn proof_reads_are_limited_across_all_peers() {
     assert!(all.iter().all(|(stats, _)| stats.proofs > 0), "no peer is starved: {all:?}");
 }
 
+/// A node serves two sessions for each peer and sixteen in total. A known peer does not wait behind strangers.
 #[tokio::test(start_paused = true)]
 async fn sessions_are_limited_and_idle_sessions_time_out() {
     let mut fixture = BudgetFixture::new().await;
@@ -419,6 +422,7 @@ async fn excess_proofs_get_peer_banned() {
     eventually("the peer is banned", MINUTE, || fixture.has_banned(peer)).await;
 }
 
+/// Here the peer's catalogue changes during the audit, so it may have freed a few of the chunks legitimately.
 #[tokio::test(start_paused = true)]
 async fn peer_lies_only_if_over_half_of_claimed_chunks_are_missing() {
     let mut fixture = BudgetFixture::new().await;

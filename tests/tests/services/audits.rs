@@ -178,6 +178,7 @@ async fn clean_audit_costs_under_200_bytes_and_reads_only_challenged_chunks() {
     println!("bytes_per_equal_audit={} chunks_read_per_audit={}", bytes / compared, read as f64 / compared as f64);
 }
 
+/// An audit finds the chunks that a neighbour should hold but lacks, before the neighbour itself notices.
 #[tokio::test(start_paused = true)]
 async fn audits_detect_and_repair_silently_lost_chunks() {
     let mut net = AuditCluster::new(2, replication::RepairConfig::default());
@@ -407,6 +408,7 @@ async fn undetected_liar_cannot_cause_eviction() {
     assert!(provable.iter().all(|hash| !net.holds(&small, hash)), "proved copies are evicted");
 }
 
+/// Each request for proofs has a fresh nonce, so a peer cannot keep a proof instead of the chunk.
 #[tokio::test(start_paused = true)]
 async fn replayed_proof_is_rejected() {
     let mut net = AuditCluster::new(6, replication::RepairConfig::default());
@@ -432,6 +434,7 @@ fn rare_audits() -> replication::RepairConfig {
     replication::RepairConfig { audit_interval: 6 * HOUR, ..Default::default() }
 }
 
+/// Each audit has a fresh nonce, so a proof that passed once marks the peer as a liar the next time.
 #[tokio::test(start_paused = true)]
 async fn proof_from_previous_audit_is_rejected() {
     let mut net = AuditCluster::new(7, rare_audits());
@@ -450,6 +453,8 @@ async fn proof_from_previous_audit_is_rejected() {
     assert_eq!(audit.compare(liar).await, AuditOutcome::Lied(vec![key]));
 }
 
+/// The auditor does not take one holder's word against another's, and reaches no verdict if no other holder has the
+/// chunk.
 #[tokio::test(start_paused = true)]
 async fn auditor_without_a_copy_identifies_liar_through_other_holders() {
     let mut net = AuditCluster::new(8, rare_audits());

@@ -189,6 +189,7 @@ async fn publish(node: &Services, root: Cid, chunks: u64, listing: ChunkListing,
     node.catalogue.publish(draft).await.expect("it is published")
 }
 
+/// This also holds when a user runs `gc`. The wait ends after seven grace periods.
 #[tokio::test(start_paused = true)]
 async fn nothing_is_freed_while_an_offline_peer_may_reference_it() {
     let mut net = RetentionCluster::start(1, 4, 3, |_| {}).await;
@@ -239,6 +240,7 @@ async fn both_sides_date_a_catch_up_by_its_start() {
     }
 }
 
+/// This also holds when a user runs `gc`.
 #[tokio::test(start_paused = true)]
 async fn unreadable_manifest_blocks_gc_for_seven_grace_periods() {
     let net = RetentionCluster::start(2, 4, 3, |_| {}).await;
@@ -409,6 +411,7 @@ async fn cancelled_drain_stops_waiting() {
     assert!(matches!(result, Err(RepairError::DrainCancelled)), "{result:?}");
 }
 
+/// A chunk that is added again reaches its replica set, even if the local copy is evicted meanwhile.
 #[tokio::test(start_paused = true)]
 async fn repeated_add_during_eviction_reaches_all_k_holders() {
     let chunks = 120;

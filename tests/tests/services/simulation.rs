@@ -367,6 +367,7 @@ async fn full_peer_is_skipped_for_the_next_nearest(seed: u64) {
     }
 }
 
+/// The add also resends the copies that holders lose meanwhile, even if the adder has lost its own.
 async fn long_add_renews_its_chunks_and_abandoned_add_is_freed(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN).with_grace(2);
@@ -449,6 +450,7 @@ async fn services_stop_and_restart_on_the_same_network_and_store(seed: u64) {
     }
 }
 
+/// A renewal restores a lost copy from another holder. It reports only the chunks that nobody has.
 async fn renewed_chunks_outlive_the_grace_period_and_lost_chunks_are_reported(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN).with_grace(2);

@@ -170,6 +170,7 @@ mod tests {
         assert_eq!(next_index(MAX_CONCURRENT + RESERVED_FOR_KNOWN, &[stranger, known]), None);
     }
 
+    /// A budget is full when its peer owes nothing. Forgetting a spent or busy one would give the peer a new one.
     #[test]
     fn budget_table_is_bounded_and_evicts_only_full_unused_budgets() {
         let mut budgets: HashMap<PeerId, Arc<StubBudget>> = HashMap::new();

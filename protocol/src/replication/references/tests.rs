@@ -61,6 +61,7 @@ fn pin_wants_no_copies() {
     assert_eq!((row.is_pinned(), row.grace_ends(GRACE)), (false, Some(LocalTime(120))), "from the end of the pin on");
 }
 
+/// An acknowledgement renews the chunk, which restarts its grace period.
 #[test]
 fn grace_runs_from_the_later_of_removal_and_renewal() {
     let mut row = row();

@@ -55,6 +55,7 @@ async fn unpublished_chunks_are_freed_only_after_the_grace_period() {
     assert!(entries.iter().all(|entry| !table.holds(entry).expect("read")));
 }
 
+/// The grace period and the references are checked again just before deletion. Renewing a deleted chunk fails.
 #[tokio::test(start_paused = true)]
 async fn renewed_rewritten_or_referenced_chunks_are_not_freed() {
     let (table, entries) = table_with(400).await;
@@ -348,6 +349,7 @@ async fn unpublished_uploads_are_limited_by_the_quota() {
     assert!((20..=27).contains(&more), "half of what is free by then: {more}");
 }
 
+/// A peer's exhausted quota is recounted at most once a minute.
 /// A damaged chunk that is uploaded again is charged twice.
 #[tokio::test(start_paused = true)]
 async fn exhausted_quota_is_recounted_at_intervals() {

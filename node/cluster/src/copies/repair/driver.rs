@@ -464,6 +464,7 @@ mod tests {
     use super::*;
     use crate::fixture::peer;
 
+    /// A peer that joined or left since the proofs may have changed the replica set, so the proofs no longer count.
     #[test]
     fn eviction_needs_an_unchanged_view_and_enough_nearer_peers() {
         let all: Vec<PeerId> = (1..=5).map(peer).collect();

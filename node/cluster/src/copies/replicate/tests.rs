@@ -256,6 +256,7 @@ async fn lower_wait_count_does_not_wait_for_silent_peer() {
     assert_eq!(report.failures[0].0, peer(9));
 }
 
+/// The silent peer is retried less and less often, so few adds wait for it.
 #[tokio::test(start_paused = true)]
 async fn silent_peer_is_replaced_by_next_nearest_and_backed_off() {
     let fabric = SimulatedNetwork::default();

@@ -86,6 +86,7 @@ fn assert_matches_full_scan(
     }
 }
 
+/// Audits compare these sums. They must also be right where a range ends inside a bucket.
 #[tokio::test]
 async fn sums_match_a_full_scan_after_every_kind_of_change() {
     let references = table().await;

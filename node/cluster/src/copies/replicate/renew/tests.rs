@@ -165,6 +165,7 @@ async fn slow_resends_do_not_delay_renewals() {
     .await;
 }
 
+/// A peer that has not replied within a quarter of the grace period gets no further renewal until it does.
 #[tokio::test(start_paused = true)]
 async fn overdue_peer_is_skipped_until_it_replies() {
     // A round starts every two seconds, and a reply takes six.
@@ -225,6 +226,8 @@ async fn a_writer_that_was_cut_off_checks_every_chunk_before_it_finishes() {
     }
 }
 
+/// An add whose machine slept for longer than the grace period checks its chunks before it ends, and fails if one is
+/// lost.
 #[tokio::test(start_paused = true)]
 async fn a_suspend_counts_although_the_running_clock_stands_still() {
     let ((_fabric, [writer, holders @ ..]), chunks) = (writer_and_holders(0, DAY).await, chunks(5));

@@ -164,6 +164,7 @@ async fn broken_stream_is_retried_without_a_ban() {
     assert!(fabric.bans().is_empty());
 }
 
+/// Opening a catch-up stream times out, which frees the session for another peer.
 #[tokio::test(start_paused = true)]
 async fn stalled_peers_do_not_block_catch_up_with_others() {
     let fabric = SimulatedNetwork::sparse();
@@ -296,6 +297,7 @@ fn ids(entries: &[Bytes]) -> IdSet {
     entries.iter().map(|entry| *blake3::hash(entry).as_bytes()).collect()
 }
 
+/// A publication in a newer format is skipped, and its sender is not banned.
 #[tokio::test]
 async fn unknown_formats_are_not_requested_again_and_the_rest_is_accepted() {
     let fabric = SimulatedNetwork::sparse();
@@ -316,6 +318,7 @@ async fn unknown_formats_are_not_requested_again_and_the_rest_is_accepted() {
     assert!(fabric.bans().is_empty());
 }
 
+/// A publication that does not fit is not requested again for up to an hour.
 #[tokio::test(start_paused = true)]
 async fn rejected_publications_are_retried_only_after_the_refusal_expires() {
     let fabric = SimulatedNetwork::sparse();

@@ -245,6 +245,7 @@ async fn peer_confirms_only_after_writing_to_disk() {
     assert_eq!((confirmed.copies, confirmed.failures.len(), b.catalogue.ledger.map().len()), (0, 1, 2));
 }
 
+/// Concurrent adds queue, so that they stay within the peer's session limit.
 #[tokio::test(start_paused = true)]
 async fn many_concurrent_and_consecutive_adds_are_all_confirmed() {
     let fabric = SimulatedNetwork::sparse();
