@@ -77,17 +77,8 @@ impl Browser {
 
     #[track_caller]
     fn launch(program: Option<&Path>, profile: &Path, width: u32, height: u32) -> Self {
-        let mut command = Command::new("chromedriver");
-        command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).stdin(Stdio::null());
-        let mut driver = command.spawn().expect("spawn");
-        reaper::register_process(driver.id());
-        let mut stdout = BufReader::new(driver.stdout.take().expect("piped stdio")).lines();
-        // The driver first prints the requested port, which is 0.
-        let port = stdout.by_ref().map_while(Result::ok).find_map(|line| {
-            let port: u16 = line.rsplit_once("on port ")?.1.trim_end_matches('.').parse().ok()?;
-            (port != 0).then_some(port)
-        });
-        let address = SocketAddr::from(([127, 0, 0, 1], port.expect("driver port")));
+        let (driver, port, stdout) = start_driver();
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
         let mut arguments = vec![
             "--headless".to_owned(),
             "--disable-gpu".to_owned(),
@@ -205,6 +196,31 @@ impl Browser {
     pub fn screenshot(&self) -> String {
         self.send_command("GET", "/screenshot", &Value::Null).as_str().expect("a picture").to_owned()
     }
+}
+
+/// Starts chromedriver, and returns it with its port and the rest of its output.
+///
+/// It takes a free port on IPv6, and exits if another process has the same port on IPv4. So it gets several attempts.
+fn start_driver() -> (Child, u16, Lines<BufReader<ChildStdout>>) {
+    let mut printed = Vec::new();
+    for _ in 0..5 {
+        let mut command = Command::new("chromedriver");
+        command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).stdin(Stdio::null());
+        let mut driver = command.spawn().expect("spawn");
+        reaper::register_process(driver.id());
+        let mut stdout = BufReader::new(driver.stdout.take().expect("piped stdio")).lines();
+        // The driver first prints the requested port, which is 0.
+        let port = stdout.by_ref().map_while(Result::ok).inspect(|line| printed.push(line.clone())).find_map(|line| {
+            let port: u16 = line.rsplit_once("on port ")?.1.trim_end_matches('.').parse().ok()?;
+            (port != 0).then_some(port)
+        });
+        if let Some(port) = port {
+            return (driver, port, stdout);
+        }
+        driver.wait().expect("the driver has ended");
+        reaper::unregister_process(driver.id());
+    }
+    panic!("chromedriver does not start: {printed:#?}");
 }
 
 impl Drop for Browser {

@@ -29,7 +29,7 @@ fn invalid_handshake_gets_no_response_and_is_disconnected() {
     let node = NODE.daemon().listen(TCP_AND_QUIC).start();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     for (address, use_quic) in addresses(&node) {
-        let attempts = stream::iter(0..ATTEMPTS).map(|number| {
+        let invalid_attempt = |number: usize| {
             attempt(address.clone(), use_quic, move |parties| {
                 let nonce = rand::random();
                 let hello =
@@ -43,17 +43,18 @@ fn invalid_handshake_gets_no_response_and_is_disconnected() {
                     _ => rand::random::<[u8; 32]>().repeat(1 + number % 64),
                 }
             })
-        });
-        let started = Instant::now();
-        let received: Vec<_> = runtime.block_on(attempts.buffer_unordered(CONCURRENCY).collect());
+        };
+        // The handshake limit may refuse an attempt before it can send. A flooded daemon gives handshakes only spare
+        // processor time, so on a busy machine that happens to most.
         let mut cut = 0;
-        for received in received {
-            // The handshake limit may refuse some attempts earlier.
-            cut += usize::from(received.is_ok());
-            assert_eq!(received.unwrap_or_default(), b"", "by QUIC: {use_quic}");
-        }
-        assert!(cut > ATTEMPTS / 2, "only {cut} of {ATTEMPTS} attempts could send their payload");
-        println!("by_quic={use_quic} attempts={ATTEMPTS} cut={cut} seconds={:.1}", started.elapsed().as_secs_f64());
+        wait_until("enough attempts have sent their payload", 4 * TIMEOUT, || {
+            let attempts = stream::iter(0..ATTEMPTS).map(invalid_attempt).buffer_unordered(CONCURRENCY);
+            for received in runtime.block_on(attempts.collect::<Vec<_>>()) {
+                cut += usize::from(received.is_ok());
+                assert_eq!(received.unwrap_or_default(), b"", "by QUIC: {use_quic}");
+            }
+            check(cut > ATTEMPTS / 2, format!("{cut} have"))
+        });
     }
     assert_eq!(node.status()["peers"], 0);
     assert!(!node.log().contains("panicked"), "{}", node.log());

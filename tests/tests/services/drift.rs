@@ -330,6 +330,11 @@ async fn a_chunk_without_a_row_gets_one() {
 #[tokio::test(start_paused = true)]
 async fn missing_references_are_restored() {
     let node = start(3).await;
+    // A check skips a publication that is still being indexed. The digest is saved only once that has ended.
+    eventually("the indexing has ended", TIMEOUT, || {
+        saved_digest(&node).is_some_and(|saved| saved.digest != PublicationDigest::new(saved.digest.salt()))
+    })
+    .await;
     // A chunk that is neither stored nor referenced loses its whole row.
     let leaf = node.chunks.iter().find(|(_, entry)| entry.length == 1024).expect("it has leaves");
     node.services.store.remove(vec![leaf.1.cid.hash]).await.expect("it is removed");

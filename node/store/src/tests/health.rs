@@ -15,10 +15,19 @@ fn open_on(disk: &TestDisk, root: &Path, capacity_bytes: Option<u64>) -> Store {
     Store::open_on(Arc::new(disk.clone()), root, capacity_bytes, tuning).expect("it opens")
 }
 
+/// sled writes on its own, so on a broken disk the index can fail at any moment. Reads fail until it is reopened.
 async fn assert_readable(store: &Store, seeds: impl IntoIterator<Item = u64>) {
+    let began = Instant::now();
     for seed in seeds {
         let expected = chunk(seed, 1000);
-        assert_eq!(store.get(&expected.cid().hash).await.expect("it reads"), Some(expected), "chunk {seed}");
+        let found = loop {
+            match store.get(&expected.cid().hash).await {
+                Ok(found) => break found,
+                Err(error) => assert!(began.elapsed() < Duration::from_secs(60), "reads still fail: {error}"),
+            }
+            tokio::time::sleep(SMALL.check_interval).await;
+        };
+        assert_eq!(found, Some(expected), "chunk {seed}");
     }
 }
 

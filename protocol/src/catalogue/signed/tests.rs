@@ -478,6 +478,8 @@ proptest! {
         publication in any_publication(),
         extension in prop::collection::vec(any::<u8>(), 0..=MAX_EXTENSION_BYTES),
     ) {
+        // Random bytes can form a lineage, which is no unknown extension.
+        prop_assume!(crate::catalogue::Lineage::decode(&extension).is_none());
         let signed = SignedPublication::sign_extended(&keypair(9), "main", publication.clone(), &extension);
         let signed = signed.expect("it is valid");
         let read = SignedPublication::decode("main", signed.bytes());
