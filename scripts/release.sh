@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Builds the release files: an archive, a Debian package, a bill of materials (CycloneDX) and checksums.
+# Builds the release files: an archive, a Debian package, the symbols, a bill of materials (CycloneDX) and checksums.
 #
 #   scripts/release.sh [--quick]    writes to target/release-files; --quick skips link-time optimisation
 #
-# Needs Rust and a C compiler. Skips the Debian package if dpkg-deb is missing.
+# Needs Rust, a C compiler and objcopy. Skips the Debian package if dpkg-deb is missing.
 
 set -euo pipefail
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
@@ -27,8 +27,7 @@ host=$(rustc -vV | sed -n 's/^host: //p')
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 
 echo "Building $version for $host"
-cargo build --locked --profile "$profile" -p p2p-node
-program=$target/$profile/p2p-node
+cargo build --locked --profile "$profile" --config "profile.$profile.strip=false" -p p2p-node
 
 out=$target/release-files
 rm -rf "$out"
@@ -38,6 +37,10 @@ trap 'rm -rf "$stage"' EXIT
 umask 022
 
 name=p2p-node-$version-$host
+# A backtrace has function names if the file of symbols lies beside the program. The link holds its name and checksum.
+program=$stage/p2p-node
+objcopy --only-keep-debug --compress-debug-sections "$target/$profile/p2p-node" "$out/$name.debug"
+objcopy --strip-all --add-gnu-debuglink="$out/$name.debug" "$target/$profile/p2p-node" "$program"
 scripts/lay-out.sh "$program" "$stage/$name"
 tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -C "$stage" -c "$name" |
     gzip -n -9 >"$out/$name.tar.gz"

@@ -44,6 +44,7 @@ use futures::stream::BoxStream;
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
 use p2p_node_util::{
     blocking::{BlockingError, BlockingPool},
+    boxed,
     io_reason::{SkippedEntry, SkippedList, reason},
     progress::JobProgress,
 };
@@ -162,6 +163,7 @@ impl ExportService {
     ///
     /// The target exists and the options forbid replacing it, the disk is full, a chunk is unavailable, or the
     /// reference is invalid. The target is not created in these cases.
+    #[boxed]
     pub async fn get(&self, mut options: GetOptions, progress: &watch::Sender<JobProgress>) -> Result<ExportOutcome> {
         // A conflict is reported before any network request, unless the file may be an earlier version of a name.
         if let Some(output) = options.output.clone() {
@@ -187,6 +189,7 @@ impl ExportService {
     /// # Errors
     ///
     /// As [`get`](Self::get). Also fails for a directory or a symbolic link.
+    #[boxed]
     pub async fn cat(
         &self,
         reference: &str,

@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
 use p2p_node_util::{
     blocking::{BlockingError, BlockingPool},
+    boxed,
     io_reason::reason,
     progress::JobProgress,
 };
@@ -152,6 +153,7 @@ impl VerifiedCar {
     ///
     /// # Errors
     /// A block is missing or the DAG is invalid.
+    #[boxed]
     pub async fn complete_dag(&self, root: Cid) -> Result<CompleteDag> {
         let mut missing = None;
         let leaf = |cid: Cid, _| {

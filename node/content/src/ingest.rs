@@ -47,6 +47,7 @@ use p2p_node_cluster::copies::{
 use p2p_node_store::{PutOutcome, StoreError};
 use p2p_node_util::{
     blocking::BlockingPool,
+    boxed,
     io_reason::{SkippedEntry, reason},
     progress::JobProgress,
 };
@@ -254,6 +255,7 @@ impl IngestService {
     ///
     /// # Errors
     /// As [`add_path`](Self::add_path).
+    #[boxed]
     pub async fn root_of(&self, path: &Path, shown: &str, options: ReadOptions) -> Result<Cid> {
         let reader = self.open_tree(path, shown, options).await?;
         self.blocking.run(move || read_all(reader, drop)).await?
@@ -285,6 +287,7 @@ impl IngestService {
 
     /// Adds the output of [`forward_path`] from another process, which took unreadable entries from `previous`.
     /// After [`AddError::Outdated`], that process must read everything. Otherwise as [`add_path`](Self::add_path).
+    #[boxed]
     pub async fn add_forwarded(
         &self,
         content: Box<dyn AsyncRead + Send + Unpin>,

@@ -31,7 +31,7 @@ use p2p_node_cluster::{
 };
 use p2p_node_net::{Keyring, Network};
 use p2p_node_store::Store;
-use p2p_node_util::{blocking::BlockingPool, progress::JobProgress};
+use p2p_node_util::{blocking::BlockingPool, boxed, progress::JobProgress};
 use p2p_protocol::{
     Cid, Codec,
     catalogue::ContentKind,
@@ -121,6 +121,7 @@ impl Inspect {
     ///
     /// Fails if the reference is malformed, the name is unknown or ambiguous, the path does not exist, or a chunk along
     /// the path is unavailable.
+    #[boxed]
     pub async fn resolve(&self, reference: &str) -> Result<ResolvedNode> {
         let reference = self.normalise(reference);
         let (reference, key) = resolve::split_key(&reference);
@@ -180,6 +181,7 @@ impl Inspect {
     /// # Errors
     ///
     /// Fails if the reference is malformed or starts with a CID, or if no quorum answers.
+    #[boxed]
     pub async fn fresh_read(&self, reference: &str) -> Result<()> {
         let (peer, text) = match self.parse(reference)?.base {
             resolve::ContentPathBase::Root(_) => return Err(ReadError::FreshRoot(reference.to_owned())),
@@ -220,12 +222,14 @@ impl Inspect {
     }
 
     /// Lists a directory sorted by name, or returns a single item for a file or symbolic link. Cancel-safe.
+    #[boxed]
     pub async fn list_path(&self, reference: &str) -> Result<Vec<DirectoryItem>> {
         let found = self.resolve(reference).await?;
         list(&found, reference).await
     }
 
     /// Returns all entries of a resolved directory, sorted by name. `reference` names it in errors. Cancel-safe.
+    #[boxed]
     pub async fn entries(&self, found: &ResolvedNode, reference: &str) -> Result<Vec<DirectoryEntry>> {
         let mut entries = entries(found, reference).await?;
         entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -233,6 +237,7 @@ impl Inspect {
     }
 
     /// Resolves one entry of a resolved directory. `reference` names the entry in errors. Cancel-safe.
+    #[boxed]
     pub async fn resolve_child(
         &self,
         found: &ResolvedNode,
@@ -244,6 +249,7 @@ impl Inspect {
 
     /// Returns a DAG's size, chunk count and copies, querying every reachable storing peer. Stores nothing.
     /// Cancel-safe.
+    #[boxed]
     pub async fn stat(&self, reference: &str, placement: bool) -> Result<DagStat> {
         let found = self.resolve(reference).await?;
         self.locate.discovered().await;
@@ -252,6 +258,7 @@ impl Inspect {
 
     /// Checks that a DAG is complete: follows its links, compares them with its publications' listings, queries the
     /// expected holders and verifies the local copies. Cancel-safe.
+    #[boxed]
     pub async fn check(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<DagCheck> {
         let found = self.resolve(reference).await?;
         self.locate.discovered().await;

@@ -15,6 +15,7 @@ use p2p_node_cluster::copies::{
 use p2p_node_store::{Store, StoreError, StoreUsage};
 use p2p_node_util::{
     blocking::{BlockingError, BlockingPool},
+    boxed,
     progress::JobProgress,
 };
 use p2p_protocol::{ChunkRef, Cid, PeerId, catalogue::Publication, replication::repair_loop::FULL_THRESHOLD};
@@ -112,6 +113,7 @@ impl PinService {
     /// Before the pin is persisted: an error of [`Inspect::resolve_pinnable`], an unavailable root or manifest, too
     /// little space, or too many pins. Afterwards: the disk is full, a chunk is unavailable, or the content was
     /// unpinned or removed.
+    #[boxed]
     pub async fn pin(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<CompletedPin, PinError> {
         let (target, content) = match self.inspect.resolve_pinnable(reference).await? {
             Pinnable::Name(content) => self.target_of_name(*content)?,
@@ -143,6 +145,7 @@ impl PinService {
     ///
     /// # Errors
     /// The reference is malformed, matches no pin or matches several; or the store failed.
+    #[boxed]
     pub async fn unpin(&self, reference: &str) -> Result<(Cid, Option<String>), PinError> {
         let pinned = self.repair.pinned()?;
         let not_pinned = || PinError::NotPinned(reference.to_owned());
@@ -211,6 +214,7 @@ impl PinService {
     ///
     /// # Errors
     /// Fails if the store fails.
+    #[boxed]
     pub async fn unpin_timeline(&self, version: &Publication) -> Result<(), PinError> {
         for target in self.pins_on(version)? {
             self.repair.unpin(&target).await?;

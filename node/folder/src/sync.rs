@@ -22,6 +22,7 @@ use p2p_node_content::ingest::{AddError, IngestService};
 use p2p_node_fs::{Fs, FsError, Receipt, SyncedSource};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
+    boxed,
     io_reason::{SkippedEntry, reason},
     lock,
     progress::JobProgress,
@@ -196,6 +197,7 @@ impl SyncService {
     }
 
     /// Returns the name under which the folder at `path` is synced.
+    #[boxed]
     pub async fn name_of(&self, path: &Path) -> Option<String> {
         let path = canonical(path).await;
         lock(&self.folders).get(&path).map(|folder| folder.view.borrow().record.name.clone())
@@ -207,6 +209,7 @@ impl SyncService {
     /// # Errors
     /// Fails if the path is no folder, the name is not this machine's to write, or the scan fails. A folder that was
     /// never saved is then not kept.
+    #[boxed]
     pub async fn keep(
         &self,
         (path, name): (&Path, String),

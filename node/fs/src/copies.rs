@@ -8,6 +8,7 @@ use p2p_node_cluster::copies::{
     replicate::{ReplicationJob, ReplicationOptions},
 };
 use p2p_node_content::inspect::{PublicationChunks, ReadError, fetch_error};
+use p2p_node_util::boxed;
 use p2p_protocol::{ChunkRef, catalogue::Publication};
 
 use crate::{CopyWait, Fs, FsError, Result};
@@ -44,6 +45,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the store does.
+    #[boxed]
     pub async fn has_copies(&self, version: &Publication) -> Result<bool> {
         let query = self.baseline(version, CopyWait::default());
         let baseline = query.find().await.filter(|baseline| baseline.publication.root == version.root);

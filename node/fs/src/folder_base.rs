@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use p2p_node_cluster::{names::catalogue::Catalogue, peers::clock_check::unix_seconds};
 use p2p_node_store::StoreError;
+use p2p_node_util::boxed;
 use p2p_protocol::catalogue::BaseVersion;
 
 /// Key prefix of the records, followed by the network tag, the hash of the name, and one half of a [`FolderId`].
@@ -42,6 +43,7 @@ pub fn identify(path: &Path) -> Option<FolderId> {
 }
 
 /// Like [`identify`], without blocking the runtime, because the disk may be slow.
+#[boxed]
 pub async fn identify_async(path: &Path) -> Option<FolderId> {
     let path = path.to_owned();
     tokio::task::spawn_blocking(move || identify(&path)).await.ok()?
@@ -55,6 +57,7 @@ pub fn recall(catalogue: &Catalogue, name: &str, folder: &FolderId) -> Option<Ba
 }
 
 /// Records that `folder` is in step with a version of `name`. Does nothing in an open network.
+#[boxed]
 pub async fn remember(catalogue: &Catalogue, name: &str, folder: &FolderId, base: &BaseVersion) {
     if catalogue.shares_names()
         && let Err(error) = write(catalogue, name, folder, &base.to_bytes()).await

@@ -6,7 +6,10 @@ use futures::stream::BoxStream;
 use p2p_node_cluster::names::catalogue::{ChangeStream, ReplayError};
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
-use p2p_node_util::plain_text::{composed, unicode_forms};
+use p2p_node_util::{
+    boxed,
+    plain_text::{composed, unicode_forms},
+};
 use p2p_protocol::{
     Cid, PeerId,
     catalogue::{Publication, SharedName, Timeline},
@@ -19,28 +22,33 @@ const MAX_NAMED: usize = 16;
 
 impl Fs {
     /// Streams the current version of every name and of all unnamed content.
+    #[boxed]
     pub async fn names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
         self.prepare_listing().await;
         self.deps.catalogue.list()
     }
 
     /// Like [`names`](Self::names), for a reader that shows no CID or version number and must miss no name.
+    #[boxed]
     pub async fn all_names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
         self.deps.inspect.wait_for_catalogue().await;
         self.deps.catalogue.list()
     }
 
     /// Returns the timelines in the trash, in no order.
+    #[boxed]
     pub async fn trashed(&self) -> Vec<Timeline> {
         self.deps.catalogue.trashed().await
     }
 
     /// Streams the changes of all names, from now or from an earlier position. Fails if that lies ahead.
+    #[boxed]
     pub async fn watch(&self, since: Option<u64>) -> Result<ChangeStream, ReplayError> {
         self.deps.catalogue.changes(since).await
     }
 
     /// Returns the versions and snapshots of a name, newest first. Fails if it is unknown or ambiguous.
+    #[boxed]
     pub async fn history(&self, reference: &str) -> Result<Vec<Publication>, ReadError> {
         self.prepare_read(reference, false).await?;
         self.find_after_catch_up(reference, || self.deps.inspect.history(reference)).await
@@ -68,6 +76,7 @@ impl Fs {
 
     /// Returns the current versions, in any Unicode form, that a whole tree under this name could continue. The peers
     /// are asked if there are none.
+    #[boxed]
     pub async fn currents(&self, name: &str) -> Vec<Publication> {
         self.publish_for_reader(&self.volume(name)).await;
         let currents = || -> Vec<_> {

@@ -3,6 +3,7 @@
 
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_store::StoreError;
+use p2p_node_util::boxed;
 use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +75,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the store does.
+    #[boxed]
     pub async fn dismiss_notices(&self) -> Result<Vec<FsNotice>> {
         let open = self.notices();
         let saved = NOTICES.load::<FsNotice>(&self.deps.store, None)?;

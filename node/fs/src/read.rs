@@ -17,7 +17,7 @@ use p2p_node_content::{
     pin::{CompletedPin, PinError, ResolvedPin},
 };
 use p2p_node_store::StoreError;
-use p2p_node_util::{lock, progress::JobProgress};
+use p2p_node_util::{boxed, lock, progress::JobProgress};
 use p2p_protocol::{
     Cid,
     catalogue::{BaseVersion, Publication},
@@ -106,24 +106,28 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the reference is malformed, unknown or ambiguous, or a chunk along its path is unavailable.
+    #[boxed]
     pub async fn resolve(&self, reference: &str, fresh: bool) -> Result<ResolvedNode> {
         self.prepare_read(reference, fresh).await?;
         self.deps.inspect.resolve(reference).await
     }
 
     /// Lists a directory sorted by name, or a single file. Fails as [`resolve`](Self::resolve) does.
+    #[boxed]
     pub async fn list(&self, reference: &str, fresh: bool) -> Result<Vec<DirectoryItem>> {
         self.prepare_read(reference, fresh).await?;
         self.deps.inspect.list_path(reference).await
     }
 
     /// Returns the size and the copies of content. Fails as [`resolve`](Self::resolve) does.
+    #[boxed]
     pub async fn stat(&self, reference: &str, fresh: bool, placement: bool) -> Result<DagStat> {
         self.prepare_read(reference, fresh).await?;
         self.deps.inspect.stat(reference, placement).await
     }
 
     /// Checks that content is complete. Fails as [`resolve`](Self::resolve) does.
+    #[boxed]
     pub async fn check(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<DagCheck> {
         self.prepare_read(reference, false).await?;
         self.deps.inspect.check(reference, progress).await
@@ -133,6 +137,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the content cannot be read, or the destination written.
+    #[boxed]
     pub async fn get(
         &self,
         options: GetOptions,
@@ -150,6 +155,7 @@ impl Fs {
     }
 
     /// Records that a local folder has the content of a version of `name`.
+    #[boxed]
     pub async fn remember_base(&self, name: &str, folder: &FolderId, base: &BaseVersion) {
         folder_base::remember(&self.deps.catalogue, name, folder, base).await;
     }
@@ -186,11 +192,13 @@ impl Fs {
     }
 
     /// Returns the entries of a resolved directory, sorted by name. Fails if a part of it is unavailable.
+    #[boxed]
     pub async fn entries(&self, directory: &ResolvedNode, reference: &str) -> Result<Vec<DirectoryEntry>> {
         self.deps.inspect.entries(directory, reference).await
     }
 
     /// Resolves one entry of a resolved directory. Fails if its root is unavailable.
+    #[boxed]
     pub async fn child(
         &self,
         directory: &ResolvedNode,
@@ -206,11 +214,13 @@ impl Fs {
     }
 
     /// Finds up to `limit` entries whose names contain `text` in a resolved directory.
+    #[boxed]
     pub async fn find_in(&self, directory: &ResolvedNode, text: &str, limit: usize) -> TreeMatches {
         self.shared.search.find_in(directory, text, limit).await
     }
 
     /// Finds up to `limit` entries whose names contain `text` in all current versions. Fails if the store does.
+    #[boxed]
     pub async fn find(&self, text: &str, limit: usize) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
         self.deps.catalogue.wait_for_first_catch_up().await;
         self.prepare_listing().await;
@@ -218,12 +228,14 @@ impl Fs {
     }
 
     /// Keeps a whole copy of content on this machine. Fails if it cannot be read or has no room.
+    #[boxed]
     pub async fn pin(&self, reference: &str, progress: &Sender<JobProgress>) -> Result<CompletedPin, PinError> {
         self.prepare_read(reference, false).await?;
         self.deps.pin.pin(reference, progress).await
     }
 
     /// Ends a pin, and returns its root and name. Fails if there is none.
+    #[boxed]
     pub async fn unpin(&self, reference: &str) -> Result<(Cid, Option<String>), PinError> {
         self.deps.pin.unpin(reference).await
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use p2p_node_cluster::names::catalogue::PublishError;
 use p2p_node_content::inspect::{ContentPathForm, ReadError, RestoreChoice};
-use p2p_node_util::plain_text::unicode_forms;
+use p2p_node_util::{boxed, plain_text::unicode_forms};
 use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
 
 use crate::{
@@ -28,6 +28,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if it matches nothing that this machine may remove, or is ambiguous.
+    #[boxed]
     pub async fn find_to_remove(&self, reference: &str, now: bool) -> Result<RemovalTarget> {
         let inspect = &self.deps.inspect;
         let is_inside = |reference: &str| matches!(inspect.reference_form(reference), Ok(ContentPathForm::Inside));
@@ -55,6 +56,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if it was removed already, or if the store fails.
+    #[boxed]
     pub async fn remove(&self, current: Publication, now: bool) -> Result<Receipt> {
         let Some(name) = current.name.clone() else { return self.withdraw(current, now).await };
         let volume = self.volume(&name);
@@ -90,6 +92,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if it matches nothing that this machine may restore, or is ambiguous.
+    #[boxed]
     pub async fn find_to_restore(&self, reference: &str) -> Result<Vec<Publication>> {
         self.prepare_read(reference, false).await?;
         self.refresh_whole(reference).await;
@@ -114,6 +117,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if a chunk is lost, or if the version is no longer retained.
+    #[boxed]
     pub async fn restore(&self, mut version: Publication) -> Result<Receipt> {
         // The name keeps the copies that it has got since.
         let shared = self.deps.catalogue.shared(&version.subject());
@@ -134,6 +138,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the reference is not a whole name, or if this machine may not change it.
+    #[boxed]
     pub async fn release(&self, reference: &str) -> Result<Receipt> {
         self.refresh_whole(reference).await;
         let (version, path) = self.find_after_catch_up(reference, || self.find_version(reference)).await?;
@@ -150,6 +155,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the store does.
+    #[boxed]
     pub async fn release_synced(&self, name: &str) -> Result<()> {
         let shared = self.deps.catalogue.writable(name);
         let is_synced = |head: &&Publication| self.own_claim(head).is_some_and(|own| own.kind == WriterKind::Sync);
@@ -163,6 +169,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the name has another writer, or gets one at the same moment.
+    #[boxed]
     pub async fn claim_for_drive(&self, name: &str) -> Result<()> {
         let head = self.view(name).await?.tree().head.clone();
         if self.own_claim(&head).is_some() {
@@ -202,6 +209,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`FsError::Changed`] if it has been written since, and stays.
+    #[boxed]
     pub async fn remove_moved(&self, moved: &EditableTree) -> Result<Receipt> {
         let volume = self.volume(&moved.name);
         let mut publisher = volume.publisher.lock().await;

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{ContentKind, WriterKind};
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +63,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the name is unknown, or cannot be read.
+    #[boxed]
     pub async fn is_open_to_restic(&self, name: &str) -> Result<bool> {
         let view = self.view(name).await?;
         let head = &view.tree().head;
@@ -88,6 +90,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the name is unknown, or cannot be read.
+    #[boxed]
     pub async fn is_closed_to_drive(&self, name: &str) -> Result<bool> {
         let view = self.view(name).await?;
         let head = &view.tree().head;
@@ -112,6 +115,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if there are too many, or if the store does.
+    #[boxed]
     pub async fn lock_repository(&self, name: &str, id: &str, content: Vec<u8>) -> Result<()> {
         let (now, all) = (now_milliseconds(), LOCKS.load::<RepositoryLock>(&self.deps.store, None)?);
         let (stale, live): (Vec<_>, Vec<_>) =
@@ -126,6 +130,7 @@ impl Fs {
     }
 
     /// Ends a lock, and returns whether it existed. Fails if the store does.
+    #[boxed]
     pub async fn unlock_repository(&self, name: &str, id: &str) -> Result<bool> {
         let exists = self.deps.store.record(&lock_key(name, id))?.is_some();
         if exists {

@@ -15,7 +15,7 @@ use p2p_node_cluster::{copies::fetch::FetchService, names::catalogue::Catalogue}
 use p2p_node_content::inspect::{DirectoryItem, ReadError, ResolvedNode};
 use p2p_node_net::Keyring;
 use p2p_node_store::StoreError;
-use p2p_node_util::{blocking::BlockingPool, plain_text::composed};
+use p2p_node_util::{blocking::BlockingPool, boxed, plain_text::composed};
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication},
@@ -59,6 +59,7 @@ impl SearchService {
     }
 
     /// Returns up to `limit` entries below `folder` whose names contain `text`. Cancel-safe.
+    #[boxed]
     pub async fn find_in(&self, folder: &ResolvedNode, text: &str, limit: usize) -> TreeMatches {
         let _permit = self.searches.acquire().await;
         self.index.begin_search();
@@ -69,6 +70,7 @@ impl SearchService {
     ///
     /// # Errors
     /// Fails if the catalogue cannot be read.
+    #[boxed]
     pub async fn find(&self, text: &str, limit: usize) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
         let _permit = self.searches.acquire().await;
         let (search, text) = (self.index.begin_search(), &fold(text));

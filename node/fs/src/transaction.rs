@@ -8,6 +8,7 @@ mod stage;
 
 use p2p_node_cluster::copies::replicate::ReplicationReport;
 use p2p_node_content::inspect::MAX_PATH_BYTES;
+use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication, WriterKind},
@@ -196,6 +197,7 @@ impl Transaction {
     }
 
     /// Asks the peers for newer versions now, rather than at the commit of a whole tree.
+    #[boxed]
     pub async fn refresh(&mut self) {
         let is_fresh = self.fs.deps.catch_up.refresh(self.name()).await;
         self.change_whole(|whole| whole.is_fresh = Some(is_fresh));
@@ -205,6 +207,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if the name has got another writer or key, was removed, or if the version cannot be stored or published.
+    #[boxed]
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
         let Self { fs, author, base, wait, mut groups, files, .. } = self;
         let receipt = match (base, author.kind()) {
@@ -291,6 +294,7 @@ impl View {
     ///
     /// # Errors
     /// [`FsError::BadPath`] if one would.
+    #[boxed]
     pub async fn check_path_lengths(&self, from: &[String], name: &str, to: &[String]) -> Result<()> {
         let growth = join_path(name, to).len().saturating_sub(join_path(&self.tree().name, from).len());
         if growth == 0 || self.lookup(from).await?.is_none_or(|entry| entry.kind != ContentKind::Directory) {

@@ -15,7 +15,7 @@ use std::collections::HashSet;
 
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::inspect::{MAX_PATH_BYTES, ReadError};
-use p2p_node_util::plain_text::composed;
+use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{
     Cid, Codec,
     catalogue::{ContentKind, MAX_NAME_BYTES, Publication, Timeline},
@@ -133,6 +133,7 @@ pub struct LocatedEntry {
 
 impl Fs {
     /// Asks the peers for the newest versions of the names in `references`, once for each name.
+    #[boxed]
     pub async fn refresh(&self, references: &[String]) {
         let FsDeps { catalogue, catch_up, inspect, locate, .. } = &*self.deps;
         locate.discovered().await;
@@ -157,6 +158,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the reference is not a head of a name that this node can continue, or if this node has no key.
+    #[boxed]
     pub async fn resolve_tree(&self, reference: &str) -> Result<(EditableTree, TreePath)> {
         let inspect = &self.deps.inspect;
         self.prepare_read(reference, false).await?;
@@ -228,6 +230,7 @@ impl Fs {
     ///
     /// # Errors
     /// [`FsError::NotFound`] if it does not exist. Also fails if a directory above it cannot be read.
+    #[boxed]
     pub async fn locate_entry(&self, tree: &EditableTree, path: &[String]) -> Result<LocatedEntry> {
         TreeDraft::new(self.nodes(tree), tree.root()).entry(path).await
     }

@@ -11,7 +11,7 @@ use std::{
 
 use futures::{FutureExt as _, future::try_join_all};
 use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_node_util::lock;
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::{Cid, catalogue::WriterKind, dag::ChildLink};
 use tokio::time::timeout;
 
@@ -44,6 +44,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the name is unknown or ambiguous, or its key is missing.
+    #[boxed]
     pub async fn view(&self, name: &str) -> Result<View> {
         let volume = self.volume(name);
         let view = volume.view(&mut *volume.state.lock().await).await?;
@@ -62,12 +63,14 @@ impl Fs {
     ///
     /// # Errors
     /// As [`view`](Self::view). Also fails if the journal cannot be published.
+    #[boxed]
     pub async fn published(&self, name: &str) -> Result<EditableTree> {
         self.volume(name).publish().await?;
         Ok(self.view(name).await?.tree().clone())
     }
 
     /// Asks the peers for newer versions of a name, unless this machine is its writer. Cancel-safe.
+    #[boxed]
     pub async fn refresh_name(&self, name: &str) {
         if self.own_writer(name).await.is_none() {
             self.refresh(&[name.to_owned()]).await;
@@ -125,6 +128,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if a directory above it cannot be read.
+    #[boxed]
     pub async fn link(&self, path: &[String]) -> Result<Option<ChildLink>> {
         self.read(|draft| draft.link(path).now_or_never()).await
     }
@@ -138,6 +142,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if it cannot be read.
+    #[boxed]
     pub async fn is_directory(&self, path: &[String]) -> Result<bool> {
         match self.read(|draft| draft.open_directory(path, false).now_or_never()).await {
             Err(FsError::NoFolder(_) | FsError::NotFolder(_)) => Ok(false),

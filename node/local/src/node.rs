@@ -39,7 +39,10 @@ use p2p_node_fs::Fs;
 use p2p_node_net as net;
 use p2p_node_net::{Keyring, Listen, NetDriver, NetError, Network, TransportKind, address};
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::worker::{TaskGroup, WorkerHandle};
+use p2p_node_util::{
+    boxed,
+    worker::{TaskGroup, WorkerHandle},
+};
 use p2p_protocol::{
     Label,
     admission::{Admission, InvalidRotation, JoinCode},
@@ -206,6 +209,7 @@ pub struct ReadyInfo {
 
 impl LocalNode {
     /// Opens the store (taking the data directory's lock first), joins the network, starts the services.
+    #[boxed]
     pub async fn start(settings: Settings) -> Result<Self> {
         let store = network_move::open_store(&settings.data_dir, settings.capacity_bytes).await?;
         Self::start_on(settings, store, rand::random(), net::start).await
@@ -214,6 +218,7 @@ impl LocalNode {
     /// Starts a whole node on a simulated network and the given store. The data directory must exist, and holds the
     /// rest, such as the identity.
     #[cfg(feature = "simulated")]
+    #[boxed]
     pub async fn start_simulated(
         settings: Settings,
         store: Store,

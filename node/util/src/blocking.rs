@@ -60,12 +60,16 @@ impl BlockingPool {
     }
 }
 
-/// Wraps `work` so that it holds `permit` until it returns.
-fn with_permit<T>(permit: Option<OwnedSemaphorePermit>, work: impl FnOnce() -> T) -> impl FnOnce() -> T {
-    move || {
+/// Wraps `work` so that it holds `permit` until it returns. With the type erased, the runtime's task code is compiled
+/// once per result type, not once per caller.
+fn with_permit<T>(
+    permit: Option<OwnedSemaphorePermit>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Box<dyn FnOnce() -> T + Send> {
+    Box::new(move || {
         let _permit = permit;
         work()
-    }
+    })
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    pin::Pin,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -180,7 +181,9 @@ impl TaskGroup {
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<Option<T>> {
         // The future is boxed, because the cancellation wrapper would triple its size and there is a task per chunk.
-        self.inner.tasks.spawn(end.clone().run_until_cancelled_owned(Box::pin(work)))
+        // With its type erased, the runtime's task code is compiled once per output type, not once per caller.
+        let work: Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(work);
+        self.inner.tasks.spawn(end.clone().run_until_cancelled_owned(work))
     }
 
     /// Creates a group that is never stopped, for tests of a single service.

@@ -17,7 +17,7 @@ use std::{
 
 use p2p_node_net::{BAN_DURATION, NetError, Network};
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::{blocking::BlockingPool, lock, worker::TaskGroup};
+use p2p_node_util::{blocking::BlockingPool, boxed, lock, worker::TaskGroup};
 use p2p_protocol::{
     ChunkRef, Key, Multihash, PeerId,
     audit::{AuditChallenge, CommonRange, OVERFLOWED, PROOF_BYTES},
@@ -138,6 +138,7 @@ impl AuditService {
     ///
     /// # Errors
     /// Fails if the protocol's streams cannot be accepted.
+    #[boxed]
     pub async fn start(network: Network, deps: AuditDeps, name: &str, workers: &TaskGroup) -> Result<Self, NetError> {
         let AuditDeps { store, references, catalogue, transfer, blocking } = deps;
         let protocol = ProtocolNames::new(name, "audit", network.protocol_support().audit);
@@ -181,6 +182,7 @@ impl AuditService {
     }
 
     /// Checks that `peer` holds its assigned chunks and requests proofs for a sample of them. Cancel-safe.
+    #[boxed]
     pub async fn compare(&self, peer: PeerId) -> AuditOutcome {
         // The semaphore is never closed.
         let Ok(_permit) = self.shared.outbound_permits.acquire().await else { return AuditOutcome::Failed };
@@ -221,6 +223,7 @@ impl AuditService {
 
     /// Asks `peer` to prove that it holds `entries`, which must be stored locally, and returns a result for each.
     /// Returns `None` if the peer did not answer or a local chunk is gone. Cancel-safe.
+    #[boxed]
     pub async fn prove(&self, peer: PeerId, entries: &[ChunkRef]) -> Option<Vec<bool>> {
         let proving = timeout(SESSION_TIMEOUT, auditor::prove(&self.shared, peer, entries)).await;
         self.shared.finish_session(peer, proving.unwrap_or(Err(SessionError::Timeout))).await

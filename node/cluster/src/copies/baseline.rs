@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::join_all;
+use p2p_node_util::boxed;
 use p2p_protocol::{
     ChunkRef, Cid, Codec, Key,
     catalogue::{EntryKey, Publication},
@@ -115,6 +116,7 @@ impl BaselineQuery {
     }
 
     /// Returns the baseline, if there is one that has the copies which this add waits for.
+    #[boxed]
     pub async fn find(&self) -> Option<Baseline> {
         let deps = self.deps();
         let record = deps.store.record(&self.record_key).ok()?.filter(|_| !self.replication.local)?;
@@ -139,6 +141,7 @@ impl BaselineQuery {
     }
 
     /// Makes the add's publication the next baseline, if each chunk was acknowledged in enough `copies`.
+    #[boxed]
     pub async fn record(&self, publication: &Publication, copies: u8) {
         let qualifies = !self.replication.local && publication.chunks > MIN_CHUNKS && self.is_enough(copies);
         let Some(record) = encode_record(publication, copies).filter(|_| qualifies) else { return };
@@ -152,6 +155,7 @@ impl BaselineQuery {
     }
 
     /// Makes `new` the baseline if `old` is. What it has beyond `old` was acknowledged in this many `copies`.
+    #[boxed]
     pub async fn carry(&self, old: &Publication, new: &Publication, copies: u8) {
         let store = &self.deps().store;
         let Some(record) = store.record(&self.record_key).ok().flatten() else { return };

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::{TryStreamExt as _, future::join_all};
-use p2p_node_util::worker::TaskGroup;
+use p2p_node_util::{boxed, worker::TaskGroup};
 use p2p_protocol::{Key, PeerId, reconcile::Fingerprint};
 use tokio::{
     sync::watch,
@@ -101,6 +101,7 @@ impl CopyCheck {
     }
 
     /// Returns current findings, starting a check if one is due. Returns `None` if there are none within two seconds.
+    #[boxed]
     pub async fn findings(&self) -> Option<CopyFindings> {
         let revision = (self.deps.catalogue.fingerprint(), *self.deps.locate.changes().borrow());
         let start = self.state.send_if_modified(|state| {

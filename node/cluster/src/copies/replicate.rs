@@ -24,7 +24,7 @@ use std::{
 };
 
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::worker::TaskGroup;
+use p2p_node_util::{boxed, worker::TaskGroup};
 use p2p_protocol::{Chunk, PeerId};
 use tokio::{
     sync::{Semaphore, watch},
@@ -308,6 +308,7 @@ impl ReplicateService {
     }
 
     /// Starts the job of an add. Waits for the first discovery round unless `options.local` is set.
+    #[boxed]
     pub async fn begin(&self, options: ReplicationOptions) -> ReplicationJob {
         self.begin_with(options, LocalCopies::Assigned).await
     }
@@ -315,6 +316,7 @@ impl ReplicateService {
     /// Like [`begin`](Self::begin), for a write that is acknowledged before it is published. A machine without capacity
     /// holds the chunks in its outbox. Once that is full, the job sends them to the peers, even with `options.local`,
     /// and [`ReplicationReport::is_here`] is false.
+    #[boxed]
     pub async fn begin_staging(&self, options: ReplicationOptions) -> ReplicationJob {
         self.begin_with(options, LocalCopies::Outbox).await
     }
@@ -329,6 +331,7 @@ impl ReplicateService {
 
     /// Starts a job that renews previously added chunks with [`ReplicationJob::renew_existing`], after the first
     /// discovery round. This node stores only the chunks assigned to it.
+    #[boxed]
     pub async fn begin_renewal(&self, wanted: u8) -> ReplicationJob {
         self.shared.locate.discovered().await;
         ReplicationJob::new(

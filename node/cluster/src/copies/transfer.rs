@@ -25,7 +25,7 @@ use std::{
 use p2p_node_net::{BAN_DURATION, NetError, Network, StreamAcceptor};
 use p2p_node_store::Store;
 use p2p_node_util::{
-    lock,
+    boxed, lock,
     worker::{TaskGroup, WorkerHandle},
 };
 pub use p2p_protocol::wire::transfer::{Greeting, HeldChunk};
@@ -320,6 +320,7 @@ async fn accept(shared: Arc<TransferInner>, mut inbound: StreamAcceptor, _worker
 
 impl TransferService {
     /// Accepts sessions and serves them from `store`; opens sessions as they are needed.
+    #[boxed]
     pub async fn start(
         network: Network,
         store: Store,

@@ -37,6 +37,7 @@ use libp2p::identity::Keypair;
 use p2p_node_net::{GossipMessage, GossipVerdict, Keyring, NetError, Network, protocol_name};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
+    boxed,
     runner::now,
     worker::{TaskGroup, WorkerHandle, Workers},
 };
@@ -106,6 +107,7 @@ impl Catalogue {
     ///
     /// `keyring` identifies the excluded members of a private network. Records of other networks in which this data
     /// directory was used are skipped.
+    #[boxed]
     pub async fn start(
         network: Network,
         store: Store,

@@ -23,6 +23,7 @@ use outdated::DeclinedComparisons;
 use p2p_node_net::{BAN_DURATION, NetError, Network, PeerTable, Stream};
 use p2p_node_util::{
     blocking::BlockingPool,
+    boxed,
     runner::{self, StateMachineIo, now},
     timing::DurationHistogram,
     worker::{TaskGroup, WorkerHandle},
@@ -106,6 +107,7 @@ impl CatchUpService {
 ///
 /// # Errors
 /// Fails if the store cannot be read or the protocol's streams cannot be accepted.
+#[boxed]
 pub async fn start(
     network: Network,
     catalogue: &Catalogue,

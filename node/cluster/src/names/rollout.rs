@@ -16,7 +16,10 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
-use p2p_node_util::worker::{TaskGroup, WorkerHandle};
+use p2p_node_util::{
+    boxed,
+    worker::{TaskGroup, WorkerHandle},
+};
 use p2p_protocol::{PeerId, manifest::ManifestForm};
 use tokio::time::{sleep, timeout};
 
@@ -83,6 +86,7 @@ impl ManifestRollout {
     }
 
     /// Returns the form of the next manifest. Waits for peers only if nothing known prevents the first prefix tree.
+    #[boxed]
     pub async fn form(&self) -> ManifestForm {
         if self.has_begun() || self.may_begin().await { ManifestForm::PrefixTree } else { ManifestForm::Flat }
     }

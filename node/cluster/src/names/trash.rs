@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
-use p2p_node_util::worker::WorkerHandle;
+use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::{
     catalogue::{EntrySubject, Publication},
     replication::LocalTime,
@@ -64,6 +64,7 @@ impl TrashClock {
 }
 
 /// Empties the trash until the node stops.
+#[boxed]
 pub async fn run(repair: RepairService, rollout: ManifestRollout, period: Duration, work: WorkerHandle) {
     repair.deps().locate.discovered().await;
     repair.deps().catalogue.caught_up().await;

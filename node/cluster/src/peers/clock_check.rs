@@ -14,7 +14,10 @@ use std::{
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _, future::join_all, stream};
 use libp2p::PeerId;
 use p2p_node_net::{InboundStream, NetError, Network, PeerTable, protocol_name};
-use p2p_node_util::worker::{TaskGroup, WorkerHandle};
+use p2p_node_util::{
+    boxed,
+    worker::{TaskGroup, WorkerHandle},
+};
 use tokio::{
     sync::{mpsc, watch},
     time::{sleep, timeout},
@@ -49,6 +52,7 @@ pub struct WrongClock {
 ///
 /// # Errors
 /// Fails if the network has stopped.
+#[boxed]
 pub async fn start(
     network: Network,
     network_id: &str,

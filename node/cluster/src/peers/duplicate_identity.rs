@@ -20,7 +20,7 @@ use libp2p::{PeerId, identity::Keypair};
 use p2p_node_net::{InboundStream, NetError, Network, Stream, protocol_name};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
-    lock,
+    boxed, lock,
     worker::{TaskGroup, WorkerHandle},
 };
 use p2p_protocol::wire::duplicate_identity::{DuplicateProof, FRAME_BYTES, IdentityFrame, IdentityInstance, RunId};
@@ -95,6 +95,7 @@ impl DuplicateDetector {
 ///
 /// # Errors
 /// Fails if the store fails.
+#[boxed]
 pub async fn clear_stopped(store: &Store) -> Result<(), StoreError> {
     store.remove_record(Bytes::from_static(STOPPED_RECORD)).await
 }
@@ -103,6 +104,7 @@ pub async fn clear_stopped(store: &Store) -> Result<(), StoreError> {
 ///
 /// # Errors
 /// Fails if the store cannot be read or the network has stopped.
+#[boxed]
 pub async fn start(
     (network, store): (Network, Store),
     (keypair, network_name, moved): (Keypair, &str, bool),

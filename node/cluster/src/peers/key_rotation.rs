@@ -6,7 +6,10 @@ use std::{collections::HashMap, io, sync::Arc, time::Duration};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use libp2p::PeerId;
 use p2p_node_net::{BAN_DURATION, InboundStream, Keyring, NetError, Network, Stream, protocol_name};
-use p2p_node_util::worker::{TaskGroup, WorkerHandle};
+use p2p_node_util::{
+    boxed,
+    worker::{TaskGroup, WorkerHandle},
+};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -25,6 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// Fails if the network has stopped.
+#[boxed]
 pub async fn start(network: Network, keyring: Keyring, tasks: &TaskGroup) -> Result<(), NetError> {
     let protocol = protocol_name(keyring.current().id(), "keys", 1);
     let inbound = network.accept_streams(&*protocol, INBOUND_QUEUE_LEN).await?;

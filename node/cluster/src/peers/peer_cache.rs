@@ -9,7 +9,7 @@ use bytes::Bytes;
 use libp2p::{Multiaddr, PeerId};
 use p2p_node_net::{Network, PeerInfo, PeerTable, address};
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::worker::WorkerHandle;
+use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::addresses::PEER_CACHE_BUDGET;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -103,6 +103,7 @@ type SavedPeerStates = BTreeMap<PeerId, (Vec<Multiaddr>, bool, Option<String>)>;
 
 /// Saves peers as the table changes, until the network stops. The first peer is saved immediately, in case the node is
 /// killed early.
+#[boxed]
 pub async fn run(network: Network, store: Store, locate: LocateService, name: String, worker: WorkerHandle) {
     let (mut table, mut storing) = (network.peers(), locate.changes());
     let mut written = SavedPeerStates::new();
@@ -136,6 +137,7 @@ pub async fn run(network: Network, store: Store, locate: LocateService, name: St
 }
 
 /// Saves the current peers at shutdown.
+#[boxed]
 pub async fn finish(network: &Network, store: &Store, locate: &LocateService, name: &str) {
     // The write fails only on a panic, which would lose just a few peers.
     let _ = write_now(&mut network.peers(), store, locate, name, SavedPeerStates::new()).await;

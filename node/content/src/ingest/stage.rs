@@ -3,7 +3,7 @@
 use std::{fmt::Debug, path::Path, sync::Arc};
 
 use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport};
-use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
+use p2p_node_util::{boxed, io_reason::SkippedEntry, progress::JobProgress};
 use p2p_protocol::dag::DagLink;
 use rustix::fs::Stat;
 use tokio::{io::AsyncRead, sync::watch};
@@ -42,6 +42,7 @@ pub struct StagedFolder {
 
 impl IngestService {
     /// Stores the chunks of a folder that its scan record lacks. Otherwise as [`add_path`](Self::add_path).
+    #[boxed]
     pub async fn stage_folder(
         &self,
         path: &Path,
@@ -68,6 +69,7 @@ impl IngestService {
 
     /// Stores all bytes of `reader` as one file, which gets the `annotation` if there is one. A machine without
     /// capacity holds it in its outbox while that has room.
+    #[boxed]
     pub async fn stage_stream(
         &self,
         reader: Box<dyn AsyncRead + Send + Unpin>,

@@ -1,7 +1,7 @@
 //! Labels in references: a machine's label resolves to its id, and the label of unnamed content to its CIDs.
 
 use futures::StreamExt as _;
-use p2p_node_util::plain_text;
+use p2p_node_util::{boxed, plain_text};
 use p2p_protocol::{Cid, PeerId};
 
 use super::{
@@ -73,6 +73,7 @@ impl Inspect {
     ///
     /// # Errors
     /// Fails if it is both a path in a name and a name of a machine.
+    #[boxed]
     pub async fn disambiguate(&self, reference: &str) -> Result<String> {
         let reading = self.machine_reading(reference).filter(|reading| self.find_version(reading).is_ok());
         let Some(name) = reading else { return Ok(reference.to_owned()) };
@@ -101,6 +102,7 @@ impl Inspect {
 
     /// Adds the matching CIDs to an unknown-name error if the name is the label of unnamed entries. Returns any other
     /// error unchanged. Cancel-safe.
+    #[boxed]
     pub async fn suggest_by_label(&self, reference: &str, why: ReadError) -> ReadError {
         let (ReadError::UnknownName(name) | ReadError::InTrash(name)) = &why else { return why };
         let Ok(ContentPathBase::Name { peer, text }) = self.parse(reference).map(|parsed| parsed.base) else {

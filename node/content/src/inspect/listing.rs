@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use p2p_node_cluster::copies::fetch::{FetchError, FetchJob, ManifestPrefetcher};
+use p2p_node_util::boxed;
 use p2p_protocol::{
     ChunkRef, Cid, Key,
     catalogue::Publication,
@@ -56,6 +57,7 @@ impl<'a> PublicationChunks<'a> {
     /// # Errors
     ///
     /// Fails if part of the manifest is unavailable or malformed.
+    #[boxed]
     pub async fn next(&mut self, max: usize) -> Result<Vec<ChunkRef>, ReadError> {
         let failed = |why| fetch_error(&self.reference, &why);
         if self.manifest_chunks.is_none() {

@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use p2p_node_cluster::copies::fetch::ChunkSource as _;
+use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid, PeerId,
     catalogue::{MAX_SIZE_BYTES, MAX_TIME_MILLISECONDS, MIN_REPLICAS, Publication},
@@ -68,6 +69,7 @@ impl Inspect {
     /// # Errors
     /// As [`resolve`](Self::resolve). A walk also fails if the DAG is too wide or deep, or its chunk list does not fit
     /// on disk.
+    #[boxed]
     pub async fn resolve_pinnable(&self, reference: &str) -> Result<Pinnable> {
         if let Some(found) = self.find_published(reference) {
             return found;

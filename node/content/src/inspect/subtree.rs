@@ -1,6 +1,7 @@
 //! Looks up subtrees of an existing DAG for reuse in a new DAG.
 
 use p2p_node_cluster::copies::fetch::ChunkSource as _;
+use p2p_node_util::boxed;
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink, seal::OVERHEAD_BYTES};
 
 use super::{Inspect, ReadError, Result, kind, level_walk::measure_dag};
@@ -12,6 +13,7 @@ impl Inspect {
     ///
     /// # Errors
     /// Fails if a chunk along the path is unavailable.
+    #[boxed]
     pub async fn link(&self, reference: &str) -> Result<Option<(DagLink, ContentKind)>> {
         let found = match self.resolve(reference).await {
             Ok(found) => found,
@@ -32,6 +34,7 @@ impl Inspect {
     ///
     /// # Errors
     /// Fails if an inner node is unavailable.
+    #[boxed]
     pub async fn list_chunks(
         &self,
         reference: &str,

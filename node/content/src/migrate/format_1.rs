@@ -25,7 +25,7 @@ use p2p_node_store::{
     Store, StoreError,
     format_1::{CONVERTED, PUBLICATIONS, publication_key},
 };
-use p2p_node_util::{blocking::BlockingPool, worker::WorkerHandle};
+use p2p_node_util::{blocking::BlockingPool, boxed, worker::WorkerHandle};
 use p2p_protocol::{
     Chunk, Cid, PeerId,
     catalogue::{MAX_VERSIONS, Publication, format_1::decode},
@@ -85,11 +85,13 @@ impl Republisher {
     ///
     /// # Errors
     /// Fails if the store fails.
+    #[boxed]
     pub async fn local_pass(&self) -> Result<PassReport, StoreError> {
         self.pass(false).await
     }
 
     /// Republishes the remaining versions as peers connect, and returns when none is left.
+    #[boxed]
     pub async fn run(self, work: WorkerHandle) {
         let (mut changes, mut pause) = (self.locate.changes(), MIN_BACKOFF);
         self.locate.discovered().await;

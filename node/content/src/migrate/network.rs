@@ -16,6 +16,7 @@ use p2p_node_cluster::{
     peers::peer_cache,
 };
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
     admission::Membership,
@@ -46,6 +47,7 @@ pub fn is_staged(store: &Store) -> Result<bool, StoreError> {
 ///
 /// # Errors
 /// Fails if the store fails or a publication cannot be signed.
+#[boxed]
 pub async fn stage(
     store: &Store,
     keypair: &Keypair,
@@ -140,6 +142,7 @@ fn choose_name(
 ///
 /// # Errors
 /// Fails if the store fails.
+#[boxed]
 pub async fn apply(store: &Store) -> Result<(), StoreError> {
     for prefix in NETWORK_RECORDS {
         store.remove_records(prefix).await?;
@@ -157,6 +160,7 @@ pub async fn apply(store: &Store) -> Result<(), StoreError> {
 ///
 /// # Errors
 /// Fails if the store fails.
+#[boxed]
 pub async fn discard(store: &Store) -> Result<(), StoreError> {
     store.remove_records(COMPLETE).await?;
     store.remove_records(STAGED).await

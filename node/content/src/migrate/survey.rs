@@ -9,6 +9,7 @@ use p2p_node_cluster::{
 };
 use p2p_node_store as store;
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::boxed;
 use p2p_protocol::{
     ChunkRef, PeerId,
     catalogue::{EntryKey, Publication, format_1},
@@ -81,6 +82,7 @@ impl EntryFilter {
 ///
 /// # Errors
 /// Fails if the store fails.
+#[boxed]
 pub async fn survey(
     store: &Store,
     network: &str,

@@ -25,6 +25,7 @@ use p2p_node_api::{
     server::{ServerShutdown, accept_loop},
 };
 use p2p_node_local::{identity::web::DashboardAccess, node::LocalNode, report::DiskStatus};
+use p2p_node_util::boxed;
 
 pub use self::{
     diagnostics::MachineInfo,
@@ -40,6 +41,7 @@ use self::{
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves the public gateway, with shutdown as in [`serve`]. `first_byte_timeout` bounds the wait for peers.
+#[boxed]
 pub async fn serve_gateway(
     listener: BoundHttpListener,
     node: LocalNode,
@@ -53,11 +55,13 @@ pub async fn serve_gateway(
 }
 
 /// Serves the Prometheus metrics, with shutdown as in [`serve`].
+#[boxed]
 pub async fn serve_metrics(listener: BoundHttpListener, node: LocalNode, stop: ServerShutdown, grace: Duration) {
     accept_loop(listener, metrics::routes(node), stop, grace).await;
 }
 
 /// Serves the dashboard until `stop.stopping`. Requests in flight then have `grace` to finish.
+#[boxed]
 pub async fn serve(
     listener: BoundHttpListener,
     (web, names): (&DashboardAccess, DashboardNames),

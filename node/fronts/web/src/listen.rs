@@ -12,6 +12,7 @@ use p2p_node_local::{
     error::{Error, Result},
     settings::ListenSetting,
 };
+use p2p_node_util::boxed;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_io_timeout::TimeoutStream;
 use tokio_util::sync::CancellationToken;
@@ -43,6 +44,7 @@ impl HttpBinding {
     }
 
     /// Retries until the address is bound. Returns `None` if `stopping` is cancelled first.
+    #[boxed]
     pub async fn wait_until_bound(self, stopping: &CancellationToken) -> Option<BoundHttpListener> {
         let address = match self {
             Self::Bound(listening) => return Some(listening),
@@ -80,6 +82,7 @@ impl BoundHttpListener {
 ///
 /// # Errors
 /// As [`listen_at`].
+#[boxed]
 pub async fn listen(
     configured: Option<ListenSetting>,
     previous: Option<SocketAddr>,
@@ -106,6 +109,7 @@ pub async fn listen(
 ///
 /// # Errors
 /// An address given interactively is unavailable.
+#[boxed]
 pub async fn listen_at(address: SocketAddr, option: &str, interactive: bool) -> Result<HttpBinding> {
     match bind(address).await {
         Ok(listening) => Ok(HttpBinding::Bound(listening)),

@@ -1,7 +1,7 @@
 //! Begins transactions: finds what they continue, and the key and copies that the name has.
 
 use futures::{FutureExt as _, future::BoxFuture};
-use p2p_node_util::plain_text::composed;
+use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{
     catalogue::{SharedName, VersionParent, check_name},
     seal::{ContentKey, WrappedKey},
@@ -82,6 +82,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the name has a writer. A folder that is synced here allows the removal of what it leaves out.
+    #[boxed]
     pub async fn begin_removal(&self, tree: EditableTree, paths: &[Vec<String>]) -> Result<Transaction> {
         for path in paths {
             self.check_removal(&tree.head, path).await?;
@@ -93,6 +94,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the name is unknown or has another writer, or if this machine cannot store the write.
+    #[boxed]
     pub async fn begin_write(&self, name: &str, author: Author) -> Result<Transaction> {
         self.refresh_name(name).await;
         let tree = self.view(name).await?.tree().clone();
@@ -110,6 +112,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the name is invalid or in use.
+    #[boxed]
     pub async fn begin_new(&self, name: &str) -> Result<Transaction> {
         let request =
             TreeRequest { name: Some(name.to_owned()), parent: TreeParent::Nothing, ..TreeRequest::default() };
@@ -120,6 +123,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the name is invalid or in use, or if `path` is no folder.
+    #[boxed]
     pub async fn begin_copy(&self, name: &str, source: &EditableTree, path: &[String]) -> Result<Transaction> {
         let mut transaction = self.begin_new(name).await?;
         let root = if path.is_empty() {
@@ -162,6 +166,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if the name is invalid or has another writer, or if the catalogue has no room for a version.
+    #[boxed]
     pub async fn begin_tree(&self, mut request: TreeRequest, author: Author) -> Result<Transaction> {
         let catalogue = &self.deps.catalogue;
         request.name = request.name.map(|name| self.valid_name(&name)).transpose()?;

@@ -13,7 +13,7 @@ use p2p_node_content::{
     ingest::{AddPlan, AnnotationMaker, CompleteDag, IngestOutcome, PreviousVersion, ReadOptions},
     inspect::Inspect,
 };
-use p2p_node_util::{lock, progress::JobProgress};
+use p2p_node_util::{boxed, lock, progress::JobProgress};
 use p2p_protocol::{
     Cid,
     catalogue::ContentKind,
@@ -69,10 +69,11 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if it cannot be read or stored, or is not sealed as the name is.
-    pub async fn add(
+    #[boxed]
+    pub async fn add<'a>(
         &mut self,
-        source: AddSource<'_>,
-        label: &str,
+        source: AddSource<'a>,
+        label: &'a str,
         shown: &str,
         mut read: ReadOptions,
         progress: &watch::Sender<JobProgress>,
@@ -145,6 +146,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if its root cannot be read.
+    #[boxed]
     pub async fn link_to(&self, root: Cid, size: u64) -> Result<ChildLink> {
         let nodes = match &self.base {
             TransactionBase::Head(tree) => self.fs.nodes(tree),
@@ -157,6 +159,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if the reader does, or the store.
+    #[boxed]
     pub async fn stage(
         &self,
         path: &[String],
@@ -176,6 +179,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if the attributes are too long, or if the store does.
+    #[boxed]
     pub async fn annotate(&self, file: &FsEntry, annotation: &FileAnnotation) -> Result<StagedFile> {
         let profile = self.key().into_iter().fold(DagProfile::STANDARD, DagProfile::with_key);
         let (root, link) =
@@ -196,6 +200,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if it cannot be read.
+    #[boxed]
     pub async fn root_of(&self, path: &Path, shown: &str, key: Option<WrappedKey>) -> Result<Cid> {
         let key = key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
         Ok(self.deps.ingest.root_of(path, shown, ReadOptions { key, ..ReadOptions::default() }).await?)

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use futures::future::try_join_all;
 use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_util::boxed;
 use p2p_protocol::{Cid, dag::ChildLink};
 
 use super::{DraftNodes, EditableTree, TreePath, diff};
@@ -25,6 +26,7 @@ pub struct RemovedEntries {
 
 impl Fs {
     /// Compares `old` with the stored tree at `new`, which has the same key. Cancel-safe.
+    #[boxed]
     pub async fn removed_entries(&self, old: &EditableTree, new: Cid) -> Result<RemovedEntries> {
         let nodes = self.nodes(old);
         let changes = diff(&nodes, old.root(), new).await?;

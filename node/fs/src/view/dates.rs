@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
-use p2p_node_util::plain_text::composed;
+use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{Cid, catalogue::Publication};
 
 use super::{FsEntry, View};
@@ -35,6 +35,7 @@ fn decode(value: &[u8], cid: Cid) -> Option<(i64, bool)> {
 impl View {
     /// Gives those of the `entries` of a directory that have no stored time the date of their last change. `is_all`
     /// says that the directory has no others.
+    #[boxed]
     pub async fn date(&self, directory: &[String], entries: &mut [FsEntry], is_all: bool) {
         // A disk that is full or failing must not end a listing. The dates are then found anew each time.
         if let Err(error) = self.record_dates(directory, entries, is_all).await {

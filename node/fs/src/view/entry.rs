@@ -10,7 +10,7 @@ use p2p_node_content::{
     export::ExportError,
     inspect::{ResolvedNode, dag_error, fetch_error},
 };
-use p2p_node_util::lock;
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
     Codec,
     catalogue::ContentKind,
@@ -48,6 +48,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if it, or a directory above it, cannot be read.
+    #[boxed]
     pub async fn lookup(&self, path: &[String]) -> Result<Option<FsEntry>> {
         let Some(link) = self.link(path).await? else { return Ok(None) };
         self.describe(path.last().unwrap_or(&self.tree.name).clone(), link).await.map(Some)
@@ -57,6 +58,7 @@ impl View {
     ///
     /// # Errors
     /// Fails if any of them cannot be read, because clients take a missing entry for a deleted one.
+    #[boxed]
     pub async fn list(&self, path: &[String]) -> Result<Vec<FsEntry>> {
         let links = stream::iter(self.links(path).await?);
         links.map(|(name, link)| self.describe(name, link)).buffered(CONCURRENT_READS).try_collect().await
@@ -128,6 +130,7 @@ impl Fs {
     ///
     /// # Errors
     /// Fails if its root cannot be read.
+    #[boxed]
     pub async fn open(
         &self,
         file: &FsEntry,

@@ -11,6 +11,7 @@ use std::{
 use p2p_node_cluster::{names::catch_up, peers::peer_cache};
 use p2p_node_content::ingest;
 use p2p_node_store::{Store, StoreError, format_1};
+use p2p_node_util::boxed;
 use p2p_protocol::admission::{Admission, Membership};
 
 use super::{LocalNode, NodeError, Result, network_move, upgrade};
@@ -52,6 +53,7 @@ impl LocalNode {
     }
 
     /// Waits until another network is [requested](Self::request_network).
+    #[boxed]
     pub async fn requested_network(&self) -> SavedNetwork {
         let mut requested = self.inner.requested.subscribe();
         loop {
@@ -216,6 +218,7 @@ fn select_network(
 ///
 /// # Errors
 /// [`NodeError::OtherNetwork`] if it has content of another network. Also fails if it cannot be used.
+#[boxed]
 pub async fn enter_network(directory: &Path, network: SavedNetwork) -> Result<()> {
     let (path, founded) = (directory.to_owned(), network.founded);
     let store = network_move::open_store(directory, None).await?;

@@ -12,6 +12,7 @@ use p2p_node_content::{
     migrate::survey::{KeepContent, MigratedContent, survey},
 };
 use p2p_node_store::Store;
+use p2p_node_util::boxed;
 
 use super::{
     LocalNode, NodeError, Result, enter_network,
@@ -36,6 +37,7 @@ impl LocalNode {
     ///
     /// # Errors
     /// [`NodeError::Incomplete`], or the data directory cannot be written.
+    #[boxed]
     pub async fn request_move(&self, network: &SavedNetwork, options: MoveOptions) -> Result<MigratedContent> {
         let services = self.services();
         let from = (self.network_id(), services.network.local());
@@ -49,6 +51,7 @@ impl LocalNode {
 ///
 /// # Errors
 /// [`NodeError::Incomplete`], or the directory cannot be used.
+#[boxed]
 pub async fn move_into(
     directory: &Path,
     network: SavedNetwork,

@@ -10,6 +10,7 @@ use p2p_node_cluster::{
     peers::{duplicate_identity, peer_cache},
 };
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::boxed;
 
 use super::{LocalNode, NodeError, Result};
 use crate::{
@@ -44,6 +45,7 @@ impl LocalNode {
     ///
     /// # Errors
     /// Fails if the data directory cannot be written.
+    #[boxed]
     pub async fn renew(&self) -> Result<IdentityChange> {
         let directory = self.inner.data_dir.clone();
         let next = tokio::task::spawn_blocking(move || identity::create_next(&directory));
@@ -62,6 +64,7 @@ impl LocalNode {
 ///
 /// # Errors
 /// Fails if the directory has no identity yet or cannot be used.
+#[boxed]
 pub async fn renew_identity(directory: &Path) -> Result<IdentityChange> {
     if !directory.join(identity::FILE).exists() {
         return Err(NodeError::NoIdentity(directory.to_owned()));

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
 use libp2p::PeerId;
 use p2p_node_cluster::peers::peer_cache;
-use p2p_node_util::worker::WorkerHandle;
+use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::admission::{Admission, InvalidRotation, JoinCode, Membership, RecoveryCode};
 use tokio::sync::watch;
 
@@ -52,6 +52,7 @@ impl LocalNode {
     ///
     /// # Errors
     /// [`NodeError::Rotation`] if `code` belongs to another network or the network is open. Also fails on disk errors.
+    #[boxed]
     pub async fn rotate(&self, code: &RecoveryCode, without: BTreeSet<PeerId>) -> Result<RotationOutcome> {
         let members: Vec<_> = self.members()?.into_iter().map(|(peer, _)| peer).collect();
         let kept = members.iter().filter(|peer| !without.contains(peer)).count();

@@ -36,6 +36,7 @@ use p2p_node_net::{Keyring, Network};
 use p2p_node_store::Store;
 use p2p_node_util::{
     blocking::BlockingPool,
+    boxed,
     worker::{TaskGroup, WorkerHandle, Workers},
 };
 use p2p_protocol::{Label, catalogue::CatalogueLimits, manifest::ManifestForm, replication};
@@ -323,6 +324,7 @@ impl Services {
     }
 
     /// Returns the form that new manifests take.
+    #[boxed]
     pub async fn manifest_form(&self) -> ManifestForm {
         self.rollout.form().await
     }

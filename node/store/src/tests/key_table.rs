@@ -1,6 +1,6 @@
 //! Tests the key table against a model, with power cuts at every step, and with a lost index.
 //!
-//! `P2P_TEST_SEED=7 cargo test -p p2p-node --lib store::tests::key_table` runs one seed of the power cuts.
+//! `P2P_TEST_SEED=7 cargo test --workspace --lib tests::key_table::` runs one seed of the power cuts.
 
 use std::{
     collections::BTreeMap,

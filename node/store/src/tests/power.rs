@@ -1,7 +1,7 @@
 //! Cuts the power at every step of a random workload. Acknowledged data must be intact, removed data must stay removed,
 //! and the index must not need a rebuild.
 //!
-//! `P2P_TEST_SEED=7 cargo test -p p2p-node --lib store::tests::power` runs one seed.
+//! `P2P_TEST_SEED=7 cargo test --workspace --lib tests::power::` runs one seed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::progress::JobProgress;
+use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{
     Key, Multihash, PeerId,
     replication::{EXTRA, KeyRange, ReferenceRow, ScannedRow},
@@ -69,6 +69,7 @@ impl RepairService {
     ///
     /// # Errors
     /// Fails without changing anything if the record cannot be written.
+    #[boxed]
     pub async fn set_draining(&self, draining: bool) -> Result<(), StoreError> {
         let key = Bytes::from_static(RECORD);
         if draining {
@@ -90,6 +91,7 @@ impl RepairService {
     ///
     /// # Errors
     /// Fails if there is no other storing peer, the drain is cancelled, or the store fails.
+    #[boxed]
     pub async fn hand_over(&self, progress: &watch::Sender<JobProgress>) -> Result<DrainOutcome, RepairError> {
         let deps = &self.deps;
         loop {

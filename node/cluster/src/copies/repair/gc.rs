@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use p2p_node_util::{progress::JobProgress, runner::now};
+use p2p_node_util::{boxed, progress::JobProgress, runner::now};
 use p2p_protocol::replication::{KeyRange, LocalTime};
 use tokio::{
     sync::watch,
@@ -48,6 +48,7 @@ impl RepairService {
     ///
     /// # Errors
     /// Fails if the store fails or the table is being rebuilt.
+    #[boxed]
     pub async fn collect_garbage(&self, progress: &watch::Sender<JobProgress>) -> Result<GcOutcome, RepairError> {
         let (deps, grace) = (&self.deps, self.settings.grace);
         let barrier = self.barrier().await?;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use p2p_node_store::{PutOutcome, Store, StoreError};
+use p2p_node_util::boxed;
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, PeerId,
     catalogue::{EntryKey, Publication},
@@ -132,6 +133,7 @@ impl RepairService {
     ///
     /// # Errors
     /// Fails if the store fails, there are too many pins, or the content is invalid.
+    #[boxed]
     pub async fn pin(&self, target: &PinTarget) -> Result<(), RepairError> {
         let store = &self.deps.store;
         let key = target.key();
@@ -150,6 +152,7 @@ impl RepairService {
     ///
     /// # Errors
     /// Fails if the record cannot be removed; the pin then remains.
+    #[boxed]
     pub async fn unpin(&self, target: &PinTarget) -> Result<(), RepairError> {
         self.deps.store.remove_record(target.key()).await?;
         self.pins.send_modify(|changes| *changes += 1);
@@ -179,6 +182,7 @@ impl RepairService {
     ///
     /// # Errors
     /// Fails if the index cannot be read.
+    #[boxed]
     pub async fn pin_backlog(&self, entries: &[ChunkRef]) -> Result<PinBacklog, StoreError> {
         let (missing, unpinned) = self.deps.references.pin_backlog(entries).await?;
         Ok(PinBacklog { missing, unpinned })

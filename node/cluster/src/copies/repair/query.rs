@@ -8,7 +8,7 @@ use std::{
 };
 
 use p2p_node_store::StoreError;
-use p2p_node_util::runner::now;
+use p2p_node_util::{boxed, runner::now};
 use p2p_protocol::{
     Key, Multihash, PeerId,
     replication::{LocalTime, ReferenceRow, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
@@ -106,6 +106,7 @@ impl RepairService {
     ///
     /// # Errors
     /// Fails if the store fails or the table is being rebuilt.
+    #[boxed]
     pub async fn copy_kinds(&self, hashes: Vec<Multihash>) -> Result<Vec<(CopyKind, u8)>, RepairError> {
         let references = self.deps.references.clone();
         let step = move || hashes.iter().map(|hash| references.row(&Key::from(hash))).collect::<Result<Vec<_>, _>>();

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use p2p_node_store::StoreError;
+use p2p_node_util::boxed;
 use p2p_protocol::{
     Key, Multihash,
     replication::{KeyRange, LocalTime, ReferenceRow, RepairInput, repair_loop::ChunkRole},
@@ -62,6 +63,7 @@ pub(super) struct RepairSenders {
 impl RepairService {
     /// Checks the table against the store and the catalogue. References are corrected shortly after this returns.
     /// Returns `None` if there is no table. Cancel-safe.
+    #[boxed]
     pub async fn check_table(&self) -> Option<TableDrift> {
         let senders = self.senders()?;
         let (done, found) = oneshot::channel();
@@ -77,6 +79,7 @@ impl RepairService {
     }
 
     /// Makes the repair loop rescan the rows of chunks that may be missing.
+    #[boxed]
     pub async fn rescan(&self, hashes: Vec<Multihash>) {
         let Some(senders) = self.senders() else { return };
         for hash in hashes {
@@ -89,6 +92,7 @@ impl RepairService {
     ///
     /// # Errors
     /// Fails if the index cannot be read or the table is being rebuilt.
+    #[boxed]
     pub async fn find_missing(&self) -> Result<MissingReplicas, RepairError> {
         let mut lacking = MissingReplicas::default();
         let mut next = Some(KeyRange::ALL);

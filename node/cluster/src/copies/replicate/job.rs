@@ -19,6 +19,7 @@ use futures::{
     stream::{self, FuturesUnordered},
 };
 use p2p_node_store::{PutOutcome, PutTarget, StoreError};
+use p2p_node_util::boxed;
 use p2p_protocol::{
     Chunk, ChunkRef, Multihash, PeerId,
     replicate::{ReplicaPlan, ReplicaTally, max_candidates},
@@ -376,6 +377,7 @@ impl ReplicationJob {
 
     /// Renews chunks on their replica sets as if they were just sent, and restores missing copies. Returns the chunks
     /// found neither locally nor there; the caller may fetch them elsewhere and submit them.
+    #[boxed]
     pub async fn renew_existing(&self, entries: &[ChunkRef]) -> Result<Vec<ChunkRef>, StoreError> {
         let since = Instant::now();
         let lost = self.state.renew(entries).await?;
@@ -387,6 +389,7 @@ impl ReplicationJob {
 
     /// Has the replica sets confirm chunks that were not submitted, and submits those with missing copies. Returns
     /// `false` if a chunk is neither here nor there.
+    #[boxed]
     pub async fn confirm_unsent(&self, mut entries: Vec<ChunkRef>) -> Result<bool, StoreError> {
         let state = &self.state;
         entries.retain(|entry| !state.progress().recent.contains(&entry.cid.hash));
@@ -415,6 +418,7 @@ impl ReplicationJob {
     }
 
     /// Waits for the copies that the options require. Further copies continue in the background.
+    #[boxed]
     pub async fn finish(mut self) -> Result<ReplicationReport, StoreError> {
         let mut pending = self.state.pending.subscribe();
         // The job owns the sender, so this cannot fail.

@@ -3,7 +3,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use p2p_node_store::StoreError;
-use p2p_node_util::{blocking::BlockingError, progress::JobProgress};
+use p2p_node_util::{blocking::BlockingError, boxed, progress::JobProgress};
 use p2p_protocol::{MAX_CHUNK_BYTES, Multihash};
 use tokio::{
     sync::watch::Sender,
@@ -68,6 +68,7 @@ pub(super) struct RemainingDamage {
 impl ScrubService {
     /// Re-reads every chunk at full speed and quarantines damaged chunks. Then waits for damaged and missing chunks
     /// while repair makes progress. Cancel-safe: quarantined chunks are still repaired.
+    #[boxed]
     pub async fn verify(&self, progress: &Sender<JobProgress>) -> Result<VerifyOutcome, VerifyError> {
         let mut verified = VerifyOutcome::default();
         self.inner.locate.discovered().await;
@@ -95,6 +96,7 @@ impl ScrubService {
     }
 
     /// Waits for the `damaged` chunks while repair makes progress. Returns how many remain damaged. Cancel-safe.
+    #[boxed]
     pub async fn wait_for_repair(&self, mut damaged: Vec<Multihash>) -> Result<u64, VerifyError> {
         let mut since = Instant::now();
         self.inner.repair.rescan(damaged.clone()).await;

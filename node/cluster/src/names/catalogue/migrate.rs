@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use libp2p::identity::Keypair;
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{DisplacedPublication, EntryKey, MergeOutcome, Publication, SignedPublication};
 
 use super::{
@@ -20,6 +21,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// Fails if it cannot be signed, the catalogue is full, or a duplicate identity has disabled publishing.
+    #[boxed]
     pub async fn publish_migrated(&self, keypair: &Keypair, publication: &Publication) -> Result<(), PublishError> {
         if self.ledger.is_publishing_disabled() {
             return Err(PublishError::DuplicateIdentity);
@@ -34,6 +36,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// Fails if the store fails.
+    #[boxed]
     pub async fn flush_migrated(&self) -> Result<(), StoreError> {
         self.ledger.flushed().await?;
         self.ledger.notify_new();

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use p2p_node_store::StoreError;
+use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid, PeerId,
     catalogue::{
@@ -119,11 +120,13 @@ impl Catalogue {
     ///
     /// [`PublishError::QuotaExceeded`] at the per-publisher limit, [`PublishError::Invalid`] for an invalid name or
     /// replica count, or a store error.
+    #[boxed]
     pub async fn publish(&self, draft: PublicationDraft) -> Result<Publication> {
         self.publish_marked(draft, Lineage::default(), now_milliseconds()).await
     }
 
     /// Like [`publish`](Self::publish), with the [own part](Lineage::own_part) of `lineage` and a given time.
+    #[boxed]
     pub async fn publish_marked(
         &self,
         draft: PublicationDraft,
@@ -145,6 +148,7 @@ impl Catalogue {
     /// # Errors
     ///
     /// [`PublishError::NotFound`] if the entry does not exist; otherwise as [`publish`](Self::publish).
+    #[boxed]
     pub async fn remove(&self, key: EntryKey) -> Result<Publication> {
         self.wait_for_first_catch_up().await;
         let ledger = self.ledger.clone();
@@ -160,6 +164,7 @@ impl Catalogue {
     ///
     /// [`PublishError::NotFound`] if the entry does not exist or its publisher is not excluded; otherwise as
     /// [`publish`](Self::publish).
+    #[boxed]
     pub async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication> {
         let ledger = self.ledger.clone();
         self.run_to_completion(async move { ledger.remove_on_behalf(publisher, key).await }).await

@@ -17,6 +17,7 @@ use std::{
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
     catalogue::{
@@ -176,6 +177,7 @@ impl Ledger {
     }
 
     /// Returns whether a displaced publication of the entry `key` waits for its new number.
+    #[boxed]
     pub async fn is_renumbering(&self, key: &EntryKey) -> bool {
         self.own.publishing.lock().await.displaced.get(key).is_some_and(|displaced| !displaced.is_empty())
     }
@@ -478,6 +480,7 @@ impl Ledger {
 ///
 /// # Errors
 /// Fails if the store fails.
+#[boxed]
 pub async fn retire_identity(store: &Store, publisher: &PeerId) -> Result<(), StoreError> {
     let confirmed = store.record(records::CONFIRMED)?.and_then(|value| value[..].try_into().ok());
     let confirmed = confirmed.map_or(u64::MAX, u64::from_be_bytes);

@@ -4,6 +4,7 @@
 use std::{collections::HashSet, sync::atomic::Ordering};
 
 use futures::TryStreamExt as _;
+use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
     catalogue::{EntrySubject, Publication, SharedName, Timeline},
@@ -71,6 +72,7 @@ impl Catalogue {
     }
 
     /// Returns the timelines in the trash, in no order. The cost is that of the trash and of recently shared names.
+    #[boxed]
     pub async fn trashed(&self) -> Vec<Timeline> {
         let subjects: Vec<_> = self.ledger.state().maybe_trashed.iter().cloned().collect();
         let mut trashed = Vec::new();
@@ -100,6 +102,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// [`PublishError::NotFound`] if it was removed already; otherwise as [`publish`](Self::publish).
+    #[boxed]
     pub async fn move_to_trash(&self, version: Publication) -> Result<Publication> {
         let is_own_unnamed = version.name.is_none() && version.publisher == self.ledger.local();
         if is_own_unnamed && self.unnamed_skips_trash.load(Ordering::Relaxed) {
@@ -117,6 +120,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// As [`move_to_trash`](Self::move_to_trash).
+    #[boxed]
     pub async fn remove_now(&self, version: Publication) -> Result<Publication> {
         let subject = version.subject();
         let removing = self.publish_derived(subject.clone(), move |name, local| {
@@ -170,6 +174,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// [`PublishError::NotFound`] if the version is no longer retained; otherwise as [`publish`](Self::publish).
+    #[boxed]
     pub async fn restore(&self, version: Publication) -> Result<Publication> {
         self.publish_derived(version.subject(), move |name, local| {
             let is_snapshot = version.lineage.snapshot_of.is_some();

@@ -8,6 +8,7 @@
 use std::{cmp::Reverse, collections::HashSet};
 
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
+use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline};
 
 use super::{
@@ -83,6 +84,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
+    #[boxed]
     pub async fn take_snapshots(&self, name: &str, versions: &[&Publication], now: u64) -> Result<(), PublishError> {
         for series in [SnapshotSeries::Days, SnapshotSeries::Months] {
             let mut newest = self.newest_of(series, name);
@@ -107,6 +109,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
+    #[boxed]
     pub async fn keep_before_deletion(
         &self,
         name: &str,
@@ -119,6 +122,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
+    #[boxed]
     pub async fn drop_before_deletion(&self, name: &str, last: u64) -> Result<(), PublishError> {
         let Some(newest) = self.snapshot_before_deletion(name) else { return Ok(()) };
         if newest.version <= last {
@@ -133,6 +137,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
+    #[boxed]
     pub async fn thin(&self, name: &str, keep: u64) -> Result<(), PublishError> {
         let thin = move |name: &SharedName, local| name.thin(local, keep).map(PublishDecision::Publish);
         unless_gone(self.publish_derived(EntrySubject::Name(name.to_owned()), thin).await)
@@ -142,6 +147,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
+    #[boxed]
     pub async fn drop_own_snapshots(&self, name: &str) -> Result<(), PublishError> {
         for series in SnapshotSeries::ALL {
             if let Some(newest) = self.newest_of(series, name).filter(|of| of.lineage.snapshot_of.is_some()) {

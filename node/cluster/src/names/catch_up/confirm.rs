@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use libp2p::PeerId;
 use p2p_node_net::BAN_DURATION;
+use p2p_node_util::boxed;
 use p2p_protocol::{catalogue::Publication, fresh::WriteQuorum, wire::fresh_read::FreshResponse};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -49,6 +50,7 @@ impl CatchUpService {
     /// Pushes `publication`, already on the local disk, to the first `copies` of `candidates` (nearest first),
     /// replacing each failure with the next. A name is pushed to further members until it is committed. Takes at most
     /// 17 s. Cancel-safe: peers keep a publication that they accepted.
+    #[boxed]
     pub async fn confirm(&self, publication: &Publication, candidates: Vec<PeerId>, copies: u8) -> Confirmation {
         let deadline = Instant::now() + TOTAL_TIMEOUT;
         let needs_quorum = publication.name.is_some();

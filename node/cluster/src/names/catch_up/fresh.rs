@@ -17,7 +17,7 @@ use futures::{StreamExt as _, stream, stream::FuturesUnordered};
 use libp2p::PeerId;
 use p2p_node_net::{BAN_DURATION, Network};
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::worker::WorkerHandle;
+use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::{
     catalogue::{SignedBytesSource as _, SignedPublication},
     fresh::{ChangedMembers, FOUNDING_DELAY, LogOrigin, MemberRecord, QuorumMembers, QuorumStatus, ReadQuorum},
@@ -64,6 +64,7 @@ const FURTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// Fails if the store fails.
+#[boxed]
 pub async fn record_log_origin(store: &Store, peer: &PeerId, founding: bool) -> Result<(), StoreError> {
     store.remove_records(MEMBER_PREFIX).await?;
     let value = [&peer.to_bytes()[..], &[u8::from(founding)]].concat();
@@ -261,6 +262,7 @@ impl CatchUpService {
     ///
     /// # Errors
     /// Fails if too few members respond.
+    #[boxed]
     pub async fn fresh_read(&self, publisher: Option<PeerId>, name: &str) -> Result<(), NoQuorum> {
         let deadline = Instant::now() + READ_TIMEOUT;
         let connected = capable_peers(&self.network.peers().borrow(), &self.protocol);
@@ -304,6 +306,7 @@ impl CatchUpService {
 
     /// Asks for the newest versions of a name before it is changed, and gives up quietly. Returns whether this node now
     /// knows every committed version that it could continue. Cancel-safe.
+    #[boxed]
     pub async fn refresh(&self, name: &str) -> bool {
         if !self.ledger.shares_names() {
             return self.members_at_start().is_empty() || self.ledger.has_compared(Duration::ZERO).await;

@@ -20,6 +20,7 @@ use p2p_node_local::{
     error::{Error, Kind},
     node::LocalNode,
 };
+use p2p_node_util::boxed;
 use percent_encoding::percent_decode_str;
 use tokio::{io::AsyncRead, sync::Mutex};
 use tokio_util::io::StreamReader;
@@ -206,6 +207,7 @@ impl IncomingBody {
 }
 
 /// Answers a `GET` or `HEAD` of a file, with its `range` if there is one.
+#[boxed]
 pub async fn file_response(
     api: &ApiState<LocalNode>,
     file: &FsEntry,
