@@ -8,7 +8,7 @@ for program in chromium chromedriver; do
 done
 made=$(mktemp -d)
 trap 'rm -rf "$made"' EXIT
-P2P_TEST_PICTURES=$made cargo test --quiet --locked -p p2p-tests --test browser
+P2P_TEST_PICTURES=$made cargo test --quiet --locked --workspace --test machines browser::
 for picture in "$made"/*.base64; do
     name=$(basename "$picture" .png.base64)
     base64 --decode "$picture" >"docs/pictures/$name.png"

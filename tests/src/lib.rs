@@ -1,6 +1,7 @@
 //! Test harnesses shared by the suites of this package.
 
 pub mod allocations;
+pub mod bare_stream;
 pub mod browser;
 pub mod chaos;
 pub mod contract;

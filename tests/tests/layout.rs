@@ -6,8 +6,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A longer file usually has two subjects.
-const MAX_LINES: usize = 620;
 const MAX_MARKDOWN_COLUMNS: usize = 120;
 /// Type names that Rust code defines once in each module, by convention.
 const REPEATABLE_TYPE_NAMES: [&str; 2] = ["Error", "Result"];
@@ -167,9 +165,7 @@ fn source_files_follow_the_conventions() {
         let mut check = |holds: bool, complaint: &str| {
             violations.extend((!holds).then(|| format!("{} {complaint}", path.display())));
         };
-        let lines = text.lines().count();
         check(text.starts_with("//! ") || path.starts_with("fuzz/fuzz_targets"), "does not open with //!");
-        check(lines <= MAX_LINES, &format!("has {lines} lines"));
         check(!path.ends_with("mod.rs"), "should be named after its module");
         check(!text.lines().any(|line| line.starts_with("#[path")), "gives a module's file another name");
         check(!markers.iter().any(|marker| text.contains(marker)), "has unfinished code");

@@ -1,38 +1,13 @@
 //! Speed over emulated WAN links, relative to a bare TLS stream.
 
-use std::{
-    io::{BufRead as _, BufReader},
-    process::{Child, Command, Stdio},
-    time::Duration,
+use std::time::Duration;
+
+use p2p_tests::{
+    bare_stream::BareStream,
+    process::{Daemon, link::WanLink, timing::time_over_link},
 };
 
-use p2p_tests::process::{Daemon, link::WanLink, timing::time_over_link};
-
 use super::NODE;
-
-/// Returns the seconds that a bare TLS stream takes to send `bytes` over the link.
-fn time_tls_stream(link: &WanLink, bytes: u64) -> f64 {
-    let reference = || Command::new(env!("CARGO_BIN_EXE_bench-reference"));
-    let sender = reference().args(["serve", "tls", &bytes.to_string()]).stdout(Stdio::piped()).spawn();
-    let mut sender = KillOnDrop(sender.expect("spawn"));
-    let mut address = String::new();
-    BufReader::new(sender.0.stdout.take().expect("piped stdio")).read_line(&mut address).expect("read");
-    let port = address.trim().rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
-    let near = format!("127.0.0.1:{}", link.proxy_tcp(port));
-    let received = reference().args(["receive", "tls", &near]).output().expect("run command");
-    String::from_utf8_lossy(&received.stdout).trim().parse().expect("seconds")
-}
-
-/// A child process that is killed on drop.
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 pub fn wan_speed() {
     let only = std::env::var("LINK").ok();
@@ -50,7 +25,7 @@ pub fn wan_speed() {
             continue;
         }
         let link = WanLink::asymmetric(Duration::from_millis(round_trip / 2), up * 125_000, down * 125_000);
-        let stream = time_tls_stream(&link, mebibytes << 20);
+        let stream = BareStream::Tls.time(mebibytes, |port| link.proxy_tcp(port));
         println!("{round_trip} ms, {down} and {up} Mbit/s, {mebibytes} MiB: a TLS stream {stream:.2} s");
         let report = |what: &str, (get, add): (f64, f64)| {
             let add = stream * down as f64 / up as f64 / add;

@@ -1,23 +1,12 @@
 //! A cluster of daemons on the loopback interface, bootstrapped from the first daemon.
 
-use std::sync::{Condvar, Mutex, PoisonError};
-
 use super::{Daemon, DaemonOptions, Program};
-
-/// Maximum concurrent clusters per test process, regardless of the thread count. The limit is for memory and sockets:
-/// daemons mostly wait (two clusters of the scrub suite use a tenth of two cores).
-const MAX_CLUSTERS: usize = 4;
-
-static RUNNING: Mutex<usize> = Mutex::new(0);
-static PERMIT_RELEASED: Condvar = Condvar::new();
 
 /// A group of connected daemons.
 #[derive(Debug)]
 pub struct Cluster {
     /// The daemons, in start order.
     pub nodes: Vec<Daemon>,
-    // Fields drop in order, so the permit is released after the daemons have stopped.
-    _permit: ClusterPermit,
 }
 
 impl Cluster {
@@ -34,7 +23,6 @@ impl Cluster {
         count: usize,
         configure: impl Fn(usize, DaemonOptions) -> DaemonOptions,
     ) -> Self {
-        let permit = ClusterPermit::acquire();
         let mut nodes: Vec<Daemon> = Vec::with_capacity(count);
         for index in 0..count {
             let mut options = configure(index, program.daemon());
@@ -43,7 +31,7 @@ impl Cluster {
             }
             nodes.push(options.start());
         }
-        let cluster = Self { nodes, _permit: permit };
+        let cluster = Self { nodes };
         cluster.wait_for_mesh();
         cluster
     }
@@ -89,26 +77,5 @@ impl std::ops::Index<usize> for Cluster {
 impl std::ops::IndexMut<usize> for Cluster {
     fn index_mut(&mut self, index: usize) -> &mut Daemon {
         &mut self.nodes[index]
-    }
-}
-
-/// A permit to run one cluster.
-#[derive(Debug)]
-struct ClusterPermit;
-
-impl ClusterPermit {
-    fn acquire() -> Self {
-        let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut running =
-            PERMIT_RELEASED.wait_while(running, |count| *count >= MAX_CLUSTERS).unwrap_or_else(PoisonError::into_inner);
-        *running += 1;
-        Self
-    }
-}
-
-impl Drop for ClusterPermit {
-    fn drop(&mut self) {
-        *RUNNING.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
-        PERMIT_RELEASED.notify_one();
     }
 }

@@ -10,7 +10,8 @@ use super::{Daemon, Program, ScratchDir, TIMEOUT, text, tree, wait::check, wait_
 /// If `times` is empty.
 pub fn median(mut times: Vec<f64>) -> f64 {
     times.sort_by(f64::total_cmp);
-    times[times.len() / 2]
+    // An even count has two values in the middle.
+    (times[(times.len() - 1) / 2] + times[times.len() / 2]) / 2.0
 }
 
 /// Returns the median seconds to add and to get a file of `bytes`, most of whose chunks belong on peers. Runs at least
@@ -47,10 +48,28 @@ pub fn time_add_and_get(
 /// # Panics
 /// If it is not running.
 pub fn cpu_seconds(node: &Daemon) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", node.pid())).expect("read");
+    process_cpu_seconds(node.pid(), CpuOwner::Process)
+}
+
+/// Whose CPU time is counted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CpuOwner {
+    /// The process's own threads.
+    Process,
+    /// The children that the process has waited for.
+    Children,
+}
+
+/// Returns the CPU time that a process or its children have used, in seconds.
+///
+/// # Panics
+/// If it is not running.
+pub fn process_cpu_seconds(pid: u32, owner: CpuOwner) -> f64 {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("read");
+    let user_time_field = if owner == CpuOwner::Process { 11 } else { 13 };
     // The fields follow the process name, which may contain any character. A tick is 10 ms.
     let fields = stat.rsplit(')').next().expect("stat fields").split_whitespace();
-    fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().expect("a number") / 100.0).sum()
+    fields.skip(user_time_field).take(2).map(|ticks| ticks.parse::<f64>().expect("a number") / 100.0).sum()
 }
 
 /// Returns the seconds for a get and an add of `bytes`, with a peer that listens on `listen` and is dialled at
@@ -77,4 +96,16 @@ pub fn time_over_link(program: Program, listen: &str, bytes: u64, address: impl 
     // This small add absorbs the wait for the first discovery round.
     adder.add(&files[2]);
     (get, timed(&|| drop(adder.add(&files[1]))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::median;
+
+    #[test]
+    fn median_of_an_even_count_lies_between_the_middle_values() {
+        assert_eq!(median(vec![9.0, 1.0, 2.0]), 2.0);
+        assert_eq!(median(vec![3.0, 1.0]), 2.0);
+        assert_eq!(median(vec![9.0, 1.0, 2.0, 4.0]), 3.0);
+    }
 }

@@ -8,7 +8,7 @@ use p2p_tests::process::{
     evil::{EvilPeer, Tactic},
     forge::{Chunks, publication},
     text, utf8,
-    wait::{check, poll_until},
+    wait::check,
     wait_until,
 };
 
@@ -23,8 +23,13 @@ fn history(node: &Daemon, name: &str) -> usize {
 
 #[test]
 fn flood_of_new_publishers_does_not_evict_known_publishers() {
-    const FLOOD: u64 = 65_700;
-    let cluster = Cluster::start(NODE, 3);
+    // The flood must overfill the catalogue, or nothing is evicted.
+    const ENTRIES: u64 = 1024;
+    const FLOOD: u64 = 2 * ENTRIES;
+    /// The honest versions take the rest.
+    const FULL: u64 = ENTRIES - 6;
+    let cluster =
+        Cluster::start_with(NODE, 3, |_, options| options.arguments(["--catalogue-entries", &ENTRIES.to_string()]));
     let work = ScratchDir::new("flood");
     let file = work.join("file");
     // Each node publishes several versions, because the unknown publisher with the most is evicted first.
@@ -61,13 +66,12 @@ fn flood_of_new_publishers_does_not_evict_known_publishers() {
         )
     });
     let kept = evil.push_publications(&cluster[0], keys);
-    assert!(kept > 60_000, "only {kept} publications of the flood were accepted");
+    assert!(kept >= FULL, "only {kept} publications of the flood were accepted");
     // Honest nodes forward the flood until every catalogue is full.
     for node in &cluster.nodes {
-        // Each poll lists the whole catalogue, which competes with the flood for CPU.
-        poll_until("the flood is everywhere", LONG_TIMEOUT, Duration::from_secs(10), || {
-            let lines = node.json_lines(["ls"]).len();
-            check(lines > 60_000, format!("{lines} entries"))
+        wait_until("the flood is everywhere", LONG_TIMEOUT, || {
+            let lines = node.json_lines(["ls"]).len() as u64;
+            check(lines >= FULL, format!("{lines} entries"))
         });
     }
     wait_for_versions(2);

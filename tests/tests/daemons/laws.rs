@@ -5,7 +5,7 @@ mod claims;
 mod drive;
 mod policy;
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path};
 
 use p2p_tests::{
     drive::DriveClient,
@@ -49,10 +49,6 @@ fn restic_save(node: &Daemon, folder: &str, content: &str) -> String {
 fn restic_init(node: &Daemon) {
     assert_eq!(DriveClient::new(node).request("POST", "/restic/backup/?create=true", &[], b"").status, 200);
     restic_save(node, "keys", "key");
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
 }
 
 /// Waits for the one notice of a machine, and returns its kind.

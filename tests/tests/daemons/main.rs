@@ -1,6 +1,6 @@
 //! Tests with real daemons, one module per subject. They mostly wait, so they run in parallel.
 //!
-//! To run one module: `cargo test --test daemons repair::`.
+//! To run one module: `cargo test --workspace --test daemons repair::`.
 
 use p2p_tests::process::Program;
 

@@ -1,11 +1,11 @@
 //! The trash: what a removal keeps, and when each machine frees it.
 
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use p2p_tests::process::{
     Daemon, ScratchDir, TIMEOUT, Watcher,
     placement::{chunks, stored_chunks, wait_for_gc_cycle},
-    text, tree, utf8,
+    text,
     wait::check,
     wait_until,
 };
@@ -81,30 +81,6 @@ fn each_machine_frees_its_own_and_a_pin_stays() {
 }
 
 #[test]
-fn a_name_that_was_added_anew_stays_whole() {
-    let (cluster, work) = (machines(2, &["--trash-period", "8s", "--gc-grace", "2s"]), ScratchDir::new("anew"));
-    let (large, small) = (work.join("large"), work.join("small"));
-    fs::create_dir(&large).expect("create dir");
-    (0..20).for_each(|seed| tree::write_random(&large.join(seed.to_string()), seed, 100));
-    let mut old = Vec::new();
-    // One listing is a prefix tree, and the other is inline.
-    for (name, folder) in [("large", &large), ("small", &small)] {
-        old.push(save(&cluster[0], name, folder, "old").text().trim().to_owned());
-        cluster[1].run(["rm", name]).ok();
-        save(&cluster[0], name, folder, name);
-    }
-    for node in &cluster.nodes {
-        wait_for_keepers(node, &[]);
-        wait_until_freed(node, &old);
-    }
-    wait_for_gc_cycle(&cluster.nodes, 100);
-    for name in ["large", "small"] {
-        assert_eq!(cluster[1].json(["stat", name])["replicas"]["min"], 2);
-        wait_for_text(&cluster.nodes, name, name);
-    }
-}
-
-#[test]
 fn what_was_added_anew_or_has_no_name_can_be_restored_too() {
     let (cluster, work) = (machines(2, &[]), ScratchDir::new("restorable"));
     let (laptop, nas) = (&cluster[0], &cluster[1]);
@@ -121,64 +97,6 @@ fn what_was_added_anew_or_has_no_name_can_be_restored_too() {
     wait_for_removal([laptop], "notes.txt");
     laptop.run(["restore", "notes.txt"]).ok();
     wait_until("the file is back", TIMEOUT, || check(nas.run(["cat", "notes.txt"]).code == 0, "not found"));
-}
-
-/// Twenty versions refer to the chunk, which is more than the sixteen references that its row holds.
-#[test]
-fn a_file_in_many_versions_has_its_copies_and_is_freed_with_the_last() {
-    let (cluster, work) = (machines(3, &SHORT), ScratchDir::new("many-references"));
-    let folder = work.join("vault");
-    fs::create_dir(&folder).expect("create dir");
-    fs::write(folder.join("key"), "in every version").expect("write file");
-    for version in 0..20 {
-        fs::write(folder.join("database"), version.to_string()).expect("write file");
-        cluster[0].run(["add", "--name", "vault", "--keep", "0", "--replicas", "1", utf8(&folder)]).ok();
-    }
-    let key = chunks(&cluster[0], "vault/key");
-    wait_for_gc_cycle(&cluster.nodes, 1);
-    // The laptop holds what it added, and one machine holds the copy.
-    assert!(!cluster.nodes[1..].iter().all(|node| stored_chunks(node).contains(&key[0])));
-    cluster[0].run(["rm", "--now", "vault"]).ok();
-    cluster.nodes.iter().for_each(|node| wait_until_freed(node, &key));
-}
-
-#[test]
-fn restore_undoes_the_last_removal_on_a_machine_that_made_the_first() {
-    let (cluster, work) = (machines(3, &[]), ScratchDir::new("last-removal"));
-    save(&cluster[0], "documents", &work.join("laptop"), "old");
-    cluster[1].get("documents", &work.join("nas"));
-    cluster[0].run(["rm", "documents"]).ok();
-    save(&cluster[1], "documents", &work.join("nas"), "new");
-    cluster[2].run(["rm", "documents"]).ok();
-    cluster[0].run(["restore", "documents"]).ok();
-    wait_for_text(&cluster.nodes, "documents", "new");
-}
-
-/// A removed history is freed, whatever lies below it in its publisher's entry.
-#[test]
-fn a_history_leaves_the_trash_although_an_earlier_one_was_restored() {
-    let (cluster, work) = (machines(2, &["--trash-period", "15s", "--gc-grace", "2s"]), ScratchDir::new("buried"));
-    let (laptop, mut gone) = (&cluster[0], Vec::new());
-    for (name, restorer) in [("own", laptop), ("other", &cluster[1])] {
-        ["first", "second"].iter().for_each(|draft| drop(save(laptop, name, &work.join(name), draft)));
-        laptop.run(["rm", name]).ok();
-        gone.push(save(laptop, name, &work.join(name), "anew").text().trim().to_owned());
-        laptop.run(["rm", name]).ok();
-        restorer.run(["restore", &format!("laptop/{name}@3")]).ok();
-    }
-    // Here the laptop's mark lies above its own folder of the same name.
-    save(laptop, "namesake", &work.join("kept"), "kept");
-    gone.push(save(&cluster[1], "namesake", &work.join("removed"), "removed").text().trim().to_owned());
-    laptop.run(["rm", "nas/namesake"]).ok();
-    for node in &cluster.nodes {
-        wait_for_keepers(node, &[]);
-        wait_until_freed(node, &gone);
-    }
-    for name in ["own", "other"] {
-        wait_for_text(&cluster.nodes, name, "second");
-        wait_for_text(&cluster.nodes, &format!("{name}@1"), "first");
-    }
-    wait_for_text(&cluster.nodes, "namesake", "kept");
 }
 
 #[test]

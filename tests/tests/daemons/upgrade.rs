@@ -22,16 +22,35 @@ use super::{
 
 const MIB: u64 = 1 << 20;
 
-/// `scripts/upgrade.sh` builds an earlier version and runs the ignored tests with it.
-fn earlier_version() -> Program {
-    let before = env::var("P2P_NODE_BEFORE").expect("P2P_NODE_BEFORE is the path of an earlier version's program");
-    Program(Box::leak(before.into_boxed_str()))
+/// Returns the program whose path `scripts/upgrade.sh` has put into `variable`.
+fn earlier_program(variable: &str) -> Program {
+    let path = env::var(variable).unwrap_or_else(|_| panic!("{variable} is not set; run scripts/upgrade.sh"));
+    Program(Box::leak(path.into_boxed_str()))
+}
+
+fn last_release() -> Program {
+    earlier_program("P2P_NODE_BEFORE")
+}
+
+/// Returns the last version without prefix trees, sync and drives.
+fn format_2_release() -> Program {
+    earlier_program("P2P_NODE_FORMAT_2")
 }
 
 #[test]
-#[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
-fn rolling_upgrade_keeps_all_content_available() {
-    let mut cluster = Cluster::start(earlier_version(), 4);
+#[ignore = "run by scripts/upgrade.sh"]
+fn rolling_upgrade_from_the_last_release_keeps_all_content_available() {
+    rolling_upgrade(last_release());
+}
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
+fn rolling_upgrade_from_format_2_keeps_all_content_available() {
+    rolling_upgrade(format_2_release());
+}
+
+fn rolling_upgrade(from: Program) {
+    let mut cluster = Cluster::start(from, 4);
     let work = ScratchDir::new("upgrade");
     let mut added = Vec::new();
     let mut add_and_check = |cluster: &Cluster, index: usize| {
@@ -99,14 +118,10 @@ fn wait_for_every_way(nodes: &[Daemon], side: &str, rounds: Range<usize>) {
 }
 
 #[test]
-#[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
+#[ignore = "run by scripts/upgrade.sh"]
 fn both_releases_write_in_every_way_and_read_each_other() {
-    // Releases without prefix trees have neither sync nor drives.
-    if version_without_prefix_trees().is_some() {
-        return;
-    }
     let options = ["--http", "127.0.0.1:0", "--gc-grace", "5s"];
-    let mut cluster = Cluster::start_with(earlier_version(), 3, |_, daemon| daemon.arguments(options));
+    let mut cluster = Cluster::start_with(last_release(), 3, |_, daemon| daemon.arguments(options));
     cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
     let (work, sides) = (ScratchDir::new("every-way"), ["new", "old"]);
     let write_on_both = |cluster: &Cluster, round: usize| {
@@ -168,13 +183,6 @@ fn wait_for_note(node: &Daemon, note: &str) {
     });
 }
 
-/// Returns the earlier version, unless it has prefix trees already.
-fn version_without_prefix_trees() -> Option<Program> {
-    let (founder, work) = (earlier_version().daemon().network("probe").start(), ScratchDir::new("probe"));
-    add_with_manifest(&founder, &work.join("file"), 1);
-    (format_of(&founder) == "2").then(earlier_version)
-}
-
 /// Starts machines m0, m1, … with a short grace period.
 fn start_labelled(program: Program, count: usize) -> Cluster {
     let mut cluster = Cluster::start_with(program, count, |index, options| {
@@ -200,9 +208,9 @@ fn first_add_of_a_new_cluster_raises_the_format_everywhere() {
 }
 
 #[test]
-#[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
+#[ignore = "run by scripts/upgrade.sh"]
 fn mixed_network_moves_nothing_and_switches_after_the_last_upgrade() {
-    let Some(before) = version_without_prefix_trees() else { return };
+    let before = format_2_release();
     let (mut cluster, work) = (start_labelled(before, 4), ScratchDir::new("mixed"));
     cluster.nodes[..3].iter_mut().for_each(|node| node.restart_with_program(NODE));
     cluster.wait_for_mesh();
@@ -234,9 +242,9 @@ fn mixed_network_moves_nothing_and_switches_after_the_last_upgrade() {
 }
 
 #[tokio::test]
-#[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
+#[ignore = "run by scripts/upgrade.sh"]
 async fn machine_that_slept_through_the_switch_loses_nothing() {
-    let Some(before) = version_without_prefix_trees() else { return };
+    let before = format_2_release();
     let (mut cluster, work) = (start_labelled(before, 3), ScratchDir::new("sleeper"));
     add_with_manifest(&cluster[0], &work.join("flat"), 1);
     for node in &mut cluster.nodes[..2] {
@@ -282,9 +290,9 @@ async fn machine_that_slept_through_the_switch_loses_nothing() {
 }
 
 #[test]
-#[ignore = "needs an earlier version's binary in P2P_NODE_BEFORE"]
+#[ignore = "run by scripts/upgrade.sh"]
 fn older_machine_goes_on_reading_names_that_others_share() {
-    let Some(older) = version_without_prefix_trees() else { return };
+    let older = format_2_release();
     let (mut cluster, work) = (Cluster::start(older, 1), ScratchDir::new("older-names"));
     (0..2).for_each(|_| _ = cluster.join(NODE.daemon()));
     let (old, laptop, nas) = (&cluster[0], &cluster[1], &cluster[2]);

@@ -1,13 +1,7 @@
 //! A data directory of format 3 that was in use when its daemon was killed: with a synced folder and its snapshots, a
 //! restic repository, an overflowed row, and a write that is only in the journal (`tests/fixtures/README.md`).
 
-use std::{
-    collections::BTreeMap,
-    env, fs,
-    io::{self, Write as _},
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 use p2p_node::store::{PUBLICATION_PREFIX, Store};
 use p2p_protocol::catalogue::SignedPublication;
@@ -34,27 +28,21 @@ struct UsedDirectory {
 }
 
 impl UsedDirectory {
-    /// Returns `None`, and says so, if the archive is not on this machine.
-    fn start() -> Option<Self> {
-        let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/fixtures");
-        let directory = env::var_os("P2P_NODE_FIXTURES").map_or_else(beside, PathBuf::from);
-        let (archive, work) = (directory.join("format-3.tar.gz"), ScratchDir::new("used-directory"));
-        if !archive.exists() {
-            // The harness hides what `eprintln!` prints in a test that passes.
-            writeln!(io::stderr(), "skipped: there is no {}", archive.display()).expect("write");
-            return None;
-        }
+    fn start() -> Self {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
+        let archive = directory.join("used-format-3.tar.gz");
+        let work = ScratchDir::new("used-directory");
         let mut unpack = Command::new("tar");
         unpack.arg("--no-same-owner").arg("-xzf").arg(&archive).arg("-C").arg(work.path());
         CommandOutput::run(unpack).ok();
-        let recorded = fs::read_to_string(directory.join("format-3.answers")).expect("read");
+        let recorded = fs::read_to_string(directory.join("used-format-3.answers")).expect("read");
         let sections = recorded.strip_prefix("# ").expect("a command").split("\n# ").map(|section| {
             let mut lines = section.lines().map(str::to_owned);
             (lines.next().expect("a command"), lines.collect())
         });
         let options = NODE.daemon().data_dir(work.join("format-3")).environment("P2P_NODE_JOIN", "");
         let node = options.arguments(["--label", "fixture", "--gc-grace", "2s", "--http", "127.0.0.1:0"]).start();
-        Some(Self { node, answers: sections.collect(), work })
+        Self { node, answers: sections.collect(), work }
     }
 
     fn recorded(&self, command: &str) -> Vec<Value> {
@@ -76,7 +64,7 @@ impl UsedDirectory {
 
 #[tokio::test]
 async fn names_versions_snapshots_and_the_journal_are_all_there() {
-    let Some(mut used) = UsedDirectory::start() else { return };
+    let mut used = UsedDirectory::start();
     used.node.wait_for_file("drive/journal.txt", Some("in the journal one\n"));
     wait_until("the journal is published", TIMEOUT, || check(used.node.run(["ls", "drive@3"]).code == 0, "not yet"));
     // Whatever the rebuilt table missed would be freed now.
@@ -115,7 +103,7 @@ async fn names_versions_snapshots_and_the_journal_are_all_there() {
 
 #[test]
 fn the_overflowed_row_and_the_snapshots_are_freed_with_their_names() {
-    let Some(UsedDirectory { node, .. }) = &UsedDirectory::start() else { return };
+    let UsedDirectory { node, .. } = &UsedDirectory::start();
     let gone = [chunks(node, "vault/key"), chunks(node, "Documents@1")].concat();
     node.run(["unpin", "vault"]).ok();
     node.run(["sync", "--stop", &text(&node.json(["sync"])["path"])]).ok();
@@ -128,7 +116,7 @@ fn the_overflowed_row_and_the_snapshots_are_freed_with_their_names() {
 
 #[test]
 fn the_printed_passwords_still_open_the_drive_and_the_repository() {
-    let Some(used) = UsedDirectory::start() else { return };
+    let used = UsedDirectory::start();
     let (drive, restic) = (used.client("web --password"), used.client("web --password restic"));
     assert_eq!(drive.dav("GET drive/journal.txt", &[], "", 200).text(), "in the journal one\n");
     drive.dav("PUT drive/later.txt", &[], "after the upgrade", 201);

@@ -1,8 +1,10 @@
-//! Machine-level tests: faults, full disks, idle traffic, address changes, partitions and alerts. They mostly wait, so
-//! they run in parallel.
+//! Tests that need root or another program: namespaces, real file systems, other users, clients and a browser. A test
+//! that lacks what it needs is reported as ignored, with the reason.
 
 mod addresses;
 mod alerts;
+mod bad_input;
+mod browser;
 mod clients;
 mod clocks;
 mod disks;
@@ -38,9 +40,13 @@ fn trial_with(
 }
 
 fn main() -> ExitCode {
+    if bad_input::guests::maybe_send_raw_request() {
+        return ExitCode::SUCCESS;
+    }
     let mut arguments = Arguments::from_args();
-    // Each test runs up to six daemons, so four at once are enough for a small machine.
-    arguments.test_threads = Some(arguments.test_threads.unwrap_or(4).min(4));
+    // The standard harness reads this variable by itself.
+    let threads = std::env::var("RUST_TEST_THREADS").ok().and_then(|threads| threads.parse().ok());
+    arguments.test_threads = arguments.test_threads.or(threads);
     // The slowest tests start first.
     let trials = [
         idle::trials(),
@@ -56,7 +62,9 @@ fn main() -> ExitCode {
         clocks::trials(),
         addresses::trials(),
         nat::trials(),
+        browser::trials(),
         file_systems::trials(),
+        bad_input::trials(),
     ];
     let trials = trials.into_iter().flatten();
     #[cfg(target_os = "linux")]

@@ -542,7 +542,7 @@ fn a_fresh_read_never_misses_a_write_that_returned_before_it_began() {
             .collect();
         panic!(
             "seed {seed}: {what}\n  {earlier}\n  {read}\nall of that register:\n  {}\nshrunk trace: {:#?}\n\
-             to run it again: P2P_TEST_SEED={seed} cargo test -p p2p-tests --test services fresh_history::",
+             to run it again: P2P_TEST_SEED={seed} cargo test --workspace --test services fresh_history::",
             lines.join("\n  "),
             trace.ops
         );

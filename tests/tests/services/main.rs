@@ -1,14 +1,18 @@
 //! In-process tests of a node's services, over simulated and real networks.
 //!
-//! To run one module: `cargo test --test services simulation::`.
+//! To run one module: `cargo test --workspace --test services simulation::`.
 
 mod audit_budgets;
 mod audits;
+mod client;
 mod contract;
 mod drift;
 mod fresh_history;
+mod household;
 mod introductions;
+mod laws;
 mod lookups;
+mod machines;
 mod model;
 mod retention;
 mod retention_days;
@@ -17,4 +21,5 @@ mod simulation;
 mod snapshots;
 mod swarm;
 mod throttle;
+mod trash;
 mod versions;

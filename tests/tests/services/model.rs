@@ -4,18 +4,15 @@
 //! ```text
 //! steps.rs     the table of operations and events, and traces of them
 //! fronts.rs    the operations             events.rs    what happens to machines
-//! client.rs    calls of the fronts        machines.rs  the nodes, their disks and their links
 //! record.rs    what was acknowledged      laws.rs      the checks, one for each law
 //! ```
 //!
 //! A seed determines the trace, but not the order in which threads finish. So the record demands an exact tree only
 //! where every order gives the same one.
 
-mod client;
 mod events;
 mod fronts;
 mod laws;
-mod machines;
 mod record;
 mod steps;
 mod stories;
@@ -26,10 +23,10 @@ use tokio::time::sleep;
 
 use self::{
     laws::{Verdict, Violation},
-    machines::Machines,
     record::Record,
     steps::{Pace, Step},
 };
+use crate::machines::Machines;
 
 /// Seeds of a run without `P2P_TEST_RUNS`.
 const DEFAULT_RUNS: u64 = 3;

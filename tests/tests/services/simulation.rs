@@ -83,7 +83,7 @@ impl Drop for SeedReporter {
         if std::thread::panicking() {
             let Self { scenario, seed } = self;
             eprintln!(
-                "to run it again: P2P_TEST_SEED={seed} cargo test -p p2p-tests --test services -- --exact simulation::seeded::{scenario}"
+                "to run it again: P2P_TEST_SEED={seed} cargo test --workspace --test services -- --exact simulation::seeded::{scenario}"
             );
         }
     }

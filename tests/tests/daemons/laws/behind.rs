@@ -2,14 +2,11 @@
 
 use std::fs;
 
-use p2p_tests::{
-    drive::DriveClient,
-    process::{Cluster, Daemon, ScratchDir, TIMEOUT, text, tree, utf8, wait::check, wait_until},
-};
+use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, text, tree, utf8, wait::check, wait_until};
 
 use super::{
     super::shared_names::{machines, versions},
-    NODE, cat, change, copy_directory, put, restic_init, restic_save, wait_for_notice, wait_for_one_head, write,
+    NODE, cat, change, put, wait_for_notice, write,
 };
 
 /// Lets the laptop do something while the others are off, and then lets all meet.
@@ -19,45 +16,6 @@ fn while_alone(cluster: &mut Cluster, action: impl FnOnce(&Cluster)) {
     action(cluster);
     cluster.nodes[1..].iter_mut().for_each(|node| node.restart());
     cluster.wait_for_mesh();
-}
-
-#[test]
-fn a_restored_machine_applies_its_writes_to_the_real_head() {
-    let (mut cluster, work) = (machines(2, &[]), ScratchDir::new("restored"));
-    change(&cluster[0], &["mkdir", "docs", "drive"]);
-    restic_init(&cluster[0]);
-    let data = cluster[0].data_dir().to_owned();
-    cluster[0].terminate();
-    copy_directory(&data, &work.join("image"));
-    cluster[0].restart();
-    cluster.wait_for_mesh();
-    let snapshot = restic_save(&cluster[0], "snapshots", "tuesday");
-    put(&cluster[0], "docs/tuesday", "t");
-    DriveClient::new(&cluster[0]).dav("PUT drive/tuesday", &[], "t", 201);
-    assert_eq!(cat(&cluster[0], "drive/tuesday"), "t");
-    cluster[1].wait_for_file("drive/tuesday", Some("t"));
-
-    cluster[0].terminate();
-    fs::remove_dir_all(&data).expect("remove");
-    copy_directory(&work.join("image"), &data);
-    while_alone(&mut cluster, |cluster| {
-        let before = versions(&cluster[0], "backup");
-        restic_save(&cluster[0], "locks", "a lock");
-        assert_eq!(versions(&cluster[0], "backup"), before, "a lock makes no version");
-        put(&cluster[0], "docs/friday", "f");
-        put(&cluster[0], "docs/saturday", "s");
-        DriveClient::new(&cluster[0]).dav("PUT drive/friday", &[], "f", 201);
-        assert_eq!(cat(&cluster[0], "drive/friday"), "f");
-    });
-    for node in &cluster.nodes {
-        for (file, content) in [("docs/friday", "f"), ("docs/saturday", "s"), ("drive/friday", "f")] {
-            node.wait_for_file(file, Some(content));
-        }
-        wait_for_one_head(node);
-        for (file, content) in [("docs/tuesday", "t"), ("drive/tuesday", "t"), (&snapshot, "tuesday")] {
-            node.wait_for_file(file, Some(content));
-        }
-    }
 }
 
 #[test]

@@ -4,12 +4,12 @@ use std::fs;
 
 use p2p_tests::{
     drive::DriveClient,
-    process::{ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until},
+    process::{ScratchDir, text, utf8},
 };
 
 use super::{
     super::shared_names::{machines, save, versions},
-    alone, cat, change, put, restic_init, restic_save, write,
+    alone, cat, change, put, write,
 };
 
 #[test]
@@ -48,18 +48,6 @@ fn every_writer_inherits_the_policy_of_a_name() {
 }
 
 #[test]
-fn a_lowered_count_spares_the_versions_of_another_machine() {
-    let (cluster, work) = (machines(2, &[]), ScratchDir::new("lowered"));
-    (1..=4).for_each(|number| drop(save(&cluster[0], "docs", &work.join("laptop"), &number.to_string())));
-    cluster[1].get("docs", &work.join("nas"));
-    write(&work.join("nas/text"), "5");
-    change(&cluster[1], &["add", "--name", "docs", "--keep", "1", utf8(&work.join("nas"))]);
-    cluster[0].get("docs", &work.join("again"));
-    save(&cluster[0], "docs", &work.join("again"), "6");
-    assert_eq!(cat(&cluster[0], "docs@1/text"), "1");
-}
-
-#[test]
 fn a_replaced_or_removed_file_stays_for_the_trash_period() {
     let (node, work) = (alone(&[]), ScratchDir::new("replaced"));
     // Snapshots begin with the first folder of more than eight chunks.
@@ -74,20 +62,6 @@ fn a_replaced_or_removed_file_stays_for_the_trash_period() {
 
     change(&node, &["add", "--name", "photos", "--keep", "1", utf8(&work.join("photos"))]);
     assert_eq!(versions(&node, "photos"), [16], "an explicit count drops the snapshots too");
-}
-
-#[test]
-fn what_restic_deletes_is_freed_without_a_further_write() {
-    let node = alone(&["--gc-grace", "1s"]);
-    restic_init(&node);
-    let pack = restic_save(&node, "data", &"x".repeat(300_000));
-    restic_save(&node, "index", "index");
-    assert!(node.status()["bytes"].as_u64() > Some(300_000));
-    assert_eq!(DriveClient::new(&node).request("DELETE", &format!("/restic/{pack}"), &[], b"").status, 200);
-    wait_until("the pack is freed", TIMEOUT, || {
-        let bytes = node.status()["bytes"].as_u64().expect("a number");
-        check(bytes < 100_000, bytes)
-    });
 }
 
 #[test]

@@ -5,10 +5,10 @@ use p2p_protocol::replication::GC_WAIT_GRACES;
 use super::{
     SETTLE, World,
     laws::{self, Verdict},
-    machines::{GRACE, LABELS, LAPTOP, Machine, REPAIR_DELAY, TRASH_PERIOD},
     record::{DAY, MachineImage},
     steps::Step,
 };
+use crate::machines::{GRACE, LABELS, LAPTOP, Machine, REPAIR_DELAY, TRASH_PERIOD};
 
 /// The machine stays off until an operation or `heal` needs it.
 pub async fn kill(world: &mut World, step: &Step) -> Verdict {

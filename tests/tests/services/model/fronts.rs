@@ -24,13 +24,14 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    SETTLE, World,
-    client::{Answer, Client, Failure, Login, Tree},
-    events,
+    SETTLE, World, events,
     laws::{self, Verdict},
-    machines::files_below,
     record::{Claim, Ending, Intent, Way},
     steps::{PATHS, Pace, Step},
+};
+use crate::{
+    client::{Answer, Client, Failure, Login, Tree},
+    machines::files_below,
 };
 
 /// How long the user waits for an operation before interrupting it.

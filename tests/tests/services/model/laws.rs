@@ -19,12 +19,13 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{
-    World,
-    client::{Answer, Client, Failure, Tree},
-    events,
-    machines::{GRACE, LABELS, Machine, TRASH_PERIOD},
+    World, events,
     record::{Claim, Intent, NameRecord},
     steps::{Pace, Step},
+};
+use crate::{
+    client::{Answer, Client, Failure, Tree},
+    machines::{GRACE, LABELS, Machine, TRASH_PERIOD},
 };
 
 /// A broken law, and what showed it.

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{
+use crate::{
     client::Tree,
     machines::{DiskImage, LABELS, Machine, TRASH_PERIOD},
 };

@@ -7,11 +7,8 @@ use std::fmt;
 use futures::future::LocalBoxFuture;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::{
-    World, events, fronts,
-    laws::Verdict,
-    machines::{LABELS, Machine},
-};
+use super::{World, events, fronts, laws::Verdict};
+use crate::machines::{LABELS, Machine};
 
 /// Few names and paths, so that the steps meet.
 pub const FOLDERS: [&str; 2] = ["docs", "photos"];

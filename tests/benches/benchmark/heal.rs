@@ -1,13 +1,4 @@
-//! Measures repair and removal (`scripts/heal.sh`) with real daemons on loopback. Prints `name=value` lines.
-//!
-//! ```text
-//! heal lost NODES MEBIBYTES RATE_MEBIBYTES   loses one node: bytes moved per byte lost, and repair
-//!                                            time relative to the repair delay and rate
-//! heal removed NODES MEBIBYTES GRACE         removes a tree: time until its space is freed, and the
-//!                                            speed of adds and gets relative to before
-//! ```
-//!
-//! Exit codes: 0 within the limits, 1 outside them, 2 usage error.
+//! The cost of repair and of removal, in one run each. Prints `name=value` lines.
 
 use std::{
     collections::BTreeMap,
@@ -17,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::value_parser;
 use p2p_tests::process::{
     Cluster, Daemon, Program, ScratchDir,
     placement::{self, chunks_by_node},
@@ -25,10 +17,11 @@ use p2p_tests::process::{
     wait_until,
 };
 
+use crate::{figures::MIB, input::remove};
+
 const K: usize = 3;
 const DELAY: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(3600);
-const MIB: u64 = 1 << 20;
 /// Limits on bytes moved per byte lost, and on repair time relative to its minimum.
 const MAX_MOVED_RATIO: f64 = 1.05;
 const MAX_TIME_RATIO: f64 = 1.3;
@@ -39,25 +32,44 @@ const FREE_TIMEOUT: Duration = Duration::from_secs(120);
 const LOAD_BYTES: u64 = 8 * MIB;
 const BASELINE: Duration = Duration::from_secs(20);
 
-fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let numbers: Vec<u64> = args.iter().skip(1).filter_map(|arg| arg.parse().ok()).collect();
-    let exe = std::env::current_exe().unwrap_or_default().with_file_name("p2p-node-tested");
-    // The leak is harmless: the process runs one measurement.
-    let program = Program(Box::leak(exe.to_string_lossy().into_owned().into_boxed_str()));
-    let good = match (args.first().map(String::as_str), &numbers[..]) {
-        (Some("lost"), [nodes @ 5..=50, mebibytes @ 1..=1_000_000, rate @ 1..=1_000_000]) => {
-            measure_repair(program, *nodes as usize, mebibytes * MIB, rate * MIB)
+#[derive(Clone, Copy, clap::Subcommand)]
+pub enum HealScenario {
+    /// Destroys one machine. Repair may move 1.05 bytes per lost byte. After the repair delay, it may take 1.3 times as
+    /// long as the largest share needs at the repair rate
+    Lost {
+        #[arg(default_value_t = 10, value_parser = value_parser!(u8).range(5..=50))]
+        nodes: u8,
+        /// What the machines hold
+        #[arg(default_value_t = 600, value_parser = value_parser!(u64).range(1..=1_000_000))]
+        mebibytes: u64,
+        /// The repair rate in MiB/s
+        #[arg(default_value_t = 4, value_parser = value_parser!(u64).range(1..=1_000_000))]
+        rate: u64,
+    },
+    /// Removes a tree. Its space must be free two minutes after the grace period, while adds and gets keep 0.8 of their
+    /// speed
+    Removed {
+        #[arg(default_value_t = 5, value_parser = value_parser!(u8).range(4..=50))]
+        nodes: u8,
+        /// Size of the tree
+        #[arg(default_value_t = 1024, value_parser = value_parser!(u64).range(1..=1_000_000))]
+        mebibytes: u64,
+        /// The grace period in seconds
+        #[arg(default_value_t = 20, value_parser = value_parser!(u64).range(1..=1_000_000))]
+        grace: u64,
+    },
+}
+
+pub fn run(program: Program, scenario: HealScenario) -> ExitCode {
+    let is_within_bounds = match scenario {
+        HealScenario::Lost { nodes, mebibytes, rate } => {
+            measure_repair(program, nodes.into(), mebibytes * MIB, rate * MIB)
         }
-        (Some("removed"), [nodes @ 4..=50, mebibytes @ 1..=1_000_000, grace @ 1..=1_000_000]) => {
-            measure_removal(program, *nodes as usize, mebibytes * MIB, Duration::from_secs(*grace))
-        }
-        _ => {
-            eprintln!("usage: heal lost NODES MEBIBYTES RATE_MEBIBYTES | heal removed NODES MEBIBYTES GRACE_SECONDS");
-            return ExitCode::from(2);
+        HealScenario::Removed { nodes, mebibytes, grace } => {
+            measure_removal(program, nodes.into(), mebibytes * MIB, Duration::from_secs(grace))
         }
     };
-    if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if is_within_bounds { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Returns the transfer protocol bytes that a node has received, including overhead.
@@ -142,7 +154,7 @@ fn load(cluster: &Cluster, work: &ScratchDir, first: u64, mut done: impl FnMut(u
         let began = Instant::now();
         cluster[1].get(&root, &copy);
         let got = began.elapsed().as_secs_f64();
-        remove_file(&copy);
+        remove(&copy);
         rounds.push((added, got));
         for row in cluster[0].json(["stat", &root])["placement"].as_array().into_iter().flatten() {
             let count = |role: &str| row[role].as_array().map_or(0, Vec::len) as u64;
@@ -150,10 +162,6 @@ fn load(cluster: &Cluster, work: &ScratchDir, first: u64, mut done: impl FnMut(u
         }
     }
     rounds
-}
-
-fn remove_file(path: &Path) {
-    fs::remove_file(path).expect("what was written can be removed");
 }
 
 fn mean(seconds: impl Iterator<Item = f64>) -> f64 {

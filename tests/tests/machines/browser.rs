@@ -2,20 +2,19 @@
 
 mod editing;
 
-use std::{env, fs, process::ExitCode};
+use std::{env, fs};
 
-use libtest_mimic::{Arguments, Completion, Failed, Trial};
+use libtest_mimic::{Completion, Failed, Trial};
 use p2p_tests::{
     browser::{Browser, is_installed},
-    process::{Cluster, Program, ScratchDir, TIMEOUT, text, timing::median, tree, utf8, wait::check, wait_until},
+    process::{Cluster, ScratchDir, TIMEOUT, text, timing::median, tree, utf8, wait::check, wait_until},
 };
 
-const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));
+use crate::NODE;
 
-fn main() -> ExitCode {
-    let arguments = Arguments::from_args();
+pub fn trials() -> Vec<Trial> {
     let trial = |name: &str, test: fn()| {
-        Trial::ignorable_test(name, move || -> Result<Completion, Failed> {
+        Trial::ignorable_test(format!("browser::{name}"), move || -> Result<Completion, Failed> {
             if !is_installed() {
                 return Ok(Completion::ignored_with("needs chromium and chromedriver"));
             }
@@ -23,7 +22,7 @@ fn main() -> ExitCode {
             Ok(Completion::Completed)
         })
     };
-    let trials = vec![
+    vec![
         trial("files_machines_and_verdict_are_shown", browse_catalogue),
         trial("phone_has_an_address_for_each_file_and_keeps_actions_in_view", phone_navigation),
         trial("file_can_be_uploaded_and_removed", upload_and_remove),
@@ -37,8 +36,7 @@ fn main() -> ExitCode {
         trial("hundreds_of_photos_outlast_broken_connections", editing::photos),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
-    ];
-    libtest_mimic::run(&arguments, trials).exit_code()
+    ]
 }
 
 /// Saves a screenshot in the directory `P2P_TEST_PICTURES`, if that is set (`scripts/pictures.sh`).

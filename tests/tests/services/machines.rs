@@ -1,4 +1,4 @@
-//! The machines of the model test: their nodes, their disks and the links between them.
+//! Whole nodes on the simulated network: the nodes, their disks and the links between them.
 
 use std::{
     fs,
@@ -61,16 +61,22 @@ pub struct Machines {
 impl Machines {
     /// Starts a private network of all machines.
     pub async fn found(root: &Path, seed: u64) -> Self {
+        Self::found_with(root, seed, LABELS.len(), |_| ()).await
+    }
+
+    /// Starts a private network of the first `count` machines, with their settings passed through `configure`.
+    pub async fn found_with(root: &Path, seed: u64, count: usize, configure: impl Fn(&mut Settings)) -> Self {
         let link = LinkProfile { latency: Duration::from_millis(1), ..LinkProfile::LAN };
         let network = SimulatedNetwork::new(seed, Topology::Full, link);
         let mut machines = Self { root: root.to_owned(), network, hosts: Vec::new(), seed };
-        for (machine, label) in LABELS.into_iter().enumerate() {
+        for (machine, label) in LABELS.into_iter().take(count).enumerate() {
             let mut settings = Settings::new(&root.join(label).join("data")).expect("an absolute path");
             settings.label = Label::new(label);
             settings.capacity_bytes = Some(CAPACITY_BYTES);
             settings.duty.repair_delay = REPAIR_DELAY;
             settings.duty.grace = GRACE;
             settings.trash_period = TRASH_PERIOD;
+            configure(&mut settings);
             if machine > 0 {
                 settings.network = machines.client(0).library.join_code().map(Admission::Invited);
             }
@@ -104,7 +110,7 @@ impl Machines {
         self.hosts[machine].is_full
     }
 
-    /// Returns the running machines, grouped by who reaches whom.
+    /// Returns the running machines, in groups that reach each other.
     pub fn groups(&self) -> Vec<Vec<Machine>> {
         let on_side = |side| (0..LABELS.len()).filter(move |at| self.is_running(*at) && self.hosts[*at].side == side);
         (0..=LABELS.len()).map(|side| on_side(side).collect()).collect()

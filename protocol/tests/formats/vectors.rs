@@ -17,7 +17,7 @@ use p2p_protocol::{
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-const VECTORS: &str = include_str!("../../tests/vectors/unixfs-blake3.json");
+const VECTORS: &str = include_str!("../../../tests/vectors/unixfs-blake3.json");
 
 #[derive(Deserialize)]
 struct Vectors {

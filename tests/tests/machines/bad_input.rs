@@ -3,7 +3,7 @@
 //!
 //! Tests that lack root or a required tool are reported as ignored, with the reason.
 
-mod guests;
+pub mod guests;
 mod service;
 
 use std::{
@@ -14,33 +14,27 @@ use std::{
         fs::{FileExt, symlink},
     },
     path::Path,
-    process::{Command, ExitCode},
+    process::Command,
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use libtest_mimic::{Arguments, Completion, Failed, Trial};
-use p2p_tests::process::{Daemon, Program, ScratchDir, TIMEOUT, reaper, text, tree, utf8, wait::check, wait_until};
+use libtest_mimic::{Completion, Failed, Trial};
+use p2p_tests::process::{Daemon, ScratchDir, TIMEOUT, reaper, text, tree, utf8, wait::check, wait_until};
 
-const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));
+use crate::NODE;
 
-fn main() -> ExitCode {
-    if guests::maybe_send_raw_request() {
-        return ExitCode::SUCCESS;
-    }
-    let mut arguments = Arguments::from_args();
-    arguments.test_threads = Some(arguments.test_threads.unwrap_or(4).min(4));
-    let trials = vec![
-        Trial::ignorable_test("unreadable_file_is_reported_and_nothing_is_published", unreadable),
-        Trial::ignorable_test("group_members_use_the_node_with_their_own_permissions", guests::test),
-        Trial::ignorable_test("commands_use_the_packaged_service_or_print_a_hint", service::test),
-        trial("unsupported_input_is_reported_and_nothing_is_published", unsupported_input),
-        trial("non_utf8_names_are_refused", non_utf8_names),
-        trial("file_that_changes_while_read_is_not_published", changing_file),
-        trial("invalid_and_unknown_references_fail", bad_references),
-        trial("unwritable_outputs_fail", bad_outputs),
-        trial("interrupted_add_publishes_nothing", interrupted_add),
-    ];
-    libtest_mimic::run(&arguments, trials).exit_code()
+pub fn trials() -> Vec<Trial> {
+    vec![
+        Trial::ignorable_test("bad_input::unreadable_file_is_reported_and_nothing_is_published", unreadable),
+        Trial::ignorable_test("bad_input::group_members_use_the_node_with_their_own_permissions", guests::test),
+        Trial::ignorable_test("bad_input::commands_use_the_packaged_service_or_print_a_hint", service::test),
+        trial("bad_input::unsupported_input_is_reported_and_nothing_is_published", unsupported_input),
+        trial("bad_input::non_utf8_names_are_refused", non_utf8_names),
+        trial("bad_input::file_that_changes_while_read_is_not_published", changing_file),
+        trial("bad_input::invalid_and_unknown_references_fail", bad_references),
+        trial("bad_input::unwritable_outputs_fail", bad_outputs),
+        trial("bad_input::interrupted_add_publishes_nothing", interrupted_add),
+    ]
 }
 
 fn trial(name: &str, body: fn()) -> Trial {

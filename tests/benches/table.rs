@@ -1,7 +1,9 @@
 //! Manual benchmark of comparing a node's stored chunks with its assignment, at scale.
 //!
+//! `cargo bench -p p2p-tests --bench table --` takes these arguments:
+//!
 //! ```text
-//! bench-compare DIR CHUNKS PEERS
+//! DIR CHUNKS PEERS
 //! ```
 //!
 //! Stores CHUNKS chunks of 1 KiB, referenced by one publication with three copies. Then runs the repair loop with PEERS
@@ -34,20 +36,21 @@ const PAGE: usize = 4096;
 const STORING: PeerFlags = PeerFlags { storing: true, full: false, draining: false };
 
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+    // Cargo appends `--bench` to the arguments.
+    let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let outcome = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(run(&args)));
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("bench-compare: {error}");
+            eprintln!("table: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
 async fn run(args: &[String]) -> BenchResult {
-    let [directory, chunks, peers] = args else { return Err("usage: bench-compare DIR CHUNKS PEERS".into()) };
+    let [directory, chunks, peers] = args else { return Err("usage: table DIR CHUNKS PEERS".into()) };
     let (chunks, peers): (u64, u8) = (chunks.parse()?, peers.parse()?);
     let store = Store::open(Path::new(directory), Some(1 << 50))?;
     let references = ReferenceTable::open(store.clone())?;

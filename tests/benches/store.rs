@@ -1,17 +1,19 @@
 //! Manual benchmark of the store's time, memory and disk use at a million chunks. Each command is a separate process,
 //! so that its memory is measured alone. Prints `name=value` lines in seconds and MiB.
 //!
+//! `cargo bench -p p2p-tests --bench store --` takes these arguments:
+//!
 //! ```text
-//! bench-store fill DIR CHUNKS BYTES     puts CHUNKS chunks of BYTES, 256 in flight
-//! bench-store again DIR CHUNKS BYTES    puts the same chunks again, which verifies them
-//! bench-store open DIR                  opens the store twice, with a clean shutdown between
-//! bench-store remove DIR CHUNKS BYTES EVERY   puts new chunks for 5 s, then while removing every
-//!                                       EVERYth chunk of `fill`, then waits for compaction
-//! bench-store table DIR ENTRIES         builds a key table twice, changes it and scans it
-//! bench-store records DIR RECORDS       stores, reads and removes records of 600 bytes
-//! bench-store pass DIR                  scrubs every chunk
-//! bench-store speed DIR CHUNKS BYTES    compares puts with plain writes, then reads and rebuilds the
-//!                                       index; DIR must be new, and the chunks must fit in memory
+//! fill DIR CHUNKS BYTES     puts CHUNKS chunks of BYTES, 256 in flight
+//! again DIR CHUNKS BYTES    puts the same chunks again, which verifies them
+//! open DIR                  opens the store twice, with a clean shutdown between
+//! remove DIR CHUNKS BYTES EVERY   puts new chunks for 5 s, then while removing every
+//!                           EVERYth chunk of `fill`, then waits for compaction
+//! table DIR ENTRIES         builds a key table twice, changes it and scans it
+//! records DIR RECORDS       stores, reads and removes records of 600 bytes
+//! pass DIR                  scrubs every chunk
+//! speed DIR CHUNKS BYTES    compares puts with plain writes, then reads and rebuilds the
+//!                           index; DIR must be new, and the chunks must fit in memory
 //! ```
 
 use std::{error::Error, fs, io::Write as _, path::Path, process::ExitCode, time::Instant};
@@ -36,13 +38,14 @@ const IDLE: std::time::Duration = std::time::Duration::from_secs(3);
 const CAPACITY: Option<u64> = Some(1 << 50);
 
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+    // Cargo appends `--bench` to the arguments.
+    let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let outcome = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(run(&args)));
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("bench-store: {error}");
+            eprintln!("store: {error}");
             ExitCode::FAILURE
         }
     }
@@ -64,7 +67,7 @@ async fn run(args: &[String]) -> BenchResult {
         ["records", directory, count] => records(Path::new(directory), count.parse()?).await,
         ["pass", directory] => pass(Path::new(directory)).await,
         ["speed", directory, chunks, bytes] => speed(Path::new(directory), chunks.parse()?, bytes.parse()?).await,
-        _ => Err("usage: bench-store fill|again|open|remove|table|records|pass|speed DIR …".into()),
+        _ => Err("usage: store fill|again|open|remove|table|records|pass|speed DIR …".into()),
     }
 }
 

@@ -1,0 +1,112 @@
+//! Runs and times commands without a time limit, and keeps other programs' servers.
+
+use std::{
+    ffi::OsStr,
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use p2p_tests::{
+    drive::missing_program,
+    process::{TIMEOUT, reaper, wait::poll_until},
+};
+
+pub fn command<S: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<Item = S>) -> Command {
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::null());
+    command
+}
+
+pub fn is_installed(program: &str) -> bool {
+    missing_program(&[program]).is_none()
+}
+
+/// Ends the run before its first measurement if one of `programs` is missing.
+pub fn require(programs: &[&str]) {
+    if let Some(program) = missing_program(programs) {
+        crate::refuse(format!("{program} is not installed"));
+    }
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+pub fn output(mut command: Command) -> String {
+    let output = command.output().unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"));
+    assert!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+/// Returns the seconds that `work` takes.
+pub fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
+    let began = Instant::now();
+    work();
+    began.elapsed().as_secs_f64()
+}
+
+/// Returns the seconds of a command that must succeed. Its standard output is discarded.
+pub fn timed(mut command: Command) -> f64 {
+    command.stdout(Stdio::null());
+    seconds(|| output(command))
+}
+
+/// Writes out the file system of the run, so that earlier writes and deletions stay out of the next measurement.
+pub fn sync_disk() {
+    output(command("sync", [OsStr::new("-f"), reaper::root().as_os_str()]));
+}
+
+/// Returns the peak resident memory of a process in bytes, or `None` if it has ended.
+pub fn peak_memory(pid: u32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kibibytes = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?.split_whitespace().next()?;
+    Some(kibibytes.parse::<u64>().ok()? * 1024)
+}
+
+/// Another program's server. Dropping it kills the process.
+pub struct Server {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Server {
+    /// Starts `command` with all its output in the file `log`.
+    pub fn start(mut command: Command, log: &Path) -> Self {
+        let file = File::create(log).expect("a writable directory");
+        command.stdout(file.try_clone().expect("a free descriptor")).stderr(file);
+        let child = command.spawn().unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"));
+        reaper::register_process(child.id());
+        Self { child, log: log.to_owned() }
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Waits until `find` returns something for a line of the output.
+    pub fn wait_for(&mut self, find: impl Fn(&str) -> Option<String>) -> String {
+        poll_until("the server is ready", TIMEOUT, Duration::from_millis(10), || {
+            let log = fs::read_to_string(&self.log).unwrap_or_default();
+            assert!(matches!(self.child.try_wait(), Ok(None)), "the server has ended: {log}");
+            // The last line may be incomplete.
+            let found = log.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).find_map(&find);
+            found.ok_or(log)
+        })
+    }
+
+    /// Waits until the server has printed the port that it was given on the loopback, and returns that address.
+    pub fn wait_for_address(&mut self) -> String {
+        self.wait_for(|line| {
+            let port = line.split_once("127.0.0.1:")?.1.split(|c: char| !c.is_ascii_digit()).next()?;
+            (port.parse::<u16>().ok()? != 0).then(|| format!("127.0.0.1:{port}"))
+        })
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // The process may already have exited.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        reaper::unregister_process(self.child.id());
+    }
+}

@@ -1,0 +1,116 @@
+//! The benchmark program: `cargo benchmark --help`. It times the release build of `p2p-node` on Linux, beside baselines
+//! and other programs. The scripts `bench.sh`, `again.sh` and so on each run one of its commands.
+
+mod again;
+mod commands;
+mod compare;
+mod figures;
+mod growth;
+mod heal;
+mod idle;
+mod input;
+mod network;
+mod transfer;
+mod writers;
+
+use std::{
+    env,
+    path::{Path, PathBuf},
+    process::{Command, ExitCode},
+};
+
+use clap::{Parser, Subcommand};
+use p2p_tests::process::Program;
+
+/// Measures p2p-node with real daemons on the loopback. Figures vary between runs and machines, so compare only the
+/// ratios within one table. All files go to TMPDIR, and are removed at the end.
+#[derive(Parser)]
+#[command(name = "cargo benchmark", bin_name = "cargo benchmark")]
+struct Arguments {
+    #[command(subcommand)]
+    benchmark: Benchmark,
+    /// Runs of each measurement, which alternate with those of its baseline. The median is reported
+    #[arg(short, long, global = true, default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=100))]
+    rounds: u16,
+    /// The program to measure, relative to the project [default: a release build]
+    #[arg(long, global = true, env = "P2P_NODE")]
+    program: Option<PathBuf>,
+    /// Cargo appends this flag.
+    #[arg(long, global = true, hide = true)]
+    bench: bool,
+}
+
+#[derive(Subcommand)]
+enum Benchmark {
+    /// Add and get, relative to the disk and a bare TLS stream
+    Transfer(transfer::TransferOptions),
+    /// Adding a tree again on five machines, beside rsync and restic
+    Again(again::AgainOptions),
+    /// Synced folders, restic and WebDAV on three machines, beside rest-server and rclone
+    Writers(writers::WritersOptions),
+    /// The same transfers with rsync, sendme and Kubo, as far as they are installed
+    Compare(compare::CompareOptions),
+    /// How add and get scale with file size, file count and chunk count
+    Growth(growth::GrowthOptions),
+    /// The cost of an idle network and of a restart; needs root and iproute2
+    Idle(idle::IdleOptions),
+    /// Repair and removal; exits with 1 if they miss their bounds
+    #[command(subcommand)]
+    Heal(heal::HealScenario),
+}
+
+/// What every benchmark is run with.
+#[derive(Clone, Copy)]
+struct Setup {
+    program: Program,
+    rounds: usize,
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let path = arguments.program.unwrap_or_else(build_release);
+    let setup = Setup { program: program_at(&path), rounds: arguments.rounds.into() };
+    match arguments.benchmark {
+        Benchmark::Transfer(options) => transfer::run(setup, &options),
+        Benchmark::Again(options) => again::run(setup, &options),
+        Benchmark::Writers(options) => writers::run(setup, &options),
+        Benchmark::Compare(options) => compare::run(setup, &options),
+        Benchmark::Growth(options) => growth::run(setup, &options),
+        Benchmark::Idle(options) => idle::run(setup, &options),
+        Benchmark::Heal(scenario) => return heal::run(setup.program, scenario),
+    }
+    ExitCode::SUCCESS
+}
+
+fn project() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace")
+}
+
+/// Ends the run with a message, for a cause that is no fault of the measured program.
+fn refuse(reason: impl std::fmt::Display) -> ! {
+    eprintln!("benchmark: {reason}");
+    std::process::exit(2)
+}
+
+fn program_at(path: &Path) -> Program {
+    let found = project().join(path).canonicalize();
+    let found = found.unwrap_or_else(|error| refuse(format!("cannot use {}: {error}", path.display())));
+    // The path is needed until the process ends.
+    Program(found.to_string_lossy().into_owned().leak())
+}
+
+/// Builds the program alone, because the workspace's features would enable code for tests in it.
+fn build_release() -> PathBuf {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(project()).args(["build", "--release", "--locked", "-p", "p2p-node"]);
+    // Some build scripts rerun if they inherit the variables that describe this package.
+    for (name, _) in env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|own| name.to_string_lossy().starts_with(own)) {
+            cargo.env_remove(name);
+        }
+    }
+    if !cargo.status().is_ok_and(|status| status.success()) {
+        refuse("the release build failed");
+    }
+    env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from).join("release/p2p-node")
+}

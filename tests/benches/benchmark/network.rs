@@ -1,0 +1,102 @@
+//! A private network of daemons, and what they use: processor time, memory and traffic.
+
+use std::{collections::HashMap, fs, thread::sleep, time::Duration};
+
+use p2p_tests::process::{Daemon, DaemonOptions, Program, text, timing::cpu_seconds};
+
+use crate::{
+    commands::{command, output},
+    figures::mebibytes,
+};
+
+/// Processor seconds that all daemons together may use in a period that counts as quiet.
+const QUIET_CPU_SECONDS: f64 = 0.025;
+
+pub struct Network {
+    pub nodes: Vec<Daemon>,
+    /// The options of a further member.
+    member: DaemonOptions,
+}
+
+impl Network {
+    /// Starts `count` daemons that store copies.
+    pub fn found(program: Program, count: usize) -> Self {
+        Self::found_with(program.daemon(), count)
+    }
+
+    /// The first daemon founds the network, as in normal use. Without a founder, all would search for one for minutes.
+    pub fn found_with(options: DaemonOptions, count: usize) -> Self {
+        let options = options.capacity("1TiB");
+        let founder = options.clone().environment("P2P_NODE_JOIN", "").start();
+        let code = text(&founder.json(["network", "code"])["code"]);
+        let member = options.environment("P2P_NODE_JOIN", &code).bootstrap(&founder);
+        let mut nodes = vec![founder];
+        nodes.extend((1..count).map(|_| member.clone().start()));
+        nodes.iter().for_each(|node| node.wait_for_peers(count - 1));
+        Self { nodes, member }
+    }
+
+    /// Starts a member that stores nothing, so that it fetches every chunk that it reads.
+    pub fn start_reader(&self) -> Daemon {
+        let reader = self.member.clone().capacity("0").start();
+        reader.wait_for_peers(self.nodes.len());
+        reader
+    }
+
+    pub fn cpu_seconds(&self) -> f64 {
+        self.nodes.iter().map(cpu_seconds).sum()
+    }
+
+    /// Returns the largest peak memory of a daemon, in MiB.
+    pub fn peak_mebibytes(&self) -> f64 {
+        mebibytes(self.nodes.iter().map(Daemon::peak_memory).max().unwrap_or_default())
+    }
+
+    /// Waits until the daemons have been quiet for `period`.
+    pub fn settle(&self, period: Duration) {
+        loop {
+            let before = self.cpu_seconds();
+            sleep(period);
+            if self.cpu_seconds() - before <= QUIET_CPU_SECONDS {
+                return;
+            }
+        }
+    }
+
+    /// Returns the bytes that the daemons have written to their open TCP connections, in KB.
+    pub fn sent_kilobytes(&self) -> f64 {
+        let owners: Vec<_> = self.nodes.iter().map(|node| format!("pid={},", node.pid())).collect();
+        let sockets = output(command("ss", ["-HtinpO"]));
+        let ours = sockets.lines().filter(|socket| owners.iter().any(|owner| socket.contains(owner)));
+        let counts = ours.flat_map(str::split_whitespace).filter_map(|field| field.strip_prefix("bytes_acked:"));
+        counts.filter_map(|bytes| bytes.parse::<f64>().ok()).sum::<f64>() / 1000.0
+    }
+}
+
+impl std::ops::Index<usize> for Network {
+    type Output = Daemon;
+
+    fn index(&self, index: usize) -> &Daemon {
+        &self.nodes[index]
+    }
+}
+
+/// The nanoseconds that each thread of a daemon has run. The process's own count has steps of 10 ms.
+pub struct ThreadTimes(HashMap<std::ffi::OsString, u64>);
+
+impl ThreadTimes {
+    pub fn of(node: &Daemon) -> Self {
+        let threads = fs::read_dir(format!("/proc/{}/task", node.pid())).expect("the daemon runs").flatten();
+        let times = threads.filter_map(|thread| {
+            let statistics = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+            Some((thread.file_name(), statistics.split_whitespace().next()?.parse().ok()?))
+        });
+        Self(times.collect())
+    }
+
+    /// Leaves out the threads that have ended since `earlier`.
+    pub fn milliseconds_since(&self, earlier: &Self) -> f64 {
+        let used = self.0.iter().map(|(thread, now)| now.saturating_sub(earlier.0.get(thread).copied().unwrap_or(0)));
+        used.sum::<u64>() as f64 / 1e6
+    }
+}
