@@ -18,7 +18,7 @@ pub fn wait_until<T, E: Display>(what: &str, timeout: Duration, poll: impl FnMut
     poll_with_pauses(
         what,
         timeout,
-        |waited| (waited / 2).clamp(Duration::from_millis(50), Duration::from_millis(500)),
+        |waited| (waited / 5).clamp(Duration::from_millis(50), Duration::from_millis(500)),
         poll,
     )
 }

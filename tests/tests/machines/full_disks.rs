@@ -16,7 +16,7 @@ use p2p_tests::process::{
     mounts::SmallDisk,
     placement::{self, chunks_by_node},
     text, tree, utf8,
-    wait::check,
+    wait::{check, poll_until},
     wait_until,
 };
 use serde_json::Value;
@@ -104,6 +104,12 @@ fn full_machine() {
     wait_until("the small node is full", LONG_TIMEOUT, || {
         let used = bytes(&cluster[FULL]);
         check(used > 7 * MIB, format!("{used} bytes"))
+    });
+    // Its own fetches that are still under way must not count as sent by the next add.
+    let mut received = 0;
+    poll_until("the small node has stopped fetching", LONG_TIMEOUT, Duration::from_secs(2), || {
+        let earlier = std::mem::replace(&mut received, received_bytes(&cluster[FULL]));
+        check(received - earlier < 65_536, format!("{received} bytes"))
     });
     let (before, used) = (received_bytes(&cluster[FULL]), bytes(&cluster[FULL]));
     assert!(used <= 8 * MIB, "{used}");
