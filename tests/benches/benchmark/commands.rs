@@ -33,8 +33,9 @@ pub fn require(programs: &[&str]) {
 /// Runs a command that must succeed, and returns its standard output.
 pub fn output(mut command: Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"));
-    assert!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(output.status.success(), "{command:?} failed: {stdout}{stderr}");
+    stdout.trim().to_owned()
 }
 
 /// Returns the seconds that `work` takes.

@@ -68,7 +68,7 @@ pub fn run(setup: Setup, options: &WritersOptions) {
     }
 }
 
-/// Times a command once the work of earlier ones is over. A drive publishes its writes within three seconds.
+/// Times a command once the work of earlier ones is over. A drive publishes after two quiet seconds.
 fn timed_at_rest(network: &Network, command: Command) -> f64 {
     sleep(3 * SECOND);
     network.settle(SECOND);
@@ -234,6 +234,8 @@ fn whole(setup: Setup, divisor: u64) {
     let count = sizes.len() as u64 * (2000 / divisor) + 2;
     let seconds = timed(Remote::of(&network[0]).rclone(work.path(), &["copy", "files", "dav:files"]));
     row(&format!("{count} files in (one run)"), format!("{seconds:.3} s"));
+    // An empty file is published last, after up to eight seconds. Asking for the CID publishes it now.
+    output(network[0].command(["stat", "files"]));
     let seconds = timed_at_rest(&network, Remote::of(&network[2]).rclone(work.path(), &["copy", "dav:files", "copy"]));
     row("out of another machine (one run)", format!("{seconds:.3} s"));
     compare_and_remove(&files, &work.join("copy"));
