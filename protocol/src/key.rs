@@ -1,6 +1,6 @@
 //! The keyspace that peers and chunks share: libp2p Kademlia's (Maymounkov and Mazières, 2002; libp2p kad-dht spec).
 
-use std::fmt;
+use std::{cmp::Ordering, fmt};
 
 use libp2p_identity::PeerId;
 use sha2::{Digest as _, Sha256};
@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use crate::cid::Multihash;
 
 /// A point of the keyspace: SHA-256 of a multihash's or a peer id's bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Key(pub [u8; 32]);
 
 impl Key {
@@ -18,15 +18,17 @@ impl Key {
     }
 
     /// Returns the XOR distance to `other`.
+    #[inline]
     pub fn distance(&self, other: &Self) -> Distance {
+        let half = |key: &Self, at: usize| u128::from_ne_bytes(key.0.as_chunks().0[at]);
         let mut out = [0; 32];
-        for (out, (a, b)) in out.iter_mut().zip(self.0.iter().zip(&other.0)) {
-            *out = a ^ b;
-        }
+        out[..16].copy_from_slice(&(half(self, 0) ^ half(other, 0)).to_ne_bytes());
+        out[16..].copy_from_slice(&(half(self, 1) ^ half(other, 1)).to_ne_bytes());
         Distance(out)
     }
 
     /// Returns whether bit `at` is set. Bit 0 is the most significant; bits from 256 on are unset.
+    #[inline]
     pub fn bit(&self, at: u32) -> bool {
         self.0.get(at as usize / 8).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0)
     }
@@ -63,5 +65,57 @@ impl fmt::Debug for Key {
 }
 
 /// XOR distance between two keys, ordered as a big-endian number.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Distance(pub [u8; 32]);
+
+/// Compares two big-endian numbers. Hashes nearly always differ in their first word, which saves a call to `memcmp`.
+#[inline]
+fn compare(a: &[u8; 32], b: &[u8; 32]) -> Ordering {
+    let first_word = |bytes: &[u8; 32]| u64::from_be_bytes(bytes.as_chunks().0[0]);
+    first_word(a).cmp(&first_word(b)).then_with(|| a.cmp(b))
+}
+
+impl Ord for Key {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare(&self.0, &other.0)
+    }
+}
+
+impl PartialOrd for Key {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Distance {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare(&self.0, &other.0)
+    }
+}
+
+impl PartialOrd for Distance {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn order_and_distance_are_those_of_the_bytes(a: [u8; 32], mut b: [u8; 32], shared in 0..=32_usize) {
+            b[..shared].copy_from_slice(&a[..shared]);
+            prop_assert_eq!(Key(a).cmp(&Key(b)), a.cmp(&b));
+            prop_assert_eq!(Distance(a).cmp(&Distance(b)), a.cmp(&b));
+            prop_assert_eq!(Key(a).distance(&Key(b)).0, std::array::from_fn(|at| a[at] ^ b[at]));
+        }
+    }
+}
