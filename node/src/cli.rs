@@ -16,12 +16,14 @@ mod output;
 mod panic;
 mod progress;
 mod text;
+mod typed;
 
 mod add;
 mod cat;
 mod completions;
 mod connect;
 mod daemon;
+mod diff;
 mod drain;
 mod edit;
 mod export;
@@ -39,6 +41,7 @@ mod pin;
 mod remote;
 mod restart;
 mod rm;
+mod space;
 mod special_file;
 mod stat;
 mod status;
@@ -121,7 +124,7 @@ fn run(args: &[OsString]) -> u8 {
 }
 
 /// Runs a client command. Most need the daemon; `add --only-hash` does not.
-fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(), CliFailure> {
+fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result<(), CliFailure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -130,6 +133,7 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
     let outcome = runtime.block_on(async {
         let mut output = Printer::new(global.json);
         let client = || daemon_dir(global).map(|dir| ApiClient::new(&dir));
+        typed::rewrite(&mut command, client).await?;
         let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
         let reads_name = matches!(command, CliCommand::Cat(_) | CliCommand::Stat(_) | CliCommand::Export(_));
         let outcome = match command {
@@ -148,6 +152,9 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
             CliCommand::Find(arguments) => find::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Restore(arguments) => rm::restore(arguments, &client()?, global, &mut output).await,
             CliCommand::History(arguments) => history::run(arguments, &client()?, &mut output).await,
+            CliCommand::Diff(arguments) => diff::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Du(arguments) => space::du(arguments, &client()?, global, &mut output).await,
+            CliCommand::Forget(arguments) => space::forget(arguments, &client()?, &mut output).await,
             CliCommand::Pin(arguments) => pin::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Unpin(arguments) => pin::unpin(arguments, &client()?, &mut output).await,
             CliCommand::Gc => gc::run(&client()?, global, &mut output).await,

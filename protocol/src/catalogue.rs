@@ -143,6 +143,7 @@ impl Publication {
         let content = |of: &Self| (of.root, of.kind, of.size, of.replicas, of.chunks, of.removed, of.is_content());
         content(self) == content(other)
             && self.listing == other.listing
+            && self.lineage.attributes == other.lineage.attributes
             && self.label == other.label
             && self.writer_kind() == other.writer_kind()
     }

@@ -5,8 +5,10 @@
 //! invalid bytes yield a [`DagError`]. Walkers do no I/O; they request chunks from the caller.
 
 mod annotate;
+mod attributes;
 mod build_directory;
 mod build_file;
+mod diff;
 mod edit_directory;
 mod error;
 mod hamt;
@@ -20,12 +22,14 @@ mod walk_directory;
 mod walk_file;
 
 pub use annotate::{FileAnnotation, MAX_ATTRIBUTE_BYTES};
+pub use attributes::{EntryAttributes, MAX_ATTRIBUTES_BYTES, OWN_ATTRIBUTES, attribute_name, attribute_path};
 pub use build_directory::{
     DirectoryBuilder, MAX_ENTRIES, MAX_TARGET_BYTES, check_new_name, symlink, symlink_with_profile,
 };
 pub use build_file::FileBuilder;
 pub(crate) use build_file::node_bytes;
 use bytes::Bytes;
+pub use diff::{DiffDepth, PathChange, TreeDiff};
 pub use edit_directory::DirectoryEditor;
 pub use error::DagError;
 pub use lookup::{NameLookup, NameLookupState};

@@ -11,6 +11,7 @@ pub mod daemon;
 pub mod evil;
 pub mod fixture;
 pub mod forge;
+mod home;
 pub mod link;
 pub mod mounts;
 pub mod namespace;
@@ -38,6 +39,7 @@ use std::{
 
 pub use cluster::Cluster;
 pub use daemon::{Daemon, DaemonOptions};
+pub use home::UserHome;
 pub use output::{CommandOutput, text, utf8};
 use p2p_protocol::admission::{JoinCode, Membership, Secret};
 pub use reaper::ScratchDir;

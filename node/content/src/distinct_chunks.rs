@@ -9,11 +9,11 @@ use std::{
     collections::BinaryHeap,
     fs::File,
     io,
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
 use futures::future::try_join_all;
+use p2p_node_platform::PositionedIo as _;
 use p2p_node_util::blocking::{BlockingError, BlockingPool};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, HashCode, Key, Multihash,

@@ -10,7 +10,6 @@
 
 mod car;
 mod cat;
-mod durable;
 mod error;
 mod file;
 mod modes;
@@ -28,11 +27,10 @@ mod target;
 mod tests;
 mod tree;
 mod update;
-mod written;
+mod wanted;
 
 use std::{
     collections::BTreeMap,
-    ffi::CString,
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
@@ -42,6 +40,7 @@ use std::{
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
+pub use p2p_node_platform::sync_file;
 use p2p_node_util::{
     blocking::{BlockingError, BlockingPool},
     boxed,
@@ -58,7 +57,6 @@ use tokio_util::task::TaskTracker;
 
 pub use self::{
     car::CarOptions,
-    durable::sync_file,
     error::ExportError,
     read_ahead::{ReadAheadWindow, ReadLease},
     target::OverwritePolicy,
@@ -68,12 +66,18 @@ use self::{
     read_ahead::ReadBudget,
     record::ExportRecord,
     reuse::{ExistingFile, FileComparison},
-    target::{ExportTarget, TargetSpec},
-    written::WrittenEntry,
+    target::{ExportTarget, FinishedPartial, TargetSpec},
+    tree::FirstNames,
+    wanted::{UnrestoredSet, WantedState},
 };
 use super::{
     distinct_chunks::DistinctChunks,
     inspect::{Inspect, ReadError, ResolvedNode, dag_error, fetch_error},
+};
+use crate::{
+    attributes::{AttributeNode, AttributePlace},
+    ingest::is_left_out,
+    record::RecordedEntry,
 };
 
 /// Chunk bytes in flight for a lone `get`, from request to disk. Enough for several peers at 20 ms, and a fraction of a
@@ -104,6 +108,9 @@ pub struct GetOptions {
     pub umask: Option<u32>,
     /// Directory for the records of what was written. Without it, a later `get` cannot update the target.
     pub records: Option<PathBuf>,
+    /// The folders that this machine syncs, with their exclude patterns. What those leave out is in no version, and is
+    /// not moved aside.
+    pub synced: Vec<(PathBuf, Vec<String>)>,
 }
 
 /// Result of a `get`.
@@ -121,6 +128,8 @@ pub struct ExportOutcome {
     pub from: BTreeMap<PeerId, u64>,
     /// Entries that the file system rejected or that were renamed.
     pub skipped: Vec<SkippedEntry>,
+    /// Lines for the user about what the destination could not hold.
+    pub notes: Vec<String>,
     /// Path to which replaced files were moved, if any differed from the new content.
     pub aside: Option<PathBuf>,
     /// The name and version that the path now has, if a whole name was written in full.
@@ -156,8 +165,8 @@ impl ExportService {
     /// Fetches, verifies and writes a file, directory or symbolic link. Dropping the future cancels the work and leaves
     /// the partial for the next `get` to resume.
     ///
-    /// Modes and times are restored if the DAG has them. Only permission bits (0o777) are applied, so a publisher
-    /// cannot plant a set-user-id file.
+    /// Modes and times are restored if the DAG has them. Owners, set-id bits, hard links and extended attributes are
+    /// restored if the version has an attribute tree, and is this machine's or from a member of its private network.
     ///
     /// # Errors
     ///
@@ -275,12 +284,13 @@ async fn write<S: ChunkSource>(
 ) -> Result<ExportOutcome> {
     let spec = TargetSpec::of(&resolved);
     let link = match resolved.node() {
-        DagNode::Symlink { target, metadata } => Some((target.clone(), *metadata)),
+        DagNode::Symlink { target, .. } => Some(target.clone()),
         _ => None,
     };
     let (root, metadata) = (resolved.source.stored_cid(*resolved.chunk.cid()), resolved.node().metadata());
     let total_bytes = resolved.node().file_size().or(resolved.stated_bytes);
     let (reference, modes) = (options.reference.clone(), ModePolicy { umask: options.umask });
+    let (existing, synced) = (options.existing, options.synced.clone());
     let target = blocking.run(move || ExportTarget::open(&spec, &options)).await??;
     progress.send_modify(|progress| progress.total_bytes = total_bytes);
     let job = Arc::new(ExportJob {
@@ -294,6 +304,10 @@ async fn write<S: ChunkSource>(
             skipped: SkippedList::default(),
         }),
         modes,
+        keeps_private: existing != OverwritePolicy::Refuse,
+        extras: (existing == OverwritePolicy::Replace).then(Mutex::default),
+        unrestored: Arc::default(),
+        first_names: FirstNames::default(),
         progress: progress.clone(),
         partial: target.partial_path(),
         record: target.record.clone(),
@@ -305,7 +319,16 @@ async fn write<S: ChunkSource>(
         job.record_renamed(label.clone(), &target.name);
     }
     let began = UNIX_EPOCH.elapsed().unwrap_or_default();
-    let (entry, differs) = match write_partial(&job, &target, &resolved.chunk, total_bytes, max_entries).await {
+    let trusted = resolved.attributes.filter(|_| resolved.is_trusted);
+    let writing = async {
+        let place = job.find_attributes(trusted, &resolved.path).await?;
+        let attributes = job.attributes(place, String::new).await?;
+        let wanted = WantedState::new(metadata, attributes.as_ref().map(|node| node.own.clone()));
+        let top =
+            PartialTop { root: &resolved.chunk, wanted: wanted.clone(), attributes, key: place.map(|of| of.key()) };
+        Ok((write_partial(&job, &target, top, total_bytes, max_entries).await?, wanted, place.is_some()))
+    };
+    let ((entry, differs), wanted, has_attributes) = match writing.await {
         Ok(written) => written,
         Err(error) => {
             // Running writes must finish before the check for an empty partial: on a slow disk they may be its only
@@ -318,11 +341,14 @@ async fn write<S: ChunkSource>(
     };
     // Files in the target can be edited at any time, those in the partial only after the rename.
     let verified_at = if target.base().is_some() { began } else { UNIX_EPOCH.elapsed().unwrap_or_default() };
-    let size = entry.size;
+    let (size, unrestored) = (entry.link.size, job.unrestored.clone());
+    let mut extras =
+        job.extras.as_ref().map(|extras| std::mem::take(&mut *p2p_node_util::lock(extras))).unwrap_or_default();
     let finish = move || {
         target.record.save_top(&entry);
         if differs {
-            return target.commit(link, metadata, verified_at);
+            spare_excluded(&mut extras, &target.path(), &synced);
+            return target.commit(FinishedPartial { link, wanted, has_attributes, extras, unrestored, verified_at });
         }
         let path = target.path();
         target.record.commit(&path, verified_at);
@@ -334,14 +360,26 @@ async fn write<S: ChunkSource>(
     let ExportStats { distinct, from, skipped } = job.stats.into_inner().unwrap_or_else(PoisonError::into_inner);
     let chunks = blocking.run(move || distinct.count()).await?.map_err(|why| job_scratch_error(&why))?;
     let base = resolved.base.filter(|_| skipped.entries.is_empty());
-    Ok(ExportOutcome { root, path, size, chunks, from, skipped: skipped.entries, aside, base })
+    Ok(ExportOutcome {
+        root,
+        path,
+        size,
+        chunks,
+        from,
+        skipped: skipped.entries,
+        notes: job.unrestored.notes(),
+        aside,
+        base,
+    })
 }
 
 /// Returns the target's entry as far as it is what an earlier `get` wrote. Fails if an update would lose a change.
-async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget) -> Result<Option<WrittenEntry>> {
-    let Some((directory, name)) = target.base().filter(|_| job.record.has_earlier_get()) else { return Ok(None) };
-    let (record, name, path) = (job.record.clone(), CString::new(name).unwrap_or_default(), target.path());
-    match job.run(move || survey::run(&record, &directory, &name, path)).await? {
+async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget) -> Result<Option<RecordedEntry>> {
+    // What a version lacks is found only in directories that are compared entry by entry.
+    let is_surveyed = job.record.has_earlier_get() && job.extras.is_none();
+    let Some((directory, name)) = target.base().filter(|_| is_surveyed) else { return Ok(None) };
+    let (record, path) = (job.record.clone(), target.path());
+    match job.run(move || survey::run(&record, &directory, name.as_ref(), path)).await? {
         (_, Some(change)) if target.updates => {
             Err(ExportError::Changed { target: target.path().display().to_string(), change })
         }
@@ -349,27 +387,56 @@ async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget
     }
 }
 
+/// Takes out those of the `extras` of `target` that a `synced` folder excludes. Blocks.
+fn spare_excluded(extras: &mut Vec<PathBuf>, target: &Path, synced: &[(PathBuf, Vec<String>)]) {
+    for (folder, patterns) in synced {
+        let Ok((target, top)) = target.canonicalize().and_then(|target| Ok((target, folder.canonicalize()?))) else {
+            continue;
+        };
+        extras.retain(|extra| {
+            let path = target.join(extra);
+            let Ok(inside) = path.strip_prefix(&top) else { return true };
+            !is_left_out(
+                folder,
+                patterns,
+                &Vec::from_iter(inside.iter().map(|name| name.to_string_lossy().into_owned())),
+            )
+        });
+    }
+}
+
+/// The content that a partial is to have.
+struct PartialTop<'a> {
+    root: &'a Chunk,
+    wanted: WantedState,
+    attributes: Option<AttributeNode>,
+    /// [`RecordedEntry::attributes`].
+    key: Option<u64>,
+}
+
 /// Writes what the target lacks into the partial. Returns the content's entry, and whether the target may differ.
 async fn write_partial<S: ChunkSource>(
     job: &ExportJob<S>,
     target: &ExportTarget,
-    root: &Chunk,
+    PartialTop { root, mut wanted, attributes, key }: PartialTop<'_>,
     total_bytes: Option<u64>,
     max_entries: u64,
-) -> Result<(WrittenEntry, bool)> {
+) -> Result<(RecordedEntry, bool)> {
     let (cid, found) = (*root.cid(), survey_target(job, target).await?);
-    let surveyed = target.merge_into.is_some() && found.as_ref().is_some_and(WrittenEntry::is_directory);
-    let comparison = match (found, target.base()) {
-        (Some(entry), _) if entry.complete && entry.cid == cid => FileComparison::Same(entry),
+    let surveyed = target.merge_into.is_some() && found.as_ref().is_some_and(RecordedEntry::is_directory);
+    let with_key = |entry| RecordedEntry { attributes: key, ..entry };
+    let comparison = match (found, target.base().filter(|_| target.file.is_some())) {
+        (Some(entry), _) if entry.stands_for(cid, key) => FileComparison::Same(entry),
         (found, Some((directory, name))) => {
-            reuse::compare(job, root, job.run(move || ExistingFile::open(&directory, &name, found)).await?).await?
+            let existing = job.run(move || ExistingFile::open(&directory, &name, found)).await?;
+            reuse::compare(job, root, &mut wanted, existing).await?
         }
         (_, None) => FileComparison::Different(None),
     };
     let replaced = match comparison {
         FileComparison::Same(entry) => {
             reuse::count_kept(job, job.record.top(), &entry).await?;
-            return Ok((entry, false));
+            return Ok((with_key(entry), false));
         }
         FileComparison::Different(replaced) => replaced,
     };
@@ -382,16 +449,18 @@ async fn write_partial<S: ChunkSource>(
         let record = job.record.clone();
         let found = if surveyed { job.run(move || record.found(record.top())).await? } else { None };
         let destination = (target.merge_into.clone(), found.unwrap_or_default());
-        return Ok((tree::write(job, root.clone(), top, destination, max_entries).await?, true));
+        let entry = tree::write(job, root.clone(), (wanted, attributes), top, destination, max_entries).await?;
+        return Ok((with_key(entry), true));
     }
-    let (metadata, file) = match decode(root).map_err(|why| job.dag_error(why))? {
-        DagNode::Symlink { target, .. } => return Ok((WrittenEntry::link(cid, &target), true)),
-        node => (node.metadata(), target.file.clone().ok_or(BlockingError)?),
-    };
-    let (pieces, mode) = (file::write(job, root, file.clone(), replaced).await?, job.modes.final_file_mode(&metadata));
-    let stat = job.run(move || modes::restore(&file, mode, &metadata).and_then(|()| rustix::fs::fstat(&file))).await?;
-    let stat = stat.map_err(|why| job.io_error(&target.path().display().to_string(), &why.into()))?;
-    Ok((WrittenEntry::file(cid, &stat, metadata, pieces), true))
+    if let DagNode::Symlink { target, .. } = decode(root).map_err(|why| job.dag_error(why))? {
+        return Ok((with_key(RecordedEntry::symlink(cid, &target)), true));
+    }
+    let file = target.file.clone().ok_or(BlockingError)?;
+    let pieces = file::write(job, root, file.clone(), replaced).await?;
+    let (metadata, mode, unrestored) = (wanted.metadata, job.modes.default_file_mode(), job.unrestored.clone());
+    let status = job.run(move || wanted.apply(&*file, mode, &unrestored)).await?;
+    let status = status.map_err(|why| job.io_error(&target.path().display().to_string(), &why))?;
+    Ok((with_key(RecordedEntry::file(cid, &status, metadata, pieces)), true))
 }
 
 fn job_scratch_error(why: &io::Error) -> ExportError {
@@ -407,6 +476,12 @@ struct ExportJob<S> {
     chunks: Semaphore,
     stats: Mutex<ExportStats>,
     modes: ModePolicy,
+    /// Whether what only its owner can use in the destination stays so.
+    keeps_private: bool,
+    /// Collects what the destination has beyond the version, if that is to go.
+    extras: Option<Mutex<Vec<PathBuf>>>,
+    unrestored: Arc<UnrestoredSet>,
+    first_names: FirstNames,
     progress: watch::Sender<JobProgress>,
     partial: PathBuf,
     record: Arc<ExportRecord>,
@@ -453,6 +528,36 @@ impl<S: ChunkSource> ExportJob<S> {
         let (chunk, from) = self.source.chunk(cid, bytes).await.map_err(|why| self.fetch_error(&why))?;
         self.count(chunk.cid(), chunk.len(), from)?;
         Ok(chunk)
+    }
+
+    /// Finds the entry at `path` in the attribute tree at `root`.
+    async fn find_attributes(&self, root: Option<Cid>, path: &[String]) -> Result<Option<AttributePlace>> {
+        let Some(root) = root else { return Ok(None) };
+        self.unless_missing(AttributePlace::find(&self.source, root, path, &self.reference).await, String::new)
+    }
+
+    /// Reads the attributes of the entry at `path`.
+    async fn attributes(
+        &self,
+        place: Option<AttributePlace>,
+        path: impl FnOnce() -> String,
+    ) -> Result<Option<AttributeNode>> {
+        let Some(place) = place else { return Ok(None) };
+        let mut node = self.unless_missing(place.read(&self.source, &self.reference).await, path)?;
+        for (chunk, from) in node.iter_mut().flat_map(|node| std::mem::take(&mut node.chunks)) {
+            self.count(chunk.cid(), chunk.len(), from)?;
+        }
+        Ok(node)
+    }
+
+    /// Attributes that are lost do not keep a file from coming back.
+    fn unless_missing<T>(&self, read: Result<T, ReadError>, path: impl FnOnce() -> String) -> Result<Option<T>> {
+        if let Err(ReadError::Missing { .. }) = read {
+            let path = Some(path()).filter(|path| !path.is_empty()).unwrap_or_else(|| self.reference.clone());
+            self.record_skipped(path, "no reachable machine has its owner and extended attributes");
+            return Ok(None);
+        }
+        Ok(Some(read?))
     }
 
     fn count(&self, cid: &Cid, bytes: usize, from: PeerId) -> Result<()> {

@@ -4,13 +4,13 @@
 use std::{
     fs::File,
     io::{self, Write as _},
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use bytes::BytesMut;
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
+use p2p_node_platform::PositionedIo as _;
 use p2p_node_util::{
     blocking::{BlockingError, BlockingPool},
     boxed,

@@ -10,8 +10,8 @@
 mod batch;
 mod chunk_set;
 mod dag;
+mod database;
 mod error;
-mod file_system;
 mod forwarded;
 mod leaves;
 mod listing;
@@ -19,6 +19,7 @@ mod open_file;
 mod patterns;
 mod previous_version;
 mod read_failures;
+mod repository;
 mod scan;
 mod stage;
 mod stream;
@@ -62,7 +63,7 @@ use p2p_protocol::{
 use tokio::{io::AsyncRead, sync::watch};
 
 use self::{
-    batch::{BATCH_BYTES, BatchPosition, IngestBatch},
+    batch::{BATCH_BYTES, IngestBatch},
     chunk_set::IngestChunkSet,
     dag::DagReader,
     forwarded::ForwardedReader,
@@ -72,15 +73,16 @@ use self::{
 };
 pub use self::{
     dag::{BlockSource, CompleteDag},
+    database::database_of,
     error::AddError,
     forwarded::{ForwardedTree, archive, forward_path},
-    patterns::{PATTERN_FILE, is_left_out},
-    previous_version::{NoPreviousVersion, PreviousVersion},
+    patterns::{PATTERN_FILE, PatternList, is_left_out},
+    previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
     scan::{ScanOptions, TreeScan},
-    stage::{StagedFolder, WalkGuide},
+    stage::{SentCopies, StagedFolder, WalkFinding, WalkGuide},
     stream::AnnotationMaker,
 };
-use super::{distinct_chunks::DistinctChunks, scan_record::SCANS};
+use super::{distinct_chunks::DistinctChunks, record::SCANS};
 
 /// Chunk bytes in flight from the reader to the store: enough to keep a disk busy while the next batch is read.
 const IN_FLIGHT_BYTES: usize = 24 << 20;
@@ -94,6 +96,8 @@ pub struct ReadOptions {
     pub chunker: ChunkerKind,
     /// Keep modes and modification times.
     pub preserve: bool,
+    /// With `preserve`, also make a tree of the owners, hard links and extended attributes.
+    pub attributes: bool,
     /// Key for encrypting the chunks, if any.
     pub key: Option<ContentKey>,
     /// Exclude patterns in `.gitignore` syntax.
@@ -106,7 +110,7 @@ pub struct ReadOptions {
     pub keep_going: bool,
     /// List the files without reading them.
     pub dry_run: bool,
-    /// Read and offer every file, whatever the scan record says.
+    /// Read and offer every file, whatever the folder record says.
     pub reread: bool,
 }
 
@@ -142,11 +146,13 @@ type Result<T, E = AddError> = std::result::Result<T, E>;
 pub struct IngestOutcome {
     /// The root CID. For encrypted content, the CID that a link to it would have.
     pub root: Cid,
+    /// The root of its attribute tree, if it has one.
+    pub attributes: Option<Cid>,
     /// Whether the content is a file, directory or symbolic link.
     pub kind: ContentKind,
     /// Content bytes.
     pub size: u64,
-    /// Distinct chunks of the DAG, excluding the manifest's own chunks.
+    /// Distinct chunks of the DAG and its attributes, excluding the manifest's own chunks.
     pub chunks: u64,
     /// Number of chunks that were new to this node.
     pub chunks_new: u64,
@@ -160,6 +166,8 @@ pub struct IngestOutcome {
     pub skipped: Vec<SkippedEntry>,
     /// Lines for the user about entries that were left out automatically.
     pub notes: Vec<String>,
+    /// The given patterns that matched nothing.
+    pub unmatched: Vec<String>,
 }
 
 /// Destination of newly created chunks.
@@ -196,14 +204,14 @@ impl IngestService {
         Self { replicate, data_dir: data_dir.map(Into::into), scan: None, blocking }
     }
 
-    /// Keeps scan records in the data directory, if there is one.
+    /// Keeps folder records in the data directory, if there is one.
     #[must_use]
     pub fn with_scan_records(self, reread_period: Duration) -> Self {
         let scan = self.data_dir.as_ref().map(|data| ScanOptions { directory: data.join(SCANS), reread_period });
         Self { scan, ..self }
     }
 
-    /// Returns [`ScanOptions::reread_period`], if scan records are kept.
+    /// Returns [`ScanOptions::reread_period`], if folder records are kept.
     pub fn reread_period(&self) -> Option<Duration> {
         self.scan.as_ref().map(|scan| scan.reread_period)
     }
@@ -313,14 +321,14 @@ impl IngestService {
         let (chunk_set, blocking) = (IngestChunkSet::new(DistinctChunks::new(&scratch)), &self.blocking);
         let read = submit_content(reader, &job, chunk_set, (shown, previous), progress, blocking).await?;
         let SubmittedContent { outcome, distinct, chunks_new, has_unsent } = read;
-        let ReaderOutcome { link, kind, skipped, notes, scan, .. } = outcome;
+        let ReaderOutcome { link, kind, attributes, skipped, notes, unmatched, scan, .. } = outcome;
         let query = plan.baseline.as_ref();
         // Unchanged content keeps its manifest, or it would become a new version.
         let form = query.and_then(|query| query.published_form(link.cid)).unwrap_or(plan.form);
         let baseline = OptionFuture::from(query.filter(|_| has_unsent).map(BaselineQuery::find)).await.flatten();
         let (listing, chunks) = if has_unsent {
             let unsent = unsent::UnsentChunks { job: &job, shown, scratch: &scratch, blocking };
-            unsent.list(link.cid, distinct, form, baseline.as_ref()).await?
+            unsent.list((link.cid, attributes), distinct, form, baseline.as_ref()).await?
         } else {
             listing::list(distinct, form, &job, shown, blocking).await?
         };
@@ -336,6 +344,8 @@ impl IngestService {
         let baseline = query.filter(|_| has_unsent || skipped.is_empty()).cloned();
         Ok(IngestOutcome {
             root: link.cid,
+            attributes,
+            unmatched,
             kind,
             size: link.size,
             chunks,
@@ -390,6 +400,8 @@ pub struct DryRunSummary {
     pub skipped: Vec<SkippedEntry>,
     /// Lines for the user about entries that would be left out automatically.
     pub notes: Vec<String>,
+    /// The given patterns that match nothing.
+    pub unmatched: Vec<String>,
 }
 
 /// Walks `path` without reading files and calls `on_file` for each file that an add would include. Blocks.
@@ -408,15 +420,17 @@ pub fn dry_run_add(
     while !reader.done() {
         let mut batch = IngestBatch::default();
         reader.read(&mut batch);
-        reader.supply(None, &mut batch);
+        while reader.next_unreadable().is_some() {
+            reader.supply(None, &mut batch);
+        }
         reader.take_names().into_iter().for_each(&mut on_file);
     }
     let stats = reader.stats();
     let (files, directories, bytes) = (stats.files, stats.directories, stats.bytes);
     // A single file has no root, because it was not read.
     let outcome = if files == 1 && directories == 0 { None } else { Some(reader.outcome()?) };
-    let (skipped, notes) = outcome.map(|outcome| (outcome.skipped, outcome.notes)).unwrap_or_default();
-    Ok(DryRunSummary { files, directories, bytes, skipped, notes })
+    let (skipped, notes, unmatched) = outcome.map(|of| (of.skipped, of.notes, of.unmatched)).unwrap_or_default();
+    Ok(DryRunSummary { files, directories, bytes, skipped, notes, unmatched })
 }
 
 /// Passes every chunk of a file, tree or link to `on_chunk`, including duplicates. Returns the root.
@@ -430,7 +444,9 @@ fn read_all(mut reader: TreeReader, mut on_chunk: impl FnMut(Chunk)) -> Result<C
     while !reader.done() {
         let mut batch = IngestBatch::default();
         reader.read(&mut batch);
-        reader.supply(None, &mut batch);
+        while reader.next_unreadable().is_some() {
+            reader.supply(None, &mut batch);
+        }
         batch.chunks.into_iter().for_each(&mut on_chunk);
     }
     let ReaderOutcome { link, scan, .. } = reader.outcome()?;
@@ -458,8 +474,10 @@ trait BatchReader: Send + Sized + 'static {
 struct ReaderOutcome {
     link: DagLink,
     kind: ContentKind,
+    attributes: Option<Cid>,
     skipped: Vec<SkippedEntry>,
     notes: Vec<String>,
+    unmatched: Vec<String>,
     /// Number of files that a walk visited.
     files: u64,
     scan: Option<TreeScan>,
@@ -468,7 +486,8 @@ struct ReaderOutcome {
 impl ReaderOutcome {
     /// Creates an outcome with nothing skipped.
     fn complete(link: DagLink, kind: ContentKind) -> Self {
-        Self { link, kind, skipped: Vec::new(), notes: Vec::new(), files: 0, scan: None }
+        let (skipped, notes, unmatched) = Default::default();
+        Self { link, kind, attributes: None, skipped, notes, unmatched, files: 0, scan: None }
     }
 }
 
@@ -478,7 +497,7 @@ struct SubmittedContent {
     outcome: ReaderOutcome,
     distinct: DistinctChunks,
     chunks_new: u64,
-    /// Whether some chunks were only listed, because the scan record has them.
+    /// Whether some chunks were only listed, because the folder record has them.
     has_unsent: bool,
 }
 

@@ -6,6 +6,7 @@ mod label;
 mod lengths;
 mod level_walk;
 mod listing;
+mod moment;
 mod normalise;
 mod pin;
 mod placement;
@@ -48,6 +49,7 @@ pub use self::{
     lengths::{MAX_PATH_BYTES, check_lengths},
     level_walk::measure_dag,
     listing::PublicationChunks,
+    moment::{DATE_FORMS, Moment, MomentError},
     pin::{ContentPathForm, Pinnable, WalkedDag},
     placement::{ChunkCopies, DagStat},
     resolve::ResolvedNode,
@@ -231,7 +233,7 @@ impl Inspect {
     /// Returns all entries of a resolved directory, sorted by name. `reference` names it in errors. Cancel-safe.
     #[boxed]
     pub async fn entries(&self, found: &ResolvedNode, reference: &str) -> Result<Vec<DirectoryEntry>> {
-        let mut entries = entries(found, reference).await?;
+        let mut entries = entries(&found.chunk, &found.source, reference).await?;
         entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(entries)
     }
@@ -282,7 +284,7 @@ async fn list<S: ChunkSource>(found: &ResolvedNode<S>, reference: &str) -> Resul
         let cid = found.source.stored_cid(*found.chunk.cid());
         return Ok(vec![DirectoryItem { name: found.label.clone(), cid, kind: kind(node), size }]);
     }
-    let entries = entries(found, reference).await?;
+    let entries = entries(&found.chunk, &found.source, reference).await?;
     let items = stream::iter(entries)
         .map(|entry| describe_entry(&found.source, entry, reference))
         .buffer_unordered(FETCH_CONCURRENCY);
@@ -292,11 +294,15 @@ async fn list<S: ChunkSource>(found: &ResolvedNode<S>, reference: &str) -> Resul
 }
 
 /// Returns all entries of a directory, in no order.
-async fn entries<S: ChunkSource>(found: &ResolvedNode<S>, reference: &str) -> Result<Vec<DirectoryEntry>> {
-    let mut walker = DirectoryWalker::new(&found.chunk).map_err(|why| dag_error(reference, why))?;
+async fn entries<S: ChunkSource>(
+    directory: &p2p_protocol::Chunk,
+    source: &S,
+    reference: &str,
+) -> Result<Vec<DirectoryEntry>> {
+    let mut walker = DirectoryWalker::new(directory).map_err(|why| dag_error(reference, why))?;
     let mut entries = walker.take_entries();
     while !walker.is_done() {
-        let shards = walker.next_requests().into_iter().map(|cid| found.source.chunk(cid, level_walk::NODE_BYTES));
+        let shards = walker.next_requests().into_iter().map(|cid| source.chunk(cid, level_walk::NODE_BYTES));
         for shard in futures::future::join_all(shards).await {
             let (chunk, _) = shard.map_err(|why| fetch_error(reference, &why))?;
             walker.supply(&chunk).map_err(|why| dag_error(reference, why))?;

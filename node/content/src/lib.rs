@@ -1,5 +1,6 @@
 //! Turns files, streams and archives into DAGs of stored chunks, and back. Nothing here makes a version.
 
+pub mod attributes;
 pub mod distinct_chunks;
 pub mod export;
 pub mod import;
@@ -9,4 +10,4 @@ pub mod inspect;
 pub mod memory_source;
 pub mod migrate;
 pub mod pin;
-pub mod scan_record;
+pub mod record;

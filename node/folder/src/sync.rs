@@ -2,10 +2,12 @@
 //!
 //! Each folder has a [`worker`]. Its [`changes`] come from the system's watches, and a periodic scan finds what those
 //! miss. A [`round`] walks the changed directories under a [`guide`], takes everything else from the previous version,
-//! and publishes the result as a transaction. [`standing`] relates the folder to the versions of its name.
+//! and publishes the result as a transaction, with the deletions that its [`plan`] allows.
+//! [`standing`] relates the folder to the versions of its name.
 
 mod changes;
 mod guide;
+mod plan;
 mod record;
 mod round;
 mod standing;
@@ -19,12 +21,13 @@ use std::{
 
 use p2p_node_cluster::{copies::locate::LocateService, names::catalogue::Catalogue};
 use p2p_node_content::ingest::{AddError, IngestService};
-use p2p_node_fs::{Fs, FsError, Receipt, SyncedSource};
+use p2p_node_fs::{Fs, FsError, SyncedSource};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
     boxed,
     io_reason::{SkippedEntry, reason},
     lock,
+    plain_text::composed,
     progress::JobProgress,
     worker::TaskGroup,
 };
@@ -34,7 +37,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-pub use self::record::SyncOptions;
+pub use self::{record::SyncOptions, worker::RoundReport};
 use self::{
     record::SyncRecord,
     standing::{FolderStanding, NameDispute},
@@ -104,7 +107,7 @@ pub enum FolderCondition {
 /// A synced folder at one moment.
 #[derive(Clone, Debug)]
 pub struct SyncedFolder {
-    /// The canonical path.
+    /// The absolute path. Its last part may be a symbolic link, which each scan follows.
     pub path: PathBuf,
     /// The name in the store.
     pub name: String,
@@ -178,13 +181,12 @@ impl SyncService {
         let records = SyncRecord::load_all(&deps.store)?;
         let service = Self { deps, tasks, folders: Arc::default() };
         let folders = Arc::downgrade(&service.folders);
-        service.deps.fs.find_synced_with(move |name| {
-            let folders = folders.upgrade()?;
-            lock(&folders).values().find_map(|folder| {
+        service.deps.fs.find_synced_with(move || {
+            let source = |folder: &RunningFolder| {
                 let record = &folder.view.borrow().record;
-                (record.name == name)
-                    .then(|| SyncedSource { path: record.path(), exclude: record.options.exclude.clone() })
-            })
+                SyncedSource { name: record.name.clone(), path: record.path(), exclude: record.options.exclude.clone() }
+            };
+            folders.upgrade().map(|folders| lock(&folders).values().map(source).collect()).unwrap_or_default()
         });
         lock(&service.folders).extend(records.into_iter().map(|record| (record.path(), service.spawn(record))));
         Ok(service)
@@ -196,14 +198,48 @@ impl SyncService {
         RunningFolder { requests, view, task: self.tasks.task(worker.run(receiver)) }
     }
 
+    /// Returns the path under which the folder at `path` is listed, or would be. Another path may lead to it.
+    async fn listed_path(&self, path: &Path) -> PathBuf {
+        let given = match path.parent().zip(path.file_name()) {
+            Some((above, name)) => canonical(above).await.join(name),
+            None => canonical(path).await,
+        };
+        let listed: Vec<_> = lock(&self.folders).keys().cloned().collect();
+        if let Some(exact) = listed.iter().find(|listed| *listed == path || **listed == given) {
+            return exact.clone();
+        }
+        let target = canonical(path).await;
+        for listed in listed {
+            if canonical(&listed).await == target {
+                return listed;
+            }
+        }
+        given
+    }
+
+    /// Returns the path of the folder that is synced under `name`, in any Unicode form.
+    pub fn path_of(&self, name: &str) -> Option<PathBuf> {
+        let has_name = |folder: &RunningFolder| composed(&folder.view.borrow().record.name) == composed(name);
+        lock(&self.folders).iter().find(|(_, folder)| has_name(folder)).map(|(path, _)| path.clone())
+    }
+
+    /// Returns `true` once for a folder that is saved without modes and times, as version 0.1 did by default.
+    #[boxed]
+    pub async fn tell_of_preserve(&self, path: &Path) -> bool {
+        let Some(record) = lock(&self.folders).get(path).map(|folder| folder.view.borrow().record.clone()) else {
+            return false;
+        };
+        record.tell_of_preserve(&self.deps.store).await.unwrap_or(false)
+    }
+
     /// Returns the name under which the folder at `path` is synced.
     #[boxed]
     pub async fn name_of(&self, path: &Path) -> Option<String> {
-        let path = canonical(path).await;
+        let path = self.listed_path(path).await;
         lock(&self.folders).get(&path).map(|folder| folder.view.borrow().record.name.clone())
     }
 
-    /// Keeps a folder under `name` from now on, and returns after a whole scan, with the new version if there is one.
+    /// Keeps a folder under `name` from now on, and returns after a whole scan.
     /// The work goes on if the caller is cancelled.
     ///
     /// # Errors
@@ -215,8 +251,8 @@ impl SyncService {
         (path, name): (&Path, String),
         command: SyncCommand,
         progress: watch::Sender<JobProgress>,
-    ) -> Result<(SyncedFolder, Option<Receipt>)> {
-        let path = canonical(path).await;
+    ) -> Result<(SyncedFolder, RoundReport)> {
+        let path = self.listed_path(path).await;
         let (requests, view) = {
             let mut folders = lock(&self.folders);
             for (other, folder) in folders.iter() {
@@ -228,7 +264,8 @@ impl SyncService {
             if folders.len() >= MAX_FOLDERS && !folders.contains_key(&path) {
                 return Err(FolderSyncError::TooMany);
             }
-            let folder = folders.entry(path.clone()).or_insert_with(|| self.spawn(SyncRecord::new(&path, name)));
+            let record = SyncRecord::new(&path, name, &self.deps.store)?;
+            let folder = folders.entry(path.clone()).or_insert_with(|| self.spawn(record));
             (folder.requests.clone(), folder.view.clone())
         };
         let service = self.clone();
@@ -240,7 +277,7 @@ impl SyncService {
                 let _unknown = service.forget(&path).await;
             }
             let folder = service.describe(&view.borrow().clone());
-            Some(outcome.map(|version| (folder, version)))
+            Some(outcome.map(|report| (folder, report)))
         });
         asking.await.ok().flatten().flatten().ok_or(FolderSyncError::Stopped)?
     }
@@ -250,7 +287,7 @@ impl SyncService {
     /// # Errors
     /// Fails if the folder is not synced, or if the store does.
     pub async fn stop(&self, path: &Path) -> Result<SyncedFolder> {
-        let folder = self.forget(&canonical(path).await).await?;
+        let folder = self.forget(&self.listed_path(path).await).await?;
         self.deps.fs.release_synced(&folder.name).await?;
         Ok(folder)
     }
@@ -261,7 +298,7 @@ impl SyncService {
         folder.task.abort();
         let _aborted = folder.task.await;
         let view = folder.view.borrow().clone();
-        self.deps.store.remove_record(view.record.key()).await?;
+        view.record.remove(&self.deps.store).await?;
         Ok(self.describe(&view))
     }
 

@@ -37,23 +37,27 @@ impl Author {
 /// The folder on this machine that a name follows.
 #[derive(Clone, Debug)]
 pub struct SyncedSource {
-    /// Its canonical path.
+    /// The name.
+    pub name: String,
+    /// Its absolute path.
     pub path: PathBuf,
     /// Its exclude patterns.
     pub exclude: Vec<String>,
 }
 
-pub(crate) type SourceLookup = dyn Fn(&str) -> Option<SyncedSource> + Send + Sync;
+pub(crate) type SourceLookup = dyn Fn() -> Vec<SyncedSource> + Send + Sync;
 
 impl Fs {
-    /// Says how to find the folder that a name follows. Only the first call counts.
-    pub fn find_synced_with(&self, lookup: impl Fn(&str) -> Option<SyncedSource> + Send + Sync + 'static) {
+    /// Says how to find the folders that names follow. Only the first call counts.
+    pub fn find_synced_with(&self, lookup: impl Fn() -> Vec<SyncedSource> + Send + Sync + 'static) {
         let _earlier = self.shared.synced.set(Box::new(lookup));
     }
 
-    fn synced_source(&self, head: &Publication) -> Option<SyncedSource> {
+    pub(crate) fn synced_source(&self, head: &Publication) -> Option<SyncedSource> {
         let is_synced_here = self.own_claim(head)?.kind == WriterKind::Sync;
-        self.shared.synced.get().filter(|_| is_synced_here)?(head.name.as_ref()?)
+        self.shared.synced.get().filter(|_| is_synced_here)?()
+            .into_iter()
+            .find(|source| Some(&source.name) == head.name.as_ref())
     }
 
     /// Returns this machine's claim on `head`, which its next version repeats.
@@ -105,7 +109,7 @@ impl Fs {
     /// next scan would not put back.
     pub(crate) async fn check_removal(&self, head: &Publication, path: &[String]) -> Result<()> {
         let Err(refusal) = self.check_claim(head, None) else { return Ok(()) };
-        let Some(SyncedSource { path: folder, exclude }) = self.synced_source(head) else { return Err(refusal) };
+        let Some(SyncedSource { path: folder, exclude, .. }) = self.synced_source(head) else { return Err(refusal) };
         let path = path.to_vec();
         if self.deps.blocking.run(move || is_left_out(&folder, &exclude, &path)).await? { Ok(()) } else { Err(refusal) }
     }

@@ -79,6 +79,8 @@ pub enum VersionRemark {
     Incomplete(String),
     /// The version is from before the name was encrypted.
     Unsealed,
+    /// The name is a backup of a folder, which is unchanged. It has this path if it is on this machine.
+    FolderStays(Option<std::path::PathBuf>),
     /// The earlier versions of this name went to the trash with it.
     HistoryStays(String),
 }

@@ -46,6 +46,23 @@ pub enum FsError {
     Pin(String),
     #[error("there is no {0}")]
     NotFound(String),
+    #[error("no version that is kept has {0}")]
+    NeverHad(String),
+    #[error("{0} was not removed")]
+    NotRemoved(String),
+    #[error("{0} is a CID, which has no current version to compare it with")]
+    NoCurrent(String),
+    #[error("{0} is encrypted with another key than the current version")]
+    OtherKey(String),
+    /// `folder` is where the entry belongs, if the name is synced on this machine.
+    #[error(
+        "{name} is a backup of a folder on {machine}, so a file must go back into that folder; nothing was changed"
+    )]
+    RestoreIntoFolder { name: String, reference: String, folder: Option<std::path::PathBuf>, machine: String },
+    #[error("{0} names one version, but versions are forgotten by their date")]
+    ForgetsOneVersion(String),
+    #[error("the versions of {0} cannot be dropped until this machine knows that all others are upgraded")]
+    NotUpgraded(String),
     #[error("there is no folder {0}")]
     NoFolder(String),
     #[error("{0} is not a folder")]

@@ -3,12 +3,7 @@
 //! The next add of that folder continues this version, and not whichever the node has heard of since. A lost record is
 //! harmless: the add then continues only what this machine's last version did.
 
-use std::{
-    fs,
-    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
-    path::Path,
-    time::UNIX_EPOCH,
-};
+use std::{fs, path::Path, time::UNIX_EPOCH};
 
 use bytes::Bytes;
 use p2p_node_cluster::{names::catalogue::Catalogue, peers::clock_check::unix_seconds};
@@ -33,7 +28,8 @@ pub type FolderId = [[u8; 16]; 2];
 pub fn identify(path: &Path) -> Option<FolderId> {
     let path = path.canonicalize().ok()?;
     let found = fs::metadata(&path).ok().filter(|found| found.is_dir() || found.is_file())?;
-    let (path, inode) = (path.as_os_str().as_bytes(), found.ino().to_be_bytes());
+    let (path, inode) =
+        (path.as_os_str().as_encoded_bytes(), p2p_node_platform::status(&path).ok()?.id.inode.to_be_bytes());
     // Inodes are reused at once, so one counts only together with the time of creation or the path.
     let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let created = created.filter(|time| !time.is_zero()).map(|time| time.as_nanos().to_be_bytes());

@@ -2,7 +2,8 @@
 //!
 //! A front reads a [`View`] or a [reference](read), and writes a [`Transaction`]. Every version goes through
 //! [`commit`], which checks the name's [`claim`], applies its [`retention`] and has the peers confirm the result. Writes
-//! that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a [`rebase`].
+//! that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a [`rebase`]. The [`past`] of a name
+//! is read from its versions.
 
 mod claim;
 mod commit;
@@ -12,9 +13,11 @@ pub mod folder_base;
 mod journal;
 mod names;
 mod notices;
+mod past;
 mod read;
 mod rebase;
 mod records;
+mod reference;
 mod remove;
 mod repository;
 mod retention;
@@ -62,6 +65,8 @@ pub use self::{
     error::FsError,
     journal::{UnpublishedWrites, protect_unpublished},
     notices::FsNotice,
+    past::{ChangeCounts, FileChange, FileChangeKind, Forgotten, NameUsage, PathVersion, RemovedPath},
+    reference::TypedReference,
     remove::RemovalTarget,
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
     transaction::{AddSource, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest},

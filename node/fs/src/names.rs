@@ -51,7 +51,10 @@ impl Fs {
     #[boxed]
     pub async fn history(&self, reference: &str) -> Result<Vec<Publication>, ReadError> {
         self.prepare_read(reference, false).await?;
-        self.find_after_catch_up(reference, || self.deps.inspect.history(reference)).await
+        let mut versions = self.find_after_catch_up(reference, || self.deps.inspect.history(reference)).await?;
+        // Such a removal only drops a machine's last version.
+        versions.retain(|version| !version.removed || version.lineage.snapshot_of.is_none());
+        Ok(versions)
     }
 
     /// Returns the versions of a name from all machines.
@@ -138,6 +141,19 @@ impl Fs {
     pub fn exact_reference(&self, version: &Publication) -> String {
         let Some(name) = &version.name else { return version.root.to_string() };
         format!("{}/{name}@{}", self.machine_in_reference(&version.publisher), version.version)
+    }
+
+    /// Returns `NAME@VERSION` if that can only mean `version`, and else an exact reference.
+    pub fn numbered_reference(&self, version: &Publication) -> String {
+        let plain = version.name.as_ref().map(|name| format!("{name}@{}", version.version));
+        let is_it = |plain: &String| self.find_version(plain).is_ok_and(|(found, _)| found.root == version.root);
+        plain.filter(is_it).unwrap_or_else(|| self.exact_reference(version))
+    }
+
+    /// Returns the current version of the timeline that `version` belongs to, unless that was removed.
+    pub fn current_of(&self, version: &Publication) -> Option<Publication> {
+        let shared = self.deps.catalogue.shared(&version.subject());
+        shared.timeline_of(version).filter(|line| line.is_active()).map(|line| line.current().clone())
     }
 
     /// Returns the plain name if it resolves to `version` or to what became of it, and else an exact reference.

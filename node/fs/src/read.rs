@@ -140,11 +140,13 @@ impl Fs {
     #[boxed]
     pub async fn get(
         &self,
-        options: GetOptions,
+        mut options: GetOptions,
         fresh: bool,
         progress: &Sender<JobProgress>,
     ) -> Result<ExportOutcome, ExportError> {
         self.prepare_read(&options.reference, fresh).await?;
+        let synced = self.shared.synced.get().into_iter().flat_map(|folders| folders());
+        options.synced = synced.map(|folder| (folder.path, folder.exclude)).collect();
         let written = self.deps.export.get(options, progress).await?;
         if let Some((name, base)) = &written.base
             && let Some(folder) = folder_base::identify_async(&written.path).await

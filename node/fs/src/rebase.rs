@@ -305,10 +305,18 @@ impl Volume {
         let empty = nodes.write(DirectoryEditor::default()).await?.cid;
         let (nodes, root, _) = apply_groups(&nodes, empty, &groups, vec![Ok(Placed::default()); groups.len()]).await?;
         let job = fs.begin_job(CopyWait::default().replication(own.replicas)).await?;
-        let StoredTree { listing, chunks, size } = fs.store_tree(&nodes, None, root, &job).await?;
+        let StoredTree { listing, chunks, size } = fs.store_tree(&nodes, None, root.into(), (&job, false)).await?;
         job.finish().await?;
         let (root, parent) = (nodes.stored(root, 0).0, VersionParent::Edit(Box::new(own.clone())));
-        let draft = PublicationDraft { root, size, chunks, listing, parent, ..PublicationDraft::repeating(own, 0) };
+        let draft = PublicationDraft {
+            root,
+            attributes: None,
+            size,
+            chunks,
+            listing,
+            parent,
+            ..PublicationDraft::repeating(own, 0)
+        };
         let new = NewVersion::new(draft, own.lineage.writer, VersionTerms { is_edit: true, ..VersionTerms::default() });
         // The earlier versions cannot be read.
         let whole = fs.publish(NewVersion { rule: RetentionRule::Exactly(1), ..new }).await?;

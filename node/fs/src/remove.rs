@@ -123,6 +123,9 @@ impl Fs {
         let shared = self.deps.catalogue.shared(&version.subject());
         let heads = shared.timeline_of(&version).into_iter().flat_map(|line| line.heads());
         version.replicas = heads.map(|head| head.replicas).fold(version.replicas, u8::max);
+        let mut heads = shared.timeline_of(&version).into_iter().flat_map(|line| line.heads());
+        let synced = heads.find(|head| head.writer_kind() == Some(WriterKind::Sync));
+        let folder = synced.map(|head| self.synced_source(head).map(|source| source.path));
         self.renew(&version, |_| true).await?;
         let volume = self.volume(version.name.as_deref().unwrap_or_default());
         let mut publisher = volume.publisher.lock().await;
@@ -130,6 +133,7 @@ impl Fs {
         let restored = self.deps.catalogue.restore(version).await?;
         drop(publisher);
         let mut remarks = Vec::from_iter(self.deps.inspect.namesake_warning(&restored).map(VersionRemark::Ambiguous));
+        remarks.extend(folder.map(VersionRemark::FolderStays));
         remarks.extend(self.is_unsealed(&restored).then_some(VersionRemark::Unsealed));
         Ok(self.confirm(Receipt { remarks, ..Receipt::of(restored) }, CopyWait::default()).await)
     }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use p2p_node_store::StoreError;
 use p2p_protocol::{
     Cid,
@@ -65,13 +66,17 @@ struct RetentionRecord {
     lowered: Option<(u64, u64)>,
     /// When snapshots were taken before deletions, and the last one's number in its series.
     deletions: Vec<(u64, u64)>,
+    /// Since when other machines have asked to forget versions, each with the number of the first that stays.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    requests: Vec<(u64, u64)>,
 }
 
 impl RetentionRecord {
     /// Ends the periods that are over, and returns the last snapshot that is due.
     fn expire(&mut self, now: u64, trash_seconds: u64) -> Option<u64> {
         // The clock goes back if the index is rebuilt.
-        let starts = self.hours.iter_mut().chain(&mut self.lowered).chain(&mut self.deletions);
+        let starts =
+            self.hours.iter_mut().chain(&mut self.lowered).chain(&mut self.deletions).chain(&mut self.requests);
         starts.for_each(|(start, _)| *start = now.min(*start));
         self.hours.retain(|(start, _)| now - start < YOUNG_SECONDS);
         self.lowered = self.lowered.filter(|(start, _)| now - start <= trash_seconds);
@@ -193,8 +198,13 @@ impl Fs {
 
     /// Thins the versions and snapshots of names that nothing writes, until the node stops.
     pub(crate) async fn run_retention(self) {
+        let mut examined = None;
         loop {
             sleep(Duration::from_secs(self.check_interval())).await;
+            let fingerprint = Some(self.deps.catalogue.fingerprint());
+            if examined != fingerprint && self.shares_names() && self.note_requests().await.is_ok() {
+                examined = fingerprint;
+            }
             let records = RETENTION.load::<RetentionRecord>(&self.deps.store, None).unwrap_or_default();
             for (_, record) in records {
                 if let Err(error) = self.thin(record).await {
@@ -204,10 +214,39 @@ impl Fs {
         }
     }
 
+    /// Starts the trash period of each request to forget versions that this machine has.
+    async fn note_requests(&self) -> Result<()> {
+        let catalogue = &self.deps.catalogue;
+        let mut names = catalogue.list();
+        while let Some(current) = names.try_next().await? {
+            let Some(name) = current.name.as_ref().filter(|_| catalogue.has_request_to_forget(&current)) else {
+                continue;
+            };
+            let shared = catalogue.writable(name);
+            let Some(line) = shared.timeline_of(&current) else { continue };
+            let (below, periodic) = (catalogue.forgotten_below(line), catalogue.snapshots_by_purpose(line).0);
+            let is_asked = |own: &Publication| own.publisher == self.local() && !own.removed && own.version < below;
+            if line.versions().iter().chain(&periodic).any(is_asked) {
+                let volume = self.volume(name);
+                let _publisher = volume.publisher.lock().await;
+                let unknown_ages = || RetentionRecord { hours: vec![(self.now(), 0)], ..RetentionRecord::default() };
+                let mut record = self.retention_record(name)?.unwrap_or_else(unknown_ages);
+                if record.requests.iter().all(|(_, known)| *known < below) {
+                    record.requests.push((self.now(), below));
+                    self.save_retention(name, record).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn thin(&self, seen: RetentionRecord) -> Result<()> {
         let (trash_seconds, name) = (self.deps.trash_period.as_secs(), &seen.name);
         let mut expired = seen.clone();
         expired.expire(self.now(), trash_seconds);
+        let now = self.now();
+        let is_due = move |(start, _): &mut (u64, u64)| now.saturating_sub(*start) > trash_seconds;
+        expired.requests.retain_mut(|request| !is_due(request));
         // A data directory from a backup would sign an old version again.
         if expired == seen || !self.deps.catch_up.refresh(name).await {
             return Ok(());
@@ -217,6 +256,14 @@ impl Fs {
         let Some(mut record) = self.retention_record(name)? else { return Ok(()) };
         if let Some(last) = record.expire(self.now(), trash_seconds) {
             self.deps.catalogue.drop_before_deletion(name, last).await?;
+        }
+        if let Some(asked) = record.requests.extract_if(.., is_due).map(|(_, below)| below).max() {
+            // The name may have been removed and added anew since.
+            for line in self.deps.catalogue.writable(name).active() {
+                let below = asked.min(self.deps.catalogue.forgotten_below(line));
+                // Snapshots from before deletions end with their own period.
+                self.deps.catalogue.forget(line, below, 0).await?;
+            }
         }
         let shared = self.deps.catalogue.writable(name);
         if let Some(line) = shared.timeline_by(&self.local())
@@ -235,7 +282,7 @@ impl Fs {
     }
 
     /// Returns whether every machine's program knows snapshots, and a version that is signed with a higher floor.
-    async fn has_snapshots(&self) -> bool {
+    pub(crate) async fn has_snapshots(&self) -> bool {
         self.deps.rollout.form().await == ManifestForm::PrefixTree
     }
 
@@ -255,7 +302,10 @@ impl Fs {
 
     async fn save_retention(&self, name: &str, record: RetentionRecord) -> Result<(), StoreError> {
         let record = RetentionRecord { name: name.to_owned(), ..record };
-        let is_over = record.hours.is_empty() && record.lowered.is_none() && record.deletions.is_empty();
+        let is_over = record.hours.is_empty()
+            && record.lowered.is_none()
+            && record.deletions.is_empty()
+            && record.requests.is_empty();
         self.deps
             .store
             .change_records(vec![(RETENTION.key(name, &[]), (!is_over).then(|| records::encode(&record)))])

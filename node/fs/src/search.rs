@@ -124,7 +124,7 @@ fn shown_name(version: &Publication) -> &str {
 }
 
 /// Maps texts that differ only in case or Unicode form to the same text.
-fn fold(text: &str) -> String {
+pub(crate) fn fold(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
     }

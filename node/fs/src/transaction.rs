@@ -7,7 +7,7 @@ mod begin;
 mod stage;
 
 use p2p_node_cluster::copies::replicate::ReplicationReport;
-use p2p_node_content::inspect::MAX_PATH_BYTES;
+use p2p_node_content::{ingest::SentCopies, inspect::MAX_PATH_BYTES};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
@@ -23,7 +23,7 @@ pub use self::{
 use crate::{
     Author, CopyWait, Fs, FsError, Receipt, Result, View,
     commit::{NewRoot, WholeTree},
-    tree::{EditableTree, TreeEdit, TreePath, WhenTaken, join_path},
+    tree::{EditableTree, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
 };
 
 /// Entries below a directory that are examined when it gets a longer path. Longer paths that this misses do no harm to
@@ -165,6 +165,11 @@ impl Transaction {
         self.push(TreeEdit::Put { path: path.to_vec(), link, taken });
     }
 
+    /// Gives the entry that was just put at `path` a stored part of an attribute tree, which has the name's key.
+    pub fn put_attributes(&mut self, path: &[String], link: ChildLink) {
+        self.push(TreeEdit::Attributes { path: path.to_vec(), link });
+    }
+
     /// Puts a staged file at `path`, in place of any file there.
     pub fn put_file(&mut self, path: &[String], file: StagedFile) {
         self.put(path, ChildLink { cid: file.link.cid, tsize: file.link.tsize }, WhenTaken::Replace);
@@ -186,9 +191,18 @@ impl Transaction {
         self.push(TreeEdit::Remove { path: path.to_vec() });
     }
 
-    /// Makes a stored folder the whole tree. Only what it has beyond `old`, which has the same key, is examined.
-    pub fn set_root(&mut self, root: Cid, old: Option<EditableTree>) {
-        self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: old.map(Box::new) });
+    /// Makes a stored folder and its attributes the whole tree.
+    /// Only what it has beyond `old`, which has the same key, is examined.
+    pub fn set_root(&mut self, content: Cid, attributes: Option<Cid>, old: Option<EditableTree>) {
+        let root = TreeRoots { content, attributes };
+        self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: old.map(Box::new), sent: None });
+    }
+
+    /// As [`set_root`](Self::set_root), for a folder all of whose chunks were just `sent`. They are not confirmed again,
+    /// and the commit fails with [`FsError::Changed`] if it takes too long for that.
+    pub fn set_sent_root(&mut self, content: Cid, attributes: Option<Cid>, sent: SentCopies) {
+        let root = TreeRoots { content, attributes };
+        self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: None, sent: Some(sent) });
     }
 
     /// Gives a whole tree a time in Unix milliseconds, in place of that of its commit.

@@ -1,11 +1,13 @@
 //! Trees and their edits, without any rule about versions.
 //!
 //! A [`draft`] rewrites the directories above the edits. [`uses`] finds the chunks that come and go, and [`store`]
-//! stores them and changes the manifest. [`diff`](mod@diff) compares two trees. No file content is read.
+//! stores them and changes the manifest. [`diff`](mod@diff) compares two trees. The version's [`attributes`]
+//! follow the edits. No file content is read.
 
+mod attributes;
 mod diff;
 mod draft;
-mod removed;
+mod losses;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -16,6 +18,7 @@ use std::collections::HashSet;
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::inspect::{MAX_PATH_BYTES, ReadError};
 use p2p_node_util::{boxed, plain_text::composed};
+pub use p2p_protocol::dag::PathChange;
 use p2p_protocol::{
     Cid, Codec,
     catalogue::{ContentKind, MAX_NAME_BYTES, Publication, Timeline},
@@ -23,11 +26,11 @@ use p2p_protocol::{
     seal::{ContentKey, RootKey, WrappedKey},
 };
 
-pub use self::{diff::PathChange, removed::RemovedEntries};
+pub use self::losses::{LossKind, LostEntry};
 pub(crate) use self::{
-    diff::diff,
+    diff::{TreeComparer, diff, roots, take_moves},
     draft::{DraftNodes, TreeDraft, apply_groups, fetch_node},
-    store::{StoredTree, confirm_root},
+    store::{StoredTree, TreeRoots, confirm_root},
     uses::UseCache,
 };
 use crate::{Fs, FsDeps, FsError, Result, names::leads_to};
@@ -50,6 +53,8 @@ pub(crate) enum TreeEdit {
     Move { from: TreePath, to: TreePath, replace: bool },
     /// Makes a directory. With `parents`, also those above it, and it may exist.
     MakeDirectory { path: TreePath, parents: bool },
+    /// Gives the entry that was just put at `path` its stored part of an attribute tree.
+    Attributes { path: TreePath, link: ChildLink },
 }
 
 impl TreeEdit {
@@ -59,7 +64,7 @@ impl TreeEdit {
             Self::Move { from, to, .. } => [Some(from), Some(to)],
             Self::Put { path, .. } | Self::Remove { path } | Self::MakeDirectory { path, .. } => [Some(path), None],
             Self::Swap(change) => [Some(&change.path), None],
-            Self::Expect { .. } => [None, None],
+            Self::Expect { .. } | Self::Attributes { .. } => [None, None],
         };
         paths.into_iter().flatten()
     }
@@ -112,6 +117,10 @@ impl EditableTree {
     /// Returns whether another lookup found the same tree, which may have got a new version in between.
     pub fn is_same(&self, other: &Self) -> bool {
         self.name == other.name && (leads_to(&self.head, &other.head) || leads_to(&other.head, &self.head))
+    }
+
+    pub(crate) fn roots(&self) -> TreeRoots {
+        TreeRoots { content: self.root(), attributes: self.head.lineage.attributes }
     }
 
     /// Returns the CID of the root's plaintext.

@@ -89,9 +89,18 @@ impl Fs {
 impl View {
     /// Returns the view of one version.
     pub fn of(fs: &Fs, tree: EditableTree) -> Self {
+        Self::at(fs, tree.root(), tree)
+    }
+
+    /// Returns the view of a version's attribute tree, if it has one.
+    pub fn of_attributes(fs: &Fs, tree: EditableTree) -> Option<Self> {
+        Some(Self::at(fs, tree.head.lineage.attributes?, tree))
+    }
+
+    fn at(fs: &Fs, root: Cid, tree: EditableTree) -> Self {
         let nodes = fs.nodes(&tree);
         let source = nodes.source.clone();
-        let draft = Arc::new(Mutex::new(TreeDraft::new(nodes, tree.root())));
+        let draft = Arc::new(Mutex::new(TreeDraft::new(nodes, root)));
         Self { fs: fs.clone(), tree: Arc::new(tree), source, draft }
     }
 

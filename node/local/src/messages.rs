@@ -33,12 +33,26 @@ const READ_ONLY: &str = "check the system log: a failing disk is often remounted
 /// Hint for a read that fails because the index is out of space.
 const FREE_SPACE: &str = "free some space on the disk of the data directory to make its content readable again";
 
+/// Returns the advice that puts a reference back into the synced `folder`, which is on `machine` if it is not known.
+fn get_into_folder(reference: &str, folder: Option<&std::path::Path>, machine: &str) -> String {
+    let quote = super::system_service::shell_quote;
+    let reference = quote(reference.as_ref());
+    let reference = if reference.starts_with('-') { format!("-- {reference}") } else { reference };
+    match folder {
+        Some(folder) => {
+            let parents = if folder.is_dir() { "" } else { "--parents " };
+            format!("run `p2p-node get --merge {parents}{reference} {}`", quote(&folder.join("")))
+        }
+        None => format!("on {machine}, run `p2p-node get --merge {reference}` in the folder where it belongs"),
+    }
+}
+
 impl From<ReadError> for Error {
     fn from(error: ReadError) -> Self {
         let message = error.to_string();
         match error {
             ReadError::EmptyReference(_) => {
-                Self::usage(message).hint("give a CID, CID/path/inside, NAME, NAME@VERSION or PEER/NAME")
+                Self::usage(message).hint("give a CID, CID/path/inside, NAME, NAME@VERSION or PEER/NAME; a path on the disk works only in a synced folder")
             }
             ReadError::BadCid { .. } | ReadError::DotComponent { .. } | ReadError::TooLong { .. } => {
                 Self::usage(message)
@@ -75,12 +89,13 @@ impl From<ReadError> for Error {
                 "try again when they are back; for PEER/NAME only that machine has to answer; without --fresh the \
                  newest version known on this machine is used",
             ),
-            ReadError::NoVersion { .. } | ReadError::BeforeFirstVersion { .. } => {
-                Self::not_found(message).hint("`p2p-node history` shows which are kept")
-            }
+            ReadError::NoVersion { .. } => Self::not_found(message).hint("`p2p-node history` shows which are kept"),
+            ReadError::BeforeFirstVersion { .. } => Self::not_found(message).hint(
+                "`p2p-node history` shows which are kept, and `p2p-node get NAME@VERSION/path` gives a file of one",
+            ),
             ReadError::PathNotAllowed(_) => Self::usage(message).hint("give its name as `p2p-node ls` shows it"),
             ReadError::RemoveOneVersion(_) => Self::usage(message)
-                .hint("drop earlier versions with `p2p-node add --keep`, or remove all with `p2p-node rm NAME`"),
+                .hint("drop earlier versions with `p2p-node forget`, or remove all with `p2p-node rm NAME`"),
             ReadError::HistoryOfOneVersion { name, .. } => {
                 Self::usage(message).hint(format!("run `p2p-node history {name}`"))
             }
@@ -89,7 +104,8 @@ impl From<ReadError> for Error {
             ReadError::OnlyEarlier { .. } => {
                 Self::not_found(message).hint("drop earlier versions with `p2p-node add --keep`")
             }
-            ReadError::NoEntry { .. } => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
+            ReadError::NoEntry { .. } => Self::not_found(message)
+                .hint("list the folder with `p2p-node ls`, or what was deleted with `p2p-node ls --removed NAME`"),
             ReadError::InFile { .. } | ReadError::ThroughLink { .. } => Self::not_found(message),
             ReadError::Missing { .. } => Self::not_found(message)
                 .hint("`p2p-node peers` shows the connected machines; try again when a machine with a copy is back"),
@@ -122,6 +138,19 @@ impl From<FsError> for Error {
             FsError::OldKey(_) | FsError::Unsealed(_) => Self::refused(message)
                 .hint("`p2p-node get` it and add it once with `p2p-node add --name`, which gives it a new key"),
             FsError::NotFound(_) => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
+            FsError::NeverHad(_) => {
+                Self::not_found(message).hint("`p2p-node find --removed` searches what was deleted")
+            }
+            FsError::NotRemoved(_) => Self::usage(message).hint(
+                "NAME@VERSION/path brings an earlier version of it back; `p2p-node history NAME/path` lists them",
+            ),
+            FsError::NoCurrent(_) => Self::usage(message).hint("give two references"),
+            FsError::OtherKey(_) => Self::refused(message).hint("`p2p-node get` it, and add it with --into"),
+            FsError::RestoreIntoFolder { reference, folder, machine, .. } => {
+                Self::refused(message).hint(get_into_folder(&reference, folder.as_deref(), &machine))
+            }
+            FsError::ForgetsOneVersion(_) => Self::usage(message).hint("give the name alone, and --before DATE"),
+            FsError::NotUpgraded(_) => Self::refused(message).hint("`p2p-node status` names the machines"),
             FsError::NoFolder(_) => Self::not_found(message).hint("`p2p-node mkdir -p` makes it"),
             FsError::Exists(_) | FsError::Irreplaceable(_) => {
                 Self::failed(message).hint("choose another name, or remove it first")

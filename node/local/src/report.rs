@@ -6,6 +6,7 @@
 mod got;
 mod names;
 mod network;
+mod past;
 mod status;
 mod sync;
 mod time;
@@ -26,6 +27,7 @@ pub use self::{
         DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
         NetworkMember, NetworkReport, NewIdentity, RotatedKey,
     },
+    past::{DiffLine, ForgetReport, PathEvent, RemovedPathLine, UsageLine, VersionChanges},
     status::{
         MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusReport, TaskReport,
         TransferTotals,
@@ -177,6 +179,12 @@ pub struct Added {
     /// A reference to the content in its folder. Present only with `--into`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_as: Option<String>,
+    /// The exclude patterns that match nothing. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmatched: Vec<String>,
+    /// CID of the owners, hard links and extended attributes. Present only with `--into` and `--preserve`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attributes: Option<String>,
 }
 
 /// A path that `add` could not read, or that `get` could not write unchanged.
@@ -243,6 +251,9 @@ pub struct Got {
     /// Path to which replaced files were moved. Omitted if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aside: Option<String>,
+    /// Notes on what the destination did not take, such as owners. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// Versions of the name that other machines changed apart from this one. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<OtherVersion>,
@@ -503,6 +514,9 @@ pub struct Changed {
     pub name: String,
     /// Number of the version that records the change.
     pub version: u64,
+    /// The reference to what `restore NAME/path` has brought back. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<String>,
     /// Warnings, also printed on standard error. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -588,4 +602,16 @@ pub struct VersionLine {
     /// True if it is kept as the last version of its day or month. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub snapshot: bool,
+    /// True for the current version, or for the current state of a path. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub current: bool,
+    /// What it changed since the version that it continues. Omitted for the oldest, and where counting would take long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<VersionChanges>,
+    /// The path inside the name, if one was given. `cid`, `kind` and `size` are then those of the path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// What happened to that path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<PathEvent>,
 }

@@ -56,10 +56,11 @@ pub struct AddArgs {
     /// file share chunks
     #[arg(long, value_name = "size-N|fastcdc", value_parser = parse_chunker, default_value = "size-1048576")]
     pub chunker: ChunkerChoice,
-    /// Also store permissions and modification times (changes the CID); later versions of the name do so too
+    /// Also store permissions, times, owners, hard links and extended attributes (changes the CID);
+    /// later versions of the name do so too
     #[arg(long)]
     pub preserve: bool,
-    /// Store no permissions and modification times, even if the name has them
+    /// Store none of these, even if the name has them
     #[arg(long, conflicts_with = "preserve")]
     pub no_preserve: bool,
     /// Print the CID without storing anything (needs no daemon)
@@ -87,7 +88,7 @@ pub struct AddArgs {
     /// Skip unreadable files and exit with code 7; with --name, they are kept from the previous version
     #[arg(long, conflicts_with = "only_hash")]
     pub keep_going: bool,
-    /// Allow an empty folder or empty input as the next version of a name that has content
+    /// Allow an empty file, folder or input as the next version of a name that has content
     #[arg(long)]
     pub allow_empty: bool,
     /// List the files that would be added, without storing anything
@@ -127,14 +128,27 @@ pub(super) fn exclude_patterns(given: &[String], files: &[PathBuf]) -> Result<Ve
         let cannot = |why: &str| Error::usage(format!("The patterns in {} cannot be used: {why}", text::path(file)));
         let bytes = std::fs::read(file).map_err(|why| cannot(&reason(&why)))?;
         let text = plain_text::decode(&bytes).ok_or_else(|| cannot("it is not UTF-8 or UTF-16 text"))?;
-        exclude.extend(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned));
+        exclude.extend(ingest::PatternList::lines(&text).map(str::to_owned));
     }
     // The last match wins, so the command line overrides the files, as in git.
-    exclude.extend_from_slice(given);
+    exclude.extend(given.iter().map(|pattern| with_home(pattern)));
     if exclude.iter().map(String::len).sum::<usize>() > MAX_PATTERN_BYTES {
         return Err(Error::usage("The exclude patterns exceed 16 KiB").hint("put them into .p2pignore files"));
     }
     Ok(exclude)
+}
+
+/// Expands `~/`, which a shell leaves alone inside quotes and after `=`.
+fn with_home(pattern: &str) -> String {
+    let home = pattern.strip_prefix("~/").zip(std::env::home_dir());
+    home.map_or_else(|| pattern.to_owned(), |(rest, home)| home.join(rest).to_string_lossy().into_owned())
+}
+
+/// Mentions those of the patterns `given` on the command line that are `unmatched`. A file may list many that are.
+pub(super) fn warn_unmatched(given: &[String], unmatched: impl Fn(&String) -> bool) {
+    for pattern in given.iter().filter(|pattern| !pattern.is_empty() && unmatched(&with_home(pattern))) {
+        output::warn(&format!("--exclude {pattern} matches nothing."));
+    }
 }
 
 /// Naming and replication options shared by `add` and `import`.
@@ -217,14 +231,14 @@ pub(super) async fn run(
             Ok(client) => remote::keeps_going(client).await,
             Err(_) => false,
         };
-        return run_dry(&args.paths, &read_options(&options, keep_going), own_data.as_deref(), global, output);
+        return run_dry(&args, &read_options(&options, keep_going), own_data.as_deref(), global, output);
     }
     let client = if args.only_hash { None } else { Some(client()?) };
     let remote = match &client {
         Some(client) => client.is_remote().await?,
         None => false,
     };
-    let (mut first_error, mut staged) = (None, Vec::new());
+    let (mut first_error, mut staged, mut unmatched) = (None, Vec::new(), Vec::new());
     for path in &args.paths {
         let shown = path.to_string_lossy();
         let failed = match &client {
@@ -236,6 +250,7 @@ pub(super) async fn run(
                     send_request(client, path, &shown, &options, &meter).await
                 };
                 meter.finish();
+                unmatched.extend(outcome.as_ref().map(|added| added.unmatched.clone()));
                 match outcome {
                     Ok(added) if options.stage => {
                         staged.push(added);
@@ -262,6 +277,7 @@ pub(super) async fn run(
             first_error.get_or_insert(error.kind);
         }
     }
+    warn_unmatched(&args.exclude, |pattern| is_in_all(&unmatched, pattern));
     if let Some(client) = client.filter(|_| !staged.is_empty()) {
         first_error = first_error.or(put_staged(&client, &staged, options, global, output).await?);
     }
@@ -375,13 +391,13 @@ struct DryRunReport<'a> {
 
 /// Lists the files that would be added. As in a real add, a failing path does not stop the others.
 fn run_dry(
-    paths: &[PathBuf],
+    AddArgs { paths, exclude, .. }: &AddArgs,
     read: &ReadOptions,
     own_data: Option<&Path>,
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
-    let mut first_error = None;
+    let (mut first_error, mut all_unmatched) = (None, Vec::new());
     for path in paths {
         let (shown, mut written) = (path.to_string_lossy(), Ok(()));
         let mut print_file = |file: String| {
@@ -398,7 +414,7 @@ fn run_dry(
         };
         written?;
         output.flush()?;
-        let ingest::DryRunSummary { files, directories, bytes, skipped: missing, notes } = match found {
+        let ingest::DryRunSummary { files, directories, bytes, skipped: missing, notes, unmatched } = match found {
             Ok(survey) => survey,
             Err(error) => {
                 output.print_error(&error)?;
@@ -406,6 +422,7 @@ fn run_dry(
                 continue;
             }
         };
+        all_unmatched.push(unmatched);
         let missing: Vec<_> = missing.into_iter().map(SkippedFile::of).collect();
         if !missing.is_empty() {
             output.print_error_to_stderr(&Error::new(Kind::Incomplete, skipped_message(&missing, "would be added")));
@@ -421,7 +438,12 @@ fn run_dry(
             }
         }
     }
+    warn_unmatched(exclude, |pattern| is_in_all(&all_unmatched, pattern));
     first_error.map_or(Ok(()), |kind| Err(CliFailure::Reported(kind)))
+}
+
+fn is_in_all(lists: &[Vec<String>], pattern: &String) -> bool {
+    !lists.is_empty() && lists.iter().all(|list| list.contains(pattern))
 }
 
 /// Output of `add --only-hash --json`: one line per path.

@@ -8,6 +8,7 @@ use super::{
     completions::{CompletionsArgs, ManArgs},
     connect::ConnectArgs,
     daemon::DaemonArgs,
+    diff::DiffArgs,
     drain::DrainArgs,
     edit::{MkdirArgs, MvArgs, ReleaseArgs},
     export::{ExportArgs, ImportArgs},
@@ -21,6 +22,7 @@ use super::{
     peers::PeersArgs,
     pin::{PinArgs, UnpinArgs},
     rm::{RestoreArgs, RmArgs},
+    space::{DuArgs, ForgetArgs},
     stat::StatArgs,
     sync::SyncArgs,
     verify::VerifyArgs,
@@ -31,7 +33,8 @@ use super::{
 /// Footer of the top-level help.
 const EXAMPLES: &str = "\
 A REF is a NAME, or the CID (content id) that add prints; either can be followed by /path/inside. \
-NAME@VERSION or NAME@2026-05-03 selects an earlier version. If two machines use the same name, write PEER/NAME, where PEER is a \
+NAME@3, NAME@yesterday or NAME@2026-05-03 selects an earlier version. A path in a synced folder is a REF too. \
+If two machines use the same name, write PEER/NAME, where PEER is a \
 machine's name or id.
 A SIZE is a number of bytes, optionally with a unit such as KiB, MiB, GiB or TiB (10GiB).
 Results go to standard output; progress, hints and logs go to standard error.
@@ -118,12 +121,21 @@ pub enum CliCommand {
     /// Remove files and folders on all machines
     #[command(after_help = exit_codes(), after_long_help = RM, aliases = ["remove", "delete"])]
     Rm(RmArgs),
-    /// Undo a removal, or restore an earlier version
+    /// Undo a removal, or restore an earlier version of a name or of one file
     #[command(after_help = exit_codes(), after_long_help = RESTORE)]
     Restore(RestoreArgs),
-    /// List the stored versions of a name
+    /// List the stored versions of a name, or of one file
     #[command(after_help = exit_codes(), after_long_help = HISTORY)]
     History(HistoryArgs),
+    /// List the files that differ between two versions
+    #[command(after_help = exit_codes(), after_long_help = DIFF)]
+    Diff(DiffArgs),
+    /// Show the space of current versions, earlier ones and the trash
+    #[command(after_help = exit_codes(), after_long_help = DU)]
+    Du(DuArgs),
+    /// Drop the versions of a name from before a date, to free their space
+    #[command(after_help = exit_codes(), after_long_help = FORGET)]
+    Forget(ForgetArgs),
     /// Keep a full copy on this machine for offline use
     #[command(after_help = exit_codes(), after_long_help = PIN)]
     Pin(PinArgs),
@@ -297,10 +309,10 @@ changes, then one a month. What cannot be read, or is excluded later, stays as i
 in the store until --confirm. The options are remembered.
 
 Examples:
-  p2p-node sync ~/Documents --preserve
+  p2p-node sync ~/Documents
   p2p-node sync                              the state of each folder
   p2p-node get Documents@2026-05-03 old      as it was on that day
-  p2p-node sync --stop ~/Documents
+  p2p-node sync --stop ~/Documents           or its name
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 saved, but some copies were not confirmed; \
 6 out of space, the name is removed or has another writer, or the daemon runs as another user; 7 saved, but some files \
@@ -428,6 +440,7 @@ Examples:
   p2p-node ls                   everything that is stored
   p2p-node ls -l                with full names, CIDs and versions
   p2p-node ls photos/2024       the files in a folder
+  p2p-node ls --removed photos  what was deleted in it
   p2p-node ls --pinned          everything that is pinned on this machine
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 its key is missing or wrong, or \
@@ -456,6 +469,7 @@ stored, including encrypted names. The first search reads all folders, and later
 Examples:
   p2p-node find tax
   p2p-node find .pdf documents/2026
+  p2p-node find --removed letter             among deleted files
   p2p-node find letter documents@3           in an earlier version
 
 Exit codes: 0 done, with or without matches; 1 failed; 2 usage; 3 no daemon; 4 REF not found; 6 its key is missing \
@@ -508,20 +522,57 @@ changed a name apart, NAME@VERSION chooses between them.
 Examples:
   p2p-node restore laptop            undoes p2p-node rm laptop
   p2p-node restore laptop@3          makes version 3 the newest
+  p2p-node restore laptop@3/a.txt    only this file, as version 3 has it
+  p2p-node restore laptop/old        a deleted folder, from the last version that had it
 
 Exit codes: 0 done; 1 failed; 2 usage (also: it was not removed); 3 no daemon; 4 unknown name, \
 version or CID, or no reachable machine has it; 5 restored, but too few machines \
-confirmed it; 6 another machine of an open network added it.";
+confirmed it; 6 another machine of an open network added it, or the path is in a synced folder (standard error has the \
+get command for it).";
 
 const HISTORY: &str = "\
-Lists the newest first: version, size, local time and machine. Set the number of versions \
-to keep with p2p-node add --keep.
+Lists the newest first: version, size, local time, machine, and what it changed. With a path, lists only the versions \
+in which that changed. Set the number of versions to keep with p2p-node add --keep.
 
-Example:
+Examples:
   p2p-node history laptop
+  p2p-node history laptop/taxes/2025.ods
+  p2p-node history ~/Documents/notes.txt     in a synced folder
 
 Exit codes: 0 done; 1 failed; 2 usage (also: NAME@VERSION given, or several machines use the name); 3 no daemon; \
-4 unknown name.";
+4 unknown name or path.";
+
+const DIFF: &str = "\
+Prints what was added, changed, deleted or moved. A new mode or time is a change, and a new owner is not. Only the \
+folders that differ are read, and no file.
+
+Examples:
+  p2p-node diff laptop@yesterday             what has changed since then
+  p2p-node diff laptop@3/taxes laptop@7/taxes
+
+Exit codes: 0 done, with or without differences; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 a key is missing.";
+
+const DU: &str = "\
+Prints the size of one copy of each name. What several versions share counts once. What several names share counts for \
+each, and is stored once.
+
+Examples:
+  p2p-node du
+  p2p-node du laptop --json
+
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name.";
+
+const FORGET: &str = "\
+Drops the versions and snapshots that were made before DATE, and the files that were removed before it. The current \
+version always stays. This cannot be undone. The space is free after --gc-grace. Versions that another machine wrote \
+go after that machine's --trash-period.
+
+Examples:
+  p2p-node forget laptop --before 2026-01-01
+  p2p-node forget laptop --before now        all but the current version
+
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 done, but too few machines confirmed it; \
+6 another machine of an open network added it, or a machine is not upgraded.";
 
 const WATCH: &str = "\
 Prints the local time, the event, the name, the size and the machine.

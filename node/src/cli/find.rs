@@ -25,6 +25,9 @@ pub struct FindArgs {
     /// Folder to search [default: everything that is stored]
     #[arg(value_name = "REF")]
     pub reference: Option<String>,
+    /// Search the files and folders that were deleted inside names, and can be restored
+    #[arg(long)]
+    pub removed: bool,
     /// Stop after N matches, 1 to 100000
     #[arg(long, value_name = "N", default_value_t = DEFAULT_MATCHES)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_MATCHES)))]
@@ -33,13 +36,13 @@ pub struct FindArgs {
 
 /// Prints one line per match, and names what could not be searched.
 pub(super) async fn run(
-    FindArgs { text, reference, limit }: FindArgs,
+    FindArgs { text, reference, removed, limit }: FindArgs,
     client: &ApiClient,
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
     let has_wildcard = text.contains(['*', '?']);
-    let mut lines = client.call(&FindRequest { text, reference, limit: Some(limit) }).await?;
+    let mut lines = client.call(&FindRequest { text, reference, limit: Some(limit), removed }).await?;
     warn_version_mismatch(lines.version_difference());
     let (mut matches, mut skipped) = (0, Vec::new());
     while let Some(line) = lines.next(|_| {}).await? {

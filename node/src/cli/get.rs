@@ -43,12 +43,15 @@ pub struct GetArgs {
     /// Same as DEST
     #[arg(short, long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath)]
     pub output: Option<PathBuf>,
-    /// Replace the destination; existing files that are not in this version are moved aside
+    /// Make the destination the same as this version; files that differ or are not in it are moved aside
     #[arg(short, long)]
     pub force: bool,
     /// Merge into an existing folder, keeping its other files; replaced files are moved aside
     #[arg(long, conflicts_with = "force")]
     pub merge: bool,
+    /// Make the folders above DEST if they are missing, and DEST itself if it ends in a slash
+    #[arg(long)]
+    pub parents: bool,
     #[arg(long, help = help::FRESH)]
     pub fresh: bool,
     /// Ignored: folders are always downloaded recursively
@@ -65,7 +68,7 @@ pub(super) async fn run(
 ) -> Result<(), CliFailure> {
     let directory = std::env::current_dir()
         .map_err(|error| Error::failed(format!("The current directory cannot be used: {error}")))?;
-    let GetArgs { reference, destination, output: named, force, merge, fresh, .. } = args;
+    let GetArgs { reference, destination, output: named, force, merge, parents, fresh, .. } = args;
     let named = named.or(destination);
     if let Some(path) = &named
         && let Some(special) = special_file::open(path)?
@@ -74,10 +77,18 @@ pub(super) async fn run(
     }
     let meter = ProgressMeter::new("get", &reference, global);
     let output_path = named.as_deref().map(absolute).transpose()?;
+    if let Some(path) = named.as_deref().filter(|_| parents) {
+        let folder =
+            if path.as_os_str().as_encoded_bytes().ends_with(b"/") { path } else { path.parent().unwrap_or(path) };
+        std::fs::create_dir_all(folder).map_err(|why| {
+            Error::failed(format!("Cannot make {}: {}", folder.display(), p2p_node_util::io_reason::reason(&why)))
+        })?;
+    }
     let umask = Some(umask());
     if client.is_remote().await? {
         let (existing, records) = (overwrite_policy(force, merge), remote::scan_directory());
-        let options = GetOptions { reference, output: output_path, directory, existing, umask, records };
+        let options =
+            GetOptions { reference, output: output_path, directory, existing, umask, records, synced: Vec::new() };
         let got = remote::get(client, options, fresh, &meter).await;
         meter.finish();
         return print_result(&got?, output);
@@ -158,6 +169,7 @@ fn print_result(got: &Got, output: &mut Printer) -> Result<(), CliFailure> {
     }
     output.flush()?;
     others::warn(&got.others);
+    got.notes.iter().for_each(|note| output::note(note));
     if let Some(aside) = &got.aside {
         output::note(&format!("the files that this version replaced in {} were moved to {aside}", got.path));
     }

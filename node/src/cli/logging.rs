@@ -30,6 +30,33 @@ fn filter(global: &GlobalOptions, daemon: bool) -> String {
     chosen.to_owned()
 }
 
+/// Keeps each event on one line, whatever file names it has. The formatter writes an event in one call.
+struct OneLine<W>(W);
+
+impl<'a, W: fmt::MakeWriter<'a>> fmt::MakeWriter<'a> for OneLine<W> {
+    type Writer = OneLine<W::Writer>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        OneLine(self.0.make_writer())
+    }
+
+    fn make_writer_for(&'a self, event: &tracing::Metadata<'_>) -> Self::Writer {
+        OneLine(self.0.make_writer_for(event))
+    }
+}
+
+impl<W: io::Write> io::Write for OneLine<W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+        let line = text.replace('\n', "\\n").replace('\r', "\\r") + "\n";
+        self.0.write_all(line.as_bytes()).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// Initialises logging. A daemon chooses the format and keeps its recent lines. Lines for systemd's journal carry a
 /// priority instead of a time and level.
 pub(super) fn start(global: &GlobalOptions, daemon: Option<(LogFormat, &LogBuffer)>) {
@@ -51,13 +78,13 @@ pub(super) fn start(global: &GlobalOptions, daemon: Option<(LogFormat, &LogBuffe
     let journal = journald::is_connected();
     let mut layers = vec![match format {
         LogFormat::Text if journal => {
-            plain().without_time().with_level(false).with_writer(JournalWriter).with_ansi(false).boxed()
+            plain().without_time().with_level(false).with_writer(OneLine(JournalWriter)).with_ansi(false).boxed()
         }
         LogFormat::Json if journal => plain().with_writer(JournalWriter).json().boxed(),
-        LogFormat::Text => plain().with_writer(io::stderr).with_ansi(io::stderr().is_terminal()).boxed(),
+        LogFormat::Text => plain().with_writer(OneLine(io::stderr)).with_ansi(io::stderr().is_terminal()).boxed(),
         LogFormat::Json => plain().with_writer(io::stderr).json().boxed(),
     }];
-    layers.extend(recent.map(|recent| plain().with_writer(move || recent.clone()).with_ansi(false).boxed()));
+    layers.extend(recent.map(|recent| plain().with_writer(OneLine(move || recent.clone())).with_ansi(false).boxed()));
     // Initialisation fails only if a subscriber is already installed, which then stays in use.
     let _kept = tracing_subscriber::registry().with(chosen).with(layers.with_filter(rate_limit)).try_init();
     if let Some((text, error)) = ignored {

@@ -8,6 +8,7 @@ use p2p_node_api::{
         ls::{LsInsideRequest, LsRequest},
         names::LsRemovedRequest,
         pin::LsPinnedRequest,
+        removed::LsRemovedInsideRequest,
     },
 };
 use p2p_node_local::{
@@ -35,8 +36,8 @@ pub struct LsArgs {
     /// List the content pinned on this machine
     #[arg(long, conflicts_with_all = ["reference", "fresh"])]
     pub pinned: bool,
-    /// List the trash
-    #[arg(long, conflicts_with_all = ["reference", "fresh", "pinned"])]
+    /// List the trash; with a REF, the files and folders that were deleted inside it
+    #[arg(long, conflicts_with_all = ["fresh", "pinned"])]
     pub removed: bool,
     /// Show size, kind, CID, version, UTC time, machine with its id, and the full name
     #[arg(short, long)]
@@ -58,6 +59,7 @@ pub(super) async fn run(
         None if removed => list_removed(long, client, output).await?,
         None if pinned => list_catalogue(&LsPinnedRequest {}, long, client, output).await?,
         None => list_catalogue(&LsRequest {}, long, client, output).await?,
+        Some(reference) if removed => list_removed_inside(reference, client, global, output).await?,
         Some(reference) => list_directory(LsInsideRequest { reference, fresh }, long, client, output).await?,
     };
     columns.finish(output)?;
@@ -128,6 +130,32 @@ async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> R
             vec![marked_name(&line.name, line.kind), human_size(line.size), local_time::format(&line.updated), state];
         row.extend(long.then(|| text::escape(&line.reference)));
         columns.row(row, output)?;
+    }
+    Ok(columns)
+}
+
+async fn list_removed_inside(
+    reference: String,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<Columns, CliFailure> {
+    let mut lines = client.call(&LsRemovedInsideRequest { reference }).await?;
+    warn_version_mismatch(lines.version_difference());
+    let (mut columns, mut is_empty) = (Columns::new(&['>', '>', '<']), true);
+    // What was found is printed even if a version cannot be read.
+    while let Some(line) = lines.next(|_| {}).await.inspect_err(|_| drop(columns.finish(output)))? {
+        is_empty = false;
+        if output.is_json() {
+            output.json(&line)?;
+        } else {
+            let row =
+                vec![local_time::format(&line.updated), human_size(line.size), marked_name(&line.reference, line.kind)];
+            columns.row(row, output)?;
+        }
+    }
+    if is_empty && !output.is_json() && global.quiet == 0 {
+        note("the versions that are kept have nothing that was deleted");
     }
     Ok(columns)
 }

@@ -158,13 +158,13 @@ struct JsonErrorBody {
 }
 
 impl JsonError {
+    fn new(kind: Kind, message: String) -> Self {
+        Self { error: JsonErrorBody { kind, message } }
+    }
+
+    /// The message is escaped as on stderr, so that both match.
     fn of(error: &Error) -> Self {
-        Self {
-            error: JsonErrorBody {
-                kind: error.kind, // The message is escaped as on stderr, so that both match.
-                message: text::escape_lines(&error.to_string()),
-            },
-        }
+        Self::new(error.kind, text::escape_lines(&error.to_string()))
     }
 }
 
@@ -192,9 +192,10 @@ pub(super) fn usage(error: &clap::Error, json: bool) -> u8 {
     }
     if json {
         let message = error.render().to_string();
-        let message = message.strip_prefix("error: ").unwrap_or(&message).trim().to_owned();
+        let message = message.strip_prefix("error: ").unwrap_or(&message).trim();
+        let message = message.lines().map(text::escape).collect::<Vec<_>>().join("\n");
         let mut output = Printer::new(true);
-        let _unread = output.json(&JsonError::of(&Error::usage(message))).and_then(|()| output.flush());
+        let _unread = output.json(&JsonError::new(Kind::Usage, message)).and_then(|()| output.flush());
     }
     Kind::Usage.exit_code()
 }

@@ -26,9 +26,9 @@ use p2p_node_api::{
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
     export::{GetOptions, write_out},
-    ingest::{AddError, ForwardedTree, PreviousVersion, ScanOptions, forward_path},
+    ingest::{AddError, ForwardedTree, PreviousEntry, PreviousVersion, ScanOptions, forward_path},
     inspect::ResolvedNode,
-    scan_record::GUEST_SCANS,
+    record::GUEST_SCANS,
 };
 use p2p_node_fs::{ChunkSource, FetchError, folder_base::identify_async};
 use p2p_node_local::{
@@ -37,7 +37,7 @@ use p2p_node_local::{
     report::{AddOptions, Added, Encryption, Got},
 };
 use p2p_node_util::{blocking::BlockingPool, progress::JobProgress, worker::Workers};
-use p2p_protocol::{Chunk, Cid, PeerId, catalogue::ContentKind, dag::DagLink, seal::ContentKey};
+use p2p_protocol::{Chunk, Cid, PeerId, seal::ContentKey};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::interval,
@@ -71,7 +71,7 @@ pub(super) async fn add(
     }
 }
 
-/// Returns the directory for this user's scan records.
+/// Returns the directory for this user's folder records.
 pub(super) fn scan_directory() -> Option<PathBuf> {
     Some(directories::BaseDirs::new()?.cache_dir().join(GUEST_SCANS))
 }
@@ -105,6 +105,7 @@ async fn forward(
     };
     let mut read = read_options(options, known.keep_going);
     read.preserve |= known.preserve && !options.no_preserve;
+    read.attributes = known.attributes;
     read.key = key.map(ContentKey::new);
     let label = absolute(path)?.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
     let request = ForwardedAddRequest { shown: shown.to_owned(), label, options: options.clone(), key, folder };
@@ -132,12 +133,12 @@ async fn forward(
     match reading.await {
         // A read error takes precedence, because the daemon's error is only its consequence.
         Ok(Err(why)) => Err(why.into()),
-        Ok(Ok(ForwardedTree { skipped, notes, scan })) => answer.map(|added| {
+        Ok(Ok(ForwardedTree { skipped, notes, unmatched, scan })) => answer.map(|added| {
             if let Some(scan) = scan {
                 scan.commit();
             }
             let skipped = skipped.into_iter().map(report::SkippedFile::of).collect();
-            Added { skipped, notes: [notes, added.notes].concat(), ..added }
+            Added { skipped, notes: [notes, added.notes].concat(), unmatched, ..added }
         }),
         Err(_) => answer,
     }
@@ -164,7 +165,7 @@ impl RemotePreviousVersion {
 }
 
 impl PreviousVersion for RemotePreviousVersion {
-    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
+    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<PreviousEntry>, String>> {
         let asked = self.query(path);
         async move { asked.await.map(|answer| answer.entry?.link()).map_err(|why| why.to_string()) }.boxed()
     }
@@ -203,6 +204,9 @@ pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, me
     let mut found = ResolvedNode::new(chunk, from, opened.label, opened.stated_bytes, source)
         .map_err(|why| Error::failed(format!("{} cannot be read: {why}", options.reference)))?;
     found.origin = opened.origin;
+    if let Some((root, path)) = opened.attributes {
+        (found.attributes, found.path, found.is_trusted) = (root.parse().ok(), path, true);
+    }
     let answers = tokio::spawn(dispatch_responses(records, shared.clone()));
 
     let workers = Workers::default();

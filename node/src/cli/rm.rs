@@ -43,7 +43,7 @@ pub struct RmArgs {
 /// Arguments of `restore`.
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
-    /// File or folder to restore: a removed NAME or CID, or NAME@VERSION
+    /// File or folder to restore: a removed NAME, CID or NAME/path, or NAME@VERSION with or without a path
     #[arg(value_name = "REF")]
     pub reference: String,
 }
@@ -66,7 +66,12 @@ pub(super) async fn restore(
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
-    let describe = |changed: Changed| (format!("Restored {} as version {}.", changed.name, changed.version), changed);
+    let describe = |changed: Changed| {
+        (
+            format!("Restored {} as version {}.", changed.restored.as_ref().unwrap_or(&changed.name), changed.version),
+            changed,
+        )
+    };
     apply_change(&RestoreRequest { reference: args.reference }, describe, client, global, output).await
 }
 

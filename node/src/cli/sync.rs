@@ -33,7 +33,7 @@ pub struct SyncArgs {
     /// Store under NAME [default: the folder's own name]
     #[arg(long, value_name = "NAME", requires = "path")]
     pub name: Option<String>,
-    /// Stop syncing DIR; its versions stay
+    /// Stop syncing DIR, which may also be its name; its versions stay
     #[arg(long, requires = "path")]
     #[arg(conflicts_with_all = ["name", "confirm", "replace", "exclude", "exclude_from", "preserve", "encrypt", "replicas"])]
     pub stop: bool,
@@ -52,9 +52,11 @@ pub struct SyncArgs {
     /// Read exclude patterns from FILE, one per line
     #[arg(long, value_name = "FILE", requires = "path", value_hint = clap::ValueHint::FilePath)]
     pub exclude_from: Vec<PathBuf>,
-    /// Also store permissions and modification times
-    #[arg(long, requires = "path")]
-    pub preserve: bool,
+    /// Store times, modes, owners, hard links and extended attributes [default for a new folder: true]
+    #[arg(long, value_name = "true|false", requires = "path", hide_possible_values = true)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new())]
+    pub preserve: Option<bool>,
     /// Encrypt the content before it leaves this machine; all machines of the network can read it by its name
     #[arg(long, requires = "path")]
     pub encrypt: bool,
@@ -76,7 +78,7 @@ pub(super) async fn run(
         let mut is_empty = true;
         while let Some(line) = lines.next(|_| {}).await? {
             is_empty = false;
-            print(&line, output)?;
+            print(&line, global, output)?;
         }
         if is_empty && !output.is_json() && global.quiet == 0 {
             output::note("No folder is synced on this machine. `p2p-node sync DIR` begins with one.");
@@ -88,19 +90,29 @@ pub(super) async fn run(
             .hint("let that user read it, and run this command with sudo; or run a daemon of your own")
             .into());
     }
-    let path = WirePath(absolute(shown)?);
+    let (path, typed) = (WirePath(absolute(shown)?), shown.to_str().map(str::to_owned));
     if args.stop {
-        return print(&single_result(client.call(&SyncStopRequest { path }).await?, |_| {}).await?, output);
+        return print(
+            &single_result(client.call(&SyncStopRequest { path, typed }).await?, |_| {}).await?,
+            global,
+            output,
+        );
     }
     let SyncArgs { name, confirm, replace, allow_empty, preserve, encrypt, replicas, .. } = args.clone();
-    let options =
-        SyncOptions { exclude: exclude_patterns(&args.exclude, &args.exclude_from)?, preserve, encrypt, replicas };
-    let answer = client.call(&SyncStartRequest { path, name, options, confirm, replace, allow_empty }).await?;
+    let options = SyncOptions {
+        exclude: exclude_patterns(&args.exclude, &args.exclude_from)?,
+        preserve: preserve == Some(true),
+        no_preserve: preserve == Some(false),
+        encrypt,
+        replicas,
+    };
+    let answer = client.call(&SyncStartRequest { path, typed, name, options, confirm, replace, allow_empty }).await?;
     let meter = ProgressMeter::new("sync", &shown.to_string_lossy(), global);
     let line = single_result(answer, |progress| meter.show(progress)).await;
     meter.finish();
     let line = line?;
-    print(&line, output)?;
+    print(&line, global, output)?;
+    super::add::warn_unmatched(&args.exclude, |pattern| line.unmatched.contains(pattern));
     line.warnings.iter().for_each(|warning| output::warn(warning));
     if let Some(why) = line.short {
         output.print_error(&Error::new(Kind::UnderReplicated, why))?;
@@ -113,13 +125,14 @@ pub(super) async fn run(
     }
 }
 
-fn print(line: &SyncLine, output: &mut Printer) -> Result<(), CliFailure> {
+fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
     if output.is_json() {
         output.json(line)?;
     } else {
         output.line(&describe(line))?;
     }
     output.flush()?;
+    line.notes.iter().filter(|_| global.quiet == 0).for_each(|note| output::note(note));
     for skipped in line.skipped.iter().take(SKIPPED_SHOWN) {
         output::warn(&format!("{}: {}", skipped.path, skipped.reason));
     }

@@ -21,9 +21,10 @@ pub(super) fn escape(text: &str) -> String {
     out
 }
 
-/// Like [`escape`], but keeps newlines. Used for messages.
+/// Like [`escape`], but keeps the line breaks before the indented items of a list. Used for messages, in which a
+/// file name must not begin a line of its own.
 pub(super) fn escape_lines(text: &str) -> String {
-    text.split('\n').map(escape).collect::<Vec<_>>().join("\n")
+    text.split("\n  ").map(escape).collect::<Vec<_>>().join("\n  ")
 }
 
 /// Formats a peer as its label, if any, and its id.
@@ -100,7 +101,7 @@ mod tests {
         assert_eq!(escape("\u{9b}31m\u{7f}"), "\\u{9b}31m\\u{7f}");
         assert_eq!(escape("a\u{202e}txt.exe"), "a\\u{202e}txt.exe");
         assert_eq!(escape("Grüße 日本 🦀 'x'"), "Grüße 日本 🦀 'x'");
-        assert_eq!(escape_lines("a\nb\u{7}"), "a\nb\\u{7}");
+        assert_eq!(escape_lines("a\nb\u{7}\n  c"), "a\\nb\\u{7}\n  c");
     }
 
     #[test]

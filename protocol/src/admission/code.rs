@@ -79,8 +79,9 @@ pub(super) fn encode(prefix: &str, bytes: &[u8]) -> Zeroizing<String> {
 /// characters are not corrected in `prefix`.
 pub(super) fn decode(prefix: &'static str, text: &str) -> Result<Zeroizing<Vec<u8>>, InvalidCode> {
     let mut outcome = decode_exact(prefix, text);
-    let is_delimiter =
-        |c: char| c.is_whitespace() || "\u{feff}\"'`<>()[]{}=,;\u{201c}\u{201d}\u{201e}\u{2018}\u{2019}".contains(c);
+    let is_delimiter = |c: char| {
+        c.is_whitespace() || "\u{feff}\"'`<>()[]{}=,;\u{201c}\u{201d}\u{201e}\u{2018}\u{2019}«»‹›‚「」".contains(c)
+    };
     let words: Vec<&str> = text.split(is_delimiter).filter(|word| !word.is_empty()).collect();
     for at in 0..words.len() {
         let mut joined = Zeroizing::new(String::with_capacity(2 * MAX_CODE_CHARS));
@@ -288,6 +289,7 @@ mod tests {
             format!("\u{feff}{}\r\n", *text),
             format!("\"{}\"", *text),
             format!("\u{201c}{}\u{201d}.", *text),
+            format!("«\u{a0}{}\u{a0}»", *text),
             format!("> {first}\n> {second}\n"),
             format!("p2p-node daemon --join {} --label nas", *text),
             format!("P2P_NODE_JOIN={}", *text),

@@ -6,8 +6,7 @@
 use libp2p_identity::PeerId;
 
 use super::{
-    ContentKind, InvalidPublication, Lineage, MAX_REPLICAS, MIN_REPLICAS, Publication, VersionTerms, check_label,
-    check_name,
+    ContentKind, InvalidPublication, Lineage, MAX_REPLICAS, MIN_REPLICAS, Publication, check_label, check_name,
 };
 use crate::{
     ChunkRef, Cid, Codec, HashCode, Key,
@@ -116,8 +115,7 @@ fn check_listing(publication: &Publication) -> Result<(), InvalidPublication> {
 /// Encodes the body, reserving `spare` extra bytes of capacity. The publication must have passed [`check`].
 pub(super) fn encode(publication: &Publication, extension: &[u8], spare: usize) -> Result<Vec<u8>, InvalidPublication> {
     let key_bytes = publication.wrapped_key.as_ref().map_or(0, |key| WRAPPED_KEY_HEADER.len() + key.len());
-    let mut lineage = publication.lineage.encode();
-    lineage.extend(publication.lineage.terms.iter().flat_map(VersionTerms::encode));
+    let lineage = publication.lineage.encode_items();
     let length = key_bytes + lineage.len() + extension.len();
     let extension_bytes = u16::try_from(length).map_err(|_| InvalidPublication::Length)?;
     if length > MAX_EXTENSION_BYTES {
@@ -202,11 +200,7 @@ pub(super) fn decode(body: &[u8]) -> Result<(Publication, &[u8]), InvalidPublica
         extension = rest;
         *key
     });
-    let (mut lineage, mut extension) = Lineage::decode(extension).unwrap_or((Lineage::default(), extension));
-    if let Some((terms, rest)) = VersionTerms::decode(extension) {
-        lineage.terms = Some(terms);
-        extension = rest;
-    }
+    let (lineage, extension) = Lineage::decode_items(extension);
     let publication = Publication {
         publisher,
         name: if name.is_empty() { None } else { Some(name.to_owned()) },

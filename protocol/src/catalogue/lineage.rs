@@ -10,6 +10,8 @@ use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of, seal::WRAPPED_
 
 /// Tag of a lineage in the extension area.
 const TAG: u8 = 3;
+/// Tag of the root of an attribute tree, which follows the terms.
+const ATTRIBUTES_TAG: u8 = 5;
 const YIELDS: u8 = 1;
 const TRASH: u8 = 2;
 /// Position of the two bits that hold the kind of a sole writer.
@@ -92,18 +94,49 @@ pub struct Lineage {
     pub snapshot_of: Option<u64>,
     /// Encoded as an item of their own. A version without terms has the policy of those that it continues.
     pub terms: Option<VersionTerms>,
+    /// The root of the content's [attribute tree](crate::dag::EntryAttributes), whose chunks the version lists too.
+    /// Encoded as an item of its own. For encrypted content it has the codec of its plaintext.
+    pub attributes: Option<Cid>,
 }
 
 impl Lineage {
     /// Returns the part that does not relate this version to those of other publishers.
     #[must_use]
     pub fn own_part(&self) -> Self {
-        Self { writer: self.writer, snapshot_of: self.snapshot_of, terms: self.terms, ..Self::default() }
+        let Self { writer, snapshot_of, terms, attributes, .. } = *self;
+        Self { writer, snapshot_of, terms, attributes, ..Self::default() }
     }
 
-    /// Returns whether this is the default, which is not encoded. The terms do not count.
+    /// Returns whether this is the default, which is not encoded. The terms and attributes do not count.
     pub fn is_empty(&self) -> bool {
-        *self == Self { terms: self.terms, ..Self::default() }
+        *self == Self { terms: self.terms, attributes: self.attributes, ..Self::default() }
+    }
+
+    /// Encodes the lineage and the items that follow it.
+    pub(super) fn encode_items(&self) -> Vec<u8> {
+        let mut bytes = self.encode();
+        bytes.extend(self.terms.iter().flat_map(VersionTerms::encode));
+        if let Some(root) = self.attributes {
+            bytes.push(ATTRIBUTES_TAG);
+            bytes.extend_from_slice(&root.to_bytes());
+        }
+        bytes
+    }
+
+    /// Splits the known items off the start of `bytes`.
+    pub(super) fn decode_items(bytes: &[u8]) -> (Self, &[u8]) {
+        let (mut lineage, mut rest) = Self::decode(bytes).unwrap_or((Self::default(), bytes));
+        if let Some((terms, after)) = VersionTerms::decode(rest) {
+            lineage.terms = Some(terms);
+            rest = after;
+        }
+        if let Some(mut after) = rest.strip_prefix(&[ATTRIBUTES_TAG])
+            && let Some(root) = take_cid(&mut after)
+        {
+            lineage.attributes = Some(root);
+            rest = after;
+        }
+        (lineage, rest)
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -150,7 +183,7 @@ impl Lineage {
         };
         let snapshot_of = if flags & SNAPSHOT == 0 { None } else { Some(take_varint(&mut rest)?) };
         let (yields, trash) = (flags & YIELDS != 0, flags & TRASH != 0);
-        let lineage = Self { origins, continues, spares, yields, trash, writer, snapshot_of, terms: None };
+        let lineage = Self { origins, continues, spares, yields, trash, writer, snapshot_of, ..Self::default() };
         (lineage.encode() == bytes[..bytes.len() - rest.len()]).then_some((lineage, rest))
     }
 }

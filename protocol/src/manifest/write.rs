@@ -121,7 +121,7 @@ impl ManifestWriter {
     fn flush_leaf(&mut self, out: &mut Vec<Chunk>) {
         let mut bytes = Vec::with_capacity(self.leaf.len() * ENTRY_BYTES);
         self.leaf.drain(..).for_each(|entry| bytes.extend_from_slice(&entry.to_bytes()));
-        debug_assert!(bytes.len() <= LEAF_BYTES);
+        assert!(bytes.len() <= LEAF_BYTES);
         let leaf = Chunk::new(Codec::Raw, bytes).expect("a leaf of 5,120 bytes fits in a chunk");
         let link = DagLink::leaf(&leaf);
         out.push(leaf);

@@ -46,7 +46,7 @@ impl LocalFolder {
     }
 }
 
-fn alone() -> Daemon {
+pub fn alone() -> Daemon {
     NODE.daemon().arguments(["--replicas", "1", "--json", "--metrics", "127.0.0.1:0"]).start()
 }
 
@@ -106,7 +106,7 @@ fn what_cannot_be_read_stays_and_is_named() {
     let (node, folder) = (alone(), LocalFolder::new(["locked/file", "open/file"]));
     folder.sync(&node, &[], 0);
     // A pattern file that cannot be read makes its directory unreadable, even for root.
-    fs::write(folder.path.join("locked/.p2pignore"), "[z-a]").expect("write file");
+    fs::write(folder.path.join("locked/.p2pignore"), b"\xc3(").expect("write file");
     fs::remove_file(folder.path.join("locked/file")).expect("remove file");
     folder.write("open/new", "new");
     assert!(text(&folder.sync(&node, &[], 7)["skipped"][0]["path"]).contains("locked"));

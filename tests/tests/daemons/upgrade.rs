@@ -1,6 +1,6 @@
 //! A rolling upgrade of a network that is in use.
 
-use std::{env, fs, ops::Range, path::Path};
+use std::{env, fs, ops::Range, os::unix::fs::MetadataExt as _, path::Path, thread::sleep, time::Duration};
 
 use p2p_node::{cluster::peers::peer_cache, store::Store};
 use p2p_protocol::{HashCode, Multihash};
@@ -163,6 +163,53 @@ fn both_releases_write_in_every_way_and_read_each_other() {
     assert_no_bans(&cluster);
     cluster.nodes[..2].iter_mut().for_each(Daemon::kill);
     sides.iter().for_each(|side| wait_for_every_way(&cluster.nodes[2..], side, 0..4));
+}
+
+/// Returns the bytes that a daemon has read since its start.
+fn bytes_read(node: &Daemon) -> u64 {
+    let counts = fs::read_to_string(format!("/proc/{}/io", node.pid())).expect("read");
+    counts.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("a count")
+}
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
+fn an_upgrade_reads_no_folder_again_and_older_machines_keep_attributes() {
+    let mut cluster = Cluster::start_with(last_release(), 2, |_, daemon| daemon.arguments(["--gc-grace", "5s"]));
+    cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
+    let work = ScratchDir::new("records");
+    let [folder, copy] = ["docs", "copy"].map(|name| utf8(&work.join(name)).to_owned());
+    fs::create_dir(&folder).expect("create dir");
+    tree::write_random(&work.join("docs/film"), 1, 16 * MIB);
+    fs::hard_link(work.join("docs/film"), work.join("docs/same")).expect("link file");
+    // A record trusts no file that is younger than two seconds, so each command runs twice.
+    let (sync, get) = (["sync", &folder], ["get", "docs", "-o", &copy]);
+    for pause in [0, 2200] {
+        sleep(Duration::from_millis(pause));
+        cluster[0].run(sync).ok();
+        cluster[0].run(get).ok();
+    }
+
+    cluster[0].restart_with_program(NODE);
+    cluster.wait_for_mesh();
+    let node = &cluster[0];
+    assert!(node.run(sync).ok().stderr.contains("sync --preserve"));
+    assert_eq!(node.run(sync).ok().stderr, "", "it is said once");
+    assert_eq!(node.json_lines(["history", "docs"]).len(), 1, "the folder keeps its options");
+    fs::write(work.join("docs/new"), "new").expect("write file");
+    node.run(sync).ok();
+    node.run(get).ok();
+    assert!(bytes_read(node) < 16 * MIB, "{} bytes were read", bytes_read(node));
+    tree::assert_same(&work.join("docs"), &work.join("copy"));
+
+    node.run(["sync", "--preserve", &folder]).ok();
+    wait_until("the older machine has it", TIMEOUT, || check(cluster[1].run(["ls", "docs@3"]).code == 0, "not yet"));
+    cluster[1].get("docs", &work.join("old"));
+    tree::assert_same(&work.join("docs"), &work.join("old"));
+    wait_for_gc_cycle(&cluster.nodes, 1);
+    cluster[0].kill();
+    cluster[1].restart_with_program(NODE);
+    cluster[1].get("docs", &work.join("new"));
+    assert_eq!(fs::metadata(work.join("new/film")).expect("it exists").nlink(), 2);
 }
 
 fn format_of(node: &Daemon) -> String {

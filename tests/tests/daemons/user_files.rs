@@ -18,7 +18,7 @@ use super::NODE;
 
 /// Makes `add` treat a directory as unreadable, even for root, by giving it an invalid `.p2pignore`.
 fn make_unreadable(directory: &Path) {
-    fs::write(directory.join(".p2pignore"), "[z-a]").expect("write file");
+    fs::write(directory.join(".p2pignore"), b"\xc3(").expect("write file");
 }
 
 fn make_fifo(path: &Path) {

@@ -50,6 +50,11 @@ fn story(page: &str) -> (&'static str, &'static str) {
         }
         "drive" => ("", "rclone check --download Music store:Music"),
         "editing" => ("", "p2p-node cat documents/old/a.pdf; p2p-node cat documents/2026/scans/beach.pdf"),
+        "getting-back" => (
+            "for n in 1 2 3; do echo $n >Documents/notes.txt; [ $n != 3 ] || rm -r Documents/taxes; p2p-node sync Documents; done
+            versions holiday 2 holiday; p2p-node rm holiday/2024",
+            "grep -x 2 old-notes.txt; grep -x 1 Documents/notes.txt; test -s Documents/taxes/2025.ods",
+        ),
         "getting-files" => {
             ("versions photos 1 holiday/2024; versions docs 4 scans", "grep -x 3 out/count; test -s old/a.jpg")
         }
@@ -95,7 +100,9 @@ fn script_of(page: &str) -> String {
 
 fn run(page: &str, script: &str) -> Result<(), String> {
     let (before, after) = story(page);
-    let cluster = NODE.cluster(if before.contains("other_machine") { 2 } else { 1 });
+    // A machine that has joined forgets nothing before it knows the programs of the others.
+    let cluster =
+        NODE.cluster(if before.contains("other_machine") || script.contains("p2p-node forget") { 2 } else { 1 });
     let work = ScratchDir::new("docs");
     for folder in ["bin", "home"] {
         fs::create_dir(work.join(folder)).expect("create dir");

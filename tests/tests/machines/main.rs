@@ -11,6 +11,7 @@ mod disks;
 mod docs;
 mod faults;
 mod file_systems;
+mod folders;
 mod full_disks;
 mod idle;
 mod namespaces;
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
         docs::trials(),
         writer_faults::trials(),
         sync::trials(),
+        folders::trials(),
         namespaces::trials(),
         faults::trials(),
         clocks::trials(),

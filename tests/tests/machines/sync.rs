@@ -42,6 +42,13 @@ fn mounts() -> Result<(), String> {
     sync(&["--confirm"]).ok();
     node.wait_for_file("docs/usb/file", None);
 
+    // A bind mount has the device of the folder around it.
+    shell("cd docs && mkdir bound && mount --bind plain bound");
+    sync(&[]).ok();
+    shell("umount docs/bound");
+    sync(&[]).expect_code(7);
+    node.wait_for_file("docs/bound/file", Some("plain"));
+
     shell("umount docs");
     assert!(sync(&[]).expect_code(1).stderr.contains("is not mounted"));
     node.wait_for_sync("failed");

@@ -338,6 +338,7 @@ async fn publish_content(node: &Services) -> Vec<ChunkRef> {
     }
     entries.sort_by_key(ChunkRef::key);
     let draft = PublicationDraft {
+        attributes: None,
         name: None,
         label: "eight".to_owned(),
         root: entries[0].cid,

@@ -135,6 +135,7 @@ async fn add(node: &Services, content: Vec<u8>) {
     let added = node.ingest.add_stream(reader, replication, options, &progress).await.expect("it is added");
     assert_eq!(usize::from(added.report.min), K.min(node.locate.reachable() + 1));
     let draft = PublicationDraft {
+        attributes: None,
         name: None,
         label: "a file".to_owned(),
         root: added.root,

@@ -78,6 +78,7 @@ async fn start_with_chunks(seed: u64, chunks: u32) -> DriftFixture {
     let added = services.ingest.add_stream(Box::new(Cursor::new(content)), replication, options, &progress).await;
     let added = added.expect("it is added");
     let draft = PublicationDraft {
+        attributes: None,
         name: None,
         label: "a file".to_owned(),
         root: added.root,
@@ -121,6 +122,7 @@ fn row(node: &DriftFixture, key: &Key) -> Option<ReferenceRow> {
 async fn publish_again(node: &DriftFixture, referenced: Vec<ChunkRef>) {
     let Publication { root, kind, size, .. } = node.published;
     let draft = PublicationDraft {
+        attributes: None,
         name: Some("another".to_owned()),
         label: "another".to_owned(),
         root,
@@ -202,6 +204,7 @@ async fn publish_small(node: &DriftFixture, number: u64) -> (ChunkRef, u64) {
     let entry = chunk.to_ref();
     node.references.put(chunk).await.expect("it is kept");
     let draft = PublicationDraft {
+        attributes: None,
         name: Some(format!("small {number}")),
         label: format!("small {number}"),
         root: entry.cid,

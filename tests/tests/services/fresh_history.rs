@@ -416,6 +416,7 @@ async fn publish(services: &Services, name: &str, content: usize, versions: &mut
     let got = services.catalogue.writable(name).active().next().map(|line| BaseVersion::of(line.current()));
     let root = Cid::of(Codec::Raw, format!("{name} {content}").as_bytes());
     let draft = PublicationDraft {
+        attributes: None,
         name: Some(name.to_owned()),
         label: name.to_owned(),
         root,

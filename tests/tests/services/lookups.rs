@@ -56,6 +56,7 @@ async fn count_lookups(chunk_bytes: u32) -> [u64; 2] {
     let added = added.expect("it is added");
 
     let draft = PublicationDraft {
+        attributes: None,
         name: None,
         label: "a file".to_owned(),
         root: added.root,

@@ -36,7 +36,7 @@ const CAPACITY_BYTES: u64 = 1 << 30;
 #[derive(Clone, Default)]
 pub struct DiskImage {
     store: StoreImage,
-    /// The files in the folders of the data directory, such as scan records.
+    /// The files in the folders of the data directory, such as folder records.
     files: Vec<(PathBuf, Vec<u8>)>,
 }
 

@@ -19,7 +19,12 @@ mod retention_days;
 mod rollout;
 mod simulation;
 mod snapshots;
+mod space;
 mod swarm;
 mod throttle;
 mod trash;
 mod versions;
+
+/// As in the program. It is also quicker than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

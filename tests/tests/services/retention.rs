@@ -174,6 +174,7 @@ async fn publish(node: &Services, root: Cid, chunks: u64, listing: ChunkListing,
     let label = "a file".to_owned();
     let size = chunks * CHUNK_BYTES as u64;
     let draft = PublicationDraft {
+        attributes: None,
         name: None,
         label,
         root,

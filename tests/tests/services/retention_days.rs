@@ -69,7 +69,7 @@ async fn the_last_version_of_each_day_stays_whatever_made_it() {
         let (tree, _) = node.fs.resolve_tree("docs").await.expect("the name exists");
         let request = TreeRequest { name: Some("docs".into()), ..TreeRequest::default() };
         let mut transaction = node.fs.begin_tree(request, Author::Command).await.expect("it has no writer");
-        transaction.set_root(tree.root(), Some(tree));
+        transaction.set_root(tree.root(), None, Some(tree));
         transaction.set_time(today - (10 - day) * 86_400_000);
         transaction.mkdir(&[name.into()], false);
         transaction.commit(Durability::Copies).await.expect("it is published");

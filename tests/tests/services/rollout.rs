@@ -91,6 +91,7 @@ impl MixedNetwork {
         let reader = Box::new(std::io::Cursor::new(seeded_bytes(1, chunks * 1024)));
         let added = node.ingest.add_stream(reader, plan, options, &watch::Sender::default()).await.expect("added");
         let draft = PublicationDraft {
+            attributes: None,
             name: Some(name.to_owned()),
             label: name.to_owned(),
             root: added.root,

@@ -180,6 +180,7 @@ fn chunks(rng: &mut StdRng, count: usize) -> Vec<Chunk> {
 
 fn draft(root: &Chunk, name: &str) -> PublicationDraft {
     PublicationDraft {
+        attributes: None,
         name: Some(name.to_owned()),
         label: name.to_owned(),
         root: *root.cid(),
@@ -515,6 +516,7 @@ async fn add(
     let reader = Box::new(std::io::Cursor::new(content));
     let added = node.ingest.add_stream(reader, replication, options, &progress).await.expect("it is added");
     let draft = PublicationDraft {
+        attributes: None,
         name: None,
         label: "a file".to_owned(),
         root: added.root,

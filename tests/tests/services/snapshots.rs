@@ -22,7 +22,7 @@ async fn publish(node: &Services, day: u64) {
     let parent = TreeParent::Given(VersionParent::Unknown);
     let request = TreeRequest { name: Some("docs".into()), parent, ..TreeRequest::default() };
     let mut transaction = node.fs.begin_tree(request, Author::Sync(day + 1)).await.expect("it has no other writer");
-    transaction.set_root(tree.root(), Some(tree));
+    transaction.set_root(tree.root(), None, Some(tree));
     transaction.set_time(NEW_YEAR + day * DAY.as_millis() as u64);
     transaction.remove(&["today".into()]);
     transaction.mkdir(&["today".into(), day.to_string()], true);

@@ -33,6 +33,7 @@ async fn add_file(node: &Services) {
     let added =
         node.ingest.add_stream(Box::new(Cursor::new(content)), replication, options, &progress).await.expect("add");
     let draft = PublicationDraft {
+        attributes: None,
         name: None,
         label: "a file".to_owned(),
         root: added.root,

@@ -97,6 +97,7 @@ impl VersionedNode {
 
 fn draft(name: &str, chunk: &Chunk) -> PublicationDraft {
     PublicationDraft {
+        attributes: None,
         name: Some(name.to_owned()),
         label: name.to_owned(),
         root: *chunk.cid(),

@@ -7,6 +7,7 @@
 mod buried;
 mod changes;
 mod conflicts;
+mod forget;
 pub(crate) mod ledger;
 mod list;
 mod load;

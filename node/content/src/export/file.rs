@@ -13,6 +13,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError, MaybeSealedChunk};
+use p2p_node_platform::sync_file;
 use p2p_node_util::blocking::BlockingError;
 use p2p_protocol::{
     Chunk, Cid, PeerId,
@@ -21,11 +22,10 @@ use p2p_protocol::{
 
 use super::{
     ChunkPermit, ExportJob, Result, WINDOW_CHUNKS,
-    durable::sync_file,
     reuse::{ExistingFile, FilePieces, find_piece},
     sparse,
-    written::WrittenPiece,
 };
+use crate::record::RecordedPiece;
 
 /// Ready leaves are written in batches of about this size, because handing a small leaf to a thread costs more than
 /// writing it.
@@ -66,7 +66,7 @@ impl OutputFile {
 
     /// Writes content of the chunk `cid`. Blocks.
     fn write(&self, cid: Cid, bytes: &[u8], offset: u64, decrypted: bool) -> io::Result<()> {
-        self.pieces.push(offset, WrittenPiece::new(cid, bytes, decrypted));
+        self.pieces.push(offset, RecordedPiece::new(cid, bytes, decrypted));
         let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         sparse::write(&self.file, bytes, offset, self.existing_len).map(drop)
     }
@@ -78,7 +78,7 @@ pub(super) async fn write<S: ChunkSource>(
     root: &Chunk,
     file: Arc<File>,
     replaced: Option<Arc<ExistingFile>>,
-) -> Result<Vec<WrittenPiece>> {
+) -> Result<Vec<RecordedPiece>> {
     let mut walker = FileWalker::new(root, 0..u64::MAX).map_err(|why| job.dag_error(why))?;
     let size = walker.size();
     let output = OutputFile::new(file.clone(), replaced).map_err(|why| job.io_error("the partial download", &why))?;
@@ -91,7 +91,7 @@ pub(super) async fn write<S: ChunkSource>(
             match walker.next_step() {
                 None => break,
                 Some(FileStep::Inner(cid)) => {
-                    output.pieces.push(0, WrittenPiece::node(cid));
+                    output.pieces.push(0, RecordedPiece::node(cid));
                     inner = Some(fetch_node(job, cid).boxed());
                 }
                 Some(FileStep::Bytes { offset, bytes }) => {
@@ -231,7 +231,7 @@ fn write_batch(
     for (sealed, offset, length) in leaves {
         let chunk = sealed.open().map_err(LeafWriteError::Decrypt)?;
         let bytes = check_leaf(&chunk, length).map_err(LeafWriteError::InvalidLeaf)?;
-        output.pieces.push(offset, WrittenPiece::new(*chunk.cid(), &bytes, decrypted));
+        output.pieces.push(offset, RecordedPiece::new(*chunk.cid(), &bytes, decrypted));
         pieces.push((offset, bytes));
         lengths.push((chunk.len(), length));
     }

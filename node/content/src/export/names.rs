@@ -3,16 +3,11 @@
 //! exFAT, NTFS, SMB shares and macOS ignore case or Unicode form, drop a trailing dot, or reject characters.
 //! Substitutes depend only on the names in the directory, so a resumed `get` chooses the same ones.
 
-use std::{collections::HashSet, fs::File, os::fd::AsFd, path::Path};
+use std::{collections::HashSet, io, path::Path};
 
+use p2p_node_platform::{self as platform, Dir};
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::dag::DirectoryEntry;
-use rustix::{
-    fs::{AtFlags, Mode, OFlags},
-    io::Errno,
-};
-
-use super::durable::is_unsupported;
 
 /// The longest name that common file systems take.
 const MAX_NAME_BYTES: usize = 255;
@@ -52,26 +47,26 @@ impl NameRules {
     };
 
     /// Detects the rules by creating test files in `directory`, which no other program may use. Blocks.
-    pub(super) fn probe(directory: impl AsFd) -> rustix::io::Result<Self> {
-        let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let remove = |name: &str| rustix::fs::unlinkat(&directory, name, AtFlags::empty());
+    pub(super) fn probe(directory: &Dir) -> io::Result<Self> {
         // Whether creating `name` makes `other` appear.
-        let is_alias = |name: &str, other: &str| -> rustix::io::Result<bool> {
-            drop(rustix::fs::openat(&directory, name, flags, Mode::RUSR | Mode::WUSR)?);
-            let same = rustix::fs::statat(&directory, other, AtFlags::SYMLINK_NOFOLLOW).is_ok();
-            let _ = remove(name);
+        let is_alias = |name: &str, other: &str| -> io::Result<bool> {
+            // An interrupted probe may have left the file.
+            let _ = directory.remove_file(name);
+            drop(directory.create_file(name, 0o600)?);
+            let same = directory.status_of(other).is_ok();
+            let _ = directory.remove_file(name);
             if same {
-                let _ = remove(other);
+                let _ = directory.remove_file(other);
             }
             Ok(same)
         };
         let is_unfit = |name: &str, other: &str| match is_alias(name, other) {
             // These errors are unrelated to the name, and a wrong guess would change the substitutes of a resumed get.
-            Err(why @ (Errno::NOSPC | Errno::DQUOT | Errno::MFILE | Errno::NFILE)) => Err(why),
+            Err(why) if platform::is_exhausted(&why) => Err(why),
             found => Ok(found.unwrap_or(true)),
         };
-        let linked = rustix::fs::symlinkat("target", &directory, ".p2p-link");
-        let _ = remove(".p2p-link");
+        let linked = directory.create_symlink(".p2p-link", b"target");
+        let _ = directory.remove_file(".p2p-link");
         Ok(Self {
             folds_case: is_alias(".p2p-case", ".P2P-CASE")?,
             folds_unicode: is_unfit(".p2p-\u{e9}", ".p2p-e\u{301}")?,
@@ -79,7 +74,7 @@ impl NameRules {
             // A colon may create an alternate data stream of the file named before it.
             rejects_chars: is_unfit(".p2p-a:b", ".p2p-a")? || is_unfit(".p2p-a\\?", ".p2p-a")?,
             reserves_devices: is_unfit("aux.p2p-device", ".p2p-device")?,
-            lacks_links: linked.is_err_and(refuses_links),
+            lacks_links: linked.is_err_and(|why| platform::refuses_links(&why)),
         })
     }
 
@@ -89,7 +84,7 @@ impl NameRules {
             return None;
         }
         let probe = tempfile::tempdir_in(directory).ok()?;
-        let disk = Self::probe(File::open(probe.path()).ok()?).ok()?;
+        let disk = Self::probe(&Dir::open(probe.path()).ok()?).ok()?;
         Some(disk.sanitise(name)).filter(|clean| clean != name)
     }
 
@@ -142,7 +137,7 @@ impl NameRules {
     }
 
     /// Returns a key that is equal for names that the file system treats as the same.
-    fn key(self, name: &str) -> String {
+    pub(super) fn key(self, name: &str) -> String {
         let name = if self.folds_unicode { composed(name) } else { name.into() };
         let name = if self.trims_end { name.trim_end_matches(['.', ' ']) } else { &*name };
         if self.folds_case { name.to_lowercase().to_uppercase().to_lowercase() } else { name.to_owned() }
@@ -167,11 +162,6 @@ impl NameRules {
         }
         if is_long(&name) { shorten(&name) } else { name }
     }
-}
-
-/// Whether the failure to create a symbolic link in a writable directory means that the disk has none.
-pub(super) fn refuses_links(why: Errno) -> bool {
-    is_unsupported(why) || matches!(why, Errno::PERM | Errno::ACCESS | Errno::IO)
 }
 
 /// Whether Windows reserves names that have `stem` before their first dot.
@@ -272,7 +262,7 @@ mod tests {
     #[test]
     fn probe_detects_unrestricted_file_system() {
         let directory = tempfile::tempdir().expect("a directory");
-        let opened = std::fs::File::open(directory.path()).expect("it is there");
+        let opened = Dir::open(directory.path()).expect("it is there");
         let found = NameRules::probe(&opened).expect("it is writable");
         if cfg!(target_os = "linux") {
             assert!(found.is_unrestricted(), "{found:?}");

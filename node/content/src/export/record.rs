@@ -1,4 +1,4 @@
-//! The record of what `get` wrote to one destination, kept in a [`ScanRecord`].
+//! The record of what `get` wrote to one destination, kept in a [`FolderRecord`].
 //!
 //! A directory has two blocks: the entries that the last [survey](super::survey) *found* unchanged, and those that were
 //! *written* since. The written block counts if there is one. After an interrupted update both do, because the
@@ -6,7 +6,6 @@
 
 use std::{
     fs, io,
-    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
     path::Path,
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, UNIX_EPOCH},
@@ -14,14 +13,11 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    ExportError, Result,
-    written::{WrittenBlock, WrittenDirectory, WrittenEntry},
-};
-use crate::scan_record::{ScanId, ScanRecord};
+use super::{ExportError, Result};
+use crate::record::{FolderRecord, PathId, RecordUse, RecordedBlock, RecordedDirectory, RecordedEntry};
 
-/// Version of the blocks' format. A record of another version counts as empty.
-const FORMAT: &[u8] = b"1";
+/// Takes the place of a key, from which the ids of paths derive.
+const SECRET: &[u8] = b"1";
 /// Suffixes of block ids. No file name has a slash.
 const WRITTEN: &[u8] = b"/written";
 const STATE: &[u8] = b"/state";
@@ -31,8 +27,8 @@ const UPDATING: &[u8] = b"updating";
 /// A locked record. The default one is empty and keeps nothing. Every method may block.
 #[derive(Default, Debug)]
 pub(super) struct ExportRecord {
-    file: Mutex<Option<ScanRecord>>,
-    pub(super) root: ScanId,
+    file: Mutex<Option<FolderRecord>>,
+    pub(super) root: PathId,
     /// The state block as the last `get` left it.
     state: Bytes,
     /// Unix time at which all recorded files had their recorded content.
@@ -47,14 +43,15 @@ impl ExportRecord {
     pub(super) fn open(records: Option<&Path>, path: &Path, origin: Option<&str>, create: bool) -> Result<Self> {
         let canonical = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
         let Some((records, canonical)) = records.zip(canonical()) else { return Ok(Self::default()) };
-        let identity = [b"get", canonical.as_os_str().as_bytes(), b"\0", origin.unwrap_or("").as_bytes()].concat();
-        if !create && !ScanRecord::exists(records, &identity) {
+        let identity =
+            [b"get", canonical.as_os_str().as_encoded_bytes(), b"\0", origin.unwrap_or("").as_bytes()].concat();
+        if !create && !FolderRecord::exists(records, &identity) {
             return Ok(Self::default());
         }
-        match ScanRecord::try_open(records, &identity, FORMAT) {
+        match FolderRecord::open(records, RecordUse::Written, &identity, SECRET) {
             Ok(file) => Ok(Self {
                 root: file.root(),
-                state: file.load_block(file.root().child(STATE)),
+                state: file.load_note(file.root().child(STATE)),
                 verified_at: Duration::from_secs(file.scanned_at()),
                 file: Mutex::new(Some(file)),
             }),
@@ -64,7 +61,7 @@ impl ExportRecord {
     }
 
     /// Returns the id of the destination itself.
-    pub(super) fn top(&self) -> ScanId {
+    pub(super) fn top(&self) -> PathId {
         self.root.child(b"")
     }
 
@@ -81,40 +78,39 @@ impl ExportRecord {
         self.was_interrupted() || self.state == directory_identity(path)[..]
     }
 
-    pub(super) fn found(&self, id: ScanId) -> Option<WrittenDirectory> {
-        let block = self.file().as_ref()?.load_block(id);
-        WrittenDirectory::decode(block)
+    pub(super) fn found(&self, id: PathId) -> Option<RecordedDirectory> {
+        self.file().as_ref()?.load(id)
     }
 
-    pub(super) fn written(&self, id: ScanId) -> Option<WrittenDirectory> {
+    pub(super) fn written(&self, id: PathId) -> Option<RecordedDirectory> {
         self.found(id.child(WRITTEN))
     }
 
     /// Replaces both blocks of a directory.
-    pub(super) fn save_found(&self, id: ScanId, block: WrittenBlock) {
-        self.save(id, &block.finish());
-        self.save(id.child(WRITTEN), &[]);
+    pub(super) fn save_found(&self, id: PathId, block: RecordedBlock) {
+        self.save(id, block);
+        self.save_note(id.child(WRITTEN), &[]);
     }
 
-    pub(super) fn save_written(&self, id: ScanId, block: WrittenBlock) {
-        self.save(id.child(WRITTEN), &block.finish());
+    pub(super) fn save_written(&self, id: PathId, block: RecordedBlock) {
+        self.save(id.child(WRITTEN), block);
     }
 
-    pub(super) fn save_top(&self, entry: &WrittenEntry) {
-        let mut block = WrittenBlock::default();
+    pub(super) fn save_top(&self, entry: &RecordedEntry) {
+        let mut block = RecordedBlock::default();
         block.put(self.top(), entry);
         self.save_written(self.root, block);
     }
 
     /// Notes durably that the destination is about to change from the found entries to the written ones.
     pub(super) fn begin_update(&self, verified_at: Duration) -> io::Result<()> {
-        self.save(self.root.child(STATE), UPDATING);
+        self.save_note(self.root.child(STATE), UPDATING);
         self.file().as_mut().map_or(Ok(()), |file| file.checkpoint(verified_at.as_secs()))
     }
 
     /// Saves and unlocks the record of a finished `get` to `path`.
     pub(super) fn commit(&self, path: &Path, verified_at: Duration) {
-        self.save(self.root.child(STATE), &directory_identity(path));
+        self.save_note(self.root.child(STATE), &directory_identity(path));
         if let Some(file) = self.file().take() {
             file.commit(verified_at.as_secs());
         }
@@ -129,13 +125,19 @@ impl ExportRecord {
         self.file().is_some()
     }
 
-    fn save(&self, id: ScanId, block: &[u8]) {
+    fn save(&self, id: PathId, block: RecordedBlock) {
         if let Some(file) = &mut *self.file() {
-            file.save_block(id, block);
+            file.save(id, block, None);
         }
     }
 
-    fn file(&self) -> MutexGuard<'_, Option<ScanRecord>> {
+    fn save_note(&self, id: PathId, note: &[u8]) {
+        if let Some(file) = &mut *self.file() {
+            file.save_note(id, note);
+        }
+    }
+
+    fn file(&self) -> MutexGuard<'_, Option<FolderRecord>> {
         self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -144,7 +146,8 @@ impl ExportRecord {
 fn directory_identity(path: &Path) -> [u8; 16] {
     let identity = fs::metadata(path).map_or(0, |found| {
         let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        created.map_or(found.ino().into(), |time| time.as_nanos())
+        let inode = || p2p_node_platform::status(path).map_or(0, |found| found.id.inode.into());
+        created.map_or_else(inode, |time| time.as_nanos())
     });
     identity.to_be_bytes()
 }

@@ -4,25 +4,19 @@ use std::{
     collections::HashMap,
     fs::File,
     io::Read as _,
-    os::{fd::OwnedFd, unix::fs::FileExt as _},
     sync::{Arc, Mutex, PoisonError},
 };
 
 use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_platform::{Dir, FileHandle as _, FileKind, FileStatus, PositionedIo as _};
 use p2p_protocol::{
     Chunk, Cid, MAX_CHUNK_BYTES,
     chunker::{Chunker, ChunkerKind},
     dag::{DagNode, FileMetadata, FileStep, FileWalker, decode},
 };
-use rustix::fs::{FileType, Mode, Stat};
 
-use super::{
-    ExportJob, Result,
-    file::fetch_node,
-    replace::{FILE, kind},
-    written::{WrittenEntry, WrittenPiece, metadata_of},
-};
-use crate::scan_record::ScanId;
+use super::{ExportJob, Result, file::fetch_node, wanted::WantedState};
+use crate::record::{PathId, RecordedEntry, RecordedPiece};
 
 /// Chunks of a file that are remembered, at 64 bytes each: 256 GiB in chunks of 1 MiB. A file with more is recognised
 /// by its stamp alone.
@@ -30,10 +24,10 @@ const MAX_PIECES: usize = 1 << 18;
 
 /// Collects the pieces of a file, in any order.
 #[derive(Default, Debug)]
-pub(super) struct FilePieces(Mutex<Vec<(u64, WrittenPiece)>>);
+pub(super) struct FilePieces(Mutex<Vec<(u64, RecordedPiece)>>);
 
 impl FilePieces {
-    pub(super) fn push(&self, offset: u64, piece: WrittenPiece) {
+    pub(super) fn push(&self, offset: u64, piece: RecordedPiece) {
         let mut pieces = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if pieces.len() <= MAX_PIECES {
             pieces.push((offset, piece));
@@ -41,7 +35,7 @@ impl FilePieces {
     }
 
     /// Returns the pieces in the order of the file, or none if there were too many.
-    pub(super) fn take(&self) -> Vec<WrittenPiece> {
+    pub(super) fn take(&self) -> Vec<RecordedPiece> {
         let mut pieces = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         pieces.sort_by_key(|(offset, _)| *offset);
         if pieces.len() > MAX_PIECES { Vec::new() } else { pieces.into_iter().map(|(_, piece)| piece).collect() }
@@ -53,29 +47,29 @@ impl FilePieces {
 pub(super) struct ExistingFile {
     file: File,
     /// From before the first read.
-    stat: Stat,
+    status: FileStatus,
     /// The recorded pieces, with their offsets.
-    recorded: HashMap<Cid, (u64, WrittenPiece)>,
+    recorded: HashMap<Cid, (u64, RecordedPiece)>,
     /// Without a record: the offsets of the file's content-defined chunks, by length.
     cuts: HashMap<u64, u64>,
 }
 
 /// The result of comparing a file in the destination with its new version.
 pub(super) enum FileComparison {
-    Same(WrittenEntry),
+    Same(RecordedEntry),
     /// The file must be written, with chunks from the existing one if there is one.
     Different(Option<Arc<ExistingFile>>),
 }
 
 impl ExistingFile {
     /// Opens `name` if it is a regular file. Blocks.
-    pub(super) fn open(directory: &OwnedFd, name: &str, recorded: Option<WrittenEntry>) -> Option<Self> {
-        let is_file = |stat: &Stat| kind(stat) == FileType::RegularFile;
+    pub(super) fn open(directory: &Dir, name: &str, recorded: Option<RecordedEntry>) -> Option<Self> {
+        let is_file = |status: &FileStatus| status.kind == FileKind::File;
         // Opening a device or a pipe can have effects.
-        rustix::fs::statat(directory, name, rustix::fs::AtFlags::SYMLINK_NOFOLLOW).ok().filter(is_file)?;
-        let file = File::from(rustix::fs::openat(directory, name, FILE, Mode::empty()).ok()?);
-        let stat = rustix::fs::fstat(&file).ok().filter(is_file)?;
-        let (mut existing, mut offset) = (Self { file, stat, recorded: HashMap::new(), cuts: HashMap::new() }, 0);
+        directory.status_of(name).ok().filter(is_file)?;
+        let file = directory.open_file(name).ok()?;
+        let status = file.status().ok().filter(is_file)?;
+        let (mut existing, mut offset) = (Self { file, status, recorded: HashMap::new(), cuts: HashMap::new() }, 0);
         for piece in recorded.into_iter().flat_map(|entry| entry.pieces) {
             existing.recorded.insert(piece.cid, (offset, piece));
             offset += u64::from(piece.length);
@@ -84,9 +78,9 @@ impl ExistingFile {
     }
 
     /// Returns the file's entry if its whole content is the raw leaf `cid`. Blocks.
-    pub(super) fn as_leaf(&self, source: &impl ChunkSource, cid: Cid) -> Option<WrittenEntry> {
-        let piece = find_piece(source, &self.file, cid, 0, self.stat.st_size as u64)?;
-        Some(WrittenEntry::file(cid, &self.stat, FileMetadata::default(), vec![piece]))
+    pub(super) fn as_leaf(&self, source: &impl ChunkSource, cid: Cid) -> Option<RecordedEntry> {
+        let piece = find_piece(source, &self.file, cid, 0, self.status.size)?;
+        Some(RecordedEntry::file(cid, &self.status, FileMetadata::default(), vec![piece]))
     }
 
     /// Returns the content of a leaf that belongs at `offset`, if this file has it there or elsewhere. Blocks.
@@ -129,27 +123,34 @@ pub(super) fn find_piece(
     cid: Cid,
     offset: u64,
     length: u64,
-) -> Option<WrittenPiece> {
+) -> Option<RecordedPiece> {
     let bytes = read(file, offset, length)?;
-    let piece = WrittenPiece::new(cid, &bytes, source.decrypts());
+    let piece = RecordedPiece::new(cid, &bytes, source.decrypts());
     source.matches(cid, bytes).then_some(piece)
 }
 
-/// Compares `existing` with the content, mode and time of the file at `root`. Fetches no raw leaf.
+/// Compares `existing` with the content of the file at `root` and with its `wanted` state, which first takes over what
+/// must stay of the existing file. Fetches no raw leaf.
 pub(super) async fn compare<S: ChunkSource>(
     job: &ExportJob<S>,
     root: &Chunk,
+    wanted: &mut WantedState,
     existing: Option<ExistingFile>,
 ) -> Result<FileComparison> {
     let Some(existing) = existing else { return Ok(FileComparison::Different(None)) };
     let node = decode(root).map_err(|why| job.dag_error(why))?;
-    let (wanted, found, mut existing) = (node.metadata(), metadata_of(&existing.stat), Arc::new(existing));
-    if node.file_size() == Some(existing.stat.st_size as u64)
-        && wanted.mode.is_none_or(|mode| found.mode == Some(mode & 0o777))
-        && wanted.mtime.is_none_or(|mtime| found.mtime == Some(mtime))
+    let (state, unrestored) = (wanted.clone(), job.keeps_private.then(|| job.unrestored.clone()));
+    let examine = move || {
+        let state = state.over(&existing.file, unrestored.as_deref());
+        (state.is_met(&existing.file, &existing.status), state, Arc::new(existing))
+    };
+    let (is_met, state, mut existing) = job.run(examine).await?;
+    *wanted = state;
+    if is_met
+        && node.file_size() == Some(existing.status.size)
         && let Some(pieces) = same_pieces(job, root, &existing).await?
     {
-        return Ok(FileComparison::Same(WrittenEntry::file(*root.cid(), &existing.stat, wanted, pieces)));
+        return Ok(FileComparison::Same(RecordedEntry::file(*root.cid(), &existing.status, wanted.metadata, pieces)));
     }
     // Parts of odd sizes were cut by content, so they are found again after an insertion.
     if let DagNode::File { parts, .. } = &node
@@ -170,7 +171,7 @@ async fn same_pieces<S: ChunkSource>(
     job: &ExportJob<S>,
     root: &Chunk,
     existing: &Arc<ExistingFile>,
-) -> Result<Option<Vec<WrittenPiece>>> {
+) -> Result<Option<Vec<RecordedPiece>>> {
     let mut walker = FileWalker::new(root, 0..u64::MAX).map_err(|why| job.dag_error(why))?;
     let (pieces, root) = (FilePieces::default(), *root.cid());
     while let Some(step) = walker.next_step() {
@@ -178,7 +179,7 @@ async fn same_pieces<S: ChunkSource>(
         let (offset, piece) = match step {
             FileStep::Inner(cid) => {
                 walker.expand(&fetch_node(job, cid).await?).map_err(|why| job.dag_error(why))?;
-                (0, Some(WrittenPiece::node(cid)))
+                (0, Some(RecordedPiece::node(cid)))
             }
             FileStep::Leaf { cid, offset, length, .. } => {
                 (offset, job.run(move || find_piece(&source, &existing.file, cid, offset, length)).await?)
@@ -186,7 +187,7 @@ async fn same_pieces<S: ChunkSource>(
             FileStep::Bytes { offset, bytes } => {
                 let find = move || {
                     let same = read(&existing.file, offset, bytes.len() as u64)? == bytes;
-                    same.then(|| WrittenPiece::new(root, &bytes, source.decrypts()))
+                    same.then(|| RecordedPiece::new(root, &bytes, source.decrypts()))
                 };
                 (offset, job.run(find).await?)
             }
@@ -198,10 +199,10 @@ async fn same_pieces<S: ChunkSource>(
 }
 
 /// Counts an entry that stays as it is, and all below it, in the job's progress and statistics.
-pub(super) async fn count_kept<S: ChunkSource>(job: &ExportJob<S>, id: ScanId, entry: &WrittenEntry) -> Result<()> {
-    let count = |id: ScanId, entry: &WrittenEntry| -> Result<Option<ScanId>> {
-        let others = entry.pieces.iter().map(|piece| &piece.cid).filter(|cid| **cid != entry.cid);
-        others.chain([&entry.cid]).try_for_each(|cid| job.count_reused(cid, 0))?;
+pub(super) async fn count_kept<S: ChunkSource>(job: &ExportJob<S>, id: PathId, entry: &RecordedEntry) -> Result<()> {
+    let count = |id: PathId, entry: &RecordedEntry| -> Result<Option<PathId>> {
+        let others = entry.pieces.iter().map(|piece| &piece.cid).filter(|cid| **cid != entry.link.cid);
+        others.chain([&entry.link.cid]).try_for_each(|cid| job.count_reused(cid, 0))?;
         Ok(entry.is_directory().then_some(id))
     };
     let mut directories = Vec::from_iter(count(id, entry)?);
@@ -212,6 +213,6 @@ pub(super) async fn count_kept<S: ChunkSource>(job: &ExportJob<S>, id: ScanId, e
             directories.extend(count(id, &entry)?);
         }
     }
-    job.record_written(entry.size);
+    job.record_written(entry.link.size);
     Ok(())
 }

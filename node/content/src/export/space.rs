@@ -7,12 +7,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_platform::{self as platform, FileHandle as _, FileKind};
 use p2p_protocol::{
     Chunk, Cid, Codec,
     dag::{DagNode, FilePart, decode, links},
@@ -44,9 +44,9 @@ pub(super) async fn check<S: ChunkSource>(
 ) -> Result<()> {
     let partial = job.partial.clone();
     // Some network file systems report no size.
-    let disk = job.run(move || rustix::fs::statvfs(&partial)).await?.ok().filter(|disk| disk.f_blocks > 0);
+    let disk = job.run(move || platform::disk_space(&partial)).await?.ok().filter(|disk| disk.total_bytes > 0);
     let Some(disk) = disk else { return Ok(()) };
-    let (block, free_bytes) = (disk.f_frsize.max(1), disk.f_bavail.saturating_mul(disk.f_frsize));
+    let (block, free_bytes) = (disk.block_bytes.max(1), disk.free_bytes);
     let (size, rounding) = match decode(root).map_err(|why| job.dag_error(why))?.file_size() {
         Some(size) => (size, 0),
         None => {
@@ -75,9 +75,9 @@ pub(super) async fn check<S: ChunkSource>(
 pub(super) fn allocated(path: PathBuf) -> u64 {
     let (mut bytes, mut pending) = (0, vec![path]);
     while let Some(path) = pending.pop() {
-        let Ok(found) = path.symlink_metadata() else { continue };
-        bytes += found.blocks() * 512;
-        if found.is_dir() {
+        let Ok(found) = platform::link_status(&path) else { continue };
+        bytes += found.allocated;
+        if found.kind == FileKind::Directory {
             pending.extend(fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()));
         }
     }
@@ -88,10 +88,10 @@ pub(super) fn allocated(path: PathBuf) -> u64 {
 fn supports_holes(directory: &Path) -> bool {
     const LENGTH: u64 = 1 << 20;
     let Ok(probe) = tempfile::NamedTempFile::new_in(directory) else { return false };
-    let found = probe.as_file().set_len(LENGTH).and_then(|()| probe.as_file().metadata());
+    let found = probe.as_file().set_len(LENGTH).and_then(|()| probe.as_file().status());
     // The file is closed before removal, because FUSE keeps an open file under a hidden name.
     drop(probe.into_temp_path());
-    found.is_ok_and(|found| found.blocks() * 512 < LENGTH)
+    found.is_ok_and(|found| found.allocated < LENGTH)
 }
 
 /// Sums the space of a DAG level by level, so that a node is read once however often a level links to it.

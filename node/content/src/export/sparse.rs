@@ -1,6 +1,8 @@
 //! Sparse writes: blocks of zeros become holes.
 
-use std::{fs::File, io, os::unix::fs::FileExt as _};
+use std::{fs::File, io};
+
+use p2p_node_platform::PositionedIo as _;
 
 /// The smallest hole of common file systems.
 const BLOCK_BYTES: usize = 4096;

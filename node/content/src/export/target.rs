@@ -4,13 +4,9 @@
 //! it. It is locked while being written; the lock is released when the process exits.
 
 use std::{
-    ffi::CString,
+    ffi::OsStr,
     fs::{self, File},
     io,
-    os::{
-        fd::{AsFd, OwnedFd},
-        unix::ffi::OsStrExt as _,
-    },
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -18,25 +14,22 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_platform::{self as platform, Dir, FileHandle, FileKind};
 use p2p_node_util::io_reason::reason;
 use p2p_protocol::{
     Cid,
     dag::{DagNode, FileMetadata, check_name},
 };
-use rustix::{
-    fs::{Access, AtFlags, FileType, FlockOperation, Mode, OFlags},
-    io::Errno,
-};
 
 use super::{
     ExportError, GetOptions, Result,
-    durable::{sync_directory, sync_file, sync_tree},
-    modes::{ModePolicy, restore_directory, restore_link},
-    names::{NameRules, refuses_links},
+    modes::ModePolicy,
+    names::NameRules,
     ownership,
     record::ExportRecord,
-    replace,
+    replace::{self, DirectoryMerge},
     update::DestinationUpdate,
+    wanted::{UnrestoredSet, WantedState},
     write_error,
 };
 use crate::inspect::ResolvedNode;
@@ -47,8 +40,6 @@ const MAX_FILE_NAME_BYTES: usize = 255;
 const CID_CHARACTERS: usize = 12;
 /// The end of a partial's name.
 pub(super) const PARTIAL_SUFFIX: &str = ".p2p-partial";
-/// Flags that open a directory named by the user, which may be a symlink.
-const USER_DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 /// Describes the content that a target is opened for.
 #[derive(Clone, Debug)]
@@ -80,14 +71,14 @@ impl TargetSpec {
 #[derive(Debug)]
 pub(super) struct ExportTarget {
     /// The directory that holds the partial and any replaced files.
-    parent: Arc<OwnedFd>,
+    parent: Arc<Dir>,
     parent_path: PathBuf,
     path: PathBuf,
     pub(super) name: String,
     /// The name that the file system rejected, if `name` is a substitute.
     pub(super) renamed_from: Option<String>,
     /// The existing directory that a tree is merged into, or that is updated.
-    pub(super) merge_into: Option<Arc<OwnedFd>>,
+    pub(super) merge_into: Option<Arc<Dir>>,
     pub(super) record: Arc<ExportRecord>,
     /// Whether the target is from an earlier `get`, and is updated if a survey finds it unchanged.
     pub(super) updates: bool,
@@ -97,7 +88,21 @@ pub(super) struct ExportTarget {
     /// The partial of a file.
     pub(super) file: Option<Arc<File>>,
     /// The partial of a directory.
-    pub(super) tree: Option<Arc<OwnedFd>>,
+    pub(super) tree: Option<Arc<Dir>>,
+}
+
+/// What remains to be done once the partial is written.
+pub(super) struct FinishedPartial {
+    /// The target of a symbolic link.
+    pub(super) link: Option<Bytes>,
+    /// The state of a link or of the top of a tree. A file has its own already.
+    pub(super) wanted: WantedState,
+    pub(super) has_attributes: bool,
+    /// The entries of the target that are to be moved aside because the version lacks them.
+    pub(super) extras: Vec<PathBuf>,
+    pub(super) unrestored: Arc<UnrestoredSet>,
+    /// For the record.
+    pub(super) verified_at: Duration,
 }
 
 /// How a `get` treats an existing target.
@@ -106,7 +111,7 @@ pub enum OverwritePolicy {
     /// Fail with an error, unless the target is exactly what a `get` of the same name wrote. That is updated.
     #[default]
     Refuse,
-    /// Replace the target. Files that the new content lacks are moved aside.
+    /// Make the target the same as the content. What differs from it or is not in it is moved aside.
     Replace,
     /// Merge a directory into the target, keeping unrelated files. Any other target is replaced.
     Merge,
@@ -165,7 +170,7 @@ fn resolve_path(spec: &TargetSpec, options: &GetOptions) -> Result<(PathBuf, Str
         return Ok((output.clone(), label()));
     }
     let display_path = output.display().to_string();
-    if output.as_os_str().as_bytes().ends_with(b"/") {
+    if output.as_os_str().as_encoded_bytes().ends_with(b"/") {
         return Err(ExportError::NoDirectory(display_path));
     }
     match (output.parent(), output.file_name().and_then(|name| name.to_str())) {
@@ -194,11 +199,11 @@ impl ExportTarget {
     pub(super) fn open(spec: &TargetSpec, options: &GetOptions) -> Result<Self> {
         let (parent_path, mut name) = resolve_path(spec, options)?;
         let renamed_from = NameRules::substitute(&parent_path, &name).map(|new| std::mem::replace(&mut name, new));
-        let parent = rustix::fs::open(&parent_path, USER_DIRECTORY, Mode::empty()).map_err(|why| {
+        let parent = Dir::open(&parent_path).map_err(|why| {
             let directory = parent_path.display().to_string();
-            match why {
-                rustix::io::Errno::NOENT => ExportError::NoDirectory(directory),
-                _ => ExportError::Directory { directory, why: reason(&why.into()) },
+            match why.kind() {
+                io::ErrorKind::NotFound => ExportError::NoDirectory(directory),
+                _ => ExportError::Directory { directory, why: reason(&why) },
             }
         })?;
         let (partial, modes) = (partial_name(&name, &spec.root), ModePolicy { umask: options.umask });
@@ -230,27 +235,27 @@ impl ExportTarget {
             return Err(already_exists(&target.path));
         }
         // A link to a device or pipe is not replaced either, because it may belong to the OS.
-        let followed = rustix::fs::statat(&target.parent, &*target.name, AtFlags::empty());
-        match (there, followed.map(|found| FileType::from_raw_mode(found.st_mode))) {
-            (None, _) => {}
-            (Some(_), Ok(FileType::Directory | FileType::RegularFile) | Err(_)) => {}
-            (Some(_), Ok(_)) => return Err(ExportError::SpecialFile(target.path().display().to_string())),
+        let followed = platform::status(&target.path).map(|found| found.kind);
+        if followed.is_ok_and(|kind| !matches!(kind, FileKind::Directory | FileKind::File)) {
+            return Err(ExportError::SpecialFile(target.path().display().to_string()));
         }
-        if merges || (spec.directory && target.updates && there == Some(FileType::Directory)) {
+        if merges || spec.directory && there == Some(FileKind::Directory) {
             target.prepare_merge().map_err(|why| ExportError::Directory {
                 directory: target.path.display().to_string(),
                 why: reason(&why),
             })?;
         }
+        // What goes into an existing place may be private there.
+        let is_private = target.merge_into.is_some() || !spec.directory && there == Some(FileKind::File);
+        let metadata = if is_private { FileMetadata { mode: Some(0o700), mtime: None } } else { spec.metadata };
         if spec.directory {
-            let made =
-                ownership::open_directory(&target.parent, &target.partial, modes.initial_dir_mode(&spec.metadata));
-            let tree = made.map_err(|why| target.partial_error(why))?;
+            let made = ownership::open_directory(&target.parent, &target.partial, modes.initial_dir_mode(&metadata));
+            let tree = made.map_err(|why| target.partial_error(&why))?;
             target.lock(&tree)?;
             target.tree = Some(Arc::new(tree));
         } else if !spec.link {
-            let made = ownership::open_file(&target.parent, &target.partial, modes.initial_file_mode(&spec.metadata));
-            let file = made.map_err(|why| target.partial_error(why))?;
+            let made = ownership::open_file(&target.parent, &target.partial, modes.initial_file_mode(&metadata), None);
+            let file = made.map_err(|why| target.partial_error(&why))?;
             target.lock(&file)?;
             target.file = Some(Arc::new(file));
         }
@@ -260,12 +265,13 @@ impl ExportTarget {
     /// Opens the directory to merge into, if any, following a symbolic link. The partial is placed inside it if files
     /// cannot be moved in from its parent: that is on another disk or not writable, as for a home directory.
     fn prepare_merge(&mut self) -> io::Result<()> {
-        let into = match rustix::fs::openat(&self.parent, &*self.name, USER_DIRECTORY, Mode::empty()) {
-            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
+        let into = match self.parent.follow(&self.name) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound || platform::is_other_kind(&why) => return Ok(()),
             into => Arc::new(into?),
         };
-        if rustix::fs::fstat(&into)?.st_dev != rustix::fs::fstat(&self.parent)?.st_dev
-            || rustix::fs::access(&self.parent_path, Access::WRITE_OK).is_err()
+        if into.is_mount_point()?
+            || into.status()?.id.device != self.parent.status()?.id.device
+            || !platform::is_writable(&self.parent_path)
         {
             (self.parent, self.parent_path) = (into.clone(), self.path());
         }
@@ -274,8 +280,8 @@ impl ExportTarget {
     }
 
     /// Returns a directory, and the name in it of the existing target, if the `get` builds on that.
-    pub(super) fn base(&self) -> Option<(Arc<OwnedFd>, String)> {
-        (self.updates || self.existing == OverwritePolicy::Merge).then(|| match &self.merge_into {
+    pub(super) fn base(&self) -> Option<(Arc<Dir>, String)> {
+        (self.updates || self.existing != OverwritePolicy::Refuse).then(|| match &self.merge_into {
             Some(into) => (into.clone(), ".".to_owned()),
             None => (self.parent.clone(), self.name.clone()),
         })
@@ -290,108 +296,100 @@ impl ExportTarget {
     }
 
     /// Returns the file type of the existing target, if any.
-    fn existing_type(&self) -> Option<FileType> {
-        let found = rustix::fs::statat(&self.parent, &*self.name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
-        Some(FileType::from_raw_mode(found.st_mode))
+    fn existing_type(&self) -> Option<FileKind> {
+        self.parent.status_of(&self.name).ok().map(|found| found.kind)
     }
 
-    fn lock(&self, partial: impl AsFd) -> Result<()> {
-        match rustix::fs::flock(partial, FlockOperation::NonBlockingLockExclusive) {
-            Err(Errno::WOULDBLOCK) => Err(ExportError::Busy(self.path().display().to_string())),
-            // On a file system without locks, the user must avoid concurrent gets.
-            Ok(()) | Err(_) => Ok(()),
-        }
+    fn lock(&self, partial: &impl FileHandle) -> Result<()> {
+        if partial.claim() { Ok(()) } else { Err(ExportError::Busy(self.path().display().to_string())) }
     }
 
-    fn partial_error(&self, why: Errno) -> ExportError {
+    fn partial_error(&self, why: &io::Error) -> ExportError {
         let path = self.partial_path();
-        match why {
-            Errno::LOOP | Errno::NOTDIR | Errno::EXIST | Errno::ISDIR | Errno::MLINK | Errno::NXIO => {
-                ExportError::ForeignPartial {
-                    target: self.path().display().to_string(),
-                    partial: path.display().to_string(),
-                }
-            }
-            why => write_error(&path.display().to_string(), &why.into(), &path),
+        if why.kind() == io::ErrorKind::AlreadyExists || platform::is_other_kind(why) {
+            let (target, partial) = (self.path().display().to_string(), path.display().to_string());
+            return ExportError::ForeignPartial { target, partial };
         }
+        write_error(&path.display().to_string(), why, &path)
     }
 
     /// Cleans up after a `get` that failed or had nothing to write: deletes the partial if it is empty. Blocks.
     pub(super) fn abort(self) {
         let empty = self.file.as_ref().is_some_and(|file| file.metadata().is_ok_and(|found| found.len() == 0));
         if empty {
-            let _ = rustix::fs::unlinkat(&self.parent, &*self.partial, AtFlags::empty());
+            let _ = self.parent.remove_file(&self.partial);
         }
         if self.tree.is_some() {
             // The removal fails if the directory is not empty.
-            let _ = rustix::fs::unlinkat(&self.parent, &*self.partial, AtFlags::REMOVEDIR);
+            let _ = self.parent.remove_directory(&self.partial);
         }
     }
 
-    /// Syncs the partial and moves it to the target. `link` is set if the content is a symbolic link. Returns the
-    /// target path and the path of any files that were moved aside. `verified_at` is for the record. Blocks.
-    pub(super) fn commit(
-        self,
-        link: Option<(Bytes, FileMetadata)>,
-        metadata: FileMetadata,
-        verified_at: Duration,
-    ) -> Result<(PathBuf, Option<PathBuf>)> {
+    /// Syncs the partial and moves it to the target. Returns the target path and the path of any files that were moved
+    /// aside. Blocks.
+    pub(super) fn commit(self, finished: FinishedPartial) -> Result<(PathBuf, Option<PathBuf>)> {
         let error = |why: io::Error| write_error(&self.path().display().to_string(), &why, &self.partial_path());
-        if let Some(file) = &self.file {
-            sync_file(file).map_err(error)?;
-        }
-        if let Some(tree) = self.tree.as_ref().filter(|_| self.merge_into.is_none()) {
-            restore_directory(tree, self.modes.final_dir_mode(&metadata), &metadata)
-                .map_err(|why| error(why.into()))?;
-        }
-        if let Some(tree) = &self.tree {
-            sync_tree(tree).map_err(error)?;
-        }
-        if let Some((to, metadata)) = link {
-            let _ = rustix::fs::unlinkat(&self.parent, &*self.partial, AtFlags::empty());
-            rustix::fs::symlinkat(&*to, &self.parent, &*self.partial).map_err(|why| {
-                let lacks_links = why != Errno::ACCESS && refuses_links(why);
-                error(if lacks_links { io::Error::other("the disk has no symbolic links") } else { why.into() })
-            })?;
-            restore_link(&self.parent, &self.partial, &metadata).map_err(|why| error(why.into()))?;
-        }
+        self.complete(&finished).map_err(error)?;
+        let verified_at = finished.verified_at;
         let aside = if let Some((directory, name)) = self.base().filter(|_| self.updates) {
-            self.update(&directory, &name, verified_at).map_err(error)?;
+            self.update(&directory, &name, &finished).map_err(error)?;
             None
         } else if self.existing == OverwritePolicy::Refuse {
-            self.rename_new().map_err(|why| match why {
-                Errno::EXIST | Errno::NOTEMPTY => already_exists(&self.path()),
-                why => error(why.into()),
-            })?;
+            let renamed = self.parent.rename_new(&self.partial, &self.name);
+            renamed.map_err(|why| if is_taken(&why) { already_exists(&self.path()) } else { error(why) })?;
             None
         } else if let (Some(tree), Some(into)) = (&self.tree, &self.merge_into) {
-            self.merge(tree, into, !metadata.is_empty()).map_err(error)?
+            self.merge(tree, into, finished).map_err(error)?
         } else {
             self.replace_existing().map_err(error)?
         };
-        sync_directory(&self.parent).map_err(error)?;
+        self.parent.sync().map_err(error)?;
         self.record.commit(&self.path, verified_at);
         Ok((self.path(), aside.map(|name| self.parent_path.join(name))))
     }
 
+    /// Makes the partial durable, and what the target is to be.
+    fn complete(&self, FinishedPartial { link, wanted, unrestored, .. }: &FinishedPartial) -> io::Result<()> {
+        if let Some(file) = &self.file {
+            platform::sync_file(file)?;
+        }
+        if let Some(tree) = &self.tree {
+            tree.sync_tree()?;
+            // This comes last, because no `get` resumes a partial that belongs to another user.
+            if self.merge_into.is_none() || self.updates {
+                wanted.apply(&**tree, self.modes.default_dir_mode(), unrestored)?;
+                tree.sync()?;
+            }
+        }
+        let Some(target) = link else { return Ok(()) };
+        let _ = self.parent.remove_file(&self.partial);
+        self.parent.create_symlink(&self.partial, target).map_err(|why| {
+            let lacks_links = platform::refuses_links(&why) && platform::is_writable(&self.parent_path);
+            if lacks_links { io::Error::other("the disk has no symbolic links") } else { why }
+        })?;
+        wanted.apply_to_link(&self.parent, &self.partial)
+    }
+
     /// Updates the target, which is `name` in `directory`.
-    fn update(&self, directory: &OwnedFd, name: &str, verified_at: Duration) -> io::Result<()> {
-        let (partial, name) = (CString::new(&*self.partial)?, CString::new(name)?);
-        let update = DestinationUpdate { record: &self.record, verified_at };
-        update.run((&self.parent, &partial), (directory, &name), &self.path)?;
-        self.merge_into.as_deref().map_or(Ok(()), sync_tree)
+    fn update(&self, directory: &Dir, name: &str, finished: &FinishedPartial) -> io::Result<()> {
+        let FinishedPartial { verified_at, unrestored, .. } = finished;
+        let update = DestinationUpdate { record: &self.record, verified_at: *verified_at, unrestored };
+        update.run((&self.parent, OsStr::new(&self.partial)), (directory, OsStr::new(name)), &self.path)?;
+        self.merge_into.as_deref().map_or(Ok(()), Dir::sync_tree)
     }
 
     /// Moves the entries of the partial into an existing directory. Returns the name under which replaced files are
     /// kept.
-    fn merge(&self, tree: &OwnedFd, into: &OwnedFd, preserved: bool) -> io::Result<Option<String>> {
-        let (name, mut made) = (self.aside_name(), None);
-        let mut aside = || match &made {
-            Some(directory) => OwnedFd::try_clone(directory),
-            None => made.insert(ownership::open_directory(&self.parent, &name, Mode::RWXU)?).try_clone(),
-        };
-        let merged = replace::merge(tree, into, preserved, &mut aside);
-        if let (Err(why), Some(_)) = (&merged, &made) {
+    fn merge(&self, tree: &Dir, into: &Dir, finished: FinishedPartial) -> io::Result<Option<String>> {
+        let FinishedPartial { wanted, has_attributes, mut extras, unrestored, .. } = finished;
+        let (name, mut is_made) = (self.aside_name(), false);
+        let mut aside = || ownership::open_directory(&self.parent, &name, 0o700).inspect(|_| is_made = true);
+        // The partial may be inside the target.
+        extras.retain(|extra| *extra != Path::new(&self.partial));
+        let merge = DirectoryMerge { preserved: !wanted.metadata.is_empty(), has_attributes, unrestored: &unrestored };
+        let merged =
+            replace::move_aside(into, &extras, &mut aside).and_then(|()| merge.run(tree, into, wanted, &mut aside));
+        if let (Err(why), true) = (&merged, is_made) {
             let aside = self.parent_path.join(name);
             return Err(io::Error::new(
                 why.kind(),
@@ -399,23 +397,23 @@ impl ExportTarget {
             ));
         }
         merged?;
-        rustix::fs::unlinkat(&self.parent, &*self.partial, AtFlags::REMOVEDIR)?;
-        sync_tree(into)?;
-        Ok(made.map(|_| name))
+        self.parent.remove_directory(&self.partial)?;
+        into.sync_tree()?;
+        Ok(is_made.then_some(name))
     }
 
-    /// Renames the partial to the target, moving an existing target aside. Returns the name under which old files that
-    /// differ are kept.
+    /// Renames the partial to the target, moving an existing target aside unless it has the same content. Returns the
+    /// name under which that is kept.
     fn replace_existing(&self) -> io::Result<Option<String>> {
-        match self.rename_new() {
-            Err(Errno::EXIST | Errno::NOTEMPTY) => {}
-            done => return Ok(done.map(|()| None)?),
+        match self.parent.rename_new(&self.partial, &self.name) {
+            Err(why) if is_taken(&why) => {}
+            done => return done.map(|()| None),
         }
         let aside = self.aside_name();
         self.swap(&aside)?;
-        // The old files are kept if the comparison fails.
-        let left = replace::prune(&self.parent, &aside, &self.parent, &self.name).unwrap_or(true);
-        Ok(left.then_some(aside))
+        // The old file is kept if the comparison fails.
+        let is_same = replace::is_same(&self.parent, aside.as_ref(), &self.parent, self.name.as_ref()).unwrap_or(false);
+        Ok((!is_same || self.parent.remove_file(&aside).is_err()).then_some(aside))
     }
 
     /// Returns an unused name for replaced files.
@@ -424,8 +422,7 @@ impl ExportTarget {
         while !self.name.is_char_boundary(end) {
             end -= 1;
         }
-        let lacks =
-            |directory: &OwnedFd, name: &str| rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).is_err();
+        let lacks = |directory: &Dir, name: &str| directory.status_of(name).is_err();
         // A merge can move the entries of the tree into the same directory.
         let is_free =
             |name: &String| lacks(&self.parent, name) && self.tree.as_ref().is_none_or(|tree| lacks(tree, name));
@@ -434,47 +431,26 @@ impl ExportTarget {
         std::iter::once(format!("{name}.replaced")).chain(numbered).find(is_free).unwrap_or_default()
     }
 
-    #[cfg(target_os = "linux")]
-    fn rename_new(&self) -> rustix::io::Result<()> {
-        let flags = rustix::fs::RenameFlags::NOREPLACE;
-        match rustix::fs::renameat_with(&self.parent, &*self.partial, &self.parent, &*self.name, flags) {
-            // The file system lacks `RENAME_NOREPLACE`, so the check and the rename are separate.
-            Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => self.check_and_rename(),
-            done => done,
-        }
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn rename_new(&self) -> rustix::io::Result<()> {
-        self.check_and_rename()
-    }
-
-    fn check_and_rename(&self) -> rustix::io::Result<()> {
-        if self.existing_type().is_some() {
-            return Err(Errno::EXIST);
-        }
-        rustix::fs::renameat(&self.parent, &*self.partial, &self.parent, &*self.name)
-    }
-
     /// Renames the existing target to `aside` and the partial to the target.
-    fn swap(&self, aside: &str) -> rustix::io::Result<()> {
-        #[cfg(target_os = "linux")]
-        {
-            // The exchange keeps the target present at all times. The old content never has the partial's name, under
-            // which the next get after a crash would overwrite it.
-            rustix::fs::renameat(&self.parent, &*self.partial, &self.parent, aside)?;
-            let flags = rustix::fs::RenameFlags::EXCHANGE;
-            if rustix::fs::renameat_with(&self.parent, aside, &self.parent, &*self.name, flags).is_ok() {
-                return Ok(());
-            }
-            rustix::fs::renameat(&self.parent, aside, &self.parent, &*self.partial)?;
+    fn swap(&self, aside: &str) -> io::Result<()> {
+        let rename = |from: &str, to: &str| self.parent.rename(from, &self.parent, to);
+        // The exchange keeps the target present at all times. The old content never has the partial's name, under
+        // which the next get after a crash would overwrite it.
+        rename(&self.partial, aside)?;
+        if self.parent.exchange(aside, &self.name).is_ok() {
+            return Ok(());
         }
-        rustix::fs::renameat(&self.parent, &*self.name, &self.parent, aside)?;
-        rustix::fs::renameat(&self.parent, &*self.partial, &self.parent, &*self.name).inspect_err(|_| {
+        rename(aside, &self.partial)?;
+        rename(&self.name, aside)?;
+        rename(&self.partial, &self.name).inspect_err(|_| {
             // The old target is restored.
-            let _ = rustix::fs::renameat(&self.parent, aside, &self.parent, &*self.name);
+            let _ = rename(aside, &self.name);
         })
     }
+}
+
+fn is_taken(why: &io::Error) -> bool {
+    matches!(why.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::DirectoryNotEmpty)
 }
 
 impl Drop for ExportTarget {
@@ -483,10 +459,10 @@ impl Drop for ExportTarget {
     fn drop(&mut self) {
         self.record.close();
         if let Some(file) = &self.file {
-            let _ = rustix::fs::flock(file, FlockOperation::Unlock);
+            file.release_claim();
         }
         if let Some(tree) = &self.tree {
-            let _ = rustix::fs::flock(tree, FlockOperation::Unlock);
+            tree.release_claim();
         }
     }
 }

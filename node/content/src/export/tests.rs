@@ -277,6 +277,10 @@ async fn oversized_leaf_is_rejected_before_it_is_queued() {
     fs::write(fixture.path("file"), noise(20_000, 3)).expect("a file");
     let cid = fixture.add("file", ReadOptions::default());
     let job = ExportJob {
+        keeps_private: false,
+        extras: None,
+        unrestored: Arc::default(),
+        first_names: FirstNames::default(),
         source: fixture.memory.clone(),
         reference: "it".to_owned(),
         window: ReadBudget::default().window(WINDOW_BYTES),

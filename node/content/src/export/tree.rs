@@ -4,11 +4,12 @@
 //! DAG nor the contents of an old partial can cause a write outside the partial.
 
 mod entry;
+mod hard_links;
 
 use std::{
     collections::{BTreeMap, HashSet},
     io,
-    os::fd::OwnedFd,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
@@ -18,25 +19,19 @@ use futures::{
     stream::FuturesUnordered,
 };
 use p2p_node_cluster::copies::fetch::ChunkSource;
-use p2p_node_util::blocking::BlockingError;
+use p2p_node_platform::{Dir, FileSystemSpace, SYNCS_TREES};
+use p2p_node_util::{blocking::BlockingError, lock};
 use p2p_protocol::{
     Chunk, Cid, Codec,
-    dag::{DirectoryEntry, DirectoryWalker, FileMetadata, decode},
-};
-use rustix::{
-    fs::{Dir as Listing, Mode, StatVfs},
-    io::Errno,
+    dag::{DirectoryEntry, DirectoryWalker},
 };
 
-use super::{
-    ExportError, ExportJob, Result, WINDOW_ENTRIES,
-    durable::{SYNCS_FILES, sync_tree},
-    modes::{restore_directory, unlock},
-    names::NameRules,
-    ownership::DIRECTORY,
-    written::{WrittenBlock, WrittenDirectory, WrittenEntry, WrittenPiece},
+pub(super) use self::hard_links::FirstNames;
+use super::{ExportError, ExportJob, Result, WINDOW_ENTRIES, modes::unlock, names::NameRules, wanted::WantedState};
+use crate::{
+    attributes::AttributeNode,
+    record::{PathId, RecordedBlock, RecordedDirectory, RecordedEntry, RecordedPiece},
 };
-use crate::scan_record::ScanId;
 
 /// Directory descriptors kept open; far below the usual limit of 1024 per process.
 const OPEN_DIRECTORIES: usize = 64;
@@ -58,21 +53,23 @@ pub(super) const NODE_BYTES: u64 = 64 * 1024;
 /// Number of deepest directories searched for work, so that writing continues while some wait for shards.
 const MAX_SCANNED_FRAMES: usize = 8;
 
-/// A directory that is being written. Its mode and time are set when the last reference is released.
+/// A directory that is being written. It gets its wanted state when the last reference is released.
 #[derive(Debug)]
 struct OutputDir {
     parent: Option<Arc<OutputDir>>,
     name: String,
     depth: usize,
-    metadata: FileMetadata,
-    descriptor: Mutex<Option<Arc<OwnedFd>>>,
+    wanted: WantedState,
+    /// What the attribute tree says of it and its entries, if the version has one.
+    attributes: Option<AttributeNode>,
+    descriptor: Mutex<Option<Arc<Dir>>>,
     /// Set before the first entry is started, on file systems that restrict names.
     plan: OnceLock<NamePlan>,
-    id: ScanId,
+    id: PathId,
     /// The top of the destination, if that has a directory at this one's path.
-    destination: Option<Arc<OwnedFd>>,
+    destination: Option<Arc<Dir>>,
     /// The entries that the survey found unchanged there.
-    found: WrittenDirectory,
+    found: RecordedDirectory,
     contents: Mutex<OutputContents>,
 }
 
@@ -80,16 +77,18 @@ struct OutputDir {
 #[derive(Debug)]
 struct OutputContents {
     /// The directory's own entry.
-    summary: WrittenEntry,
-    block: WrittenBlock,
+    summary: RecordedEntry,
+    block: RecordedBlock,
     /// Number of entries that are in the destination only.
     kept: usize,
+    /// The [keys](NameRules::key) of all its names, if the destination is to have no others.
+    names: HashSet<String>,
 }
 
 impl OutputContents {
-    fn add(&mut self, id: ScanId, entry: &WrittenEntry, in_partial: bool) {
+    fn add(&mut self, id: PathId, entry: &RecordedEntry, in_partial: bool) {
         self.block.put(id, entry);
-        self.summary.size = self.summary.size.saturating_add(entry.size);
+        self.summary.link.size = self.summary.link.size.saturating_add(entry.link.size);
         self.summary.complete &= entry.complete;
         self.kept += usize::from(!in_partial);
     }
@@ -104,19 +103,25 @@ struct NamePlan {
 
 impl OutputDir {
     /// Creates a directory without a parent or a counterpart in the destination.
-    fn new(descriptor: Arc<OwnedFd>, id: ScanId, cid: Cid, metadata: FileMetadata) -> Self {
-        let summary = WrittenEntry::directory(cid, metadata);
+    fn new(descriptor: Arc<Dir>, id: PathId, cid: Cid, wanted: WantedState) -> Self {
+        let summary = RecordedEntry::directory(cid, wanted.metadata);
         Self {
             parent: None,
             name: String::new(),
             depth: 0,
-            metadata,
+            wanted,
+            attributes: None,
             descriptor: Mutex::new(Some(descriptor)),
             plan: OnceLock::new(),
             id,
             destination: None,
-            found: WrittenDirectory::default(),
-            contents: Mutex::new(OutputContents { summary, block: WrittenBlock::default(), kept: 0 }),
+            found: RecordedDirectory::default(),
+            contents: Mutex::new(OutputContents {
+                summary,
+                block: RecordedBlock::default(),
+                kept: 0,
+                names: HashSet::new(),
+            }),
         }
     }
 
@@ -125,7 +130,7 @@ impl OutputDir {
     }
 
     /// Returns the descriptor, reopening it if it was closed. Blocks.
-    fn open(&self) -> rustix::io::Result<Arc<OwnedFd>> {
+    fn open(&self) -> io::Result<Arc<Dir>> {
         let mut closed = Vec::new();
         let mut at = self;
         let mut descriptor = loop {
@@ -133,13 +138,22 @@ impl OutputDir {
                 break open.clone();
             }
             closed.push(at);
-            at = at.parent.as_deref().ok_or(Errno::BADF)?;
+            at = at.parent.as_deref().ok_or(io::ErrorKind::NotFound)?;
         };
         while let Some(dir) = closed.pop() {
-            descriptor = Arc::new(rustix::fs::openat(&descriptor, &*dir.name, DIRECTORY, Mode::empty())?);
+            descriptor = Arc::new(descriptor.open_directory(&dir.name)?);
         }
         *self.descriptor.lock().unwrap_or_else(PoisonError::into_inner) = Some(descriptor.clone());
         Ok(descriptor)
+    }
+
+    /// Opens its counterpart in the destination. Blocks.
+    fn open_destination(&self) -> Option<Arc<Dir>> {
+        open_below(self.destination.clone()?, &self.path("")).ok()
+    }
+
+    fn top(&self) -> &Self {
+        std::iter::successors(Some(self), |dir| dir.parent.as_deref()).last().unwrap_or(self)
     }
 
     fn close(&self) {
@@ -160,6 +174,11 @@ impl OutputDir {
         names.reverse();
         names.join("/")
     }
+}
+
+/// Opens the directory at `path` below `top`, through no symbolic link. Blocks.
+fn open_below(top: Arc<Dir>, path: &str) -> io::Result<Arc<Dir>> {
+    path.split_terminator('/').try_fold(top, |at, name| at.open_directory(name).map(Arc::new))
 }
 
 impl Drop for OutputDir {
@@ -214,31 +233,31 @@ struct TreeWriter<'a, S> {
     /// Bytes written so far.
     size: u64,
     /// The entry of the whole tree, once it is finished.
-    finished: Option<WrittenEntry>,
+    finished: Option<RecordedEntry>,
 }
 
 /// Writes the directory at `root` into `top`, which may hold an earlier attempt. Fails beyond `max_entries`
-/// ([`MAX_WRITTEN_ENTRIES`]). Leaves out what `destination` has, in which a survey has `found` some entries.
+/// ([`MAX_WRITTEN_ENTRIES`]). Leaves out what `destination` has, in which a survey has `found` some entries. The
+/// caller gives `top` its `wanted` state.
 pub(super) async fn write<S: ChunkSource>(
     job: &ExportJob<S>,
     root: Chunk,
-    top: Arc<OwnedFd>,
-    (destination, found): (Option<Arc<OwnedFd>>, WrittenDirectory),
+    (wanted, attributes): (WantedState, Option<AttributeNode>),
+    top: Arc<Dir>,
+    (destination, found): (Option<Arc<Dir>>, RecordedDirectory),
     max_entries: u64,
-) -> Result<WrittenEntry> {
+) -> Result<RecordedEntry> {
     let probed = top.clone();
     let probe = move || {
         // An earlier attempt may have restored a mode that forbids writing.
         let _ = unlock(&probed);
-        Ok((count_entries(&probed)? == 0, NameRules::probe(&probed)?))
+        Ok((probed.entries(1)?.is_empty(), NameRules::probe(&probed)?))
     };
-    let (fresh, names) =
-        job.run(probe).await?.map_err(|why: Errno| job.io_error("the partial download", &why.into()))?;
+    let (fresh, names) = job.run(probe).await?.map_err(|why: io::Error| job.io_error("the partial download", &why))?;
     let walker = DirectoryWalker::new(&root).map_err(|why| job.dag_error(why))?;
-    let metadata = decode(&root).map_err(|why| job.dag_error(why))?.metadata();
     let disk = top.clone();
-    let mut dir = OutputDir::new(top, job.record.top(), *root.cid(), metadata);
-    (dir.destination, dir.found) = (destination, found);
+    let mut dir = OutputDir::new(top, job.record.top(), *root.cid(), wanted);
+    (dir.destination, dir.found, dir.attributes) = (destination, found, attributes);
     drop(root);
     let frame = WriteFrame::new(dir, walker);
     let mut writer = TreeWriter {
@@ -267,13 +286,13 @@ pub(super) async fn write<S: ChunkSource>(
         if writer.started - last_inode_check >= INODE_CHECK_EVERY {
             last_inode_check = writer.started;
             let disk = disk.clone();
-            let found = job.run(move || rustix::fs::fstatvfs(&*disk)).await?;
-            check_inodes(job, &found.map_err(|why| job.io_error("the partial download", &why.into()))?)?;
+            let found = job.run(move || disk.disk_space()).await?;
+            check_inodes(job, &found.map_err(|why| job.io_error("the partial download", &why))?)?;
         }
-        if SYNCS_FILES && writer.size - synced >= SYNC_EVERY_BYTES && syncing.is_none() {
+        if SYNCS_TREES && writer.size - synced >= SYNC_EVERY_BYTES && syncing.is_none() {
             synced = writer.size;
             let disk = disk.clone();
-            syncing = Some(job.run(move || sync_tree(&disk)).boxed());
+            syncing = Some(job.run(move || disk.sync_tree()).boxed());
         }
         tokio::select! {
             Some(done) = in_flight.next() => writer.handle_event(done?)?,
@@ -287,13 +306,13 @@ pub(super) async fn write<S: ChunkSource>(
 }
 
 /// Fails if the disk is running out of inodes.
-fn check_inodes<S>(job: &ExportJob<S>, disk: &StatVfs) -> Result<()> {
-    if has_spare_inodes(disk.f_files, disk.f_favail) {
+fn check_inodes<S>(job: &ExportJob<S>, disk: &FileSystemSpace) -> Result<()> {
+    if has_spare_inodes(disk.total_files, disk.free_files) {
         return Ok(());
     }
     Err(ExportError::NoInodes {
         reference: job.reference.clone(),
-        left: disk.f_favail,
+        left: disk.free_files,
         partial: job.partial.display().to_string(),
     })
 }
@@ -302,12 +321,6 @@ fn check_inodes<S>(job: &ExportJob<S>, disk: &StatVfs) -> Result<()> {
 /// If there really are none, creating the next file fails anyway.
 pub(super) fn has_spare_inodes(total: u64, free: u64) -> bool {
     free == 0 || free >= total / INODE_RESERVE_DIVISOR
-}
-
-fn count_entries(directory: &OwnedFd) -> rustix::io::Result<usize> {
-    Listing::read_from(directory)?
-        .map(|entry| Ok(usize::from(!matches!(entry?.file_name().to_bytes(), b"." | b".."))))
-        .sum()
 }
 
 impl<'a, S: ChunkSource> TreeWriter<'a, S> {
@@ -342,6 +355,9 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
                 entries: entries.len(),
                 link_conflicts: self.names.link_conflicts(&entries),
             });
+        }
+        if self.job.extras.is_some() && frame.dir.destination.is_some() {
+            frame.dir.contents().names.extend(entries.iter().map(|entry| self.names.key(&entry.name)));
         }
         // Entries are popped from the end, so reversing preserves their order.
         entries.reverse();
@@ -426,7 +442,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
             }
             TreeWriteEvent::Shard(id, chunk) => {
                 let Some(mut frame) = self.frames.remove(&id) else { return Ok(()) };
-                frame.dir.contents().summary.pieces.push(WrittenPiece::node(*chunk.cid()));
+                frame.dir.contents().summary.pieces.push(RecordedPiece::node(*chunk.cid()));
                 frame.walker.supply(&chunk).map_err(|why| self.job.dag_error(why))?;
                 let added = self.queue_entries(&mut frame);
                 self.frames.insert(id, frame);
@@ -439,22 +455,32 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
     /// names. A first attempt needs no check, because it never opens an existing file.
     fn check_distinct(&self, dir: &OutputDir) -> io::Result<()> {
         match dir.plan.get() {
-            Some(plan) if !self.fresh && count_entries(&*dir.open()?)? + dir.contents().kept < plan.entries => {
+            Some(plan) if !self.fresh && dir.open()?.names()?.len() + dir.contents().kept < plan.entries => {
                 Err(io::Error::other("the disk treats two of its names as the same"))
             }
             _ => Ok(()),
         }
     }
 
-    /// Releases a reference to a directory. The last release sets its mode and time, and records it.
+    /// Notes what the destination has in a finished directory beyond the version, if that is to go.
+    fn note_extras(&self, dir: &OutputDir) -> io::Result<()> {
+        let Some(extras) = &self.job.extras else { return Ok(()) };
+        let Some(destination) = dir.open_destination() else { return Ok(()) };
+        let (mut names, above) = (destination.names()?, dir.path(""));
+        names.retain(|name| !name.to_str().is_some_and(|name| dir.contents().names.contains(&self.names.key(name))));
+        lock(extras).extend(names.into_iter().map(|name| Path::new(&above).join(name)));
+        Ok(())
+    }
+
+    /// Releases a reference to a directory. The last release gives it its state, and records it.
     fn release(&mut self, dir: Arc<OutputDir>) -> Result<()> {
         let mut dir = Some(dir);
         while let Some(mut last) = dir.and_then(Arc::into_inner) {
             self.check_distinct(&last).map_err(|why| self.job.io_error(&display_path(self.job, &last, ""), &why))?;
-            if !last.metadata.is_empty() {
-                let mode = self.job.modes.final_dir_mode(&last.metadata);
-                let restored = last.open().and_then(|directory| restore_directory(&*directory, mode, &last.metadata));
-                restored.map_err(|why| self.job.io_error(&last.path(""), &why.into()))?;
+            let failed = |why| self.job.io_error(&last.path(""), &why);
+            self.note_extras(&last).map_err(failed)?;
+            if !last.wanted.metadata.is_empty() && last.parent.is_some() {
+                last.open().and_then(|open| last.wanted.apply(&*open, None, &self.job.unrestored)).map_err(failed)?;
             }
             dir = last.parent.take();
             let mut contents = last.contents();

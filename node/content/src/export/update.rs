@@ -3,33 +3,28 @@
 //!
 //! A download can take hours, so each entry is compared with the record again just before it is replaced or deleted.
 
-use std::{
-    ffi::{CStr, OsStr},
-    io,
-    os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{ffi::OsStr, io, path::Path, time::Duration};
 
-use rustix::fs::{AtFlags, FileType};
+use p2p_node_platform::{Dir, FileKind};
 
 use super::{
-    modes::{ModePolicy, restore_directory, unlock},
+    modes::unlock,
     record::ExportRecord,
-    replace::{kind, lstat_at, names, open_directory, relocate_as, while_writable},
+    replace::{relocate, while_writable},
     survey::is_unchanged,
-    written::{WrittenDirectory, WrittenEntry},
+    wanted::{UnrestoredSet, WantedState},
 };
-use crate::scan_record::ScanId;
+use crate::record::{PathId, RecordedDirectory, RecordedEntry};
 
 /// An entry on disk: its directory and name.
-type EntryAt<'a> = (&'a OwnedFd, &'a CStr);
+type EntryAt<'a> = (&'a Dir, &'a OsStr);
 
 /// An update of a surveyed destination. Every method blocks.
 pub(super) struct DestinationUpdate<'a> {
     pub(super) record: &'a ExportRecord,
     /// Unix time at which the survey began.
     pub(super) verified_at: Duration,
+    pub(super) unrestored: &'a UnrestoredSet,
 }
 
 impl DestinationUpdate<'_> {
@@ -40,7 +35,7 @@ impl DestinationUpdate<'_> {
         self.move_in(partial, target, self.record.top(), (&old, &new), path)
     }
 
-    fn load(&self, id: ScanId) -> io::Result<(WrittenDirectory, WrittenDirectory)> {
+    fn load(&self, id: PathId) -> io::Result<(RecordedDirectory, RecordedDirectory)> {
         self.record.found(id).zip(self.record.written(id)).ok_or_else(unsaved)
     }
 
@@ -48,64 +43,73 @@ impl DestinationUpdate<'_> {
         &self,
         from: EntryAt<'_>,
         to: EntryAt<'_>,
-        id: ScanId,
-        (old, new): (&WrittenDirectory, &WrittenDirectory),
+        id: PathId,
+        (old, new): (&RecordedDirectory, &RecordedDirectory),
         path: &Path,
     ) -> io::Result<()> {
-        let is_directory = kind(&lstat_at(from.0, from.1)?) == FileType::Directory;
+        let is_directory = from.0.status_of(from.1)?.kind == FileKind::Directory;
         match self.check(to, old.get(id), path)? {
             Some(old) if old.is_directory() && is_directory => {
-                let into = open_directory(to.0, to.1)?;
-                while_writable(&into, || self.update_directory(&open_directory(from.0, from.1)?, &into, id, path))?;
-                rustix::fs::unlinkat(from.0, from.1, AtFlags::REMOVEDIR)?;
-                let metadata = new.get(id).map(|new| new.metadata).unwrap_or_default();
-                // A mode that was set by hand stays, unless the versions differ in it.
-                let mode = ModePolicy::default().final_dir_mode(&metadata);
-                return Ok(restore_directory(&into, mode.filter(|_| metadata.mode != old.metadata.mode), &metadata)?);
+                let (below, into) = (from.0.open_directory(from.1)?, to.0.open_directory(to.1)?);
+                let new = new.get(id).ok_or_else(unsaved)?;
+                // A mode or attributes that were set by hand stay, unless the versions differ in them.
+                let has_new_attributes = new.attributes.is_some() && new.attributes != old.attributes;
+                let mut wanted = WantedState::of(&below, has_new_attributes)?;
+                let has_new_mode = new.metadata.mode.is_some() && new.metadata.mode != old.metadata.mode;
+                wanted.metadata.mode.take_if(|_| !has_new_mode && !has_new_attributes);
+                wanted.metadata.mtime = new.metadata.mtime;
+                while_writable(&into, || self.update_directory(&below, &into, id, path))?;
+                from.0.remove_directory(from.1)?;
+                return wanted.apply(&into, None, self.unrestored).map(drop);
             }
             Some(old) if old.is_directory() || is_directory => self.remove(to, id, Some(old), path)?,
             _ => {}
         }
-        relocate_as(from.0, from.1, to.0, to.1)
+        relocate(from.0, from.1, to.0, to.1)
     }
 
-    fn update_directory(&self, from: &OwnedFd, into: &OwnedFd, id: ScanId, path: &Path) -> io::Result<()> {
+    fn update_directory(&self, from: &Dir, into: &Dir, id: PathId, path: &Path) -> io::Result<()> {
         let (old, new) = self.load(id)?;
         let _ = unlock(from);
         // Removals come first: the disk may take a new name for an old one that differs in case.
-        for name in names(into)? {
-            let child = id.child(name.to_bytes());
+        for name in into.names()? {
+            let child = id.child(name.as_encoded_bytes());
             if old.contains(child) && !new.contains(child) {
-                self.remove((into, &name), child, old.get(child), &join(path, &name))?;
+                self.remove((into, &name), child, old.get(child), &path.join(&name))?;
             }
         }
-        names(from)?.iter().try_for_each(|name| {
-            self.move_in((from, name), (into, name), id.child(name.to_bytes()), (&old, &new), &join(path, name))
+        from.names()?.iter().try_for_each(|name| {
+            self.move_in((from, name), (into, name), id.child(name.as_encoded_bytes()), (&old, &new), &path.join(name))
         })
     }
 
-    fn remove(&self, at: EntryAt<'_>, id: ScanId, recorded: Option<WrittenEntry>, path: &Path) -> io::Result<()> {
+    fn remove(&self, at: EntryAt<'_>, id: PathId, recorded: Option<RecordedEntry>, path: &Path) -> io::Result<()> {
         let Some(entry) = self.check(at, recorded, path)? else { return Ok(()) };
         if !entry.is_directory() {
-            return Ok(rustix::fs::unlinkat(at.0, at.1, AtFlags::empty())?);
+            return at.0.remove_file(at.1);
         }
-        let (directory, old) = (open_directory(at.0, at.1)?, self.record.found(id).unwrap_or_default());
+        let (directory, old) = (at.0.open_directory(at.1)?, self.record.found(id).unwrap_or_default());
         while_writable(&directory, || {
-            names(&directory)?.iter().try_for_each(|name| {
-                let child = id.child(name.to_bytes());
-                self.remove((&directory, name), child, old.get(child), &join(path, name))
+            directory.names()?.iter().try_for_each(|name| {
+                let child = id.child(name.as_encoded_bytes());
+                self.remove((&directory, name), child, old.get(child), &path.join(name))
             })
         })?;
-        Ok(rustix::fs::unlinkat(at.0, at.1, AtFlags::REMOVEDIR)?)
+        at.0.remove_directory(at.1)
     }
 
     /// Returns `recorded` if that is on the disk, and `None` if nothing is. Fails if something else is.
-    fn check(&self, at: EntryAt<'_>, recorded: Option<WrittenEntry>, path: &Path) -> io::Result<Option<WrittenEntry>> {
-        let stat = match lstat_at(at.0, at.1) {
+    fn check(
+        &self,
+        at: EntryAt<'_>,
+        recorded: Option<RecordedEntry>,
+        path: &Path,
+    ) -> io::Result<Option<RecordedEntry>> {
+        let status = match at.0.status_of(at.1) {
             Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(None),
-            stat => stat?,
+            status => status?,
         };
-        if recorded.as_ref().is_some_and(|entry| is_unchanged(self.record, at, &stat, entry, self.verified_at)) {
+        if recorded.as_ref().is_some_and(|entry| is_unchanged(self.record, at, &status, entry, self.verified_at)) {
             return Ok(recorded);
         }
         Err(io::Error::other(format!("the update stopped at {}, which was changed meanwhile", path.display())))
@@ -114,8 +118,4 @@ impl DestinationUpdate<'_> {
 
 fn unsaved() -> io::Error {
     io::Error::other("the record of its files could not be saved")
-}
-
-fn join(path: &Path, name: &CStr) -> PathBuf {
-    path.join(OsStr::from_bytes(name.to_bytes()))
 }

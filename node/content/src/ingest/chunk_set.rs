@@ -12,7 +12,7 @@ use crate::distinct_chunks::DistinctChunks;
 /// A marker in the chunk stream that controls which chunks enter the manifest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum IngestMarker {
-    /// The following chunks belong to a file that is not fully read yet.
+    /// The following chunks belong to a file or repository that is not fully read yet. Such parts do not nest.
     Begin,
     /// The file was fully read, so its chunks count.
     Keep,
@@ -62,7 +62,8 @@ impl IngestMarker {
 #[derive(Debug)]
 pub(super) struct IngestChunkSet {
     all: DistinctChunks,
-    unfinished: Option<DistinctChunks>,
+    /// With the number of `previous_roots` at its begin.
+    unfinished: Option<(DistinctChunks, usize)>,
     /// Roots of entries taken from the previous version.
     pub(super) previous_roots: Vec<Cid>,
     /// Whether nothing is recorded, because the caller needs no listing.
@@ -89,17 +90,19 @@ impl IngestChunkSet {
             while let Some((_, mark)) = marks.next_if(|(before, _)| *before <= at) {
                 self.mark(*mark)?;
             }
-            self.unfinished.as_mut().unwrap_or(&mut self.all).push(&chunk.cid, chunk.length)?;
+            self.unfinished.as_mut().map_or(&mut self.all, |(chunks, _)| chunks).push(&chunk.cid, chunk.length)?;
         }
         marks.try_for_each(|(_, mark)| self.mark(*mark))
     }
 
     fn mark(&mut self, mark: IngestMarker) -> io::Result<()> {
         match mark {
-            IngestMarker::Begin => self.unfinished = Some(self.all.empty_clone()),
-            IngestMarker::Drop => self.unfinished = None,
+            IngestMarker::Begin => self.unfinished = Some((self.all.empty_clone(), self.previous_roots.len())),
+            IngestMarker::Drop => {
+                self.unfinished.take().into_iter().for_each(|(_, roots)| self.previous_roots.truncate(roots))
+            }
             IngestMarker::Keep => {
-                if let Some(file) = self.unfinished.take() {
+                if let Some((file, _)) = self.unfinished.take() {
                     self.all.append(file)?;
                 }
             }

@@ -37,6 +37,8 @@ pub struct ForwardedTree {
     pub skipped: Vec<SkippedEntry>,
     /// Lines for the user about entries that were left out automatically.
     pub notes: Vec<String>,
+    /// The given patterns that matched nothing.
+    pub unmatched: Vec<String>,
     /// The scan to commit once the node has stored the tree.
     pub scan: Option<TreeScan>,
 }
@@ -58,13 +60,14 @@ pub fn forward_path(
 ) -> Result<ForwardedTree> {
     let reader = TreeReader::open(path, shown, options, Some(own_data))?.with_scan(scan);
     if send(car::header(&[]).into())
-        && let Some(ReaderOutcome { link, kind, skipped, notes, scan, .. }) =
+        && let Some(ReaderOutcome { link, kind, attributes, skipped, notes, unmatched, scan, .. }) =
             send_blocks(reader, Some(previous), &mut send)?
     {
         let failed = |why| AddError::Failed { shown: shown.to_owned(), why };
-        let last = Chunk::new(Codec::Raw, encode_trailer(&link, kind)).map_err(|why| failed(why.to_string()))?;
+        let last =
+            Chunk::new(Codec::Raw, encode_trailer(&link, kind, attributes)).map_err(|why| failed(why.to_string()))?;
         let _taken = send(car::block_prefix(&last).into()) && send(last.into_bytes());
-        return Ok(ForwardedTree { skipped, notes, scan });
+        return Ok(ForwardedTree { skipped, notes, unmatched, scan });
     }
     Ok(ForwardedTree::default())
 }
@@ -130,22 +133,26 @@ fn with_markers(batch: IngestBatch) -> Vec<Chunk> {
     blocks
 }
 
-/// Encodes the trailer: `[kind u8][content bytes u64 LE][chunk bytes u64 LE][root]`.
-fn encode_trailer(link: &DagLink, kind: ContentKind) -> Bytes {
+/// Encodes the trailer: `[kind u8][content bytes u64 LE][chunk bytes u64 LE][root]`, and any root of attributes.
+fn encode_trailer(link: &DagLink, kind: ContentKind, attributes: Option<Cid>) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(kind.code());
     out.put_u64_le(link.size);
     out.put_u64_le(link.tsize);
     out.extend_from_slice(&link.cid.to_bytes());
+    out.extend(attributes.iter().flat_map(Cid::to_bytes));
     out.freeze()
 }
 
-fn decode_trailer(bytes: &[u8]) -> Option<(DagLink, ContentKind)> {
+fn decode_trailer(bytes: &[u8]) -> Option<ReaderOutcome> {
     let (kind, rest) = bytes.split_first()?;
     let (size, rest) = rest.split_first_chunk()?;
-    let (tsize, cid) = rest.split_first_chunk()?;
+    let (tsize, rest) = rest.split_first_chunk()?;
+    let (cid, attributes) = rest.split_at_checked(p2p_protocol::cid::CID_BYTES)?;
+    let attributes = if attributes.is_empty() { None } else { Some(Cid::from_bytes(attributes).ok()?) };
     let (size, tsize) = (u64::from_le_bytes(*size), u64::from_le_bytes(*tsize));
-    Some((DagLink { cid: Cid::from_bytes(cid).ok()?, size, tsize }, ContentKind::from_code(*kind)?))
+    let link = DagLink { cid: Cid::from_bytes(cid).ok()?, size, tsize };
+    Some(ReaderOutcome { attributes, ..ReaderOutcome::complete(link, ContentKind::from_code(*kind)?) })
 }
 
 /// Receives the stream that `forward_path` produces.
@@ -225,8 +232,6 @@ impl BatchReader for ForwardedReader {
     fn outcome(self) -> Result<ReaderOutcome> {
         let trailer = self.last.as_ref().and_then(|last| decode_trailer(last.bytes()));
         let whole = trailer.filter(|_| self.reader.finish().is_ok());
-        let (link, kind) = whole
-            .ok_or_else(|| AddError::Failed { shown: self.shown, why: "the data received is incomplete".to_owned() })?;
-        Ok(ReaderOutcome::complete(link, kind))
+        whole.ok_or_else(|| AddError::Failed { shown: self.shown, why: "the data received is incomplete".to_owned() })
     }
 }

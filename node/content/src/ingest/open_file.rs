@@ -8,40 +8,28 @@ use std::{
     io::{self, ErrorKind, Read as _, Seek as _},
 };
 
+use p2p_node_platform::{FileHandle as _, FileStatus};
 use p2p_node_util::{buffers::Buffer, io_reason::reason};
 use p2p_protocol::{
     Cid,
     chunker::Chunker,
     dag::{DagLink, DagProfile, FileMetadata},
 };
-use rustix::fs::Stat;
 
-use super::{IngestBatch, chunk_set::IngestMarker, file_system::stamp, leaves::LeafHasher};
+use super::{IngestBatch, chunk_set::IngestMarker, leaves::LeafHasher};
 
 /// Maximum number of reads of a file that keeps changing.
 const MAX_ATTEMPTS: usize = 4;
-
-/// Device and inode, which identify a file or directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct InodeId {
-    pub(super) device: u64,
-    pub(super) inode: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct FileStamp {
-    pub(super) identity: InodeId,
-    pub(super) size: u64,
-    pub(super) mtime: (i64, u32),
-}
 
 /// A file that is being read.
 #[derive(Debug)]
 pub(super) struct OpenFile {
     pub(super) name: String,
     file: File,
-    /// The file's stamp at the start of this attempt.
-    before: FileStamp,
+    /// The file's status at the start of this attempt.
+    before: FileStatus,
+    /// Whether it is read again if it changes. A file that belongs together with others is not.
+    pub(super) rereads: bool,
     read: u64,
     leaves: LeafHasher,
     metadata: FileMetadata,
@@ -59,18 +47,26 @@ pub(super) enum FileReadStep {
     More,
     /// The file was fully read.
     Done(DagLink),
+    /// It has changed, and is not to be read again.
+    Changed,
     /// The file cannot be added, for this reason.
     Failed(String),
 }
 
 impl OpenFile {
-    pub(super) fn new(name: String, file: File, stat: &Stat, metadata: FileMetadata, profile: DagProfile) -> Self {
+    pub(super) fn new(
+        name: String,
+        file: File,
+        before: FileStatus,
+        metadata: FileMetadata,
+        profile: DagProfile,
+    ) -> Self {
         let leaves = LeafHasher::new(metadata, profile.clone());
-        let before = stamp(stat);
         Self {
             name,
             file,
             before,
+            rereads: true,
             read: 0,
             leaves,
             metadata,
@@ -148,18 +144,22 @@ impl OpenFile {
         for leaf in chunker.finish() {
             self.leaves.push(leaf);
         }
-        let after = match rustix::fs::fstat(&self.file) {
-            Ok(stat) => stamp(&stat),
-            Err(why) => return self.fail(reason(&why.into()), batch),
+        let after = match self.file.status() {
+            Ok(status) => status,
+            Err(why) => return self.fail(reason(&why), batch),
         };
         if self.before.size == 0 && after.size == 0 && self.file.read(&mut [0]).is_ok_and(|read| read > 0) {
             return self.fail(NO_LENGTH.to_owned(), batch);
         }
         let leaves = std::mem::replace(&mut self.leaves, LeafHasher::new(self.metadata, self.profile.clone()));
         let complete = self.read == self.before.size;
-        if complete && after == self.before {
+        if complete && self.before.has_same_content(&after) {
             let link = leaves.finish(batch);
             return self.accept(link, batch);
+        }
+        if !self.rereads {
+            self.discard_emitted(batch);
+            return FileReadStep::Changed;
         }
         let mut rest = IngestBatch::default();
         let link = leaves.finish(&mut rest);
@@ -178,7 +178,7 @@ impl OpenFile {
         let may_have_grown = complete && self.previous_root.is_none();
         let size = if may_have_grown { self.before.size.min(after.size) } else { after.size };
         (self.before, self.read, self.previous_root) =
-            (FileStamp { size, ..after }, 0, (complete && size == self.read).then_some(link.cid));
+            (FileStatus { size, ..after }, 0, (complete && size == self.read).then_some(link.cid));
         self.attempts += 1;
         FileReadStep::More
     }
@@ -202,7 +202,7 @@ impl OpenFile {
     }
 }
 
-const KEEPS_CHANGING: &str = "it changes all the time";
+pub(super) const KEEPS_CHANGING: &str = "it changes all the time";
 const NO_LENGTH: &str = "the system does not report its length; add its content through standard input";
 
 /// Reads until the buffer is full or the file ends. Returns the buffer and the number of bytes read.
@@ -230,14 +230,15 @@ mod tests {
     fn size_after_overwrite(content: &[u8]) -> u64 {
         let named = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&named, [1; 3000]).expect("it is ours");
-        let (file, stat) = (named.reopen().expect("it is there"), rustix::fs::fstat(&named).expect("it is there"));
-        let mut open = OpenFile::new(String::new(), file, &stat, FileMetadata::default(), DagProfile::STANDARD);
+        let (file, stat) = (named.reopen().expect("it is there"), named.as_file().status().expect("it is there"));
+        let mut open = OpenFile::new(String::new(), file, stat, FileMetadata::default(), DagProfile::STANDARD);
         let mut chunker = Chunker::new(ChunkerKind::Fixed { bytes: 1024 }).expect("a valid size");
         let mut batch = IngestBatch::default();
         open.step(&mut chunker, &mut batch);
         std::fs::write(&named, content).expect("it is ours");
         loop {
             match open.step(&mut chunker, &mut batch) {
+                FileReadStep::Changed => panic!("it is read again"),
                 FileReadStep::More => {}
                 FileReadStep::Done(link) => return link.size,
                 FileReadStep::Failed(why) => panic!("{why}"),

@@ -1,45 +1,209 @@
 //! Exclude patterns with the rules of `.gitignore` (gitignore(5)).
 //!
 //! The last matching pattern wins, `!` re-includes, and a pattern file applies to its directory and everything below.
-//! Command-line patterns override files, and deeper files override shallower ones. Names and patterns are compared in
-//! composed Unicode form.
+//! Given patterns override files, and deeper files override shallower ones. Names and patterns are compared in composed
+//! Unicode form. Where people mean more than git reads, a line has further [readings](PatternLine).
 
-use std::{fs, path::Path};
-
-use ignore::{
-    Match,
-    gitignore::{Gitignore, GitignoreBuilder},
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    path::Path,
+    sync::Arc,
 };
-use p2p_node_util::plain_text::composed;
+
+use gix_glob::{Pattern, pattern::Case, wildmatch};
+use p2p_node_platform::{self as platform, Dir, FileKind};
+use p2p_node_util::{
+    io_reason::reason,
+    plain_text::{self, composed},
+};
 
 /// Name of a directory's pattern file.
 pub const PATTERN_FILE: &str = ".p2pignore";
+/// Maximum size of a pattern file.
+const MAX_PATTERN_BYTES: u64 = 1 << 20;
+/// Alternatives that the braces of one line may stand for. With more they are plain characters.
+const MAX_ALTERNATIVES: usize = 256;
+/// Synology's folders, whose names git would take for comments.
+const NO_COMMENTS: [&str; 2] = ["#recycle", "#snapshot"];
 
-/// The patterns that apply to the current directory.
+#[derive(Debug)]
+struct PatternLine {
+    text: String,
+    is_negated: bool,
+    /// The pattern as git reads it, and one for each alternative of `{a,b}`.
+    readings: Vec<Pattern>,
+}
+
+impl PatternLine {
+    fn new(text: &str, pattern: &str) -> Self {
+        let pattern = composed(trim_blanks(pattern));
+        let readings = std::iter::once(pattern.to_string()).chain(alternatives(&pattern));
+        let readings = readings.filter_map(|reading| Pattern::from_bytes(reading.as_bytes())).collect();
+        Self { text: text.to_owned(), is_negated: pattern.starts_with('!'), readings }
+    }
+
+    fn matches(&self, path: &str, is_directory: bool) -> bool {
+        let (name_at, mode) = (path.rfind('/').map(|at| at + 1), wildmatch::Mode::NO_MATCH_SLASH_LITERAL);
+        let matches = |of: &Pattern| {
+            of.matches_repo_relative_path(path.into(), name_at, Some(is_directory), Case::Sensitive, mode)
+        };
+        self.readings.iter().any(matches)
+    }
+}
+
+/// The patterns of one file, or those given for a whole tree.
+#[derive(Default, Debug)]
+pub struct PatternList(Vec<PatternLine>);
+
+impl PatternList {
+    /// Reads the text of a pattern file.
+    pub fn of_file(text: &str) -> Self {
+        Self(Self::lines(text).map(|line| PatternLine::new(line, line)).collect())
+    }
+
+    /// Returns the lines of a pattern file that are patterns. Any line end counts.
+    pub fn lines(text: &str) -> impl Iterator<Item = &str> {
+        let is_comment =
+            |line: &str| line.starts_with('#') && !NO_COMMENTS.contains(&line.trim_end_matches([' ', '/']));
+        text.split(['\r', '\n']).filter(move |line| !line.is_empty() && !is_comment(line))
+    }
+
+    /// Reads the patterns that are given for the folder at `top`. None is a comment, and each may start with the
+    /// folder's own path. Blocks.
+    pub fn given(patterns: &[String], top: &Path) -> Self {
+        let line = |text: &String| {
+            let (sign, pattern) = text.split_at(usize::from(text.starts_with('!')));
+            let inside = path_inside(pattern, top).map(|inside| format!("{sign}/{inside}"));
+            PatternLine::new(text, inside.as_ref().unwrap_or(text))
+        };
+        Self(patterns.iter().map(line).collect())
+    }
+
+    /// Returns whether the list excludes an entry or takes it back in. `path` is relative to the list's directory.
+    pub fn verdict(&self, path: &[impl AsRef<str>], is_directory: bool) -> Option<bool> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let path = joined(path);
+        self.0.iter().rev().find(|line| line.matches(&path, is_directory)).map(|line| !line.is_negated)
+    }
+
+    /// Reads a directory's pattern file. Blocks.
+    pub(super) fn read(directory: &Dir) -> Result<Self, String> {
+        let mut bytes = Vec::new();
+        let read = |file: File| file.take(MAX_PATTERN_BYTES + 1).read_to_end(&mut bytes);
+        directory.follow_to_file(PATTERN_FILE).and_then(read).map_err(|why| reason(&why))?;
+        if bytes.len() as u64 > MAX_PATTERN_BYTES {
+            return Err("it is over 1 MiB long".into());
+        }
+        Ok(Self::of_file(&plain_text::decode(&bytes).ok_or("it is not UTF-8 or UTF-16 text")?))
+    }
+}
+
+fn joined(path: &[impl AsRef<str>]) -> String {
+    path.iter().map(|name| composed(name.as_ref())).collect::<Vec<_>>().join("/")
+}
+
+/// Drops the spaces at the end of a line, unless a backslash protects them.
+fn trim_blanks(line: &str) -> &str {
+    let trimmed = line.trim_end_matches(' ');
+    let is_escaped = trimmed.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1;
+    &line[..line.len().min(trimmed.len() + usize::from(is_escaped))]
+}
+
+/// Returns what a shell would make of braces with commas, or nothing if there are none.
+fn alternatives(pattern: &str) -> Vec<String> {
+    /// Splits at the first innermost braces with a comma.
+    fn split(pattern: &str) -> Option<(&str, &str, &str)> {
+        let mut open = None;
+        let mut characters = pattern.char_indices();
+        while let Some((at, character)) = characters.next() {
+            match (character, open) {
+                ('\\', _) => _ = characters.next(),
+                ('{', _) => open = Some(at),
+                ('}', Some(start)) if pattern[start..at].contains(',') => {
+                    return Some((&pattern[..start], &pattern[start + 1..at], &pattern[at + 1..]));
+                }
+                ('}', _) => open = None,
+                _ => {}
+            }
+        }
+        None
+    }
+    let (mut unsplit, mut done) = (Vec::from_iter(split(pattern).map(|_| pattern.to_owned())), Vec::new());
+    while let Some(pattern) = unsplit.pop() {
+        match split(&pattern) {
+            Some((before, list, after)) => {
+                unsplit.extend(list.split(',').take(MAX_ALTERNATIVES + 1).map(|one| format!("{before}{one}{after}")));
+            }
+            None => done.push(pattern),
+        }
+        if unsplit.len() + done.len() > MAX_ALTERNATIVES {
+            return Vec::new();
+        }
+    }
+    done
+}
+
+/// Returns the rest of a pattern that starts with `./`, or with the path of the folder `top` or an end of that path. An
+/// entry that the folder has under the pattern's first name comes first.
+fn path_inside<'a>(pattern: &'a str, top: &Path) -> Option<&'a str> {
+    let mut relative = pattern;
+    while let Some(rest) = relative.strip_prefix("./").or_else(|| relative.strip_prefix("../")) {
+        relative = rest;
+    }
+    let has_entry = |name: &str| platform::link_status(&top.join(name)).is_ok();
+    let canonical = top.canonicalize().ok();
+    let mut ends = relative.match_indices('/').map(|(at, _)| (&relative[..at], &relative[at + 1..])).rev();
+    let own = ends.find(|(start, rest)| {
+        let is_top = |top: &Path| top.ends_with(start);
+        let leads_there = || Path::new(start).is_absolute() && Path::new(start).canonicalize().ok() == canonical;
+        !start.is_empty()
+            && !rest.is_empty()
+            && (is_top(top) || canonical.as_deref().is_some_and(is_top) || leads_there())
+    });
+    let own = own.filter(|_| {
+        !has_entry(relative.split_inclusive('/').find(|name| *name != "/").unwrap_or_default())
+            || pattern.starts_with('/') && !top.join(&pattern[1..]).exists()
+    });
+    own.map(|(_, rest)| rest).or_else(|| pattern.strip_prefix("./"))
+}
+
+/// Returns why a given pattern cannot be what its author meant.
+fn check(pattern: &str) -> Result<(), String> {
+    let in_brackets = pattern.split('[').skip(1).filter_map(|rest| Some(rest.split_once(']')?.0.as_bytes()));
+    let is_reversed = |range: &[u8]| range[1] == b'-' && range[0] > range[2] && range.iter().all(|b| b.is_ascii());
+    if in_brackets.flat_map(|class| class.windows(3)).any(is_reversed) {
+        return Err(format!("the pattern {pattern:?} is invalid: a range in it ends before it starts"));
+    }
+    Ok(())
+}
+
+/// The patterns that apply to the current directory of a walk.
 #[derive(Debug)]
 pub(super) struct ExcludePatterns {
-    global: Option<Gitignore>,
+    given: PatternList,
+    /// Indexes of the given lines that have matched nothing so far.
+    unmatched: Vec<usize>,
     /// Directory depth and patterns of each active pattern file, outermost first.
-    from_files: Vec<(usize, Gitignore)>,
+    from_files: Vec<(usize, Arc<PatternList>)>,
 }
 
 impl ExcludePatterns {
-    /// Compiles patterns that apply to the whole tree.
-    ///
-    /// # Errors
-    /// A pattern is invalid.
-    pub(super) fn new(global: &[String]) -> Result<Self, String> {
-        let global = if global.is_empty() { None } else { Some(compile(global.iter().map(String::as_str))?) };
-        Ok(Self { global, from_files: Vec::new() })
+    /// Starts with the patterns that are given for the folder at `top`. Fails if one is invalid.
+    pub(super) fn new(given: &[String], top: &Path) -> Result<Self, String> {
+        given.iter().try_for_each(|pattern| check(pattern))?;
+        Ok(Self {
+            given: PatternList::given(given, top),
+            unmatched: (0..given.len()).collect(),
+            from_files: Vec::new(),
+        })
     }
 
     /// Adds the pattern file of the directory at `depth`.
-    ///
-    /// # Errors
-    /// A pattern is invalid.
-    pub(super) fn enter(&mut self, depth: usize, text: &str) -> Result<(), String> {
-        self.from_files.push((depth, compile(text.lines())?));
-        Ok(())
+    pub(super) fn enter(&mut self, depth: usize, patterns: Arc<PatternList>) {
+        self.from_files.push((depth, patterns));
     }
 
     /// Removes the patterns of the directory at `depth`.
@@ -48,62 +212,56 @@ impl ExcludePatterns {
     }
 
     /// Returns whether the entry at `path`, relative to the root of the tree, is excluded.
-    pub(super) fn is_excluded(&self, path: &[&str], is_directory: bool) -> bool {
-        if self.global.is_none() && self.from_files.is_empty() {
-            return false;
+    pub(super) fn is_excluded(&mut self, path: &[&str], is_directory: bool) -> bool {
+        if !self.unmatched.is_empty() {
+            let path = joined(path);
+            self.unmatched.retain(|at| !self.given.0[*at].matches(&path, is_directory));
         }
-        let path: Vec<_> = path.iter().map(|name| composed(name)).collect();
-        let verdict = |patterns: &Gitignore, depth: usize| match patterns
-            .matched(path[depth.min(path.len())..].join("/"), is_directory)
-        {
-            Match::None => None,
-            Match::Ignore(_) => Some(true),
-            Match::Whitelist(_) => Some(false),
-        };
-        let global = self.global.as_ref().and_then(|patterns| verdict(patterns, 0));
-        let from_files = || self.from_files.iter().rev().find_map(|(depth, patterns)| verdict(patterns, *depth));
-        global.or_else(from_files).unwrap_or(false)
+        let mut files = self.from_files.iter().rev();
+        let from_files = || files.find_map(|(depth, list)| list.verdict(&path[path.len().min(*depth)..], is_directory));
+        self.given.verdict(path, is_directory).or_else(from_files).unwrap_or(false)
+    }
+
+    /// Returns the given patterns that have matched nothing.
+    pub(super) fn unmatched(&self) -> Vec<String> {
+        self.unmatched.iter().map(|at| self.given.0[*at].text.clone()).collect()
     }
 }
 
 /// Returns whether a walk of the folder at `root` would not find `path`: a pattern excludes it or a directory above it,
 /// or it is not on the disk. Blocks.
 pub fn is_left_out(root: &Path, exclude: &[String], path: &[String]) -> bool {
-    let Ok(mut patterns) = ExcludePatterns::new(exclude) else { return false };
+    let Ok(mut patterns) = ExcludePatterns::new(exclude, root) else { return false };
     let (mut at, path) = (root.to_owned(), Vec::from_iter(path.iter().map(String::as_str)));
     for (depth, name) in path.iter().enumerate() {
-        let Ok(directory) = fs::File::open(&at) else { return false };
-        if let Ok(text) = super::file_system::read_patterns(&directory.into()) {
-            let _invalid = patterns.enter(depth, &text);
+        let Ok(directory) = Dir::open(&at) else { return false };
+        if let Ok(list) = PatternList::read(&directory) {
+            patterns.enter(depth, list.into());
         }
         at.push(name);
-        match fs::symlink_metadata(&at) {
-            Ok(found) if patterns.is_excluded(&path[..=depth], found.is_dir()) => return true,
-            Ok(found) if found.is_dir() => {}
-            Ok(_) => return depth + 1 < path.len(),
-            Err(why) => return why.kind() == std::io::ErrorKind::NotFound,
+        match directory.status_of(name).map(|found| found.kind == FileKind::Directory) {
+            Ok(is_directory) if patterns.is_excluded(&path[..=depth], is_directory) => return true,
+            Ok(true) => {}
+            Ok(false) => return depth + 1 < path.len(),
+            Err(why) => return why.kind() == io::ErrorKind::NotFound,
         }
     }
     false
-}
-
-fn compile<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Gitignore, String> {
-    let mut builder = GitignoreBuilder::new("");
-    for line in lines {
-        builder.add_line(None, &composed(line)).map_err(|why| format!("the pattern {line:?} is invalid: {why}"))?;
-    }
-    builder.build().map_err(|why| why.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn given(patterns: &[&str], top: &Path) -> Result<ExcludePatterns, String> {
+        ExcludePatterns::new(&Vec::from_iter(patterns.iter().map(|pattern| pattern.to_string())), top)
+    }
+
     #[test]
     fn patterns_have_the_rules_of_gitignore() {
-        let mut patterns = ExcludePatterns::new(&["*.tmp".to_owned(), "/cache/".to_owned()]).expect("they are right");
-        patterns.enter(0, "*.log\r\n# a comment\r\n!keep.log\r\nbuild/\r\n!important.tmp\r\n").expect("right");
-        patterns.enter(1, "!loud.log\nZu\u{308}rich\n/here\n").expect("right");
+        let mut patterns = given(&["*.tmp", "/cache/", "never"], Path::new("/top")).expect("they are right");
+        patterns.enter(0, PatternList::of_file("*.log\r\n# a comment\r!keep.log\nbuild/\r\n!important.tmp\r\n").into());
+        patterns.enter(1, PatternList::of_file("!loud.log\nZu\u{308}rich\n/here\n#recycle\n#note").into());
         for (path, is_directory, expected) in [
             ("a.tmp", false, true),
             ("deep/er/a.tmp", false, true),
@@ -118,6 +276,8 @@ mod tests {
             ("a/Zürich", false, true),
             ("a/here", false, true),
             ("a/b/here", false, false),
+            ("a/#recycle", true, true),
+            ("a/#note", false, false),
             ("other", false, false),
         ] {
             let names: Vec<&str> = path.split('/').collect();
@@ -128,6 +288,34 @@ mod tests {
         patterns.leave(1);
         patterns.leave(0);
         assert!(!patterns.is_excluded(&["a.log"], false));
-        assert!(ExcludePatterns::new(&["[z-a]".to_owned()]).expect_err("the range is invalid").contains("[z-a]"));
+        assert_eq!(patterns.unmatched(), ["never"]);
+        assert!(given(&["[z-a]"], Path::new("/top")).expect_err("the range is invalid").contains("[z-a]"));
+    }
+
+    #[test]
+    fn given_patterns_do_what_people_mean() {
+        let home = tempfile::tempdir().expect("a directory");
+        let (top, own) = (home.path().join("Documents"), home.path().join("src"));
+        [&top, &own.join("src")].into_iter().for_each(|path| std::fs::create_dir_all(path).expect("it is made"));
+        let absolute = format!("{}/private", top.display());
+        for (top, pattern, excluded, included) in [
+            (&top, absolute.as_str(), "private", "a/private"),
+            (&top, "Documents/private", "private", "a/private"),
+            (&top, "./Documents/private", "private", "a/private"),
+            (&top, "../Documents/*/b", "a/b", "b"),
+            (&top, "./private", "private", "a/private"),
+            (&top, "Documents/", "a/Documents", "a"),
+            (&own, "src/made", "src/made", "made"),
+            (&top, "#notes#", "#notes#", "notes"),
+            (&top, "{A1B2}", "{A1B2}", "A1B2"),
+            (&top, "*.{jpg,{png,gif}}", "a.gif", "a.txt"),
+            (&top, "{a,b}", "{a,b}", "a,b"),
+            (&top, "a\\{b,c}", "a{b,c}", "ab"),
+        ] {
+            let mut patterns = given(&[pattern], top).expect("it is right");
+            let mut is_excluded = |path: &str| patterns.is_excluded(&Vec::from_iter(path.split('/')), true);
+            assert_eq!((is_excluded(excluded), is_excluded(included)), (true, false), "{pattern}");
+        }
+        assert!(alternatives(&"{a,b}".repeat(40)).is_empty());
     }
 }

@@ -7,10 +7,25 @@ use futures::{
     future::{BoxFuture, ready},
 };
 use p2p_node_util::blocking::BlockingPool;
-use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink};
+use p2p_protocol::{
+    Cid,
+    catalogue::ContentKind,
+    dag::{ChildLink, DagLink},
+};
 
 use super::{AddError, BatchReader, IngestBatch, ReaderOutcome, Result, tree::TreeReader};
 use crate::distinct_chunks::DistinctChunks;
+
+/// An entry of the previous version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PreviousEntry {
+    /// Its content.
+    pub link: DagLink,
+    /// What it is.
+    pub kind: ContentKind,
+    /// Its part of the attribute tree, if it has one.
+    pub attributes: Option<ChildLink>,
+}
 
 /// The previous version of the tree that is being added.
 pub trait PreviousVersion: Send + Sync {
@@ -18,7 +33,7 @@ pub trait PreviousVersion: Send + Sync {
     ///
     /// # Errors
     /// The previous version cannot be read.
-    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>>;
+    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<PreviousEntry>, String>>;
 
     /// Adds all chunks of the entry `root` to `distinct`.
     ///
@@ -32,7 +47,7 @@ pub trait PreviousVersion: Send + Sync {
 pub struct NoPreviousVersion;
 
 impl PreviousVersion for NoPreviousVersion {
-    fn entry(&self, _: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
+    fn entry(&self, _: Vec<String>) -> BoxFuture<'_, Result<Option<PreviousEntry>, String>> {
         ready(Ok(None)).boxed()
     }
 

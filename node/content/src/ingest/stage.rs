@@ -1,16 +1,21 @@
 //! Stores content without listing its chunks. The file system finds those by the difference of trees.
 
-use std::{fmt::Debug, path::Path, sync::Arc};
+use std::{
+    fmt::Debug,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport};
+use p2p_node_platform::FileStatus;
 use p2p_node_util::{boxed, io_reason::SkippedEntry, progress::JobProgress};
-use p2p_protocol::dag::DagLink;
-use rustix::fs::Stat;
-use tokio::{io::AsyncRead, sync::watch};
+use p2p_protocol::{Cid, dag::DagLink};
+use tokio::{io::AsyncRead, sync::watch, time::Instant};
 
 use super::{
-    AnnotationMaker, FallbackReader, IngestChunkSet, IngestService, NoPreviousVersion, PreviousVersion, ReadOptions,
-    ReaderOutcome, Result, StreamReader, store_error, submit_content,
+    AnnotationMaker, FallbackReader, IngestChunkSet, IngestService, NoPreviousVersion, PatternList, PreviousVersion,
+    ReadOptions, ReaderOutcome, Result, StreamReader, store_error, submit_content,
 };
 
 /// Steers the walk of a folder that is kept in step. What the walk leaves out, also by a pattern, stays as the previous
@@ -25,8 +30,32 @@ pub trait WalkGuide: Debug + Send + Sync {
     /// Is called before a directory is listed, and may give a reason not to. If the previous version lacks the
     /// directory, the call is repeated with `is_new` and must succeed.
     fn enter(&self, directory: &[&str], is_mount_point: bool, is_new: bool) -> Result<(), String>;
-    /// Returns whether a changed file is left for a later walk.
-    fn postpones(&self, file: &[&str], stat: &Stat) -> bool;
+    /// Returns whether a changed file is left for a later walk. One that the previous version lacks is read anyway.
+    fn postpones(&self, file: &[&str], status: &FileStatus) -> bool;
+
+    /// Returns whether a file may have changed although its stamp has not.
+    fn distrusts(&self, file: &[&str], status: &FileStatus) -> bool;
+
+    /// Is told what the walk has found at a path.
+    fn notice(&self, path: &[&str], finding: WalkFinding);
+}
+
+/// What a guide is told.
+#[derive(Clone, Debug)]
+pub enum WalkFinding {
+    /// The entry was listed and is gone now. It stays as it was, because it may have moved to a part that was read.
+    Vanished,
+    /// The file has several names.
+    HardLink {
+        /// What its names have in common.
+        inode: u64,
+        /// Whether it is new or has changed.
+        is_read: bool,
+    },
+    /// The directory is a git repository, which is read as a whole.
+    Repository,
+    /// The directory has these patterns.
+    Patterns(Option<Arc<PatternList>>),
 }
 
 /// A folder whose new chunks are stored.
@@ -34,14 +63,39 @@ pub trait WalkGuide: Debug + Send + Sync {
 pub struct StagedFolder {
     /// The root. Its size leaves out what was taken from the previous version.
     pub link: DagLink,
+    /// The root of its attribute tree, if attributes are stored.
+    pub attributes: Option<Cid>,
     /// Number of files in the directories that were visited.
     pub files: u64,
     /// The entries that could not be read.
     pub skipped: Vec<SkippedEntry>,
+    /// Lines for the user about entries that were left out automatically.
+    pub notes: Vec<String>,
+    /// The given patterns that matched nothing.
+    pub unmatched: Vec<String>,
+    /// Set if the walk has sent every chunk that it made, and no peer has refused one.
+    pub sent: Option<SentCopies>,
+}
+
+/// The copies that holders have confirmed of all chunks of a walk.
+#[derive(Clone, Copy, Debug)]
+pub struct SentCopies {
+    /// The fewest that a chunk has.
+    pub copies: u8,
+    /// The end of the walk by both clocks, because only the date counts a sleep.
+    ended: (Instant, SystemTime),
+}
+
+impl SentCopies {
+    /// Returns whether the chunks need no renewal before a publication. A walk leaves them three quarters of the
+    /// `grace` period.
+    pub fn is_recent(&self, grace: Duration) -> bool {
+        self.ended.0.elapsed().max(self.ended.1.elapsed().unwrap_or_default()) < grace / 8
+    }
 }
 
 impl IngestService {
-    /// Stores the chunks of a folder that its scan record lacks. Otherwise as [`add_path`](Self::add_path).
+    /// Stores the chunks of a folder that its record lacks. Otherwise as [`add_path`](Self::add_path).
     #[boxed]
     pub async fn stage_folder(
         &self,
@@ -59,12 +113,14 @@ impl IngestService {
         let (reader, job) = (FallbackReader::new(tree, previous), self.replicate.begin(replication).await);
         let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
         let read = submit_content(reader, &job, IngestChunkSet::unused(), context, progress, &self.blocking).await?;
-        job.finish().await.map_err(|why| store_error(shown, &why))?;
-        let ReaderOutcome { link, files, skipped, scan, .. } = read.outcome;
+        let report = job.finish().await.map_err(|why| store_error(shown, &why))?;
+        let sent = SentCopies { copies: report.min, ended: (Instant::now(), SystemTime::now()) };
+        let sent = (!read.has_unsent && report.failures.is_empty()).then_some(sent);
+        let ReaderOutcome { link, attributes, files, skipped, notes, unmatched, scan, .. } = read.outcome;
         if let Some(scan) = scan {
             self.blocking.run(move || scan.commit()).await?;
         }
-        Ok(StagedFolder { link, files, skipped })
+        Ok(StagedFolder { link, attributes, files, skipped, notes, unmatched, sent })
     }
 
     /// Stores all bytes of `reader` as one file, which gets the `annotation` if there is one. A machine without

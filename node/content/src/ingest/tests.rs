@@ -216,9 +216,13 @@ async fn special_files_and_data_dir_are_left_out_and_counted() {
 struct SingleFileVersion(DagLink);
 
 impl PreviousVersion for SingleFileVersion {
-    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
+    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<PreviousEntry>, String>> {
         let known = path == ["below", "locked"];
-        Box::pin(std::future::ready(Ok(known.then_some((self.0, ContentKind::File)))))
+        Box::pin(std::future::ready(Ok(known.then_some(PreviousEntry {
+            link: self.0,
+            kind: ContentKind::File,
+            attributes: None,
+        }))))
     }
 
     fn list(&self, root: Cid, mut distinct: DistinctChunks) -> BoxFuture<'_, Result<DistinctChunks, String>> {
@@ -239,7 +243,7 @@ async fn unreadable_entry_keeps_its_previous_version() {
     let link = DagLink { cid: locked, size: 12, tsize: 12 };
     // An invalid pattern file makes the entry unreadable even for the superuser.
     fs::remove_file(tree.path().join("below/locked")).expect("it is there");
-    tree.write("below/locked/.p2pignore", b"[z-a]");
+    tree.write("below/locked/.p2pignore", b"\xc3(");
     let read = tree
         .add_after(&tree.path(), keeping_going(), Arc::new(SingleFileVersion(link)))
         .await

@@ -7,13 +7,13 @@ use std::{
     collections::HashMap,
     fs::File,
     io,
-    os::unix::fs::FileExt as _,
     path::Path,
     sync::{Arc, Mutex, PoisonError},
 };
 
 use futures::future::join_all;
 use p2p_node_cluster::copies::{baseline::Baseline, replicate::ReplicationJob};
+use p2p_node_platform::PositionedIo as _;
 use p2p_node_util::blocking::BlockingPool;
 use p2p_protocol::{
     Chunk, ChunkRef, Cid,
@@ -37,10 +37,10 @@ pub(super) struct UnsentChunks<'a> {
 }
 
 impl UnsentChunks<'_> {
-    /// Returns the listing of the DAG `root`, whose chunks are `distinct`, and their number.
+    /// Returns the listing of the DAG `root` and its `attributes`, whose chunks are `distinct`, and their number.
     pub(super) async fn list(
         &self,
-        root: Cid,
+        (root, attributes): (Cid, Option<Cid>),
         distinct: DistinctChunks,
         form: ManifestForm,
         baseline: Option<&Baseline>,
@@ -48,6 +48,7 @@ impl UnsentChunks<'_> {
         match baseline {
             Some(baseline)
                 if baseline.publication.root.hash == root.hash
+                    && baseline.publication.lineage.attributes == attributes
                     && baseline.is_whole()
                     && baseline.form() == Some(form) =>
             {

@@ -1,6 +1,6 @@
 //! Counts the entries that a tree walk visited or left out, and summarises them for the user.
 
-use rustix::fs::FileType;
+use p2p_node_platform::FileKind;
 
 /// Counts of one walk.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -13,6 +13,8 @@ pub(super) struct WalkStats {
     pub(super) mounts: u64,
     pub(super) own_data: bool,
     pub(super) external_links: u64,
+    /// Entries whose extended attributes are too large to be stored.
+    pub(super) large_attributes: u64,
     sockets: u64,
     pipes: u64,
     devices: u64,
@@ -20,10 +22,10 @@ pub(super) struct WalkStats {
 
 impl WalkStats {
     /// Counts a socket, a named pipe or a device.
-    pub(super) fn count_special(&mut self, kind: FileType) {
+    pub(super) fn count_special(&mut self, kind: FileKind) {
         match kind {
-            FileType::Socket => self.sockets += 1,
-            FileType::Fifo => self.pipes += 1,
+            FileKind::Socket => self.sockets += 1,
+            FileKind::Pipe => self.pipes += 1,
             _ => self.devices += 1,
         }
     }
@@ -40,6 +42,9 @@ impl WalkStats {
         .filter(|(count, _)| *count > 0)
         .map(|(count, what)| pluralise(count, what))
         .collect();
+        if self.large_attributes > 0 {
+            parts.push(format!("over 1 MiB of extended attributes on {}", pluralise(self.large_attributes, "file")));
+        }
         if self.own_data {
             parts.push("this machine's own data directory".to_owned());
         }
@@ -70,7 +75,7 @@ mod tests {
     fn omitted_entries_are_summarised_in_one_line() {
         let mut stats = WalkStats::default();
         assert!(stats.notes().is_empty());
-        for kind in [FileType::Socket, FileType::Socket, FileType::Fifo, FileType::BlockDevice] {
+        for kind in [FileKind::Socket, FileKind::Socket, FileKind::Pipe, FileKind::Device] {
             stats.count_special(kind);
         }
         (stats.own_data, stats.excluded, stats.external_links) = (true, 7, 1);

@@ -82,7 +82,7 @@ pub(super) async fn check(
     let root = *found.chunk.cid();
     let wanted = found.wanted.unwrap_or(inspect.replicas);
     let mut distinct = DistinctChunks::new(&inspect.scratch);
-    let complete = walk(&found.source, root, reference, |cid, bytes| {
+    let complete = walk(&found.source, found.listed_roots().collect(), reference, |cid, bytes| {
         progress.send_modify(|now| {
             now.chunks += 1;
             now.total_bytes = found.stated_bytes;
@@ -99,7 +99,10 @@ pub(super) async fn check(
         .await?
         .map_err(|why| ReadError::scratch(&inspect.scratch, &why))?;
     let mut listings: Vec<(ChunkListing, u64)> = Vec::new();
-    for publication in inspect.catalogue.by_root(&found.source.stored_cid(root)) {
+    // Versions with the same content can differ in their attributes.
+    let attributes = found.listed_roots().nth(1);
+    let publications = inspect.catalogue.by_root(&found.source.stored_cid(root)).into_iter();
+    for publication in publications.filter(|version| version.lineage.attributes == attributes) {
         let listing = (publication.listing, publication.chunks);
         if !listings.contains(&listing) && listings.len() < MAX_LISTINGS {
             listings.push(listing);
@@ -260,16 +263,16 @@ impl DagChecker<'_> {
     }
 }
 
-/// Visits `root` and each descendant at least once, with its length if known. Raw leaves are not fetched. Returns
+/// Visits the `roots` and each descendant at least once, with its length if known. Raw leaves are not fetched. Returns
 /// `false` if a node is unavailable; that node is visited, but its children are not.
 async fn walk<S: ChunkSource>(
     source: &S,
-    root: Cid,
+    roots: BTreeSet<Cid>,
     reference: &str,
     mut visit: impl FnMut(Cid, u64) -> Result<()>,
 ) -> Result<bool> {
     let mut visit = |cid, bytes| visit(source.stored_cid(cid), bytes);
-    let (mut level, mut complete) = (BTreeSet::from([root]), true);
+    let (mut level, mut complete) = (roots, true);
     for _ in 0..MAX_LEVELS {
         if level.is_empty() {
             return Ok(complete);

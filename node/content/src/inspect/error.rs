@@ -44,7 +44,7 @@ pub enum ReadError {
     #[error("{name} has no version {version}: {} kept", kept_versions(kept))]
     NoVersion { name: String, version: u64, kept: Vec<u64> },
     #[error("{name} has no version from {date} or before: the oldest is from {first}")]
-    BeforeFirstVersion { name: String, date: jiff::civil::Date, first: jiff::civil::Date },
+    BeforeFirstVersion { name: String, date: String, first: String },
     #[error("{0} is a CID, whose content never changes: only a name has a newest version")]
     FreshRoot(String),
     #[error("cannot determine the newest version of {name}: {}", describe_missing_quorum(*answered, *needed, silent))]

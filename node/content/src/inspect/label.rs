@@ -47,7 +47,7 @@ impl Inspect {
     }
 
     /// Returns `PEER/NAME/path` for a reference whose start is both a name and the label of a machine that has NAME.
-    pub(super) fn machine_reading(&self, reference: &str) -> Option<String> {
+    pub fn machine_reading(&self, reference: &str) -> Option<String> {
         let ContentPath { base: ContentPathBase::Name { peer: None, text }, path } = self.parse(reference).ok()? else {
             return None;
         };

@@ -4,14 +4,12 @@
 
 use std::borrow::Cow;
 
-use jiff::civil::Date;
-use p2p_node_cluster::names::catalogue::local_date;
 use p2p_node_util::plain_text;
 use p2p_protocol::{Cid, PeerId, catalogue::Publication};
 use percent_encoding::percent_decode_str;
 
 use super::{
-    Inspect, ReadError, Result,
+    Inspect, Moment, ReadError, Result,
     lengths::{check_lengths, check_path_length, check_reference_length},
     resolve::{ContentPath, ContentPathBase, find_by_name, split_key, split_version},
 };
@@ -44,23 +42,31 @@ impl Inspect {
         Ok(parsed)
     }
 
-    /// Returns the last kept version up to the end of the day in `NAME@2026-05-03`, or `None` for any other text.
+    /// Returns the last kept version up to the end of the time in `NAME@2026-05-03`, or `None` if there is no such name
+    /// or no time follows it. A time without an offset is in this machine's zone.
     fn version_of_date(&self, peer: Option<PeerId>, text: &str) -> Result<Option<Publication>> {
-        let Some((name, date)) = split_date(text) else { return Ok(None) };
+        let Some((name, when)) = text.rsplit_once('@') else { return Ok(None) };
         let Some(name) = self.published_spelling(peer, name) else { return Ok(None) };
+        let Ok(moment) = Moment::parse(when, &jiff::ZonedDateTime::now()) else { return Ok(None) };
         let (current, shared) = (find_by_name(peer, &name, self)?, self.catalogue.named(&name));
         let Some(line) = shared.timeline_of(&current) else { return Ok(None) };
         let mut kept = [line.versions(), &self.catalogue.snapshots(line)].concat();
         kept.retain(|version| version.is_content() && peer.is_none_or(|peer| version.publisher == peer));
-        let day = |version: &Publication| local_date(version.time_milliseconds);
-        let first = kept.iter().map(day).min().unwrap_or(date);
-        let found = kept.into_iter().filter(|version| day(version) <= date);
-        let found = found.max_by_key(|version| (day(version), !version.lineage.yields, version.version));
-        found.map(Some).ok_or(ReadError::BeforeFirstVersion { name, date, first })
+        let first = moment.format(kept.iter().map(|version| version.time_milliseconds).min().unwrap_or(0));
+        kept.retain(|version| i128::from(version.time_milliseconds) <= moment.last_millisecond().into());
+        // Within a day the numbers decide, because the clocks of machines differ.
+        let rank = |version: &Publication| {
+            (moment.day_of(version.time_milliseconds), !version.lineage.yields, version.version)
+        };
+        kept.into_iter().max_by_key(rank).map(Some).ok_or(ReadError::BeforeFirstVersion {
+            name,
+            date: moment.to_string(),
+            first,
+        })
     }
 
     /// Strips quotes, whitespace and URL parts from a reference, unless it already resolves as written.
-    pub(super) fn normalise<'a>(&self, reference: &'a str) -> Cow<'a, str> {
+    pub fn normalise<'a>(&self, reference: &'a str) -> Cow<'a, str> {
         if check_reference_length(reference).is_err() {
             return Cow::Borrowed(reference);
         }
@@ -73,6 +79,14 @@ impl Inspect {
             return Cow::Borrowed(reference);
         }
         Cow::Owned(plain)
+    }
+
+    /// Returns whether `text` is `NAME` or `MACHINE/NAME` of a name that is or was published, without a version.
+    pub fn is_plain_name(&self, text: &str) -> bool {
+        let parsed = check_reference_length(text).and_then(|()| self.parse_labelled(text));
+        let Ok(ContentPath { base: ContentPathBase::Name { text, .. }, path }) = parsed else { return false };
+        let is_published = |form: &String| !self.catalogue.current_with_name(form).is_empty();
+        path.is_empty() && plain_text::unicode_forms(&text).iter().any(is_published)
     }
 
     /// Respells `NAME`, `NAME@VERSION` or `NAME@latest` as in the catalogue. Live names take precedence over removed
@@ -94,12 +108,6 @@ impl Inspect {
         }
         removed
     }
-}
-
-/// Splits `NAME@2026-05-03` into name and date.
-fn split_date(text: &str) -> Option<(&str, Date)> {
-    let (name, date) = text.rsplit_once('@').filter(|(_, date)| date.len() == "2026-05-03".len())?;
-    Some((name, date.parse().ok()?))
 }
 
 /// Returns the name in `NAME@latest`.
@@ -153,14 +161,16 @@ fn as_cid(text: &str) -> Option<Cid> {
     text.parse().or_else(|_| text.to_lowercase().parse()).ok()
 }
 
-/// Extracts `CID/path` from the URL of a path gateway or subdomain gateway.
+/// Extracts `CID/path` from the URL of a path gateway or subdomain gateway, and `NAME/path` from that of the drive.
 fn path_of_url(text: &str) -> Option<String> {
-    let scheme = strip_prefix_ignore_case(text, "https://").or_else(|| strip_prefix_ignore_case(text, "http://"));
+    let scheme = ["https://", "http://", "dav://", "davs://", "webdav://", "webdavs://"];
+    let scheme = scheme.into_iter().find_map(|scheme| strip_prefix_ignore_case(text, scheme));
     let address = scheme.unwrap_or(text).split(['?', '#']).next()?;
     let (host, path) = address.split_once('/').unwrap_or((address, ""));
     let path = percent_decode_str(path).decode_utf8().ok()?;
     let inside = match host.split_once(".ipfs.") {
         Some((root, _)) => format!("{root}/{path}"),
+        None if scheme.is_some() && path.starts_with("dav/") => path["dav/".len()..].to_owned(),
         None => strip_prefix_ignore_case(&path, "ipfs/").filter(|_| !host.is_empty())?.to_owned(),
     };
     // Browsers leave the scheme out of their address bar.

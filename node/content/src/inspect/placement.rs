@@ -55,11 +55,13 @@ pub(super) async fn stat(inspect: &Inspect, found: &ResolvedNode, reference: &st
     let root = *found.chunk.cid();
     let mut distinct = DistinctChunks::new(&inspect.scratch);
     let scratch_error = |why| ReadError::scratch(&inspect.scratch, &why);
-    let size = level_walk::walk(&found.source, root, reference, true, |cid, bytes| {
+    let mut sizes = Vec::new();
+    for root in found.listed_roots() {
         // This call writes to disk only once per 65,536 chunks.
-        distinct.push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(scratch_error)
-    })
-    .await?;
+        let count = |cid, bytes| distinct.push(&cid, u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(scratch_error);
+        sizes.push(level_walk::walk(&found.source, root, reference, true, count).await?);
+    }
+    let size = sizes[0];
     let mut sorted = inspect.blocking.run(move || distinct.sorted()).await?.map_err(scratch_error)?;
     let mut peers = inspect.locate.sources(&root.hash, usize::MAX).await;
     peers.retain(|peer| *peer != inspect.network.local());

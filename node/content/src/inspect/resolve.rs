@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, ffi::OsStr, path::Path, sync::Arc};
 
-use p2p_node_cluster::copies::fetch::{ChunkSource, DecodedChunk, FetchJob};
+use p2p_node_cluster::copies::{
+    fetch::{ChunkSource, DecodedChunk, FetchJob},
+    repair::pins::load_pins,
+};
 use p2p_node_util::plain_text;
 use p2p_protocol::{
     Chunk, Cid, CidError, Codec, PeerId,
@@ -33,6 +36,12 @@ pub struct ResolvedNode<S = FetchJob> {
     pub stated_bytes: Option<u64>,
     /// Number of copies that the publisher wanted.
     pub wanted: Option<u8>,
+    /// The root of the version's attribute tree, if it has one.
+    pub attributes: Option<Cid>,
+    /// Whether its publisher may say who owns a file: this machine, or a member of its private network.
+    pub is_trusted: bool,
+    /// The path from the version's root, as the tree spells it.
+    pub path: Vec<String>,
     /// Source of the remaining chunks.
     pub source: S,
     /// CIDs of the reference's root and of each path component, ending with this node.
@@ -65,12 +74,20 @@ impl<S> ResolvedNode<S> {
             base: None,
             stated_bytes,
             wanted: None,
+            attributes: None,
+            is_trusted: false,
+            path: Vec::new(),
             source,
             roots,
             path_chunks: Vec::new(),
             entry_tsize: None,
             node,
         })
+    }
+
+    /// Returns the roots of all that its version lists: the node, and for a whole version its attributes.
+    pub(super) fn listed_roots(&self) -> impl Iterator<Item = Cid> + use<S> {
+        [*self.chunk.cid()].into_iter().chain(self.attributes.filter(|_| self.path.is_empty()))
     }
 
     /// Returns the decoded chunk.
@@ -89,6 +106,8 @@ pub(super) struct ReferenceTarget {
     pub(super) sealed: bool,
     /// The content key, wrapped for the network's members.
     pub(super) wrapped_key: Option<WrappedKey>,
+    /// The root of the attribute tree, and whether its publisher is trusted.
+    attributes: Option<(Cid, bool)>,
     label: String,
     /// `FOUNDER/NAME`, if the reference is a name.
     origin: Option<String>,
@@ -134,6 +153,14 @@ pub(super) trait CatalogueQueries {
     fn snapshots(&self, _line: &Timeline) -> Vec<Publication> {
         Vec::new()
     }
+    /// Returns the versions that this machine has pinned, which outlast their history.
+    fn pinned(&self) -> Vec<Publication> {
+        Vec::new()
+    }
+    /// Returns whether a publisher is this machine or a member of its private network.
+    fn trusts(&self, _publisher: &PeerId) -> bool {
+        false
+    }
     /// Returns the text that denotes a publisher in `MACHINE/NAME`.
     fn machine(&self, publisher: &PeerId) -> String;
 }
@@ -149,6 +176,15 @@ impl CatalogueQueries for Inspect {
 
     fn snapshots(&self, line: &Timeline) -> Vec<Publication> {
         self.catalogue.snapshots(line)
+    }
+
+    fn pinned(&self) -> Vec<Publication> {
+        let pins = load_pins(&self.store).unwrap_or_default().into_iter();
+        pins.filter(|pin| pin.name().is_none()).map(|pin| pin.pinned().clone()).collect()
+    }
+
+    fn trusts(&self, publisher: &PeerId) -> bool {
+        *publisher == self.network.local() || self.catalogue.shares_names() && !self.catalogue.is_excluded(publisher)
     }
 
     fn machine(&self, publisher: &PeerId) -> String {
@@ -242,7 +278,13 @@ pub(super) fn find_by_name(peer: Option<PeerId>, text: &str, names: &impl Catalo
     let retained = shared.active().flat_map(|line| line.versions().iter().cloned().chain(names.snapshots(line)));
     let retained = retained.filter(|entry| peer.is_none_or(|peer| entry.publisher == peer));
     let (kept, removals): (Vec<_>, Vec<_>) = retained.partition(Publication::is_content);
-    let versions: Vec<Publication> = kept.iter().filter(|entry| entry.version == version).cloned().collect();
+    let mut versions: Vec<Publication> = kept.iter().filter(|entry| entry.version == version).cloned().collect();
+    if versions.is_empty() {
+        let is_asked = |pin: &Publication| pin.name.as_deref() == Some(name) && pin.version == version;
+        versions.extend(
+            names.pinned().into_iter().filter(|pin| is_asked(pin) && peer.is_none_or(|peer| pin.publisher == peer)),
+        );
+    }
     if versions.is_empty() && removals.iter().any(|entry| entry.version == version) {
         return Err(ReadError::Removal { name: name.to_owned(), version });
     }
@@ -295,7 +337,10 @@ pub(super) fn ambiguous(
 }
 
 fn target_of_root(root: Cid, names: &impl CatalogueQueries) -> ReferenceTarget {
-    let publications = names.by_root(&root);
+    let mut publications = names.by_root(&root);
+    if publications.is_empty() {
+        publications.extend(names.pinned().into_iter().filter(|pin| pin.root == root));
+    }
     let first = publications.first();
     ReferenceTarget {
         root,
@@ -304,6 +349,10 @@ fn target_of_root(root: Cid, names: &impl CatalogueQueries) -> ReferenceTarget {
         sealed: first.is_some_and(|publication| publication.kind == ContentKind::Sealed),
         // A CID alone grants no access: its key must be supplied with it.
         wrapped_key: None,
+        attributes: publications
+            .iter()
+            .max_by_key(|of| (names.trusts(&of.publisher), of.time_milliseconds))
+            .and_then(|of| attributes_of(of, names)),
         label: first.map_or_else(|| root.to_string(), |publication| publication.label.clone()),
         origin: None,
         base: None,
@@ -330,10 +379,15 @@ fn target_of_publication(publication: &Publication, names: &impl CatalogueQuerie
         equal.filter(|other| other.root == publication.root).for_each(|other| base.join(other));
         target.base = Some((name.clone(), base));
     }
+    target.attributes = attributes_of(publication, names);
     target.stated_bytes = Some(publication.size);
     target.sealed = publication.kind == ContentKind::Sealed;
     target.wrapped_key = publication.wrapped_key;
     target
+}
+
+fn attributes_of(version: &Publication, names: &impl CatalogueQueries) -> Option<(Cid, bool)> {
+    Some((version.lineage.attributes?, names.trusts(&version.publisher)))
 }
 
 /// Returns the name under which a version is written. A file gets its original name back if the published name lacks
@@ -371,6 +425,7 @@ pub(crate) async fn resolve_root<S: ChunkSource>(
         wanted: None,
         sealed: false,
         wrapped_key: None,
+        attributes: None,
         label: label.to_owned(),
         origin: None,
         base: None,
@@ -386,7 +441,8 @@ pub(super) async fn follow_path<S: ChunkSource>(
     target: ReferenceTarget,
     source: S,
 ) -> Result<ResolvedNode<S>> {
-    let ReferenceTarget { root, wanted, mut label, mut origin, mut stated_bytes, path, base, .. } = target;
+    let ReferenceTarget { root, wanted, mut label, mut origin, mut stated_bytes, path, base, attributes, .. } = target;
+    let mut spelled = Vec::new();
     let base = base.filter(|_| path.is_empty());
     let mut at = fetch_node(reference, root, &source).await?;
     let (mut roots, mut path_chunks, mut entry_tsize) = (vec![root], Vec::new(), None);
@@ -410,11 +466,17 @@ pub(super) async fn follow_path<S: ChunkSource>(
                 break;
             }
         }
+        // A name that was edited on another system can mix both forms.
+        if found.is_none() && !name.is_ascii() {
+            let (name, entries) = (plain_text::composed(name), super::entries(&at.chunk, &source, reference).await);
+            found = entries.unwrap_or_default().into_iter().find(|entry| plain_text::composed(&entry.name) == name);
+        }
         let entry = found.ok_or_else(|| ReadError::NoEntry { name: name.clone(), above: here() })?;
         at = fetch_node(reference, entry.cid, &source).await?;
         roots.push(entry.cid);
         entry_tsize = Some(entry.tsize);
         origin = origin.map(|above| format!("{above}/{}", entry.name));
+        spelled.push(entry.name.clone());
         label = entry.name;
         stated_bytes = None;
     }
@@ -427,6 +489,9 @@ pub(super) async fn follow_path<S: ChunkSource>(
         base,
         stated_bytes,
         wanted,
+        attributes: attributes.map(|(root, _)| root),
+        is_trusted: attributes.is_some_and(|(_, is_trusted)| is_trusted),
+        path: spelled,
         source,
         roots,
         path_chunks,
@@ -478,7 +543,7 @@ pub(super) async fn resolve_child(
     entry: DirectoryEntry,
     reference: &str,
 ) -> Result<ResolvedNode> {
-    let source = parent.source.clone();
+    let (source, path) = (parent.source.clone(), [&parent.path[..], std::slice::from_ref(&entry.name)].concat());
     let DecodedChunk { chunk, from, node } = fetch_node(reference, entry.cid, &source).await?;
     Ok(ResolvedNode {
         chunk,
@@ -488,6 +553,9 @@ pub(super) async fn resolve_child(
         base: None,
         stated_bytes: None,
         wanted: parent.wanted,
+        attributes: parent.attributes,
+        is_trusted: parent.is_trusted,
+        path,
         source,
         roots: vec![entry.cid],
         path_chunks: Vec::new(),

@@ -2,19 +2,19 @@
 
 use p2p_node_cluster::copies::fetch::ChunkSource as _;
 use p2p_node_util::boxed;
-use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink, seal::OVERHEAD_BYTES};
+use p2p_protocol::{Cid, dag::DagLink, seal::OVERHEAD_BYTES};
 
 use super::{Inspect, ReadError, Result, kind, level_walk::measure_dag};
-use crate::distinct_chunks::DistinctChunks;
+use crate::{attributes::AttributePlace, distinct_chunks::DistinctChunks, ingest::PreviousEntry};
 
 impl Inspect {
-    /// Returns the link and kind of the directory entry at `reference`, or `None` if there is no such path.
+    /// Returns the directory entry at `reference`, or `None` if there is no such path.
     /// Cancel-safe.
     ///
     /// # Errors
     /// Fails if a chunk along the path is unavailable.
     #[boxed]
-    pub async fn link(&self, reference: &str) -> Result<Option<(DagLink, ContentKind)>> {
+    pub async fn link(&self, reference: &str) -> Result<Option<PreviousEntry>> {
         let found = match self.resolve(reference).await {
             Ok(found) => found,
             Err(ReadError::NoEntry { .. } | ReadError::InFile { .. } | ReadError::ThroughLink { .. }) => {
@@ -27,7 +27,11 @@ impl Inspect {
             Some(size) => (kind(found.node()), size),
             None => measure_dag(&found.source, *cid, reference, |_, _| Ok(())).await?,
         };
-        Ok(Some((DagLink { cid: *cid, size, tsize }, kind)))
+        let attributes = match found.attributes {
+            Some(root) => AttributePlace::find(&found.source, root, &found.path, reference).await?.link,
+            None => None,
+        };
+        Ok(Some(PreviousEntry { link: DagLink { cid: *cid, size, tsize }, kind, attributes }))
     }
 
     /// Adds all chunks under `root`, a subtree of `reference`, to `distinct`. Cancel-safe.

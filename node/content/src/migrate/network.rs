@@ -85,6 +85,7 @@ pub async fn stage(
                         trash: old.lineage.trash,
                         snapshot_of: old.lineage.snapshot_of,
                         terms: old.lineage.terms,
+                        attributes: old.lineage.attributes,
                         ..Lineage::default()
                     };
                 }

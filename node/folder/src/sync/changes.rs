@@ -1,12 +1,16 @@
 //! Collects the paths of a folder that the system reports as changed.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap, HashSet},
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
 
-use notify::{Config, ErrorKind, Event, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _};
+use notify::{
+    Config, ErrorKind, Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _,
+    event::{AccessKind, AccessMode},
+};
+use p2p_node_content::ingest::PatternList;
 use p2p_node_fs::tree::TreePath;
 use tokio::{sync::Notify, time::Instant};
 
@@ -15,6 +19,8 @@ use super::lock;
 /// Changed paths from which the whole folder is scanned instead.
 const MAX_PATHS: usize = 4096;
 
+/// Files with several names that get a watch of their own. A scan finds the changes of further ones.
+const MAX_WATCHED_FILES: usize = 4096;
 /// Linux watches single directories, so excluded ones cost no watch. Other systems watch a whole tree at once.
 const WATCHES_TREES: bool = !cfg!(target_os = "linux");
 
@@ -61,19 +67,56 @@ impl Extend<TreePath> for ChangedPaths {
 #[derive(Default, Debug)]
 pub(super) struct PendingChanges {
     pub(super) paths: ChangedPaths,
+    /// The files that a program has closed after opening them for writing. A write through a memory map raises no
+    /// other event, and need not change the file's time.
+    pub(super) closed: HashSet<TreePath>,
     /// When the first and the last were reported.
     pub(super) times: Option<(Instant, Instant)>,
+}
+
+/// The patterns of a folder as its walks have found them.
+#[derive(Default, Debug)]
+pub(super) struct KnownPatterns {
+    pub(super) given: PatternList,
+    /// By directory.
+    pub(super) files: HashMap<TreePath, Arc<PatternList>>,
+}
+
+impl KnownPatterns {
+    /// Returns whether a walk would leave out the entry at `path`, whatever its kind.
+    fn exclude(&self, path: &[String]) -> bool {
+        let is_excluded = |end: usize, is_directory| {
+            let mut files = (0..end).rev().filter_map(|at| Some((at, self.files.get(&path[..at])?)));
+            let from_files = || files.find_map(|(at, list)| list.verdict(&path[at..end], is_directory));
+            self.given.verdict(&path[..end], is_directory).or_else(from_files) == Some(true)
+        };
+        (1..=path.len()).any(|end| is_excluded(end, true) && (end < path.len() || is_excluded(end, false)))
+    }
 }
 
 /// What the watcher's thread shares with the worker.
 #[derive(Default, Debug)]
 pub(super) struct ChangeInbox {
     pub(super) pending: Mutex<PendingChanges>,
+    pub(super) patterns: Mutex<KnownPatterns>,
     /// Notified by the first change after the pending ones were taken.
     pub(super) arrived: Notify,
 }
 
 impl ChangeInbox {
+    /// Reports an event of the system, unless it concerns only what is excluded.
+    fn receive(&self, top: &Path, event: &Event) {
+        let mut paths: Vec<_> = event.paths.iter().map(|path| changed_path(top, path)).collect();
+        paths.retain(|path| !lock(&self.patterns).exclude(path));
+        if event.kind == EventKind::Access(AccessKind::Close(AccessMode::Write)) {
+            let closed = &mut lock(&self.pending).closed;
+            closed.extend(paths.iter().take(MAX_PATHS.saturating_sub(closed.len())).cloned());
+        }
+        if !paths.is_empty() {
+            self.report(paths);
+        }
+    }
+
     pub(super) fn report(&self, paths: impl IntoIterator<Item = TreePath>) {
         let (mut pending, now) = (lock(&self.pending), Instant::now());
         pending.paths.extend(paths);
@@ -88,7 +131,10 @@ impl ChangeInbox {
 /// The watches of one folder.
 #[derive(Debug)]
 pub(super) struct FolderWatcher {
-    root: PathBuf,
+    /// The canonical path.
+    pub(super) root: PathBuf,
+    /// The inodes of the files that have a watch.
+    files: Mutex<HashSet<u64>>,
     /// The watcher, or why there is none.
     watcher: Mutex<Result<RecommendedWatcher, String>>,
 }
@@ -98,14 +144,16 @@ impl FolderWatcher {
     pub(super) fn new(root: &Path, inbox: Arc<ChangeInbox>) -> Self {
         let top = root.to_owned();
         let handler = move |event: notify::Result<Event>| match event {
-            Ok(event) if !event.need_rescan() => inbox.report(event.paths.iter().map(|path| changed_path(&top, path))),
+            Ok(event) if !event.need_rescan() => inbox.receive(&top, &event),
             _ => inbox.report([Vec::new()]),
         };
         // Without the mask, each scan would report its own reads.
-        let config = Config::default().with_event_kinds(EventKindMask::CORE).with_follow_symlinks(false);
+        let config = Config::default()
+            .with_event_kinds(EventKindMask::CORE | EventKindMask::ACCESS_CLOSE)
+            .with_follow_symlinks(false);
         let watcher =
             RecommendedWatcher::new(handler, config).map_err(|why| format!("the system cannot watch it: {why}"));
-        Self { root: root.to_owned(), watcher: Mutex::new(watcher) }
+        Self { root: root.to_owned(), files: Mutex::default(), watcher: Mutex::new(watcher) }
     }
 
     /// Watches a directory that is about to be listed. If the system has no watch left, all are given back, because
@@ -118,6 +166,15 @@ impl FolderWatcher {
         // Other errors concern one directory, which the scans still cover.
         if active.watch(&path, mode).is_err_and(|why| matches!(why.kind, ErrorKind::MaxFilesWatch)) {
             *watcher = Err("the system has too few watches (fs.inotify.max_user_watches)".to_owned());
+        }
+    }
+
+    /// Watches a file with several names. A directory's watch misses a write through a name elsewhere. Blocks.
+    pub(super) fn watch_file(&self, file: &[&str], inode: u64, is_read: bool) {
+        let mut files = lock(&self.files);
+        // A file that is new may have the inode of one whose watch has ended.
+        if files.len() < MAX_WATCHED_FILES && files.insert(inode) || is_read && files.contains(&inode) {
+            self.watch(file);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Tells the walk of a synced folder where to look, and gives it the previous version for everything else.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::{Arc, Mutex},
     time::{Duration, UNIX_EPOCH},
 };
@@ -12,25 +12,33 @@ use futures::{
 };
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
-    ingest::{PreviousVersion, WalkGuide},
+    ingest::{PreviousEntry, PreviousVersion, WalkFinding, WalkGuide},
 };
 use p2p_node_fs::{
-    Fs, View,
+    Fs, FsError, View,
     tree::{EditableTree, TreePath},
 };
-use p2p_protocol::{Cid, catalogue::ContentKind, dag::DagLink};
-use rustix::fs::Stat;
+use p2p_node_platform::FileStatus;
+use p2p_protocol::{
+    Cid,
+    catalogue::ContentKind,
+    dag::{ChildLink, DagLink},
+};
 use tokio::time::Instant;
 
 use super::{
-    changes::{ChangedPaths, FolderWatcher},
+    changes::{ChangeInbox, ChangedPaths, FolderWatcher},
     lock,
 };
 
 /// A file whose time is this near counts as being written.
 const BUSY: Duration = Duration::from_millis(1500);
-/// How long a file that is never quiet waits for a version. Each MiB adds a second, because it is read whole.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a file that is never quiet waits for a version. It is read whole, so its size adds to that, by this many
+/// bytes a second. The size is taken once, because a file may grow faster.
+const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE_BYTES_PER_SECOND: u64 = 16 << 20;
+/// Size up to which a file is read whenever a program has had it open for writing. Larger ones go by their stamps.
+const MAX_DISTRUSTED_BYTES: u64 = 256 << 20;
 /// Files that can be postponed at once. Further ones are saved as they are.
 const MAX_POSTPONED: usize = 4096;
 /// Bytes of the paths of mount points that are remembered, which must fit into the folder's record.
@@ -47,10 +55,25 @@ pub(super) struct RoundGuide {
     pub(super) resends_directories: bool,
     /// Whether mount points may come and go.
     pub(super) accepts_mounts: bool,
+    /// Whether new ones may come, because the record is from a release that saw only some kinds.
+    pub(super) accepts_new_mounts: bool,
     pub(super) mounts: Mutex<BTreeSet<TreePath>>,
-    /// Since when files have been postponed, or `None` if a user waits for this walk.
+    pub(super) inbox: Arc<ChangeInbox>,
+    /// [`PendingChanges::closed`](super::changes::PendingChanges::closed).
+    pub(super) closed: HashSet<TreePath>,
+    /// Until when files may be postponed, or `None` if a user waits for this walk.
     pub(super) postponed_before: Option<HashMap<TreePath, Instant>>,
-    pub(super) postponed: Mutex<HashMap<TreePath, Instant>>,
+    pub(super) found: Mutex<GuideFindings>,
+}
+
+/// What a walk has told its guide.
+#[derive(Default, Debug)]
+pub(super) struct GuideFindings {
+    /// The files that the next round must look at, and until when they may be postponed.
+    pub(super) postponed: HashMap<TreePath, Instant>,
+    pub(super) repositories: BTreeSet<TreePath>,
+    /// Whether a file with several names has changed.
+    pub(super) has_changed_link: bool,
 }
 
 fn owned(path: &[&str]) -> TreePath {
@@ -76,55 +99,84 @@ impl WalkGuide for RoundGuide {
         match (mounts.contains(&path), is_mount_point, is_new || self.accepts_mounts) {
             (true, false, false) => return Err(UNMOUNTED.to_owned()),
             (true, false, true) => _ = mounts.remove(&path),
-            (false, true, false) if has_space() => return Err(MOUNTED_OVER.to_owned()),
-            (false, true, true) if has_space() => _ = mounts.insert(path),
+            (false, true, false) if has_space() && !self.accepts_new_mounts => return Err(MOUNTED_OVER.to_owned()),
+            (false, true, _) if has_space() => _ = mounts.insert(path),
             _ => {}
         }
         self.watcher.watch(directory);
         Ok(())
     }
 
-    #[allow(clippy::unnecessary_cast)] // The widths of these fields differ between systems.
-    fn postpones(&self, file: &[&str], stat: &Stat) -> bool {
+    fn postpones(&self, file: &[&str], status: &FileStatus) -> bool {
         let Some(before) = &self.postponed_before else { return false };
-        let modified = Duration::new(stat.st_mtime.max(0) as u64, stat.st_mtime_nsec as u32);
+        let modified = Duration::new(status.modified.0.max(0) as u64, status.modified.1);
         if UNIX_EPOCH.elapsed().unwrap_or_default().abs_diff(modified) >= BUSY {
             return false;
         }
-        let (path, mut postponed) = (owned(file), lock(&self.postponed));
-        let since = before.get(&path).copied().unwrap_or_else(Instant::now);
-        let waits = since.elapsed() < PATIENCE + Duration::from_secs(stat.st_size as u64 >> 20);
-        waits && postponed.len() < MAX_POSTPONED && postponed.insert(path, since).is_none()
+        let (path, now, postponed) = (owned(file), Instant::now(), &mut lock(&self.found).postponed);
+        let patience = PATIENCE + Duration::from_secs(status.size / PATIENCE_BYTES_PER_SECOND);
+        let until = before.get(&path).copied().unwrap_or(now + patience);
+        now < until && postponed.len() < MAX_POSTPONED && postponed.insert(path, until).is_none()
+    }
+
+    fn distrusts(&self, file: &[&str], status: &FileStatus) -> bool {
+        !self.closed.is_empty() && status.size <= MAX_DISTRUSTED_BYTES && self.closed.contains(&owned(file))
+    }
+
+    fn notice(&self, path: &[&str], finding: WalkFinding) {
+        match finding {
+            WalkFinding::Vanished => _ = lock(&self.found).postponed.insert(owned(path), Instant::now()),
+            WalkFinding::Repository => _ = lock(&self.found).repositories.insert(owned(path)),
+            WalkFinding::HardLink { inode, is_read } => {
+                lock(&self.found).has_changed_link |= is_read;
+                self.watcher.watch_file(path, inode, is_read);
+            }
+            WalkFinding::Patterns(Some(patterns)) => _ = lock(&self.inbox.patterns).files.insert(owned(path), patterns),
+            WalkFinding::Patterns(None) => _ = lock(&self.inbox.patterns).files.remove(&owned(path)),
+        }
     }
 }
 
 /// Looks up links in the previous version. Their sizes and kinds are not set, because directories store neither.
 pub(super) struct PreviousLinks {
     fs: Fs,
-    view: Mutex<View>,
+    content: Mutex<View>,
+    attributes: Option<Mutex<View>>,
 }
 
 impl PreviousLinks {
     pub(super) fn new(fs: &Fs, tree: &EditableTree) -> Self {
-        Self { fs: fs.clone(), view: View::of(fs, tree.clone()).into() }
+        let attributes = View::of_attributes(fs, tree.clone()).map(Mutex::new);
+        Self { fs: fs.clone(), content: View::of(fs, tree.clone()).into(), attributes }
     }
 
-    fn view(&self) -> View {
-        let mut view = lock(&self.view);
-        if view.is_crowded() {
-            *view = View::of(&self.fs, view.tree().clone());
-        }
-        view.clone()
+    /// Returns the part of the attribute tree for the entry at `path`.
+    pub(super) async fn attributes(&self, path: &[String]) -> Result<Option<ChildLink>, FsError> {
+        let Some(view) = &self.attributes else { return Ok(None) };
+        let view = uncrowded(view, |tree| View::of_attributes(&self.fs, tree));
+        view.link(&p2p_protocol::dag::attribute_path(path)).await
     }
 }
 
+fn uncrowded(view: &Mutex<View>, open: impl FnOnce(EditableTree) -> Option<View>) -> View {
+    let mut view = lock(view);
+    if view.is_crowded()
+        && let Some(fresh) = open(view.tree().clone())
+    {
+        *view = fresh;
+    }
+    view.clone()
+}
+
 impl PreviousVersion for PreviousLinks {
-    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
-        async move {
-            let link = self.view().link(&path).await.map_err(|why| why.to_string())?;
-            Ok(link.map(|link| (DagLink { cid: link.cid, size: 0, tsize: link.tsize }, ContentKind::File)))
-        }
-        .boxed()
+    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<PreviousEntry>, String>> {
+        let entry = async move {
+            let view = uncrowded(&self.content, |tree| Some(View::of(&self.fs, tree)));
+            let Some(ChildLink { cid, tsize }) = view.link(&path).await? else { return Ok(None) };
+            let (link, attributes) = (DagLink { cid, size: 0, tsize }, self.attributes(&path).await?);
+            Ok(Some(PreviousEntry { link, kind: ContentKind::File, attributes }))
+        };
+        entry.map(|entry: Result<_, FsError>| entry.map_err(|why| why.to_string())).boxed()
     }
 
     fn list(&self, _: Cid, distinct: DistinctChunks) -> BoxFuture<'_, Result<DistinctChunks, String>> {

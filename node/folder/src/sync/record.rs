@@ -2,8 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    ffi::OsStr,
-    os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
 };
 
@@ -14,6 +12,11 @@ use serde::{Deserialize, Serialize};
 
 /// Key prefix of the records, followed by the hash of the path. They outlast a move to another network.
 const PREFIX: &[u8] = b"sync/";
+/// The same for the note that the user has been told of `preserve`.
+const TOLD_PREFIX: &[u8] = b"told/";
+
+/// The same for the patterns of a folder that was stopped.
+const STOPPED_PREFIX: &[u8] = b"stopped/";
 
 /// How a folder is read and stored.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -21,8 +24,11 @@ const PREFIX: &[u8] = b"sync/";
 pub struct SyncOptions {
     /// Exclude patterns in `.gitignore` syntax.
     pub exclude: Vec<String>,
-    /// Whether modes and times are stored.
+    /// Whether modes, times and attributes are stored. A new folder has that unless it has `no_preserve`.
     pub preserve: bool,
+    /// Whether they are not, even if the name has them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_preserve: bool,
     /// Whether the name is encrypted even if it was not.
     pub encrypt: bool,
     /// Number of copies, if not that of the name or the node.
@@ -35,7 +41,9 @@ impl SyncOptions {
         if !given.exclude.is_empty() {
             self.exclude = given.exclude;
         }
-        self.preserve |= given.preserve;
+        if given.preserve || given.no_preserve {
+            (self.preserve, self.no_preserve) = (given.preserve, !given.preserve);
+        }
         self.encrypt |= given.encrypt;
         self.replicas = given.replicas.or(self.replicas);
     }
@@ -57,6 +65,8 @@ pub(super) struct SyncRecord {
     pub(super) base_sequence: u64,
     /// The directories that are mount points. The folder itself has the empty path.
     pub(super) mounts: BTreeSet<TreePath>,
+    /// Whether `mounts` has bind mounts too, which version 0.1 did not see.
+    pub(super) has_all_mounts: bool,
     /// Number of files at the last whole scan.
     pub(super) files: u64,
     /// Whether deletions wait for the user.
@@ -66,8 +76,23 @@ pub(super) struct SyncRecord {
 }
 
 impl SyncRecord {
-    pub(super) fn new(path: &Path, name: String) -> Self {
-        Self { path: path.as_os_str().as_bytes().to_vec(), name, ..Self::default() }
+    /// Begins a folder. One that was stopped has its patterns again, so that a pause publishes nothing private.
+    pub(super) fn new(path: &Path, name: String, store: &Store) -> Result<Self, StoreError> {
+        let mut record = Self { path: path.as_os_str().as_encoded_bytes().to_vec(), name, ..Self::default() };
+        let earlier = store.record(&record.key_with(STOPPED_PREFIX))?;
+        record.options.exclude = earlier.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+        record.options.preserve = true;
+        Ok(record)
+    }
+
+    /// Deletes the record. Of a folder that was ever saved, the patterns stay.
+    pub(super) async fn remove(&self, store: &Store) -> Result<(), StoreError> {
+        let mut changes = vec![(self.key(), None), (self.key_with(TOLD_PREFIX), None)];
+        if self.base.is_some() {
+            let patterns = serde_json::to_vec(&self.options.exclude).ok().filter(|_| !self.options.exclude.is_empty());
+            changes.push((self.key_with(STOPPED_PREFIX), patterns.map(Bytes::from)));
+        }
+        store.change_records(changes).await
     }
 
     pub(super) fn load_all(store: &Store) -> Result<Vec<Self>, StoreError> {
@@ -76,11 +101,23 @@ impl SyncRecord {
     }
 
     pub(super) fn path(&self) -> PathBuf {
-        OsStr::from_bytes(&self.path).into()
+        p2p_node_platform::os_str(&self.path).into()
+    }
+
+    /// Returns `true` once for a folder that is saved without modes and times, as version 0.1 did by default.
+    pub(super) async fn tell_of_preserve(&self, store: &Store) -> Result<bool, StoreError> {
+        if self.options.preserve || self.options.no_preserve || store.record(&self.key_with(TOLD_PREFIX))?.is_some() {
+            return Ok(false);
+        }
+        store.put_record(self.key_with(TOLD_PREFIX), Bytes::from_static(b"preserve")).await.map(|()| true)
+    }
+
+    fn key_with(&self, prefix: &[u8]) -> Bytes {
+        [prefix, &blake3::hash(&self.path).as_bytes()[..16]].concat().into()
     }
 
     pub(super) fn key(&self) -> Bytes {
-        [PREFIX, &blake3::hash(&self.path).as_bytes()[..16]].concat().into()
+        self.key_with(PREFIX)
     }
 
     /// Writes the record durably, if it has changed.

@@ -1,65 +1,62 @@
 //! One round of a synced folder: walks what changed, decides which deletions count, and publishes.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use p2p_node_cluster::{copies::replicate::ReplicationOptions, names::catalogue::now_milliseconds};
 use p2p_node_content::{
-    ingest::{AddError, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
+    ingest::{AddError, NoPreviousVersion, PatternList, PreviousVersion, ReadOptions, StagedFolder},
     inspect::ReadError,
 };
 use p2p_node_fs::{
     Author, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
-    tree::{EditableTree, RemovedEntries, TreePath, WhenTaken},
+    tree::{EditableTree, LossKind, TreePath, WhenTaken},
 };
 use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
-use p2p_protocol::{
-    Cid,
-    catalogue::{BaseVersion, ContentKind, Publication, VersionParent, WriterKind},
-    dag::ChildLink,
-};
+use p2p_protocol::catalogue::{BaseVersion, ContentKind, Publication, VersionParent, WriterKind};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
     FolderSyncError, Result, SyncDecision,
     changes::{ChangedPaths, changed_path},
     check_folder,
-    guide::{PreviousLinks, RoundGuide, UNMOUNTED},
+    guide::{GuideFindings, PreviousLinks, RoundGuide, UNMOUNTED},
     lock,
+    plan::{self, DeletionPlan, LocalChanges, RoundRights, is_unusual},
     standing::{FolderStanding, NameDispute},
     worker::SyncWorker,
 };
 
 /// The period over which vanished files are added up.
 const DELETION_WINDOW: Duration = Duration::from_secs(3600);
-/// Deletions are unusual from this many files on, if these are also a fifth of the folder.
-const MIN_UNUSUAL: u64 = 20;
 
 /// What a round is to do.
 #[derive(Clone, Debug)]
-pub(super) struct RoundPlan {
+pub(super) struct RoundOrder {
     pub(super) changed: ChangedPaths,
+    /// The files that may have changed although their stamps have not.
+    pub(super) closed: HashSet<TreePath>,
     /// What the user decided, if a command asked for the round.
     pub(super) decision: Option<SyncDecision>,
     /// Whether the user lets an empty folder replace content.
     pub(super) allow_empty: bool,
-    /// Whether every file is read, because chunks that the scan record names are gone.
+    /// Whether every file is read, because chunks that the folder record names are gone.
     pub(super) reread: bool,
     pub(super) progress: watch::Sender<JobProgress>,
 }
 
-/// Returns whether so many of a folder's files vanished that an accident is likely.
-fn is_unusual(vanished: u64, files: u64) -> bool {
-    vanished >= MIN_UNUSUAL && vanished >= files / 5
-}
-
 impl SyncWorker {
     /// Runs a round, and returns the version if it made one.
-    pub(super) async fn round(&mut self, plan: RoundPlan) -> Result<Option<Receipt>> {
+    pub(super) async fn round(&mut self, order: RoundOrder) -> Result<Option<Receipt>> {
         let fs = self.deps.fs.clone();
         let (path, name) = (self.record.path(), self.record.name.clone());
         let is_first = self.record.base.is_none();
         check_folder(&path).await?;
-        if plan.decision.is_some() {
+        if order.decision.is_some() {
             fs.refresh(std::slice::from_ref(&name)).await;
         }
         let folder = folder_base::identify_async(&path).await;
@@ -67,12 +64,10 @@ impl SyncWorker {
         let mut standing = FolderStanding::of(&fs, &self.record, recalled);
         let heads_before = FolderStanding::of(&fs, &self.record, None).heads;
 
-        // A confirmation answers the one question that the folder's state shows.
-        let (confirms, replaces) =
-            (plan.decision == Some(SyncDecision::Confirm), plan.decision == Some(SyncDecision::Replace));
-        let takes_over = replaces || confirms && !self.record.deletions_wait && standing.dispute.is_some();
-        let deletes = replaces || confirms && !takes_over;
-        let accepts_mounts = is_first || deletes && (replaces || !self.record.deletions_wait);
+        let RoundRights { takes_over, deletes, accepts_mounts } =
+            plan::rights(order.decision, &self.record, standing.dispute.is_some());
+        let replaces = order.decision == Some(SyncDecision::Replace);
+        let confirms = order.decision == Some(SyncDecision::Confirm);
         match (&standing.dispute, &mut standing.parent) {
             (Some(NameDispute::Removed(_)), _) if !confirms && !replaces => return Ok(None),
             (_, parent) if replaces => *parent = VersionParent::Everything,
@@ -90,58 +85,74 @@ impl SyncWorker {
             folder,
             replicas: options.replicas,
             key: if options.encrypt { KeyChoice::Random } else { KeyChoice::Inherited },
-            preserve: options.preserve.then_some(true),
+            preserve: (options.preserve || options.no_preserve).then_some(options.preserve),
             // A folder that was emptied has had its own question.
-            allow_empty: plan.allow_empty || !is_first && !takes_over,
+            allow_empty: order.allow_empty || !is_first && !takes_over,
             is_resumed: !is_first,
             ..TreeRequest::default()
         };
         let mut transaction = fs.begin_tree(request, Author::Sync(sequence)).await?;
-        let previous = self.usable(standing.previous.clone(), &transaction, &plan).await?;
-        let is_whole = plan.reread || previous.is_none() || !standing.is_exact;
-        let changed = if is_whole { ChangedPaths::everything() } else { plan.changed.clone() };
-        let plan = RoundPlan { changed, ..plan };
-        let staged = self.walk(&plan, previous.as_ref(), &transaction, accepts_mounts).await?;
+        let previous = self.usable(standing.previous.clone(), &transaction, &order).await?;
+        let has_attributes = |old: &EditableTree| old.head.lineage.attributes.is_some() == transaction.preserves();
+        let is_whole = order.reread || !previous.as_ref().is_some_and(has_attributes) || !standing.is_exact;
+        let changed = if is_whole { ChangedPaths::everything() } else { order.changed.clone() };
+        let order = RoundOrder { changed, ..order };
+        let (staged, found) = self.walk(&order, previous.as_ref(), &transaction, accepts_mounts).await?;
         // A long walk, or a start before the peers were reached, must not publish over a version that it did not see.
         transaction.refresh().await;
         if FolderStanding::of(&fs, &self.record, None).heads != heads_before {
             return Err(FsError::Changed(name).into());
         }
-        let StagedFolder { link, files, mut skipped } = staged;
-        let removed = match &previous {
-            _ if deletes => Some(RemovedEntries::default()),
-            Some(previous) => match fs.removed_entries(previous, link.cid).await {
-                Err(why) if plan.reread && self.is_beyond_reach(&why) => None,
-                removed => Some(removed?),
+        let StagedFolder { link, attributes, files, mut skipped, notes, unmatched, sent } = staged;
+        (self.notes, self.unmatched) = (notes, unmatched);
+        self.has_changed_link = !order.changed.is_everything() && (self.has_changed_link || found.has_changed_link);
+        let lost = match &previous {
+            _ if deletes => Some(Vec::new()),
+            Some(previous) => match fs.lost_entries(previous, link.cid).await {
+                Err(why) if order.reread && self.is_beyond_reach(&why) => None,
+                lost => Some(lost?),
             },
             None => None,
         };
         // Without the previous version, only the count of files shows that some have vanished.
         let had_folder = standing.previous.as_ref().is_some_and(|old| old.kind != ContentKind::File);
         let has_shrunk = is_unusual(self.record.files.saturating_sub(files), self.record.files);
-        if removed.is_none() && had_folder && (!skipped.is_empty() || has_shrunk) {
+        if lost.is_none() && had_folder && (!skipped.is_empty() || has_shrunk) {
             return Err(FolderSyncError::NewKey(name));
         }
-        let is_emptied = plan.changed.is_everything() && files == 0;
-        let counted = plan.changed.is_everything().then_some(files);
-        for (path, link) in self.put_back(removed.unwrap_or_default(), (counted, is_emptied), &mut skipped) {
-            transaction.put(&path, link, WhenTaken::Refuse);
-        }
+        self.deleted.retain(|(at, _)| at.elapsed() < DELETION_WINDOW);
+        let changes = LocalChanges {
+            lost: lost.unwrap_or_default(),
+            files: order.changed.is_everything().then_some(files),
+            repositories: found.repositories,
+            deleted_lately: self.deleted.iter().map(|(_, files)| files).sum(),
+        };
+        let Some(deletions) = plan::decide(&self.record, changes) else {
+            // The directories of this walk are in no version.
+            self.record.has_put_back = true;
+            return Box::pin(self.round(RoundOrder { changed: ChangedPaths::everything(), ..order })).await;
+        };
+        self.put_back(deletions, previous.as_ref(), &mut transaction, &mut skipped).await?;
         self.revisit.extend(skipped.iter().map(|entry| changed_path(&path, Path::new(&entry.path))));
         self.skipped = skipped.into();
 
         let replicas = transaction.replicas();
         let is_marked = |old: &Publication| old.writer_kind() == Some(WriterKind::Sync) && old.replicas == replicas;
         let is_settled = previous.as_ref().is_some_and(|old| is_marked(&old.head) || standing.dispute.is_some());
-        let is_saved = |root: Cid| standing.is_exact && root.hash == link.cid.hash && !plan.reread;
-        if !is_first && !takes_over && is_settled && previous.as_ref().is_some_and(|old| is_saved(old.root())) {
+        let is_same =
+            |old: &EditableTree| old.root().hash == link.cid.hash && old.head.lineage.attributes == attributes;
+        let is_saved = standing.is_exact && !order.reread && previous.as_ref().is_some_and(is_same);
+        if !is_first && !takes_over && is_settled && is_saved {
             self.save().await?;
             return Ok(None);
         }
         self.record.sequence = sequence;
         self.save().await?;
         // After a loss, every chunk is confirmed.
-        transaction.set_root(link.cid, previous.filter(|_| !plan.reread));
+        match sent.filter(|_| previous.is_none()) {
+            Some(sent) => transaction.set_sent_root(link.cid, attributes, sent),
+            None => transaction.set_root(link.cid, attributes, previous.filter(|_| !order.reread)),
+        }
         let version = transaction.commit(Durability::Copies).await?;
         let publication = &version.publication;
         self.record.base = Some(BaseVersion::of(publication).to_bytes());
@@ -159,18 +170,18 @@ impl SyncWorker {
         &mut self,
         previous: Option<Publication>,
         next: &Transaction,
-        plan: &RoundPlan,
+        order: &RoundOrder,
     ) -> Result<Option<EditableTree>> {
         let fs = &self.deps.fs;
         let folder = previous.filter(|old| matches!(old.kind, ContentKind::Directory | ContentKind::Sealed));
         let tree = folder.and_then(|old| fs.open_version(old).ok()).filter(|old| old.content_key() == next.key());
         let Some(tree) = tree else { return Ok(None) };
-        if plan.reread {
+        if order.reread {
             let read = View::of(fs, tree.clone()).is_directory(&[]).await;
             return Ok(Some(tree).filter(|_| !read.is_err_and(|why| self.is_beyond_reach(&why))));
         }
         let peer_changes = Some(*self.deps.locate.changes().borrow());
-        let is_due = plan.decision.is_some() || plan.changed.is_everything() && self.copies_checked != peer_changes;
+        let is_due = order.decision.is_some() || order.changed.is_everything() && self.copies_checked != peer_changes;
         if is_due && self.deps.locate.reachable() > 0 {
             if !fs.has_copies(&tree.head).await? {
                 return Err(FsError::Unavailable(tree.name).into());
@@ -189,19 +200,22 @@ impl SyncWorker {
     /// Stores what is new in the changed directories.
     async fn walk(
         &mut self,
-        plan: &RoundPlan,
+        order: &RoundOrder,
         previous: Option<&EditableTree>,
         transaction: &Transaction,
         accepts_mounts: bool,
-    ) -> Result<StagedFolder> {
+    ) -> Result<(StagedFolder, GuideFindings)> {
         let guide = Arc::new(RoundGuide {
-            changed: plan.changed.clone(),
+            changed: order.changed.clone(),
             watcher: self.watcher.clone(),
             resends_directories: self.record.has_put_back,
             accepts_mounts,
+            accepts_new_mounts: !self.record.has_all_mounts,
+            inbox: self.inbox.clone(),
+            closed: order.closed.clone(),
             mounts: if accepts_mounts { BTreeSet::new() } else { self.record.mounts.clone() }.into(),
-            postponed_before: (plan.decision.is_none() && previous.is_some()).then(|| self.postponed.clone()),
-            postponed: Default::default(),
+            postponed_before: (order.decision.is_none() && previous.is_some()).then(|| self.postponed.clone()),
+            found: Default::default(),
         });
         let links: Arc<dyn PreviousVersion> = match previous {
             Some(previous) => Arc::new(PreviousLinks::new(&self.deps.fs, previous)),
@@ -209,52 +223,67 @@ impl SyncWorker {
         };
         let (key, preserve, wanted) = (transaction.key(), transaction.preserves(), transaction.replicas());
         let exclude = self.record.options.exclude.clone();
-        let read =
-            ReadOptions { key, exclude, preserve, keep_going: true, reread: plan.reread, ..ReadOptions::default() };
+        let (inbox, given, top) = (self.inbox.clone(), exclude.clone(), self.record.path());
+        let _known =
+            tokio::task::spawn_blocking(move || lock(&inbox.patterns).given = PatternList::given(&given, &top)).await;
+        let read = ReadOptions {
+            key,
+            exclude,
+            preserve,
+            attributes: true,
+            keep_going: true,
+            reread: order.reread,
+            ..ReadOptions::default()
+        };
         let (path, options) = (self.record.path(), (read, ReplicationOptions { wanted, wait: None, local: false }));
-        let staged = match self.deps.ingest.stage_folder(&path, options, (guide.clone(), links), &plan.progress).await {
+        let staged = match self.deps.ingest.stage_folder(&path, options, (guide.clone(), links), &order.progress).await
+        {
             Err(AddError::Unreadable(failures)) => {
                 Err(FolderSyncError::Unreadable { path, why: failures.first_reason() })?
             }
             staged => staged?,
         };
         self.record.mounts = lock(&guide.mounts).clone();
-        self.postponed = lock(&guide.postponed).clone();
+        self.record.has_all_mounts |= order.changed.is_everything();
+        let mut found = std::mem::take(&mut *lock(&guide.found));
+        self.postponed = std::mem::take(&mut found.postponed);
         if !self.postponed.is_empty() {
             self.inbox.report(self.postponed.keys().cloned());
         }
-        Ok(staged)
+        Ok((staged, found))
     }
 
-    /// Returns the entries to put back, which must not count as deleted yet. `counted` is the number of files on the disk.
-    fn put_back(
+    /// Puts the entries of the `previous` version back that must not count as deleted yet.
+    async fn put_back(
         &mut self,
-        RemovedEntries { mut entries, files: vanished }: RemovedEntries,
-        (counted, is_emptied): (Option<u64>, bool),
+        DeletionPlan { waiting, unmounted, vanished, files }: DeletionPlan,
+        previous: Option<&EditableTree>,
+        transaction: &mut Transaction,
         skipped: &mut Vec<SkippedEntry>,
-    ) -> Vec<(TreePath, ChildLink)> {
-        // Some systems remove the mount point together with the disk.
-        let has_mount = |path: &TreePath| self.record.mounts.iter().any(|mount| mount.starts_with(path));
-        let mut kept: Vec<_> = entries.extract_if(.., |(path, _)| has_mount(path)).collect();
-        for (path, _) in &kept {
-            let path = self.record.path().join(path.join("/")).to_string_lossy().into_owned();
+    ) -> Result<()> {
+        for entry in &unmounted {
+            let path = self.record.path().join(entry.path.join("/")).to_string_lossy().into_owned();
             skipped.push(SkippedEntry { path, reason: format!("{UNMOUNTED}; its previous version is kept") });
         }
-        let vanished = if entries.is_empty() { 0 } else { vanished };
-        self.deleted.retain(|(at, _)| at.elapsed() < DELETION_WINDOW);
-        let earlier: u64 = self.deleted.iter().map(|(_, files)| files).sum();
-        // Both counts are of the files that were there an hour ago, or came since.
-        let files = counted.map_or(self.record.files, |counted| counted + vanished + earlier);
-        let waits = vanished > 0 && (self.record.deletions_wait || is_emptied || is_unusual(vanished + earlier, files));
-        if waits {
-            kept.append(&mut entries);
-        } else if vanished > 0 {
+        if waiting.is_empty() && vanished > 0 {
             self.deleted.push((Instant::now(), vanished));
         }
-        (self.record.files, self.record.deletions_wait, self.record.has_put_back) = (files, waits, !kept.is_empty());
-        self.vanished = vanished;
-        self.revisit.extend(kept.iter().map(|(path, _)| path.clone()));
-        kept
+        (self.record.files, self.record.deletions_wait, self.vanished) = (files, !waiting.is_empty(), vanished);
+        self.record.has_put_back = !waiting.is_empty() || !unmounted.is_empty();
+        let links = previous.filter(|_| transaction.preserves()).map(|tree| PreviousLinks::new(&self.deps.fs, tree));
+        for entry in waiting.into_iter().chain(unmounted) {
+            if entry.kind != LossKind::Vanished {
+                transaction.remove(&entry.path);
+            }
+            transaction.put(&entry.path, entry.link, WhenTaken::Refuse);
+            if let Some(links) = &links
+                && let Some(link) = links.attributes(&entry.path).await?
+            {
+                transaction.put_attributes(&entry.path, link);
+            }
+            self.revisit.extend([entry.path]);
+        }
+        Ok(())
     }
 
     async fn save(&self) -> Result<()> {

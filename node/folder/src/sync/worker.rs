@@ -1,6 +1,11 @@
 //! Decides when a synced folder gets a round, and reports how that went.
 
-use std::{collections::HashMap, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::inspect::ReadError;
@@ -13,13 +18,13 @@ use tokio::{
 
 use super::{
     FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps,
-    changes::{ChangeInbox, ChangedPaths, FolderWatcher},
+    changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
     lock,
     record::SyncRecord,
-    round::RoundPlan,
+    round::RoundOrder,
 };
 
-/// Time without a change before a round. It exceeds the 2 s within which a scan record distrusts a file's times.
+/// Time without a change before a round. It exceeds the 2 s within which a folder's record distrusts a file's times.
 const QUIET: Duration = Duration::from_millis(2100);
 /// Age at which a change gets its round although others follow.
 const MAX_WAIT: Duration = Duration::from_secs(8);
@@ -30,6 +35,8 @@ const VERSION_INTERVAL: Duration = Duration::from_secs(10);
 const WATCHED_PAUSE: (u32, Duration) = (200, Duration::from_secs(300));
 const UNWATCHED_PAUSE: (u32, Duration) = (20, VERSION_INTERVAL);
 const MAX_PAUSE: Duration = Duration::from_secs(3600);
+/// How often a folder whose path is a symbolic link is checked for another target, which raises no event.
+const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause after failures. It doubles from [`VERSION_INTERVAL`].
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
 
@@ -38,7 +45,18 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
 pub(super) struct RoundRequest {
     pub(super) command: SyncCommand,
     pub(super) progress: watch::Sender<JobProgress>,
-    pub(super) reply: oneshot::Sender<Result<Option<Receipt>>>,
+    pub(super) reply: oneshot::Sender<Result<RoundReport>>,
+}
+
+/// What a command is told of its round.
+#[derive(Clone, Debug)]
+pub struct RoundReport {
+    /// The new version, if there is one.
+    pub receipt: Option<Receipt>,
+    /// Lines about entries that were left out automatically.
+    pub notes: Vec<String>,
+    /// The given patterns that match nothing.
+    pub unmatched: Vec<String>,
 }
 
 /// What a worker shows of itself.
@@ -61,13 +79,18 @@ pub(super) struct SyncWorker {
     pub(super) watcher: Arc<FolderWatcher>,
     /// What the next round looks at again: entries that were unreadable, or were put back.
     pub(super) revisit: ChangedPaths,
-    /// The files that were being written, and since when.
+    /// The files that were being written, and until when they may wait.
     pub(super) postponed: HashMap<TreePath, Instant>,
     /// The numbers of files that the rounds of the last hour deleted.
     pub(super) deleted: Vec<(Instant, u64)>,
     /// The number of files that the last round missed.
     pub(super) vanished: u64,
     pub(super) skipped: Arc<[SkippedEntry]>,
+    /// [`RoundReport::notes`] and [`RoundReport::unmatched`] of the last walk.
+    pub(super) notes: Vec<String>,
+    pub(super) unmatched: Vec<String>,
+    /// Whether a file with several names has changed, so that only a whole scan finds its other names.
+    pub(super) has_changed_link: bool,
     /// Whether all files were read since the last success. Another reading would not help.
     has_reread: bool,
     /// The count of changes among the peers when the copies were last found whole.
@@ -95,6 +118,9 @@ impl SyncWorker {
             deleted: Vec::new(),
             vanished: 0,
             skipped: Arc::default(),
+            notes: Vec::new(),
+            unmatched: Vec::new(),
+            has_changed_link: false,
             has_reread: false,
             copies_checked: None,
         };
@@ -108,6 +134,8 @@ impl SyncWorker {
         let is_resumed = self.record.sequence > 0;
         let mut scan_at = Instant::now() + if is_resumed { Duration::ZERO } else { MAX_PAUSE };
         let (mut not_before, mut retry_pause) = (Instant::now(), VERSION_INTERVAL);
+        // The earliest time for a scan that a hard link asks for.
+        let mut rested_at = Instant::now();
         loop {
             let times = lock(&self.inbox.pending).times;
             if times.is_some() && matches!(self.view.borrow().condition, FolderCondition::InStep) {
@@ -121,18 +149,23 @@ impl SyncWorker {
                 () = std::future::ready(()), if due <= Instant::now() => None,
                 () = self.inbox.arrived.notified() => continue,
                 () = sleep_until(due) => continue,
+                () = tokio::time::sleep(LINK_CHECK_INTERVAL), if self.watcher.root != self.record.path() => {
+                    self.follow_link().await;
+                    continue;
+                }
             };
 
             let began = Instant::now();
-            let mut changed = mem::take(&mut *lock(&self.inbox.pending)).paths;
+            self.follow_link().await;
+            let PendingChanges { paths: mut changed, closed, .. } = mem::take(&mut *lock(&self.inbox.pending));
             changed.merge(mem::take(&mut self.revisit));
             if request.is_some() || scan_at <= began {
                 changed = ChangedPaths::everything();
             }
             let is_whole = changed.is_everything();
             let outcome = match request {
-                Some(request) => self.answer(request).await,
-                None => self.run_round(changed, None, watch::Sender::default()).await,
+                Some(request) => self.answer(request, closed).await,
+                None => self.run_round((changed, closed), None, watch::Sender::default()).await,
             };
             match outcome {
                 Ok(version) => {
@@ -144,6 +177,9 @@ impl SyncWorker {
                         let is_watched = self.watcher.failure().is_none();
                         let (factor, least) = if is_watched { WATCHED_PAUSE } else { UNWATCHED_PAUSE };
                         scan_at = Instant::now() + (began.elapsed() * factor).clamp(least, MAX_PAUSE);
+                        rested_at = Instant::now() + began.elapsed() * UNWATCHED_PAUSE.0;
+                    } else if self.has_changed_link {
+                        scan_at = scan_at.min(rested_at);
                     }
                 }
                 Err(_) => {
@@ -154,52 +190,63 @@ impl SyncWorker {
         }
     }
 
-    async fn answer(&mut self, request: RoundRequest) -> Result<Option<Receipt>> {
+    /// Watches the folder that the path leads to now, if that is another.
+    async fn follow_link(&mut self) {
+        if let Ok(target) = tokio::fs::canonicalize(self.record.path()).await
+            && target != self.watcher.root
+        {
+            self.watcher = Arc::new(FolderWatcher::new(&target, self.inbox.clone()));
+            self.inbox.report([Vec::new()]);
+        }
+    }
+
+    async fn answer(&mut self, request: RoundRequest, closed: HashSet<TreePath>) -> Result<Option<Receipt>> {
         let RoundRequest { command, progress, reply } = request;
         let before = self.record.options.clone();
         self.record.options.update(command.options.clone());
         if self.watcher.failure().is_some() {
-            self.watcher = Arc::new(FolderWatcher::new(&self.record.path(), self.inbox.clone()));
+            self.watcher = Arc::new(FolderWatcher::new(&self.watcher.root, self.inbox.clone()));
         }
         // From here on the folder is resumed after a restart, even if its first round takes days.
         self.record.sequence = self.record.sequence.max(1);
         let saved = self.record.save(&self.deps.store).await;
         let outcome = match saved {
-            Ok(()) => self.run_round(ChangedPaths::everything(), Some(command), progress).await,
+            Ok(()) => self.run_round((ChangedPaths::everything(), closed), Some(command), progress).await,
             Err(why) => Err(why.into()),
         };
         if let Err(FolderSyncError::Tree(FsError::Add(p2p_node_content::ingest::AddError::BadPattern { .. }))) = outcome
         {
             self.record.options = before;
         }
-        let _cancelled = reply.send(outcome.clone());
+        let (notes, unmatched) = (self.notes.clone(), self.unmatched.clone());
+        let _cancelled = reply.send(outcome.clone().map(|receipt| RoundReport { receipt, notes, unmatched }));
         outcome
     }
 
     /// Runs a round, again with every file read if chunks turn out to be gone, and shows the result.
     async fn run_round(
         &mut self,
-        changed: ChangedPaths,
+        (changed, closed): (ChangedPaths, HashSet<TreePath>),
         command: Option<SyncCommand>,
         progress: watch::Sender<JobProgress>,
     ) -> Result<Option<Receipt>> {
         let decision = command.as_ref().map(|command| command.decision);
         let allow_empty = command.is_some_and(|command| command.allow_empty);
-        let plan = RoundPlan { changed, decision, allow_empty, reread: false, progress };
-        let mut outcome = self.round(plan.clone()).await;
+        let order = RoundOrder { changed, closed, decision, allow_empty, reread: false, progress };
+        let mut outcome = self.round(order.clone()).await;
         if let Err(FolderSyncError::Tree(FsError::Changed(_))) = outcome {
-            outcome = self.round(plan.clone()).await;
+            outcome = self.round(order.clone()).await;
         }
         if let Err(FolderSyncError::Tree(FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }))) = outcome
             && (!mem::replace(&mut self.has_reread, true) || decision.is_some())
         {
-            outcome = self.round(RoundPlan { reread: true, ..plan }).await;
+            outcome = self.round(RoundOrder { reread: true, ..order }).await;
         }
         self.has_reread &= outcome.is_err();
         self.show(match &outcome {
             Err(why) => FolderCondition::Failed(why.clone()),
             Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.vanished),
-            Ok(_) if self.postponed.is_empty() => FolderCondition::InStep,
+            Ok(_) if self.postponed.is_empty() && !self.has_changed_link => FolderCondition::InStep,
             Ok(_) => FolderCondition::Saving,
         });
         outcome

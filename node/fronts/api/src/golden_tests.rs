@@ -38,6 +38,8 @@ fn copies() -> ConfirmedCopies {
 #[test]
 fn add_and_get() {
     let mut added = Added {
+        attributes: None,
+        unmatched: Vec::new(),
         stored_as: None,
         cid: "c".into(),
         key: None,
@@ -63,6 +65,7 @@ fn add_and_get() {
     golden(&added, &plain.replace("0.25}", r#"0.25,"skipped":[{"path":"a/b","reason":"r"}],"notes":["n"]}"#));
     golden(
         &Got {
+            notes: Vec::new(),
             others: Vec::new(),
             cid: "c".into(),
             path: "/p".into(),
@@ -281,11 +284,16 @@ fn ls_and_watch() {
 
 #[test]
 fn rm_restore_and_history() {
-    let mut changed = Changed { cid: "c".into(), name: "n".into(), version: 2, warnings: Vec::new(), short: None };
+    let mut changed =
+        Changed { restored: None, cid: "c".into(), name: "n".into(), version: 2, warnings: Vec::new(), short: None };
     golden(&changed, r#"{"cid":"c","name":"n","version":2}"#);
     changed.short = Some("s".into());
     golden(&changed, r#"{"cid":"c","name":"n","version":2,"short":"s"}"#);
     let mut line = VersionLine {
+        current: false,
+        changes: None,
+        path: None,
+        change: None,
         snapshot: false,
         name: "n".into(),
         version: 2,

@@ -98,6 +98,8 @@ impl FakeNode {
 
 fn added(path: String, size: u64) -> Added {
     Added {
+        attributes: None,
+        unmatched: Vec::new(),
         stored_as: None,
         cid: "bafy".to_owned(),
         key: None,
@@ -160,6 +162,7 @@ impl FakeNode {
             self.seen().get = Some(get.clone());
             let from = BTreeMap::new();
             return ready_items(vec![Got {
+                notes: Vec::new(),
                 others: Vec::new(),
                 cid: "c".into(),
                 path: "/p".into(),

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::{CopyWait, NewVersion, Receipt, VersionRemark};
 use crate::{
     FsError, Result,
-    tree::{EditableTree, PathChange, Placed, StoredTree, TreeEdit, apply_groups, confirm_root, diff},
+    tree::{EditableTree, PathChange, Placed, StoredTree, TreeEdit, TreeRoots, apply_groups, confirm_root, diff},
     volume::{Publisher, Volume},
 };
 
@@ -149,6 +149,8 @@ impl Volume {
             admitted.push(self.admit(&tree, group, source).await.map(|()| Placed::default()));
         }
         let (nodes, root, placed) = apply_groups(&fs.nodes(&tree), tree.root(), groups, admitted).await?;
+        let (nodes, attributes) = fs.edit_attributes(nodes, tree.head.lineage.attributes, groups, &placed).await?;
+        let roots = TreeRoots { content: root, attributes };
         let head = Box::new(tree.head.clone());
         let (writer, parent) = match source {
             EditSource::Command => (fs.own_claim(&head), VersionParent::Edit(head)),
@@ -164,7 +166,7 @@ impl Volume {
         };
         let job = fs.begin_job(wait.replication(tree.head.replicas)).await?;
         let mut receipt = Receipt { before: Some(tree.head.clone()), placed, ..Receipt::of(tree.head.clone()) };
-        if root == tree.root() && matches!(parent, VersionParent::Edit(_)) {
+        if roots == tree.roots() && matches!(parent, VersionParent::Edit(_)) {
             if receipt.placed.iter().any(Result::is_ok) {
                 confirm_root(&nodes, root, &job).await?;
             }
@@ -176,7 +178,7 @@ impl Volume {
             return Ok(Receipt { report: Some(job.finish().await?), ..receipt });
         }
 
-        let StoredTree { listing, chunks, size } = fs.store_tree(&nodes, Some(&tree), root, &job).await?;
+        let StoredTree { listing, chunks, size } = fs.store_tree(&nodes, Some(&tree), roots, (&job, false)).await?;
         let incomplete = if wait.local { None } else { fs.copy_untrusted(&tree.head).await.err() };
         let report = job.finish().await?;
         // Asking as late as possible leaves other machines the least time to edit the same version.
@@ -190,8 +192,15 @@ impl Volume {
             fs.keep_before_deletion(&tree, &deleted(changes.as_deref().unwrap_or_default())).await?;
         }
         let root = nodes.stored(root, 0).0;
-        let draft =
-            PublicationDraft { root, size, chunks, listing, parent, ..PublicationDraft::repeating(&tree.head, 0) };
+        let draft = PublicationDraft {
+            root,
+            attributes,
+            size,
+            chunks,
+            listing,
+            parent,
+            ..PublicationDraft::repeating(&tree.head, 0)
+        };
         let is_uncopied = wait.local || incomplete.is_some();
         let terms = VersionTerms { is_edit: true, is_uncopied, is_provisional, ..VersionTerms::default() };
         let publication =

@@ -1,7 +1,7 @@
 //! Turns a whole tree into a version: an add, an import, a round of a synced folder, or a new name.
 
 use p2p_node_cluster::{copies::replicate::ReplicationReport, names::catalogue::PublicationDraft};
-use p2p_node_content::ingest::IngestOutcome;
+use p2p_node_content::ingest::{IngestOutcome, SentCopies};
 use p2p_protocol::{
     Cid, Codec,
     catalogue::{
@@ -15,7 +15,7 @@ use p2p_protocol::{
 use super::{CopyWait, NewVersion, Receipt, VersionRemark};
 use crate::{
     Author, Fs, FsError, Result, TreeParent, TreeRequest, folder_base,
-    tree::{EditableTree, StoredTree, TreeEdit, apply_groups, confirm_root},
+    tree::{EditableTree, StoredTree, TreeEdit, TreeRoots, apply_groups, confirm_root},
 };
 
 /// The root that a transaction gives a name.
@@ -31,8 +31,9 @@ pub(crate) enum NewRoot {
         /// Its path as the user typed it.
         shown: String,
     },
-    /// A stored folder. Only what it has beyond the version `old`, which has the same key, is examined.
-    Folder { root: Cid, old: Option<Box<EditableTree>> },
+    /// A stored folder. Only what it has beyond the version `old`, which has the same key, is examined, and
+    /// confirmed unless it was `sent`.
+    Folder { root: TreeRoots, old: Option<Box<EditableTree>>, sent: Option<SentCopies> },
     /// The content of a version of another name.
     Copy(Box<Publication>),
 }
@@ -121,11 +122,16 @@ impl Fs {
         wait: CopyWait,
     ) -> Result<(PublicationDraft, ReplicationReport)> {
         let name = whole.request.name.clone().unwrap_or_default();
-        let (root, old) = match root {
+        let (root, old, sent) = match root {
             NewRoot::Listed { content, label, .. } => {
                 let stored =
                     StoredTree { listing: content.listing.clone(), chunks: content.chunks, size: content.size };
-                let mut draft = self.draft(whole, content.root, content.kind, stored);
+                let mut draft = self.draft(
+                    whole,
+                    TreeRoots { content: content.root, attributes: content.attributes },
+                    content.kind,
+                    stored,
+                );
                 draft.label = self.label_for(&draft, label);
                 return Ok((draft, content.report.clone()));
             }
@@ -140,24 +146,42 @@ impl Fs {
                 }
                 return Ok((PublicationDraft { name: Some(name), ..draft }, job.finish().await?));
             }
-            NewRoot::Empty => (None, None),
-            NewRoot::Folder { root, old } => (Some(*root), old.as_deref()),
+            NewRoot::Empty => (None, None, None),
+            NewRoot::Folder { root, old, sent } => (Some(*root), old.as_deref(), *sent),
         };
         let mut nodes =
             old.map_or_else(|| self.new_nodes(&name, whole.replicas, whole.key.clone()), |of| self.nodes(of));
         let root = match root {
             Some(root) => root,
-            None => nodes.write(DirectoryEditor::default()).await?.cid,
+            None => nodes.write(DirectoryEditor::default()).await?.cid.into(),
         };
-        let (nodes, root, mut placed) = apply_groups(&nodes, root, &[edits], vec![Ok(Default::default())]).await?;
-        placed.pop().transpose()?;
+        let groups = [edits];
+        let (nodes, content, placed) =
+            apply_groups(&nodes, root.content, &groups, vec![Ok(Default::default())]).await?;
+        placed[0].clone()?;
+        let (nodes, attributes) = self.edit_attributes(nodes, root.attributes, &groups, &placed).await?;
+        let root = TreeRoots { content, attributes };
         let job = self.begin_job(wait.replication(whole.replicas)).await?;
         let trusted = old.filter(|old| self.trusts(&old.head, whole.replicas));
-        let stored = self.store_tree(&nodes, trusted, root, &job).await?;
-        Ok((self.draft(whole, root, ContentKind::Directory, stored), job.finish().await?))
+        let is_recent = |sent: &SentCopies| sent.is_recent(self.deps.grace_period);
+        let possible = self.deps.locate.seen().min(whole.replicas.into());
+        let sent = sent.filter(|sent| is_recent(sent) && usize::from(sent.copies) >= possible);
+        let sent = sent.inspect(|sent| job.assume_copies(sent.copies));
+        let stored = self.store_tree(&nodes, trusted, root, (&job, sent.is_some())).await?;
+        let report = job.finish().await?;
+        if !sent.iter().all(is_recent) {
+            return Err(FsError::Changed(name));
+        }
+        Ok((self.draft(whole, root, ContentKind::Directory, stored), report))
     }
 
-    fn draft(&self, whole: &WholeTree, root: Cid, kind: ContentKind, stored: StoredTree) -> PublicationDraft {
+    fn draft(
+        &self,
+        whole: &WholeTree,
+        TreeRoots { content: root, attributes }: TreeRoots,
+        kind: ContentKind,
+        stored: StoredTree,
+    ) -> PublicationDraft {
         let name = whole.request.name.clone();
         // All members can read named content; unnamed content needs the printed key.
         let wrap = |key| self.wrap_key(&RootKey { codec: root.codec, key });
@@ -166,6 +190,7 @@ impl Fs {
             label: name.clone().unwrap_or_default(),
             root: if is_sealed { Cid { codec: Codec::Raw, ..root } } else { root },
             kind: if is_sealed { ContentKind::Sealed } else { kind },
+            attributes,
             size: stored.size,
             replicas: whole.replicas,
             chunks: stored.chunks,
@@ -264,13 +289,13 @@ impl Fs {
     }
 }
 
-/// Describes a root without any content. Empty input usually means a failed producer, and an empty folder a disk that
+/// Describes a root without any content. Empty input or an empty file usually means a failed producer, and an empty folder a disk that
 /// is not mounted, or a new machine.
 fn emptiness(root: &NewRoot, draft: &PublicationDraft) -> Option<String> {
     match root {
         _ if draft.size > 0 => None,
         NewRoot::Listed { shown, .. } if shown == "-" => Some("Standard input".to_owned()),
-        NewRoot::Listed { content, shown, .. } if content.kind == ContentKind::Directory => Some(shown.clone()),
+        NewRoot::Listed { content, shown, .. } if content.kind != ContentKind::Symlink => Some(shown.clone()),
         NewRoot::Folder { .. } => Some("The folder".to_owned()),
         _ => None,
     }

@@ -89,7 +89,7 @@ impl JournalEntry {
             TreeEdit::Remove { path } => Some(RecordedEdit::Remove(path)),
             TreeEdit::Move { from, to, .. } => Some(RecordedEdit::Move(from, to)),
             TreeEdit::MakeDirectory { path, parents } => Some(RecordedEdit::Directory(path, parents)),
-            TreeEdit::Expect { .. } | TreeEdit::Swap(_) => None,
+            TreeEdit::Expect { .. } | TreeEdit::Swap(_) | TreeEdit::Attributes { .. } => None,
         };
         let record = JournalRecord {
             name: self.name.clone(),

@@ -1,6 +1,7 @@
 //! Begins transactions: finds what they continue, and the key and copies that the name has.
 
 use futures::{FutureExt as _, future::BoxFuture};
+use p2p_node_content::attributes::AttributePlace;
 use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{
     catalogue::{SharedName, VersionParent, check_name},
@@ -12,7 +13,7 @@ use crate::{
     Author, CopyWait, Fs, FsError, Receipt, Result,
     commit::{NewRoot, WholeTree},
     folder_base::{self, FolderId},
-    tree::{EditableTree, TreeEdit, last_key},
+    tree::{EditableTree, LocatedEntry, TreeEdit, TreeRoots, last_key},
 };
 
 /// What a whole tree continues.
@@ -130,7 +131,16 @@ impl Fs {
             NewRoot::Copy(Box::new(source.head.clone()))
         } else {
             self.check_key(source)?;
-            NewRoot::Folder { root: self.locate_entry(source, path).await?.link.cid, old: None }
+            let LocatedEntry { path, link, .. } = self.locate_entry(source, path).await?;
+            let mut attributes = None;
+            if let Some(root) = source.head.lineage.attributes {
+                attributes = AttributePlace::find(&self.nodes(source).source, root, &path, name).await?.link;
+            }
+            NewRoot::Folder {
+                root: TreeRoots { content: link.cid, attributes: attributes.map(|link| link.cid) },
+                old: None,
+                sent: None,
+            }
         };
         let copied = self.deps.catalogue.writable(&source.name).timeline_of(&source.head).map(|of| self.policy_of(of));
         transaction.change_whole(|whole| {

@@ -10,13 +10,12 @@ use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport}
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
     import::VerifiedCar,
-    ingest::{AddPlan, AnnotationMaker, CompleteDag, IngestOutcome, PreviousVersion, ReadOptions},
+    ingest::{AddPlan, AnnotationMaker, CompleteDag, IngestOutcome, PreviousEntry, PreviousVersion, ReadOptions},
     inspect::Inspect,
 };
 use p2p_node_util::{boxed, lock, progress::JobProgress};
 use p2p_protocol::{
     Cid,
-    catalogue::ContentKind,
     dag::{ChildLink, DagLink, DagProfile, FileAnnotation},
     seal::{ContentKey, WrappedKey},
 };
@@ -92,7 +91,7 @@ impl Transaction {
             AddSource::Archive(..) => self.take_key(None)?,
             AddSource::Path(_) | AddSource::Stream(_) => {}
         }
-        read.key = self.key();
+        (read.key, read.attributes) = (self.key(), true);
         let replication = self.wait.replication(self.replicas());
         if !replication.local {
             deps.locate.discovered().await;
@@ -211,7 +210,7 @@ impl Fs {
         &self.deps.import
     }
 
-    /// Returns the period within which unchanged files are read again, if scan records are kept.
+    /// Returns the period within which unchanged files are read again, if folder records are kept.
     pub fn reread_period(&self) -> Option<std::time::Duration> {
         self.deps.ingest.reread_period()
     }
@@ -227,7 +226,7 @@ struct EarlierTree {
 }
 
 impl PreviousVersion for EarlierTree {
-    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<(DagLink, ContentKind)>, String>> {
+    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<PreviousEntry>, String>> {
         let Some(reference) = &self.reference else { return ready(Ok(None)).boxed() };
         async move { self.inspect.link(&join_path(reference, &path)).await.map_err(|why| why.to_string()) }.boxed()
     }

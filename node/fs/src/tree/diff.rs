@@ -1,57 +1,99 @@
-//! Compares two trees, reading only the directories and shards that differ.
+//! Fetches what a comparison of two trees needs, and tells moves from other changes.
 
-use std::collections::BTreeSet;
+use std::collections::HashMap;
 
+use futures::future::try_join_all;
 use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_protocol::{
-    Cid, Codec,
-    dag::{ChildLink, MAX_ENTRIES},
+    Cid,
+    dag::{ChildLink, DiffDepth, PathChange, TreeDiff},
 };
 
 use super::{DraftNodes, TreePath};
-use crate::Result;
+use crate::{FsError, Result};
 
-/// A path at which two trees differ, and not just below it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PathChange {
-    /// The path.
-    pub path: TreePath,
-    /// What the old tree has there.
-    pub old: Option<ChildLink>,
-    /// What the new tree has there.
-    pub new: Option<ChildLink>,
+/// Nodes after which a comparison gives up, as the walk for use counts does.
+const MAX_READS: usize = 1 << 25;
+
+/// Compares an old and a new tree, which may have different keys. All methods are cancel-safe.
+pub(crate) struct TreeComparer<'a, S> {
+    sides: [&'a DraftNodes<S>; 2],
+    /// The nodes that it may still read. Beyond them it fails with [`FsError::TooLarge`].
+    pub(crate) budget: usize,
+}
+
+impl<'a, S: ChunkSource> TreeComparer<'a, S> {
+    pub(crate) fn new(old: &'a DraftNodes<S>, new: &'a DraftNodes<S>) -> Self {
+        Self { sides: [old, new], budget: MAX_READS }
+    }
+
+    /// Calls `visit` for each difference at or below the `starts`.
+    pub(crate) async fn visit(
+        &mut self,
+        starts: Vec<PathChange>,
+        depth: DiffDepth,
+        mut visit: impl FnMut(PathChange),
+    ) -> Result<()> {
+        let (mut diff, named) = (TreeDiff::new(starts, depth), self.sides[1]);
+        while let Some(wanted) = diff.wanted() {
+            let wanted: Vec<_> = self
+                .sides
+                .iter()
+                .zip(wanted)
+                .flat_map(|(side, cids)| cids.into_iter().map(|cid| (*side, cid)))
+                .collect();
+            self.budget = self.budget.checked_sub(wanted.len()).ok_or_else(|| FsError::TooLarge(named.name.clone()))?;
+            let reads: Vec<_> = wanted.iter().map(|(side, cid)| side.read(*cid)).collect();
+            let chunks = try_join_all(reads).await?;
+            let chunks = wanted.iter().map(|(_, cid)| *cid).zip(chunks).collect();
+            named.valid(diff.advance(&chunks))?.into_iter().for_each(&mut visit);
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// Returns the differences at or below the `starts`, sorted by path.
+    pub(crate) async fn list(&mut self, starts: Vec<PathChange>, depth: DiffDepth) -> Result<Vec<PathChange>> {
+        let mut changes = Vec::new();
+        self.visit(starts, depth, |change| changes.push(change)).await?;
+        changes.sort_unstable_by(|a, b| a.path.cmp(&b.path));
+        Ok(changes)
+    }
+}
+
+/// Returns the start of a comparison of two whole trees.
+pub(crate) fn roots(old: Cid, new: Cid) -> Vec<PathChange> {
+    let [old, new] = [old, new].map(|cid| Some(ChildLink { cid, tsize: 0 }));
+    vec![PathChange { path: Vec::new(), old, new }]
 }
 
 /// Returns the changes from the directory `old` to `new`. No path is below another. Removals come first, because
 /// a name that only gets another Unicode form would remove itself otherwise. Cancel-safe.
 pub(crate) async fn diff<S: ChunkSource>(nodes: &DraftNodes<S>, old: Cid, new: Cid) -> Result<Vec<PathChange>> {
-    let mut changes = Vec::new();
-    let mut differing = Vec::from_iter((old != new).then(|| (TreePath::new(), old, new)));
-    while let Some((path, old, new)) = differing.pop() {
-        let (mut before, mut after) = (nodes.open(old, &path).await?, nodes.open(new, &path).await?);
-        loop {
-            before.drop_shared_shards(&mut after);
-            if before.unread_shards().is_empty() && after.unread_shards().is_empty() {
-                break;
-            }
-            nodes.read_shards(&mut before, MAX_ENTRIES).await?;
-            nodes.read_shards(&mut after, MAX_ENTRIES).await?;
-        }
-        for name in BTreeSet::from_iter(before.entries().keys().chain(after.entries().keys())) {
-            let (old, new) = (before.entries().get(name).copied(), after.entries().get(name).copied());
-            let path = || [&path[..], std::slice::from_ref(name)].concat();
-            match old.zip(new).map(|(old, new)| (old.cid, new.cid)) {
-                Some((old, new)) if old == new => {}
-                Some((old, new))
-                    if old.codec != Codec::Raw && nodes.is_directory(new).await? && nodes.is_directory(old).await? =>
-                {
-                    differing.push((path(), old, new));
-                }
-                _ => changes.push(PathChange { path: path(), old, new }),
-            }
-        }
-        tokio::task::coop::consume_budget().await;
-    }
+    let mut changes = TreeComparer::new(nodes, nodes).list(roots(old, new), DiffDepth::Topmost).await?;
     changes.sort_by_key(|change| change.new.is_some());
     Ok(changes)
+}
+
+/// Takes out the entries that are gone from one path and new at another, and returns these paths. Among equal entries,
+/// one that keeps its name is preferred.
+pub(crate) fn take_moves(changes: &mut Vec<PathChange>) -> Vec<(TreePath, TreePath)> {
+    let mut moves = Vec::new();
+    for keeps_name in [true, false] {
+        let key = |change: &PathChange, link: ChildLink| (link.cid, change.path.last().filter(|_| keeps_name).cloned());
+        let mut gone: HashMap<_, Vec<usize>> = HashMap::new();
+        for (at, change) in changes.iter().enumerate().rev().filter(|(_, change)| change.new.is_none()) {
+            change.old.into_iter().for_each(|old| gone.entry(key(change, old)).or_default().push(at));
+        }
+        let mut is_moved = vec![false; changes.len()];
+        for (to, change) in changes.iter().enumerate().filter(|(_, change)| change.old.is_none()) {
+            if let Some(from) = change.new.and_then(|new| gone.get_mut(&key(change, new))?.pop()) {
+                (is_moved[from], is_moved[to]) = (true, true);
+                moves.push((changes[from].path.clone(), change.path.clone()));
+            }
+        }
+        let mut is_moved = is_moved.into_iter();
+        changes.retain(|_| is_moved.next() == Some(false));
+    }
+    moves
 }

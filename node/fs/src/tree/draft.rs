@@ -120,7 +120,7 @@ impl<S: ChunkSource> DraftNodes<S> {
         Ok(Some(directory.entries().clone()))
     }
 
-    pub(super) async fn is_directory(&self, cid: Cid) -> Result<bool> {
+    pub(crate) async fn is_directory(&self, cid: Cid) -> Result<bool> {
         Ok(cid.codec != Codec::Raw && self.valid(decode(&self.read(cid).await?))?.is_directory())
     }
 
@@ -182,14 +182,20 @@ pub(crate) async fn apply_groups<S: ChunkSource>(
                 continue 'draft;
             }
         }
-        draft.close().await?;
-        return Ok((draft.nodes, draft.root, results));
+        let (nodes, root) = draft.finish().await?;
+        return Ok((nodes, root, results));
     }
 }
 
 impl<S: ChunkSource> TreeDraft<S> {
     pub(crate) fn new(nodes: DraftNodes<S>, root: Cid) -> Self {
         Self { nodes, root, open: BTreeMap::new(), open_entries: 0, is_touched: false, replaced: 0 }
+    }
+
+    /// Returns the nodes, among them the new directories, and the root.
+    pub(crate) async fn finish(mut self) -> Result<(DraftNodes<S>, Cid)> {
+        self.close().await?;
+        Ok((self.nodes, self.root))
     }
 
     pub(crate) async fn entry(&mut self, path: &[String]) -> Result<LocatedEntry> {
@@ -270,7 +276,7 @@ impl<S: ChunkSource> TreeDraft<S> {
     pub(crate) async fn apply_all(&mut self, edits: &[TreeEdit]) -> Result<Placed> {
         let mut path = TreePath::new();
         self.replaced = 0;
-        for edit in edits {
+        for edit in edits.iter().filter(|edit| !matches!(edit, TreeEdit::Attributes { .. })) {
             path = self.apply(edit).await?;
         }
         Ok(Placed { path, replaced: self.replaced })
@@ -285,6 +291,7 @@ impl<S: ChunkSource> TreeDraft<S> {
             }
             TreeEdit::Expect { path, cid } if self.exact_cid(path).await? == *cid => Ok(path.clone()),
             TreeEdit::Expect { path, .. } => Err(FsError::Changed(self.shown(path))),
+            TreeEdit::Attributes { path, .. } => Ok(path.clone()),
             TreeEdit::Swap(change) => self.swap(change.clone()).await.map(|()| change.path.clone()),
             TreeEdit::Move { from, to, replace } => self.rename(from, to, *replace).await,
             TreeEdit::MakeDirectory { path, parents: true } => self.open_directory(path, true).await,
@@ -422,7 +429,7 @@ impl<S: ChunkSource> TreeDraft<S> {
     async fn locate(&mut self, path: &[String]) -> Result<(TreePath, Option<ChildLink>)> {
         let (name, above) = path.split_last().ok_or_else(|| FsError::Exists(self.shown(path)))?;
         let above = self.open_directory(above, false).await?;
-        self.child(&above, unicode_forms(name)).await
+        self.child_in_any_form(&above, name).await
     }
 
     /// Opens the directories along `path`, and returns it as the tree spells it.
@@ -435,7 +442,7 @@ impl<S: ChunkSource> TreeDraft<S> {
                 self.open.insert(at.clone(), DraftDirectory { editor, is_changed: false });
             }
             let Some(name) = rest.next() else { return Ok(at) };
-            (at, cid) = match self.child(&at, unicode_forms(name)).await? {
+            (at, cid) = match self.child_in_any_form(&at, name).await? {
                 (child, Some(link)) => (child, link.cid),
                 (child, None) if make => {
                     let empty = self.nodes.write(DirectoryEditor::default()).await?;
@@ -445,6 +452,21 @@ impl<S: ChunkSource> TreeDraft<S> {
                 (child, None) => return Err(FsError::NoFolder(self.shown(&child))),
             };
         }
+    }
+
+    /// As [`child`](Self::child), for all Unicode forms of `name`. One that mixes forms is found among the entries that
+    /// were read, which in a directory of usual size are all.
+    async fn child_in_any_form(&mut self, above: &[String], name: &str) -> Result<(TreePath, Option<ChildLink>)> {
+        let found = self.child(above, unicode_forms(name)).await?;
+        let Some(open) = self.open.get(above).filter(|_| found.1.is_none() && !name.is_ascii()) else {
+            return Ok(found);
+        };
+        // The letters before the first that has an accent are the same in every form.
+        let wanted = p2p_node_util::plain_text::composed(name);
+        let start: String = wanted.chars().take_while(char::is_ascii).collect();
+        let mut alike = open.editor.entries().range(start.clone()..).take_while(|(other, _)| other.starts_with(&start));
+        let mixed = alike.find(|(other, _)| !other.is_ascii() && p2p_node_util::plain_text::composed(other) == wanted);
+        Ok(mixed.map_or(found, |(other, link)| ([above, std::slice::from_ref(other)].concat(), Some(*link))))
     }
 
     /// Returns the first of `names` that an open directory has, or else the path of the first name.

@@ -21,6 +21,19 @@ const CONFIRM_BATCH: usize = 1024;
 /// Concurrent reads of manifest nodes, of about 2 KB each.
 const CONCURRENT_READS: usize = 64;
 
+/// The roots of all chunks that a version lists, as CIDs of their plaintext.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct TreeRoots {
+    pub(crate) content: Cid,
+    pub(crate) attributes: Option<Cid>,
+}
+
+impl From<Cid> for TreeRoots {
+    fn from(content: Cid) -> Self {
+        Self { content, attributes: None }
+    }
+}
+
 /// A tree whose chunks and manifest are stored.
 pub(crate) struct StoredTree {
     pub(crate) listing: ChunkListing,
@@ -29,21 +42,22 @@ pub(crate) struct StoredTree {
 }
 
 impl Fs {
-    /// Stores what the tree at `root` has beyond `old`, and its manifest.
+    /// Stores what the tree at `root` has beyond `old`, and its manifest. With `is_sent`, the chunks that are stored
+    /// already have their copies.
     pub(crate) async fn store_tree(
         &self,
         nodes: &DraftNodes<FetchJob>,
         old: Option<&EditableTree>,
-        root: Cid,
-        job: &ReplicationJob,
+        root: TreeRoots,
+        (job, is_sent): (&ReplicationJob, bool),
     ) -> Result<StoredTree> {
         let FsDeps { scratch, blocking, rollout, .. } = &*self.deps;
-        if let Some(EditableTree { head, .. }) = old.filter(|old| old.root() == root) {
-            confirm_root(nodes, root, job).await?;
+        if let Some(EditableTree { head, .. }) = old.filter(|old| old.roots() == root) {
+            confirm_root(nodes, root.content, job).await?;
             return Ok(StoredTree { listing: head.listing.clone(), chunks: head.chunks, size: head.size });
         }
-        let roots = (old.map(EditableTree::root), root);
-        let (mut difference, growth) = self.confirm_gained(nodes, roots, job).await?;
+        let roots = (old.map(EditableTree::roots), root);
+        let (mut difference, growth) = self.confirm_gained(nodes, roots, (job, is_sent)).await?;
         let size = growth.saturating_add(old.map_or(0, |old| old.head.size).into()).clamp(0, u64::MAX.into()) as u64;
         let uses = self.uses_of(nodes, roots.0).await?;
         let update = move |uses: &mut DistinctChunks| {
@@ -74,8 +88,8 @@ impl Fs {
     async fn confirm_gained(
         &self,
         nodes: &DraftNodes<FetchJob>,
-        roots: (Option<Cid>, Cid),
-        job: &ReplicationJob,
+        roots: (Option<TreeRoots>, TreeRoots),
+        (job, is_sent): (&ReplicationJob, bool),
     ) -> Result<(DistinctChunks, i128)> {
         let (empty, disk) = (DistinctChunks::new(&self.deps.scratch), (&*self.deps.scratch, &self.deps.blocking));
         let is_lost = |why: &FsError, uses: i64| uses < 0 && self.is_lost(why);
@@ -89,7 +103,7 @@ impl Fs {
             }
             let made = batch.iter().filter_map(|chunk| nodes.made.get(&chunk.cid.hash).cloned()).collect();
             submit_all(made, job).await?;
-            batch.retain(|chunk| !nodes.made.contains_key(&chunk.cid.hash));
+            batch.retain(|chunk| !is_sent && !nodes.made.contains_key(&chunk.cid.hash));
             confirm(batch, &nodes.name, job).await?;
         }
     }
@@ -106,13 +120,13 @@ impl Fs {
             let (cid, length) = nodes.stored(link.cid, link.tsize);
             confirm(vec![ChunkRef { cid, length }], &nodes.name, &job).await?;
         } else {
-            self.confirm_gained(nodes, (None, link.cid), &job).await?;
+            self.confirm_gained(nodes, (None, link.cid.into()), (&job, false)).await?;
         }
         Ok(job.finish().await.map(drop)?)
     }
 
     /// Returns the use counts of `root`: from those of another version if that can still be read, or else by a walk.
-    async fn uses_of(&self, nodes: &DraftNodes<FetchJob>, root: Option<Cid>) -> Result<DistinctChunks> {
+    async fn uses_of(&self, nodes: &DraftNodes<FetchJob>, root: Option<TreeRoots>) -> Result<DistinctChunks> {
         let (disk, empty) = ((&*self.deps.scratch, &self.deps.blocking), DistinctChunks::new(&self.deps.scratch));
         let Some(root) = root else { return Ok(empty) };
         // A file that is lost already blocks no other change.

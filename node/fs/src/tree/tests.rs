@@ -75,10 +75,15 @@ impl EditedFixture {
         let (nodes, root, results) =
             apply_groups(&nodes, old, groups, vec![Ok(Placed::default()); groups.len()]).await.expect("it can be read");
         let disk = (self.scratch.path(), &BlockingPool::new(TaskGroup::detached()));
-        let (mut difference, growth) =
-            add_difference(&nodes, (self.root, root), DistinctChunks::new(disk.0), disk, |_, _| false)
-                .await
-                .expect("it can be read");
+        let (mut difference, growth) = add_difference(
+            &nodes,
+            (self.root.map(Into::into), root.into()),
+            DistinctChunks::new(disk.0),
+            disk,
+            |_, _| false,
+        )
+        .await
+        .expect("it can be read");
         let all = |set: &mut DistinctChunks| set.snapshot().and_then(|mut all| all.take(usize::MAX)).expect("read");
         for node in all(&mut difference).iter().filter_map(|gained| nodes.made.get(&gained.cid.hash)) {
             self.source.insert(node.clone());

@@ -18,7 +18,7 @@ use p2p_protocol::{
     dag::{DagNode, decode, links},
 };
 
-use super::DraftNodes;
+use super::{DraftNodes, TreeRoots};
 use crate::{FsError, Result};
 
 /// Nodes read per round trip, which hides the latency of a slow link.
@@ -35,16 +35,16 @@ const MIN_CACHED_CHUNKS: u64 = 64;
 
 /// The use counts of the trees edited last, each with its name and root.
 #[derive(Default, Debug)]
-pub(crate) struct UseCache(Mutex<VecDeque<(String, Cid, DistinctChunks)>>);
+pub(crate) struct UseCache(Mutex<VecDeque<(String, TreeRoots, DistinctChunks)>>);
 
 impl UseCache {
-    pub(super) fn take(&self, name: &str) -> Option<(Cid, DistinctChunks)> {
+    pub(super) fn take(&self, name: &str) -> Option<(TreeRoots, DistinctChunks)> {
         let mut trees = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let at = trees.iter().position(|(cached, ..)| cached == name)?;
         trees.remove(at).map(|(_, root, uses)| (root, uses))
     }
 
-    pub(super) fn insert(&self, name: &str, root: Cid, uses: DistinctChunks, chunks: u64) {
+    pub(super) fn insert(&self, name: &str, root: TreeRoots, uses: DistinctChunks, chunks: u64) {
         if chunks >= MIN_CACHED_CHUNKS && !uses.is_fragmented(chunks) {
             let mut trees = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             trees.push_front((name.to_owned(), root, uses));
@@ -57,7 +57,20 @@ impl UseCache {
 /// A node that cannot be read counts as a leaf if `is_lost` says so of its error and its change in uses.
 pub(super) async fn add_difference<S: ChunkSource>(
     nodes: &DraftNodes<S>,
-    (old, new): (Option<Cid>, Cid),
+    (old, new): (Option<TreeRoots>, TreeRoots),
+    uses: DistinctChunks,
+    disk: (&Path, &BlockingPool),
+    is_lost: impl Fn(&FsError, i64) -> bool + Copy,
+) -> Result<(DistinctChunks, i128)> {
+    let content = (old.map(|old| old.content), Some(new.content));
+    let (uses, growth) = add_difference_of_dags(nodes, content, uses, disk, is_lost).await?;
+    let attributes = (old.and_then(|old| old.attributes), new.attributes);
+    Ok((add_difference_of_dags(nodes, attributes, uses, disk, is_lost).await?.0, growth))
+}
+
+async fn add_difference_of_dags<S: ChunkSource>(
+    nodes: &DraftNodes<S>,
+    (old, new): (Option<Cid>, Option<Cid>),
     mut uses: DistinctChunks,
     (scratch, blocking): (&Path, &BlockingPool),
     is_lost: impl Fn(&FsError, i64) -> bool,
@@ -65,9 +78,9 @@ pub(super) async fn add_difference<S: ChunkSource>(
     let too_large = || FsError::TooLarge(nodes.name.clone());
     // The key is the subtree's size, its root, and whether it is a part of a file.
     let mut unread: BTreeMap<(u64, Cid, bool), i64> = BTreeMap::new();
-    if old != Some(new) {
+    if old != new {
         unread.extend(old.map(|old| ((u64::MAX, old, false), -1)));
-        unread.insert((u64::MAX, new, false), 1);
+        unread.extend(new.map(|new| ((u64::MAX, new, false), 1)));
     }
     let (mut growth, mut read) = (0_i128, 0);
     while !unread.is_empty() {

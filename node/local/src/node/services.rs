@@ -28,7 +28,7 @@ use p2p_node_cluster::{
 };
 use p2p_node_content::{
     export::ExportService, import::ImportService, ingest, ingest::IngestService, inspect::Inspect, pin::PinService,
-    scan_record::SCANS,
+    record::SCANS,
 };
 use p2p_node_folder::sync::{SyncDeps, SyncService};
 use p2p_node_fs::{Fs, FsDeps, protect_unpublished};

@@ -19,6 +19,7 @@ impl Got {
             labels,
             others: Vec::new(),
             skipped: written.skipped.into_iter().map(SkippedFile::of).collect(),
+            notes: written.notes,
             aside: written.aside.map(|path| path.display().to_string()),
         }
     }

@@ -30,6 +30,12 @@ pub struct SyncLine {
     /// Human-readable warnings of `sync DIR`. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Notes, such as on paths that were left out automatically. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+    /// The exclude patterns that match nothing. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmatched: Vec<String>,
     /// Why the version that `sync DIR` made has too few copies (exit code 5). Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,

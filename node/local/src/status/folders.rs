@@ -16,7 +16,8 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         FolderCondition::DeletionsWait(files) => {
             let (files, them) =
                 if files == 1 { ("1 file".to_owned(), "it") } else { (format!("{files} files"), "them") };
-            let question = format!("{files} vanished from the folder: remove {them} from the store, too?");
+            let question =
+                format!("{files} vanished from the folder or became empty: remove {them} from the store, too?");
             (SyncState::DeletionsWait, question, Some(format!("Remove {them}")))
         }
         FolderCondition::Apart(current) => {
@@ -43,6 +44,8 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         confirm,
         unwatched: folder.unwatched,
         warnings: Vec::new(),
+        notes: Vec::new(),
+        unmatched: Vec::new(),
         short: None,
     }
 }

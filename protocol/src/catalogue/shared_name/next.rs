@@ -190,6 +190,22 @@ impl SharedName {
         (self.lowest_by(local)? < floor).then(|| Publication { floor, ..highest.clone() })
     }
 
+    /// Returns the version with which `local` drops its versions of `line` that have a number under `below`, if it has
+    /// any. Heads stay, and so does what other timelines need.
+    pub fn forget(&self, local: PeerId, line: &Timeline, below: u64) -> Option<Publication> {
+        let highest = self.by(local).max_by_key(|own| own.version).filter(|own| !own.removed)?;
+        let heads = line.heads().filter(|head| head.publisher == local).map(|head| head.version);
+        let needed = heads.chain(self.lowest_needed(local, |other| other == line)).fold(below, u64::min);
+        if needed <= highest.version {
+            return (self.lowest_by(local)? < needed).then(|| Publication { floor: needed, ..highest.clone() });
+        }
+        // No floor passes the last version. Its removal replaces nothing more than it did, and counts as a snapshot's,
+        // which nothing shows.
+        let lineage = Lineage { snapshot_of: Some(highest.version), trash: false, ..highest.lineage.clone() };
+        let version = highest.version.checked_add(1)?;
+        Some(Publication { version, floor: version, removed: true, lineage, ..highest.clone() })
+    }
+
     /// Returns what an add continues for certain.
     fn starting_point(&self, content: &Publication, parent: &VersionParent) -> BaseVersion {
         let local = content.publisher;
@@ -257,11 +273,14 @@ impl SharedName {
         lineage.continues = base.versions;
         lineage.continues.remove(&(&local).into());
         lineage.continues.values_mut().for_each(|number| *number = (*number).min(version - 1));
-        if lineage.encode().len() > MAX_LINEAGE_BYTES {
+        // The attributes belong to the content. The terms are the first to give way.
+        lineage.attributes = content.lineage.attributes;
+        let terms = lineage.terms.take();
+        if lineage.encode_items().len() > MAX_LINEAGE_BYTES {
             self.shorten(&mut lineage);
         }
-        lineage.terms =
-            lineage.terms.filter(|terms| lineage.encode().len() + terms.encode().len() <= MAX_LINEAGE_BYTES);
+        lineage.attributes = lineage.attributes.filter(|_| lineage.encode_items().len() <= MAX_LINEAGE_BYTES);
+        lineage.terms = terms.filter(|terms| lineage.encode_items().len() + terms.encode().len() <= MAX_LINEAGE_BYTES);
         let floor = self.by(local).map(|own| own.floor).fold(1, u64::max);
         Some(Publication { version, floor, lineage, removed: false, ..content })
     }
@@ -275,7 +294,7 @@ impl SharedName {
                 |other: &Publication| other.is_content() && ShortPublisher::from(&other.publisher) == *publisher;
             Reverse((self.active().flat_map(Timeline::heads).any(is_theirs), self.versions().any(is_theirs), *number))
         });
-        while lineage.encode().len() > MAX_LINEAGE_BYTES
+        while lineage.encode_items().len() > MAX_LINEAGE_BYTES
             && let Some((publisher, _)) = ranked.pop()
         {
             lineage.continues.remove(&publisher);

@@ -44,7 +44,7 @@ fn run_as<S: AsRef<OsStr>>(
     let prefix = setpriv_prefix(user, group);
     let mut command = Command::new(&prefix[0]);
     isolate(&mut command);
-    // Scan records go to the guest's home.
+    // Folder records go to the guest's home.
     command.envs(program.parent().map(|work| ("XDG_CACHE_HOME", work.join("home/.cache"))));
     command.args(&prefix[1..]).arg(program).arg("--data-dir").arg(data_dir).args(args).current_dir("/");
     CommandOutput::run(command)
@@ -116,7 +116,7 @@ pub fn test() -> Result<Completion, Failed> {
     tree::assert_same(&private, &copy);
     assert_eq!(fs::metadata(copy.join("exact")).expect("metadata").uid(), GUEST);
 
-    // The guest keeps its own scan record, and reads its files again if their chunks are gone.
+    // The guest keeps its own folder record, and reads its files again if their chunks are gone.
     assert!(home.join(".cache/p2p-node-scans").is_dir());
     let add_again =
         || run_as(guest, &program, &data_dir, ["add", "--json", "--name", "film", utf8(&private)]).ok().json();

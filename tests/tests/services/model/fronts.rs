@@ -10,9 +10,10 @@ use p2p_node::{
         release::ReleaseRequest,
         restore::RestoreRequest,
         rm::RmRequest,
+        space::ForgetRequest,
         sync::{SyncStartRequest, SyncStopRequest},
     },
-    report::{ChunkerChoice, SyncState},
+    report::{ChunkerChoice, EntryKind, SyncState},
 };
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -71,6 +72,11 @@ impl World {
 
     fn exists(&mut self, step: &Step) -> bool {
         self.record.name(step.name).files.is_some()
+    }
+
+    /// A repeated `rm` does not move on from a machine's own part of the trash to a namesake.
+    fn is_removable(&mut self, step: &Step) -> bool {
+        self.exists(step) && !self.record.name(step.name).has_part_of_trash.contains(&step.machine)
     }
 
     /// Returns the step's path if the name has it, and else another one that it has.
@@ -252,13 +258,13 @@ async fn move_file(
 }
 
 pub async fn rm_name(world: &mut World, step: &Step) -> Verdict {
-    let (client, intent) = (world.client(step), change(Way::Remove, [], world.exists(step)));
+    let (client, intent) = (world.client(step), change(Way::Remove, [], world.is_removable(step)));
     let call = async { client.command::<RmRequest>(json!({ "references": [step.name] })).await.map(drop) };
     world.attempt(step, intent, call).await.map(drop)
 }
 
 pub async fn library_remove(world: &mut World, step: &Step) -> Verdict {
-    let (client, intent) = (world.client(step), change(Way::Remove, [], world.exists(step)));
+    let (client, intent) = (world.client(step), change(Way::Remove, [], world.is_removable(step)));
     world.attempt(step, intent, async { Ok(client.library.remove(step.name).await.map(drop)?) }).await.map(drop)
 }
 
@@ -281,6 +287,27 @@ pub async fn restore(world: &mut World, step: &Step) -> Verdict {
     record.has_policy = false;
     let call = async { client.command::<RestoreRequest>(json!({ "reference": reference })).await.map(drop) };
     world.attempt(step, whole(Way::Replace, tree), call).await.map(drop)
+}
+
+/// Brings a file of the version before the current one back.
+pub async fn restore_path(world: &mut World, step: &Step) -> Verdict {
+    let client = world.client(step);
+    let versions = client.history(step.name).await.unwrap_or_default();
+    let Some(version) = versions.iter().filter(|version| !version.removed).nth(1) else { return Ok(()) };
+    let reference = format!("{}/{}", laws::version_reference(version), step.path);
+    let Ok(content) = client.cat(&reference).await else { return Ok(()) };
+    // An encrypted version may have another key.
+    let is_valid = world.exists(step) && versions.iter().all(|version| version.kind != EntryKind::Encrypted);
+    let call = async { client.command::<RestoreRequest>(json!({ "reference": reference })).await.map(drop) };
+    world.attempt(step, change(Way::Edit, [(step.path, Some(&content))], is_valid), call).await.map(drop)
+}
+
+/// Forgets all but the heads. The laws then promise no earlier file, and every current one as before.
+pub async fn forget(world: &mut World, step: &Step) -> Verdict {
+    let (client, request) = (world.client(step), json!({ "reference": step.name, "before": i64::MAX }));
+    let _may_be_unknown = world.at_pace(step, client.command::<ForgetRequest>(request)).await;
+    world.record.name(step.name).former.clear();
+    Ok(())
 }
 
 pub async fn release(world: &mut World, step: &Step) -> Verdict {

@@ -125,6 +125,9 @@ pub struct NameRecord {
     pub has_policy: bool,
     /// The machines that sync a folder to it.
     pub syncing: BTreeSet<Machine>,
+    /// The machines that have changed it before a removal.
+    pub has_part_of_trash: BTreeSet<Machine>,
+    writers: BTreeSet<Machine>,
     pub owed: Vec<OwedFile>,
     pub former: Vec<FormerFile>,
     changes: Vec<Change>,
@@ -322,6 +325,10 @@ impl Record {
             _ => name.claim,
         };
         name.changes.push(change);
+        name.writers.insert(machine);
+        if way == Way::Remove {
+            name.has_part_of_trash.clone_from(&name.writers);
+        }
         self.knowledge[machine].surely.insert(id);
         self.knowledge[machine].possibly.insert(id);
     }

@@ -57,6 +57,8 @@ static TABLE: &[Row] = table![
     "rm"              Folder      4  fronts::rm,
     "rm-name"         AnyName     1  fronts::rm_name,
     "restore"         AnyName     3  fronts::restore,
+    "restore-path"    Folder      3  fronts::restore_path,
+    "forget"          Folder      2  fronts::forget,
     "release"         AnyName     3  fronts::release,
     "upload"          Folder      3  fronts::upload,
     "sync"            Folder      3  fronts::sync,

@@ -512,7 +512,7 @@ impl Ledger {
 
     /// Returns what a publication that is not merged yet means to watchers. `previous` is its entry's current version.
     fn event_of(&self, state: &LedgerState, new: &Publication, previous: Option<&Publication>) -> Option<ChangeKind> {
-        if previous.into_iter().chain([new]).any(|version| version.lineage.snapshot_of.is_some()) {
+        if previous.into_iter().filter(|old| !old.removed).chain([new]).any(|of| of.lineage.snapshot_of.is_some()) {
             return None;
         }
         if !self.shares_names() {

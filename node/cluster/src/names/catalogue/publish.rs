@@ -28,6 +28,8 @@ pub struct PublicationDraft {
     pub label: String,
     /// Root of the DAG.
     pub root: Cid,
+    /// Root of the attribute tree, if there is one.
+    pub attributes: Option<Cid>,
     /// Kind of the root.
     pub kind: ContentKind,
     /// Content size in bytes.
@@ -136,6 +138,7 @@ impl Catalogue {
         self.wait_for_first_catch_up().await;
         let (local, keep) = (self.ledger.local(), if draft.name.is_some() { draft.keep } else { 1 });
         let (parent, ledger) = (draft.parent.clone(), self.ledger.clone());
+        let lineage = Lineage { attributes: draft.attributes, ..lineage };
         let content = Publication { lineage, time_milliseconds, ..draft.into_publication(local) };
         self.run_to_completion(async move {
             ledger.publish((content.key(), keep), |_| next_version(&ledger, content, &parent, keep)).await
@@ -212,8 +215,8 @@ impl PublicationDraft {
     /// Returns the draft that publishes the content of `version` again, keeping `keep` versions.
     pub fn repeating(version: &Publication, keep: u64) -> Self {
         let Publication { name, label, root, kind, size, replicas, chunks, listing, wrapped_key, .. } = version.clone();
-        let parent = VersionParent::Unknown;
-        Self { name, label, root, kind, size, replicas, chunks, listing, keep, wrapped_key, parent }
+        let (attributes, parent) = (version.lineage.attributes, VersionParent::Unknown);
+        Self { name, label, root, attributes, kind, size, replicas, chunks, listing, keep, wrapped_key, parent }
     }
 
     /// Converts the draft to a publication. The caller sets the version and floor.

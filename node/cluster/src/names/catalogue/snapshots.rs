@@ -16,7 +16,7 @@ use super::{
 };
 
 /// Bytes of a name that the name of its series repeats.
-const STEM_BYTES: usize = 200;
+pub(super) const STEM_BYTES: usize = 200;
 
 #[derive(Clone, Copy, Debug)]
 enum SnapshotSeries {
@@ -64,8 +64,22 @@ pub fn local_date(time_milliseconds: u64) -> Date {
 impl Catalogue {
     /// Returns the versions of a timeline that only snapshots keep, newest first, each under its own name and number.
     pub fn snapshots(&self, line: &Timeline) -> Vec<Publication> {
-        let Some(name) = line.current().name.as_ref().filter(|_| line.is_active()) else { return Vec::new() };
-        let series = SnapshotSeries::ALL.map(|series| self.named(&series.name(name)));
+        let mut versions = if line.is_active() { self.snapshots_in(line, &SnapshotSeries::ALL) } else { Vec::new() };
+        let mut seen: HashSet<_> = line.versions().iter().map(|version| (version.version, version.root)).collect();
+        versions.retain(|version| seen.insert((version.version, version.root)));
+        versions
+    }
+
+    /// Returns the daily and monthly snapshots of a timeline, and those from before deletions. The timeline may be in
+    /// the trash, and may have these versions itself.
+    pub fn snapshots_by_purpose(&self, line: &Timeline) -> (Vec<Publication>, Vec<Publication>) {
+        let periodic = self.snapshots_in(line, &[SnapshotSeries::Days, SnapshotSeries::Months]);
+        (periodic, self.snapshots_in(line, &[SnapshotSeries::Deleted]))
+    }
+
+    fn snapshots_in(&self, line: &Timeline, series: &[SnapshotSeries]) -> Vec<Publication> {
+        let Some(name) = &line.current().name else { return Vec::new() };
+        let series: Vec<_> = series.iter().map(|series| self.named(&series.name(name))).collect();
         let as_version = |snapshot: &Publication| {
             let version = snapshot.lineage.snapshot_of.filter(|_| snapshot.is_content())?;
             let newest = line.newest_by(&snapshot.publisher).filter(|own| version < own.version)?;
@@ -73,9 +87,7 @@ impl Catalogue {
             Some(Publication { name: Some(name.clone()), version, floor: version, lineage, ..snapshot.clone() })
         };
         let mut versions: Vec<_> = series.iter().flat_map(|series| series.versions()).filter_map(as_version).collect();
-        let mut seen: HashSet<_> = line.versions().iter().map(|version| (version.version, version.root)).collect();
         versions.sort_by_key(|version| Reverse((version.version, version.publisher)));
-        versions.retain(|version| seen.insert((version.version, version.root)));
         versions
     }
 
@@ -124,13 +136,37 @@ impl Catalogue {
     /// As [`publish`](Self::publish).
     #[boxed]
     pub async fn drop_before_deletion(&self, name: &str, last: u64) -> Result<(), PublishError> {
-        let Some(newest) = self.snapshot_before_deletion(name) else { return Ok(()) };
+        self.drop_until(SnapshotSeries::Deleted, name, last).await
+    }
+
+    /// Drops this node's snapshots of the versions with a number under `below`. For those from before deletions the
+    /// bound is `deleted_below`.
+    pub(super) async fn forget_snapshots(
+        &self,
+        name: &str,
+        below: u64,
+        deleted_below: u64,
+    ) -> Result<(), PublishError> {
+        for (series, below) in SnapshotSeries::ALL.into_iter().zip([below, below, deleted_below]) {
+            let own = self.ledger.read_own(&EntrySubject::Name(series.name(name)));
+            let staying = own.versions().filter(|of| of.is_content() && of.lineage.snapshot_of >= Some(below));
+            let first = staying.map(|snapshot| snapshot.version).min();
+            self.drop_until(series, name, first.map_or(u64::MAX, |first| first - 1)).await?;
+        }
+        Ok(())
+    }
+
+    /// Drops this node's snapshots up to the number `last` of their series.
+    async fn drop_until(&self, series: SnapshotSeries, name: &str, last: u64) -> Result<(), PublishError> {
+        let Some(newest) = self.newest_of(series, name).filter(|newest| newest.lineage.snapshot_of.is_some()) else {
+            return Ok(());
+        };
         if newest.version <= last {
             return self.remove_series(newest).await;
         }
         let trimmed = Publication { floor: last + 1, ..newest.clone() };
         let trim = move |_: &_, _| (newest.floor <= last).then_some(PublishDecision::Publish(trimmed));
-        unless_gone(self.publish_derived(EntrySubject::Name(SnapshotSeries::Deleted.name(name)), trim).await)
+        unless_gone(self.publish_derived(EntrySubject::Name(series.name(name)), trim).await)
     }
 
     /// Drops this node's versions of a name but for `keep`, without a new version.

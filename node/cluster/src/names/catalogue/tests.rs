@@ -79,6 +79,7 @@ async fn start_in(
 fn draft(name: &str) -> PublicationDraft {
     let root = Cid::of(Codec::Raw, name.as_bytes());
     PublicationDraft {
+        attributes: None,
         name: None,
         label: name.to_owned(),
         root,

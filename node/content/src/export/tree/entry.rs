@@ -1,38 +1,30 @@
 //! Writes one entry of a directory into the partial, unless the destination has it already.
 
-use std::{
-    fs::File,
-    io,
-    os::{fd::OwnedFd, unix::fs::MetadataExt as _},
-    sync::Arc,
-};
+use std::{fs::File, io, sync::Arc};
 
 use bytes::Bytes;
 use p2p_node_cluster::copies::fetch::ChunkSource;
+use p2p_node_platform::{self as platform, Dir, FileHandle as _};
 use p2p_protocol::{
     Cid, Codec,
-    dag::{DagNode, DirectoryEntry, DirectoryWalker, FileMetadata, decode},
-};
-use rustix::{
-    fs::{AtFlags, Mode},
-    io::Errno,
+    dag::{DagNode, DirectoryEntry, DirectoryWalker, decode},
 };
 
-use super::{NODE_BYTES, OutputDir, TreeWriteEvent, WriteFrame, display_path};
-use crate::export::{
-    ExportError, ExportJob, Result,
-    durable::{SYNCS_FILES, sync_file},
-    file,
-    modes::{ModePolicy, restore, restore_directory, restore_link, unlock},
-    names::NameRules,
-    ownership,
-    ownership::DIRECTORY,
-    record::ExportRecord,
-    reuse,
-    reuse::{ExistingFile, FileComparison},
-    space, sparse,
-    survey::MAX_COMPARED_DEPTH,
-    written::{WrittenEntry, WrittenPiece},
+use super::{NODE_BYTES, OutputDir, TreeWriteEvent, WriteFrame, display_path, hard_links};
+use crate::{
+    attributes::AttributeNode,
+    export::{
+        ExportError, ExportJob, Result, file,
+        modes::{ModePolicy, unlock},
+        names::NameRules,
+        ownership,
+        record::ExportRecord,
+        reuse::{self, ExistingFile, FileComparison},
+        space, sparse,
+        survey::MAX_COMPARED_DEPTH,
+        wanted::{UnrestoredSet, WantedState},
+    },
+    record::{PathId, RecordedEntry, RecordedPiece},
 };
 
 /// Maximum directory depth. Real trees are shallower, because a path has at most 4096 bytes.
@@ -41,129 +33,188 @@ const MAX_DEPTH: usize = 8192;
 /// too.
 const LARGE_FILE_BYTES: u64 = 16 << 20;
 
+/// What has become of an entry.
+pub(super) enum EntryOutcome {
+    /// It is in the partial under this id, and `bytes` were written for it.
+    Written { id: PathId, entry: RecordedEntry, bytes: u64 },
+    /// It was there already, in the partial or else in the destination.
+    Kept { entry: RecordedEntry, in_partial: bool },
+    /// It is a directory whose entries are yet to be written.
+    Entered(Box<WriteFrame>),
+}
+
+/// One entry that is being written.
+pub(super) struct EntryWriter<'a, S> {
+    pub(super) job: &'a ExportJob<S>,
+    pub(super) dir: Arc<OutputDir>,
+    pub(super) name: Arc<str>,
+    pub(super) id: PathId,
+    pub(super) cid: Cid,
+    tsize: u64,
+    names: NameRules,
+    /// Whether the partial was empty at the start.
+    fresh: bool,
+    /// Whether the partial has the entry. It must then be finished, because all of the partial is moved in.
+    pub(super) begun: bool,
+    /// [`RecordedEntry::attributes`].
+    attributes: Option<u64>,
+}
+
 /// Fetches and writes one directory entry.
 pub(super) async fn write<S: ChunkSource>(
     job: &ExportJob<S>,
     dir: Arc<OutputDir>,
-    entry: DirectoryEntry,
+    DirectoryEntry { name, cid, tsize }: DirectoryEntry,
     names: NameRules,
     fresh: bool,
 ) -> Result<TreeWriteEvent> {
-    let DirectoryEntry { name, cid, tsize } = entry;
-    let raw = cid.codec == Codec::Raw;
-    let bytes = if raw { tsize } else { NODE_BYTES };
-    let (mut id, name) = (dir.id.child(name.as_bytes()), Arc::<str>::from(name));
-    let failed = |why: io::Error| job.io_error(&display_path(job, &dir, &name), &why);
-    let keep = |dir: Arc<OutputDir>, entry: WrittenEntry, in_partial: bool| async move {
-        reuse::count_kept(job, id, &entry).await?;
-        dir.contents().add(id, &entry, in_partial);
-        Ok::<_, ExportError>(TreeWriteEvent::Written { dir, size: 0, node: !raw })
+    let (id, node) = (dir.id.child(name.as_bytes()), cid.codec != Codec::Raw);
+    let attributes = dir.attributes.as_ref().map(|above| above.child(&name).key());
+    let writer = EntryWriter {
+        job,
+        dir: dir.clone(),
+        name: name.into(),
+        id,
+        cid,
+        tsize,
+        names,
+        fresh,
+        begun: false,
+        attributes,
     };
-    // What an earlier attempt began must be finished, because all of the partial is moved into the destination.
-    let mut begun = false;
-    if !fresh {
-        let (source, at, file_name) = (job.source.clone(), dir.clone(), name.clone());
-        let finished;
-        (begun, finished) = job.run(move || earlier_attempt(&source, &at, &file_name, cid)).await?.map_err(failed)?;
-        if let Some(entry) = finished {
-            return keep(dir, entry, true).await;
+    let (id, entry, in_partial, size) = match writer.run().await? {
+        EntryOutcome::Entered(frame) => return Ok(TreeWriteEvent::Entered { dir, frame }),
+        EntryOutcome::Written { id, entry, bytes } => (id, entry, true, bytes),
+        EntryOutcome::Kept { entry, in_partial } => {
+            reuse::count_kept(job, id, &entry).await?;
+            (id, entry, in_partial, 0)
+        }
+    };
+    dir.contents().add(id, &RecordedEntry { attributes, ..entry }, in_partial);
+    Ok(TreeWriteEvent::Written { dir, size, node })
+}
+
+impl<S: ChunkSource> EntryWriter<'_, S> {
+    /// Runs a blocking step with the entry's directory and name.
+    pub(super) async fn on_disk<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(Arc<OutputDir>, &str) -> io::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (dir, name) = (self.dir.clone(), self.name.clone());
+        let done = self.job.run(move || step(dir, &name)).await?;
+        done.map_err(|why| self.job.io_error(&display_path(self.job, &self.dir, &self.name), &why))
+    }
+
+    async fn run(mut self) -> Result<EntryOutcome> {
+        let (job, cid) = (self.job, self.cid);
+        if !self.fresh {
+            let (source, finished) = (job.source.clone(), &mut None);
+            (self.begun, *finished) = self.on_disk(move |dir, name| earlier_attempt(&source, &dir, name, cid)).await?;
+            if let Some(entry) = finished.take() {
+                return Ok(EntryOutcome::Kept { entry, in_partial: true });
+            }
+        }
+        let mut recorded = self.dir.found.get(self.id);
+        if let Some(entry) = recorded.take_if(|entry| !self.begun && entry.stands_for(cid, self.attributes)) {
+            return Ok(EntryOutcome::Kept { entry, in_partial: false });
+        }
+        let place = self.dir.attributes.as_ref().map(|above| above.child(&self.name));
+        let attributes = job.attributes(place, || self.dir.path(&self.name)).await?;
+        let is_linked = attributes.as_ref().is_some_and(|node| node.own.hard_link.is_some());
+        match place.and_then(|place| place.link).filter(|_| is_linked) {
+            Some(link) => Box::pin(hard_links::write(&self, link.cid, self.write(recorded, attributes))).await,
+            None => self.write(recorded, attributes).await,
         }
     }
-    let mut recorded = dir.found.get(id);
-    if let Some(entry) = recorded.take_if(|entry| !begun && entry.complete && entry.cid == cid) {
-        return keep(dir, entry, false).await;
-    }
-    let mut existing = None;
-    if dir.destination.is_some() {
-        let (source, at, file_name) = (job.source.clone(), dir.clone(), name.clone());
-        let open = move || {
-            let file = ExistingFile::open(&*open_destination(&at)?, &file_name, recorded)?;
-            Some((if raw && !begun { file.as_leaf(&source, cid) } else { None }, file))
-        };
-        match job.run(open).await? {
-            Some((Some(entry), _)) => return keep(dir, entry, false).await,
-            Some((None, file)) if !raw => existing = Some(file),
-            _ => {}
+
+    async fn write(&self, recorded: Option<RecordedEntry>, attributes: Option<AttributeNode>) -> Result<EntryOutcome> {
+        let Self { job, cid, id, fresh, begun, .. } = *self;
+        let mut existing = None;
+        if self.dir.destination.is_some() {
+            let source = job.source.clone();
+            let open = move |dir: Arc<OutputDir>, name: &str| {
+                let file = dir.open_destination().and_then(|directory| ExistingFile::open(&directory, name, recorded));
+                let is_leaf = cid.codec == Codec::Raw && !begun;
+                Ok((file.as_ref().filter(|_| is_leaf).and_then(|file| file.as_leaf(&source, cid)), file))
+            };
+            match self.on_disk(open).await? {
+                (Some(entry), _) => return Ok(EntryOutcome::Kept { entry, in_partial: false }),
+                (None, file) => existing = file,
+            }
         }
-    }
-    let mut permit = Some(job.permit(bytes).await?);
-    let chunk = job.chunk(cid, bytes).await?;
-    let node = decode(&chunk).map_err(|why| job.dag_error(why))?;
-    // The parts of a file or directory acquire their own permits.
-    permit.take_if(|_| !matches!(node, DagNode::Leaf(_)));
-    let mut replaced = None;
-    if existing.is_some() {
-        match Box::pin(reuse::compare(job, &chunk, existing)).await? {
-            FileComparison::Same(entry) => {
-                if begun {
-                    let (at, file_name) = (dir.clone(), name.clone());
-                    let remove = move || rustix::fs::unlinkat(&*at.open()?, &*file_name, AtFlags::empty());
-                    job.run(remove).await?.map_err(|why| failed(why.into()))?;
+
+        let bytes = if cid.codec == Codec::Raw { self.tsize } else { NODE_BYTES };
+        let mut permit = Some(job.permit(bytes).await?);
+        let chunk = job.chunk(cid, bytes).await?;
+        let node = decode(&chunk).map_err(|why| job.dag_error(why))?;
+        // The parts of a file or directory acquire their own permits.
+        permit.take_if(|_| !matches!(node, DagNode::Leaf(_)));
+
+        let mut wanted = WantedState::new(node.metadata(), attributes.as_ref().map(|node| node.own.clone()));
+        let mut replaced = None;
+        if existing.is_some() && node.file_size().is_some() {
+            match Box::pin(reuse::compare(job, &chunk, &mut wanted, existing)).await? {
+                FileComparison::Same(entry) => {
+                    if begun {
+                        self.on_disk(|dir, name| dir.open()?.remove_file(name)).await?;
+                    }
+                    return Ok(EntryOutcome::Kept { entry, in_partial: false });
                 }
-                return keep(dir, entry, false).await;
+                FileComparison::Different(file) => replaced = file,
             }
-            FileComparison::Different(file) => replaced = file,
         }
-    }
-    let (at, file_name, modes, decrypted) = (dir.clone(), name.clone(), job.modes, job.source.decrypts());
-    let write_small = move |dir: &OutputDir, name: &str, bytes: &[u8], metadata: FileMetadata| {
-        let file = open_file(dir, name, modes.initial_file_mode(&metadata), fresh)?;
-        let existing_len = if fresh { 0 } else { file.metadata()?.len() };
-        if !sparse::write(&file, bytes, 0, existing_len)? || !fresh {
-            file.set_len(bytes.len() as u64)?;
-        }
-        finish_file(&file, cid, (metadata, modes), vec![WrittenPiece::new(cid, bytes, decrypted)])
-    };
-    let entry = match node {
-        DagNode::Leaf(leaf) => {
-            let write = move || write_small(&at, &file_name, &leaf.bytes, leaf.metadata);
-            let entry = job.run(write).await?.map_err(failed)?;
-            job.record_written(entry.size);
-            entry
-        }
-        DagNode::File { size, metadata, .. } => {
-            let file = job
-                .run(move || open_file(&at, &file_name, modes.initial_file_mode(&metadata), fresh))
-                .await?
-                .map_err(failed)?;
-            let file = Arc::new(file);
-            if size > LARGE_FILE_BYTES {
-                let file = file.clone();
-                let held_bytes = move || file.metadata().map_or(0, |found| found.blocks() * 512);
-                Box::pin(space::check(job, &chunk, None, held_bytes)).await?;
-            }
-            let pieces = file::write(job, &chunk, file.clone(), replaced).await?;
-            job.run(move || finish_file(&file, cid, (metadata, modes), pieces)).await?.map_err(failed)?
-        }
-        DagNode::Symlink { target, metadata } => {
-            if let Some(plan) = dir.plan.get().filter(|_| names.lacks_links) {
-                let substitute = names.link_substitute(&name, &plan.link_conflicts);
-                job.record_skipped(
-                    dir.path(&name),
-                    format!("the disk has no symbolic links; its target is written in {substitute}"),
-                );
-                id = dir.id.child(substitute.as_bytes());
-                let entry = job.run(move || write_small(&at, &substitute, &target, metadata)).await?.map_err(failed)?;
-                WrittenEntry { complete: false, size: 0, ..entry }
-            } else {
-                let entry = WrittenEntry::link(cid, &target);
-                job.run(move || write_link(&at, &file_name, &target, &metadata, fresh)).await?.map_err(failed)?;
+
+        let decrypted = job.source.decrypts();
+        let output = FileOutput { cid, wanted, modes: job.modes, unrestored: job.unrestored.clone(), fresh };
+        let entry = match node {
+            DagNode::Leaf(leaf) => {
+                let entry =
+                    self.on_disk(move |dir, name| output.write_small(&dir, name, &leaf.bytes, decrypted)).await?;
+                job.record_written(entry.link.size);
                 entry
             }
-        }
-        DagNode::Directory { metadata, .. } | DagNode::Shard { metadata, .. } => {
-            if dir.depth >= MAX_DEPTH {
-                return Err(ExportError::TooDeep { reference: job.reference.clone(), most: MAX_DEPTH });
+            DagNode::File { size, .. } => {
+                let (file, output) =
+                    self.on_disk(move |dir, name| Ok((Arc::new(output.open(&dir, name)?), output))).await?;
+                if size > LARGE_FILE_BYTES {
+                    let file = file.clone();
+                    let held_bytes = move || file.status().map_or(0, |found| found.allocated);
+                    Box::pin(space::check(job, &chunk, None, held_bytes)).await?;
+                }
+                let pieces = file::write(job, &chunk, file.clone(), replaced).await?;
+                self.on_disk(move |_, _| output.finish(&file, pieces)).await?
             }
-            let walker = DirectoryWalker::new(&chunk).map_err(|why| job.dag_error(why))?;
-            let record = job.record.clone();
-            let make = move || make_directory(at, &file_name, cid, (metadata, modes), &record, fresh);
-            let below = job.run(make).await?.map_err(failed)?;
-            return Ok(TreeWriteEvent::Entered { dir, frame: Box::new(WriteFrame::new(below, walker)) });
-        }
-    };
-    dir.contents().add(id, &entry, true);
-    Ok(TreeWriteEvent::Written { dir, size: entry.size, node: !raw })
+            DagNode::Symlink { target, .. } => return self.write_link(target, output).await,
+            DagNode::Directory { .. } | DagNode::Shard { .. } => {
+                if self.dir.depth >= MAX_DEPTH {
+                    return Err(ExportError::TooDeep { reference: job.reference.clone(), most: MAX_DEPTH });
+                }
+                let walker = DirectoryWalker::new(&chunk).map_err(|why| job.dag_error(why))?;
+                let record = job.record.clone();
+                let mut below = self.on_disk(move |dir, name| output.make_directory(dir, name, &record)).await?;
+                below.contents().summary.attributes = self.attributes;
+                below.attributes = attributes;
+                return Ok(EntryOutcome::Entered(Box::new(WriteFrame::new(below, walker))));
+            }
+        };
+        Ok(EntryOutcome::Written { id, bytes: entry.link.size, entry })
+    }
+
+    async fn write_link(&self, target: Bytes, output: FileOutput) -> Result<EntryOutcome> {
+        let Some(plan) = self.dir.plan.get().filter(|_| self.names.lacks_links) else {
+            let entry = RecordedEntry::symlink(self.cid, &target);
+            self.on_disk(move |dir, name| output.write_link(&*dir.open()?, name, &target)).await?;
+            return Ok(EntryOutcome::Written { id: self.id, entry, bytes: 0 });
+        };
+        let substitute = self.names.link_substitute(&self.name, &plan.link_conflicts);
+        let reason = format!("the disk has no symbolic links; its target is written in {substitute}");
+        self.job.record_skipped(self.dir.path(&self.name), reason);
+        self.dir.contents().names.insert(self.names.key(&substitute));
+        let (id, decrypted) = (self.dir.id.child(substitute.as_bytes()), self.job.source.decrypts());
+        let mut entry = self.on_disk(move |dir, _| output.write_small(&dir, &substitute, &target, decrypted)).await?;
+        (entry.complete, entry.link.size) = (false, 0);
+        Ok(EntryOutcome::Written { id, entry, bytes: 0 })
+    }
 }
 
 /// Returns whether the partial has the entry `name`, and the entry if it is the whole raw leaf `cid`. Blocks.
@@ -172,89 +223,87 @@ fn earlier_attempt(
     dir: &OutputDir,
     name: &str,
     cid: Cid,
-) -> io::Result<(bool, Option<WrittenEntry>)> {
+) -> io::Result<(bool, Option<RecordedEntry>)> {
     let directory = dir.open()?;
-    let begun = !matches!(rustix::fs::statat(&*directory, name, AtFlags::SYMLINK_NOFOLLOW), Err(Errno::NOENT));
+    let begun = !directory.status_of(name).is_err_and(|why| why.kind() == io::ErrorKind::NotFound);
     let file = if begun && cid.codec == Codec::Raw { ExistingFile::open(&directory, name, None) } else { None };
     Ok((begun, file.and_then(|file| file.as_leaf(source, cid))))
 }
 
-/// Opens the counterpart of `dir` in the destination, through no symbolic link. Blocks.
-fn open_destination(dir: &OutputDir) -> Option<Arc<OwnedFd>> {
-    let top = dir.destination.clone()?;
-    let open = |at: Arc<OwnedFd>, name: &str| rustix::fs::openat(&*at, name, DIRECTORY, Mode::empty()).map(Arc::new);
-    dir.path("").split_terminator('/').try_fold(top, open).ok()
-}
-
-/// Creates an entry's file. In a resumed partial, an existing file is reused if only this user controls it.
-fn open_file(dir: &OutputDir, name: &str, mode: Mode, fresh: bool) -> io::Result<File> {
-    let directory = dir.open()?;
-    if fresh {
-        return Ok(ownership::new_file(&*directory, name, mode)?);
-    }
-    if let Ok(found) = ownership::open_file(&*directory, name, mode) {
-        return Ok(found);
-    }
-    // The existing entry is unwritable (its mode was already restored) or unsafe to reuse, so it is replaced.
-    rustix::fs::unlinkat(&*directory, name, AtFlags::empty())?;
-    Ok(ownership::new_file(&*directory, name, mode)?)
-}
-
-fn finish_file(
-    file: &File,
+/// The steps on disk for one entry of the partial. Every method blocks.
+struct FileOutput {
     cid: Cid,
-    (metadata, modes): (FileMetadata, ModePolicy),
-    pieces: Vec<WrittenPiece>,
-) -> io::Result<WrittenEntry> {
-    restore(file, modes.final_file_mode(&metadata), &metadata)?;
-    if !SYNCS_FILES {
-        sync_file(file)?;
-    }
-    Ok(WrittenEntry::file(cid, &rustix::fs::fstat(file)?, metadata, pieces))
-}
-
-fn write_link(dir: &OutputDir, name: &str, target: &Bytes, metadata: &FileMetadata, fresh: bool) -> io::Result<()> {
-    let directory = dir.open()?;
-    match rustix::fs::symlinkat(&**target, &*directory, name) {
-        Err(Errno::EXIST) if !fresh => {
-            rustix::fs::unlinkat(&*directory, name, AtFlags::empty())?;
-            rustix::fs::symlinkat(&**target, &*directory, name)?;
-        }
-        made => made?,
-    }
-    Ok(restore_link(&*directory, name, metadata)?)
-}
-
-fn make_directory(
-    parent: Arc<OutputDir>,
-    name: &str,
-    cid: Cid,
-    (metadata, modes): (FileMetadata, ModePolicy),
-    record: &ExportRecord,
+    wanted: WantedState,
+    modes: ModePolicy,
+    unrestored: Arc<UnrestoredSet>,
     fresh: bool,
-) -> io::Result<OutputDir> {
-    let directory = parent.open()?;
-    match rustix::fs::mkdirat(&*directory, name, modes.initial_dir_mode(&metadata)) {
-        Err(Errno::EXIST) if !fresh => {}
-        made => made?,
+}
+
+impl FileOutput {
+    /// Creates the file. In a resumed partial, an existing file is reused if only this user or its owner controls it.
+    fn open(&self, dir: &OutputDir, name: &str) -> io::Result<File> {
+        let (directory, mode) = (dir.open()?, self.modes.initial_file_mode(&self.wanted.metadata));
+        if self.fresh {
+            return directory.create_file(name, mode);
+        }
+        ownership::open_file(&directory, name, mode, self.wanted.user()).or_else(|_| {
+            // The existing entry is unwritable (its mode was already restored) or unsafe to reuse, so it is replaced.
+            directory.remove_file(name)?;
+            directory.create_file(name, mode)
+        })
     }
-    let made = rustix::fs::openat(&*directory, name, DIRECTORY, Mode::empty())?;
-    if !fresh && metadata.mode.is_some() {
-        // An earlier attempt may have restored a mode that forbids writing.
-        let _ = unlock(&made);
+
+    fn write_small(&self, dir: &OutputDir, name: &str, bytes: &[u8], decrypted: bool) -> io::Result<RecordedEntry> {
+        let file = self.open(dir, name)?;
+        let existing_len = if self.fresh { 0 } else { file.metadata()?.len() };
+        if !sparse::write(&file, bytes, 0, existing_len)? || !self.fresh {
+            file.set_len(bytes.len() as u64)?;
+        }
+        self.finish(&file, vec![RecordedPiece::new(self.cid, bytes, decrypted)])
     }
-    if metadata.mode.is_none() {
-        restore_directory(&made, modes.final_dir_mode(&metadata), &FileMetadata::default())?;
+
+    fn finish(&self, file: &File, pieces: Vec<RecordedPiece>) -> io::Result<RecordedEntry> {
+        let status = self.wanted.apply(file, self.modes.default_file_mode(), &self.unrestored)?;
+        if !platform::SYNCS_TREES {
+            platform::sync_file(file)?;
+        }
+        Ok(RecordedEntry::file(self.cid, &status, self.wanted.metadata, pieces))
     }
-    let mut dir = OutputDir::new(Arc::new(made), parent.id.child(name.as_bytes()), cid, metadata);
-    // Other blocks may be left from a directory that had this path long ago.
-    if parent.found.get(dir.id).is_some_and(|entry| entry.is_directory()) {
-        dir.found = record.found(dir.id).unwrap_or_default();
+
+    fn write_link(&self, directory: &Dir, name: &str, target: &[u8]) -> io::Result<()> {
+        match directory.create_symlink(name, target) {
+            Err(why) if why.kind() == io::ErrorKind::AlreadyExists && !self.fresh => {
+                directory.remove_file(name)?;
+                directory.create_symlink(name, target)?;
+            }
+            made => made?,
+        }
+        self.wanted.apply_to_link(directory, name)
     }
-    dir.destination = parent.destination.clone().filter(|_| parent.depth < MAX_COMPARED_DEPTH);
-    (dir.name, dir.depth, dir.parent) = (name.to_owned(), parent.depth + 1, Some(parent));
-    if open_destination(&dir).is_none() {
-        dir.destination = None;
+
+    fn make_directory(self, parent: Arc<OutputDir>, name: &str, record: &ExportRecord) -> io::Result<OutputDir> {
+        let (directory, metadata) = (parent.open()?, self.wanted.metadata);
+        match directory.create_directory(name, self.modes.initial_dir_mode(&metadata)) {
+            Err(why) if why.kind() == io::ErrorKind::AlreadyExists && !self.fresh => {}
+            made => made?,
+        }
+        let made = directory.open_directory(name)?;
+        if metadata.mode.is_none() {
+            WantedState::default().apply(&made, self.modes.default_dir_mode(), &self.unrestored)?;
+        } else if !self.fresh {
+            // An earlier attempt may have restored a mode that forbids writing.
+            let _ = unlock(&made);
+        }
+        let mut dir = OutputDir::new(Arc::new(made), parent.id.child(name.as_bytes()), self.cid, self.wanted);
+        // Other blocks may be left from a directory that had this path long ago.
+        if parent.found.get(dir.id).is_some_and(|entry| entry.is_directory()) {
+            dir.found = record.found(dir.id).unwrap_or_default();
+        }
+        dir.destination = parent.destination.clone().filter(|_| parent.depth < MAX_COMPARED_DEPTH);
+        (dir.name, dir.depth, dir.parent) = (name.to_owned(), parent.depth + 1, Some(parent));
+        if dir.open_destination().is_none() {
+            dir.destination = None;
+        }
+        Ok(dir)
     }
-    Ok(dir)
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs};
 
-use p2p_protocol::{Codec, seal::ContentKey};
+use p2p_protocol::{Chunk, Codec, seal::ContentKey};
 
 use super::*;
 use crate::ingest::tree::TreeReader;
@@ -15,7 +15,7 @@ const DAY: u64 = 86_400;
 /// A directory of files with one byte each.
 struct InventedTree {
     records: tempfile::TempDir,
-    files: Vec<(Stat, u8)>,
+    files: Vec<(FileStatus, u8)>,
     options: ReadOptions,
     reread_period: Duration,
 }
@@ -23,10 +23,10 @@ struct InventedTree {
 impl InventedTree {
     fn new() -> Self {
         let records = tempfile::tempdir().expect("a directory");
-        let mut stat = rustix::fs::stat(records.path()).expect("it exists");
-        (stat.st_mtime, stat.st_mtime_nsec, stat.st_ctime, stat.st_ctime_nsec) = (WRITTEN as _, 0, WRITTEN as _, 0);
+        let mut stat = p2p_node_platform::status(records.path()).expect("it exists");
+        (stat.kind, stat.modified, stat.changed) = (FileKind::File, (WRITTEN as _, 0), (WRITTEN as _, 0));
         let files = (0..FILES).map(|_| {
-            stat.st_ino += 1;
+            stat.id.inode += 1;
             (stat, 0)
         });
         Self { records, files: files.collect(), options: ReadOptions::default(), reread_period: Duration::ZERO }
@@ -46,9 +46,11 @@ impl InventedTree {
         scan.began = (Instant::now() + Duration::from_secs(DAY), Duration::from_secs(WRITTEN + seconds));
         let (mut batch, mut read) = (IngestBatch::default(), Vec::new());
         for (at, (stat, content)) in self.files.iter().enumerate() {
-            if scan.reuse(&at.to_string(), || Some(*stat), &mut batch).is_none() {
+            if let Some((id, entry, stat)) = scan.unchanged(&at.to_string(), || Some(*stat)) {
+                scan.reuse(id, entry, &stat, &mut batch);
+            } else {
                 let (chunk, from) = (Chunk::new(Codec::Raw, vec![*content]).expect("a chunk"), batch.position());
-                scan.begin(&at.to_string(), Some(stat));
+                scan.begin_file(&at.to_string(), stat, None);
                 batch.push(chunk.clone());
                 scan.collect(&mut batch, from);
                 scan.finish(DagLink::leaf(&chunk));
@@ -70,12 +72,12 @@ impl InventedTree {
 fn a_file_is_read_if_any_attribute_differs_and_sent_if_its_content_does() {
     let mut tree = InventedTree::scanned();
     assert_eq!(tree.counts(20), (0, 0));
-    tree.files[1].0.st_size += 1;
-    tree.files[2].0.st_mtime -= 1;
-    tree.files[3].0.st_mtime_nsec += 1;
-    tree.files[4].0.st_ctime_nsec += 1;
-    tree.files[5].0.st_mode ^= 1;
-    tree.files[6].0.st_ino += 1000;
+    tree.files[1].0.size += 1;
+    tree.files[2].0.modified.0 -= 1;
+    tree.files[3].0.modified.1 += 1;
+    tree.files[4].0.changed.1 += 1;
+    tree.files[5].0.mode ^= 1;
+    tree.files[6].0.id.inode += 1000;
     tree.files[4].1 = 1;
     assert_eq!(tree.scan(30), (vec![1, 2, 3, 4, 5, 6], 1));
     assert_eq!(tree.counts(40), (0, 0));
@@ -93,8 +95,8 @@ fn a_file_written_within_two_seconds_of_the_scan_is_read_again() {
 #[test]
 fn a_file_from_a_server_whose_clock_is_ahead_is_read_again() {
     let mut tree = InventedTree::new();
-    tree.files[1].0.st_mtime += 600;
-    tree.files[2].0.st_mtime += 100_000_000;
+    tree.files[1].0.modified.0 += 600;
+    tree.files[2].0.modified.0 += 100_000_000;
     tree.scan(10);
     assert_eq!(tree.scan(20).0, [1]);
 }
@@ -123,18 +125,18 @@ fn reread_reads_and_sends_everything() {
 #[test]
 fn device_numbers_are_ignored() {
     let mut tree = InventedTree::scanned();
-    tree.files.iter_mut().for_each(|(stat, _)| stat.st_dev += 1);
+    tree.files.iter_mut().for_each(|(stat, _)| stat.id.device += 1);
     assert_eq!(tree.counts(20), (0, 0));
 }
 
 #[test]
 fn inodes_are_ignored_only_where_all_are_new_and_the_content_is_not() {
     let mut tree = InventedTree::scanned();
-    tree.files.iter_mut().for_each(|(stat, _)| stat.st_ino += 1000);
+    tree.files.iter_mut().for_each(|(stat, _)| stat.id.inode += 1000);
     assert_eq!(tree.counts(20), (RENUMBERED_FILES as usize, 0));
-    tree.files.iter_mut().step_by(2).for_each(|(stat, _)| stat.st_ino += 1000);
+    tree.files.iter_mut().step_by(2).for_each(|(stat, _)| stat.id.inode += 1000);
     assert_eq!(tree.counts(30), (FILES / 2, 0));
-    tree.files.iter_mut().for_each(|(stat, _)| stat.st_ino += 1000);
+    tree.files.iter_mut().for_each(|(stat, _)| stat.id.inode += 1000);
     tree.files[3].1 = 1;
     assert_eq!(tree.counts(40), (FILES, 1));
 }
@@ -179,7 +181,7 @@ fn a_walk_with_a_record_lists_the_same_chunks_as_one_without() {
             ReadOptions { preserve, key, chunker: ChunkerKind::Fixed { bytes: 1024 }, ..ReadOptions::default() };
         let home = tempfile::tempdir().expect("a directory");
         let at = |path: &str| home.path().join(path);
-        let scan = ScanOptions { directory: at(crate::scan_record::GUEST_SCANS), reread_period: Duration::ZERO };
+        let scan = ScanOptions { directory: at(crate::record::GUEST_SCANS), reread_period: Duration::ZERO };
         let sent_after = |edit: std::io::Result<()>| {
             edit.expect("the edit succeeds");
             let (with, without) = (walk(home.path(), &options, Some(&scan)), walk(home.path(), &options, None));

@@ -15,6 +15,7 @@ use p2p_protocol::{
 use super::*;
 
 const SMALL: ReadOptions = ReadOptions {
+    attributes: false,
     chunker: ChunkerKind::Fixed { bytes: 1024 },
     preserve: false,
     key: None,

@@ -81,6 +81,7 @@ pub fn read_options(options: &AddOptions, keep_going: bool) -> ReadOptions {
     ReadOptions {
         chunker,
         preserve: options.preserve,
+        attributes: false,
         key: None,
         exclude: options.exclude.clone(),
         one_file_system: options.one_file_system,
@@ -144,9 +145,10 @@ impl Adding<'_> {
                 return Err(Error::usage(format!("{shown} does not end in a UTF-8 file name, which --into needs")));
             }
             let content = into.transaction.add(source, label, shown, read, progress).await?;
+            let attributes = content.attributes.map(|root| root.to_string());
             let added = describe(content, &into.transaction, shown, began);
             // Until it is put, `stored_as` is only the file name.
-            let staged = Added { stored_as: Some(label.to_owned()), ..added };
+            let staged = Added { stored_as: Some(label.to_owned()), attributes, ..added };
             return if options.stage { Ok(staged) } else { into.put(fs, vec![staged]).await?.remove(0) };
         }
         let mut transaction = begin_tree(fs, options, folder).await?;
@@ -161,7 +163,7 @@ impl Adding<'_> {
 
 /// Reports content that `transaction` has stored.
 fn describe(content: IngestOutcome, transaction: &Transaction, shown: &str, began: Instant) -> Added {
-    let IngestOutcome { root, size, chunks, chunks_new, report, skipped, notes, .. } = content;
+    let IngestOutcome { root, size, chunks, chunks_new, report, skipped, notes, unmatched, .. } = content;
     let key = transaction.key().map(|key| RootKey { codec: root.codec, key });
     Added {
         cid: if key.is_some() { Cid { codec: Codec::Raw, ..root } } else { root }.to_string(),
@@ -177,5 +179,7 @@ fn describe(content: IngestOutcome, transaction: &Transaction, shown: &str, bega
         skipped: skipped.into_iter().map(SkippedFile::of).collect(),
         notes,
         stored_as: None,
+        unmatched,
+        attributes: None,
     }
 }

@@ -108,9 +108,15 @@ impl TargetFolder {
             .hint("--keep-both numbers such files"));
         }
         let link = self.transaction.link_to(root, added.size).await?;
+        let mut attributes = None;
+        if let Some(root) = &added.attributes {
+            attributes = Some(self.transaction.link_to(root.parse().map_err(|_| unreadable())?, 0).await?);
+        }
         let taken = if self.options.keep_both { WhenTaken::KeepBoth } else { WhenTaken::Merge };
         self.transaction.mkdir(&self.path, true);
-        self.transaction.put(&[&self.path[..], &[file_name]].concat(), link, taken);
+        let path = [&self.path[..], &[file_name]].concat();
+        self.transaction.put(&path, link, taken);
+        attributes.into_iter().for_each(|link| self.transaction.put_attributes(&path, link));
         Ok(())
     }
 }

@@ -26,6 +26,9 @@ pub struct FindRequest {
     /// Number of matches after which the search ends.
     #[serde(default)]
     pub limit: Option<u32>,
+    /// Whether to search what was deleted inside names, in place of their current versions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
 }
 
 impl ApiCommand for FindRequest {
@@ -41,6 +44,9 @@ impl ApiCommand for FindRequest {
                 return Err(Error::usage("The text to find must be a part of a file name, without a slash"));
             }
             let limit = self.limit.unwrap_or(DEFAULT_MATCHES).min(MAX_MATCHES) as usize;
+            if self.removed {
+                return Ok(item_stream(super::removed::find(fs, text, self.reference, limit).await?));
+            }
             if let Some(reference) = self.reference {
                 let folder = fs.resolve(&reference, false).await?;
                 if !folder.node().is_directory() {

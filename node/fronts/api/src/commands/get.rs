@@ -45,6 +45,7 @@ impl ApiCommand for GetRequest {
             existing: overwrite_policy(self.force, self.merge),
             umask: self.umask,
             records: node.fs().get_records(),
+            synced: Vec::new(),
         };
         async move {
             let began = Instant::now();

@@ -1,12 +1,12 @@
-//! `history`: lists the stored versions of a name.
+//! `history`: lists the stored versions of a name, or those in which a path changed.
 
 use futures::FutureExt as _;
-use p2p_node_fs::Fs;
+use p2p_node_fs::{ChangeCounts, FileChangeKind, Fs, FsError, PathVersion};
 use p2p_node_local::{
     node::LocalNode,
-    report::{VersionLine, rfc3339},
+    report::{VersionChanges, VersionLine, rfc3339},
 };
-use p2p_protocol::catalogue::Publication;
+use p2p_protocol::catalogue::{ContentKind, Publication};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -28,11 +28,41 @@ impl ApiCommand for HistoryRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<VersionLine> {
         async move {
-            let versions = node.fs().history(&self.reference).await?;
-            Ok(item_stream(versions.into_iter().map(move |version| version_line(&version, node.fs()))))
+            let fs = node.fs();
+            if fs.is_path(&self.reference) {
+                return Ok(item_stream(path_lines(fs, &self.reference).await?));
+            }
+            let versions = fs.history(&self.reference).await?;
+            let current = versions.first().and_then(|newest| fs.current_of(newest));
+            let lines = versions.iter().zip(fs.count_changes(&versions).await).map(|(version, counts)| VersionLine {
+                current: current.as_ref() == Some(version),
+                changes: counts.map(|ChangeCounts { added, changed, removed, moved }| VersionChanges {
+                    added,
+                    changed,
+                    removed,
+                    moved,
+                }),
+                ..version_line(version, fs)
+            });
+            Ok(item_stream(lines.collect::<Vec<_>>()))
         }
         .boxed()
     }
+}
+
+async fn path_lines(fs: &Fs, reference: &str) -> Result<Vec<VersionLine>, FsError> {
+    let (path, versions) = fs.path_history(reference).await?;
+    let line = |(at, PathVersion { version, change, entry })| VersionLine {
+        cid: entry.link.cid.to_string(),
+        kind: entry_kind(entry.kind),
+        size: if entry.kind == ContentKind::Directory { entry.link.tsize } else { entry.content.size },
+        removed: change == FileChangeKind::Removed,
+        current: at == 0 && change != FileChangeKind::Removed,
+        path: Some(path.join("/")),
+        change: Some(super::diff::path_event(&change)),
+        ..version_line(&version, fs)
+    };
+    Ok(versions.into_iter().enumerate().map(line).collect())
 }
 
 fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
@@ -47,5 +77,9 @@ fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
         time: rfc3339(version.time_milliseconds),
         removed: !version.is_content(),
         snapshot: version.lineage.snapshot_of.is_some(),
+        current: false,
+        changes: None,
+        path: None,
+        change: None,
     }
 }

@@ -1,13 +1,17 @@
 //! The previous version of a name, from which `add` takes any files that are unreadable now.
 
 use futures::FutureExt as _;
+use p2p_node_content::ingest::PreviousEntry;
 use p2p_node_fs::folder_base::FolderId;
 use p2p_node_local::{
     error::Error,
     node::LocalNode,
     report::{AddOptions, Encryption},
 };
-use p2p_protocol::{catalogue::ContentKind, dag::DagLink};
+use p2p_protocol::{
+    catalogue::ContentKind,
+    dag::{ChildLink, DagLink},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, add::begin_tree, add_into::TargetFolder, single_item};
@@ -43,6 +47,9 @@ pub struct PreviousVersionResponse {
     /// Whether the name is stored with modes and times.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub preserve: bool,
+    /// Whether the daemon takes an attribute tree.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub attributes: bool,
     /// The entry at the requested path, if any.
     pub entry: Option<PreviousVersionEntry>,
     /// The content key, if encryption was requested or the name is encrypted.
@@ -63,13 +70,18 @@ pub struct PreviousVersionEntry {
     pub tsize: u64,
     /// The entry's kind, encoded as in publications.
     pub kind: u8,
+    /// The CID and total size of its part of the attribute tree, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attributes: Option<(String, u64)>,
 }
 
 impl PreviousVersionEntry {
-    /// Returns the DAG link and kind, or `None` if a field is invalid.
-    pub fn link(&self) -> Option<(DagLink, ContentKind)> {
+    /// Returns the entry, or `None` if a field is invalid.
+    pub fn link(&self) -> Option<PreviousEntry> {
         let link = DagLink { cid: self.cid.parse().ok()?, size: self.size, tsize: self.tsize };
-        Some((link, ContentKind::from_code(self.kind)?))
+        let attributes =
+            self.attributes.as_ref().and_then(|(cid, tsize)| Some(ChildLink { cid: cid.parse().ok()?, tsize: *tsize }));
+        Some(PreviousEntry { link, kind: ContentKind::from_code(self.kind)?, attributes })
     }
 }
 
@@ -99,13 +111,21 @@ impl ApiCommand for PreviousVersionRequest {
             let previous = transaction.previous_version();
             let found =
                 if self.path.is_empty() { None } else { previous.entry(self.path).await.map_err(Error::failed)? };
-            let entry = found.map(|(link, kind)| PreviousVersionEntry {
+            let entry = found.map(|PreviousEntry { link, kind, attributes }| PreviousVersionEntry {
                 cid: link.cid.to_string(),
                 size: link.size,
                 tsize: link.tsize,
                 kind: kind.code(),
+                attributes: attributes.map(|link| (link.cid.to_string(), link.tsize)),
             });
-            Ok(single_item(PreviousVersionResponse { keep_going, preserve, entry, key, reread_period }))
+            Ok(single_item(PreviousVersionResponse {
+                keep_going,
+                preserve,
+                attributes: true,
+                entry,
+                key,
+                reread_period,
+            }))
         }
         .boxed()
     }

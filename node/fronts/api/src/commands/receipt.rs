@@ -43,10 +43,21 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
                 "This version of {name} is not encrypted. To encrypt it and allow edits again, get it and add it with \
                  --name."
             ),
+            VersionRemark::FolderStays(folder) => {
+                let quote = p2p_node_local::system_service::shell_quote;
+                let above =
+                    folder.as_deref().filter(|folder| folder.ends_with(&name)).and_then(std::path::Path::parent);
+                let step = above.map_or_else(|| "NEW_FOLDER".to_owned(), |above| format!("{} --force", quote(above)));
+                format!(
+                    "The synced folder is unchanged, because sync goes one way. To get these files onto the disk: \
+                     p2p-node get {} {step}",
+                    quote(fs.numbered_reference(version).as_ref())
+                )
+            }
             VersionRemark::Namesake(_) | VersionRemark::Replaces(_) => return None,
         })
     }));
-    Changed { cid: version.root.to_string(), name, version: version.version, warnings, short }
+    Changed { cid: version.root.to_string(), name, version: version.version, restored: None, warnings, short }
 }
 
 /// Like [`changed`], for a command without options about copies.

@@ -80,6 +80,9 @@ pub struct OpenResponse {
     pub root: String,
     /// Content size in bytes, if known.
     pub stated_bytes: Option<u64>,
+    /// The root of the attribute tree that is to be restored, and the path of the content in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attributes: Option<(String, Vec<String>)>,
     /// Whether the daemon decrypts the chunks, so that their bytes do not match their CIDs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub decrypted: bool,
@@ -166,6 +169,10 @@ impl ApiCommand for OpenRequest {
                 base: found.base.as_ref().map(|(name, base)| (name.clone(), base.to_bytes())),
                 root: found.source.stored_cid(*found.chunk.cid()).to_string(),
                 stated_bytes: found.node().file_size().or(found.stated_bytes),
+                attributes: found
+                    .attributes
+                    .filter(|_| found.is_trusted)
+                    .map(|root| (root.to_string(), found.path.clone())),
                 decrypted: found.source.decrypts(),
             };
             let opened = serde_json::to_vec(&opened).map_err(|why| Error::failed(why.to_string()))?;

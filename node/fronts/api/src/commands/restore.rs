@@ -1,4 +1,4 @@
-//! `restore`: undoes a removal, or brings an earlier version back.
+//! `restore`: undoes a removal, or brings an earlier version of a name or of one path back.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_node_local::{
@@ -24,6 +24,11 @@ impl ApiCommand for RestoreRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
         async move {
+            if node.fs().is_path(&self.reference) {
+                let (receipt, restored) = node.fs().restore_path(&self.reference).await?;
+                let changed = Changed { restored: Some(restored), ..receipt::plain(node.fs(), &receipt) };
+                return Ok(super::single_item(changed));
+            }
             let versions = node.fs().find_to_restore(&self.reference).await?;
             Ok(stream::iter(versions).then(move |version| restore(node.clone(), version)).boxed())
         }

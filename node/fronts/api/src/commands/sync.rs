@@ -1,9 +1,12 @@
 //! `sync`: starts, lists, confirms and stops the folders that are kept by themselves.
 
-use std::{future::ready, path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use futures::FutureExt as _;
-use p2p_node_folder::sync::{SyncCommand, SyncDecision, SyncOptions, SyncedFolder};
+use p2p_node_folder::sync::{RoundReport, SyncCommand, SyncDecision, SyncOptions, SyncedFolder};
 use p2p_node_fs::VersionRemark;
 use p2p_node_local::{
     error::{Error, Result},
@@ -21,6 +24,9 @@ use crate::wire::WirePath;
 pub struct SyncStartRequest {
     /// Absolute path of the folder.
     pub path: WirePath,
+    /// The path as it was typed, which may be the name of a synced folder instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub typed: Option<String>,
     /// The name, if not the one that the folder has or its file name.
     pub name: Option<String>,
     /// How the folder is read and stored.
@@ -40,9 +46,14 @@ impl ApiCommand for SyncStartRequest {
     type Answer = SyncLine;
 
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
-        let Self { path: WirePath(path), name, options, confirm, replace, allow_empty } = self;
+        let Self { path: WirePath(path), typed, name, options, confirm, replace, allow_empty } = self;
         async move {
             let fs = node.fs();
+            let path = if tokio::fs::try_exists(&path).await.unwrap_or(true) && !confirm {
+                path
+            } else {
+                by_path_or_name(&node, path, typed).await
+            };
             let known = node.folders().name_of(&path).await;
             if confirm && known.is_none() {
                 return Err(p2p_node_folder::sync::FolderSyncError::Unknown(path).into());
@@ -63,6 +74,20 @@ impl ApiCommand for SyncStartRequest {
     }
 }
 
+/// Returns `path`, unless no folder is synced there and one has the name that was `typed`.
+async fn by_path_or_name(node: &LocalNode, path: PathBuf, typed: Option<String>) -> PathBuf {
+    let named = typed.and_then(|typed| node.folders().path_of(typed.trim().trim_end_matches('/')));
+    if node.folders().name_of(&path).await.is_some() { path } else { named.unwrap_or(path) }
+}
+
+/// Returns the note for a folder that is saved without modes and times, unless the user has had it.
+async fn preserve_note(node: &LocalNode, path: &Path) -> Option<String> {
+    let quoted = p2p_node_local::system_service::shell_quote(path);
+    node.folders().tell_of_preserve(path).await.then(|| {
+        format!("{quoted} is saved without times, modes and attributes; `p2p-node sync --preserve {quoted}` adds them")
+    })
+}
+
 /// Returns the last component of a path, which may end in `..`.
 async fn file_name(path: &Path) -> Result<String> {
     let resolved = tokio::fs::canonicalize(path).await.unwrap_or_default();
@@ -79,8 +104,10 @@ async fn keep(
     call: CommandContext,
 ) -> Result<SyncLine> {
     let fs = node.fs();
-    let (folder, receipt) = node.folders().keep(folder, command, call.progress).await?;
-    let mut line = sync_line(fs, folder, usize::MAX);
+    let (folder, RoundReport { receipt, mut notes, unmatched }) =
+        node.folders().keep(folder, command, call.progress).await?;
+    notes.extend(preserve_note(node, &folder.path).await);
+    let mut line = SyncLine { notes, unmatched, ..sync_line(fs, folder, usize::MAX) };
     let Some(mut receipt) = receipt else { return Ok(line) };
     // The folder's state says that in its own words.
     receipt.remarks.retain(|remark| !matches!(remark, VersionRemark::Yields(_)));
@@ -106,8 +133,15 @@ impl ApiCommand for SyncListRequest {
     type Answer = SyncLine;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
-        let folders = node.folders().list().into_iter();
-        ready(Ok(item_stream(folders.map(move |folder| sync_line(node.fs(), folder, usize::MAX))))).boxed()
+        async move {
+            let mut lines = Vec::new();
+            for folder in node.folders().list() {
+                let notes = Vec::from_iter(preserve_note(&node, &folder.path).await);
+                lines.push(SyncLine { notes, ..sync_line(node.fs(), folder, usize::MAX) });
+            }
+            Ok(item_stream(lines))
+        }
+        .boxed()
     }
 }
 
@@ -146,6 +180,9 @@ impl ApiCommand for SyncConfirmRequest {
 pub struct SyncStopRequest {
     /// Absolute path of the folder.
     pub path: WirePath,
+    /// The path as it was typed, which may be the name of a synced folder instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub typed: Option<String>,
 }
 
 impl ApiCommand for SyncStopRequest {
@@ -155,7 +192,8 @@ impl ApiCommand for SyncStopRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
         async move {
-            let last = sync_line(node.fs(), node.folders().stop(&self.path.0).await?, 0);
+            let path = by_path_or_name(&node, self.path.0, self.typed).await;
+            let last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
             let (state, summary) = (SyncState::Stopped, "no longer synced; its versions stay".to_owned());
             Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
         }

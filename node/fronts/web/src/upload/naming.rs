@@ -189,6 +189,8 @@ impl UploadNaming {
         let added = Added {
             cid: stat.root.to_string(),
             key: None,
+            attributes: None,
+            unmatched: Vec::new(),
             path: self.file_name.clone(),
             size: stat.size,
             chunks: stat.chunks,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rustix::fs::Stat;
+use p2p_node_platform::FileStatus;
 
 /// Resolution of the coarsest file times: FAT's, plus a tick of the kernel's clock.
 const TIME_RESOLUTION: Duration = Duration::from_millis(2010);
@@ -11,36 +11,34 @@ const MAX_CLOCK_LEAD: Duration = Duration::from_secs(86_400);
 
 /// A file's attributes. The device is left out, because its number can change with a reboot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ScanStamp {
+pub(crate) struct FileStamp {
     /// Hash of the size, the mode, and the times of modification and change. Never 0.
     pub(crate) attributes: u64,
     /// Kept apart, because some file systems assign new inodes at each mount.
     pub(crate) inode: u64,
 }
 
-// The widths of the fields of `Stat` differ between systems.
-#[allow(clippy::unnecessary_cast)]
-impl ScanStamp {
-    pub(crate) fn of(stat: &Stat) -> Self {
-        let fields = [
-            stat.st_size as u64,
-            stat.st_mode as u64,
-            stat.st_mtime as u64,
-            stat.st_mtime_nsec as u64,
-            stat.st_ctime as u64,
-            stat.st_ctime_nsec as u64,
-        ];
+impl FileStamp {
+    /// Returns the stamp of a regular file.
+    pub(crate) fn of(status: &FileStatus) -> Self {
+        /// The type of a regular file, as Unix has it beside the mode.
+        const REGULAR: u32 = 0o100_000;
+        let FileStatus { size, mode, modified, changed, .. } = *status;
+        let fields =
+            [size, (REGULAR | mode).into(), modified.0 as u64, modified.1.into(), changed.0 as u64, changed.1.into()];
         let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(fields.map(u64::to_be_bytes).as_flattened()).as_bytes();
-        Self { attributes: u64::from_be_bytes([a, b, c, d, e, f, g, h]).max(1), inode: stat.st_ino as u64 }
+        Self { attributes: u64::from_be_bytes([a, b, c, d, e, f, g, h]).max(1), inode: status.id.inode }
     }
 
     /// Returns the stamp to record for a file that is read from the Unix time `now` on. Returns `None` if its times are
     /// so recent that another write could leave them as they are.
-    pub(crate) fn settled(stat: &Stat, now: Duration) -> Option<Self> {
+    pub(crate) fn settled(status: &FileStatus, now: Duration) -> Option<Self> {
         let recent = now.saturating_sub(TIME_RESOLUTION)..now + MAX_CLOCK_LEAD;
-        let is_recent = |seconds: i64, nanos| recent.contains(&Duration::new(seconds.max(0) as u64, nanos));
-        let may_change = is_recent(stat.st_mtime as i64, stat.st_mtime_nsec as u32)
-            || is_recent(stat.st_ctime as i64, stat.st_ctime_nsec as u32);
-        (!may_change).then(|| Self::of(stat))
+        let is_recent = |(seconds, nanos): (i64, u32)| recent.contains(&Duration::new(seconds.max(0) as u64, nanos));
+        (!is_recent(status.modified) && !is_recent(status.changed)).then(|| Self::of(status))
+    }
+
+    pub(super) fn recorded(attributes: u64, inode: u64) -> Option<Self> {
+        (attributes != 0).then_some(Self { attributes, inode })
     }
 }

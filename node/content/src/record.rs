@@ -1,30 +1,35 @@
-//! Scan records: the attributes and addresses of a tree's files, so that unchanged files need not be read again.
+//! The record of a folder: for each path its stamp and its content's address, so that unchanged files need be neither
+//! read nor written again. `add`, `sync` and `get` all keep theirs in this form.
 //!
 //! A record is a cache. It says nothing about where chunks are stored, it is rarely synced, and a part that is missing
-//! or damaged only causes files to be read. Names and times are stored as hashes.
+//! or damaged only causes files to be read. Names are stored as hashes. A folder has one record for each way of making
+//! addresses, because those differ with the key and the chunker, and one for each name that is written to it.
 //!
 //! The file is a header and a log with a block for each directory. Only changed directories are appended, and the log
 //! is compacted once half of it is dead. Memory holds 50 bytes per directory, and the blocks of the open directories.
 
 mod directory;
+mod earlier;
+mod entry;
 mod stamp;
 #[cfg(test)]
 mod tests;
 
 use std::{
     collections::HashMap,
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{self, File},
     io,
-    os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
 use bytes::{Buf as _, Bytes};
+use p2p_node_platform::{self as platform, PositionedIo as _};
 
 pub(crate) use self::{
-    directory::{RecordedDirectory, RecordedEntry, ScanId},
-    stamp::ScanStamp,
+    directory::{PathId, RecordedBlock, RecordedDirectory},
+    entry::{RecordedEntry, RecordedPiece},
+    stamp::FileStamp,
 };
 
 /// Subdirectory of the data directory for the daemon's records.
@@ -42,6 +47,15 @@ const MAX_AGE: Duration = Duration::from_secs(90 * 86_400);
 /// Interval between searches for unused records.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(86_400);
 
+/// What the entries of a record describe.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RecordUse {
+    /// What was read from the folder.
+    Read,
+    /// What was written to it.
+    Written,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct RecordBlock {
     offset: u64,
@@ -53,45 +67,40 @@ struct RecordBlock {
 
 /// The record of one tree, locked for one scan. Every method blocks.
 #[derive(Debug)]
-pub(crate) struct ScanRecord {
+pub(crate) struct FolderRecord {
     path: PathBuf,
     file: File,
-    root: ScanId,
-    blocks: HashMap<ScanId, RecordBlock>,
+    root: PathId,
+    purpose: RecordUse,
+    blocks: HashMap<PathId, RecordBlock>,
     end: u64,
     scanned_at: u64,
 }
 
-impl ScanRecord {
+impl FolderRecord {
     /// Opens or creates the record in `directory` that `identity` selects. It starts empty if it was written with
-    /// another `secret`. Returns `None` if it is in use or cannot be opened.
-    pub(crate) fn open(directory: &Path, identity: &[u8], secret: &[u8]) -> Option<Self> {
-        Self::try_open(directory, identity, secret).ok()
-    }
-
-    /// As [`open`](Self::open). Fails with [`io::ErrorKind::WouldBlock`] if the record is in use.
-    pub(crate) fn try_open(directory: &Path, identity: &[u8], secret: &[u8]) -> io::Result<Self> {
-        let path = record_path(directory, identity);
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    /// another `secret`. Fails with [`io::ErrorKind::WouldBlock`] if it is in use.
+    pub(crate) fn open(directory: &Path, purpose: RecordUse, identity: &[u8], secret: &[u8]) -> io::Result<Self> {
+        let read = || Self::read(record_path(directory, identity), purpose, PathId::root(identity, secret));
         let opened =
-            created.and_then(|()| prune(directory)).and_then(|()| Self::read(path, ScanId::root(identity, secret)));
-        opened.inspect_err(|error| tracing::debug!(%error, "cannot open a scan record"))
+            platform::create_private_directory(directory).and_then(|()| prune(directory)).and_then(|()| read());
+        opened.inspect_err(|error| tracing::debug!(%error, "cannot open the record of a folder"))
     }
 
     pub(crate) fn exists(directory: &Path, identity: &[u8]) -> bool {
         record_path(directory, identity).exists()
     }
 
-    fn read(path: PathBuf, root: ScanId) -> io::Result<Self> {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+    fn read(path: PathBuf, purpose: RecordUse, root: PathId) -> io::Result<Self> {
+        let file = platform::open_private_file(&path)?;
         file.try_lock()?;
-        let mut record = Self { path, file, root, blocks: HashMap::new(), end: HEADER_BYTES, scanned_at: 0 };
+        let mut record = Self { path, file, root, purpose, blocks: HashMap::new(), end: HEADER_BYTES, scanned_at: 0 };
         let header = record.read_at(0, HEADER_BYTES).unwrap_or_default();
         if let Some(mut numbers) = header.strip_prefix(&root.0) {
             let committed = numbers.get_u64().min(record.file.metadata()?.len());
             record.scanned_at = numbers.get_u64();
             while let Ok(mut head) = record.read_at(record.end, BLOCK_HEADER_BYTES) {
-                let id = ScanId(head.get_u128().to_be_bytes());
+                let id = PathId(head.get_u128().to_be_bytes());
                 let length = BLOCK_HEADER_BYTES + u64::from(head.get_u32());
                 if record.end + length > committed {
                     break;
@@ -105,7 +114,7 @@ impl ScanRecord {
     }
 
     /// Returns the id from which the ids of all entries derive.
-    pub(crate) fn root(&self) -> ScanId {
+    pub(crate) fn root(&self) -> PathId {
         self.root
     }
 
@@ -114,44 +123,52 @@ impl ScanRecord {
         self.scanned_at
     }
 
-    /// Returns a directory as it was last saved, or else an empty one.
-    pub(crate) fn load(&self, id: ScanId) -> RecordedDirectory {
-        RecordedDirectory::new(id, self.load_block(id))
+    /// Returns a directory as it was last saved, unless it is missing or damaged.
+    pub(crate) fn load(&self, id: PathId) -> Option<RecordedDirectory> {
+        let (body, is_earlier) = self.load_block(id)?;
+        RecordedDirectory::decode(if is_earlier { earlier::convert(&body, self.purpose)?.into() } else { body })
     }
 
-    /// Returns the body of a block, which is empty if the block is missing or damaged.
-    pub(crate) fn load_block(&self, id: ScanId) -> Bytes {
-        let body = self.blocks.get(&id).and_then(|block| {
-            let mut head = self.read_at(block.offset, block.length).ok()?;
-            let body = head.split_off(BLOCK_HEADER_BYTES as usize);
-            (head == block_header(id, &body)).then_some(body)
-        });
-        body.unwrap_or_default()
+    /// Returns a [note](Self::save_note), which is empty if it is missing or damaged.
+    pub(crate) fn load_note(&self, id: PathId) -> Bytes {
+        self.load_block(id).map(|(body, _)| body).unwrap_or_default()
     }
 
-    /// Replaces a directory's entries with those that were put since it was loaded.
-    pub(crate) fn save(&mut self, directory: &RecordedDirectory) {
-        self.keep_or_append(directory.id(), directory.changed());
+    /// Returns the body of a block, and whether version 0.1 wrote it.
+    fn load_block(&self, id: PathId) -> Option<(Bytes, bool)> {
+        let block = self.blocks.get(&id)?;
+        let mut head = self.read_at(block.offset, block.length).ok()?;
+        let body = head.split_off(BLOCK_HEADER_BYTES as usize);
+        let is_earlier = [false, true].into_iter().find(|is_earlier| head == block_header(id, &body, *is_earlier))?;
+        Some((body, is_earlier))
     }
 
-    /// Saves a block whose format is the caller's. `body` is shorter than 4 GiB.
-    pub(crate) fn save_block(&mut self, id: ScanId, body: &[u8]) {
-        self.keep_or_append(id, (self.load_block(id) != body).then_some(body));
+    /// Replaces the entries of a directory, which `loaded` has if the caller knows them.
+    pub(crate) fn save(&mut self, id: PathId, entries: RecordedBlock, loaded: Option<&RecordedDirectory>) {
+        let body = entries.finish();
+        let is_same = |old: &RecordedDirectory| old.block == body;
+        let is_unchanged = loaded.map_or_else(|| self.load(id).as_ref().is_some_and(is_same), is_same);
+        self.keep_or_append(id, (!is_unchanged).then_some(&body));
     }
 
-    fn keep_or_append(&mut self, id: ScanId, changed: Option<&[u8]>) {
+    /// Saves bytes whose meaning is the caller's. An empty note also makes a directory unknown.
+    pub(crate) fn save_note(&mut self, id: PathId, body: &[u8]) {
+        self.keep_or_append(id, (self.load_note(id) != body).then_some(body));
+    }
+
+    fn keep_or_append(&mut self, id: PathId, changed: Option<&[u8]>) {
         let Some(body) = changed else {
             self.blocks.entry(id).and_modify(|block| block.live = true);
             return;
         };
-        let block = [&block_header(id, body)[..], body].concat();
+        let block = [&block_header(id, body, false)[..], body].concat();
         match self.file.write_all_at(&block, self.end) {
             Ok(()) => {
                 self.blocks.insert(id, RecordBlock { offset: self.end, length: block.len() as u64, live: true });
                 self.end += block.len() as u64;
             }
             Err(error) => {
-                tracing::debug!(%error, "cannot write a scan record");
+                tracing::debug!(%error, "cannot write the record of a folder");
                 // The old block may hold an address that this scan found to be outdated.
                 self.blocks.remove(&id);
                 let _ = fs::remove_file(&self.path);
@@ -183,7 +200,7 @@ impl ScanRecord {
         let committed = self.write_header(&self.file, self.end);
         let compacted = committed.and_then(|()| if self.end > 2 * live { self.compact(directory) } else { Ok(()) });
         if let Err(error) = compacted {
-            tracing::debug!(%error, "cannot finish a scan record");
+            tracing::debug!(%error, "cannot finish the record of a folder");
         }
     }
 
@@ -211,7 +228,7 @@ impl ScanRecord {
 }
 
 /// Unlocks explicitly. Closing is not enough, because a child forked by another thread briefly shares the file.
-impl Drop for ScanRecord {
+impl Drop for FolderRecord {
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }
@@ -221,9 +238,11 @@ fn record_path(directory: &Path, identity: &[u8]) -> PathBuf {
     directory.join(&blake3::hash(identity).to_hex()[..32])
 }
 
-fn block_header(id: ScanId, body: &[u8]) -> Vec<u8> {
-    // `RecordedDirectory` bounds the length.
-    [&id.0[..], &(body.len() as u32).to_be_bytes(), &id.child(body).0].concat()
+/// The checksum tells the layouts apart. Version 0.1 takes a block of today's for damaged.
+fn block_header(id: PathId, body: &[u8], is_earlier: bool) -> Vec<u8> {
+    let checksum = if is_earlier { id } else { id.child(b"/layout 2") }.child(body);
+    // `RecordedBlock` bounds the length.
+    [&id.0[..], &(body.len() as u32).to_be_bytes(), &checksum.0].concat()
 }
 
 /// Deletes the records that were not used for [`MAX_AGE`].
@@ -232,7 +251,7 @@ fn prune(directory: &Path) -> io::Result<()> {
     if age(&directory.join(MARKER)).is_some_and(|age| age < PRUNE_INTERVAL) {
         return Ok(());
     }
-    let marker = OpenOptions::new().append(true).create(true).mode(0o600).open(directory.join(MARKER))?;
+    let marker = platform::open_private_file(&directory.join(MARKER))?;
     marker.set_modified(SystemTime::now())?;
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();

@@ -1,27 +1,29 @@
-//! Tests of the file of a scan record.
+//! Tests of the file of a folder's record.
 
-use p2p_protocol::{Chunk, Codec, dag::DagLink};
+use p2p_node_platform::FileKind;
+use p2p_protocol::{
+    Chunk, Codec,
+    dag::{DagLink, FileMetadata},
+};
+use proptest::prelude::*;
 
 use super::*;
 
 fn entry(content: u8) -> RecordedEntry {
     let chunk = Chunk::new(Codec::Raw, vec![content]).expect("a chunk");
-    RecordedEntry {
-        stamp: Some(ScanStamp { attributes: 1, inode: 2 }),
-        link: DagLink::leaf(&chunk),
-        chunks: vec![chunk.to_ref()],
-    }
+    let entry = RecordedEntry::new(FileKind::File, DagLink::leaf(&chunk), vec![RecordedPiece::stored(chunk.to_ref())]);
+    RecordedEntry { stamp: Some(FileStamp { attributes: 1, inode: 2 }), ..entry }
 }
 
 /// Records a directory with one file for each of `contents`. Returns the record and what it had before.
-fn scan(place: &Path, contents: &[u8]) -> (ScanRecord, Vec<Option<RecordedEntry>>) {
-    let mut record = ScanRecord::open(place, b"tree", b"").expect("it opens");
+fn scan(place: &Path, contents: &[u8]) -> (FolderRecord, Vec<Option<RecordedEntry>>) {
+    let mut record = FolderRecord::open(place, RecordUse::Read, b"tree", b"").expect("it opens");
     let visit = |(at, content): (u8, &u8)| {
-        let mut directory = record.load(record.root().child(&[at]));
-        let file = directory.id().child(b"file");
-        directory.put(file, &entry(*content));
-        record.save(&directory);
-        directory.get(file)
+        let (directory, mut block) = (record.root().child(&[at]), RecordedBlock::default());
+        let (file, before) = (directory.child(b"file"), record.load(directory));
+        block.put(file, &entry(*content));
+        record.save(directory, block, before.as_ref());
+        before?.get(file)
     };
     let before = (0..).zip(contents).map(visit).collect();
     (record, before)
@@ -53,7 +55,7 @@ fn an_unfinished_scan_locks_the_record_and_leaves_no_trace() {
     let place = tempfile::tempdir().expect("a directory");
     commit(place.path(), &[1]);
     let unfinished = scan(place.path(), &[2, 2]);
-    assert!(ScanRecord::open(place.path(), b"tree", b"").is_none());
+    assert!(FolderRecord::open(place.path(), RecordUse::Read, b"tree", b"").is_err());
     drop(unfinished);
     assert_eq!(scan(place.path(), &[3, 3]).1, [Some(entry(1)), None]);
 }
@@ -81,7 +83,32 @@ fn records_that_were_unused_for_long_are_deleted() {
         for file in [&path, &place.path().join(MARKER)] {
             File::open(file).and_then(|file| file.set_modified(SystemTime::now() - age)).expect("a new time");
         }
-        ScanRecord::open(place.path(), b"another tree", b"").expect("it opens");
+        FolderRecord::open(place.path(), RecordUse::Read, b"another tree", b"").expect("it opens");
         assert_eq!(path.exists(), stays);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+    #[test]
+    fn entries_come_back_as_they_were_saved(
+        fields in prop::collection::vec(any::<(u8, bool, Option<u64>, Option<u16>, Option<(i64, u16)>, bool)>(), 0..8),
+    ) {
+        let place = tempfile::tempdir().expect("a directory");
+        let open = || FolderRecord::open(place.path(), RecordUse::Written, b"tree", b"").expect("it opens");
+        let (mut record, mut block, mut saved) = (open(), RecordedBlock::default(), Vec::new());
+        for (at, (content, complete, attributes, mode, time, decrypted)) in (0..).zip(fields) {
+            let metadata = FileMetadata { mode: mode.map(u32::from), mtime: time.map(|time| (time.0, time.1.into())) };
+            let mut entry = RecordedEntry { complete, attributes, metadata, ..entry(content) };
+            entry.pieces.push(RecordedPiece::new(entry.link.cid, &[content], decrypted));
+            block.put(record.root().child(&[at]), &entry);
+            saved.push((record.root().child(&[at]), entry));
+        }
+        record.save(record.root(), block, None);
+        record.commit(1);
+        let record = open();
+        let loaded = record.load(record.root()).expect("it is known");
+        prop_assert_eq!(loaded.ids().len(), saved.len());
+        prop_assert!(saved.into_iter().all(|(id, entry)| loaded.get(id) == Some(entry)));
     }
 }

@@ -1,0 +1,199 @@
+//! Takes an SQLite database and the files beside it as they were at one moment, while programs write them.
+//!
+//! If the database file stays the same while its journal and log are copied, they are together what a power cut would
+//! have left. Programs that never pause for so long are made to wait by SQLite's own locks, as its backup command does
+//! (sqlite.org/lockingv3.html and walformat.html). The large file is read in place if it is at rest.
+
+use std::{
+    fs::File,
+    io::{self, Read as _, Seek as _},
+    ops::Range,
+    path::Path,
+    thread::sleep,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind, FileStatus, PositionedIo as _};
+
+use crate::record::FileStamp;
+
+/// The endings of the rollback journal and of the write-ahead log.
+pub(super) const LOGS: [&str; 2] = ["-journal", "-wal"];
+/// The ending of the log's index, which SQLite rebuilds.
+const INDEX: &str = "-shm";
+const MAGIC: &[u8] = b"SQLite format 3\0";
+/// A database's header has its count of changes, and a log's the number that changes when the log starts over.
+const HEADER_BYTES: usize = 32;
+/// In the database: the byte that a writer locks to keep new readers out, and those that readers share.
+const PENDING: Range<u32> = 0x4000_0000..0x4000_0001;
+const SHARED: Range<u32> = 0x4000_0002..0x4000_0200;
+/// In the index: the byte that a checkpoint locks before it writes to the database.
+const CHECKPOINT: Range<u32> = 123..124;
+
+/// Longer than a tick of any kernel's clock. A write after this pause changes a file's time.
+const TICK: Duration = Duration::from_millis(25);
+/// Attempts without locks, which no program notices, and with them.
+const UNLOCKED_ATTEMPTS: usize = 6;
+const LOCKED_ATTEMPTS: usize = 3;
+const MAX_LOCK_WAIT: Duration = Duration::from_secs(1);
+const LOCK_POLL: Duration = Duration::from_micros(200);
+/// How long a writer is kept waiting. Most language bindings give up after five seconds.
+const MAX_WRITER_WAIT: Duration = Duration::from_secs(3);
+/// A program that has held its lock without a journal or a write for so long keeps the lock for good.
+const ABANDONED_LOCK: Duration = Duration::from_secs(60);
+/// Bytes that are copied between two looks at the original.
+const COPY_STEP_BYTES: u64 = 16 << 20;
+
+/// Returns the names that belong to the database `name`.
+pub(super) fn companions(name: &str) -> impl Iterator<Item = String> {
+    LOGS.into_iter().chain([INDEX]).map(move |ending| format!("{name}{ending}"))
+}
+
+/// Returns the name of the database that a file of this name would belong to.
+pub fn database_of(name: &str) -> Option<&str> {
+    LOGS.into_iter().chain([INDEX]).find_map(|ending| name.strip_suffix(ending))
+}
+
+/// Returns whether a file is an SQLite database that is not encrypted.
+pub(super) fn is_database(file: &File, status: &FileStatus) -> bool {
+    const MIN_PAGE_BYTES: u64 = 512;
+    status.size > 0 && status.size.is_multiple_of(MIN_PAGE_BYTES) && header(file).starts_with(MAGIC)
+}
+
+/// One file of a database.
+#[derive(Debug)]
+pub(super) struct DatabaseFile {
+    pub(super) name: String,
+    /// That of the original, from before it was copied.
+    pub(super) status: FileStatus,
+    /// `None` if the folder's record has this content.
+    pub(super) content: Option<File>,
+    /// Whether `content` is the original, which must stay as it is until it has been read.
+    pub(super) is_original: bool,
+}
+
+/// How a database is taken. Every method blocks.
+pub(super) struct DatabaseCapture<'a> {
+    pub(super) directory: &'a Dir,
+    pub(super) name: &'a str,
+    /// Whether a database at rest may be read in place.
+    pub(super) in_place: bool,
+    /// Where copies go if this user may write there.
+    pub(super) scratch: &'a Path,
+    /// Says whether the record has a file with this name and status.
+    pub(super) is_recorded: &'a dyn Fn(&str, &FileStatus) -> bool,
+}
+
+impl DatabaseCapture<'_> {
+    /// Returns the database, followed by the files that belong to it. Returns `None` if it is never at rest.
+    pub(super) fn run(&self) -> io::Result<Option<Vec<DatabaseFile>>> {
+        for attempt in 0..UNLOCKED_ATTEMPTS + LOCKED_ATTEMPTS {
+            let locks = if attempt < UNLOCKED_ATTEMPTS { Vec::new() } else { self.lock()? };
+            // With the second lock the database has a log, to which its writers go on writing.
+            let deadline = (locks.len() == 1).then(|| Instant::now() + MAX_WRITER_WAIT);
+            if let Some(files) = self.attempt(deadline)? {
+                return Ok(Some(files));
+            }
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes a reader's locks as far as it can. They end with the returned files.
+    fn lock(&self) -> io::Result<Vec<File>> {
+        let deadline = Instant::now() + MAX_LOCK_WAIT;
+        let wait = |lock: &dyn Fn() -> bool| loop {
+            if lock() {
+                break true;
+            } else if Instant::now() >= deadline {
+                break false;
+            }
+            sleep(LOCK_POLL);
+        };
+        let database = self.directory.open_file(self.name)?;
+        let share = || {
+            let has_lock =
+                platform::lock_for_reading(&database, &PENDING) && platform::lock_for_reading(&database, &SHARED);
+            platform::unlock_range(&database, &PENDING);
+            has_lock
+        };
+        if !wait(&share) {
+            return Ok(Vec::new());
+        }
+        let index = self.directory.open_file(format!("{}{INDEX}", self.name)).ok();
+        let index = index.filter(|index| wait(&|| platform::lock_for_reading(index, &CHECKPOINT)));
+        Ok([database].into_iter().chain(index).collect())
+    }
+
+    fn attempt(&self, deadline: Option<Instant>) -> io::Result<Option<Vec<DatabaseFile>>> {
+        let database = self.directory.open_file(self.name)?;
+        let (status, now) = (database.status()?, UNIX_EPOCH.elapsed().unwrap_or_default());
+        let is_at_rest = FileStamp::settled(&status, now).is_some();
+        if !is_at_rest {
+            sleep(TICK);
+        }
+        let before = header(&database);
+        let is_same = || self.directory.status_of(self.name).is_ok_and(|now| status.has_same_content(&now));
+        let is_committing = platform::is_write_locked(&database, &SHARED);
+
+        let is_original = is_at_rest && self.in_place;
+        let mut content = None;
+        if !is_original && !(self.is_recorded)(self.name, &status) {
+            let goes_on = || is_same() && deadline.is_none_or(|deadline| Instant::now() < deadline);
+            let Some(copy) = self.copy(&database, status.size, goes_on)? else { return Ok(None) };
+            content = Some(copy);
+        }
+        let mut files = vec![DatabaseFile { name: self.name.to_owned(), status, content, is_original }];
+        for name in companions(self.name) {
+            let file = match self.directory.open_file(&name) {
+                Err(why) if why.kind() == io::ErrorKind::NotFound || platform::is_other_kind(&why) => continue,
+                file => file?,
+            };
+            let (before, status) = (header(&file), file.status()?);
+            if status.kind != FileKind::File {
+                continue;
+            }
+            let is_recorded = (self.is_recorded)(&name, &status);
+            let content = if is_recorded { None } else { self.copy(&file, status.size, || true)? };
+            // A log only grows until it starts over.
+            if !name.ends_with(INDEX) && (header(&file) != before || file.status()?.size < status.size) {
+                return Ok(None);
+            }
+            files.push(DatabaseFile { name, status, content, is_original: false });
+        }
+        // Without a log, nothing could undo half a commit.
+        let has_log = files[1..].iter().any(|file| !file.name.ends_with(INDEX));
+        let is_recent = FileStamp::settled(&status, now.saturating_sub(ABANDONED_LOCK)).is_none();
+        if !is_same() || header(&database) != before || is_committing && !has_log && is_recent {
+            return Ok(None);
+        }
+        if is_original && !(self.is_recorded)(self.name, &status) {
+            files[0].content = Some(database);
+        }
+        Ok(Some(files))
+    }
+
+    /// Copies the first `size` bytes to an anonymous file, for as long as it `goes_on`.
+    fn copy(&self, file: &File, size: u64, goes_on: impl Fn() -> bool) -> io::Result<Option<File>> {
+        let in_scratch = std::fs::create_dir(self.scratch).or_else(|_| self.scratch.metadata().map(drop));
+        let mut copy =
+            in_scratch.and_then(|()| tempfile::tempfile_in(self.scratch)).or_else(|_| tempfile::tempfile())?;
+        for offset in (0..size).step_by(COPY_STEP_BYTES as usize) {
+            if !goes_on() {
+                return Ok(None);
+            }
+            let copied = io::copy(&mut file.take(COPY_STEP_BYTES.min(size - offset)), &mut copy);
+            copied.map_err(|why| io::Error::other(format!("it is a database in use, and cannot be copied: {why}")))?;
+        }
+        copy.rewind()?;
+        Ok(Some(copy))
+    }
+}
+
+/// Returns the start of a file, or zeros if it is shorter.
+fn header(file: &File) -> [u8; HEADER_BYTES] {
+    let mut bytes = [0; HEADER_BYTES];
+    file.read_exact_at(&mut bytes, 0).map_or([0; HEADER_BYTES], |()| bytes)
+}

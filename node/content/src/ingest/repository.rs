@@ -1,0 +1,57 @@
+//! What a walk must know to read a git repository while git changes it (gitrepository-layout(5)).
+//!
+//! git writes objects before the references to them, so a walk that reads the objects last has all that it needs. Only
+//! packing moves objects and references to where the walk may have been already. The walk then starts over.
+
+use std::ffi::{OsStr, OsString};
+
+use p2p_node_platform::{Dir, FileKind};
+
+use crate::record::FileStamp;
+
+const OBJECTS: &str = "objects";
+/// The directories whose files describe or hold many objects or references. git gives each new content a new file.
+const PACK_DIRECTORIES: [&[&str]; 4] =
+    [&[OBJECTS, "pack"], &[OBJECTS, "info"], &[OBJECTS, "info", "commit-graphs"], &["reftable"]];
+
+type ListedEntries = Vec<(OsString, Option<FileKind>)>;
+
+/// Returns whether a directory with these sorted entries is a repository. If so, puts them into the order of reading.
+pub(super) fn order_if_repository(entries: &mut ListedEntries) -> bool {
+    let position = |name: &str| entries.binary_search_by(|(listed, _)| listed.as_os_str().cmp(OsStr::new(name))).ok();
+    let Some(objects) = position("HEAD").and(position("refs")).and_then(|_| position(OBJECTS)) else { return false };
+    entries[objects..].rotate_left(1);
+    true
+}
+
+/// Returns whether git removes a file at this path inside a repository when its command ends. A lock that came back
+/// from a backup would stop every later command.
+pub(super) fn is_temporary(path: &[&str]) -> bool {
+    let Some((name, above)) = path.split_last() else { return false };
+    name.ends_with(".lock") && !above.contains(&"hooks") || above.contains(&OBJECTS) && is_unfinished(name)
+}
+
+fn is_unfinished(name: &str) -> bool {
+    name.starts_with("tmp_") || name.starts_with(".tmp-")
+}
+
+/// Returns a hash that changes when git packs objects or references. Blocks.
+pub(super) fn packing(repository: &Dir) -> blake3::Hash {
+    let mut hasher = blake3::Hasher::new();
+    let mut add = |directory: &Dir, name: &OsStr| {
+        // A pack gets a new time when one of its objects is written again.
+        let status = directory.status_of(name).ok().filter(|_| !name.as_encoded_bytes().starts_with(b"pack-"));
+        let stamp = status.map_or([0; 2], |status| [FileStamp::of(&status).attributes, status.id.inode]);
+        hasher.update(name.as_encoded_bytes()).update(stamp.map(u64::to_be_bytes).as_flattened());
+    };
+    add(repository, OsStr::new("packed-refs"));
+    for path in PACK_DIRECTORIES {
+        let open = repository.open_directory(".");
+        let Ok(directory) = path.iter().fold(open, |at, name| at?.open_directory(name)) else { continue };
+        let mut names = directory.names().unwrap_or_default();
+        names.retain(|name| name.to_str().is_some_and(|name| !is_unfinished(name) && !name.ends_with(".lock")));
+        names.sort_unstable();
+        names.iter().for_each(|name| add(&directory, name));
+    }
+    hasher.finalize()
+}

@@ -1,0 +1,79 @@
+//! Builds the attribute tree beside the content's. Only entries that differ from their directory get a place in it.
+
+use std::io;
+
+use p2p_node_platform::{FileHandle, FileKind, FileStatus};
+use p2p_protocol::dag::{ChildLink, DagLink, DirectoryBuilder, EntryAttributes, FileMetadata, OWN_ATTRIBUTES};
+
+use super::{IngestBatch, TreeReader};
+
+const SET_ID_BITS: u32 = 0o6000;
+
+/// Returns the name under which the folder's record has an entry's attributes. No file name has a slash.
+pub(super) fn recorded_name(name: &str) -> String {
+    format!("{name}/attributes")
+}
+
+impl TreeReader {
+    pub(super) fn has_attributes(&self) -> bool {
+        self.options.preserve && self.options.attributes
+    }
+
+    /// Returns the attributes of an entry of the current directory. Its extended attributes are read from `handle`.
+    pub(super) fn attributes_of(
+        &self,
+        status: &FileStatus,
+        handle: Option<&impl FileHandle>,
+    ) -> io::Result<EntryAttributes> {
+        if !self.has_attributes() {
+            return Ok(EntryAttributes::default());
+        }
+        let is_linked = status.links > 1 && status.kind != FileKind::Directory && !self.frames.is_empty();
+        let has_own_owner = self.frames.last().is_none_or(|above| above.owner != status.owner);
+        // The names of one file must have equal leaves, and a program that is moved must not run as another user.
+        let names_owner = is_linked || status.kind == FileKind::File && status.mode & SET_ID_BITS != 0;
+        Ok(EntryAttributes {
+            owner: (has_own_owner || names_owner).then_some(status.owner),
+            hard_link: is_linked.then_some(status.id.inode),
+            extended: handle.map(FileHandle::extended_attributes).transpose()?.unwrap_or_default(),
+        })
+    }
+
+    /// Makes the part of the attribute tree for the entry `name`. `entries` is set for a directory, and has the parts
+    /// of what is in it. The root of the tree is always a directory.
+    pub(super) fn emit_attributes(
+        &mut self,
+        name: &str,
+        mut own: EntryAttributes,
+        entries: Option<Vec<(String, ChildLink)>>,
+        batch: &mut IngestBatch,
+    ) -> Option<ChildLink> {
+        if own.is_empty() && entries.as_ref().is_none_or(Vec::is_empty) {
+            return None;
+        }
+        let encoded = own.encode().or_else(|| {
+            self.stats.large_attributes += 1;
+            own.extended.clear();
+            own.encode()
+        });
+        let leaf = encoded.filter(|_| !own.is_empty()).and_then(|bytes| self.profile.leaf(bytes.into()));
+        let entries = entries.or_else(|| self.frames.is_empty().then(Vec::new));
+        let mut builder = DirectoryBuilder::with_profile(FileMetadata::default(), self.profile.clone());
+        let make = |batch: &mut IngestBatch| {
+            let leaf = leaf.map(|(link, chunk)| {
+                batch.push(chunk);
+                link
+            });
+            let Some(entries) = entries else { return leaf.ok_or(()) };
+            let entries =
+                entries.into_iter().map(|(name, ChildLink { cid, tsize })| (name, DagLink { cid, size: 0, tsize }));
+            for (name, link) in entries.chain(leaf.map(|leaf| (OWN_ATTRIBUTES.to_owned(), leaf))) {
+                // Only a name of the greatest length, which is longer than any disk's, does not fit.
+                let _too_long = builder.add_entry(name, link);
+            }
+            builder.finish(&mut |chunk| batch.push(chunk)).map_err(drop)
+        };
+        let link = self.emit((&recorded_name(name), FileKind::Directory), batch, make).ok()?;
+        Some(ChildLink { cid: link.cid, tsize: link.tsize })
+    }
+}

@@ -1,0 +1,235 @@
+//! The steps of a walk that enter and leave directories, among them git repositories.
+//!
+//! At most [`OPEN_DIRECTORIES`] and a few files are open: deeper directories are closed and reopened as `..` of their
+//! child.
+
+use std::{collections::HashSet, ffi::OsString, io, sync::Arc, thread::sleep, time::Duration, vec};
+
+use p2p_node_platform::{Dir, FileHandle as _, FileId, FileKind};
+use p2p_node_util::io_reason::reason;
+use p2p_protocol::{
+    catalogue::ContentKind,
+    dag::{self, ChildLink, DirectoryBuilder, EntryAttributes},
+};
+
+use super::{CHANGED, IngestBatch, TreeReader, UnreadableEntry, WalkEntry, WalkFinding, failure};
+use crate::{
+    ingest::{
+        PATTERN_FILE, PatternList, chunk_set::IngestMarker, database, open_file::KEEPS_CHANGING,
+        read_failures::ReadFailures, repository, walk_stats::WalkStats,
+    },
+    record::{GUEST_SCANS, MARKER},
+};
+
+/// Ancestor directories kept open; far below the usual limit of 1024 files per process.
+const OPEN_DIRECTORIES: usize = 64;
+/// Maximum directory depth, because each level holds its entries in memory. A deeper tree indicates a mount loop.
+const MAX_DEPTH: usize = 16 * 1024;
+/// Readings of a repository that git keeps packing, and the pause between them. A later one reads only new files.
+const MAX_REPOSITORY_ATTEMPTS: usize = 16;
+const REPOSITORY_PAUSE: Duration = Duration::from_millis(30);
+
+/// A directory that is being read.
+#[derive(Debug)]
+pub(super) struct ReadFrame {
+    pub(super) name: String,
+    /// `None` while closed to save descriptors for deeper directories.
+    pub(super) directory: Option<Dir>,
+    identity: FileId,
+    pub(super) owner: (u32, u32),
+    entries: vec::IntoIter<(OsString, Option<FileKind>)>,
+    /// The names beside which a database's journal or log is listed.
+    pub(super) logged: HashSet<String>,
+    /// Listed names that were read together with their database.
+    pub(super) taken: HashSet<String>,
+    pub(super) builder: DirectoryBuilder,
+    own_attributes: EntryAttributes,
+    /// The entries of its directory in the attribute tree.
+    pub(super) attributes: Vec<(String, ChildLink)>,
+    /// If it is a repository, how that was packed when it was entered.
+    packing: Option<blake3::Hash>,
+}
+
+impl ReadFrame {
+    pub(super) fn next_entry(&mut self) -> Option<WalkEntry> {
+        let (raw, kind) = self.entries.find(|(raw, _)| !raw.to_str().is_some_and(|name| self.taken.contains(name)))?;
+        Some(WalkEntry { raw, kind, is_new: false })
+    }
+}
+
+/// An attempt to read a git repository.
+#[derive(Debug)]
+pub(super) struct RepositoryRead {
+    entry: WalkEntry,
+    /// The length of its path.
+    pub(super) depth: usize,
+    attempt: usize,
+    /// Whether the walk may have missed a part of it.
+    pub(super) is_spoiled: bool,
+    /// What the walk had counted before it.
+    before: (WalkStats, ReadFailures),
+}
+
+impl TreeReader {
+    pub(super) fn enter(&mut self, entry: &WalkEntry, name: &str, batch: &mut IngestBatch) -> io::Result<()> {
+        let is_top = self.frames.is_empty();
+        if !is_top && !entry.is_new && self.adviser().is_some_and(|guide| guide.skips(&self.path(name))) {
+            self.unreadable.push(UnreadableEntry::new(name).or_read(entry));
+            return Ok(());
+        }
+        // The data directory of another user's node, or a mount point, is left out even if it cannot be opened.
+        let directory = match self.directory()? {
+            Some(parent) => parent.open_directory(&entry.raw),
+            None => Dir::open(entry.raw.as_ref()),
+        };
+        let status = directory.as_ref().map_or_else(|_| self.status_of(&entry.raw), Dir::status)?;
+        if self.own_data == Some(status.id) {
+            self.stats.own_data = true;
+            return Ok(());
+        }
+        if self.frames.len() >= MAX_DEPTH || self.frames.iter().any(|frame| frame.identity == status.id) {
+            return Err(failure("it contains itself, or is nested too deep; the file system may be damaged"));
+        }
+        // A mount point is added as an empty directory.
+        let mounted = self.options.one_file_system
+            && self.frames.first().is_some_and(|top| top.identity.device != status.id.device);
+        self.stats.mounts += u64::from(mounted);
+        let directory = match directory {
+            Err(_) if mounted => return Ok(()),
+            directory => directory?,
+        };
+        if let Some(guide) = &self.guide
+            && let Err(why) = guide.enter(&self.path(name), directory.is_mount_point()?, entry.is_new)
+        {
+            if is_top {
+                return Err(failure(&why));
+            }
+            self.unreadable.push(UnreadableEntry { why: Some(why), ..UnreadableEntry::new(name).or_read(entry) });
+            return Ok(());
+        }
+        let mut entries = if mounted { Vec::new() } else { list(&directory)? };
+        let has = |file: &str| entries.binary_search_by(|(name, _)| name.as_os_str().cmp(file.as_ref())).is_ok();
+        // Records change with every add, so a home directory with them would never be unchanged.
+        if name == GUEST_SCANS && has(MARKER) {
+            return Ok(());
+        }
+        // Without its patterns, the directory could expose files that must not leave this machine.
+        let patterns = has(PATTERN_FILE).then(|| PatternList::read(&directory).map(Arc::new)).transpose();
+        let patterns = patterns.map_err(|why| failure(&format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
+        let own_attributes = self.attributes_of(&status, Some(&directory))?;
+        let mut packing = None;
+        if !self.options.dry_run && repository::order_if_repository(&mut entries) {
+            packing = Some(repository::packing(&directory));
+            // The first listing may be from before a packing that has ended since.
+            entries = list(&directory)?;
+            repository::order_if_repository(&mut entries);
+            self.enter_repository(entry, name, batch);
+        }
+        self.notify(name, WalkFinding::Patterns(patterns.clone()));
+        patterns.into_iter().for_each(|patterns| self.patterns.enter(self.frames.len(), patterns));
+
+        self.stats.directories += 1;
+        if self.frames.len() >= OPEN_DIRECTORIES
+            && let Some(parent) = self.frames.last_mut()
+        {
+            parent.directory = None;
+        }
+        self.scan.iter_mut().for_each(|scan| scan.enter(name));
+        let names = entries.iter().filter_map(|(name, _)| name.to_str());
+        let logged = names.filter_map(|name| database::LOGS.iter().find_map(|ending| name.strip_suffix(ending)));
+        self.frames.push(ReadFrame {
+            name: name.to_owned(),
+            directory: Some(directory),
+            identity: status.id,
+            owner: status.owner,
+            logged: logged.map(str::to_owned).collect(),
+            entries: entries.into_iter(),
+            taken: HashSet::new(),
+            builder: DirectoryBuilder::with_profile(self.metadata(&status), self.profile.clone()),
+            own_attributes,
+            attributes: Vec::new(),
+            packing,
+        });
+        Ok(())
+    }
+
+    fn enter_repository(&mut self, entry: &WalkEntry, name: &str, batch: &mut IngestBatch) {
+        self.notify(name, WalkFinding::Repository);
+        if self.repository.is_none() {
+            batch.mark(IngestMarker::Begin);
+            let (depth, before) = (self.frames.len(), (self.stats.clone(), self.failures.clone()));
+            let attempt = std::mem::take(&mut self.failed_attempts) + 1;
+            self.repository = Some(RepositoryRead { entry: entry.clone(), depth, attempt, is_spoiled: false, before });
+        }
+    }
+
+    /// Finishes the current directory and returns to its parent.
+    pub(super) fn leave(&mut self, batch: &mut IngestBatch) {
+        let Some(frame) = self.frames.pop() else { return };
+        self.patterns.leave(self.frames.len());
+        if let Err(why) = self.reopen(&frame).map_err(|why| reason(&why)) {
+            // The parent's remaining entries can no longer be read.
+            let left = self.frames.last_mut().map(|parent| std::mem::take(&mut parent.entries));
+            for (name, _) in left.into_iter().flatten() {
+                self.record_failure(&name.to_string_lossy(), &why);
+            }
+            self.failures.add(&self.display_path(""), why);
+        }
+        self.scan.iter_mut().for_each(|scan| scan.leave());
+        if frame.packing.is_some() && !self.leave_repository(&frame, batch) {
+            return;
+        }
+        let ReadFrame { name, builder, own_attributes, attributes, .. } = frame;
+        match self.emit((&name, FileKind::Directory), batch, |batch| builder.finish(&mut |chunk| batch.push(chunk))) {
+            Ok(link) => {
+                let attributes = self.emit_attributes(&name, own_attributes, Some(attributes), batch);
+                self.finish_entry(name, link, ContentKind::Directory, attributes);
+            }
+            Err(why) => self.record_failure(&name, why),
+        }
+    }
+
+    /// Returns whether what was read of a repository stands. Otherwise it is read again, or has failed.
+    fn leave_repository(&mut self, frame: &ReadFrame, batch: &mut IngestBatch) -> bool {
+        let is_repacked = frame.directory.as_ref().map(repository::packing) != frame.packing;
+        self.repository.iter_mut().for_each(|outermost| outermost.is_spoiled |= is_repacked);
+        let Some(read) = self.repository.take_if(|outermost| outermost.depth == self.frames.len()) else { return true };
+        batch.mark(if read.is_spoiled { IngestMarker::Drop } else { IngestMarker::Keep });
+        if !read.is_spoiled {
+            return true;
+        }
+        (self.stats, self.failures) = read.before;
+        if read.attempt < MAX_REPOSITORY_ATTEMPTS {
+            sleep(REPOSITORY_PAUSE);
+            (self.next, self.failed_attempts) = (Some(read.entry), read.attempt);
+        } else {
+            self.record_failure(&frame.name, KEEPS_CHANGING);
+        }
+        false
+    }
+
+    /// Reopens the parent of `frame` if it was closed.
+    fn reopen(&mut self, frame: &ReadFrame) -> io::Result<()> {
+        let (Some(parent), Some(below)) = (self.frames.last_mut(), &frame.directory) else { return Ok(()) };
+        if parent.directory.is_none()
+            && parent.directory.insert(below.open_directory("..")?).status()?.id != parent.identity
+        {
+            return Err(failure(CHANGED));
+        }
+        Ok(())
+    }
+}
+
+/// Returns a directory's entries sorted by name.
+fn list(directory: &Dir) -> io::Result<Vec<(OsString, Option<FileKind>)>> {
+    let mut entries = directory.entries(dag::MAX_ENTRIES + 1)?;
+    if entries.len() > dag::MAX_ENTRIES {
+        return Err(failure(&format!(
+            "it has {} entries, and a directory has at most {}",
+            entries.len(),
+            dag::MAX_ENTRIES
+        )));
+    }
+    entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    Ok(entries)
+}

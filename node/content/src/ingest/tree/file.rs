@@ -1,0 +1,247 @@
+//! The steps of a walk for files, databases and symbolic links.
+
+use std::{
+    ffi::OsStr,
+    fs::File,
+    io,
+    path::{Component, Path},
+};
+
+use p2p_node_platform::{self as platform, FileHandle as _, FileKind, FileStatus};
+use p2p_protocol::{
+    catalogue::ContentKind,
+    dag::{self, DagLink, EntryAttributes},
+};
+
+use super::{CHANGED, IngestBatch, TreeReader, UnreadableEntry, WalkEntry, WalkFinding, failure};
+use crate::{
+    ingest::{
+        database::{self, DatabaseCapture, DatabaseFile},
+        open_file::{FileReadStep, KEEPS_CHANGING, OpenFile},
+    },
+    record::{PathId, RecordedEntry},
+};
+
+impl TreeReader {
+    pub(super) fn begin_file(&mut self, entry: &WalkEntry, name: &str, batch: &mut IngestBatch) -> io::Result<()> {
+        let has_log = !self.options.dry_run && self.frames.last().is_some_and(|frame| frame.logged.contains(name));
+        if has_log {
+            self.begin_database(entry, name, true);
+            return Ok(());
+        }
+        if let Some(unchanged) = self.unchanged(name, || self.status_of(&entry.raw).ok()) {
+            return self.reuse(&entry.raw, name, unchanged, batch);
+        }
+        let file = self.open_file(&entry.raw)?;
+        let status = file.status()?;
+        if status.kind != FileKind::File {
+            return Err(failure(CHANGED));
+        }
+        if self.options.dry_run {
+            self.stats.files += 1;
+            self.stats.bytes += status.size;
+            self.names.push(self.display_path(name));
+        } else if !self.frames.is_empty() && database::is_database(&file, &status) {
+            self.begin_database(entry, name, true);
+        } else if self.is_postponed(entry, name, &status) {
+            self.unreadable.push(UnreadableEntry::new(name).or_read(entry));
+        } else {
+            let attributes = self.attributes_of(&status, Some(&file))?;
+            self.start_reading(name, &status, attributes, (file, status));
+        }
+        Ok(())
+    }
+
+    fn open_file(&self, raw: &OsStr) -> io::Result<File> {
+        self.directory()?.map_or_else(|| platform::open_file(raw.as_ref()), |directory| directory.open_file(raw))
+    }
+
+    fn is_postponed(&mut self, entry: &WalkEntry, name: &str, status: &FileStatus) -> bool {
+        let waits = !entry.is_new && self.adviser().is_some_and(|guide| guide.postpones(&self.path(name), status));
+        self.stats.files += u64::from(waits);
+        waits
+    }
+
+    /// Returns what the folder's record has of a file that need not be read.
+    fn unchanged(
+        &self,
+        name: &str,
+        status: impl FnOnce() -> Option<FileStatus>,
+    ) -> Option<(PathId, RecordedEntry, FileStatus)> {
+        let found = self.scan.as_ref()?.unchanged(name, status)?;
+        (!self.guide.as_ref().is_some_and(|guide| guide.distrusts(&self.path(name), &found.2))).then_some(found)
+    }
+
+    fn reuse(
+        &mut self,
+        raw: &OsStr,
+        name: &str,
+        (id, mut recorded, status): (PathId, RecordedEntry, FileStatus),
+        batch: &mut IngestBatch,
+    ) -> io::Result<()> {
+        // Setting an extended attribute changes the stamp, so a file that had none is not even opened.
+        let may_have_extended = self.has_attributes() && recorded.attributes != Some(0);
+        let file = may_have_extended.then(|| self.open_file(raw)).transpose()?;
+        let attributes = self.attributes_of(&status, file.as_ref())?;
+        if may_have_extended {
+            recorded.attributes = Some(u64::from(!attributes.extended.is_empty()));
+        }
+        let link = recorded.link;
+        self.scan.as_mut().into_iter().zip([recorded]).for_each(|(scan, entry)| scan.reuse(id, entry, &status, batch));
+        self.count_file(name, &status, false);
+        self.finish_file(name.to_owned(), link, ContentKind::File, attributes, batch);
+        Ok(())
+    }
+
+    fn count_file(&mut self, name: &str, status: &FileStatus, is_read: bool) {
+        self.stats.files += 1;
+        if status.links > 1 {
+            self.notify(name, WalkFinding::HardLink { inode: status.id.inode, is_read });
+        }
+    }
+
+    /// Begins to read the file with this `status` from `content`, which may be a copy.
+    fn start_reading(
+        &mut self,
+        name: &str,
+        status: &FileStatus,
+        attributes: EntryAttributes,
+        content: (File, FileStatus),
+    ) {
+        self.count_file(name, status, true);
+        let has_extended = self.has_attributes().then_some(!attributes.extended.is_empty());
+        self.scan.iter_mut().for_each(|scan| scan.begin_file(name, status, has_extended));
+        let file = OpenFile::new(name.to_owned(), content.0, content.1, self.metadata(status), self.profile.clone());
+        self.file = Some((file, attributes));
+    }
+
+    pub(super) fn read_file(&mut self, batch: &mut IngestBatch) {
+        let Some((mut open, attributes)) = self.file.take() else { return };
+        let from = batch.position();
+        let step = open.step(&mut self.chunker, batch);
+        self.collect(batch, from, if let FileReadStep::Done(link) = step { Some(link) } else { None });
+        match step {
+            FileReadStep::More => self.file = Some((open, attributes)),
+            FileReadStep::Done(link) => self.finish_file(open.name, link, ContentKind::File, attributes, batch),
+            // Only a database is not read again, and it comes before the files that belong to it.
+            FileReadStep::Changed => {
+                self.stats.files -= 1;
+                let entry = WalkEntry { raw: open.name.clone().into(), kind: Some(FileKind::File), is_new: true };
+                self.begin_database(&entry, &open.name, false);
+            }
+            FileReadStep::Failed(why) => {
+                let is_database = !open.rereads;
+                self.database.retain(|_| !is_database);
+                self.record_failure_of(UnreadableEntry { is_database, ..UnreadableEntry::new(&open.name) }, why);
+            }
+        }
+    }
+
+    fn finish_file(
+        &mut self,
+        name: String,
+        link: DagLink,
+        kind: ContentKind,
+        own: EntryAttributes,
+        batch: &mut IngestBatch,
+    ) {
+        let attributes = self.emit_attributes(&name, own, None, batch);
+        self.finish_entry(name, link, kind, attributes);
+    }
+
+    /// Takes a database with the files that belong to it, all from the disk or all from the previous version.
+    fn begin_database(&mut self, entry: &WalkEntry, name: &str, in_place: bool) {
+        self.database.clear();
+        let statuses = database::companions(name).filter_map(|name| self.status_of(name.as_ref()).ok());
+        let (own, others) = (self.status_of(&entry.raw).ok(), Vec::from_iter(statuses));
+        // An entry of another kind under one of these names is read as usual.
+        if others.iter().all(|other| other.kind == FileKind::File) {
+            self.frames.last_mut().into_iter().for_each(|frame| frame.taken.extend(database::companions(name)));
+        }
+        let previous = UnreadableEntry { is_database: true, ..UnreadableEntry::new(name) };
+        let modified = others.iter().chain(&own).map(|file| file.modified).max();
+        if own
+            .zip(modified)
+            .is_some_and(|(own, modified)| self.is_postponed(entry, name, &FileStatus { modified, ..own }))
+        {
+            return self.unreadable.push(previous.or_read(entry));
+        }
+        let is_recorded = |name: &str, status: &FileStatus| self.unchanged(name, || Some(*status)).is_some();
+        let captured = self.directory().and_then(|directory| {
+            let directory = directory.ok_or_else(|| failure(CHANGED))?;
+            DatabaseCapture { directory, name, in_place, scratch: &self.scratch, is_recorded: &is_recorded }.run()
+        });
+        match captured {
+            Ok(Some(mut files)) => {
+                files.retain(|file| {
+                    file.name == name || self.frames.last().is_some_and(|of| of.taken.contains(&file.name))
+                });
+                self.database = files.into();
+            }
+            Ok(None) => self.record_failure_of(previous, KEEPS_CHANGING),
+            Err(why) => self.record_error(previous, &why),
+        }
+    }
+
+    pub(super) fn begin_database_file(&mut self, file: DatabaseFile, batch: &mut IngestBatch) {
+        let DatabaseFile { name, status, content, is_original } = file;
+        if self.is_excluded(&name, false) {
+            self.stats.excluded += 1;
+            return;
+        }
+        let begun = match content {
+            Some(content) => content.status().and_then(|copy| {
+                // A journal may be gone by now.
+                let attributes = self.attributes_of(&status, self.open_file(name.as_ref()).ok().as_ref())?;
+                self.start_reading(&name, &status, attributes, (content, if is_original { status } else { copy }));
+                self.file.iter_mut().for_each(|(file, _)| file.rereads = !is_original);
+                Ok(())
+            }),
+            None => match self.scan.as_ref().and_then(|scan| scan.recorded_file(&name)) {
+                Some((id, recorded)) => self.reuse(name.as_ref(), &name, (id, recorded, status), batch),
+                None => Err(failure(CHANGED)),
+            },
+        };
+        if let Err(why) = begun {
+            self.record_error(UnreadableEntry::new(&name), &why);
+        }
+    }
+
+    pub(super) fn read_link(&mut self, raw: &OsStr, name: &str, batch: &mut IngestBatch) -> io::Result<()> {
+        let target = match self.directory()? {
+            Some(directory) => directory.read_link(raw)?,
+            None => Path::new(raw).read_link()?.into_os_string().into_encoded_bytes(),
+        };
+        self.stats.external_links += u64::from(self.points_outside(&target));
+        let status = self.options.preserve.then(|| self.status_of(raw)).transpose()?;
+        let metadata = status.map(|status| self.metadata(&status)).unwrap_or_default();
+        let attributes = status.map(|status| self.attributes_of(&status, None::<&File>)).transpose()?;
+        let made = dag::symlink_with_profile(&target, metadata, &self.profile);
+        let link = self.emit((name, FileKind::Symlink), batch, |batch| {
+            let (chunk, link) = made.map_err(io::Error::other)?;
+            batch.push(chunk);
+            io::Result::Ok(link)
+        })?;
+        self.finish_file(name.to_owned(), link, ContentKind::Symlink, attributes.unwrap_or_default(), batch);
+        Ok(())
+    }
+
+    /// Returns whether a link in the current directory points outside the tree, judging by its target text alone.
+    fn points_outside(&self, target: &[u8]) -> bool {
+        let target = Path::new(platform::os_str(target));
+        if target.is_absolute() {
+            let climbs = target.components().any(|part| part == Component::ParentDir);
+            return !self.frames.is_empty() && (climbs || !target.starts_with(&self.top));
+        }
+        let Some(mut depth) = self.frames.len().checked_sub(1) else { return false };
+        for part in target.components() {
+            match part {
+                Component::ParentDir if depth == 0 => return true,
+                Component::ParentDir => depth -= 1,
+                Component::Normal(_) => depth += 1,
+                _ => {}
+            }
+        }
+        false
+    }
+}

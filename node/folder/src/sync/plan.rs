@@ -1,0 +1,194 @@
+//! Decides what a command answers, and which of a folder's losses count as deleted by the user. Pure.
+
+use std::collections::BTreeSet;
+
+use p2p_node_content::ingest::database_of;
+use p2p_node_fs::tree::{LossKind, LostEntry, TreePath};
+
+use super::{SyncDecision, record::SyncRecord};
+
+/// Deletions are unusual from this many files on, if these are also a fifth of the folder.
+const MIN_UNUSUAL: u64 = 20;
+
+/// What the user has allowed a round to do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct RoundRights {
+    /// Whether the folder becomes the current version in place of one that did not come from it.
+    pub(super) takes_over: bool,
+    /// Whether all that the folder lacks is deleted.
+    pub(super) deletes: bool,
+    /// Whether mount points may have come and gone.
+    pub(super) accepts_mounts: bool,
+}
+
+/// A confirmation answers the one question that the folder's state shows.
+pub(super) fn rights(decision: Option<SyncDecision>, record: &SyncRecord, is_disputed: bool) -> RoundRights {
+    let (takes_over, deletes, accepts_mounts) = match decision {
+        Some(SyncDecision::Replace) => (true, true, true),
+        Some(SyncDecision::Confirm) if record.deletions_wait => (false, true, false),
+        Some(SyncDecision::Confirm) if is_disputed => (true, false, false),
+        Some(SyncDecision::Confirm) => (false, true, true),
+        Some(SyncDecision::Scan) | None => (false, false, false),
+    };
+    RoundRights { takes_over, deletes, accepts_mounts: accepts_mounts || record.base.is_none() }
+}
+
+/// Returns whether so many of a folder's files vanished that an accident is likely.
+pub(super) fn is_unusual(vanished: u64, files: u64) -> bool {
+    vanished >= MIN_UNUSUAL && vanished >= files / 5
+}
+
+/// What a walk found on the disk.
+#[derive(Clone, Default, Debug)]
+pub(super) struct LocalChanges {
+    /// What the previous version has and the folder lacks.
+    pub(super) lost: Vec<LostEntry>,
+    /// The number of files, if the walk visited all.
+    pub(super) files: Option<u64>,
+    /// The git repositories that it read.
+    pub(super) repositories: BTreeSet<TreePath>,
+    /// The files that rounds of the last hour have deleted.
+    pub(super) deleted_lately: u64,
+}
+
+/// What becomes of the losses.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct DeletionPlan {
+    /// The entries that stay until the user confirms.
+    pub(super) waiting: Vec<LostEntry>,
+    /// The entries that stay because a disk is away.
+    pub(super) unmounted: Vec<LostEntry>,
+    /// The number of files that wait, or else that are deleted.
+    pub(super) vanished: u64,
+    /// The number of files that were there an hour ago, or came since.
+    pub(super) files: u64,
+}
+
+/// Returns `None` if only a walk of the whole folder can tell whether anything is left in it.
+pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<DeletionPlan> {
+    let LocalChanges { mut lost, files: counted, repositories, deleted_lately } = changes;
+    // Some systems remove the mount point together with the disk.
+    let has_mount = |entry: &mut LostEntry| record.mounts.iter().any(|mount| mount.starts_with(&entry.path));
+    let unmounted = lost.extract_if(.., has_mount).collect();
+
+    // Programs delete in a repository and beside a database. What was put back there would damage them.
+    let paths: BTreeSet<_> = lost.iter().map(|entry| entry.path.clone()).collect();
+    lost.retain(|LostEntry { path, .. }| {
+        let Some((name, above)) = path.split_last() else { return true };
+        let has_database = database_of(name).is_some_and(|name| !paths.contains(&[above, &[name.to_owned()]].concat()));
+        !has_database && !(0..path.len()).any(|end| repositories.contains(&path[..end]))
+    });
+
+    let count = |kind: Option<LossKind>| -> u64 {
+        lost.iter().filter(|entry| kind.is_none_or(|kind| entry.kind == kind)).map(|entry| entry.files).sum()
+    };
+    let (vanished, emptied) = (count(None), count(Some(LossKind::Emptied)));
+    let left = counted.map(|counted| counted.saturating_sub(emptied));
+    if vanished > 0 && left.is_none() && vanished + deleted_lately >= record.files {
+        return None;
+    }
+    let files = left.map_or(record.files, |left| left + vanished + deleted_lately);
+    let waits =
+        vanished > 0 && (record.deletions_wait || left == Some(0) || is_unusual(vanished + deleted_lately, files));
+    Some(DeletionPlan { waiting: if waits { lost } else { Vec::new() }, unmounted, vanished, files })
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_protocol::{Cid, Codec, dag::ChildLink};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn split(path: &str) -> TreePath {
+        path.split('/').map(str::to_owned).collect()
+    }
+
+    fn lost(path: &str, kind: LossKind, files: u64) -> LostEntry {
+        LostEntry { path: split(path), link: ChildLink { cid: Cid::of(Codec::Raw, b""), tsize: 0 }, kind, files }
+    }
+
+    fn record(files: u64, deletions_wait: bool) -> SyncRecord {
+        let mut record = SyncRecord::default();
+        (record.files, record.deletions_wait, record.mounts) = (files, deletions_wait, [split("media/disk")].into());
+        record
+    }
+
+    fn changes(lost: Vec<LostEntry>, files: Option<u64>) -> LocalChanges {
+        LocalChanges { lost, files, repositories: [split("code/.git")].into(), deleted_lately: 0 }
+    }
+
+    #[test]
+    fn losses_wait_if_they_are_many_or_all() {
+        use LossKind::{Emptied, Replaced, Vanished};
+        for (entry, left, waits) in [
+            (lost("a", Vanished, 19), 1, false),
+            (lost("a", Vanished, 20), 80, true),
+            (lost("a", Vanished, 20), 85, false),
+            (lost("a", Vanished, 1), 0, true),
+            (lost("a", Replaced, 200), 1, true),
+            (lost("dump.sql", Emptied, 1), 1, true),
+            (lost("dump.sql", Emptied, 1), 2, false),
+            (lost("code/.git", Vanished, 500), 10, true),
+            (lost("code/.git/objects/ab", Vanished, 500), 10, false),
+        ] {
+            let plan = decide(&record(0, false), changes(vec![entry.clone()], Some(left))).expect("all is counted");
+            assert_eq!(!plan.waiting.is_empty(), waits, "{entry:?} with {left} left");
+        }
+        assert_eq!(decide(&record(3, false), changes(vec![lost("a", Vanished, 3)], None)), None);
+    }
+
+    #[test]
+    fn a_database_waits_with_its_log_or_not_at_all() {
+        let [database, log, other] = ["db", "db-wal", "other-wal"].map(|path| lost(path, LossKind::Vanished, 1));
+        let plan = decide(&record(9, true), changes(vec![database.clone(), log.clone(), other], Some(6)));
+        assert_eq!(plan.expect("all is counted").waiting, [database, log]);
+    }
+
+    #[test]
+    fn a_confirmation_answers_one_question() {
+        let mut record = record(9, true);
+        record.base = Some(Vec::new());
+        let confirm = |record: &SyncRecord| rights(Some(SyncDecision::Confirm), record, true);
+        assert_eq!(confirm(&record), RoundRights { takes_over: false, deletes: true, accepts_mounts: false });
+        record.deletions_wait = false;
+        assert_eq!(confirm(&record), RoundRights { takes_over: true, deletes: false, accepts_mounts: false });
+    }
+
+    fn losses() -> impl Strategy<Value = Vec<LostEntry>> {
+        let paths = vec!["a", "b/c", "media", "code/.git/refs/x", "code/src", "db-journal"];
+        let kind = prop::sample::select(vec![LossKind::Vanished, LossKind::Replaced]);
+        (prop::sample::subsequence(paths, 0..=6), prop::collection::vec((kind, 0..40_u64), 6)).prop_map(
+            |(paths, rest)| paths.iter().zip(rest).map(|(path, (kind, files))| lost(path, kind, files)).collect(),
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn mounts_always_stay_and_groups_never(lost in losses(), left in 0..200_u64, was_waiting: bool) {
+            let plan = decide(&record(0, was_waiting), changes(lost.clone(), Some(left))).expect("all is counted");
+            let has = |entries: &[LostEntry], path| entries.iter().any(|entry| entry.path == split(path));
+            prop_assert_eq!(has(&plan.unmounted, "media"), has(&lost, "media"));
+            prop_assert!(["media", "code/.git/refs/x", "db-journal"].iter().all(|path| !has(&plan.waiting, path)));
+            let waiting: u64 = plan.waiting.iter().map(|entry| entry.files).sum();
+            prop_assert!(waiting == plan.vanished || waiting == 0 && !was_waiting && left > 0);
+        }
+
+        /// However the deletions of an hour are spread over rounds, few go through without a question.
+        #[test]
+        fn slow_deletion_is_stopped_too(files in 1..2000_u64, steps in prop::collection::vec(1..30_u64, 1..60)) {
+            let (record, mut deleted_lately) = (record(files, false), 0);
+            for step in steps {
+                let step = step.min(files - deleted_lately);
+                let lost = vec![lost("a", LossKind::Vanished, step)];
+                let decide = |files| decide(&record, LocalChanges { deleted_lately, ..changes(lost.clone(), files) });
+                let plan = decide(None).or_else(|| decide(Some(files - deleted_lately - step))).expect("all is counted");
+                if !plan.waiting.is_empty() {
+                    break;
+                }
+                deleted_lately += step;
+                prop_assert!(deleted_lately < files && deleted_lately < (files / 5).max(MIN_UNUSUAL));
+            }
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Drops the versions of a name from before a date. Law 6: other machines drop theirs after their trash period.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use p2p_node_content::inspect::{ContentPathForm, ReadError};
+use p2p_node_util::boxed;
+use p2p_protocol::{PeerId, catalogue::Publication};
+
+use super::usage::ChunkTally;
+use crate::{CopyWait, Fs, FsError, Receipt, Result};
+
+/// What `forget` has dropped, or has asked others to.
+#[derive(Clone, Debug)]
+pub struct Forgotten {
+    /// The name.
+    pub name: String,
+    /// The number of versions and snapshots.
+    pub versions: u64,
+    /// The bytes of one copy that no other version of the name has.
+    pub bytes: u64,
+    /// The time until these are free, if the other machines have this one's periods.
+    pub delay: Duration,
+    /// The machines that have versions of their own to drop.
+    pub others: BTreeSet<PeerId>,
+    /// The copies of the request to them.
+    pub receipt: Option<Receipt>,
+}
+
+impl Fs {
+    /// Drops the versions and snapshots of a name that were made before the Unix time `milliseconds`, and the paths
+    /// that were deleted before it. Heads stay.
+    ///
+    /// # Errors
+    /// Fails if the reference is no whole name that this machine may change, or if a machine's program is too old.
+    #[boxed]
+    pub async fn forget(&self, reference: &str, milliseconds: u64) -> Result<Forgotten> {
+        self.refresh(&[reference.to_owned()]).await;
+        let (asked, path, _) = self.find_past(reference).await.map_err(|why| match why {
+            FsError::Read(ReadError::FreshRoot(cid)) => FsError::Unnamed(cid),
+            why => why,
+        })?;
+        let name = asked.name.clone().unwrap_or_default();
+        if !path.is_empty() {
+            return Err(ReadError::PathNotAllowed(reference.to_owned()).into());
+        }
+        if !matches!(self.deps.inspect.reference_form(reference), Ok(ContentPathForm::Name(_, text)) if text == name) {
+            return Err(FsError::ForgetsOneVersion(reference.to_owned()));
+        }
+        if !self.may_change(&asked) {
+            self.check_claim(&asked, None)?;
+        }
+        if !self.has_snapshots().await {
+            return Err(FsError::NotUpgraded(name));
+        }
+        let (catalogue, volume) = (&self.deps.catalogue, self.volume(&name));
+        let publisher = volume.publisher.lock().await;
+        let shared = catalogue.writable(&name);
+        let line = shared.timeline_of(&asked).filter(|line| line.is_active()).ok_or(FsError::Changed(name.clone()))?;
+        let (periodic, deletions) = catalogue.snapshots_by_purpose(line);
+        let versions = [line.versions(), &periodic].concat();
+
+        // Numbers bound the request, so that no clock decides it again. A path was deleted by the version after its last.
+        let later = versions.iter().filter(|version| version.time_milliseconds >= milliseconds);
+        let first_later = later.map(|version| version.version).fold(line.versions()[0].version + 1, u64::min);
+        let below = line.heads().map(|head| head.version).fold(first_later, u64::min);
+        let deleted_below = below.min(first_later.saturating_sub(1));
+        let (mut dropped, mut staying): (Vec<_>, Vec<_>) =
+            versions.into_iter().filter(Publication::is_content).partition(|version| version.version < below);
+        let (gone, kept): (Vec<_>, Vec<_>) = deletions.into_iter().partition(|version| version.version < deleted_below);
+        dropped.extend(gone);
+        staying.extend(kept);
+
+        let others: BTreeSet<_> =
+            dropped.iter().map(|version| version.publisher).filter(|peer| *peer != self.local()).collect();
+        let request = if others.is_empty() { None } else { Some(catalogue.ask_to_forget(line, below).await?) };
+        catalogue.forget(line, below, deleted_below).await?;
+        drop(publisher);
+
+        // The grace period keeps the lists of chunks for now.
+        let mut tally = ChunkTally::default();
+        tally.add_versions(self, &staying).await;
+        let bytes = tally.add_versions(self, &dropped).await;
+        let numbers: BTreeSet<_> = dropped.iter().map(|version| version.version).collect();
+        let versions =
+            numbers.iter().filter(|number| staying.iter().all(|other| other.version != **number)).count() as u64;
+        let delay = self.deps.grace_period + if others.is_empty() { Duration::ZERO } else { self.deps.trash_period };
+        let receipt = match request {
+            Some(request) => Some(self.confirm(Receipt::of(request), CopyWait::default()).await),
+            None => None,
+        };
+        Ok(Forgotten { name, versions, bytes, delay, others, receipt })
+    }
+}

@@ -1,0 +1,144 @@
+//! Adds up the chunks of a name: those of its current version, of earlier ones, and of what was deleted.
+
+use std::collections::HashSet;
+
+use futures::future::join_all;
+use p2p_node_content::inspect::{PublicationChunks, ReadError, measure_dag};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Cid, Codec,
+    catalogue::{Publication, Timeline},
+    dag::DiffDepth,
+    manifest::{ManifestDiff, ManifestRef},
+    replication::KeyRangeSet,
+};
+
+use crate::{
+    Fs, Result,
+    tree::{TreeComparer, roots, take_moves},
+};
+
+/// Chunks of a flat manifest that are read per step.
+const BATCH: usize = 4096;
+
+/// The bytes of one copy of a name. A chunk counts once, in the first field that has it.
+#[derive(Clone, Debug)]
+pub struct NameUsage {
+    /// The current version, or the mark of a name in the trash.
+    pub version: Publication,
+    /// Of the current version.
+    pub current: u64,
+    /// Of the files that commands have deleted within the trash period, or of the whole name if that was removed.
+    pub trash: u64,
+    /// Of earlier versions and snapshots.
+    pub versions: u64,
+    /// Whether some lists of chunks are on no reachable machine, so that the numbers are too low.
+    pub is_incomplete: bool,
+}
+
+/// Counts each chunk once. Memory is 16 bytes per chunk.
+#[derive(Default)]
+pub(super) struct ChunkTally {
+    seen: HashSet<[u8; 8]>,
+    /// The manifest that was counted last. The next is read only where it differs.
+    last: Option<ManifestRef>,
+    is_incomplete: bool,
+}
+
+impl ChunkTally {
+    fn add(&mut self, cid: Cid, bytes: u32) -> u64 {
+        if self.seen.insert(cid.hash.digest.first_chunk().copied().unwrap_or_default()) { bytes.into() } else { 0 }
+    }
+
+    /// Returns the bytes of those chunks of the `versions` that were not counted before.
+    pub(super) async fn add_versions(&mut self, fs: &Fs, versions: &[Publication]) -> u64 {
+        let mut bytes = 0;
+        for version in versions.iter().filter(|version| !version.removed) {
+            let job = fs.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
+            let Some(manifest) = version.listing.prefix_tree(version.chunks) else {
+                let mut chunks = PublicationChunks::new(version, &version.label, &job);
+                while let Ok(batch) = chunks.next(BATCH).await.inspect_err(|_| self.is_incomplete = true)
+                    && !batch.is_empty()
+                {
+                    bytes += batch.iter().map(|chunk| self.add(chunk.cid, chunk.length)).sum::<u64>();
+                }
+                continue;
+            };
+            let mut diff = ManifestDiff::new(self.last, Some(manifest), KeyRangeSet::all());
+            while let Some(wanted) = diff.wanted() {
+                let reads: Vec<_> = wanted.into_iter().map(|node| job.manifest_node(node)).collect();
+                let changes = diff.advance(join_all(reads).await.into_iter().map(|node| node.ok()?));
+                let added = changes.iter().filter(|change| change.added);
+                bytes += added.map(|change| self.add(change.chunk.cid, change.chunk.length)).sum::<u64>();
+                tokio::task::coop::consume_budget().await;
+            }
+            self.is_incomplete |= diff.has_gaps();
+            self.last = Some(manifest).filter(|_| !diff.has_gaps());
+        }
+        bytes
+    }
+
+    /// Returns the bytes not counted before of the entries that `snapshot` has and `current` lacks.
+    async fn add_deleted(&mut self, fs: &Fs, snapshot: &Publication, current: &Publication) -> Result<u64> {
+        let (old, new) = (fs.open_version(snapshot.clone())?, fs.open_version(current.clone())?);
+        let (before, after, mut bytes) = (fs.nodes(&old), fs.nodes(&new), 0);
+        let mut changes =
+            TreeComparer::new(&before, &after).list(roots(old.root(), new.root()), DiffDepth::Topmost).await?;
+        take_moves(&mut changes);
+        let deleted: Vec<_> =
+            changes.iter().filter(|change| change.new.is_none()).filter_map(|change| change.old).collect();
+        for link in deleted {
+            let mut count = |cid, length| {
+                let (cid, length) = before.stored(cid, length);
+                bytes += self.add(cid, length);
+                Ok(())
+            };
+            if link.cid.codec == Codec::Raw {
+                count(link.cid, link.tsize)?;
+            } else {
+                measure_dag(&before.source, link.cid, &old.name, count).await?;
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+impl Fs {
+    /// Returns the current version of everything that takes space, or of what a reference names. What is in the trash
+    /// has its mark.
+    ///
+    /// # Errors
+    /// Fails if the reference is unknown or has a path, or if the store does.
+    #[boxed]
+    pub async fn space_takers(&self, reference: Option<String>) -> Result<Vec<Publication>> {
+        if let Some(reference) = reference {
+            let newest = self.history(&reference).await?.into_iter().next().ok_or(ReadError::UnknownName(reference))?;
+            let shared = self.deps.catalogue.shared(&newest.subject());
+            return Ok(Vec::from_iter(shared.timeline_of(&newest).map(|line| line.current().clone())));
+        }
+        let mut all: Vec<_> = futures::TryStreamExt::try_collect(self.names().await).await?;
+        all.extend(self.trashed().await.iter().map(|line| line.current().clone()));
+        Ok(all)
+    }
+
+    /// Returns what the timeline of `version` takes. Cancel-safe.
+    #[boxed]
+    pub async fn usage(&self, version: Publication) -> NameUsage {
+        let shared = self.deps.catalogue.shared(&version.subject());
+        let (mut tally, line) = (ChunkTally::default(), shared.timeline_of(&version));
+        let (periodic, deletions) = line.map(|line| self.deps.catalogue.snapshots_by_purpose(line)).unwrap_or_default();
+        let earlier = [line.map_or(&[][..], Timeline::versions), &periodic].concat();
+        let mut usage = NameUsage { version, current: 0, trash: 0, versions: 0, is_incomplete: false };
+        if usage.version.is_content() {
+            usage.current = tally.add_versions(self, std::slice::from_ref(&usage.version)).await;
+            for snapshot in &deletions {
+                // What cannot be told apart counts with the versions.
+                usage.trash += tally.add_deleted(self, snapshot, &usage.version).await.unwrap_or(0);
+            }
+            usage.versions = tally.add_versions(self, &[earlier, deletions].concat()).await;
+        } else {
+            usage.trash = tally.add_versions(self, &[earlier, deletions].concat()).await;
+        }
+        NameUsage { is_incomplete: tally.is_incomplete, ..usage }
+    }
+}

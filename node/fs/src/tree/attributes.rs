@@ -1,0 +1,84 @@
+//! Applies edits to a version's attribute tree: attributes move with their entry, and go with it.
+//!
+//! A file that is replaced keeps its owner and access control list, as one on a disk does that is overwritten.
+
+use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_protocol::{
+    Cid,
+    dag::{DirectoryEditor, PathChange, attribute_path},
+};
+
+use super::{DraftNodes, Placed, TreeDraft, TreeEdit, WhenTaken};
+use crate::{Fs, FsError, Result};
+
+impl Fs {
+    /// Applies the `groups` that were `placed` to the attribute tree at `root`. Returns the nodes and the new root.
+    pub(crate) async fn edit_attributes(
+        &self,
+        mut nodes: DraftNodes<FetchJob>,
+        root: Option<Cid>,
+        groups: &[Vec<TreeEdit>],
+        placed: &[Result<Placed>],
+    ) -> Result<(DraftNodes<FetchJob>, Option<Cid>)> {
+        let done = groups.iter().zip(placed).filter_map(|(group, placed)| Some((group, placed.as_ref().ok()?)));
+        let done: Vec<_> = done.collect();
+        let brings_any =
+            done.iter().any(|(group, _)| group.iter().any(|edit| matches!(edit, TreeEdit::Attributes { .. })));
+        let start = match root {
+            Some(root) => root,
+            None if brings_any => nodes.write(DirectoryEditor::default()).await?.cid,
+            None => return Ok((nodes, None)),
+        };
+        let mut draft = TreeDraft::new(nodes.clone(), start);
+        let edit = async {
+            for (group, placed) in done {
+                for (at, edit) in group.iter().enumerate() {
+                    // The put before the last edit may have chosen another name.
+                    follow(&mut draft, edit, (at + 1 == group.len()).then_some(&placed.path[..])).await?;
+                }
+            }
+            draft.finish().await
+        };
+        match edit.await {
+            // Attributes that are lost already block no change.
+            Err(why) if self.is_lost(&why) => Ok((nodes, None)),
+            edited => edited.map(|(nodes, root)| (nodes, Some(root))),
+        }
+    }
+}
+
+async fn follow(draft: &mut TreeDraft<FetchJob>, edit: &TreeEdit, placed: Option<&[String]>) -> Result<()> {
+    let (path, last) = match edit {
+        TreeEdit::Remove { path } | TreeEdit::Swap(PathChange { path, new: None, .. }) => (attribute_path(path), None),
+        TreeEdit::Move { from, to, .. } => {
+            let (from, to) = (attribute_path(from), attribute_path(to));
+            if super::composed_path(&from) == super::composed_path(&to) && draft.link(&from).await?.is_some() {
+                return draft.apply_all(&[TreeEdit::Move { from, to, replace: false }]).await.map(drop);
+            }
+            let has_any = draft.link(&from).await?.is_some();
+            (to.clone(), has_any.then_some(TreeEdit::Move { from, to, replace: false }))
+        }
+        TreeEdit::Attributes { path, link } => {
+            let path = attribute_path(placed.unwrap_or(path));
+            let put = TreeEdit::Put { path: path.clone(), link: *link, taken: WhenTaken::Merge };
+            // What a merged folder had stays.
+            if draft.link(&path).await?.is_some() && draft.apply_all(std::slice::from_ref(&put)).await.is_ok() {
+                return Ok(());
+            }
+            (path, Some(put))
+        }
+        _ => return Ok(()),
+    };
+    let mut edits = Vec::new();
+    if draft.link(&path).await?.is_some() {
+        edits.push(TreeEdit::Remove { path: path.clone() });
+    }
+    if let Some(last) = last {
+        edits.extend([TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true }, last]);
+    }
+    match draft.apply_all(&edits).await {
+        // A path that only the longer names of this tree push over a limit does without attributes.
+        Err(FsError::NotFolder(_) | FsError::BadPath { .. }) => Ok(()),
+        applied => applied.map(drop),
+    }
+}

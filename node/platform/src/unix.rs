@@ -1,0 +1,157 @@
+//! Linux and macOS: calls by path, and the meaning of errors.
+
+// The widths of the system's fields differ between systems.
+#![allow(clippy::unnecessary_cast, clippy::useless_conversion)]
+
+mod dir;
+mod handle;
+mod range_lock;
+
+pub use std::os::unix::fs::FileExt as PositionedIo;
+use std::{
+    ffi::OsStr,
+    fs::{DirBuilder, File, OpenOptions},
+    io,
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    },
+    path::Path,
+};
+
+use rustix::{
+    fs::{Access, FileType, Mode, OFlags, Stat, StatVfs},
+    io::Errno,
+};
+
+pub use self::{
+    dir::Dir,
+    handle::{FileHandle, SYNCS_TREES, sync_file},
+    range_lock::{is_write_locked, lock_for_reading, unlock_range},
+};
+use crate::{FileId, FileKind, FileStatus, FileSystemSpace};
+
+/// `NONBLOCK` avoids a hang if a file was replaced by a pipe since it was listed.
+const READ: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
+
+/// Returns the status of what `path` leads to.
+pub fn status(path: &Path) -> io::Result<FileStatus> {
+    Ok(status_from(&rustix::fs::stat(path)?))
+}
+
+/// Returns the status of `path` itself, even if that is a symbolic link.
+pub fn link_status(path: &Path) -> io::Result<FileStatus> {
+    Ok(status_from(&rustix::fs::lstat(path)?))
+}
+
+/// Opens what `path` leads to for reading.
+pub fn open_file(path: &Path) -> io::Result<File> {
+    Ok(rustix::fs::open(path, READ, Mode::empty())?.into())
+}
+
+/// Opens or creates a file that only this user can read.
+pub fn open_private_file(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
+/// Creates the missing directories of `path`, which only this user can read.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Returns the room on the disk of `path`.
+pub fn disk_space(path: &Path) -> io::Result<FileSystemSpace> {
+    Ok(space_from(&rustix::fs::statvfs(path)?))
+}
+
+/// Returns whether this user may write to `path`.
+pub fn is_writable(path: &Path) -> bool {
+    rustix::fs::access(path, Access::WRITE_OK).is_ok()
+}
+
+/// Returns the number of the user that this process acts as.
+pub fn current_user() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+/// Returns whether this process may give files to other users.
+pub fn is_superuser() -> bool {
+    current_user() == 0
+}
+
+/// Returns the name or path with these bytes.
+pub fn os_str(bytes: &[u8]) -> &OsStr {
+    OsStr::from_bytes(bytes)
+}
+
+/// Returns whether the file system lacks the operation. `NOTSUP` and `OPNOTSUPP` differ on macOS.
+pub fn is_unsupported(why: &io::Error) -> bool {
+    is_one_of(why, &[Errno::INVAL, Errno::NOSYS, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOTTY])
+}
+
+/// Returns whether an entry could not be opened because it is of another type.
+pub fn is_other_kind(why: &io::Error) -> bool {
+    is_one_of(why, &[Errno::LOOP, Errno::NOTDIR, Errno::ISDIR, Errno::MLINK, Errno::NXIO])
+}
+
+/// Returns whether the disk or the process has run out of something.
+pub fn is_exhausted(why: &io::Error) -> bool {
+    is_one_of(why, &[Errno::NOSPC, Errno::DQUOT, Errno::MFILE, Errno::NFILE])
+}
+
+/// Returns whether the failure to make a symbolic link in a writable directory means that the disk has none.
+pub fn refuses_links(why: &io::Error) -> bool {
+    is_unsupported(why) || is_one_of(why, &[Errno::PERM, Errno::ACCESS, Errno::IO])
+}
+
+fn is_one_of(why: &io::Error, errors: &[Errno]) -> bool {
+    Errno::from_io_error(why).is_some_and(|errno| errors.contains(&errno))
+}
+
+fn kind_from(kind: FileType) -> Option<FileKind> {
+    Some(match kind {
+        FileType::RegularFile => FileKind::File,
+        FileType::Directory => FileKind::Directory,
+        FileType::Symlink => FileKind::Symlink,
+        FileType::Fifo => FileKind::Pipe,
+        FileType::Socket => FileKind::Socket,
+        FileType::CharacterDevice | FileType::BlockDevice => FileKind::Device,
+        FileType::Unknown => return None,
+    })
+}
+
+fn status_from(stat: &Stat) -> FileStatus {
+    FileStatus {
+        kind: kind_from(FileType::from_raw_mode(stat.st_mode)).unwrap_or(FileKind::Device),
+        id: FileId { device: stat.st_dev as u64, inode: stat.st_ino as u64 },
+        size: u64::try_from(stat.st_size).unwrap_or(0),
+        allocated: (stat.st_blocks as u64).saturating_mul(512),
+        mode: stat.st_mode as u32 & 0o7777,
+        owner: (stat.st_uid, stat.st_gid),
+        links: stat.st_nlink as u64,
+        modified: (stat.st_mtime as i64, stat.st_mtime_nsec as u32),
+        changed: (stat.st_ctime as i64, stat.st_ctime_nsec as u32),
+    }
+}
+
+fn space_from(disk: &StatVfs) -> FileSystemSpace {
+    FileSystemSpace {
+        block_bytes: disk.f_frsize,
+        total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        total_files: disk.f_files,
+        free_files: disk.f_favail,
+    }
+}
+
+fn raw_mode(mode: u32) -> Mode {
+    Mode::from_raw_mode(mode as rustix::fs::RawMode)
+}
+
+fn only_modified((seconds, nanoseconds): crate::FileTime) -> rustix::fs::Timestamps {
+    let time = |tv_sec, tv_nsec| rustix::fs::Timespec { tv_sec, tv_nsec };
+    rustix::fs::Timestamps {
+        last_access: time(0, rustix::fs::UTIME_OMIT),
+        last_modification: time(seconds, nanoseconds.into()),
+    }
+}

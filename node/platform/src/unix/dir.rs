@@ -1,0 +1,181 @@
+//! An open directory, and the calls on its entries.
+
+use std::{
+    ffi::{OsStr, OsString},
+    fs::File,
+    io,
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    path::Path,
+};
+
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, RenameFlags, Uid};
+
+use super::{FileHandle, READ, is_unsupported, kind_from, only_modified, os_str, raw_mode, space_from, status_from};
+use crate::{FileKind, FileStatus, FileSystemSpace, FileTime};
+
+const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+const WRITE: OFlags = OFlags::RDWR.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
+
+/// An open directory. No method follows a symbolic link unless it says so.
+#[derive(Debug)]
+pub struct Dir(OwnedFd);
+
+impl AsFd for Dir {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+impl FileHandle for Dir {}
+
+impl Dir {
+    /// Opens the directory that `path` leads to.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self(rustix::fs::open(path, DIRECTORY, Mode::empty())?))
+    }
+
+    /// Opens a subdirectory, or `.` or `..`.
+    pub fn open_directory(&self, name: impl AsRef<OsStr>) -> io::Result<Self> {
+        Ok(Self(rustix::fs::openat(self, name.as_ref(), DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?))
+    }
+
+    /// Opens the directory that an entry leads to.
+    pub fn follow(&self, name: impl AsRef<OsStr>) -> io::Result<Self> {
+        Ok(Self(rustix::fs::openat(self, name.as_ref(), DIRECTORY, Mode::empty())?))
+    }
+
+    /// Opens a file for reading.
+    pub fn open_file(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
+        Ok(rustix::fs::openat(self, name.as_ref(), READ | OFlags::NOFOLLOW, Mode::empty())?.into())
+    }
+
+    /// Opens the file that an entry leads to for reading.
+    pub fn follow_to_file(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
+        Ok(rustix::fs::openat(self, name.as_ref(), READ, Mode::empty())?.into())
+    }
+
+    /// Opens an existing file for reading and writing.
+    pub fn open_writable(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
+        Ok(rustix::fs::openat(self, name.as_ref(), WRITE, Mode::empty())?.into())
+    }
+
+    /// Creates a file, and fails if the name is taken. The umask applies to `mode`.
+    pub fn create_file(&self, name: impl AsRef<OsStr>, mode: u32) -> io::Result<File> {
+        Ok(rustix::fs::openat(self, name.as_ref(), WRITE | OFlags::CREATE | OFlags::EXCL, raw_mode(mode))?.into())
+    }
+
+    /// Creates a subdirectory. The umask applies to `mode`.
+    pub fn create_directory(&self, name: impl AsRef<OsStr>, mode: u32) -> io::Result<()> {
+        Ok(rustix::fs::mkdirat(self, name.as_ref(), raw_mode(mode))?)
+    }
+
+    /// Creates a symbolic link.
+    pub fn create_symlink(&self, name: impl AsRef<OsStr>, target: &[u8]) -> io::Result<()> {
+        Ok(rustix::fs::symlinkat(target, self, name.as_ref())?)
+    }
+
+    /// Returns the target of a symbolic link.
+    pub fn read_link(&self, name: impl AsRef<OsStr>) -> io::Result<Vec<u8>> {
+        Ok(rustix::fs::readlinkat(self, name.as_ref(), Vec::new())?.into_bytes())
+    }
+
+    /// Gives an entry a further name in `into`.
+    pub fn hard_link(&self, name: impl AsRef<OsStr>, into: &Self, new: impl AsRef<OsStr>) -> io::Result<()> {
+        Ok(rustix::fs::linkat(self, name.as_ref(), into, new.as_ref(), AtFlags::empty())?)
+    }
+
+    /// Removes an entry that is no directory.
+    pub fn remove_file(&self, name: impl AsRef<OsStr>) -> io::Result<()> {
+        Ok(rustix::fs::unlinkat(self, name.as_ref(), AtFlags::empty())?)
+    }
+
+    /// Removes an empty subdirectory.
+    pub fn remove_directory(&self, name: impl AsRef<OsStr>) -> io::Result<()> {
+        Ok(rustix::fs::unlinkat(self, name.as_ref(), AtFlags::REMOVEDIR)?)
+    }
+
+    /// Moves an entry, in place of any file at its new name.
+    pub fn rename(&self, name: impl AsRef<OsStr>, into: &Self, new: impl AsRef<OsStr>) -> io::Result<()> {
+        Ok(rustix::fs::renameat(self, name.as_ref(), into, new.as_ref())?)
+    }
+
+    /// Renames an entry unless the new name is taken. On some file systems the check and the rename are two steps.
+    pub fn rename_new(&self, name: &str, new: &str) -> io::Result<()> {
+        match rustix::fs::renameat_with(self, name, self, new, RenameFlags::NOREPLACE).map_err(io::Error::from) {
+            Err(why) if is_unsupported(&why) && self.status_of(new).is_ok() => Err(io::ErrorKind::AlreadyExists.into()),
+            Err(why) if is_unsupported(&why) => self.rename(name, self, new),
+            renamed => renamed,
+        }
+    }
+
+    /// Swaps two entries in one step, which not every file system can.
+    pub fn exchange(&self, one: &str, other: &str) -> io::Result<()> {
+        Ok(rustix::fs::renameat_with(self, one, self, other, RenameFlags::EXCHANGE)?)
+    }
+
+    /// Returns the status of an entry.
+    pub fn status_of(&self, name: impl AsRef<OsStr>) -> io::Result<FileStatus> {
+        Ok(status_from(&rustix::fs::statat(self, name.as_ref(), AtFlags::SYMLINK_NOFOLLOW)?))
+    }
+
+    /// Sets the modification time of an entry that cannot be opened, such as a symbolic link.
+    pub fn set_time_of(&self, name: &str, time: FileTime) -> io::Result<()> {
+        Ok(rustix::fs::utimensat(self, name, &only_modified(time), AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    /// Sets the user and group of such an entry.
+    pub fn set_owner_of(&self, name: &str, (user, group): (u32, u32)) -> io::Result<()> {
+        let (user, group) = (Uid::from_raw_unchecked(user), Gid::from_raw_unchecked(group));
+        Ok(rustix::fs::chownat(self, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    /// Returns up to `limit` entries in no order, each with its type if the listing has that.
+    pub fn entries(&self, limit: usize) -> io::Result<Vec<(OsString, Option<FileKind>)>> {
+        let mut entries = Vec::new();
+        for entry in rustix::fs::Dir::read_from(self)? {
+            let entry = entry?;
+            let name = entry.file_name().to_bytes();
+            if entries.len() == limit {
+                break;
+            }
+            if !matches!(name, b"." | b"..") {
+                entries.push((os_str(name).to_owned(), kind_from(entry.file_type())));
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Returns the names of all entries, in no order.
+    pub fn names(&self) -> io::Result<Vec<OsString>> {
+        Ok(self.entries(usize::MAX)?.into_iter().map(|(name, _)| name).collect())
+    }
+
+    /// Returns whether something is mounted here. A bind mount has its parent's device, and needs Linux 5.8.
+    pub fn is_mount_point(&self) -> io::Result<bool> {
+        #[cfg(target_os = "linux")]
+        if rustix::fs::statx(self, "", AtFlags::EMPTY_PATH, rustix::fs::StatxFlags::empty())
+            .is_ok_and(|found| found.stx_attributes.contains(rustix::fs::StatxAttributes::MOUNT_ROOT))
+        {
+            return Ok(true);
+        }
+        Ok(self.status_of("..")?.id.device != self.status()?.id.device)
+    }
+
+    /// Returns the room on its disk.
+    pub fn disk_space(&self) -> io::Result<FileSystemSpace> {
+        Ok(space_from(&rustix::fs::fstatvfs(self)?))
+    }
+
+    /// Makes its names durable, as far as the file system can.
+    pub fn sync(&self) -> io::Result<()> {
+        super::handle::if_supported(rustix::fs::fsync(self))
+    }
+
+    /// As [`sync`](Self::sync), and also for all below it if the system [can](super::SYNCS_TREES).
+    pub fn sync_tree(&self) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        return super::handle::if_supported(rustix::fs::syncfs(self));
+        #[cfg(not(target_os = "linux"))]
+        self.sync()
+    }
+}

@@ -1,0 +1,112 @@
+//! The calls that open files and open directories share.
+
+use std::{fs::File, io, os::fd::AsFd};
+
+use rustix::{
+    fs::{FlockOperation, Gid, Uid, XattrFlags},
+    io::Errno,
+};
+
+use super::{is_unsupported, only_modified, raw_mode, status_from};
+use crate::{ExtendedAttributes, FileStatus, FileTime};
+
+/// Whether [`Dir::sync_tree`](super::Dir::sync_tree) covers the files, which costs far less than syncing each.
+pub const SYNCS_TREES: bool = cfg!(target_os = "linux");
+
+/// A security label belongs to the place of a file, and the system gives each file one.
+const SECURITY_LABEL: &[u8] = b"security.selinux";
+
+/// An open file or directory.
+pub trait FileHandle: AsFd {
+    /// Returns its status.
+    fn status(&self) -> io::Result<FileStatus> {
+        Ok(status_from(&rustix::fs::fstat(self)?))
+    }
+
+    /// Sets its permission, set-id and sticky bits.
+    fn set_mode(&self, mode: u32) -> io::Result<()> {
+        Ok(rustix::fs::fchmod(self, raw_mode(mode))?)
+    }
+
+    /// Sets its user and group, which clears its set-id bits and capabilities.
+    fn set_owner(&self, (user, group): (u32, u32)) -> io::Result<()> {
+        Ok(rustix::fs::fchown(self, Some(Uid::from_raw_unchecked(user)), Some(Gid::from_raw_unchecked(group)))?)
+    }
+
+    /// Sets its modification time.
+    fn set_time(&self, time: FileTime) -> io::Result<()> {
+        Ok(rustix::fs::futimens(self, &only_modified(time))?)
+    }
+
+    /// Returns the extended attributes that this user may read, except for a security label.
+    fn extended_attributes(&self) -> io::Result<ExtendedAttributes> {
+        let names =
+            match read_growing(|| rustix::fs::flistxattr_query(self), |buffer| rustix::fs::flistxattr(self, buffer)) {
+                Err(why) if is_unsupported(&why) => Vec::new(),
+                names => names?,
+            };
+        let mut attributes = ExtendedAttributes::new();
+        for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != SECURITY_LABEL) {
+            // One that cannot be read was removed since the listing, or is not for this user.
+            let length = || rustix::fs::fgetxattr_query(self, name);
+            if let Ok(value) = read_growing(length, |buffer| rustix::fs::fgetxattr(self, name, buffer)) {
+                attributes.insert(name.to_vec(), value);
+            }
+        }
+        Ok(attributes)
+    }
+
+    /// Sets an extended attribute, or removes it for `None`.
+    fn set_extended_attribute(&self, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        match value {
+            Some(value) => Ok(rustix::fs::fsetxattr(self, name, value, XattrFlags::empty())?),
+            None => Ok(rustix::fs::fremovexattr(self, name)?),
+        }
+    }
+
+    /// Locks it against other handles that ask too, until the process ends. Returns `false` if one has the lock. A file
+    /// system without locks grants all.
+    fn claim(&self) -> bool {
+        rustix::fs::flock(self, FlockOperation::NonBlockingLockExclusive) != Err(Errno::WOULDBLOCK)
+    }
+
+    /// Ends a [`claim`](Self::claim).
+    fn release_claim(&self) {
+        let _unsupported = rustix::fs::flock(self, FlockOperation::Unlock);
+    }
+}
+
+impl FileHandle for File {}
+
+/// Calls `read` with a buffer of the `length` that it needs.
+fn read_growing(
+    length: impl Fn() -> rustix::io::Result<usize>,
+    read: impl Fn(&mut [u8]) -> rustix::io::Result<usize>,
+) -> io::Result<Vec<u8>> {
+    /// Another program may lengthen the value between the two calls.
+    const ATTEMPTS: usize = 4;
+    for _ in 0..ATTEMPTS {
+        let mut buffer = vec![0; length()?];
+        match if buffer.is_empty() { Ok(0) } else { read(&mut buffer) } {
+            Err(Errno::RANGE) => {}
+            length => {
+                buffer.truncate(length?);
+                return Ok(buffer);
+            }
+        }
+    }
+    Err(Errno::RANGE.into())
+}
+
+/// Makes a file durable. Network shares and FUSE drivers lack some kinds of `fsync`, which is no error.
+pub fn sync_file(file: &File) -> io::Result<()> {
+    match file.sync_all() {
+        // On macOS `sync_all` uses F_FULLFSYNC, which network shares reject.
+        Err(why) if is_unsupported(&why) => if_supported(rustix::fs::fsync(file)),
+        synced => synced,
+    }
+}
+
+pub(super) fn if_supported(done: rustix::io::Result<()>) -> io::Result<()> {
+    done.map_err(io::Error::from).or_else(|why| if is_unsupported(&why) { Ok(()) } else { Err(why) })
+}

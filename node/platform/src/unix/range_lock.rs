@@ -1,0 +1,44 @@
+//! Advisory locks on bytes of a file, with which databases keep their readers and writers apart.
+//!
+//! A lock ends when the file is closed. On Linux it belongs to the handle, and so outlasts other handles of the file.
+
+use std::{fs::File, ops::Range};
+
+use nix::{
+    fcntl::{FcntlArg, fcntl},
+    libc,
+};
+
+fn request(kind: libc::c_short, bytes: &Range<u32>) -> libc::flock {
+    libc::flock {
+        l_type: kind,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: bytes.start as libc::off_t,
+        l_len: bytes.len() as libc::off_t,
+        l_pid: 0,
+    }
+}
+
+fn set(file: &File, request: &libc::flock) -> bool {
+    #[cfg(target_os = "linux")]
+    let command = FcntlArg::F_OFD_SETLK(request);
+    #[cfg(not(target_os = "linux"))]
+    let command = FcntlArg::F_SETLK(request);
+    fcntl(file, command).is_ok()
+}
+
+/// Keeps writers from locking `bytes`. Returns `false` at once if one has, or if the file system has no locks.
+pub fn lock_for_reading(file: &File, bytes: &Range<u32>) -> bool {
+    set(file, &request(libc::F_RDLCK as libc::c_short, bytes))
+}
+
+/// Ends a lock.
+pub fn unlock_range(file: &File, bytes: &Range<u32>) {
+    set(file, &request(libc::F_UNLCK as libc::c_short, bytes));
+}
+
+/// Returns whether another process has locked any of `bytes` for writing.
+pub fn is_write_locked(file: &File, bytes: &Range<u32>) -> bool {
+    let mut found = request(libc::F_RDLCK as libc::c_short, bytes);
+    fcntl(file, FcntlArg::F_GETLK(&mut found)).is_ok() && found.l_type != libc::F_UNLCK as libc::c_short
+}

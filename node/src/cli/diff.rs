@@ -1,0 +1,61 @@
+//! `diff REF [REF]`.
+
+use clap::Args;
+use p2p_node_api::{client::ApiClient, commands::diff::DiffRequest};
+use p2p_node_local::report::PathEvent;
+
+use super::{
+    global::GlobalOptions,
+    output::{self, CliFailure, Printer, warn_version_mismatch},
+    text,
+};
+
+/// Arguments of `diff`.
+#[derive(Args, Clone, Debug)]
+pub struct DiffArgs {
+    /// The earlier version, such as NAME@3 or NAME@yesterday/path
+    #[arg(value_name = "REF")]
+    pub old: String,
+    /// The later version [default: the current one]
+    #[arg(value_name = "LATER")]
+    pub new: Option<String>,
+}
+
+/// Prints one line per file that differs.
+pub(super) async fn run(
+    DiffArgs { old, new }: DiffArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let is_current = new.is_none() && !old.contains('@');
+    let mut lines = client.call(&DiffRequest { old, new }).await?;
+    warn_version_mismatch(lines.version_difference());
+    let mut is_empty = true;
+    while let Some(line) = lines.next(|_| {}).await? {
+        is_empty = false;
+        if output.is_json() {
+            output.json(&line)?;
+        } else {
+            let from = line.from.map(|from| format!("{from} -> ")).unwrap_or_default();
+            output.line(&text::escape(&format!("{:8} {from}{}", event_name(line.change), line.path)))?;
+        }
+    }
+    if is_empty && !output.is_json() && global.quiet == 0 {
+        output::note(if is_current {
+            "that is the current version; NAME@VERSION names another"
+        } else {
+            "no file differs"
+        });
+    }
+    Ok(())
+}
+
+pub(super) fn event_name(event: PathEvent) -> &'static str {
+    match event {
+        PathEvent::Added => "added",
+        PathEvent::Changed => "changed",
+        PathEvent::Removed => "deleted",
+        PathEvent::Moved => "moved",
+    }
+}

@@ -1,0 +1,116 @@
+//! `du [NAME]` and `forget NAME --before DATE`.
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::space::{ForgetRequest, UsageRequest},
+};
+use p2p_node_local::{
+    error::{Error, Kind},
+    report::ForgetReport,
+    settings::units::human_size,
+};
+
+use super::{
+    columns::Columns,
+    global::GlobalOptions,
+    local_time,
+    output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
+    text, typed,
+};
+
+/// Arguments of `du`.
+#[derive(Args, Clone, Debug)]
+pub struct DuArgs {
+    /// Name to show [default: everything, with the trash]
+    #[arg(value_name = "NAME")]
+    pub reference: Option<String>,
+}
+
+/// Arguments of `forget`.
+#[derive(Args, Clone, Debug)]
+pub struct ForgetArgs {
+    /// Name whose old versions are dropped
+    #[arg(value_name = "NAME")]
+    pub reference: String,
+    /// Drop what is older than this, such as 2026-05-03, yesterday, 90d or now
+    #[arg(long, value_name = "DATE")]
+    pub before: String,
+}
+
+/// Prints one line per name, and their sum.
+pub(super) async fn du(
+    DuArgs { reference }: DuArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let mut lines = client.call(&UsageRequest { reference }).await?;
+    warn_version_mismatch(lines.version_difference());
+    let row = |name: &str, sizes: [u64; 3]| {
+        let sizes = sizes.into_iter().chain([sizes.iter().sum()]).map(human_size);
+        sizes.chain([text::escape(name)]).collect()
+    };
+    let (mut columns, mut sums, mut names) = (Columns::new(&['>', '>', '>', '>', '<']), [0; 3], 0);
+    while let Some(line) = lines.next(|_| {}).await? {
+        if line.incomplete {
+            output::warn(&format!("{} takes more: no reachable machine has all of its lists.", line.name));
+        }
+        if output.is_json() {
+            output.json(&line)?;
+            continue;
+        }
+        if names == 0 {
+            columns.row(["current", "versions", "trash", "total", "name"].map(str::to_owned).into(), output)?;
+        }
+        let sizes = [line.current, line.versions, line.trash];
+        columns.row(row(&line.name, sizes), output)?;
+        sums = std::array::from_fn(|at| sums[at] + sizes[at]);
+        names += 1;
+    }
+    if names > 1 {
+        columns.row(row("(all)", sums), output)?;
+    }
+    columns.finish(output)?;
+    output.flush()?;
+    if !output.is_json() && global.quiet == 0 {
+        output::note(match names {
+            0 => "nothing is stored",
+            _ => {
+                "these are the sizes of one copy; `status` counts the copies on a machine's disk, with what waits for \
+                  --gc-grace. `p2p-node forget NAME --before DATE` frees old versions"
+            }
+        });
+    }
+    Ok(())
+}
+
+/// Drops old versions, and says what that frees.
+pub(super) async fn forget(args: ForgetArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let before = typed::moment(&args.before)?.first_millisecond();
+    let answer = client.call(&ForgetRequest { reference: args.reference, before }).await?;
+    warn_version_mismatch(answer.version_difference());
+    let report = single_result(answer, |_| {}).await?;
+    if output.is_json() {
+        output.json(&report)?;
+    } else {
+        output.line(&text::escape(&describe(&report)))?;
+    }
+    report.short.map_or(Ok(()), |why| Err(Error::new(Kind::UnderReplicated, why).into()))
+}
+
+fn describe(ForgetReport { name, versions, bytes, freed, waits_for, .. }: &ForgetReport) -> String {
+    if (*versions, *bytes) == (0, 0) {
+        return format!("{name} has no earlier version from before that date, so nothing is freed.");
+    }
+    let versions = if *versions == 1 { "1 version".to_owned() } else { format!("{versions} versions") };
+    let (size, freed) = (human_size(*bytes), local_time::format(freed));
+    let mut text = format!(
+        "Forgot {versions} of {name}. That frees {size} of each copy, from {freed} on, unless a pin or another name has it."
+    );
+    if !waits_for.is_empty() {
+        let machines: Vec<_> = waits_for.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())).collect();
+        text += &format!(" What {} wrote is listed until its trash period is over.", machines.join(" and "));
+    }
+    text
+}

@@ -1,0 +1,67 @@
+//! Rewrites the references of a command that only this process can read: paths on disk, and times in its zone.
+
+use jiff::ZonedDateTime;
+use p2p_node_api::{client::ApiClient, commands::interpret::InterpretRequest, wire::WirePath};
+use p2p_node_content::inspect::{DATE_FORMS, Moment};
+use p2p_node_fs::TypedReference;
+use p2p_node_local::error::{Error, Kind, Result};
+
+use super::{args::CliCommand, output::single_result};
+
+/// Reads a date or time in this process's zone.
+pub(super) fn moment(text: &str) -> Result<Moment> {
+    Moment::parse(text, &ZonedDateTime::now())
+        .map_err(|why| Error::usage(why.to_string()).hint(format!("write {DATE_FORMS}")))
+}
+
+/// Rewrites the references that `command` reads or removes.
+pub(super) async fn rewrite(command: &mut CliCommand, client: impl Fn() -> Result<ApiClient>) -> Result<()> {
+    let is_removal = matches!(command, CliCommand::Rm(_));
+    for reference in references(command) {
+        let directory = WirePath(std::env::current_dir().unwrap_or_default());
+        let (client, request) = (client()?, InterpretRequest { reference: reference.clone(), directory });
+        let typed = match async { single_result(client.call(&request).await?, |_| {}).await }.await {
+            Err(why) if why.kind == Kind::NoDaemon => return Err(why),
+            // A daemon of version 0.1 reads the reference as it is.
+            Err(_) => return Ok(()),
+            Ok(typed) => typed,
+        };
+        // Nothing is removed on a guess, and no whole name by the path of its folder.
+        if !is_removal || typed.version.is_none() && !typed.path.is_empty() {
+            *reference = join(typed)?;
+        }
+    }
+    Ok(())
+}
+
+fn references(command: &mut CliCommand) -> Vec<&mut String> {
+    match command {
+        CliCommand::Get(args) => vec![&mut args.reference],
+        CliCommand::Cat(args) => vec![&mut args.reference],
+        CliCommand::Export(args) => vec![&mut args.reference],
+        CliCommand::History(args) => vec![&mut args.reference],
+        CliCommand::Restore(args) => vec![&mut args.reference],
+        CliCommand::Pin(args) => vec![&mut args.reference],
+        CliCommand::Forget(args) => vec![&mut args.reference],
+        CliCommand::Diff(args) => [&mut args.old].into_iter().chain(&mut args.new).collect(),
+        CliCommand::Ls(args) => args.reference.iter_mut().collect(),
+        CliCommand::Find(args) => args.reference.iter_mut().collect(),
+        CliCommand::Stat(args) => args.reference.iter_mut().collect(),
+        CliCommand::Verify(args) => args.reference.iter_mut().collect(),
+        CliCommand::Du(args) => args.reference.iter_mut().collect(),
+        CliCommand::Rm(args) => args.references.iter_mut().collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn join(TypedReference { base, version, path }: TypedReference) -> Result<String> {
+    let Some(version) = version else { return Ok(base + &path) };
+    let digits = version.strip_prefix(['v', 'V']).unwrap_or(&version);
+    let is_version = version.eq_ignore_ascii_case("latest") || digits.bytes().all(|byte| byte.is_ascii_digit());
+    let version = match moment(&version) {
+        Ok(moment) => moment.end_with_offset(),
+        Err(_) if is_version => version,
+        Err(why) => return Err(why.hint(format!("after {base}@ write a version number, {DATE_FORMS}"))),
+    };
+    Ok(format!("{base}@{version}{path}"))
+}
