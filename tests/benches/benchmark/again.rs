@@ -190,6 +190,12 @@ impl AddedTree {
         }
         row("one small file changed: get --merge", time_and_traffic(&figures));
         compare_and_remove(&self.path(), &got.join("tree"));
+
+        // The name remembers the option.
+        output(self.network[0].command(["add", "--preserve", "--name", "tree", utf8(&self.path())]));
+        self.network.settle(Duration::from_secs(1));
+        let figures = self.adds(self.rounds, 0, Self::restic_backup);
+        row_with_goal("nothing changed, with attributes: time / restic", time_ratio(&figures), "0.35");
         self.slowest_add
     }
 

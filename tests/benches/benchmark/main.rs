@@ -5,6 +5,7 @@ mod again;
 mod commands;
 mod compare;
 mod figures;
+mod folders;
 mod growth;
 mod heal;
 mod idle;
@@ -48,6 +49,8 @@ enum Benchmark {
     Again(again::AgainOptions),
     /// Synced folders, restic and WebDAV on three machines, beside rest-server and rclone
     Writers(writers::WritersOptions),
+    /// A first sync, one file's history, and the difference of two versions
+    Folders(folders::FoldersOptions),
     /// The same transfers with rsync, sendme and Kubo, as far as they are installed
     Compare(compare::CompareOptions),
     /// How add and get scale with file size, file count and chunk count
@@ -74,6 +77,7 @@ fn main() -> ExitCode {
         Benchmark::Transfer(options) => transfer::run(setup, &options),
         Benchmark::Again(options) => again::run(setup, &options),
         Benchmark::Writers(options) => writers::run(setup, &options),
+        Benchmark::Folders(options) => folders::run(setup, &options),
         Benchmark::Compare(options) => compare::run(setup, &options),
         Benchmark::Growth(options) => growth::run(setup, &options),
         Benchmark::Idle(options) => idle::run(setup, &options),
