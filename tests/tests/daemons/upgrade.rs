@@ -1,5 +1,6 @@
 //! A rolling upgrade of a network that is in use.
 
+use rustix::fs::inotify;
 use std::{env, fs, ops::Range, os::unix::fs::MetadataExt as _, path::Path, thread::sleep, time::Duration};
 
 use p2p_node::{cluster::peers::peer_cache, store::Store};
@@ -165,10 +166,23 @@ fn both_releases_write_in_every_way_and_read_each_other() {
     sides.iter().for_each(|side| wait_for_every_way(&cluster.nodes[2..], side, 0..4));
 }
 
-/// Returns the bytes that a daemon has read since its start.
-fn bytes_read(node: &Daemon) -> u64 {
-    let counts = fs::read_to_string(format!("/proc/{}/io", node.pid())).expect("read");
-    counts.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("a count")
+/// Runs `work`, and returns the names of the files in the `folders` that any process has read meanwhile. A process's
+/// count of bytes would include what its store reads for repairs.
+fn files_read(folders: [&str; 2], work: impl FnOnce()) -> Vec<String> {
+    let watcher = inotify::init(inotify::CreateFlags::NONBLOCK).expect("a watcher");
+    for folder in folders {
+        inotify::add_watch(&watcher, folder, inotify::WatchFlags::ACCESS).expect("a watch");
+    }
+    work();
+    let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];
+    let mut events = inotify::Reader::new(&watcher, &mut buffer);
+    let mut read = Vec::new();
+    while let Ok(event) = events.next() {
+        read.extend(
+            event.file_name().map(|name| format!("{}/{}", folders[event.wd() as usize - 1], name.to_string_lossy())),
+        );
+    }
+    read
 }
 
 #[test]
@@ -189,19 +203,23 @@ fn an_upgrade_reads_no_folder_again_and_older_machines_keep_attributes() {
         cluster[0].run(get).ok();
     }
 
-    cluster[0].restart_with_program(NODE);
-    cluster.wait_for_mesh();
-    let node = &cluster[0];
-    assert!(node.run(sync).ok().stderr.contains("sync --preserve"));
-    assert_eq!(node.run(sync).ok().stderr, "", "it is said once");
-    assert_eq!(node.json_lines(["history", "docs"]).len(), 1, "the folder keeps its options");
-    fs::write(work.join("docs/new"), "new").expect("write file");
-    node.run(sync).ok();
-    node.run(get).ok();
-    assert!(bytes_read(node) < 16 * MIB, "{} bytes were read", bytes_read(node));
+    let mut read = files_read([&folder, &copy], || {
+        cluster[0].restart_with_program(NODE);
+        cluster.wait_for_mesh();
+        let node = &cluster[0];
+        assert!(node.run(sync).ok().stderr.contains("sync --preserve"));
+        assert_eq!(node.run(sync).ok().stderr, "", "it is said once");
+        assert_eq!(node.json_lines(["history", "docs"]).len(), 1, "the folder keeps its options");
+        fs::write(work.join("docs/new"), "new").expect("write file");
+        node.run(sync).ok();
+        node.run(get).ok();
+    });
+    read.retain(|path| !path.ends_with("/new"));
+    read.dedup();
+    assert!(read.is_empty(), "{read:?} were read again");
     tree::assert_same(&work.join("docs"), &work.join("copy"));
 
-    node.run(["sync", "--preserve", &folder]).ok();
+    cluster[0].run(["sync", "--preserve", &folder]).ok();
     wait_until("the older machine has it", TIMEOUT, || check(cluster[1].run(["ls", "docs@3"]).code == 0, "not yet"));
     cluster[1].get("docs", &work.join("old"));
     tree::assert_same(&work.join("docs"), &work.join("old"));
