@@ -85,7 +85,7 @@ impl Fs {
 
     /// Stores or confirms the chunks that the second of `roots` has beyond the first. Returns the difference of their
     /// use counts, and the growth in content bytes.
-    async fn confirm_gained(
+    pub(crate) async fn confirm_gained(
         &self,
         nodes: &DraftNodes<FetchJob>,
         roots: (Option<TreeRoots>, TreeRoots),
@@ -171,7 +171,7 @@ async fn edit_manifest(
     }
 }
 
-async fn submit_all(chunks: Vec<Chunk>, job: &ReplicationJob) -> Result<()> {
+pub(crate) async fn submit_all(chunks: Vec<Chunk>, job: &ReplicationJob) -> Result<()> {
     try_join_all(chunks.into_iter().map(|chunk| job.submit(chunk))).await?;
     Ok(())
 }

@@ -61,7 +61,7 @@ impl World {
         Ok(ending)
     }
 
-    async fn at_pace<T>(&self, step: &Step, call: impl Future<Output = Answer<T>>) -> Answer<T> {
+    pub(super) async fn at_pace<T>(&self, step: &Step, call: impl Future<Output = Answer<T>>) -> Answer<T> {
         let limit = if let Pace::Killed(after) = step.pace { Duration::from_millis(after) } else { PATIENCE };
         timeout(limit, call).await.unwrap_or_else(|_| Err(Failure::undecided("it was interrupted")))
     }
