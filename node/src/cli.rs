@@ -11,6 +11,7 @@ mod journald;
 mod local_time;
 mod log_limit;
 mod logging;
+mod memory;
 mod others;
 mod output;
 mod panic;
@@ -21,6 +22,7 @@ mod typed;
 mod add;
 mod cat;
 mod completions;
+mod conflicts;
 mod connect;
 mod daemon;
 mod diff;
@@ -139,6 +141,7 @@ fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result
         let outcome = match command {
             CliCommand::Add(arguments) => add::run(arguments, client, global, &mut output).await,
             CliCommand::Sync(arguments) => sync::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Conflicts(arguments) => conflicts::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Release(arguments) => edit::release(arguments, &client()?, global, &mut output).await,
             CliCommand::Get(arguments) => get::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Cat(arguments) => cat::run(arguments, &client()?).await,

@@ -10,11 +10,12 @@ use p2p_protocol::{
     admission::{HandshakeAcceptor, HandshakeOpener, JoinCode, JoinEndpoint, Membership, NONCE_BYTES, Secret},
     car,
     catalogue::{ContentKind, Publication, SignedPublication},
-    dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata, symlink},
+    dag::{ChildLink, DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata, symlink},
     decoders::{DECODERS, NETWORK, fuzz_id, fuzz_ids, fuzz_parties, placeholder},
     fresh::ReportedMember,
     manifest::{ChunkListing, ENTRY_BYTES, LEAF_BYTES, ManifestForm, ManifestWriter},
     reconcile::{Fingerprint, IdSet, Initiator, MIN_MESSAGE_BYTES, ReconcileLimits, ReconcileStep, respond},
+    two_way::{DatabaseLog, Dot, EntryContent, StateKind, StateWrite, StateWriter, WriteTime},
     wire::{
         announce,
         audit::{
@@ -46,6 +47,7 @@ fn main() -> io::Result<()> {
             "reconcile" => reconcile_sessions(),
             "audit" => audits(),
             "archive" => archives(),
+            "two_way" => two_way_states(),
             other => return Err(io::Error::other(format!("{other} has no seeds"))),
         };
         for (number, input) in inputs.iter().enumerate() {
@@ -54,6 +56,28 @@ fn main() -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// A state with a directory that is inside itself, and a conflict between two databases in it.
+fn two_way_states() -> Vec<Vec<u8>> {
+    let writer = StateWriter { id: 1, label: "desk".to_owned(), time: WriteTime::default() };
+    let mut write = StateWrite::new(Default::default(), writer);
+    let mut outer = write.add_directory(Dot::TOP, "d", Some(0o755));
+    let inner = write.add_directory(outer.id, "e", None).id;
+    write.move_directory(&mut outer, inner, "f");
+    for byte in [1, 2] {
+        let node = ChildLink { cid: Cid::of(Codec::Raw, &[byte]), tsize: 1 };
+        let logs = vec![(DatabaseLog::WriteAhead, node)];
+        write.add_file(
+            inner,
+            "f",
+            EntryContent { kind: StateKind::File, id: [byte; 32], size: 1, mode: None, node, logs },
+        );
+    }
+    let state = write.finish().unwrap_or_default();
+    let parts = state.directories.values().flat_map(|directory| directory.to_parts()).map(|part| part.encode());
+    let blocks = state.seen.to_blocks().into_iter().chain(parts);
+    vec![blocks.flat_map(|block| [&(block.len() as u16).to_be_bytes(), &block[..]].concat()).collect()]
 }
 
 fn admissions() -> Vec<Vec<u8>> {

@@ -4,13 +4,14 @@
 //! has no gaps, a session makes progress.
 
 mod prefix_tree;
+mod two_way;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use libp2p_identity::Keypair;
 
-pub use self::prefix_tree::prefix_tree;
+pub use self::{prefix_tree::prefix_tree, two_way::two_way};
 use crate::{
     Chunk, Cid, Codec, HashCode, Key, MAX_CHUNK_BYTES, Multihash,
     admission::{
@@ -36,7 +37,7 @@ use crate::{
 pub type FuzzDecoder = (&'static str, fn(&[u8]));
 
 /// All fuzzed decoders.
-pub const DECODERS: [FuzzDecoder; 11] = [
+pub const DECODERS: [FuzzDecoder; 12] = [
     ("admission", admission),
     ("address", address),
     ("dag", dag),
@@ -48,6 +49,7 @@ pub const DECODERS: [FuzzDecoder; 11] = [
     ("reconcile", reconcile),
     ("audit", audit),
     ("archive", archive),
+    ("two_way", two_way),
 ];
 
 /// Network name used to verify publications.

@@ -34,6 +34,7 @@ pub mod rng;
 pub mod seal;
 pub mod state_machine;
 pub mod token_bucket;
+pub mod two_way;
 pub mod wire;
 
 pub use chunk::{Chunk, ChunkError, ChunkRef, MAX_CHUNK_BYTES};

@@ -7,6 +7,7 @@
 
 pub mod checks;
 pub mod cluster;
+pub mod editors;
 pub mod faults;
 pub mod invariants;
 pub mod log;
@@ -45,6 +46,8 @@ pub struct ChaosConfig {
     pub seed: u64,
     /// Whether to destroy all copies of a chunk at the end, to prove that the checks detect it.
     pub sabotage: bool,
+    /// Whether [`editors`] work in a two-way folder too.
+    pub two_way: bool,
     /// Whether to print events as they happen.
     pub verbose: bool,
     /// Directory for the daemons' logs, one file each, at the level set by `P2P_TEST_LOG`.
@@ -60,7 +63,7 @@ impl ChaosConfig {
         let settings =
             ["--repair-delay", "5s", "--gc-grace", &grace, "--trash-period", "0"].map(str::to_owned).to_vec();
         let time = Duration::from_secs(60);
-        Self { program, nodes: 6, time, seed: 1, sabotage: false, verbose: false, logs: None, settings }
+        Self { program, nodes: 6, time, seed: 1, sabotage: false, two_way: false, verbose: false, logs: None, settings }
     }
 }
 
@@ -111,6 +114,9 @@ pub fn run(config: ChaosConfig) -> ChaosRun {
             let chaos = &chaos;
             let guarded = move || run_guarded(chaos, name, || job(chaos, chaos.rng(actor)));
             scope.spawn(guarded);
+        }
+        if chaos.config.two_way {
+            scope.spawn(|| run_guarded(&chaos, "editors", || editors::run(&chaos).check(&chaos)));
         }
         run_guarded(&chaos, "faults", || faults::run(&chaos));
         chaos.log.end();

@@ -28,6 +28,7 @@ pub mod sybil;
 mod synced;
 pub mod timing;
 pub mod tree;
+pub mod two_way;
 pub mod wait;
 mod watcher;
 

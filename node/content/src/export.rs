@@ -58,6 +58,7 @@ use tokio_util::task::TaskTracker;
 pub use self::{
     car::CarOptions,
     error::ExportError,
+    names::NameRules,
     read_ahead::{ReadAheadWindow, ReadLease},
     target::OverwritePolicy,
 };

@@ -12,6 +12,7 @@ mod chunk_set;
 mod dag;
 mod database;
 mod error;
+mod feed;
 mod forwarded;
 mod leaves;
 mod listing;
@@ -73,11 +74,13 @@ use self::{
 };
 pub use self::{
     dag::{BlockSource, CompleteDag},
-    database::database_of,
+    database::{DatabaseFile, INDEX as DATABASE_INDEX, capture_database, database_of, is_database, is_database_locked},
     error::AddError,
+    feed::FileFeed,
     forwarded::{ForwardedTree, archive, forward_path},
-    patterns::{PATTERN_FILE, PatternList, is_left_out},
+    patterns::{PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_left_out, is_two_way_directory},
     previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
+    repository::is_temporary as is_temporary_in_repository,
     scan::{ScanOptions, TreeScan},
     stage::{SentCopies, StagedFolder, WalkFinding, WalkGuide},
     stream::AnnotationMaker,
@@ -209,6 +212,11 @@ impl IngestService {
     pub fn with_scan_records(self, reread_period: Duration) -> Self {
         let scan = self.data_dir.as_ref().map(|data| ScanOptions { directory: data.join(SCANS), reread_period });
         Self { scan, ..self }
+    }
+
+    /// Returns the data directory, which is never added.
+    pub fn data_dir(&self) -> Option<&Path> {
+        self.data_dir.as_deref()
     }
 
     /// Returns [`ScanOptions::reread_period`], if folder records are kept.

@@ -1,9 +1,9 @@
-//! Keeps local folders in the store: one way, versioned, watched, and also after a restart.
+//! Keeps local folders in the store: versioned, watched, and also after a restart.
 //!
 //! Each folder has a [`worker`]. Its [`changes`] come from the system's watches, and a periodic scan finds what those
 //! miss. A [`round`] walks the changed directories under a [`guide`], takes everything else from the previous version,
 //! and publishes the result as a transaction, with the deletions that its [`plan`] allows.
-//! [`standing`] relates the folder to the versions of its name.
+//! [`standing`] relates the folder to the versions of its name. A [`two_way`] folder has a worker of its own.
 
 mod changes;
 mod guide;
@@ -11,6 +11,8 @@ mod plan;
 mod record;
 mod round;
 mod standing;
+mod two_way;
+mod view;
 mod worker;
 
 use std::{
@@ -19,6 +21,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use futures::{FutureExt as _, future::OptionFuture};
 use p2p_node_cluster::{copies::locate::LocateService, names::catalogue::Catalogue};
 use p2p_node_content::ingest::{AddError, IngestService};
 use p2p_node_fs::{Fs, FsError, SyncedSource};
@@ -37,11 +40,12 @@ use tokio::{
     task::JoinHandle,
 };
 
-pub use self::{record::SyncOptions, worker::RoundReport};
+pub use self::{record::SyncOptions, two_way::FirstContact, worker::RoundReport};
 use self::{
     record::SyncRecord,
-    standing::{FolderStanding, NameDispute},
-    worker::{RoundRequest, SyncWorker, WorkerView},
+    two_way::TwoWayWorker,
+    view::WorkerView,
+    worker::{RoundRequest, SyncWorker},
 };
 
 /// Synced folders per machine. Each has a watcher, and Linux allows a user 128 by default.
@@ -69,6 +73,20 @@ pub enum FolderSyncError {
         "{0} is stored anew, with a new key or after a loss, and files that are missing or unreadable now cannot be carried over"
     )]
     NewKey(String),
+    #[error("{} and {} lie one inside the other, and one of them is synced in both directions", path.display(), other.display())]
+    Nested { path: PathBuf, other: PathBuf },
+    #[error("{} is not synced in both directions, so nothing is fetched into it", .0.display())]
+    OneWay(PathBuf),
+    #[error("{0} is synced in both directions: it always has times and modes, and no folder replaces the others")]
+    NotOneWay(String),
+    #[error("{} and the stored {name} both have files: {counts}", path.display())]
+    Differs { path: PathBuf, name: String, counts: FirstContact },
+    #[error("{} lacks its record in .p2p-sync; its disk may not be mounted", .0.display())]
+    NoRecord(PathBuf),
+    #[error("cannot use the folder: {0}")]
+    Disk(String),
+    #[error("no machine that stores copies is reachable; the changes are sent when one is back")]
+    Offline,
     #[error("syncing was stopped")]
     Stopped,
     #[error(transparent)]
@@ -78,6 +96,12 @@ pub enum FolderSyncError {
 impl From<AddError> for FolderSyncError {
     fn from(why: AddError) -> Self {
         Self::Tree(why.into())
+    }
+}
+
+impl From<std::io::Error> for FolderSyncError {
+    fn from(why: std::io::Error) -> Self {
+        Self::Disk(reason(&why))
     }
 }
 
@@ -98,6 +122,12 @@ pub enum FolderCondition {
     DeletionsWait(u64),
     /// It is saved, but its name gives this version, which did not come from it.
     Apart(Box<Publication>),
+    /// Its two-way name has this head, which cannot be merged: it has this fault, or an older program has made it.
+    Unmerged(Box<Publication>, Option<String>),
+    /// It has changes that this machine's store lacks, as after a restore, and waits for the other machines.
+    Ahead,
+    /// The user has paused it.
+    Paused,
     /// Its name was removed, and nothing is saved.
     Removed,
     /// The last attempt to save it failed.
@@ -121,6 +151,14 @@ pub struct SyncedFolder {
     pub skipped: Arc<[SkippedEntry]>,
     /// Why changes are found only by scanning, if they are.
     pub unwatched: Option<String>,
+    /// Whether changes of other machines are written into it.
+    pub is_two_way: bool,
+    /// The only paths that such a folder has here, unless there are none.
+    pub only: Vec<String>,
+    /// The conflict copies in it.
+    pub conflicts: u64,
+    /// Its changes that wait to be sent or written.
+    pub pending: u64,
 }
 
 /// What the user decides with a command.
@@ -133,6 +171,8 @@ pub enum SyncDecision {
     Confirm,
     /// The folder replaces whatever has its name.
     Replace,
+    /// The files that have vanished from a two-way folder are fetched again.
+    Undo,
 }
 
 /// What a command asks of a folder.
@@ -144,6 +184,12 @@ pub struct SyncCommand {
     pub decision: SyncDecision,
     /// Whether an empty folder may become the current version of a name with content.
     pub allow_empty: bool,
+    /// Whether the folder is synced in both directions from now on.
+    pub two_way: bool,
+    /// Whether it may join a name although both have files that differ.
+    pub yes: bool,
+    /// Whether it is paused or resumed.
+    pub paused: Option<bool>,
 }
 
 /// What the sync service is built on. It changes names only through `fs`.
@@ -164,6 +210,15 @@ struct RunningFolder {
     task: JoinHandle<Option<()>>,
 }
 
+impl RunningFolder {
+    /// Ends the worker, which then cannot write its record again.
+    async fn end(self) -> WorkerView {
+        self.task.abort();
+        let _aborted = self.task.await;
+        self.view.borrow().clone()
+    }
+}
+
 /// Keeps folders in the store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct SyncService {
@@ -178,7 +233,8 @@ impl SyncService {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn start(deps: SyncDeps, tasks: TaskGroup) -> Result<Self, StoreError> {
-        let records = SyncRecord::load_all(&deps.store)?;
+        let records: BTreeMap<_, _> =
+            SyncRecord::load_all(&deps.store)?.into_iter().map(|of| (of.path(), of)).collect();
         let service = Self { deps, tasks, folders: Arc::default() };
         let folders = Arc::downgrade(&service.folders);
         service.deps.fs.find_synced_with(move || {
@@ -188,14 +244,18 @@ impl SyncService {
             };
             folders.upgrade().map(|folders| lock(&folders).values().map(source).collect()).unwrap_or_default()
         });
-        lock(&service.folders).extend(records.into_iter().map(|record| (record.path(), service.spawn(record))));
+        lock(&service.folders).extend(records.into_iter().map(|(path, record)| (path, service.spawn(record))));
         Ok(service)
     }
 
     fn spawn(&self, record: SyncRecord) -> RunningFolder {
         let (requests, receiver) = mpsc::channel(MAX_REQUESTS);
-        let (worker, view) = SyncWorker::new(self.deps.clone(), record);
-        RunningFolder { requests, view, task: self.tasks.task(worker.run(receiver)) }
+        let (shown, view) = watch::channel(WorkerView::new(record.clone()));
+        let task = match record.is_two_way {
+            true => self.tasks.task(TwoWayWorker::new(self.deps.clone(), record, shown).run(receiver).boxed()),
+            false => self.tasks.task(SyncWorker::new(self.deps.clone(), record, shown).run(receiver).boxed()),
+        };
+        RunningFolder { requests, view, task }
     }
 
     /// Returns the path under which the folder at `path` is listed, or would be. Another path may lead to it.
@@ -253,33 +313,81 @@ impl SyncService {
         progress: watch::Sender<JobProgress>,
     ) -> Result<(SyncedFolder, RoundReport)> {
         let path = self.listed_path(path).await;
-        let (requests, view) = {
+        let service = self.clone();
+        let asking = self.tasks.task(async move {
+            service.check_command(&path, &name, &command).await?;
+            let (requests, view, one_way) = service.enlist(&path, name, command.two_way).await?;
+            let (reply, outcome) = oneshot::channel();
+            requests.send(RoundRequest { command, progress, reply }).await.map_err(|_| FolderSyncError::Stopped)?;
+            let outcome = outcome.await.map_err(|_| FolderSyncError::Stopped)?;
+            if outcome.is_err() && !view.borrow().record.has_begun() {
+                let _unknown = service.forget(&path).await;
+                lock(&service.folders).extend(one_way.map(|record| (path, service.spawn(record))));
+            }
+            let folder = view.borrow().clone().describe(&service.deps.fs);
+            outcome.map(|report| (folder, report))
+        });
+        asking.await.ok().flatten().ok_or(FolderSyncError::Stopped)?
+    }
+
+    /// Checks that a command fits the direction of its folder, and that no other folder would write into that.
+    async fn check_command(&self, path: &Path, name: &str, command: &SyncCommand) -> Result<()> {
+        let records: Vec<_> = lock(&self.folders).values().map(|folder| folder.view.borrow().record.clone()).collect();
+        let (own, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.path() == path);
+        let is_two_way = command.two_way || own.iter().any(|own| own.is_two_way);
+        if own.is_empty() && (command.paused.is_some() || command.decision == SyncDecision::Undo) {
+            return Err(FolderSyncError::Unknown(path.to_owned()));
+        }
+        if !is_two_way && (command.decision == SyncDecision::Undo || !command.options.only.is_empty()) {
+            return Err(FolderSyncError::OneWay(path.to_owned()));
+        }
+        if is_two_way && (command.decision == SyncDecision::Replace || command.options.no_preserve) {
+            return Err(FolderSyncError::NotOneWay(name.to_owned()));
+        }
+        let target = canonical(path).await;
+        if let Some(data_dir) = self.deps.ingest.data_dir().filter(|_| is_two_way)
+            && target.starts_with(canonical(data_dir).await)
+        {
+            return Err(AddError::InsideDataDir(path.to_string_lossy().into_owned()).into());
+        }
+        for other in others.iter().filter(|other| is_two_way || other.is_two_way) {
+            let other = canonical(&other.path()).await;
+            if other.starts_with(&target) || target.starts_with(&other) {
+                return Err(FolderSyncError::Nested { path: path.to_owned(), other });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the worker of a folder, which is started if there is none. One that is to become two-way gets a new
+    /// worker, and its old record is returned too.
+    async fn enlist(
+        &self,
+        path: &Path,
+        name: String,
+        two_way: bool,
+    ) -> Result<(mpsc::Sender<RoundRequest>, watch::Receiver<WorkerView>, Option<SyncRecord>)> {
+        let (requests, view, replaced) = {
             let mut folders = lock(&self.folders);
             for (other, folder) in folders.iter() {
                 let taken = folder.view.borrow().record.name.clone();
-                if (*other == path) != (taken == name) {
+                if (other == path) != (taken == name) {
                     return Err(FolderSyncError::Taken { path: other.clone(), name: taken });
                 }
             }
-            if folders.len() >= MAX_FOLDERS && !folders.contains_key(&path) {
+            if folders.len() >= MAX_FOLDERS && !folders.contains_key(path) {
                 return Err(FolderSyncError::TooMany);
             }
-            let record = SyncRecord::new(&path, name, &self.deps.store)?;
-            let folder = folders.entry(path.clone()).or_insert_with(|| self.spawn(record));
-            (folder.requests.clone(), folder.view.clone())
+            let known = folders.get(path).map(|folder| folder.view.borrow().record.clone());
+            let record = known.map_or_else(|| SyncRecord::new(path, name, &self.deps.store), Ok)?;
+            let turns = two_way && !record.is_two_way;
+            let replaced = if turns { folders.remove(path) } else { None };
+            let record = if turns { record.into_two_way() } else { record };
+            let folder = folders.entry(path.to_owned()).or_insert_with(|| self.spawn(record));
+            (folder.requests.clone(), folder.view.clone(), replaced)
         };
-        let service = self.clone();
-        let asking = self.tasks.task(async move {
-            let (reply, outcome) = oneshot::channel();
-            requests.send(RoundRequest { command, progress, reply }).await.ok()?;
-            let outcome = outcome.await.ok()?;
-            if outcome.is_err() && view.borrow().record.base.is_none() {
-                let _unknown = service.forget(&path).await;
-            }
-            let folder = service.describe(&view.borrow().clone());
-            Some(outcome.map(|report| (folder, report)))
-        });
-        asking.await.ok().flatten().flatten().ok_or(FolderSyncError::Stopped)?
+        let one_way = OptionFuture::from(replaced.map(RunningFolder::end)).await;
+        Ok((requests, view, one_way.map(|view| view.record)))
     }
 
     /// Stops keeping a folder. Its versions stay, and every machine may edit the name again. Returns its last state.
@@ -294,34 +402,15 @@ impl SyncService {
 
     async fn forget(&self, path: &Path) -> Result<SyncedFolder> {
         let folder = lock(&self.folders).remove(path).ok_or_else(|| FolderSyncError::Unknown(path.to_owned()))?;
-        // The worker must not write its record again.
-        folder.task.abort();
-        let _aborted = folder.task.await;
-        let view = folder.view.borrow().clone();
+        let view = folder.end().await;
         view.record.remove(&self.deps.store).await?;
-        Ok(self.describe(&view))
+        Ok(view.describe(&self.deps.fs))
     }
 
     /// Returns all synced folders, sorted by path.
     pub fn list(&self) -> Vec<SyncedFolder> {
         let views: Vec<_> = lock(&self.folders).values().map(|folder| folder.view.borrow().clone()).collect();
-        views.iter().map(|view| self.describe(view)).collect()
-    }
-
-    /// Adds what the catalogue says now to what the worker found last.
-    fn describe(&self, view: &WorkerView) -> SyncedFolder {
-        let WorkerView { record, condition, skipped, unwatched, .. } = view.clone();
-        let standing = FolderStanding::of(&self.deps.fs, &record, None);
-        let (condition, since_milliseconds) = match (standing.dispute, condition) {
-            (Some(NameDispute::Removed(time)), _) => (FolderCondition::Removed, time),
-            (Some(NameDispute::Apart(current)), FolderCondition::InStep) => {
-                let time = current.time_milliseconds;
-                (FolderCondition::Apart(current), time)
-            }
-            (_, condition) => (condition, view.since_milliseconds),
-        };
-        let (path, version) = (record.path(), record.version);
-        SyncedFolder { path, name: record.name, condition, since_milliseconds, version, skipped, unwatched }
+        views.iter().map(|view| view.describe(&self.deps.fs)).collect()
     }
 }
 

@@ -54,10 +54,14 @@ impl Fs {
     }
 
     pub(crate) fn synced_source(&self, head: &Publication) -> Option<SyncedSource> {
-        let is_synced_here = self.own_claim(head)?.kind == WriterKind::Sync;
+        let is_synced_here = self.is_synced_one_way_here(head);
         self.shared.synced.get().filter(|_| is_synced_here)?()
             .into_iter()
             .find(|source| Some(&source.name) == head.name.as_ref())
+    }
+
+    pub(crate) fn is_synced_one_way_here(&self, head: &Publication) -> bool {
+        !head.lineage.has_state && self.own_claim(head).is_some_and(|own| own.kind == WriterKind::Sync)
     }
 
     /// Returns this machine's claim on `head`, which its next version repeats.
@@ -72,6 +76,10 @@ impl Fs {
         let is_local = head.publisher == self.local();
         if !is_local && !self.shares_names() {
             return Err(ReadError::OtherPublisher { reference: name(), publishers: vec![machine()] }.into());
+        }
+        // Its mark is for older programs alone.
+        if head.lineage.has_state {
+            return if matches!(kind, None | Some(WriterKind::Drive)) { Ok(()) } else { Err(FsError::TwoWay(name())) };
         }
         // A restored repository is for restic alone, through whichever machine comes first.
         let restored =

@@ -19,7 +19,7 @@ use p2p_protocol::{
 };
 
 pub(crate) use self::{
-    edits::{EditSource, QueuedEdits},
+    edits::{EditSource, QueuedEdits, deleted},
     whole::{NewRoot, WholeTree},
 };
 use crate::{Fs, Result, retention::RetentionRule, tree::Placed};

@@ -93,7 +93,7 @@ impl Fs {
     }
 
     /// Returns whether every machine that may hold a copy is connected.
-    pub(crate) fn is_all_connected(&self) -> bool {
+    pub fn is_all_connected(&self) -> bool {
         let connected = self.deps.locate.connected();
         let is_here = |member| self.deps.catalogue.is_excluded(member) || connected.contains(member);
         self.deps.catch_up.is_complete() && self.deps.catch_up.members().iter().all(is_here)

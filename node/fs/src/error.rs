@@ -24,6 +24,18 @@ pub enum FsError {
     OtherWriter { name: String, kind: WriterKind, machine: String, is_local: bool },
     #[error("{name} is a backup of {}", folder.display())]
     SyncedHere { name: String, folder: std::path::PathBuf },
+    #[error("{0} is synced in both directions")]
+    TwoWay(String),
+    #[error("{0} cannot be moved: the folders that are synced with it in both directions would stop")]
+    MovesTwoWay(String),
+    #[error("{name} is a backup of a folder on {machine}, which gets no changes from other machines")]
+    SyncedOneWay { name: String, machine: String },
+    #[error(
+        "syncing in both directions needs a private network: in an open one, any machine could write into the folder"
+    )]
+    TwoWayInOpenNetwork,
+    #[error("its record of changes is malformed: {0}")]
+    BadState(String),
     #[error("the name {name:?} cannot be used: {why}")]
     BadName { name: String, why: p2p_protocol::catalogue::NameError },
     #[error("{shown} {} empty, and {name} has content: it was left unchanged", if shown == "Standard input" { "was" } else { "is" })]

@@ -17,18 +17,26 @@ use p2p_node_cluster::{copies::references::ReferenceTable, names::catalogue::now
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::lock;
-use p2p_protocol::{catalogue::WriterKind, replication::LocalTime};
+use p2p_protocol::{Cid, catalogue::WriterKind, replication::LocalTime};
 use tokio::{task::coop::unconstrained, time::Instant};
 
 pub(crate) use self::record::{JournalEntry, load};
 use crate::{
     Fs, FsError, Receipt, Result,
-    tree::{EditableTree, TreeEdit},
+    tree::{EditableTree, TreeEdit, TreePath},
     volume::{Volume, VolumeState},
 };
 
 /// Unpublished writes per name, at about 400 bytes each. Only a very slow link lets so many pile up.
 const MAX_UNPUBLISHED: usize = 1 << 16;
+
+/// A write on its way into the journal.
+#[derive(Debug)]
+pub(crate) struct JournalWrite {
+    pub(crate) edits: Vec<TreeEdit>,
+    /// See [`Transaction::has_read`](crate::Transaction::has_read).
+    pub(crate) read: Vec<(TreePath, Cid)>,
+}
 
 /// What one name's journal holds.
 #[derive(Clone, Debug)]
@@ -120,17 +128,17 @@ impl Volume {
         Ok(self.fs.deps.replicate.check_disk()?)
     }
 
-    /// Makes all of `edits` or none, durably. `is_placeholder` says that they only put an empty file, whose content may
-    /// follow. Once begun, the write completes even if the caller is cancelled. After an error of the store it may
-    /// still be published.
+    /// Makes all edits of `write` or none, durably. `is_placeholder` says that they only put an empty file, whose
+    /// content may follow. Once begun, the write completes even if the caller is cancelled. After an error of the store
+    /// it may still be published.
     pub(crate) async fn write(
         &self,
         seen: EditableTree,
         kind: WriterKind,
-        edits: Vec<TreeEdit>,
+        write: JournalWrite,
         is_placeholder: bool,
     ) -> Result<Receipt> {
-        let written = self.fs.deps.tasks.graceful_task(self.clone().append(seen, kind, edits, is_placeholder)).await;
+        let written = self.fs.deps.tasks.graceful_task(self.clone().append(seen, kind, write, is_placeholder)).await;
         written.ok().flatten().ok_or_else(|| ReadError::Stopped(self.name.clone()))?
     }
 
@@ -138,7 +146,7 @@ impl Volume {
         self,
         seen: EditableTree,
         kind: WriterKind,
-        mut edits: Vec<TreeEdit>,
+        JournalWrite { mut edits, read }: JournalWrite,
         is_placeholder: bool,
     ) -> Result<Receipt> {
         let mut state = self.state.lock().await;
@@ -148,9 +156,11 @@ impl Volume {
             return Err(FsError::Changed(tree.name));
         }
         self.check_journal(&state, &tree, kind)?;
-        let mut expects = Vec::new();
+        let is_two_way = tree.head.lineage.has_state;
+        let mut expects: Vec<_> =
+            read.into_iter().filter(|_| is_two_way).map(|(path, cid)| (path, Some(cid))).collect();
         // A placeholder can be put twice, and replaces nothing that its content would not.
-        for path in edits.iter().filter(|_| !is_placeholder).filter_map(TreeEdit::overwrites) {
+        for path in edits.iter().filter(|_| !is_placeholder || is_two_way).filter_map(TreeEdit::overwrites) {
             expects.extend(view.published_cid(path).await?.map(|cid| (path.clone(), cid)));
         }
         // The view is changed in place unless a reader has it. It is dropped unless all edits succeed.

@@ -1,9 +1,10 @@
 //! The file system: the only maker of versions, and the one way to read them (`docs/dev/file-system.md`).
 //!
 //! A front reads a [`View`] or a [reference](read), and writes a [`Transaction`]. Every version goes through
-//! [`commit`], which checks the name's [`claim`], applies its [`retention`] and has the peers confirm the result. Writes
-//! that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a [`rebase`]. The [`past`] of a name
-//! is read from its versions.
+//! [`commit`], which checks the name's [`claim`], applies its [`retention`] and has the peers confirm the result.
+//! Writes that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a [`rebase`]. The
+//! [`past`] of a name is read from its versions. A [`two_way`] name has no claim and needs no rebase, because its
+//! versions are merged.
 
 mod claim;
 mod commit;
@@ -24,6 +25,7 @@ mod retention;
 pub mod search;
 mod transaction;
 pub mod tree;
+pub mod two_way;
 mod view;
 mod volume;
 
@@ -149,6 +151,9 @@ impl Fs {
         let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared) };
         fs.resume_volumes()?;
         drop(fs.deps.tasks.task(fs.clone().run_retention()));
+        if fs.shares_names() {
+            drop(fs.deps.tasks.task(fs.clone().run_merger()));
+        }
         Ok(fs)
     }
 }

@@ -128,6 +128,12 @@ impl Fs {
         let folder = synced.map(|head| self.synced_source(head).map(|source| source.path));
         self.renew(&version, |_| true).await?;
         let volume = self.volume(version.name.as_deref().unwrap_or_default());
+        if let Some(line) = shared.timeline_of(&version).filter(|line| crate::two_way::is_two_way(line)) {
+            if !line.is_active() {
+                self.deps.catalogue.restore(line.current().clone()).await?;
+            }
+            return Ok(self.confirm(volume.restore_two_way(version).await?, CopyWait::default()).await);
+        }
         let mut publisher = volume.publisher.lock().await;
         volume.publish_earlier_writes(&mut publisher).await?;
         let restored = self.deps.catalogue.restore(version).await?;
@@ -162,7 +168,7 @@ impl Fs {
     #[boxed]
     pub async fn release_synced(&self, name: &str) -> Result<()> {
         let shared = self.deps.catalogue.writable(name);
-        let is_synced = |head: &&Publication| self.own_claim(head).is_some_and(|own| own.kind == WriterKind::Sync);
+        let is_synced = |head: &&Publication| self.is_synced_one_way_here(head);
         match shared.active().map(|line| line.current()).find(is_synced) {
             Some(head) => self.set_claim(head, None).await.map(drop),
             None => Ok(()),
@@ -176,7 +182,7 @@ impl Fs {
     #[boxed]
     pub async fn claim_for_drive(&self, name: &str) -> Result<()> {
         let head = self.view(name).await?.tree().head.clone();
-        if self.own_claim(&head).is_some() {
+        if self.own_claim(&head).is_some() || head.lineage.has_state {
             return self.check_claim(&head, Some(WriterKind::Drive));
         }
         let claimed = self.set_claim(&head, Some(SoleWriter { kind: WriterKind::Drive, sequence: 0 })).await?;
@@ -198,6 +204,9 @@ impl Fs {
     /// Fails if it has another writer or a conflict, or if its earlier versions have no trash to go to.
     pub fn check_whole_move(&self, EditableTree { name, head, .. }: &EditableTree) -> Result<Option<VersionRemark>> {
         self.check_claim(head, None)?;
+        if head.lineage.has_state {
+            return Err(FsError::MovesTwoWay(name.clone()));
+        }
         if !self.others(head).is_empty() {
             return Err(FsError::MovesConflict(name.clone()));
         }

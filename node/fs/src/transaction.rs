@@ -23,6 +23,7 @@ pub use self::{
 use crate::{
     Author, CopyWait, Fs, FsError, Receipt, Result, View,
     commit::{NewRoot, WholeTree},
+    journal::JournalWrite,
     tree::{EditableTree, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
 };
 
@@ -71,12 +72,23 @@ pub struct Transaction {
     groups: Vec<Vec<TreeEdit>>,
     /// The files that are put. They count as arriving until the commit has ended.
     files: Vec<StagedFile>,
+    /// What the author read at paths that it overwrites, if that was before the transaction.
+    read: Vec<(TreePath, Cid)>,
 }
 
 impl Transaction {
     fn new(fs: &Fs, author: Author, base: TransactionBase) -> Self {
         let (wait, groups) = (CopyWait::default(), vec![Vec::new()]);
-        Self { fs: fs.clone(), author, base, wait, omits_attributes: false, groups, files: Vec::new() }
+        Self {
+            fs: fs.clone(),
+            author,
+            base,
+            wait,
+            omits_attributes: false,
+            groups,
+            files: Vec::new(),
+            read: Vec::new(),
+        }
     }
 
     /// Sets the copies that staging and the commit wait for.
@@ -160,6 +172,12 @@ impl Transaction {
         self.push(TreeEdit::Expect { path: path.to_vec(), cid });
     }
 
+    /// Says that a drive's program last read the file `root` at `path`. If another machine has changed that file of a
+    /// two-way name since, its content stays as a conflict copy.
+    pub fn has_read(&mut self, path: &[String], root: Cid) {
+        self.read.push((path.to_vec(), root));
+    }
+
     /// Links stored content, which has the name's key, at `path`.
     pub fn put(&mut self, path: &[String], link: ChildLink, taken: WhenTaken) {
         self.push(TreeEdit::Put { path: path.to_vec(), link, taken });
@@ -223,11 +241,13 @@ impl Transaction {
     /// Fails if the name has got another writer or key, was removed, or if the version cannot be stored or published.
     #[boxed]
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
-        let Self { fs, author, base, wait, mut groups, files, .. } = self;
+        let Self { fs, author, base, wait, mut groups, files, read, .. } = self;
         let receipt = match (base, author.kind()) {
             (TransactionBase::Whole(whole), _) => fs.commit_whole(*whole, groups.concat(), author, wait).await?,
             (TransactionBase::Head(tree), Some(kind)) => {
-                return fs.commit_write(*tree, kind, groups.concat(), &files, durability).await;
+                return fs
+                    .commit_write(*tree, kind, JournalWrite { edits: groups.concat(), read }, &files, durability)
+                    .await;
             }
             (TransactionBase::Head(tree), None) => {
                 fs.check_moves(&View::of(&fs, (*tree).clone()), &groups.concat()).await?;
@@ -250,7 +270,7 @@ impl Fs {
         &self,
         tree: EditableTree,
         kind: WriterKind,
-        edits: Vec<TreeEdit>,
+        write: JournalWrite,
         files: &[StagedFile],
         durability: Durability,
     ) -> Result<Receipt> {
@@ -261,11 +281,11 @@ impl Fs {
         if let Some(path) = self.unseen_loss(&tree.name)?.filter(|_| wanted > 0 && durability == Durability::Copies) {
             return Err(FsError::AfterLoss(path));
         }
-        if edits.iter().any(|edit| matches!(edit, TreeEdit::Move { .. })) {
-            self.check_moves(&self.view(&tree.name).await?, &edits).await?;
+        if write.edits.iter().any(|edit| matches!(edit, TreeEdit::Move { .. })) {
+            self.check_moves(&self.view(&tree.name).await?, &write.edits).await?;
         }
         let is_placeholder = !is_repository && !files.is_empty() && files.iter().all(|file| file.link.size == 0);
-        let written = volume.write(tree, kind, edits, is_placeholder).await?;
+        let written = volume.write(tree, kind, write, is_placeholder).await?;
         if durability == Durability::Journal && files.iter().all(|file| file.report.is_here) {
             return Ok(written);
         }

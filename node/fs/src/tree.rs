@@ -30,7 +30,7 @@ pub use self::losses::{LossKind, LostEntry};
 pub(crate) use self::{
     diff::{TreeComparer, diff, roots, take_moves},
     draft::{DraftNodes, TreeDraft, apply_groups, fetch_node},
-    store::{StoredTree, TreeRoots, confirm_root},
+    store::{StoredTree, TreeRoots, confirm_root, submit_all},
     uses::UseCache,
 };
 use crate::{Fs, FsDeps, FsError, Result, names::leads_to};
@@ -172,6 +172,9 @@ impl Fs {
         let inspect = &self.deps.inspect;
         self.prepare_read(reference, false).await?;
         let plain = inspect.disambiguate(reference).await?;
+        if let Ok((version, _)) = inspect.find_version(&plain) {
+            self.prepare_two_way(&version).await;
+        }
         let (version, path) = match inspect.find_version(&plain) {
             Ok(found) => found,
             Err(why) => {

@@ -21,6 +21,7 @@ use crate::{
     journal::{self, JournalEntry},
     rebase::{self, UnsettledVersion},
     tree::{EditableTree, TreePath},
+    two_way::MergedState,
 };
 
 /// Volumes that stay open although nothing uses them. Each holds the directories that were read last.
@@ -55,6 +56,7 @@ pub(crate) struct Publisher {
     pub(crate) last: Option<(Receipt, Instant)>,
     /// This machine's edits that the real head may lack, oldest first.
     pub(crate) unsettled: Vec<UnsettledVersion>,
+    pub(crate) two_way: MergedState,
 }
 
 #[derive(Default, Debug)]
@@ -189,7 +191,10 @@ impl Volume {
         'replay: loop {
             let mut view = View::of(&self.fs, tree.clone());
             for at in 0..entries.len() {
-                match view.with(&entries[at].checked_edits()).await {
+                // In a two-way name, what a write did not expect becomes a conflict copy.
+                let edits =
+                    if tree.head.lineage.has_state { entries[at].edits.clone() } else { entries[at].checked_edits() };
+                match view.with(&edits).await {
                     Ok((changed, _)) => view = changed,
                     Err(why @ (FsError::Read(_) | FsError::TooLarge(_))) => return Err(why),
                     // Another machine's change is in the way. The publisher task saves the content elsewhere.

@@ -161,6 +161,17 @@ impl From<FsError> for Error {
             FsError::Unavailable(_) => Self::not_found(message).hint("try again when a machine with a copy is back"),
             FsError::TooLarge(_) => Self::refused(message).hint("change less at once, or add the whole folder again"),
             FsError::SyncedHere { .. } => Self::refused(message).hint("make the change in that folder"),
+            FsError::TwoWay(_) => Self::refused(message)
+                .hint("`p2p-node sync --two-way DIR` keeps a folder the same as it; for anything else, use another name (--name)"),
+            FsError::SyncedOneWay { name, machine } => {
+                let name = super::system_service::shell_quote(name.as_ref());
+                Self::refused(message).hint(format!(
+                    "first run `p2p-node sync --two-way {name}` on {machine}, or if that is gone `p2p-node release {name}`"
+                ))
+            }
+            FsError::MovesTwoWay(_) => Self::refused(message).hint("stop each folder, and sync it again with --name"),
+            FsError::TwoWayInOpenNetwork => Self::refused(message).hint("leave --two-way out"),
+            FsError::BadState(_) => Self::failed(message),
             FsError::BadName { .. } => Self::usage(message),
             FsError::Emptied { .. } => Self::refused(message)
                 .hint("`p2p-node get` fetches the content, and --allow-empty makes an empty version"),
@@ -191,6 +202,10 @@ impl From<FsError> for Error {
     }
 }
 
+/// The hint of the refusal that a terminal turns into a question.
+pub const FIRST_CONTACT_HINT: &str =
+    "--yes merges them: nothing is deleted, and a file of the folder that differs becomes a conflict copy";
+
 impl From<FolderSyncError> for Error {
     fn from(error: FolderSyncError) -> Self {
         let message = error.to_string();
@@ -203,6 +218,14 @@ impl From<FolderSyncError> for Error {
             FolderSyncError::TooMany => Self::refused(message).hint("sync a folder that contains several of them"),
             FolderSyncError::NewKey(_) => {
                 Self::failed(message).hint("`p2p-node sync --confirm` saves the folder without them")
+            }
+            FolderSyncError::Disk(_) | FolderSyncError::Offline => Self::failed(message),
+            FolderSyncError::Nested { .. } => Self::refused(message).hint("`p2p-node sync --stop` ends one of them"),
+            FolderSyncError::OneWay(_) => Self::usage(message).hint("--only and --undo need --two-way"),
+            FolderSyncError::NotOneWay(_) => Self::usage(message).hint("leave --replace and --preserve=false out"),
+            FolderSyncError::Differs { .. } => Self::refused(message).hint(FIRST_CONTACT_HINT),
+            FolderSyncError::NoRecord(_) => {
+                Self::failed(message).hint("mount it, or start over with --confirm, which deletes nothing")
             }
             FolderSyncError::Tree(why) => why.into(),
         }

@@ -32,7 +32,7 @@ pub use self::{
         MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusReport, TaskReport,
         TransferTotals,
     },
-    sync::{SyncLine, SyncState},
+    sync::{ConflictCopyLine, ConflictLine, SyncLine, SyncState},
     time::{rfc3339, rfc3339_in},
     writes::{NoticeLine, UnpublishedReport},
 };

@@ -5,6 +5,7 @@
 
 mod dir;
 mod handle;
+mod lease;
 mod range_lock;
 
 pub use std::os::unix::fs::FileExt as PositionedIo;
@@ -27,7 +28,8 @@ use rustix::{
 pub use self::{
     dir::Dir,
     handle::{FileHandle, SYNCS_TREES, sync_file},
-    range_lock::{is_write_locked, lock_for_reading, unlock_range},
+    lease::has_writer,
+    range_lock::{is_locked, is_write_locked, lock_for_reading, unlock_range},
 };
 use crate::{FileId, FileKind, FileStatus, FileSystemSpace};
 

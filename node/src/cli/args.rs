@@ -6,6 +6,7 @@ use super::{
     add::AddArgs,
     cat::CatArgs,
     completions::{CompletionsArgs, ManArgs},
+    conflicts::ConflictsArgs,
     connect::ConnectArgs,
     daemon::DaemonArgs,
     diff::DiffArgs,
@@ -42,7 +43,7 @@ Results go to standard output; progress, hints and logs go to standard error.
 Examples:
   p2p-node daemon                     start; run this on each machine
   p2p-node add --name photos photos/  keep a folder on three machines
-  p2p-node sync documents/            keep a folder there as it changes
+  p2p-node sync --two-way documents/  keep a folder the same on several machines
   p2p-node ls                         list the stored files and folders
   p2p-node get photos                 download the folder on any machine
   p2p-node status                     check that everything is safe
@@ -85,9 +86,12 @@ pub enum CliCommand {
     /// Add files and folders, and copy them to other machines
     #[command(after_help = exit_codes(), after_long_help = ADD, aliases = ["put", "upload"])]
     Add(AddArgs),
-    /// Keep a folder in the store as it changes, or list such folders
+    /// Keep a folder the same on several machines, or back it up
     #[command(after_help = exit_codes(), after_long_help = SYNC)]
     Sync(SyncArgs),
+    /// List the files that were changed on several machines at once
+    #[command(after_help = exit_codes(), after_long_help = CONFLICTS)]
+    Conflicts(ConflictsArgs),
     /// Download and verify a file or folder
     #[command(after_help = exit_codes(), after_long_help = GET, aliases = ["download", "fetch"])]
     Get(GetArgs),
@@ -304,19 +308,31 @@ Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 the name of --into is unkn
 
 const SYNC: &str = "\
 Saves the folder now and prints its state. From then on the daemon saves each change within seconds, also after a \
-restart. It works one way, and never changes the folder. Every version stays for a day, then one a day for 31 days with \
+restart. With --two-way it also writes the changes of other machines into the folder; without, it never changes the \
+folder. Every version stays for a day, then one a day for 31 days with \
 changes, then one a month. What cannot be read, or is excluded later, stays as it was. If many files vanish, they stay \
 in the store until --confirm. The options are remembered.
 
 Examples:
-  p2p-node sync ~/Documents
+  p2p-node sync --two-way ~/Documents        on each machine that is to have it
+  p2p-node sync ~/Mail                       a backup
   p2p-node sync                              the state of each folder
   p2p-node get Documents@2026-05-03 old      as it was on that day
   p2p-node sync --stop ~/Documents           or its name
 
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 saved, but some copies were not confirmed; \
-6 out of space, the name is removed or has another writer, or the daemon runs as another user; 7 saved, but some files \
-could not be read.";
+6 out of space, the name is removed or has another writer, a first sync needs --yes, or the daemon runs as another \
+user; 7 saved, but some files could not be read or written.";
+
+const CONFLICTS: &str = "\
+If two machines change the same file of a two-way folder, one content keeps the name, and the other becomes a conflict \
+copy beside it. Deleting the copy, or moving it over the file, ends the conflict on all machines.
+
+Examples:
+  p2p-node conflicts
+  p2p-node conflicts Documents --json
+
+Exit codes: 0 done, with or without conflicts; 1 failed; 2 usage; 3 no daemon; 4 unknown name.";
 
 const RELEASE: &str = "\
 A name that is synced, or written by restic or as a drive, can be changed only on that machine. Release it when that \

@@ -246,6 +246,7 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
     make_private(&settings.data_dir)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(blocking_threads())
+        .on_thread_park(super::memory::release_free_pages)
         .enable_all()
         .build()
         .map_err(|error| Error::failed(format!("Cannot start threads: {error}")))?;

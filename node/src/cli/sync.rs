@@ -1,6 +1,9 @@
 //! `sync`, `sync DIR` and `sync --stop DIR`.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::{self, IsTerminal as _},
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 use p2p_node_api::{
@@ -11,6 +14,7 @@ use p2p_node_api::{
 use p2p_node_folder::sync::SyncOptions;
 use p2p_node_local::{
     error::{Error, Kind},
+    messages::FIRST_CONTACT_HINT,
     report::{SyncLine, SyncState},
     system_service::shell_quote,
 };
@@ -33,6 +37,24 @@ pub struct SyncArgs {
     /// Store under NAME [default: the folder's own name]
     #[arg(long, value_name = "NAME", requires = "path")]
     pub name: Option<String>,
+    /// Also write the changes of other machines into DIR, which is made if it is missing
+    #[arg(long, requires = "path", conflicts_with_all = ["stop", "replace"])]
+    pub two_way: bool,
+    /// Merge DIR and NAME at their first sync, although both have files that differ
+    #[arg(long, requires = "path")]
+    pub yes: bool,
+    /// Have only this subfolder of a two-way folder on this machine; may be repeated; `.` is everything
+    #[arg(long, value_name = "PATH", requires = "path", conflicts_with = "stop")]
+    pub only: Vec<String>,
+    /// Hold the folder, also across restarts
+    #[arg(long, requires = "path", conflicts_with_all = ["stop", "resume", "confirm", "replace", "undo", "two_way"])]
+    pub pause: bool,
+    /// Go on after --pause
+    #[arg(long, requires = "path", conflicts_with = "stop")]
+    pub resume: bool,
+    /// Fetch the files back that have vanished from a two-way folder, while their deletion waits
+    #[arg(long, requires = "path", conflicts_with_all = ["stop", "confirm", "replace"])]
+    pub undo: bool,
     /// Stop syncing DIR, which may also be its name; its versions stay
     #[arg(long, requires = "path")]
     #[arg(conflicts_with_all = ["name", "confirm", "replace", "exclude", "exclude_from", "preserve", "encrypt", "replicas"])]
@@ -98,19 +120,38 @@ pub(super) async fn run(
             output,
         );
     }
-    let SyncArgs { name, confirm, replace, allow_empty, preserve, encrypt, replicas, .. } = args.clone();
+    let SyncArgs { name, confirm, replace, allow_empty, preserve, encrypt, replicas, two_way, yes, undo, .. } =
+        args.clone();
     let options = SyncOptions {
         exclude: exclude_patterns(&args.exclude, &args.exclude_from)?,
         preserve: preserve == Some(true),
         no_preserve: preserve == Some(false),
         encrypt,
         replicas,
+        only: args.only.iter().map(|only| path_inside(&path.0, only)).collect::<Result<_, _>>()?,
     };
-    let answer = client.call(&SyncStartRequest { path, typed, name, options, confirm, replace, allow_empty }).await?;
-    let meter = ProgressMeter::new("sync", &shown.to_string_lossy(), global);
-    let line = single_result(answer, |progress| meter.show(progress)).await;
-    meter.finish();
-    let line = line?;
+    let paused = (args.pause || args.resume).then_some(args.pause);
+    let mut request =
+        SyncStartRequest { path, typed, name, options, confirm, replace, allow_empty, two_way, yes, undo, paused };
+    let line = loop {
+        let meter = ProgressMeter::new("sync", &shown.to_string_lossy(), global);
+        let line = async { single_result(client.call(&request).await?, |progress| meter.show(progress)).await }.await;
+        meter.finish();
+        match line {
+            Err(refusal) if !request.yes && !output.is_json() && is_question(&refusal) => {
+                if !consents(&refusal).await {
+                    return Err(CliFailure::Reported(Kind::Refused));
+                }
+                request.yes = true;
+            }
+            line => break line?,
+        }
+    };
+    if two_way && !line.two_way || args.pause && line.state != SyncState::Paused {
+        return Err(Error::failed("The daemon is older than this command, and goes on saving the folder one way")
+            .hint("restart the daemon, and run this command again")
+            .into());
+    }
     print(&line, global, output)?;
     super::add::warn_unmatched(&args.exclude, |pattern| line.unmatched.contains(pattern));
     line.warnings.iter().for_each(|warning| output::warn(warning));
@@ -120,9 +161,37 @@ pub(super) async fn run(
     }
     match line.state {
         SyncState::Removed => Err(CliFailure::Reported(Kind::Refused)),
+        SyncState::Waiting => Err(CliFailure::Reported(Kind::Failed)),
+        SyncState::Paused => Ok(()),
         _ if line.skipped.is_empty() => Ok(()),
         _ => Err(CliFailure::Reported(Kind::Incomplete)),
     }
+}
+
+/// Reads the value of `--only`: a path relative to `folder`, or one that leads into it from here.
+fn path_inside(folder: &Path, typed: &str) -> Result<Vec<String>, Error> {
+    let from_here = std::path::absolute(typed).unwrap_or_default();
+    let inside = from_here.strip_prefix(folder).ok().filter(|_| !folder.join(typed.trim_start_matches('/')).exists());
+    let names = inside.and_then(Path::to_str).unwrap_or(typed).split('/').filter(|name| !matches!(*name, "" | "."));
+    let path: Vec<_> = names.map(str::to_owned).collect();
+    match path.iter().any(|name| name == "..") {
+        true => Err(Error::usage(format!("--only {typed} is not inside {}", folder.display()))),
+        false => Ok(path),
+    }
+}
+
+/// Returns whether a refusal is that of a first contact, and there is a terminal on which to ask.
+fn is_question(refusal: &Error) -> bool {
+    refusal.hint.as_deref() == Some(FIRST_CONTACT_HINT) && io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+async fn consents(refusal: &Error) -> bool {
+    eprintln!("{}.", text::escape(refusal.message.trim_end_matches('.')));
+    eprint!("Nothing is deleted, and a file of the folder that differs becomes a conflict copy. Merge them? [y/N] ");
+    // A thread of the runtime would keep the process from ending after Ctrl-C.
+    let (reply, answer) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || reply.send(io::stdin().lines().next()));
+    matches!(answer.await, Ok(Some(Ok(line))) if matches!(&*line.trim().to_lowercase(), "y" | "yes"))
 }
 
 fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
@@ -137,21 +206,32 @@ fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Resul
         output::warn(&format!("{}: {}", skipped.path, skipped.reason));
     }
     if line.skipped.len() > SKIPPED_SHOWN {
-        output::warn(&format!("{} more cannot be read; --json lists them", line.skipped.len() - SKIPPED_SHOWN));
+        output::warn(&format!("{} more are left out; --json lists them", line.skipped.len() - SKIPPED_SHOWN));
     }
     Ok(())
 }
 
 /// Returns a folder's state as one escaped line.
 pub(super) fn describe(line: &SyncLine) -> String {
-    let mut text = format!("{} ({}): {}", line.name, line.path, line.summary);
+    let direction = if line.two_way { ", two-way" } else { "" };
+    let only = if line.only.is_empty() { String::new() } else { format!(", only {}", line.only.join(" and ")) };
+    let mut text = format!("{} ({}{direction}{only}): {}", line.name, line.path, line.summary);
     if matches!(line.state, SyncState::InStep | SyncState::Saving) {
         text += &format!(" since {}", local_time::format(&line.since));
         text += if line.skipped.is_empty() { "" } else { ", except for what cannot be read" };
+        text += if line.skipped.is_empty() || !line.two_way { "" } else { " or written" };
+        text.extend((line.pending > 0).then(|| format!("; {} pending", line.pending)));
+        let conflicts = if line.conflicts == 1 { "conflict" } else { "conflicts" };
+        text.extend(
+            (line.conflicts > 0).then(|| format!("; {} {conflicts}, see `p2p-node conflicts`", line.conflicts)),
+        );
         text.extend(line.unwatched.iter().map(|why| format!("; changes are found by scanning, because {why}")));
     }
     if line.confirm.is_some() {
         text += &format!(" If so: p2p-node sync --confirm {}", shell_quote(Path::new(&line.path)));
+    }
+    if line.two_way && line.state == SyncState::DeletionsWait {
+        text += " (if not: --undo)";
     }
     text::escape(&text)
 }

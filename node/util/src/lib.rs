@@ -22,6 +22,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use async_recursion::async_recursion as boxed;
 
 /// Locks `mutex`, ignoring poisoning. It is for locks under which no code panics.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

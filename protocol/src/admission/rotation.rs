@@ -235,6 +235,13 @@ impl Membership {
         ContentKey::new(*blake3::keyed_hash(&network, &root.to_bytes()).as_bytes())
     }
 
+    /// Derives the key of a two-way name from the current network key. Machines that encrypt the name at the same
+    /// time thus make the same chunks.
+    pub fn name_key(&self, name: &str) -> ContentKey {
+        let network = Zeroizing::new(blake3::derive_key("p2p-node two-way key 1", wrapping_key(&self.key).bytes()));
+        ContentKey::new(*blake3::keyed_hash(&network, name.as_bytes()).as_bytes())
+    }
+
     /// Encrypts a content key for current and future members. Returns `None` in an open network, where it would protect
     /// nothing.
     pub fn wrap(&self, key: &RootKey) -> Option<WrappedKey> {

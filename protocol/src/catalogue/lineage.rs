@@ -12,6 +12,8 @@ use crate::{Cid, PeerId, dag::put_varint, peer_id::public_key_of, seal::WRAPPED_
 const TAG: u8 = 3;
 /// Tag of the root of an attribute tree, which follows the terms.
 const ATTRIBUTES_TAG: u8 = 5;
+/// The item, of this byte alone, that follows an attribute tree with a two-way state.
+const STATE_TAG: u8 = 6;
 const YIELDS: u8 = 1;
 const TRASH: u8 = 2;
 /// Position of the two bits that hold the kind of a sole writer.
@@ -97,19 +99,21 @@ pub struct Lineage {
     /// The root of the content's [attribute tree](crate::dag::EntryAttributes), whose chunks the version lists too.
     /// Encoded as an item of its own. For encrypted content it has the codec of its plaintext.
     pub attributes: Option<Cid>,
+    /// Whether a [two-way state](crate::two_way) hangs from that root.
+    pub has_state: bool,
 }
 
 impl Lineage {
     /// Returns the part that does not relate this version to those of other publishers.
     #[must_use]
     pub fn own_part(&self) -> Self {
-        let Self { writer, snapshot_of, terms, attributes, .. } = *self;
-        Self { writer, snapshot_of, terms, attributes, ..Self::default() }
+        let Self { writer, snapshot_of, terms, attributes, has_state, .. } = *self;
+        Self { writer, snapshot_of, terms, attributes, has_state, ..Self::default() }
     }
 
     /// Returns whether this is the default, which is not encoded. The terms and attributes do not count.
     pub fn is_empty(&self) -> bool {
-        *self == Self { terms: self.terms, attributes: self.attributes, ..Self::default() }
+        *self == Self { terms: self.terms, attributes: self.attributes, has_state: self.has_state, ..Self::default() }
     }
 
     /// Encodes the lineage and the items that follow it.
@@ -119,6 +123,7 @@ impl Lineage {
         if let Some(root) = self.attributes {
             bytes.push(ATTRIBUTES_TAG);
             bytes.extend_from_slice(&root.to_bytes());
+            bytes.extend(self.has_state.then_some(STATE_TAG));
         }
         bytes
     }
@@ -134,7 +139,8 @@ impl Lineage {
             && let Some(root) = take_cid(&mut after)
         {
             lineage.attributes = Some(root);
-            rest = after;
+            lineage.has_state = after.first() == Some(&STATE_TAG);
+            rest = &after[usize::from(lineage.has_state)..];
         }
         (lineage, rest)
     }

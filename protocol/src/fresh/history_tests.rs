@@ -15,11 +15,11 @@ const MAX_NODES: usize = 7;
 const STEPS: usize = 300;
 
 /// The highest version that one node has of each node's name.
-type VersionVector = Vec<u32>;
+type SeenVersions = Vec<u32>;
 
 struct QuorumModelNode {
     members: QuorumMembers,
-    versions: VersionVector,
+    versions: SeenVersions,
     /// Incremented each time the node loses its disk.
     incarnation: u32,
     /// The node's partition. Only nodes in the same partition can communicate.
@@ -31,7 +31,7 @@ struct QuorumModelResponse {
     peer: usize,
     incarnation: u32,
     response: FreshResponse,
-    versions: VersionVector,
+    versions: SeenVersions,
 }
 
 enum QuorumModelTask {
@@ -44,7 +44,7 @@ enum QuorumModelTask {
     },
     Read {
         publisher: Option<usize>,
-        before: VersionVector,
+        before: SeenVersions,
         quorum: Box<ReadQuorum>,
         waiting: Vec<usize>,
         answers: Vec<QuorumModelResponse>,
@@ -63,13 +63,13 @@ struct QuorumModel {
     nodes: Vec<QuorumModelNode>,
     /// Running tasks, each with its node's index and incarnation.
     tasks: Vec<(usize, u32, QuorumModelTask)>,
-    committed: VersionVector,
+    committed: SeenVersions,
     log: Vec<String>,
     fresh_reads: usize,
     writes: usize,
 }
 
-fn merge(into: &mut VersionVector, from: &VersionVector) {
+fn merge(into: &mut SeenVersions, from: &SeenVersions) {
     into.iter_mut().zip(from).for_each(|(one, other)| *one = (*one).max(*other));
 }
 

@@ -11,7 +11,9 @@ mod heal;
 mod idle;
 mod input;
 mod network;
+mod syncthing;
 mod transfer;
+mod two_way;
 mod writers;
 
 use std::{
@@ -51,6 +53,8 @@ enum Benchmark {
     Writers(writers::WritersOptions),
     /// A first sync, one file's history, and the difference of two versions
     Folders(folders::FoldersOptions),
+    /// A two-way folder on three machines, beside Syncthing
+    TwoWay(two_way::TwoWayOptions),
     /// The same transfers with rsync, sendme and Kubo, as far as they are installed
     Compare(compare::CompareOptions),
     /// How add and get scale with file size, file count and chunk count
@@ -78,6 +82,7 @@ fn main() -> ExitCode {
         Benchmark::Again(options) => again::run(setup, &options),
         Benchmark::Writers(options) => writers::run(setup, &options),
         Benchmark::Folders(options) => folders::run(setup, &options),
+        Benchmark::TwoWay(options) => two_way::run(setup, &options),
         Benchmark::Compare(options) => compare::run(setup, &options),
         Benchmark::Growth(options) => growth::run(setup, &options),
         Benchmark::Idle(options) => idle::run(setup, &options),

@@ -9,7 +9,7 @@ use p2p_tests::{
     process::Program,
 };
 
-const USAGE: &str = "chaos [--minutes M] [--seed S] [-n N] [--sabotage] [--aloud] [--logs DIR]";
+const USAGE: &str = "chaos [--minutes M] [--seed S] [-n N] [--two-way] [--sabotage] [--aloud] [--logs DIR]";
 
 fn main() -> ExitCode {
     let config = match parse_args(std::env::args().skip(1)) {
@@ -59,6 +59,7 @@ fn parse_args(mut args: impl Iterator<Item = String>) -> Result<ChaosConfig, Str
             "--minutes" => config.time = Duration::from_secs_f64(number(0.0, 100_000.0)? * 60.0),
             "--seed" => config.seed = number(0.0, f64::from(u32::MAX))? as u64,
             "-n" => config.nodes = number(5.0, 50.0)? as usize,
+            "--two-way" => config.two_way = true,
             "--sabotage" => config.sabotage = true,
             "--aloud" => config.verbose = true,
             _ => return Err(format!("unknown argument {arg}")),

@@ -8,7 +8,7 @@ use p2p_protocol::{HashCode, Multihash};
 use p2p_tests::{
     drive::DriveClient,
     process::{
-        Cluster, Daemon, Program, ScratchDir, TIMEOUT,
+        Cluster, Daemon, Program, ScratchDir, TIMEOUT, UserHome,
         placement::{chunks_by_node, stored_chunks, wait_for_gc_cycle},
         tree, utf8,
         wait::check,
@@ -375,4 +375,22 @@ fn older_machine_goes_on_reading_names_that_others_share() {
     old.run(["verify"]).ok();
     assert!(!old.log().contains("ERROR"), "{}", old.log());
     assert_no_bans(&cluster);
+}
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
+fn a_version_of_an_older_program_changes_no_two_way_folder() {
+    let old = UserHome::new(last_release().daemon().start(), "");
+    let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), "mkdir docs; echo 1 >docs/a; echo 2 >docs/b");
+    new.node.wait_for_peers(1);
+    new.run("sync --two-way docs").ok();
+    old.run("get docs").ok();
+    old.shell("rm docs/a");
+    old.run("add --name docs docs").ok();
+    assert!(new.node.wait_for_sync("apart")["summary"].to_string().contains("older p2p-node"));
+    old.node.wait_for_file("docs/a", Some("1\n"));
+    new.wait_for_docs("a=1 b=2");
+    DriveClient::of(&old.node.json(["web"])).dav("PUT docs/c", &[], "3", 403);
+    assert_eq!(new.fields("sync --confirm docs", &["state"]), ["in_step"]);
+    new.wait_for_docs("a=1 b=2");
 }

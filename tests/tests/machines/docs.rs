@@ -62,7 +62,8 @@ fn story(page: &str) -> (&'static str, &'static str) {
             "versions documents 1 Documents; versions thesis 2 scans",
             "test -z \"$(p2p-node ls --removed -q --json)\"",
         ),
-        "sync" => ("", "diff -r Documents old"),
+        "one-way" => ("", "diff -r Documents old"),
+        "sync" => ("", "p2p-node cat Documents/taxes/2025.ods"),
         _ => ("", ""),
     }
 }

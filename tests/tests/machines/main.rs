@@ -19,6 +19,7 @@ mod nat;
 #[cfg(target_os = "linux")]
 mod service;
 mod sync;
+mod two_way;
 mod writer_faults;
 
 use std::process::ExitCode;
@@ -51,6 +52,7 @@ fn main() -> ExitCode {
     // The slowest tests start first.
     let trials = [
         idle::trials(),
+        two_way::trials(),
         alerts::trials(),
         full_disks::trials(),
         disks::trials(),

@@ -339,6 +339,7 @@ async fn publish_content(node: &Services) -> Vec<ChunkRef> {
     entries.sort_by_key(ChunkRef::key);
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: None,
         label: "eight".to_owned(),
         root: entries[0].cid,

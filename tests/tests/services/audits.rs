@@ -136,6 +136,7 @@ async fn add(node: &Services, content: Vec<u8>) {
     assert_eq!(usize::from(added.report.min), K.min(node.locate.reachable() + 1));
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: None,
         label: "a file".to_owned(),
         root: added.root,

@@ -103,6 +103,21 @@ impl Client {
 
     /// Sends a request such as `GET /path`, which may go on with the path for `Destination`.
     pub async fn http(&self, login: Login, line: &str, body: impl Into<Body>) -> Answer<String> {
+        self.http_with(login, line, None, body.into()).await
+    }
+
+    /// Locks a file of the drive, and returns the token.
+    pub async fn lock(&self, file: &str) -> Answer<String> {
+        let body = "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
+        let answer = self.http(Login::Drive, &format!("LOCK /dav/{file}"), body).await?;
+        Ok(answer.split(['<', '>']).find(|text| text.starts_with("opaquelocktoken:")).expect("a token").to_owned())
+    }
+
+    pub async fn put_locked(&self, file: &str, token: &str, content: &str) -> Answer<String> {
+        self.http_with(Login::Drive, &format!("PUT /dav/{file}"), Some(token), content.to_owned().into()).await
+    }
+
+    async fn http_with(&self, login: Login, line: &str, lock: Option<&str>, body: Body) -> Answer<String> {
         let basic = |password: &str| format!("Basic {}", BASE64_STANDARD.encode(format!("me:{password}")));
         let authorization = match login {
             Login::Dashboard => format!("Bearer {}", *self.access.token),
@@ -115,7 +130,10 @@ impl Client {
         if let Some(destination) = words.get(2) {
             request = request.header("destination", *destination);
         }
-        let request = request.body(body.into()).expect("a valid request");
+        if let Some(token) = lock {
+            request = request.header("if", format!("(<{token}>)"));
+        }
+        let request = request.body(body).expect("a valid request");
         let Ok(response) = TowerToHyperService::new(self.router.clone()).call(request).await;
         let status = response.status();
         let text = text(&to_bytes(response.into_body(), usize::MAX).await.map_err(Failure::undecided)?);

@@ -79,6 +79,7 @@ async fn start_with_chunks(seed: u64, chunks: u32) -> DriftFixture {
     let added = added.expect("it is added");
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: None,
         label: "a file".to_owned(),
         root: added.root,
@@ -123,6 +124,7 @@ async fn publish_again(node: &DriftFixture, referenced: Vec<ChunkRef>) {
     let Publication { root, kind, size, .. } = node.published;
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: Some("another".to_owned()),
         label: "another".to_owned(),
         root,
@@ -205,6 +207,7 @@ async fn publish_small(node: &DriftFixture, number: u64) -> (ChunkRef, u64) {
     node.references.put(chunk).await.expect("it is kept");
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: Some(format!("small {number}")),
         label: format!("small {number}"),
         root: entry.cid,

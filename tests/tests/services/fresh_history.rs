@@ -417,6 +417,7 @@ async fn publish(services: &Services, name: &str, content: usize, versions: &mut
     let root = Cid::of(Codec::Raw, format!("{name} {content}").as_bytes());
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: Some(name.to_owned()),
         label: name.to_owned(),
         root,

@@ -57,6 +57,7 @@ async fn count_lookups(chunk_bytes: u32) -> [u64; 2] {
 
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: None,
         label: "a file".to_owned(),
         root: added.root,

@@ -142,6 +142,8 @@ impl Machines {
     pub async fn kill(&mut self, machine: Machine) {
         let host = &mut self.hosts[machine];
         let Some((client, store)) = host.running.take() else { return };
+        // The node runs on until it has stopped, and must not note in a folder a commit that the image lacks.
+        store.set_disk_full(true);
         host.stopped = store.image().expect("the store is open");
         host.is_full = false;
         self.network.kill(host.peer);

@@ -23,6 +23,7 @@ mod space;
 mod swarm;
 mod throttle;
 mod trash;
+mod two_way;
 mod versions;
 
 /// As in the program. It is also quicker than the system's.

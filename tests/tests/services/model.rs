@@ -5,6 +5,7 @@
 //! steps.rs     the table of operations and events, and traces of them
 //! fronts.rs    the operations             events.rs    what happens to machines
 //! record.rs    what was acknowledged      laws.rs      the checks, one for each law
+//! two_way.rs   the operations and checks of a two-way name
 //! ```
 //!
 //! A seed determines the trace, but not the order in which threads finish. So the record demands an exact tree only
@@ -16,6 +17,7 @@ mod laws;
 mod record;
 mod steps;
 mod stories;
+mod two_way;
 
 use std::{env, time::Duration};
 
@@ -37,6 +39,7 @@ const SETTLE: Duration = Duration::from_secs(30);
 struct World {
     machines: Machines,
     record: Record,
+    two_way: two_way::TwoWayLedger,
 }
 
 impl World {
@@ -79,12 +82,16 @@ fn run(seed: u64, trace: &[Step]) -> Result<(), (usize, Violation)> {
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
     runtime.expect("a runtime").block_on(async {
-        let mut world = World { machines: Machines::found(directory.path(), seed).await, record: Record::default() };
+        let mut world = World {
+            machines: Machines::found(directory.path(), seed).await,
+            record: Record::default(),
+            two_way: Default::default(),
+        };
         world.wait(SETTLE).await;
         for (index, step) in trace.iter().enumerate() {
             world.take(step).await.map_err(|violation| (index + 1, violation))?;
         }
-        laws::at_the_end(&mut world).await.map_err(|violation| (trace.len(), violation))
+        laws::at_the_end(&mut world, seed).await.map_err(|violation| (trace.len(), violation))
     })
 }
 
@@ -114,10 +121,19 @@ fn check(seed: u64, mut trace: Vec<Step>) -> Result<(), String> {
 
 #[test]
 fn random_traces_obey_the_laws() {
+    check_seeds(steps::draw);
+}
+
+#[test]
+fn two_way_traces_lose_no_save() {
+    check_seeds(steps::draw_two_way);
+}
+
+fn check_seeds(draw: fn(u64) -> Vec<Step>) {
     let number = |name| env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let (seed, given) = (number("P2P_TEST_SEED"), env::var("P2P_TEST_TRACE").ok());
     let runs = number("P2P_TEST_RUNS").unwrap_or(if seed.is_some() || given.is_some() { 1 } else { DEFAULT_RUNS });
-    let trace = |seed| given.as_deref().map_or_else(|| steps::draw(seed), steps::parse);
+    let trace = |seed| given.as_deref().map_or_else(|| draw(seed), steps::parse);
     let seeds = (seed.unwrap_or(1)..).take(runs as usize);
     let failures: Vec<_> = seeds.filter_map(|seed| check(seed, trace(seed)).err()).collect();
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));

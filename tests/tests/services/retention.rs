@@ -175,6 +175,7 @@ async fn publish(node: &Services, root: Cid, chunks: u64, listing: ChunkListing,
     let size = chunks * CHUNK_BYTES as u64;
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: None,
         label,
         root,

@@ -92,6 +92,7 @@ impl MixedNetwork {
         let added = node.ingest.add_stream(reader, plan, options, &watch::Sender::default()).await.expect("added");
         let draft = PublicationDraft {
             attributes: None,
+            has_state: false,
             name: Some(name.to_owned()),
             label: name.to_owned(),
             root: added.root,

@@ -181,6 +181,7 @@ fn chunks(rng: &mut StdRng, count: usize) -> Vec<Chunk> {
 fn draft(root: &Chunk, name: &str) -> PublicationDraft {
     PublicationDraft {
         attributes: None,
+        has_state: false,
         name: Some(name.to_owned()),
         label: name.to_owned(),
         root: *root.cid(),
@@ -517,6 +518,7 @@ async fn add(
     let added = node.ingest.add_stream(reader, replication, options, &progress).await.expect("it is added");
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: None,
         label: "a file".to_owned(),
         root: added.root,

@@ -34,6 +34,7 @@ async fn add_file(node: &Services) {
         node.ingest.add_stream(Box::new(Cursor::new(content)), replication, options, &progress).await.expect("add");
     let draft = PublicationDraft {
         attributes: None,
+        has_state: false,
         name: None,
         label: "a file".to_owned(),
         root: added.root,

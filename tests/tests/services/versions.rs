@@ -98,6 +98,7 @@ impl VersionedNode {
 fn draft(name: &str, chunk: &Chunk) -> PublicationDraft {
     PublicationDraft {
         attributes: None,
+        has_state: false,
         name: Some(name.to_owned()),
         label: name.to_owned(),
         root: *chunk.cid(),

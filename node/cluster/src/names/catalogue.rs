@@ -58,7 +58,7 @@ pub use self::{
     changes::{CatalogueChange, ChangeKind, ChangeStream, LiveChange, ReplayError},
     publish::{PublicationDraft, PublishError, now_milliseconds},
     recovery::retire_identity,
-    snapshots::local_date,
+    snapshots::{local_date, local_offset_minutes},
 };
 
 /// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any

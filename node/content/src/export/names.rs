@@ -3,7 +3,11 @@
 //! exFAT, NTFS, SMB shares and macOS ignore case or Unicode form, drop a trailing dot, or reject characters.
 //! Substitutes depend only on the names in the directory, so a resumed `get` chooses the same ones.
 
-use std::{collections::HashSet, io, path::Path};
+use std::{
+    collections::{BTreeMap, HashSet},
+    io,
+    path::Path,
+};
 
 use p2p_node_platform::{self as platform, Dir};
 use p2p_node_util::plain_text::composed;
@@ -20,7 +24,7 @@ const LINK_SUFFIX: &str = ".symlink";
 
 /// A file system's restrictions on names.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct NameRules {
+pub struct NameRules {
     /// `a` and `A` are the same name.
     folds_case: bool,
     /// Composed and decomposed `é` are the same name.
@@ -32,7 +36,7 @@ pub(super) struct NameRules {
     /// The names of Windows' devices are refused.
     reserves_devices: bool,
     /// There are no symbolic links.
-    pub(super) lacks_links: bool,
+    pub lacks_links: bool,
 }
 
 impl NameRules {
@@ -47,7 +51,7 @@ impl NameRules {
     };
 
     /// Detects the rules by creating test files in `directory`, which no other program may use. Blocks.
-    pub(super) fn probe(directory: &Dir) -> io::Result<Self> {
+    pub fn probe(directory: &Dir) -> io::Result<Self> {
         // Whether creating `name` makes `other` appear.
         let is_alias = |name: &str, other: &str| -> io::Result<bool> {
             // An interrupted probe may have left the file.
@@ -126,24 +130,38 @@ impl NameRules {
             .filter(|entry| !self.accepts(&entry.name) || !taken.insert(self.key(&entry.name)))
             .collect();
         for entry in others {
-            let clean = self.sanitise(&entry.name);
-            let (stem, end) = split_extension(&clean);
-            let numbered = (2..).map(|number: u64| self.sanitise(&format!("{stem} ({number}){end}")));
-            let name = std::iter::once(clean.clone()).chain(numbered).find(|name| taken.insert(self.key(name)));
-            let name = name.unwrap_or(clean);
+            let name = self.stand_in(&entry.name, |name| !taken.insert(self.key(name)));
             on_rename(&entry.name, &name);
             entry.name = name;
         }
     }
 
+    /// Returns `name`, or the nearest name that the file system can store and that is not taken.
+    pub fn stand_in(self, name: &str, mut is_taken: impl FnMut(&str) -> bool) -> String {
+        let clean = self.sanitise(name);
+        let (stem, end) = split_extension(&clean);
+        let numbered = (2..).map(|number: u64| self.sanitise(&format!("{stem} ({number}){end}")));
+        std::iter::once(clean.clone()).chain(numbered).find(|name| !is_taken(name)).unwrap_or(clean)
+    }
+
+    /// Returns the one of `entries` that the file system takes `name` for.
+    pub fn find<'a, T>(self, entries: &'a BTreeMap<String, T>, name: &str) -> Option<(&'a String, &'a T)> {
+        if self.is_unrestricted() {
+            return entries.get_key_value(name);
+        }
+        let key = self.key(name);
+        entries.iter().find(|(other, _)| self.key(other) == key)
+    }
+
     /// Returns a key that is equal for names that the file system treats as the same.
-    pub(super) fn key(self, name: &str) -> String {
+    pub fn key(self, name: &str) -> String {
         let name = if self.folds_unicode { composed(name) } else { name.into() };
         let name = if self.trims_end { name.trim_end_matches(['.', ' ']) } else { &*name };
         if self.folds_case { name.to_lowercase().to_uppercase().to_lowercase() } else { name.to_owned() }
     }
 
-    fn accepts(self, name: &str) -> bool {
+    /// Returns whether the file system can store `name` as it is.
+    pub fn accepts(self, name: &str) -> bool {
         name.len() <= MAX_NAME_BYTES && name == self.sanitise(name)
     }
 

@@ -20,7 +20,7 @@ use crate::record::FileStamp;
 /// The endings of the rollback journal and of the write-ahead log.
 pub(super) const LOGS: [&str; 2] = ["-journal", "-wal"];
 /// The ending of the log's index, which SQLite rebuilds.
-const INDEX: &str = "-shm";
+pub const INDEX: &str = "-shm";
 const MAGIC: &[u8] = b"SQLite format 3\0";
 /// A database's header has its count of changes, and a log's the number that changes when the log starts over.
 const HEADER_BYTES: usize = 32;
@@ -55,21 +55,35 @@ pub fn database_of(name: &str) -> Option<&str> {
 }
 
 /// Returns whether a file is an SQLite database that is not encrypted.
-pub(super) fn is_database(file: &File, status: &FileStatus) -> bool {
+pub fn is_database(file: &File, status: &FileStatus) -> bool {
     const MIN_PAGE_BYTES: u64 = 512;
     status.size > 0 && status.size.is_multiple_of(MIN_PAGE_BYTES) && header(file).starts_with(MAGIC)
 }
 
+/// Returns whether a program reads or writes a database. One with a write-ahead log is locked while it is open.
+pub fn is_database_locked(file: &File) -> bool {
+    platform::is_locked(file, &(PENDING.start..SHARED.end))
+}
+
+/// Returns a database and those of its logs that hold something, as of one moment. Copies go to `scratch`. Blocks.
+pub fn capture_database(directory: &Dir, name: &str, scratch: &Path) -> io::Result<Vec<DatabaseFile>> {
+    let files = DatabaseCapture { directory, name, in_place: true, scratch, is_recorded: &|_, _| false }.run()?;
+    let mut files = files.ok_or_else(|| io::Error::other(super::open_file::KEEPS_CHANGING))?;
+    files.retain(|file| file.name == name || file.status.size > 0 && !file.name.ends_with(INDEX));
+    Ok(files)
+}
+
 /// One file of a database.
 #[derive(Debug)]
-pub(super) struct DatabaseFile {
-    pub(super) name: String,
+pub struct DatabaseFile {
+    /// Its name in the directory.
+    pub name: String,
     /// That of the original, from before it was copied.
-    pub(super) status: FileStatus,
+    pub status: FileStatus,
     /// `None` if the folder's record has this content.
-    pub(super) content: Option<File>,
+    pub content: Option<File>,
     /// Whether `content` is the original, which must stay as it is until it has been read.
-    pub(super) is_original: bool,
+    pub is_original: bool,
 }
 
 /// How a database is taken. Every method blocks.

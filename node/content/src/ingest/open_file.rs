@@ -30,6 +30,8 @@ pub(super) struct OpenFile {
     before: FileStatus,
     /// Whether it is read again if it changes. A file that belongs together with others is not.
     pub(super) rereads: bool,
+    /// Hashes the bytes of this attempt, if the caller wants that.
+    pub(super) digest: Option<Box<blake3::Hasher>>,
     read: u64,
     leaves: LeafHasher,
     metadata: FileMetadata,
@@ -67,6 +69,7 @@ impl OpenFile {
             file,
             before,
             rereads: true,
+            digest: None,
             read: 0,
             leaves,
             metadata,
@@ -106,6 +109,7 @@ impl OpenFile {
         let read = match whole {
             // A pooled buffer bypasses the chunker's, because allocating for each chunk costs more than hashing it.
             Some(length) => fill(&mut self.file, Buffer::new(length)).map(|(buffer, read)| {
+                self.digest.iter_mut().for_each(|digest| _ = digest.update(&buffer[..read]));
                 if read == length {
                     self.leaves.push(buffer.freeze());
                 } else {
@@ -117,7 +121,9 @@ impl OpenFile {
             None => {
                 let spare = chunker.spare();
                 let most = spare.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-                self.file.read(&mut spare[..most]).inspect(|read| chunker.advance(*read))
+                let read = self.file.read(&mut spare[..most]);
+                self.digest.iter_mut().zip(&read).for_each(|(digest, read)| _ = digest.update(&spare[..*read]));
+                read.inspect(|read| chunker.advance(*read))
             }
         };
         match read {
@@ -179,6 +185,7 @@ impl OpenFile {
         let size = if may_have_grown { self.before.size.min(after.size) } else { after.size };
         (self.before, self.read, self.previous_root) =
             (FileStatus { size, ..after }, 0, (complete && size == self.read).then_some(link.cid));
+        self.digest.iter_mut().for_each(|digest| _ = digest.reset());
         self.attempts += 1;
         FileReadStep::More
     }

@@ -20,12 +20,19 @@ use p2p_node_util::{
 
 /// Name of a directory's pattern file.
 pub const PATTERN_FILE: &str = ".p2pignore";
+/// Name of the directory in which a two-way folder has its record. No walk enters it.
+pub const TWO_WAY_DIRECTORY: &str = ".p2p-sync";
 /// Maximum size of a pattern file.
 const MAX_PATTERN_BYTES: u64 = 1 << 20;
 /// Alternatives that the braces of one line may stand for. With more they are plain characters.
 const MAX_ALTERNATIVES: usize = 256;
 /// Synology's folders, whose names git would take for comments.
 const NO_COMMENTS: [&str; 2] = ["#recycle", "#snapshot"];
+
+/// Returns whether some disk takes `name` for [`TWO_WAY_DIRECTORY`].
+pub fn is_two_way_directory(name: &str) -> bool {
+    name.trim_end_matches(['.', ' ']).eq_ignore_ascii_case(TWO_WAY_DIRECTORY)
+}
 
 #[derive(Debug)]
 struct PatternLine {
@@ -80,6 +87,16 @@ impl PatternList {
         Self(patterns.iter().map(line).collect())
     }
 
+    /// Returns why one of the `given` patterns cannot be what its author meant.
+    pub fn check(given: &[String]) -> Result<(), String> {
+        given.iter().try_for_each(|pattern| check(pattern))
+    }
+
+    /// Returns whether it has no pattern.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns whether the list excludes an entry or takes it back in. `path` is relative to the list's directory.
     pub fn verdict(&self, path: &[impl AsRef<str>], is_directory: bool) -> Option<bool> {
         if self.0.is_empty() {
@@ -90,7 +107,7 @@ impl PatternList {
     }
 
     /// Reads a directory's pattern file. Blocks.
-    pub(super) fn read(directory: &Dir) -> Result<Self, String> {
+    pub fn read(directory: &Dir) -> Result<Self, String> {
         let mut bytes = Vec::new();
         let read = |file: File| file.take(MAX_PATTERN_BYTES + 1).read_to_end(&mut bytes);
         directory.follow_to_file(PATTERN_FILE).and_then(read).map_err(|why| reason(&why))?;
@@ -193,7 +210,7 @@ pub(super) struct ExcludePatterns {
 impl ExcludePatterns {
     /// Starts with the patterns that are given for the folder at `top`. Fails if one is invalid.
     pub(super) fn new(given: &[String], top: &Path) -> Result<Self, String> {
-        given.iter().try_for_each(|pattern| check(pattern))?;
+        PatternList::check(given)?;
         Ok(Self {
             given: PatternList::given(given, top),
             unmatched: (0..given.len()).collect(),
@@ -213,6 +230,9 @@ impl ExcludePatterns {
 
     /// Returns whether the entry at `path`, relative to the root of the tree, is excluded.
     pub(super) fn is_excluded(&mut self, path: &[&str], is_directory: bool) -> bool {
+        if is_directory && path.last() == Some(&TWO_WAY_DIRECTORY) {
+            return true;
+        }
         if !self.unmatched.is_empty() {
             let path = joined(path);
             self.unmatched.retain(|at| !self.given.0[*at].matches(&path, is_directory));

@@ -26,7 +26,7 @@ pub(super) fn order_if_repository(entries: &mut ListedEntries) -> bool {
 
 /// Returns whether git removes a file at this path inside a repository when its command ends. A lock that came back
 /// from a backup would stop every later command.
-pub(super) fn is_temporary(path: &[&str]) -> bool {
+pub fn is_temporary(path: &[&str]) -> bool {
     let Some((name, above)) = path.split_last() else { return false };
     name.ends_with(".lock") && !above.contains(&"hooks") || above.contains(&OBJECTS) && is_unfinished(name)
 }

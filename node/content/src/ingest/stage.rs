@@ -87,6 +87,11 @@ pub struct SentCopies {
 }
 
 impl SentCopies {
+    /// Returns the copies of a job that has just ended, unless a peer has refused one.
+    pub(super) fn of(report: &ReplicationReport) -> Option<Self> {
+        report.failures.is_empty().then(|| Self { copies: report.min, ended: (Instant::now(), SystemTime::now()) })
+    }
+
     /// Returns whether the chunks need no renewal before a publication. A walk leaves them three quarters of the
     /// `grace` period.
     pub fn is_recent(&self, grace: Duration) -> bool {
@@ -114,8 +119,7 @@ impl IngestService {
         let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
         let read = submit_content(reader, &job, IngestChunkSet::unused(), context, progress, &self.blocking).await?;
         let report = job.finish().await.map_err(|why| store_error(shown, &why))?;
-        let sent = SentCopies { copies: report.min, ended: (Instant::now(), SystemTime::now()) };
-        let sent = (!read.has_unsent && report.failures.is_empty()).then_some(sent);
+        let sent = SentCopies::of(&report).filter(|_| !read.has_unsent);
         let ReaderOutcome { link, attributes, files, skipped, notes, unmatched, scan, .. } = read.outcome;
         if let Some(scan) = scan {
             self.blocking.run(move || scan.commit()).await?;

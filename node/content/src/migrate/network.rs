@@ -86,6 +86,7 @@ pub async fn stage(
                         snapshot_of: old.lineage.snapshot_of,
                         terms: old.lineage.terms,
                         attributes: old.lineage.attributes,
+                        has_state: old.lineage.has_state,
                         ..Lineage::default()
                     };
                 }

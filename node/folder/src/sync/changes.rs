@@ -10,7 +10,7 @@ use notify::{
     Config, ErrorKind, Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _,
     event::{AccessKind, AccessMode},
 };
-use p2p_node_content::ingest::PatternList;
+use p2p_node_content::ingest::{PatternList, is_two_way_directory};
 use p2p_node_fs::tree::TreePath;
 use tokio::{sync::Notify, time::Instant};
 
@@ -35,6 +35,16 @@ impl ChangedPaths {
 
     pub(super) fn is_everything(&self) -> bool {
         self.0.first().is_some_and(Vec::is_empty)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the entries of `directory` at or below which something has changed, or `None` if all may have.
+    pub(super) fn names_in(&self, directory: &[String]) -> Option<BTreeSet<String>> {
+        let below = self.0.range(directory.to_vec()..).take_while(|path| path.starts_with(directory));
+        below.map(|path| path.get(directory.len()).cloned()).collect()
     }
 
     pub(super) fn merge(&mut self, other: Self) {
@@ -83,12 +93,33 @@ pub(super) struct KnownPatterns {
 }
 
 impl KnownPatterns {
+    pub(super) fn is_empty(&self) -> bool {
+        self.given.is_empty() && self.files.is_empty()
+    }
+
+    /// Returns whether a pattern from outside the directory `from` excludes something in it that would not be excluded
+    /// at `to`. `inside` is that entry's path below the directory.
+    pub(super) fn would_expose(&self, [from, to]: [&[String]; 2], inside: &[String], is_directory: bool) -> bool {
+        let old = [from, inside].concat();
+        let mut own = (from.len()..old.len())
+            .rev()
+            .filter_map(|at| self.files.get(&old[..at])?.verdict(&old[at..], is_directory));
+        self.exclude_entry(&old, is_directory)
+            && own.next() != Some(true)
+            && !self.exclude_entry(&[to, inside].concat(), is_directory)
+    }
+
+    /// Returns whether a walk that has come to the directory above `path` would leave it out.
+    pub(super) fn exclude_entry(&self, path: &[String], is_directory: bool) -> bool {
+        let mut files = (0..path.len()).rev().filter_map(|at| Some((at, self.files.get(&path[..at])?)));
+        let from_files = || files.find_map(|(at, list)| list.verdict(&path[at..], is_directory));
+        self.given.verdict(path, is_directory).or_else(from_files) == Some(true)
+    }
+
     /// Returns whether a walk would leave out the entry at `path`, whatever its kind.
     fn exclude(&self, path: &[String]) -> bool {
         let is_excluded = |end: usize, is_directory| {
-            let mut files = (0..end).rev().filter_map(|at| Some((at, self.files.get(&path[..at])?)));
-            let from_files = || files.find_map(|(at, list)| list.verdict(&path[at..end], is_directory));
-            self.given.verdict(&path[..end], is_directory).or_else(from_files) == Some(true)
+            is_two_way_directory(&path[end - 1]) || self.exclude_entry(&path[..end], is_directory)
         };
         (1..=path.len()).any(|end| is_excluded(end, true) && (end < path.len() || is_excluded(end, false)))
     }

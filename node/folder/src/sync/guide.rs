@@ -35,10 +35,10 @@ use super::{
 const BUSY: Duration = Duration::from_millis(1500);
 /// How long a file that is never quiet waits for a version. It is read whole, so its size adds to that, by this many
 /// bytes a second. The size is taken once, because a file may grow faster.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PATIENCE_BYTES_PER_SECOND: u64 = 16 << 20;
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const PATIENCE_BYTES_PER_SECOND: u64 = 16 << 20;
 /// Size up to which a file is read whenever a program has had it open for writing. Larger ones go by their stamps.
-const MAX_DISTRUSTED_BYTES: u64 = 256 << 20;
+pub(super) const MAX_DISTRUSTED_BYTES: u64 = 256 << 20;
 /// Files that can be postponed at once. Further ones are saved as they are.
 const MAX_POSTPONED: usize = 4096;
 /// Bytes of the paths of mount points that are remembered, which must fit into the folder's record.

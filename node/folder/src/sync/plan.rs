@@ -28,7 +28,7 @@ pub(super) fn rights(decision: Option<SyncDecision>, record: &SyncRecord, is_dis
         Some(SyncDecision::Confirm) if record.deletions_wait => (false, true, false),
         Some(SyncDecision::Confirm) if is_disputed => (true, false, false),
         Some(SyncDecision::Confirm) => (false, true, true),
-        Some(SyncDecision::Scan) | None => (false, false, false),
+        Some(SyncDecision::Scan | SyncDecision::Undo) | None => (false, false, false),
     };
     RoundRights { takes_over, deletes, accepts_mounts: accepts_mounts || record.base.is_none() }
 }

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 /// Key prefix of the records, followed by the hash of the path. They outlast a move to another network.
 const PREFIX: &[u8] = b"sync/";
+/// The same for two-way folders, which an older program would run one way.
+const TWO_WAY_PREFIX: &[u8] = b"two-way/";
 /// The same for the note that the user has been told of `preserve`.
 const TOLD_PREFIX: &[u8] = b"told/";
 
@@ -33,6 +35,9 @@ pub struct SyncOptions {
     pub encrypt: bool,
     /// Number of copies, if not that of the name or the node.
     pub replicas: Option<u8>,
+    /// The only paths that a two-way folder has on this machine, unless there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub only: Vec<TreePath>,
 }
 
 impl SyncOptions {
@@ -40,6 +45,9 @@ impl SyncOptions {
     pub(super) fn update(&mut self, given: Self) {
         if !given.exclude.is_empty() {
             self.exclude = given.exclude;
+        }
+        if !given.only.is_empty() {
+            self.only = if given.only.iter().any(Vec::is_empty) { Vec::new() } else { given.only };
         }
         if given.preserve || given.no_preserve {
             (self.preserve, self.no_preserve) = (given.preserve, !given.preserve);
@@ -73,6 +81,11 @@ pub(super) struct SyncRecord {
     pub(super) deletions_wait: bool,
     /// Whether the last version has entries that the walk did not find.
     pub(super) has_put_back: bool,
+    /// Such a folder has the rest of its record on its own disk.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_two_way: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_paused: bool,
 }
 
 impl SyncRecord {
@@ -85,10 +98,26 @@ impl SyncRecord {
         Ok(record)
     }
 
+    /// Returns the unsaved record with which the folder goes on in both directions.
+    pub(super) fn into_two_way(self) -> Self {
+        let Self { path, name, options, base, .. } = self;
+        Self { path, name, options, base, is_two_way: true, ..Self::default() }
+    }
+
+    /// Returns whether the folder is resumed after a restart.
+    pub(super) fn is_saved(&self) -> bool {
+        self.sequence > 0
+    }
+
+    /// Returns whether the folder stays after a command that failed.
+    pub(super) fn has_begun(&self) -> bool {
+        if self.is_two_way { self.is_saved() } else { self.base.is_some() }
+    }
+
     /// Deletes the record. Of a folder that was ever saved, the patterns stay.
     pub(super) async fn remove(&self, store: &Store) -> Result<(), StoreError> {
         let mut changes = vec![(self.key(), None), (self.key_with(TOLD_PREFIX), None)];
-        if self.base.is_some() {
+        if self.has_begun() {
             let patterns = serde_json::to_vec(&self.options.exclude).ok().filter(|_| !self.options.exclude.is_empty());
             changes.push((self.key_with(STOPPED_PREFIX), patterns.map(Bytes::from)));
         }
@@ -96,7 +125,8 @@ impl SyncRecord {
     }
 
     pub(super) fn load_all(store: &Store) -> Result<Vec<Self>, StoreError> {
-        let records = store.each_record(PREFIX).map(|record| Ok(serde_json::from_slice(&record?.1).ok()));
+        let records = store.each_record(PREFIX).chain(store.each_record(TWO_WAY_PREFIX));
+        let records = records.map(|record| Ok(serde_json::from_slice(&record?.1).ok()));
         records.filter_map(Result::transpose).collect()
     }
 
@@ -106,7 +136,8 @@ impl SyncRecord {
 
     /// Returns `true` once for a folder that is saved without modes and times, as version 0.1 did by default.
     pub(super) async fn tell_of_preserve(&self, store: &Store) -> Result<bool, StoreError> {
-        if self.options.preserve || self.options.no_preserve || store.record(&self.key_with(TOLD_PREFIX))?.is_some() {
+        let has_chosen = self.is_two_way || self.options.preserve || self.options.no_preserve;
+        if has_chosen || store.record(&self.key_with(TOLD_PREFIX))?.is_some() {
             return Ok(false);
         }
         store.put_record(self.key_with(TOLD_PREFIX), Bytes::from_static(b"preserve")).await.map(|()| true)
@@ -117,7 +148,7 @@ impl SyncRecord {
     }
 
     pub(super) fn key(&self) -> Bytes {
-        self.key_with(PREFIX)
+        self.key_with(if self.is_two_way { TWO_WAY_PREFIX } else { PREFIX })
     }
 
     /// Writes the record durably, if it has changed.
@@ -125,9 +156,13 @@ impl SyncRecord {
         // Strings and numbers always encode.
         let value = Bytes::from(serde_json::to_vec(self).unwrap_or_default());
         if store.record(&self.key())?.as_ref() == Some(&value) {
-            Ok(())
-        } else {
-            store.put_record(self.key(), value).await
+            return Ok(());
         }
+        store.put_record(self.key(), value).await?;
+        // If a crash leaves both records, the two-way one is loaded last and counts.
+        if self.is_two_way && store.record(&self.key_with(PREFIX))?.is_some() {
+            store.remove_record(self.key_with(PREFIX)).await?;
+        }
+        Ok(())
     }
 }

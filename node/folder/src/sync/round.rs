@@ -32,7 +32,7 @@ use super::{
 };
 
 /// The period over which vanished files are added up.
-const DELETION_WINDOW: Duration = Duration::from_secs(3600);
+pub(super) const DELETION_WINDOW: Duration = Duration::from_secs(3600);
 
 /// What a round is to do.
 #[derive(Clone, Debug)]

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::inspect::ReadError;
 use p2p_node_fs::{FsError, Receipt, tree::TreePath};
 use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
@@ -22,6 +21,7 @@ use super::{
     lock,
     record::SyncRecord,
     round::RoundOrder,
+    view::WorkerView,
 };
 
 /// Time without a change before a round. It exceeds the 2 s within which a folder's record distrusts a file's times.
@@ -29,16 +29,16 @@ const QUIET: Duration = Duration::from_millis(2100);
 /// Age at which a change gets its round although others follow.
 const MAX_WAIT: Duration = Duration::from_secs(8);
 /// Least time between two versions, unless a command asks.
-const VERSION_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const VERSION_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause between whole scans as a multiple of the last one's duration, and its least length: with watches, which
 /// leave a scan 0.5 % of a core, and without.
 const WATCHED_PAUSE: (u32, Duration) = (200, Duration::from_secs(300));
 const UNWATCHED_PAUSE: (u32, Duration) = (20, VERSION_INTERVAL);
-const MAX_PAUSE: Duration = Duration::from_secs(3600);
+pub(super) const MAX_PAUSE: Duration = Duration::from_secs(3600);
 /// How often a folder whose path is a symbolic link is checked for another target, which raises no event.
 const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause after failures. It doubles from [`VERSION_INTERVAL`].
-const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
+pub(super) const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
 
 /// A command's wish for a whole scan.
 #[derive(Debug)]
@@ -57,16 +57,6 @@ pub struct RoundReport {
     pub notes: Vec<String>,
     /// The given patterns that match nothing.
     pub unmatched: Vec<String>,
-}
-
-/// What a worker shows of itself.
-#[derive(Clone, Debug)]
-pub(super) struct WorkerView {
-    pub(super) record: SyncRecord,
-    pub(super) condition: FolderCondition,
-    pub(super) since_milliseconds: u64,
-    pub(super) skipped: Arc<[SkippedEntry]>,
-    pub(super) unwatched: Option<String>,
 }
 
 /// The task of one folder.
@@ -98,16 +88,9 @@ pub(super) struct SyncWorker {
 }
 
 impl SyncWorker {
-    pub(super) fn new(deps: SyncDeps, record: SyncRecord) -> (Self, watch::Receiver<WorkerView>) {
-        let (view, receiver) = watch::channel(WorkerView {
-            record: record.clone(),
-            condition: FolderCondition::Saving,
-            since_milliseconds: now_milliseconds(),
-            skipped: Arc::default(),
-            unwatched: None,
-        });
+    pub(super) fn new(deps: SyncDeps, record: SyncRecord, view: watch::Sender<WorkerView>) -> Self {
         let inbox = Arc::<ChangeInbox>::default();
-        let worker = Self {
+        Self {
             watcher: Arc::new(FolderWatcher::new(&record.path(), inbox.clone())),
             deps,
             record,
@@ -123,15 +106,14 @@ impl SyncWorker {
             has_changed_link: false,
             has_reread: false,
             copies_checked: None,
-        };
-        (worker, receiver)
+        }
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<RoundRequest>) {
         self.deps.locate.discovered().await;
         self.deps.catalogue.caught_up().await;
         // A new folder has no options until its command arrives.
-        let is_resumed = self.record.sequence > 0;
+        let is_resumed = self.record.is_saved();
         let mut scan_at = Instant::now() + if is_resumed { Duration::ZERO } else { MAX_PAUSE };
         let (mut not_before, mut retry_pause) = (Instant::now(), VERSION_INTERVAL);
         // The earliest time for a scan that a hard link asks for.
@@ -146,9 +128,9 @@ impl SyncWorker {
             let request = tokio::select! {
                 biased;
                 Some(request) = requests.recv() => Some(request),
-                () = std::future::ready(()), if due <= Instant::now() => None,
+                () = std::future::ready(()), if due <= Instant::now() && !self.record.is_paused => None,
                 () = self.inbox.arrived.notified() => continue,
-                () = sleep_until(due) => continue,
+                () = sleep_until(due), if !self.record.is_paused => continue,
                 () = tokio::time::sleep(LINK_CHECK_INTERVAL), if self.watcher.root != self.record.path() => {
                     self.follow_link().await;
                     continue;
@@ -174,9 +156,7 @@ impl SyncWorker {
                         not_before = began + VERSION_INTERVAL;
                     }
                     if is_whole {
-                        let is_watched = self.watcher.failure().is_none();
-                        let (factor, least) = if is_watched { WATCHED_PAUSE } else { UNWATCHED_PAUSE };
-                        scan_at = Instant::now() + (began.elapsed() * factor).clamp(least, MAX_PAUSE);
+                        scan_at = Instant::now() + pause_after_scan(began.elapsed(), &self.watcher);
                         rested_at = Instant::now() + began.elapsed() * UNWATCHED_PAUSE.0;
                     } else if self.has_changed_link {
                         scan_at = scan_at.min(rested_at);
@@ -204,13 +184,16 @@ impl SyncWorker {
         let RoundRequest { command, progress, reply } = request;
         let before = self.record.options.clone();
         self.record.options.update(command.options.clone());
+        self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
         if self.watcher.failure().is_some() {
             self.watcher = Arc::new(FolderWatcher::new(&self.watcher.root, self.inbox.clone()));
         }
         // From here on the folder is resumed after a restart, even if its first round takes days.
         self.record.sequence = self.record.sequence.max(1);
         let saved = self.record.save(&self.deps.store).await;
+        self.view.send_modify(|view| view.record.is_paused = self.record.is_paused);
         let outcome = match saved {
+            Ok(()) if self.record.is_paused => Ok(None),
             Ok(()) => self.run_round((ChangedPaths::everything(), closed), Some(command), progress).await,
             Err(why) => Err(why.into()),
         };
@@ -252,25 +235,16 @@ impl SyncWorker {
         outcome
     }
 
-    /// Shows a condition, and logs it if it is new and needs the user.
     fn show(&self, condition: FolderCondition) {
-        let (path, unwatched) = (self.record.path(), self.watcher.failure());
         self.view.send_modify(|view| {
-            if mem::discriminant(&view.condition) != mem::discriminant(&condition) {
-                view.since_milliseconds = now_milliseconds();
-                match &condition {
-                    FolderCondition::InStep => view.since_milliseconds = self.record.time_milliseconds,
-                    FolderCondition::Failed(why) => tracing::warn!("{} is not being saved: {why}", path.display()),
-                    FolderCondition::DeletionsWait(files) => {
-                        tracing::warn!("{files} files vanished from {}. They stay in the store.", path.display());
-                    }
-                    _ => {}
-                }
-            }
-            if let Some(why) = unwatched.as_ref().filter(|_| view.unwatched.is_none()) {
-                tracing::warn!("Changes in {} are found by scanning, because {why}.", path.display());
-            }
-            (view.condition, view.skipped, view.unwatched) = (condition, self.skipped.clone(), unwatched);
+            view.skipped = self.skipped.clone();
+            view.show(condition, self.watcher.failure());
         });
     }
+}
+
+/// Returns the pause after a whole scan that `took` so long.
+pub(super) fn pause_after_scan(took: Duration, watcher: &FolderWatcher) -> Duration {
+    let (factor, least) = if watcher.failure().is_none() { WATCHED_PAUSE } else { UNWATCHED_PAUSE };
+    (took * factor).clamp(least, MAX_PAUSE)
 }

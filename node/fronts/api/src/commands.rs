@@ -7,6 +7,7 @@
 pub mod add;
 pub mod add_into;
 pub mod cat;
+pub mod conflicts;
 pub mod connect;
 pub mod diff;
 pub mod drain;
@@ -171,6 +172,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<edit::MkdirRequest>();
     registry.register::<edit::MvRequest>();
     registry.register::<release::ReleaseRequest>();
+    registry.register::<conflicts::ConflictsRequest>();
     registry.register::<sync::SyncStartRequest>();
     registry.register::<sync::SyncListRequest>();
     registry.register::<sync::SyncConfirmRequest>();

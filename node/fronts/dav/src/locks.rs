@@ -1,4 +1,4 @@
-//! Write locks (RFC 4918, 6 and 7). They are kept in memory, on the one machine that writes their name.
+//! Write locks (RFC 4918, 6 and 7). They are kept in memory, and hold on this machine only.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -6,7 +6,8 @@ use std::{
 };
 
 use axum::{http::StatusCode, response::IntoResponse as _};
-use p2p_node_fs::{Durability, FsError, If, tree::composed_path};
+use p2p_node_fs::{Durability, FsError, If, Transaction, tree::composed_path};
+use p2p_protocol::{Cid, catalogue::ContentKind};
 use tokio::time::Instant;
 
 use super::{
@@ -32,6 +33,8 @@ struct DavLock {
     /// XML that the client sent.
     owner: String,
     expires: Instant,
+    /// The file as its holder found or last saved it.
+    read: Option<Cid>,
 }
 
 impl DavLock {
@@ -75,8 +78,8 @@ impl DavLocks {
         })
     }
 
-    /// Checks that `tokens` allow a change of `path`. One that `adds_or_removes` it changes its folder too, and all that
-    /// is below it.
+    /// Checks that `tokens` allow a change of `path`. One that `adds_or_removes` it changes its folder too, and all
+    /// that is below it.
     pub(super) fn check(&self, path: &[String], adds_or_removes: bool, tokens: &[&str]) -> HttpResult<()> {
         let (locks, path) = (self.live(), composed_path(path));
         let is_around = |lock: &DavLock| {
@@ -92,6 +95,29 @@ impl DavLocks {
             Some(lock) => Err(failure(StatusCode::LOCKED, format!("another program has {} open", lock.path.join("/")))),
             None => Ok(()),
         }
+    }
+
+    /// Tells a write to `path` what the holder of its lock has read there.
+    pub(super) fn tell(&self, transaction: &mut Transaction, path: &[String]) {
+        let path = composed_path(path);
+        if let Some(root) = self.live().iter().find(|lock| lock.path == path).and_then(|lock| lock.read) {
+            transaction.has_read(&path[1..], root);
+        }
+    }
+
+    /// Notes that the file `old` at `path` has only got other properties.
+    pub(super) fn note_annotated(&self, path: &[String], old: Cid, new: Cid) {
+        let path = composed_path(path);
+        self.live()
+            .iter_mut()
+            .filter(|lock| lock.path == path && lock.read == Some(old))
+            .for_each(|lock| lock.read = Some(new));
+    }
+
+    /// Notes the file that was saved at `path`.
+    pub(super) fn note_saved(&self, path: &[String], root: Cid) {
+        let path = composed_path(path);
+        self.live().iter_mut().filter(|lock| lock.path == path).for_each(|lock| lock.read = Some(root));
     }
 
     /// Ends the locks at and below a path that is gone.
@@ -160,7 +186,7 @@ impl DavCall {
         let owner = owner.filter(|owner| owner.len() <= MAX_OWNER_BYTES).unwrap_or_default();
         let [a, b, c, d, e] = [32, 16, 12, 12, 48].map(|bits| rand::random::<u64>() >> (64 - bits));
         let token = format!("opaquelocktoken:{a:08x}-{b:04x}-4{c:03x}-8{d:03x}-{e:012x}");
-        let lock = DavLock { token, path, is_deep: self.header("depth") != Some("0"), is_shared, owner, expires };
+        let is_deep = self.header("depth") != Some("0");
 
         // A machine that may not write refuses the lock, so that programs open the file for reading.
         let (name, inside) = split_name(&self.path)?;
@@ -168,6 +194,8 @@ impl DavCall {
         self.fs().claim_for_drive(name).await?;
         let existing = self.lookup(&self.path).await?;
         self.check_validators(existing.as_ref())?;
+        let read = existing.as_ref().filter(|found| found.kind == ContentKind::File).map(|file| file.link.cid);
+        let lock = DavLock { token, path, is_deep, is_shared, owner, expires, read };
         self.locks.insert(&lock)?;
         if existing.is_some() {
             return Ok(answer(StatusCode::OK, &lock));
@@ -175,6 +203,7 @@ impl DavCall {
         let made = async {
             let file = transaction.stage(inside, Box::new(tokio::io::empty()), None).await?;
             self.locks.check(&self.path, true, &[&tokens[..], &[&lock.token]].concat())?;
+            self.locks.note_saved(&self.path, file.link.cid);
             transaction.expect(inside, If::Absent);
             transaction.put_file(inside, file);
             match transaction.commit(Durability::Journal).await {
@@ -205,8 +234,15 @@ mod tests {
     async fn a_lock_holds_in_any_unicode_form_until_it_expires() {
         let (locks, path) = (DavLocks::default(), |text: &str| Vec::from_iter(text.split('/').map(str::to_owned)));
         let (token, expires) = ("token".to_owned(), Instant::now() + MAX_LIFETIME);
-        let lock =
-            DavLock { token, path: path("a/\u{fc}"), is_deep: false, is_shared: false, owner: String::new(), expires };
+        let lock = DavLock {
+            token,
+            path: path("a/\u{fc}"),
+            is_deep: false,
+            is_shared: false,
+            owner: String::new(),
+            expires,
+            read: None,
+        };
         locks.insert(&lock).expect("it is the first");
         assert!(locks.check(&path("a/u\u{308}"), false, &[]).is_err() && locks.check(&path("a"), true, &[]).is_err());
         assert!(locks.check(&path("a"), true, &["token"]).is_ok() && locks.check(&path("a/b"), true, &[]).is_ok());

@@ -308,8 +308,10 @@ impl DavCall {
             annotation.metadata.mtime.get_or_insert((entry.modified, 0));
             let file = transaction.annotate(&entry, &annotation).await?;
             transaction.expect(inside, If::Is(entry.link.cid));
+            let root = file.link.cid;
             transaction.put_file(inside, file);
             self.commit(transaction).await?;
+            self.locks.note_annotated(&self.path, entry.link.cid, root);
         }
         let mut by_status = BTreeMap::<_, String>::new();
         for (PropertyChange { name, .. }, status) in changes.iter().zip(statuses) {

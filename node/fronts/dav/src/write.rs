@@ -147,8 +147,10 @@ impl DavCall {
         if self.is_conditional() {
             expect(&mut transaction, inside, existing.as_ref());
         }
+        self.locks.tell(&mut transaction, &self.path);
         transaction.put_file(inside, file);
         self.commit(transaction).await?;
+        self.locks.note_saved(&self.path, root);
         let mut response = created_or_replaced(existing.is_some())?;
         if given_time.is_some() {
             response.headers_mut().insert("x-oc-mtime", HeaderValue::from_static("accepted"));
@@ -209,6 +211,7 @@ impl DavCall {
             if self.is_conditional() {
                 expect(&mut transaction, inside, Some(&entry));
             }
+            self.locks.tell(&mut transaction, &self.path);
             transaction.remove(inside);
             self.commit(transaction).await?;
         }
@@ -231,11 +234,13 @@ impl DavCall {
             self.locks.check(&self.path, true, &tokens)?;
         }
         self.locks.check(&to, true, &tokens)?;
+        let root = entry.link.cid;
         let existed = if moves && is_within(&to, &self.path[..1]) {
             self.place(&to, |transaction| transaction.rename(&self.path[1..], &to[1..], false)).await?
         } else {
             self.copy(entry, &to, moves).await?
         };
+        self.locks.note_saved(&to, root);
         if moves {
             self.locks.forget(&self.path);
         }
@@ -250,6 +255,7 @@ impl DavCall {
         expect(&mut transaction, &to[1..], existing.as_ref());
         if let Some(existing) = &existing {
             self.check_visible(to, existing).await?;
+            self.locks.tell(&mut transaction, to);
             transaction.remove(&to[1..]);
         }
         edit(&mut transaction);

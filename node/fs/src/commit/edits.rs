@@ -148,6 +148,9 @@ impl Volume {
         for group in groups {
             admitted.push(self.admit(&tree, group, source).await.map(|()| Placed::default()));
         }
+        if fs.is_in_two_way(&tree.head) {
+            return self.edit_two_way(publisher, &tree, (groups, admitted), wait, source).await;
+        }
         let (nodes, root, placed) = apply_groups(&fs.nodes(&tree), tree.root(), groups, admitted).await?;
         let (nodes, attributes) = fs.edit_attributes(nodes, tree.head.lineage.attributes, groups, &placed).await?;
         let roots = TreeRoots { content: root, attributes };
@@ -227,7 +230,7 @@ impl Volume {
         }
         let is_so =
             if kind.is_none() { !self.fs.is_restored_repository(&head) } else { head.publisher == self.fs.local() };
-        if head.writer_kind() == kind && is_so {
+        if head.writer_kind() == kind && is_so || self.fs.is_in_two_way(&head) {
             return Ok(Receipt::of(head));
         }
         let parent = VersionParent::Edit(Box::new(head.clone()));
@@ -244,7 +247,7 @@ impl Volume {
 }
 
 /// Returns the entries that `changes` delete or replace. One that only moves is not among them.
-fn deleted(changes: &[PathChange]) -> Vec<(Vec<String>, p2p_protocol::Cid)> {
+pub(crate) fn deleted(changes: &[PathChange]) -> Vec<(Vec<String>, p2p_protocol::Cid)> {
     let added: HashSet<_> = changes.iter().filter_map(|change| Some(change.new?.cid)).collect();
     let gone = changes.iter().filter_map(|change| Some((change.path.clone(), change.old?.cid)));
     gone.filter(|(_, cid)| !added.contains(cid)).collect()

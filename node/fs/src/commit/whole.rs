@@ -16,6 +16,7 @@ use super::{CopyWait, NewVersion, Receipt, VersionRemark};
 use crate::{
     Author, Fs, FsError, Result, TreeParent, TreeRequest, folder_base,
     tree::{EditableTree, StoredTree, TreeEdit, TreeRoots, apply_groups, confirm_root},
+    two_way::is_two_way,
 };
 
 /// The root that a transaction gives a name.
@@ -71,6 +72,9 @@ impl Fs {
         if whole.request.parent == TreeParent::Nothing && shared.active().next().is_some() {
             return Err(FsError::Exists(whole.request.name.clone().unwrap_or_default()));
         }
+        if author != Author::Command && shared.active().any(is_two_way) {
+            return Err(FsError::TwoWay(whole.request.name.clone().unwrap_or_default()));
+        }
         // A synced folder that has begun is saved beside another writer's version, and replaces nothing.
         let is_free = whole.parent == VersionParent::Everything || whole.request.is_resumed;
         if let Some(current) = current.filter(|_| !is_free) {
@@ -98,6 +102,8 @@ impl Fs {
         };
         let publication = &receipt.publication;
         match &root {
+            // The version has another tree than the one that was stored.
+            _ if publication.lineage.has_state => {}
             NewRoot::Listed { content, .. } => {
                 if let Some(baseline) = &content.baseline {
                     baseline.record(publication, report.min).await;
@@ -164,8 +170,7 @@ impl Fs {
         let job = self.begin_job(wait.replication(whole.replicas)).await?;
         let trusted = old.filter(|old| self.trusts(&old.head, whole.replicas));
         let is_recent = |sent: &SentCopies| sent.is_recent(self.deps.grace_period);
-        let possible = self.deps.locate.seen().min(whole.replicas.into());
-        let sent = sent.filter(|sent| is_recent(sent) && usize::from(sent.copies) >= possible);
+        let sent = sent.filter(|sent| self.relies_on(sent, whole.replicas));
         let sent = sent.inspect(|sent| job.assume_copies(sent.copies));
         let stored = self.store_tree(&nodes, trusted, root, (&job, sent.is_some())).await?;
         let report = job.finish().await?;
@@ -191,6 +196,7 @@ impl Fs {
             root: if is_sealed { Cid { codec: Codec::Raw, ..root } } else { root },
             kind: if is_sealed { ContentKind::Sealed } else { kind },
             attributes,
+            has_state: false,
             size: stored.size,
             replicas: whole.replicas,
             chunks: stored.chunks,
@@ -242,6 +248,12 @@ impl Fs {
         {
             return Err(FsError::Emptied { shown, name: name.to_owned() });
         }
+        if before.active().any(is_two_way) {
+            drop(publisher);
+            let key = draft.wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped));
+            let root = key.map_or(draft.root, |key| Cid { codec: key.codec, ..draft.root });
+            return volume.add_to_two_way(root, whole.key.clone(), &whole.request).await;
+        }
         let terms = VersionTerms {
             is_edit: matches!(root, NewRoot::Empty),
             is_uncopied: wait.local,
@@ -289,8 +301,8 @@ impl Fs {
     }
 }
 
-/// Describes a root without any content. Empty input or an empty file usually means a failed producer, and an empty folder a disk that
-/// is not mounted, or a new machine.
+/// Describes a root without any content. Empty input or an empty file usually means a failed producer, and an empty
+/// folder a disk that is not mounted, or a new machine.
 fn emptiness(root: &NewRoot, draft: &PublicationDraft) -> Option<String> {
     match root {
         _ if draft.size > 0 => None,

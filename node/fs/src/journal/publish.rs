@@ -17,6 +17,8 @@ use crate::{
 
 /// Time without a write after which a version is made. A program that saves in several steps takes less.
 const QUIET: Duration = Duration::from_secs(2);
+/// The same for a two-way name, whose saves are to be on the other disks within three seconds.
+const TWO_WAY_QUIET: Duration = Duration::from_secs(1);
 /// Age at which a write is published although others follow. That leaves 2 s of the promised ten for the copies.
 const MAX_AGE: Duration = Duration::from_secs(8);
 /// Writes per version, which bounds the directories that its draft holds.
@@ -58,6 +60,7 @@ impl Volume {
     /// Publishes writes as they become due, until the journal is empty.
     pub(crate) async fn run_publisher(self) {
         self.fs.deps.inspect.wait_for_catalogue().await;
+        let quiet = if self.fs.two_way_versions(&self.name).is_some() { TWO_WAY_QUIET } else { QUIET };
         let mut pause = MIN_PAUSE;
         loop {
             let due = {
@@ -67,7 +70,7 @@ impl Volume {
                     state.has_publisher_task = false;
                     return;
                 };
-                (first + MAX_AGE).min(last + QUIET)
+                (first + MAX_AGE).min(last + quiet)
             };
             if due > Instant::now() {
                 sleep_until(due).await;

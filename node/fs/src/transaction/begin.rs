@@ -98,6 +98,8 @@ impl Fs {
     #[boxed]
     pub async fn begin_write(&self, name: &str, author: Author) -> Result<Transaction> {
         self.refresh_name(name).await;
+        let head = self.view(name).await?.tree().head.clone();
+        self.prepare_two_way(&head).await;
         let tree = self.view(name).await?.tree().clone();
         let volume = self.volume(name);
         if composed(&tree.name) != volume.name {
@@ -127,13 +129,14 @@ impl Fs {
     #[boxed]
     pub async fn begin_copy(&self, name: &str, source: &EditableTree, path: &[String]) -> Result<Transaction> {
         let mut transaction = self.begin_new(name).await?;
-        let root = if path.is_empty() {
+        // A copy of a two-way name is an ordinary one.
+        let root = if path.is_empty() && !source.head.lineage.has_state {
             NewRoot::Copy(Box::new(source.head.clone()))
         } else {
             self.check_key(source)?;
             let LocatedEntry { path, link, .. } = self.locate_entry(source, path).await?;
             let mut attributes = None;
-            if let Some(root) = source.head.lineage.attributes {
+            if let Some(root) = source.head.lineage.attributes.filter(|_| !source.head.lineage.has_state) {
                 attributes = AttributePlace::find(&self.nodes(source).source, root, &path, name).await?.link;
             }
             NewRoot::Folder {

@@ -57,6 +57,26 @@ impl<S: ChunkSource> DraftNodes<S> {
         Self { source, name: name.to_owned(), made: HashMap::new(), supply: None, profile, key }
     }
 
+    pub(crate) fn key(&self) -> Option<ContentKey> {
+        self.key.clone()
+    }
+
+    pub(crate) fn profile(&self) -> DagProfile {
+        self.profile.clone()
+    }
+
+    /// Adds a new node, as it is stored.
+    pub(crate) fn keep(&mut self, chunk: Chunk) {
+        self.made.insert(chunk.cid().hash, chunk);
+    }
+
+    /// Makes a raw chunk.
+    pub(crate) fn write_leaf(&mut self, bytes: Vec<u8>) -> Result<ChildLink> {
+        let (link, chunk) = self.profile.leaf(bytes.into()).ok_or_else(|| FsError::TooLarge(self.name.clone()))?;
+        self.keep(chunk);
+        Ok(ChildLink { cid: link.cid, tsize: link.tsize })
+    }
+
     /// Returns the plaintext of a node.
     pub(crate) async fn read(&self, cid: Cid) -> Result<Chunk> {
         Ok(match (self.made.get(&cid.hash).cloned(), &self.key) {

@@ -4,7 +4,7 @@ use std::io;
 
 use futures::{StreamExt as _, future::try_join_all, stream};
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
-use p2p_node_content::{distinct_chunks::DistinctChunks, inspect::ReadError};
+use p2p_node_content::{distinct_chunks::DistinctChunks, ingest::SentCopies, inspect::ReadError};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Key, MAX_CHUNK_BYTES,
     dag::ChildLink,
@@ -85,7 +85,7 @@ impl Fs {
 
     /// Stores or confirms the chunks that the second of `roots` has beyond the first. Returns the difference of their
     /// use counts, and the growth in content bytes.
-    async fn confirm_gained(
+    pub(crate) async fn confirm_gained(
         &self,
         nodes: &DraftNodes<FetchJob>,
         roots: (Option<TreeRoots>, TreeRoots),
@@ -123,6 +123,19 @@ impl Fs {
             self.confirm_gained(nodes, (None, link.cid.into()), (&job, false)).await?;
         }
         Ok(job.finish().await.map(drop)?)
+    }
+
+    /// Has the use counts of `tree` ready for its next version.
+    pub(crate) async fn count_uses(&self, tree: &EditableTree) -> Result<()> {
+        let uses = self.uses_of(&self.nodes(tree), Some(tree.roots())).await?;
+        self.shared.uses.insert(&tree.name, tree.roots(), uses, tree.head.chunks);
+        Ok(())
+    }
+
+    /// Returns whether chunks that were `sent` need not be confirmed again.
+    pub(crate) fn relies_on(&self, sent: &SentCopies, replicas: u8) -> bool {
+        let possible = self.deps.locate.seen().min(replicas.into());
+        sent.is_recent(self.deps.grace_period) && usize::from(sent.copies) >= possible
     }
 
     /// Returns the use counts of `root`: from those of another version if that can still be read, or else by a walk.
@@ -171,7 +184,7 @@ async fn edit_manifest(
     }
 }
 
-async fn submit_all(chunks: Vec<Chunk>, job: &ReplicationJob) -> Result<()> {
+pub(crate) async fn submit_all(chunks: Vec<Chunk>, job: &ReplicationJob) -> Result<()> {
     try_join_all(chunks.into_iter().map(|chunk| job.submit(chunk))).await?;
     Ok(())
 }

@@ -38,6 +38,10 @@ const MIN_CACHED_CHUNKS: u64 = 64;
 pub(crate) struct UseCache(Mutex<VecDeque<(String, TreeRoots, DistinctChunks)>>);
 
 impl UseCache {
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|(cached, ..)| cached == name)
+    }
+
     pub(super) fn take(&self, name: &str) -> Option<(TreeRoots, DistinctChunks)> {
         let mut trees = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let at = trees.iter().position(|(cached, ..)| cached == name)?;
@@ -47,6 +51,7 @@ impl UseCache {
     pub(super) fn insert(&self, name: &str, root: TreeRoots, uses: DistinctChunks, chunks: u64) {
         if chunks >= MIN_CACHED_CHUNKS && !uses.is_fragmented(chunks) {
             let mut trees = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            trees.retain(|(cached, ..)| cached != name);
             trees.push_front((name.to_owned(), root, uses));
             trees.truncate(CACHED_TREES);
         }

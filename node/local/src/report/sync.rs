@@ -17,7 +17,19 @@ pub struct SyncLine {
     pub since: String,
     /// The version that has its content; `null` before the first.
     pub version: Option<u64>,
-    /// What could not be read, and stays as the version before had it. `status` lists the first 20.
+    /// Whether changes of other machines are written into it.
+    #[serde(default)]
+    pub two_way: bool,
+    /// The paths given to `--only`. Omitted if everything is synced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub only: Vec<String>,
+    /// The number of conflict copies in a two-way folder.
+    #[serde(default)]
+    pub conflicts: u64,
+    /// The number of changes of a two-way folder that wait to be sent or written.
+    #[serde(default)]
+    pub pending: u64,
+    /// What could not be read or written, and stays as it was. `status` lists the first 20.
     pub skipped: Vec<SkippedFile>,
     /// The state in one sentence, without the time.
     pub summary: String,
@@ -51,8 +63,13 @@ pub enum SyncState {
     InStep,
     /// Many files vanished, and stay in the store until `sync --confirm`. Other changes are saved.
     DeletionsWait,
-    /// It is saved, but its name gives a version that did not come from it.
+    /// It is saved, but its name gives a version that did not come from it. A two-way name has one that cannot be
+    /// merged.
     Apart,
+    /// A two-way folder is newer than this machine's store, and waits for the other machines or `sync --confirm`.
+    Waiting,
+    /// `sync --pause` holds it.
+    Paused,
     /// Its name was removed, and nothing is saved until `restore` or `sync --confirm`.
     Removed,
     /// It cannot be read or stored. The daemon tries again.
@@ -64,6 +81,28 @@ pub enum SyncState {
 impl SyncLine {
     /// Returns whether a person should look at the folder.
     pub fn needs_attention(&self) -> bool {
-        !matches!(self.state, SyncState::Saving | SyncState::InStep | SyncState::Stopped)
+        !matches!(self.state, SyncState::Saving | SyncState::InStep | SyncState::Paused | SyncState::Stopped)
     }
+}
+
+/// Output of `conflicts --json`: one line per file that was changed on several machines.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ConflictLine {
+    /// The two-way name.
+    pub name: String,
+    /// The file's path in it.
+    pub path: String,
+    /// The contents that did not keep that path.
+    pub copies: Vec<ConflictCopyLine>,
+}
+
+/// A conflict copy.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ConflictCopyLine {
+    /// Its path in the name.
+    pub path: String,
+    /// The machine on which it was saved.
+    pub label: String,
+    /// When that machine stored it.
+    pub time: String,
 }

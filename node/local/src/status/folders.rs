@@ -1,6 +1,6 @@
 //! The state of a synced folder, in words.
 
-use p2p_node_folder::sync::{FolderCondition, SyncedFolder};
+use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncedFolder};
 use p2p_node_fs::Fs;
 
 use crate::{
@@ -11,13 +11,16 @@ use crate::{
 /// Puts a folder's state into words, and lists up to `max_skipped` unreadable files.
 pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
     let (state, summary, confirm) = match folder.condition {
+        FolderCondition::Saving if folder.is_two_way => (SyncState::Saving, "syncing".to_owned(), None),
+        FolderCondition::InStep if folder.is_two_way => (SyncState::InStep, "up to date".to_owned(), None),
+        FolderCondition::Paused => (SyncState::Paused, "paused".to_owned(), None),
         FolderCondition::Saving => (SyncState::Saving, "saving changes".to_owned(), None),
         FolderCondition::InStep => (SyncState::InStep, "in step".to_owned(), None),
         FolderCondition::DeletionsWait(files) => {
             let (files, them) =
                 if files == 1 { ("1 file".to_owned(), "it") } else { (format!("{files} files"), "them") };
-            let question =
-                format!("{files} vanished from the folder or became empty: remove {them} from the store, too?");
+            let place = if folder.is_two_way { "on all machines" } else { "from the store, too" };
+            let question = format!("{files} vanished from the folder or became empty: remove {them} {place}?");
             (SyncState::DeletionsWait, question, Some(format!("Remove {them}")))
         }
         FolderCondition::Apart(current) => {
@@ -26,6 +29,20 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
                 "the current version is {current}, which did not come from this folder: use the folder instead?"
             );
             (SyncState::Apart, question, Some("Use the folder".to_owned()))
+        }
+        FolderCondition::Unmerged(head, fault) => {
+            let why = fault.as_deref().unwrap_or("an older p2p-node has made it");
+            let head = fs.exact_reference(&head);
+            let question = format!("conflict with {head}, which is not merged because {why}: leave it to the history?");
+            (SyncState::Apart, question, Some("Leave it".to_owned()))
+        }
+        FolderCondition::Ahead => {
+            let question = "the folder is newer than this machine's store, and waits for the other machines: go on without them, although deleted files may return?";
+            (SyncState::Waiting, question.to_owned(), Some("Go on".to_owned()))
+        }
+        FolderCondition::Failed(why @ FolderSyncError::NoRecord(_)) => {
+            let question = format!("{why}. Start over with this folder, which deletes nothing?");
+            (SyncState::Failed, question, Some("Start over".to_owned()))
         }
         FolderCondition::Removed => {
             let question = "the name was removed, so nothing is saved: add the folder again?";
@@ -39,6 +56,10 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         state,
         since: rfc3339(folder.since_milliseconds),
         version: folder.version,
+        two_way: folder.is_two_way,
+        only: folder.only,
+        conflicts: folder.conflicts,
+        pending: folder.pending,
         skipped: folder.skipped.iter().take(max_skipped).cloned().map(SkippedFile::of).collect(),
         summary,
         confirm,

@@ -88,6 +88,12 @@ fn faults(status: &StatusReport) -> Vec<SafetyReport> {
         let finding = report(Warning, format!("The folder {} needs attention", folder.name));
         found.push(finding.advise("Run `p2p-node sync` to see why."));
     }
+    for folder in status.folders.iter().filter(|folder| folder.two_way && !folder.needs_attention()) {
+        if let Some(file) = folder.skipped.first() {
+            let finding = report(Warning, format!("Some files of {} are not synced", folder.name));
+            found.push(finding.note(format!("{}: {}.", file.path, file.reason)));
+        }
+    }
     for (name, why) in &status.unpublished.stuck {
         found.push(
             report(Warning, format!("The latest changes to {name} are only on this machine"))

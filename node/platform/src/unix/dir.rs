@@ -6,6 +6,7 @@ use std::{
     io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     path::Path,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, RenameFlags, Uid};
@@ -101,16 +102,32 @@ impl Dir {
 
     /// Renames an entry unless the new name is taken. On some file systems the check and the rename are two steps.
     pub fn rename_new(&self, name: &str, new: &str) -> io::Result<()> {
-        match rustix::fs::renameat_with(self, name, self, new, RenameFlags::NOREPLACE).map_err(io::Error::from) {
-            Err(why) if is_unsupported(&why) && self.status_of(new).is_ok() => Err(io::ErrorKind::AlreadyExists.into()),
-            Err(why) if is_unsupported(&why) => self.rename(name, self, new),
+        self.move_new(name, self, new)
+    }
+
+    /// As [`rename_new`](Self::rename_new), into another directory.
+    pub fn move_new(&self, name: &str, into: &Self, new: &str) -> io::Result<()> {
+        match rustix::fs::renameat_with(self, name, into, new, RenameFlags::NOREPLACE).map_err(io::Error::from) {
+            Err(why) if is_unsupported(&why) && into.status_of(new).is_ok() => Err(io::ErrorKind::AlreadyExists.into()),
+            Err(why) if is_unsupported(&why) => self.rename(name, into, new),
             renamed => renamed,
         }
     }
 
     /// Swaps two entries in one step, which not every file system can.
     pub fn exchange(&self, one: &str, other: &str) -> io::Result<()> {
-        Ok(rustix::fs::renameat_with(self, one, self, other, RenameFlags::EXCHANGE)?)
+        self.exchange_with(one, self, other)
+    }
+
+    /// As [`exchange`](Self::exchange), with an entry of another directory.
+    pub fn exchange_with(&self, one: &str, directory: &Self, other: &str) -> io::Result<()> {
+        Ok(rustix::fs::renameat_with(self, one, directory, other, RenameFlags::EXCHANGE)?)
+    }
+
+    /// Returns the Unix time at which it was made, if the file system keeps that.
+    pub fn birth_time(&self) -> Option<Duration> {
+        let born = File::from(self.0.try_clone().ok()?).metadata().ok()?.created().ok()?;
+        born.duration_since(UNIX_EPOCH).ok().filter(|time| !time.is_zero())
     }
 
     /// Returns the status of an entry.

@@ -39,6 +39,14 @@ pub fn unlock_range(file: &File, bytes: &Range<u32>) {
 
 /// Returns whether another process has locked any of `bytes` for writing.
 pub fn is_write_locked(file: &File, bytes: &Range<u32>) -> bool {
-    let mut found = request(libc::F_RDLCK as libc::c_short, bytes);
+    is_refused(file, request(libc::F_RDLCK as libc::c_short, bytes))
+}
+
+/// Returns whether another process has locked any of `bytes`, for reading or for writing.
+pub fn is_locked(file: &File, bytes: &Range<u32>) -> bool {
+    is_refused(file, request(libc::F_WRLCK as libc::c_short, bytes))
+}
+
+fn is_refused(file: &File, mut found: libc::flock) -> bool {
     fcntl(file, FcntlArg::F_GETLK(&mut found)).is_ok() && found.l_type != libc::F_UNLCK as libc::c_short
 }

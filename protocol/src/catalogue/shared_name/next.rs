@@ -31,6 +31,8 @@ pub enum VersionParent {
         /// The version that had the changes.
         own: Box<Publication>,
     },
+    /// The merge of these versions of a two-way name. All other heads stay, and it yields to none.
+    Merge(Vec<Publication>),
     /// The user wants it to replace every head.
     Everything,
 }
@@ -50,6 +52,14 @@ impl SharedName {
     pub fn add(&self, content: Publication, parent: &VersionParent, keep: u64) -> Option<NextVersion> {
         let local = content.publisher;
         let mut base = self.starting_point(&content, parent);
+        if let VersionParent::Merge(merged) = parent {
+            let heads = self.active().filter(|line| !line.origins.is_disjoint(&base.origins)).flat_map(Timeline::heads);
+            let spares =
+                heads.filter(|head| !merged.iter().any(|of| of.place() == head.place() && of.root == head.root));
+            let lineage = Lineage { spares: spares.map(Publication::place).collect(), ..content.lineage.own_part() };
+            let next = self.numbered(content, base, lineage)?;
+            return Some(NextVersion::New(Publication { floor: self.floor_for(&next, keep), ..next }));
+        }
         let related: Vec<_> = self.timelines.iter().filter(|line| !line.origins.is_disjoint(&base.origins)).collect();
         let trusted = related.iter().flat_map(|line| line.versions()).filter(|other| self.trust.covers(other));
 
@@ -128,6 +138,7 @@ impl SharedName {
             VersionParent::Edit(edited) | VersionParent::Rebase { onto: edited, .. } => {
                 self.versions().find(|version| *version == &**edited)
             }
+            VersionParent::Merge(merged) => self.timeline_of(merged.first()?).map(Timeline::current),
             VersionParent::Everything => self.timeline_by(local).or(self.active().next()).map(Timeline::current),
         }
     }
@@ -221,8 +232,13 @@ impl SharedName {
                 self.active().flat_map(Timeline::versions).for_each(|version| base.join(version));
                 return base;
             }
+            VersionParent::Merge(merged) if !merged.is_empty() => {
+                let mut base = BaseVersion::empty(content.root, []);
+                merged.iter().for_each(|version| base.join(version));
+                return base;
+            }
             VersionParent::Folder(base) => base.clone(),
-            VersionParent::Unknown | VersionParent::Everything => {
+            VersionParent::Unknown | VersionParent::Everything | VersionParent::Merge(_) => {
                 let last = self.previous(&local, parent).or_else(|| self.by(local).max_by_key(|own| own.version));
                 last.map_or_else(|| BaseVersion::empty(content.root, [TimelineOrigin::first(&local)]), BaseVersion::of)
             }
@@ -275,11 +291,13 @@ impl SharedName {
         lineage.continues.values_mut().for_each(|number| *number = (*number).min(version - 1));
         // The attributes belong to the content. The terms are the first to give way.
         lineage.attributes = content.lineage.attributes;
+        lineage.has_state = content.lineage.has_state;
         let terms = lineage.terms.take();
         if lineage.encode_items().len() > MAX_LINEAGE_BYTES {
             self.shorten(&mut lineage);
         }
         lineage.attributes = lineage.attributes.filter(|_| lineage.encode_items().len() <= MAX_LINEAGE_BYTES);
+        lineage.has_state &= lineage.attributes.is_some();
         lineage.terms = terms.filter(|terms| lineage.encode_items().len() + terms.encode().len() <= MAX_LINEAGE_BYTES);
         let floor = self.by(local).map(|own| own.floor).fold(1, u64::max);
         Some(Publication { version, floor, lineage, removed: false, ..content })

@@ -61,7 +61,7 @@ impl World {
         Ok(ending)
     }
 
-    async fn at_pace<T>(&self, step: &Step, call: impl Future<Output = Answer<T>>) -> Answer<T> {
+    pub(super) async fn at_pace<T>(&self, step: &Step, call: impl Future<Output = Answer<T>>) -> Answer<T> {
         let limit = if let Pace::Killed(after) = step.pace { Duration::from_millis(after) } else { PATIENCE };
         timeout(limit, call).await.unwrap_or_else(|_| Err(Failure::undecided("it was interrupted")))
     }
@@ -319,11 +319,17 @@ pub async fn release(world: &mut World, step: &Step) -> Verdict {
 /// Uploads a file under a new file name, because the dashboard numbers one that is taken.
 pub async fn upload(world: &mut World, step: &Step) -> Verdict {
     let (client, content) = (world.client(step), world.record.new_content());
+    let intent = change(Way::Edit, [(&content, Some(&content))], world.exists(step));
+    world.attempt(step, intent, upload_file(&client, step.name, &content)).await.map(drop)
+}
+
+/// Uploads a file that is named after its content.
+pub async fn upload_file(client: &Client, name: &str, content: &str) -> Answer<()> {
     let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
     header.set_size(content.len() as u64);
     header.set_mode(0o644);
-    archive.append_data(&mut header, &content, content.as_bytes()).expect("it is in memory");
-    let line = format!("POST /api/v1/upload?job={content}&into={}", step.name);
+    archive.append_data(&mut header, content, content.as_bytes()).expect("it is in memory");
+    let line = format!("POST /api/v1/upload?job={content}&into={name}");
     let request = client.http(Login::Dashboard, &line, archive.into_inner().expect("it is in memory"));
     // An upload is unpacked on a thread of its own. The paused clock would race ahead while the request waits for it.
     let brake = async {
@@ -332,14 +338,10 @@ pub async fn upload(world: &mut World, step: &Step) -> Verdict {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    let call = async {
-        tokio::select! {
-            answer = request => answer.map(drop),
-            never = brake => never,
-        }
-    };
-    let intent = change(Way::Edit, [(&content, Some(&content))], world.exists(step));
-    world.attempt(step, intent, call).await.map(drop)
+    tokio::select! {
+        answer = request => answer.map(drop),
+        never = brake => never,
+    }
 }
 
 pub async fn drive_put(world: &mut World, step: &Step) -> Verdict {

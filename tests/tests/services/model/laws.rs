@@ -22,6 +22,7 @@ use super::{
     World, events,
     record::{Claim, Intent, NameRecord},
     steps::{Pace, Step},
+    two_way,
 };
 use crate::{
     client::{Answer, Client, Failure, Tree},
@@ -31,7 +32,7 @@ use crate::{
 /// A broken law, and what showed it.
 pub struct Violation {
     pub law: &'static str,
-    detail: String,
+    pub detail: String,
 }
 
 impl fmt::Display for Violation {
@@ -61,6 +62,7 @@ macro_rules! require {
         }
     };
 }
+pub(super) use require;
 
 /// Turns a failed read into a violation.
 fn readable<T>(law: &'static str, what: &str, answer: Answer<T>) -> Verdict<T> {
@@ -333,7 +335,11 @@ async fn policy_belongs_to_the_name(client: &Client, listed: &[CatalogueLine], n
 
 /// Checks everything once the grace period has freed what nothing protects. Then, for law 10, removes all names and
 /// waits for the disks to become empty.
-pub async fn at_the_end(world: &mut World) -> Verdict {
+pub async fn at_the_end(world: &mut World, seed: u64) -> Verdict {
+    two_way::at_the_end(world).await?;
+    if world.two_way.is_used() && world.record.names.is_empty() && !two_way::has_long_waits(seed) {
+        return Ok(());
+    }
     events::reunite(world).await;
     world.wait(GRACE * 2).await;
     after_healing(world, 1).await?;
@@ -349,7 +355,7 @@ pub async fn at_the_end(world: &mut World) -> Verdict {
     world.wait(super::SETTLE).await;
     let client = world.machines.client(0);
     for line in client.ls().await {
-        let is_named = world.record.names.keys().any(|name| line.name.starts_with(name));
+        let is_named = world.record.names.keys().chain([&two_way::NAME]).any(|name| line.name.starts_with(name));
         let reference = if is_named { format!("{}/{}", line.publisher, line.name) } else { line.cid };
         // Whatever stays shows below.
         let _removed = client.command::<RmRequest>(json!({ "references": [reference] })).await;

@@ -7,7 +7,7 @@ use std::fmt;
 use futures::future::LocalBoxFuture;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::{World, events, fronts, laws::Verdict};
+use super::{World, events, fronts, laws::Verdict, two_way};
 use crate::machines::{LABELS, Machine};
 
 /// Few names and paths, so that the steps meet.
@@ -24,6 +24,7 @@ enum Target {
     Folder,
     Repository,
     AnyName,
+    TwoWay,
 }
 
 /// An operation or an event.
@@ -77,6 +78,20 @@ static TABLE: &[Row] = table![
     "add-slowly"      Folder      1  fronts::add_slowly,
     "wrong-password"  Folder      1  fronts::wrong_password,
 
+    "join"            TwoWay      2  two_way::join,
+    "encrypt"         TwoWay      1  two_way::encrypt,
+    "save"            TwoWay     10  two_way::save,
+    "save-deep"       TwoWay      5  two_way::save_deep,
+    "edit"            TwoWay      6  two_way::edit,
+    "delete"          TwoWay      5  two_way::delete,
+    "delete-folder"   TwoWay      3  two_way::delete_directory,
+    "move"            TwoWay      3  two_way::move_file,
+    "move-folder"     TwoWay      5  two_way::move_directory,
+    "drive-edit"      TwoWay      4  two_way::drive_edit,
+    "put"             TwoWay      2  two_way::add_into,
+    "phone"           TwoWay      1  two_way::upload,
+    "folder-backup"   TwoWay      4  two_way::back_up_or_restore,
+
     "kill"            Machine     2  events::kill,
     "restart"         Machine     3  events::restart,
     "offline"         Machine     5  events::offline,
@@ -123,7 +138,7 @@ impl fmt::Display for Step {
         match self.row.target {
             Target::Machine | Target::Repository => {}
             Target::AnyName => write!(f, " {}", self.name)?,
-            Target::Folder => write!(f, " {}/{}", self.name, self.path)?,
+            Target::Folder | Target::TwoWay => write!(f, " {}/{}", self.name, self.path)?,
         }
         if self.times > 1 {
             write!(f, " x{}", self.times)?;
@@ -160,7 +175,7 @@ fn parse_step(text: &str) -> Option<Step> {
             step.times = times.parse().ok()?;
         } else {
             let (name, path) = word.split_once('/').unwrap_or((word, PATHS[0]));
-            step.name = FOLDERS.into_iter().chain([REPOSITORY]).find(|known| *known == name)?;
+            step.name = FOLDERS.into_iter().chain([REPOSITORY, two_way::NAME]).find(|known| *known == name)?;
             step.path = PATHS.into_iter().find(|known| *known == path)?;
         }
     }
@@ -169,12 +184,23 @@ fn parse_step(text: &str) -> Option<Step> {
 
 /// Returns the trace of a seed.
 pub fn draw(seed: u64) -> Vec<Step> {
+    draw_from(seed, "nas add docs/a; desk add photos/b", |row| row.target != Target::TwoWay)
+}
+
+/// Returns the trace of a seed for the two-way name, with the same events.
+pub fn draw_two_way(seed: u64) -> Vec<Step> {
+    let start = "desk save shared/sub/d; pi join shared; laptop join shared";
+    let is_affordable = |row: &Row| row.word != "wait-day" || two_way::has_long_waits(seed);
+    draw_from(seed, start, |row| matches!(row.target, Target::TwoWay | Target::Machine) && is_affordable(row))
+}
+
+fn draw_from(seed: u64, start: &str, is_drawn: impl Fn(&Row) -> bool) -> Vec<Step> {
     let mut rng = StdRng::seed_from_u64(seed);
     let capacity = if seed.is_multiple_of(2) { "laptop no-capacity;" } else { "" };
-    let mut trace = parse(&format!("{capacity} nas add docs/a; desk add photos/b"));
+    let mut trace = parse(&format!("{capacity} {start}"));
     trace.extend(LABELS.iter().flat_map(|label| parse(&format!("{label} image hurried"))));
     // With all rows in every trace, a claim or a namesake would soon refuse most operations.
-    let rows: Vec<_> = TABLE.iter().filter(|row| row.weight > 4 || rng.random_bool(0.5)).collect();
+    let rows: Vec<_> = TABLE.iter().filter(|row| is_drawn(row) && (row.weight > 4 || rng.random_bool(0.5))).collect();
     let mut machine = 0;
     for _ in 0..STEPS_PER_SEED {
         // Faults hide where an operation follows an event on the same machine.
@@ -184,6 +210,7 @@ pub fn draw(seed: u64) -> Vec<Step> {
         let row = *rows.choose_weighted(&mut rng, |row| row.weight).expect("rows with weights");
         let name = match row.target {
             Target::Machine | Target::Repository => REPOSITORY,
+            Target::TwoWay => two_way::NAME,
             Target::AnyName if rng.random_bool(0.2) => REPOSITORY,
             Target::AnyName | Target::Folder => FOLDERS[usize::from(rng.random_bool(0.3))],
         };
@@ -194,7 +221,8 @@ pub fn draw(seed: u64) -> Vec<Step> {
         };
         // Eighteen versions exceed the ten that an add keeps and the sixteen references of a chunk's row.
         let times = if row.target == Target::Folder && rng.random_bool(0.02) { 18 } else { 1 };
-        let path = if row.target == Target::Folder { PATHS[rng.random_range(0..PATHS.len())] } else { PATHS[0] };
+        let has_path = matches!(row.target, Target::Folder | Target::TwoWay);
+        let path = if has_path { PATHS[rng.random_range(0..PATHS.len())] } else { PATHS[0] };
         trace.push(Step { machine, row, name, path, times, pace });
     }
     trace

@@ -30,6 +30,8 @@ pub struct PublicationDraft {
     pub root: Cid,
     /// Root of the attribute tree, if there is one.
     pub attributes: Option<Cid>,
+    /// Whether that tree has a two-way state.
+    pub has_state: bool,
     /// Kind of the root.
     pub kind: ContentKind,
     /// Content size in bytes.
@@ -138,7 +140,7 @@ impl Catalogue {
         self.wait_for_first_catch_up().await;
         let (local, keep) = (self.ledger.local(), if draft.name.is_some() { draft.keep } else { 1 });
         let (parent, ledger) = (draft.parent.clone(), self.ledger.clone());
-        let lineage = Lineage { attributes: draft.attributes, ..lineage };
+        let lineage = Lineage { attributes: draft.attributes, has_state: draft.has_state, ..lineage };
         let content = Publication { lineage, time_milliseconds, ..draft.into_publication(local) };
         self.run_to_completion(async move {
             ledger.publish((content.key(), keep), |_| next_version(&ledger, content, &parent, keep)).await
@@ -216,7 +218,22 @@ impl PublicationDraft {
     pub fn repeating(version: &Publication, keep: u64) -> Self {
         let Publication { name, label, root, kind, size, replicas, chunks, listing, wrapped_key, .. } = version.clone();
         let (attributes, parent) = (version.lineage.attributes, VersionParent::Unknown);
-        Self { name, label, root, attributes, kind, size, replicas, chunks, listing, keep, wrapped_key, parent }
+        let has_state = version.lineage.has_state;
+        Self {
+            name,
+            label,
+            root,
+            attributes,
+            has_state,
+            kind,
+            size,
+            replicas,
+            chunks,
+            listing,
+            keep,
+            wrapped_key,
+            parent,
+        }
     }
 
     /// Converts the draft to a publication. The caller sets the version and floor.

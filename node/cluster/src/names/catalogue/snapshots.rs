@@ -61,6 +61,12 @@ pub fn local_date(time_milliseconds: u64) -> Date {
     time.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned_datetime(TimeZone::system()).date()
 }
 
+/// Returns how far this machine's time zone is ahead of UTC at a Unix time.
+pub fn local_offset_minutes(time_milliseconds: u64) -> i16 {
+    let time = i64::try_from(time_milliseconds).ok().and_then(|time| Timestamp::from_millisecond(time).ok());
+    (TimeZone::system().to_offset(time.unwrap_or(Timestamp::UNIX_EPOCH)).seconds() / 60) as i16
+}
+
 impl Catalogue {
     /// Returns the versions of a timeline that only snapshots keep, newest first, each under its own name and number.
     pub fn snapshots(&self, line: &Timeline) -> Vec<Publication> {

@@ -80,6 +80,7 @@ fn draft(name: &str) -> PublicationDraft {
     let root = Cid::of(Codec::Raw, name.as_bytes());
     PublicationDraft {
         attributes: None,
+        has_state: false,
         name: None,
         label: name.to_owned(),
         root,

@@ -6,18 +6,23 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use p2p_node_folder::sync::{RoundReport, SyncCommand, SyncDecision, SyncOptions, SyncedFolder};
-use p2p_node_fs::VersionRemark;
+use p2p_node_folder::sync::{FolderSyncError, RoundReport, SyncCommand, SyncDecision, SyncOptions, SyncedFolder};
+use p2p_node_fs::{FsError, VersionRemark};
 use p2p_node_local::{
     error::{Error, Result},
     node::LocalNode,
     report::{SyncLine, SyncState, rfc3339_in},
     status::sync_line,
 };
+use p2p_protocol::catalogue::WriterKind;
 use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, receipt, single_item};
 use crate::wire::WirePath;
+
+/// What a user can mean whose folder has the name of another machine's.
+const BOTH_CHOICES: &str =
+    "--two-way on both machines keeps the folders the same, and --name backs this one up under a name of its own";
 
 /// `sync DIR`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -38,6 +43,18 @@ pub struct SyncStartRequest {
     /// Whether an empty folder may become the current version of a name with content.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_empty: bool,
+    /// Whether the folder is synced in both directions from now on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub two_way: bool,
+    /// Whether it may join a name although both have files that differ.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub yes: bool,
+    /// Whether the files that have vanished are fetched again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undo: bool,
+    /// Whether the folder is paused or resumed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<bool>,
 }
 
 impl ApiCommand for SyncStartRequest {
@@ -46,17 +63,29 @@ impl ApiCommand for SyncStartRequest {
     type Answer = SyncLine;
 
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
-        let Self { path: WirePath(path), typed, name, options, confirm, replace, allow_empty } = self;
+        let Self {
+            path: WirePath(path),
+            typed,
+            name,
+            options,
+            confirm,
+            replace,
+            allow_empty,
+            two_way,
+            yes,
+            undo,
+            paused,
+        } = self;
         async move {
             let fs = node.fs();
-            let path = if tokio::fs::try_exists(&path).await.unwrap_or(true) && !confirm {
+            let path = if tokio::fs::try_exists(&path).await.unwrap_or(true) && !confirm && !undo && paused.is_none() {
                 path
             } else {
                 by_path_or_name(&node, path, typed).await
             };
             let known = node.folders().name_of(&path).await;
             if confirm && known.is_none() {
-                return Err(p2p_node_folder::sync::FolderSyncError::Unknown(path).into());
+                return Err(FolderSyncError::Unknown(path).into());
             }
             let name = match name.or(known) {
                 Some(name) => name,
@@ -65,9 +94,10 @@ impl ApiCommand for SyncStartRequest {
             let decision = match (replace, confirm) {
                 (true, _) => SyncDecision::Replace,
                 (_, true) => SyncDecision::Confirm,
+                _ if undo => SyncDecision::Undo,
                 _ => SyncDecision::Scan,
             };
-            let command = SyncCommand { options, decision, allow_empty };
+            let command = SyncCommand { options, decision, allow_empty, two_way, yes, paused };
             Ok(single_item(keep(&node, (&path, fs.valid_name(name.trim())?), command, call).await?))
         }
         .boxed()
@@ -104,21 +134,32 @@ async fn keep(
     call: CommandContext,
 ) -> Result<SyncLine> {
     let fs = node.fs();
+    let is_one_way = !command.two_way;
     let (folder, RoundReport { receipt, mut notes, unmatched }) =
-        node.folders().keep(folder, command, call.progress).await?;
+        match node.folders().keep(folder, command, call.progress).await {
+            Err(FolderSyncError::Tree(
+                why @ (FsError::OtherWriter { kind: WriterKind::Sync, .. } | FsError::Emptied { .. }),
+            )) if is_one_way => {
+                let error = Error::from(why);
+                let hint = format!("{BOTH_CHOICES}; {}", error.hint.clone().unwrap_or_default());
+                return Err(error.hint(hint));
+            }
+            kept => kept?,
+        };
     notes.extend(preserve_note(node, &folder.path).await);
     let mut line = SyncLine { notes, unmatched, ..sync_line(fs, folder, usize::MAX) };
     let Some(mut receipt) = receipt else { return Ok(line) };
     // The folder's state says that in its own words.
     receipt.remarks.retain(|remark| !matches!(remark, VersionRemark::Yields(_)));
     let changed = receipt::plain(fs, &receipt);
-    (line.warnings, line.short) = (changed.warnings, changed.short);
+    line.warnings = changed.warnings;
+    // Machines of a two-way folder are often off, and repair makes their copies.
+    line.short =
+        changed.short.filter(|_| !line.two_way || receipt.report.as_ref().is_some_and(|report| report.min < 2));
     if fs.named(&line.name).offered().iter().any(|other| !other.includes(&receipt.publication)) {
         let own = fs.machine_in_reference(&receipt.publication.publisher);
-        line.warnings.push(format!(
-            "Another machine uses the name too, so this is {own}/{}; --replace makes them one.",
-            line.name
-        ));
+        line.warnings
+            .push(format!("Another machine uses the name too, so this is {own}/{}; {BOTH_CHOICES}.", line.name));
     }
     Ok(line)
 }
@@ -167,7 +208,7 @@ impl ApiCommand for SyncConfirmRequest {
             };
             let folder = node.folders().list().into_iter().find(asks);
             let folder = folder.ok_or_else(|| Error::not_found(format!("{} no longer asks that", self.name)))?;
-            let command = SyncCommand { decision: SyncDecision::Confirm, ..SyncCommand::default() };
+            let command = SyncCommand { decision: SyncDecision::Confirm, yes: true, ..SyncCommand::default() };
             let kept = keep(&node, (&folder.path, folder.name), command, call);
             Ok(single_item(kept.await?))
         }

@@ -1,0 +1,133 @@
+//! Reads files that a caller opens one after another, and that belong to no tree.
+
+use std::{
+    fs::File,
+    sync::{Arc, Mutex},
+};
+
+use futures::future::BoxFuture;
+use p2p_node_cluster::copies::replicate::ReplicationOptions;
+use p2p_node_platform::FileHandle as _;
+use p2p_node_util::{blocking::BlockingPool, boxed, io_reason::reason, lock, progress::JobProgress};
+use p2p_protocol::{
+    Chunk, Cid, Codec,
+    catalogue::ContentKind,
+    chunker::{Chunker, ChunkerKind},
+    dag::{DagLink, DagProfile, FileMetadata},
+};
+use tokio::sync::watch;
+
+use super::{
+    AddError, BatchReader, IngestBatch, IngestChunkSet, IngestService, NoPreviousVersion, PreviousVersion,
+    ReaderOutcome, Result, SentCopies, finish,
+    open_file::{FileReadStep, KEEPS_CHANGING, OpenFile},
+    store_error, submit_content,
+};
+
+/// Supplies files, and links them. The chunks that it has `made` are stored too. Every method may block.
+pub trait FileFeed: Send {
+    /// Does a piece of work, which may open a file. Its name is shown as progress.
+    fn step(&mut self, made: &mut Vec<Chunk>) -> Option<(String, File)>;
+    /// Takes the root of that file, without time or mode, and the BLAKE3 hash of its bytes; or why it was not read.
+    fn take(&mut self, read: Result<(DagLink, [u8; 32]), String>, made: &mut Vec<Chunk>);
+    /// Returns whether no step is left, and no file is being read.
+    fn is_done(&self) -> bool;
+}
+
+struct FeedReader {
+    feed: Arc<Mutex<dyn FileFeed>>,
+    chunker: Chunker,
+    profile: DagProfile,
+    file: Option<OpenFile>,
+}
+
+impl FeedReader {
+    fn read(&mut self) -> IngestBatch {
+        let mut batch = IngestBatch::default();
+        let mut feed = lock(&self.feed);
+        while !feed.is_done() && !batch.is_full(self.file.as_ref().map_or((0, 0), OpenFile::pending)) {
+            let mut made = Vec::new();
+            if let Some(mut file) = self.file.take() {
+                match file.step(&mut self.chunker, &mut batch) {
+                    FileReadStep::More => self.file = Some(file),
+                    FileReadStep::Done(link) => {
+                        feed.take(Ok((link, file.digest.unwrap_or_default().finalize().into())), &mut made)
+                    }
+                    FileReadStep::Changed => feed.take(Err(KEEPS_CHANGING.to_owned()), &mut made),
+                    FileReadStep::Failed(why) => feed.take(Err(why), &mut made),
+                }
+            } else if let Some((name, file)) = feed.step(&mut made) {
+                match file.status() {
+                    Ok(status) => {
+                        let file = OpenFile::new(name, file, status, FileMetadata::default(), self.profile.clone());
+                        self.file.insert(file).digest = Some(Box::default());
+                    }
+                    Err(why) => feed.take(Err(reason(&why)), &mut made),
+                }
+            }
+            made.into_iter().for_each(|chunk| batch.push(chunk));
+        }
+        self.file.iter_mut().for_each(|file| file.flush(&mut batch));
+        batch
+    }
+}
+
+impl BatchReader for FeedReader {
+    fn next(mut self, blocking: BlockingPool) -> BoxFuture<'static, Result<(Self, IngestBatch)>> {
+        let step = move || {
+            let batch = self.read();
+            (self, batch)
+        };
+        Box::pin(async move { Ok(blocking.run(step).await?) })
+    }
+
+    fn done(&self) -> bool {
+        lock(&self.feed).is_done()
+    }
+
+    fn current(&self) -> Option<String> {
+        self.file.as_ref().map(|file| file.name.clone())
+    }
+
+    fn total_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// The feed has the roots, so the outcome is that of no content.
+    fn outcome(self) -> Result<ReaderOutcome> {
+        Ok(ReaderOutcome::complete(DagLink { cid: Cid::of(Codec::Raw, &[]), size: 0, tsize: 0 }, ContentKind::File))
+    }
+}
+
+impl IngestService {
+    /// Stores the files of `feed`, which messages call `shown`. Without `replication` they are only hashed.
+    ///
+    /// # Errors
+    /// Fails if the store does. A file that cannot be read is the feed's matter.
+    #[boxed]
+    pub async fn stage_files(
+        &self,
+        feed: Arc<Mutex<dyn FileFeed>>,
+        shown: &str,
+        profile: DagProfile,
+        replication: Option<ReplicationOptions>,
+        progress: &watch::Sender<JobProgress>,
+    ) -> Result<Option<SentCopies>> {
+        let chunker = Chunker::new(ChunkerKind::default());
+        let chunker = chunker.map_err(|why| AddError::BadChunker { shown: shown.to_owned(), why: why.to_string() })?;
+        let mut reader = FeedReader { feed, chunker, profile, file: None };
+        let Some(replication) = replication else {
+            while !reader.done() {
+                let (next, batch) = reader.next(self.blocking.clone()).await?;
+                progress.send_modify(|progress| progress.bytes += batch.bytes);
+                reader = next;
+            }
+            return Ok(None);
+        };
+        self.replicate.check_disk().map_err(|why| store_error(shown, &why))?;
+        let job = self.replicate.begin(replication).await;
+        let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
+        submit_content(reader, &job, IngestChunkSet::unused(), context, progress, &self.blocking).await?;
+        Ok(SentCopies::of(&finish(job, shown, progress).await?))
+    }
+}

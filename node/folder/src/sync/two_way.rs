@@ -1,0 +1,132 @@
+//! Keeps a folder and a two-way name the same (`docs/dev/two-way.md`).
+//!
+//! The [`worker`] decides when a [`round`] runs. Its first half sends: a [`scan`] compares the [`disk`] with the
+//! [`record`], changed files are [`read`], and a pure [`plan`] makes a commit of them. Its second half receives: the
+//! [`directories`] are arranged, the [`wanted`] files [`fetch`]ed, and each put in place by a [`swap`].
+
+mod directories;
+mod disk;
+mod entry;
+mod fetch;
+mod first_contact;
+mod log;
+mod plan;
+mod read;
+mod receive;
+mod record;
+mod round;
+mod scan;
+mod swap;
+mod wanted;
+mod worker;
+
+use std::{
+    collections::BTreeMap,
+    fmt, io,
+    sync::{Arc, Mutex},
+};
+
+use p2p_node_fs::tree::{TreePath, composed_path};
+use p2p_node_platform::Dir;
+use p2p_node_util::lock;
+
+pub use self::first_contact::FirstContact;
+pub(super) use self::worker::TwoWayWorker;
+use self::{
+    disk::FolderDisk,
+    record::{DirectoryKey, TwoWayRecord},
+};
+use super::changes::{ChangeInbox, ChangedPaths, FolderWatcher};
+
+/// The paths that this machine leaves out.
+#[derive(Clone, Debug)]
+struct PathFilter {
+    /// Has the patterns.
+    inbox: Arc<ChangeInbox>,
+    /// Unless there are none, only these and the directories above them are synced. In composed form.
+    only: Vec<TreePath>,
+}
+
+impl PathFilter {
+    /// Returns whether an entry of an included directory is left out.
+    fn excludes(&self, directory: &[String], name: &str, is_directory: bool) -> bool {
+        let patterns = lock(&self.inbox.patterns);
+        if self.only.is_empty() && patterns.is_empty() {
+            return false;
+        }
+        let path = child_path(directory, name);
+        let composed = composed_path(&path);
+        let is_chosen = |only: &TreePath| composed.starts_with(only) || is_directory && only.starts_with(&composed);
+        !self.only.is_empty() && !self.only.iter().any(is_chosen) || patterns.exclude_entry(&path, is_directory)
+    }
+}
+
+/// What a round could not finish.
+#[derive(Default, Debug)]
+struct RoundFindings {
+    /// The paths that cannot be read or written, with the reasons.
+    skipped: BTreeMap<TreePath, String>,
+    /// What has changed since the scan, or was left for the next one.
+    revisit: ChangedPaths,
+    /// The changes that wait to be sent.
+    unsent: u64,
+    /// The changes of other machines that are not on the disk.
+    unwritten: u64,
+    /// Whether it has moved a file out of the way, which must be examined soon.
+    has_displaced: bool,
+}
+
+impl RoundFindings {
+    fn skip(&mut self, directory: &[String], name: &str, why: impl fmt::Display) {
+        self.skipped.insert(child_path(directory, name), why.to_string());
+    }
+
+    fn look_again(&mut self, directory: &[String], name: &str) {
+        self.revisit.extend([child_path(directory, name)]);
+    }
+}
+
+/// A folder during one round. Every method blocks.
+#[derive(Debug)]
+struct OpenFolder {
+    disk: Arc<FolderDisk>,
+    record: TwoWayRecord,
+    filter: PathFilter,
+    watcher: Arc<FolderWatcher>,
+    /// Whether the record is new to this run, so that every round scans everything until one has sent all.
+    must_scan: bool,
+    findings: RoundFindings,
+}
+
+impl OpenFolder {
+    /// Opens a recorded directory. Fails with `NotFound` if the user has moved it since the scan.
+    fn open(&self, key: DirectoryKey) -> io::Result<Dir> {
+        self.disk.open_path(&self.record.path(key), self.record.directory(key).note.identity)
+    }
+}
+
+/// Lends an [`OpenFolder`] to blocking threads.
+#[derive(Clone, Debug)]
+struct SharedFolder(Arc<Mutex<OpenFolder>>);
+
+impl SharedFolder {
+    async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut OpenFolder) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let folder = self.0.clone();
+        unblock(move || work(&mut lock(&folder))).await
+    }
+}
+
+async fn unblock<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    let (reply, done) = tokio::sync::oneshot::channel();
+    // Boxed, so that the runtime's task code is compiled once.
+    let job: Box<dyn FnOnce() + Send> = Box::new(move || drop(reply.send(work())));
+    tokio::task::spawn_blocking(job).await?;
+    done.await.map_err(io::Error::other)?
+}
+
+fn child_path(directory: &[String], name: &str) -> TreePath {
+    directory.iter().map(String::as_str).chain([name]).map(str::to_owned).collect()
+}

@@ -1,0 +1,318 @@
+//! Makes and moves the directories of a folder until they are arranged as the state shows them.
+
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+};
+
+use p2p_node_content::ingest::is_two_way_directory;
+use p2p_node_platform::{self as platform, FileHandle as _, FileKind};
+use p2p_node_util::{io_reason::reason, lock};
+use p2p_protocol::two_way::{ShownDirectory, StateLayout, is_repository_name};
+
+use super::{
+    OpenFolder, child_path,
+    disk::{RESERVED, status_in},
+    record::{DirectoryKey, DirectoryNote, RecordChange, RecordIntent, TOP},
+    scan::check_length,
+};
+
+/// Directories or files up to which each is synced by itself. Syncing the whole disk costs less than syncing more, but
+/// also waits for other programs' writes.
+pub(super) const MAX_SINGLE_SYNCS: usize = 16;
+
+/// What the recorded directories are to hold. One that is not named here is left alone.
+#[derive(Default, Debug)]
+pub(super) struct DirectoryTargets {
+    /// Each with the number of the directory that it shows.
+    pub(super) shown: HashMap<DirectoryKey, usize>,
+    /// Those that are to go, each after its parent.
+    pub(super) surplus: Vec<DirectoryKey>,
+}
+
+/// How far a directory of the state has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DirectoryProgress {
+    Placed(DirectoryKey),
+    /// This machine leaves it out.
+    Unwanted,
+    /// Something is in its way.
+    Blocked,
+}
+
+impl OpenFolder {
+    /// Arranges the directories from the top down, so that none is moved into itself.
+    pub(super) fn arrange(&mut self, layout: &StateLayout) -> io::Result<DirectoryTargets> {
+        let mut holders = HashMap::new();
+        for (key, noted) in &self.record.directories {
+            if let Some(number) = layout.number_of(noted.note.id()) {
+                let holder = holders.entry(number).or_insert(*key);
+                if number != 0 && self.is_in_place(*key, layout) {
+                    *holder = *key;
+                }
+            }
+        }
+        let mut targets = DirectoryTargets { shown: [(TOP, 0)].into(), surplus: Vec::new() };
+        let mut progress = vec![DirectoryProgress::Placed(TOP)];
+        let mut touched = HashSet::new();
+        for (number, shown) in layout.directories.iter().enumerate().skip(1) {
+            let DirectoryProgress::Placed(above) = progress[shown.parent] else {
+                progress.push(progress[shown.parent]);
+                continue;
+            };
+            let path = self.record.path(above);
+            if !self.wants(layout, number, &path) {
+                progress.push(DirectoryProgress::Unwanted);
+                continue;
+            }
+            match self.place(layout, shown, above, holders.get(&number).copied(), &mut touched) {
+                Ok(key) => {
+                    targets.shown.insert(key, number);
+                    progress.push(DirectoryProgress::Placed(key));
+                }
+                Err(why) => {
+                    self.note_unwritten(&path, &shown.name, &why);
+                    progress.push(DirectoryProgress::Blocked);
+                }
+            }
+        }
+        self.flush(touched)?;
+        let is_visible = |key| !self.record.directory(key).note.is_hidden;
+        let is_blocked = |key: &DirectoryKey| {
+            let mut numbers =
+                self.record.directory(*key).note.heads.iter().filter_map(|head| layout.number_of(head.id));
+            numbers.any(|number| progress[number] == DirectoryProgress::Blocked)
+        };
+        targets.surplus = self.record.below(TOP, is_visible);
+        targets.surplus.retain(|key| !targets.shown.contains_key(key) && !is_blocked(key));
+        Ok(targets)
+    }
+
+    /// Notes why a change of another machine is not on the disk. What the user has changed there is scanned first.
+    pub(super) fn note_unwritten(&mut self, directory: &[String], name: &str, why: &io::Error) {
+        self.findings.unwritten += 1;
+        match why.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists => self.findings.look_again(directory, name),
+            io::ErrorKind::WouldBlock => {}
+            _ => self.findings.skip(directory, name, format!("it cannot be written: {}", reason(why))),
+        }
+    }
+
+    /// Makes the entries of the `touched` directories durable, and then the record.
+    pub(super) fn flush(&mut self, touched: HashSet<DirectoryKey>) -> io::Result<()> {
+        let is_few = touched.len() <= MAX_SINGLE_SYNCS || !platform::SYNCS_TREES;
+        let mut touched = touched.into_iter().filter(|key| self.record.directories.contains_key(key));
+        if !is_few || touched.try_for_each(|key| self.open(key)?.sync()).is_err() {
+            self.disk.private.sync_tree()?;
+        }
+        self.record.flush(&self.disk.private)
+    }
+
+    fn is_in_place(&self, key: DirectoryKey, layout: &StateLayout) -> bool {
+        let note = &self.record.directory(key).note;
+        let above = layout.number_of(self.record.directory(note.parent).note.id());
+        let shown = layout.number_of(note.id()).map(|number| &layout.directories[number]);
+        shown.is_some_and(|shown| shown.name == note.name && Some(shown.parent) == above)
+    }
+
+    /// A directory without a dot of its own is there only to hold something.
+    fn wants(&self, layout: &StateLayout, number: usize, above: &[String]) -> bool {
+        let mut open = vec![(number, above.to_vec())];
+        while let Some((number, above)) = open.pop() {
+            let shown = &layout.directories[number];
+            if self.filter.excludes(&above, &shown.name, true) {
+                continue;
+            }
+            let path = child_path(&above, &shown.name);
+            let mut files = shown.parts.iter().flat_map(|part| &part.files);
+            if shown.heads().any(|head| !head.dots.is_empty())
+                || files.any(|file| !self.filter.excludes(&path, &file.name, false))
+            {
+                return true;
+            }
+            open.extend(shown.children.values().map(|child| (*child, path.clone())));
+        }
+        false
+    }
+
+    /// Returns the recorded directory that shows `shown` in `above`: its `holder`, or a new one.
+    fn place(
+        &mut self,
+        layout: &StateLayout,
+        shown: &ShownDirectory,
+        above: DirectoryKey,
+        holder: Option<DirectoryKey>,
+        touched: &mut HashSet<DirectoryKey>,
+    ) -> io::Result<DirectoryKey> {
+        let note_of = |key: &DirectoryKey| &self.record.directory(*key).note;
+        let deleted = self.record.directory(above).children.get(&shown.name);
+        let deleted =
+            deleted.filter(|key| layout.number_of(note_of(key).id()).is_none() && note_of(key).name == shown.name);
+        let key = match holder.or(deleted.copied()) {
+            Some(key) if note_of(&key).parent == above && note_of(&key).name == shown.name => key,
+            // What is excluded stays where it is.
+            Some(key) if note_of(&key).is_hidden => {
+                let note = DirectoryNote { heads: Vec::new(), ..note_of(&key).clone() };
+                let names: Vec<_> = self.record.directory(key).files.keys().cloned().collect();
+                names.into_iter().for_each(|name| self.record.change(RecordChange::File(key, name, None)));
+                self.record.change(RecordChange::Directory(key, Some(note)));
+                return self.place(layout, shown, above, None, touched);
+            }
+            holder => {
+                let disk_name = self.clear_name(layout, shown, above, touched)?;
+                touched.insert(above);
+                match holder {
+                    Some(key) => {
+                        self.move_directory(key, above, [disk_name, shown.name.clone()], touched).map(|()| key)?
+                    }
+                    None => self.make_directory(above, disk_name, shown)?,
+                }
+            }
+        };
+        let old = &self.record.directory(key).note;
+        if old.is_hidden {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        if !old.heads.iter().eq(shown.heads()) {
+            let mut note = DirectoryNote { heads: shown.heads().cloned().collect(), ..old.clone() };
+            // A directory that the user has deleted must not learn of a move, which saves it from that deletion.
+            let directory = self.open(key)?;
+            if old.heads.iter().filter_map(|head| head.mode).max().map(|(_, mode)| mode) != shown.mode() {
+                self.disk.set_mode(&directory, shown.mode())?;
+                note.disk_mode = self.disk.mode(&directory.status()?);
+            }
+            self.record.change(RecordChange::Directory(key, Some(note)));
+        }
+        Ok(key)
+    }
+
+    /// Returns the name on the disk for `shown`. A directory that has it and belongs elsewhere steps aside.
+    fn clear_name(
+        &mut self,
+        layout: &StateLayout,
+        shown: &ShownDirectory,
+        above: DirectoryKey,
+        touched: &mut HashSet<DirectoryKey>,
+    ) -> io::Result<String> {
+        check_length(&self.record.name, &self.record.path(above), &shown.name)?;
+        if is_two_way_directory(&shown.name) || is_repository_name(&shown.name) {
+            return Err(io::Error::other(RESERVED));
+        }
+        let rules = self.disk.abilities.names;
+        let noted = self.record.directory(above);
+        let occupant = |name: &str| rules.find(&noted.children, name).map(|(_, key)| *key);
+        let is_taken = |name: &str| {
+            occupant(name).is_some_and(|key| self.is_in_place(key, layout))
+                || rules.find(&noted.files, name).is_some_and(|(name, file)| file.name(name) != shown.name)
+        };
+        let disk_name = rules.stand_in(&shown.name, is_taken);
+        if rules.find(&noted.files, &disk_name).is_some() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        if let Some(key) = occupant(&disk_name) {
+            let aside = rules.stand_in(&format!("{disk_name} (moved {key})"), |name| occupant(name).is_some());
+            self.move_directory(key, above, [aside.clone(), aside], touched)?;
+        }
+        Ok(disk_name)
+    }
+
+    fn make_directory(
+        &mut self,
+        parent: DirectoryKey,
+        disk_name: String,
+        shown: &ShownDirectory,
+    ) -> io::Result<DirectoryKey> {
+        let above = self.open(parent)?;
+        let made = match above.create_directory(&disk_name, shown.mode().map_or(0o777, |_| 0o700)) {
+            Err(why) if why.kind() != io::ErrorKind::AlreadyExists => return Err(why),
+            made => made,
+        };
+        let directory = self.disk.enter(&above, &disk_name)?;
+        let identity = self.disk.identity(&directory);
+        // One that exists may hold only ignored files, which no scan records.
+        let is_recorded =
+            || identity.is_some() && self.record.directories.values().any(|of| of.note.identity == identity);
+        match made {
+            Ok(()) => self.disk.adopt(&directory, shown.mode())?,
+            Err(why) if is_recorded() || !above.names()?.iter().any(|name| *name == *disk_name) => return Err(why),
+            Err(_) => {}
+        }
+        let disk_mode = self.disk.mode(&directory.status()?);
+        let heads = shown.heads().cloned().collect();
+        let note =
+            DirectoryNote { parent, disk_name, name: shown.name.clone(), identity, disk_mode, heads, is_hidden: false };
+        let key = self.record.free_key();
+        self.record.change(RecordChange::Directory(key, Some(note)));
+        Ok(key)
+    }
+
+    fn move_directory(
+        &mut self,
+        key: DirectoryKey,
+        parent: DirectoryKey,
+        [disk_name, name]: [String; 2],
+        touched: &mut HashSet<DirectoryKey>,
+    ) -> io::Result<()> {
+        let old = self.record.directory(key).note.clone();
+        let new = DirectoryNote { parent, disk_name, name, ..old.clone() };
+        self.open(key)?;
+        self.check_exclusions(&self.record.path(key), &child_path(&self.record.path(parent), &new.disk_name))?;
+        let from = self.open(old.parent)?;
+        let to = self.open(parent)?;
+        self.record.change(RecordChange::Intent(Some(RecordIntent::Move(key, new.clone()))));
+        let moved =
+            self.flush(std::mem::take(touched)).and_then(|()| from.move_new(&old.disk_name, &to, &new.disk_name));
+        self.record.change(RecordChange::Intent(None));
+        moved?;
+        touched.extend([old.parent, parent]);
+        self.record.change(RecordChange::Directory(key, Some(new)));
+        Ok(())
+    }
+
+    /// Fails if a move would carry excluded files out from under their pattern, so that they would be sent.
+    fn check_exclusions(&self, from: &[String], to: &[String]) -> io::Result<()> {
+        let patterns = &self.filter.inbox.patterns;
+        let mut open = Vec::from_iter((!lock(patterns).is_empty()).then(|| from.to_vec()));
+        while let Some(path) = open.pop() {
+            let listed = self.disk.open_path(&path, None).and_then(|directory| directory.entries(usize::MAX));
+            for (name, kind) in listed.unwrap_or_default() {
+                let entry = child_path(&path, &name.to_string_lossy());
+                let is_directory = kind.is_none_or(|kind| kind == FileKind::Directory);
+                if lock(patterns).would_expose([from, to], &entry[from.len()..], is_directory) {
+                    let [from, entry] = [from, &entry].map(|path| path.join("/"));
+                    return Err(io::Error::other(format!(
+                        "another machine has moved {from} there, where {entry} would no longer be excluded; exclude its new path too"
+                    )));
+                }
+                open.extend((is_directory && !lock(patterns).exclude_entry(&entry, true)).then_some(entry));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records a move that a crash has interrupted, if it has happened.
+    pub(super) fn settle_move(&mut self, key: DirectoryKey, new: DirectoryNote) {
+        let exists = |note: &DirectoryNote| {
+            matches!(self.open(note.parent).and_then(|above| status_in(&above, &note.disk_name)), Ok(Some(_)))
+        };
+        if exists(&new) && !exists(&self.record.directory(key).note) {
+            self.record.change(RecordChange::Directory(key, Some(new)));
+        }
+    }
+
+    /// Removes those of the `surplus` directories that are empty. One with ignored files stays in the record, so that
+    /// no scan takes it for new.
+    pub(super) fn remove_directories(&mut self, surplus: &[DirectoryKey]) -> io::Result<()> {
+        let mut touched = HashSet::new();
+        for key in surplus.iter().rev().copied() {
+            let noted = self.record.directory(key);
+            let remove =
+                || self.open(key).and_then(|_| self.open(noted.note.parent)?.remove_directory(&noted.note.disk_name));
+            if noted.files.is_empty() && noted.children.is_empty() && remove().is_ok() {
+                touched.insert(noted.note.parent);
+                self.record.change(RecordChange::Directory(key, None));
+            }
+        }
+        self.flush(touched)
+    }
+}

@@ -1,0 +1,172 @@
+//! Reaches into a folder without leaving it: every directory is opened through its parent, and no link is followed.
+//!
+//! Nothing stays open between rounds, so the disk can be unmounted.
+
+use std::{ffi::OsStr, io, path::Path, thread, time::Duration};
+
+use p2p_node_content::{
+    export::NameRules,
+    ingest::{TWO_WAY_DIRECTORY, is_two_way_directory},
+};
+use p2p_node_platform::{self as platform, Dir, FileHandle, FileId, FileKind, FileStatus};
+
+pub(super) const RESERVED: &str = "p2p-node keeps its own data under that name";
+const MOUNTED: &str = "another disk is mounted there; sync it as a folder of its own";
+
+/// What a file system can store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DiskAbilities {
+    pub(super) names: NameRules,
+    /// One without modes shows the same for all files, and as a rule has no lasting inodes either.
+    pub(super) keeps_modes: bool,
+}
+
+/// An open folder. Every method blocks.
+#[derive(Debug)]
+pub(super) struct FolderDisk {
+    root: Dir,
+    /// Has the record, and the files on their way in and out.
+    pub(super) private: Dir,
+    pub(super) abilities: DiskAbilities,
+    /// The private directory and the daemon's data directory, under whatever name a disk accepts for them.
+    reserved: Vec<FileId>,
+    /// The folder's owner, if the daemon can give files away.
+    owner: Option<(u32, u32)>,
+}
+
+impl FolderDisk {
+    /// Makes the folder and its private directory, unless they exist.
+    pub(super) fn create(path: &Path) -> io::Result<()> {
+        std::fs::create_dir_all(path)?;
+        let root = Dir::open(path)?;
+        match root.create_directory(TWO_WAY_DIRECTORY, 0o700) {
+            Err(why) if why.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            created => created?,
+        }
+        // `git add` and `git clean` then leave it alone.
+        io::Write::write_all(&mut root.open_directory(TWO_WAY_DIRECTORY)?.create_file(".gitignore", 0o644)?, b"*\n")?;
+        root.sync()
+    }
+
+    /// Opens a folder that has its private directory.
+    pub(super) fn open(path: &Path, data_dir: Option<&Path>, known: Option<DiskAbilities>) -> io::Result<Self> {
+        let root = Dir::open(path)?;
+        let private = root.open_directory(TWO_WAY_DIRECTORY)?;
+        claim(&private)?;
+        let data_dir = data_dir.and_then(|path| platform::status(path).ok());
+        let reserved = data_dir.iter().chain([&private.status()?]).map(|status| status.id).collect();
+        let abilities = known.map_or_else(|| probe(&private), Ok)?;
+        let owner = Some(root.status()?.owner).filter(|owner| platform::is_superuser() && *owner != (0, 0));
+        Ok(Self { root, private, abilities, reserved, owner })
+    }
+
+    /// Finds the abilities anew, because another disk may be in its place.
+    pub(super) fn probe_again(&mut self) -> io::Result<()> {
+        self.abilities = probe(&self.private)?;
+        Ok(())
+    }
+
+    /// Takes back [`create`](Self::create) for a folder that has not begun, unless something else is in there.
+    pub(super) fn remove_private(&self) {
+        if self.private.names().is_ok_and(|names| names == [".gitignore"]) {
+            let _stays = remove_all(&self.root, TWO_WAY_DIRECTORY.as_ref());
+        }
+    }
+
+    /// Opens the directory at `path`. Fails with `NotFound` if it is not the one with this `identity`.
+    pub(super) fn open_path(&self, path: &[String], identity: Option<u64>) -> io::Result<Dir> {
+        let top = self.root.open_directory(".")?;
+        let found = path.iter().try_fold(top, |above, name| self.enter(&above, name))?;
+        let is_other = !path.is_empty() && identity.is_some() && self.identity(&found) != identity;
+        if is_other { Err(io::ErrorKind::NotFound.into()) } else { Ok(found) }
+    }
+
+    /// Opens a subdirectory that may be synced. Fails with `NotFound` if there is something else.
+    pub(super) fn enter(&self, above: &Dir, name: &str) -> io::Result<Dir> {
+        let directory = match above.open_directory(name) {
+            Err(why) if platform::is_other_kind(&why) => return Err(io::ErrorKind::NotFound.into()),
+            opened => opened?,
+        };
+        if self.is_reserved(name, &directory.status()?) {
+            return Err(io::Error::other(RESERVED));
+        }
+        // Files could not be renamed between it and the private directory.
+        if directory.is_mount_point()? { Err(io::Error::other(MOUNTED)) } else { Ok(directory) }
+    }
+
+    pub(super) fn is_reserved(&self, name: &str, status: &FileStatus) -> bool {
+        is_two_way_directory(name) || self.reserved.contains(&status.id)
+    }
+
+    /// Returns a number that a directory keeps when it is moved, if this disk has one. An inode alone is reused at
+    /// once.
+    pub(super) fn identity(&self, directory: &Dir) -> Option<u64> {
+        let born = directory.birth_time().filter(|_| self.abilities.keeps_modes)?;
+        Some(short_hash(&[directory.status().ok()?.id.inode, born.as_secs(), born.subsec_nanos().into()]))
+    }
+
+    /// Returns the permission bits, where they mean something.
+    pub(super) fn mode(&self, status: &FileStatus) -> Option<u32> {
+        (self.abilities.keeps_modes && status.kind != FileKind::Symlink).then_some(status.mode & 0o777)
+    }
+
+    /// Applies the nine permission bits that a peer has sent. The owner keeps those that syncing needs.
+    pub(super) fn set_mode(&self, entry: &impl FileHandle, mode: Option<u32>) -> io::Result<()> {
+        let Some(mode) = mode.filter(|_| self.abilities.keeps_modes) else { return Ok(()) };
+        let status = entry.status()?;
+        let kept = if status.kind == FileKind::Directory { status.mode & 0o7000 | 0o700 } else { 0o400 };
+        entry.set_mode(mode & 0o777 | kept)
+    }
+
+    /// Gives a new entry its mode, and the folder's owner.
+    pub(super) fn adopt(&self, entry: &impl FileHandle, mode: Option<u32>) -> io::Result<()> {
+        let _disk_has_no_owners = self.owner.map(|owner| entry.set_owner(owner));
+        self.set_mode(entry, mode)
+    }
+}
+
+/// A child process that is being started holds the last round's claim for a moment, so this tries for two seconds.
+fn claim(private: &Dir) -> io::Result<()> {
+    for _ in 0..100 {
+        if private.claim() {
+            return Ok(());
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+    Err(io::Error::other("another daemon syncs it"))
+}
+
+fn probe(private: &Dir) -> io::Result<DiskAbilities> {
+    const NAME: &str = ".p2p-mode";
+    let _absent = private.remove_file(NAME);
+    let file = private.create_file(NAME, 0o600)?;
+    let keeps = |mode| file.set_mode(mode).and_then(|()| file.status()).is_ok_and(|found| found.mode == mode);
+    let keeps_modes = keeps(0o640) && keeps(0o705);
+    drop(file);
+    private.remove_file(NAME)?;
+    Ok(DiskAbilities { names: NameRules::probe(private)?, keeps_modes })
+}
+
+pub(super) fn short_hash(numbers: &[u64]) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    numbers.iter().for_each(|number| _ = hasher.update(&number.to_le_bytes()));
+    hasher.finalize().as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes)
+}
+
+/// Returns the status of an entry, or `None` if there is none.
+pub(super) fn status_in(directory: &Dir, name: &str) -> io::Result<Option<FileStatus>> {
+    match directory.status_of(name) {
+        Err(why) if matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename) => Ok(None),
+        status => status.map(Some),
+    }
+}
+
+/// Removes an entry with all that is in it. It is for the private directory alone.
+pub(super) fn remove_all(directory: &Dir, name: &OsStr) -> io::Result<()> {
+    if directory.status_of(name)?.kind != FileKind::Directory {
+        return directory.remove_file(name);
+    }
+    let inner = directory.open_directory(name)?;
+    inner.names()?.iter().try_for_each(|name| remove_all(&inner, name))?;
+    directory.remove_directory(name)
+}

@@ -1,0 +1,182 @@
+//! What counts as one entry on a disk: a link, a file with its database logs, or a git repository.
+
+use std::{
+    io,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use p2p_node_content::{
+    ingest::{DATABASE_INDEX, is_database, is_database_locked, is_temporary_in_repository},
+    inspect::MAX_PATH_BYTES,
+};
+use p2p_node_platform::{self as platform, Dir, FileKind, FileStatus};
+use p2p_protocol::two_way::{DatabaseLog, StateKind, group_id, is_git_object};
+
+use super::disk::{FolderDisk, short_hash, status_in};
+
+/// The hash of an entry's bytes. Unlike a content id, it depends on neither key nor chunker.
+pub(super) type EntryDigest = [u8; 32];
+
+/// Within this time of a write, another may leave a file's times as they are: with fine times, and with FAT's.
+const FINE_TICK: Duration = Duration::from_millis(50);
+const COARSE_TICK: Duration = Duration::from_millis(2050);
+
+/// An entry at one moment. Every method blocks.
+#[derive(Debug)]
+pub(super) struct DiskEntry {
+    pub(super) kind: StateKind,
+    /// The entry itself under the empty name, then its logs under their endings, or all that is in a repository under
+    /// its path. A directory comes before what is in it.
+    pub(super) members: Vec<(String, FileStatus)>,
+    /// The endings of a database's files that hold nothing: its index, and empty logs.
+    pub(super) scraps: Vec<&'static str>,
+    /// The path of a lock that git has in it.
+    pub(super) lock: Option<String>,
+}
+
+impl DiskEntry {
+    /// Looks at `name`, and at the names beside it that `may_exist`. Returns `None` if there is nothing that can be
+    /// synced. Every directory is taken for a repository.
+    pub(super) fn inspect(directory: &Dir, name: &str, may_exist: &dyn Fn(&str) -> bool) -> io::Result<Option<Self>> {
+        let Some(status) = status_in(directory, name)? else { return Ok(None) };
+        let kind = match status.kind {
+            FileKind::File => StateKind::File,
+            FileKind::Symlink => StateKind::Link,
+            FileKind::Directory => StateKind::Repository,
+            FileKind::Pipe | FileKind::Socket | FileKind::Device => return Ok(None),
+        };
+        let mut entry = Self { kind, members: vec![(String::new(), status)], scraps: Vec::new(), lock: None };
+        if kind == StateKind::Repository {
+            entry.list_repository(&directory.open_directory(name)?, "")?;
+        }
+        for ending in companion_endings().filter(|_| kind == StateKind::File) {
+            let beside = [name, ending].concat();
+            let found = if may_exist(&beside) { status_in(directory, &beside)? } else { None };
+            let Some(found) = found.filter(|found| found.kind == FileKind::File) else { continue };
+            if (found.size == 0 || ending == DATABASE_INDEX) && is_database(&directory.open_file(name)?, &status) {
+                entry.scraps.push(ending);
+            } else if ending != DATABASE_INDEX {
+                entry.members.push((ending.to_owned(), found));
+            }
+        }
+        Ok(Some(entry))
+    }
+
+    pub(super) fn at(directory: &Dir, name: &str) -> io::Result<Option<Self>> {
+        Self::inspect(directory, name, &|_| true)
+    }
+
+    fn list_repository(&mut self, directory: &Dir, above: &str) -> io::Result<()> {
+        for name in directory.names()? {
+            let name = name.to_str().filter(|name| above.len() + name.len() < MAX_PATH_BYTES / 4);
+            let name = name.ok_or_else(|| io::Error::other("a path in it is too long, or is not UTF-8"))?;
+            let path = [above, name].concat();
+            if is_temporary_in_repository(&path.split('/').collect::<Vec<_>>()) {
+                self.lock = self.lock.take().or(path.ends_with(".lock").then_some(path));
+                continue;
+            }
+            let status = directory.status_of(name)?;
+            if matches!(status.kind, FileKind::File | FileKind::Symlink | FileKind::Directory) {
+                self.members.push((path.clone(), status));
+            }
+            if status.kind == FileKind::Directory {
+                self.list_repository(&directory.open_directory(name)?, &(path + "/"))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn status(&self) -> &FileStatus {
+        &self.members[0].1
+    }
+
+    /// Returns the bytes of a file without its logs, and otherwise 0.
+    pub(super) fn size(&self) -> u64 {
+        if self.kind == StateKind::File { self.status().size } else { 0 }
+    }
+
+    /// Returns the endings of the files beside it that belong to it.
+    pub(super) fn companions(&self) -> impl Iterator<Item = &str> {
+        let logs = self.members[1..].iter().filter(|_| self.kind == StateKind::File);
+        logs.map(|(ending, _)| &**ending).chain(self.scraps.iter().copied())
+    }
+
+    fn files(&self) -> impl Iterator<Item = &(String, FileStatus)> {
+        self.members.iter().filter(|(_, status)| status.kind != FileKind::Directory)
+    }
+
+    /// Returns a hash of its sizes, times and inodes.
+    pub(super) fn stamp(&self, disk: &FolderDisk) -> u64 {
+        let stamps = self.files().map(|(path, FileStatus { size, modified, changed, id, .. })| {
+            let inode = if disk.abilities.keeps_modes { id.inode } else { 0 };
+            let fields = [*size, inode, modified.0 as u64, modified.1.into(), changed.0 as u64, changed.1.into()];
+            let mut stamp = [0; 32];
+            stamp[..8].copy_from_slice(&short_hash(&fields).to_le_bytes());
+            (&**path, stamp)
+        });
+        group_id(stamps).first_chunk().copied().map_or(0, u64::from_le_bytes)
+    }
+
+    /// Returns the stamp, if any write from now on would change it. Call it before the bytes are read.
+    pub(super) fn settled_stamp(&self, disk: &FolderDisk) -> Option<u64> {
+        let is_coarse = self.status().changed.1.is_multiple_of(10_000_000);
+        (!self.was_written_within(if is_coarse { COARSE_TICK } else { FINE_TICK })).then(|| self.stamp(disk))
+    }
+
+    pub(super) fn was_written_within(&self, period: Duration) -> bool {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let time = |status: &FileStatus| Duration::new(status.modified.0.max(0) as u64, status.modified.1);
+        self.files().any(|(_, status)| now.abs_diff(time(status)) < period)
+    }
+
+    /// Reads it, except for git's objects.
+    pub(super) fn digest(&self, directory: &Dir, name: &str) -> io::Result<EntryDigest> {
+        let mut digests = Vec::new();
+        for (path, status) in self.files() {
+            let mut hasher = blake3::Hasher::new();
+            if !is_git_object(path) {
+                let (directory, name) = locate_member(self.kind, directory, name, path)?;
+                match status.kind {
+                    FileKind::Symlink => hasher.update(&directory.read_link(name)?),
+                    _ => hasher.update_reader(directory.open_file(name)?)?,
+                };
+            }
+            digests.push((&**path, hasher.finalize().into()));
+        }
+        Ok(group_id(digests))
+    }
+
+    /// Says why replacing it now would damage it, if it would.
+    pub(super) fn user(&self, directory: &Dir, name: &str) -> io::Result<Option<String>> {
+        if self.kind != StateKind::File {
+            return Ok(self.lock.as_ref().map(|lock| format!("git is using it, or has left {lock} behind")));
+        }
+        let file = directory.open_file(name)?;
+        let is_open = || is_database_locked(&file) || platform::has_writer(&file) == Some(true);
+        Ok((is_database(&file, self.status()) && is_open()).then(|| "a program has this database open".to_owned()))
+    }
+
+    /// Returns whether a program has a part of it open for writing, or `None` if the system cannot tell.
+    pub(super) fn has_writer(&self, directory: &Dir, name: &str) -> Option<bool> {
+        let mut files = self.files().filter(|(path, status)| status.kind == FileKind::File && !is_git_object(path));
+        files.try_fold(false, |found, (path, _)| {
+            let (directory, name) = locate_member(self.kind, directory, name, path).ok()?;
+            Some(found || platform::has_writer(&directory.open_file(name).ok()?)?)
+        })
+    }
+}
+
+/// Returns the endings of the names that can belong to a database.
+pub(super) fn companion_endings() -> impl Iterator<Item = &'static str> {
+    DatabaseLog::ALL.into_iter().map(DatabaseLog::ending).chain([DATABASE_INDEX])
+}
+
+/// Returns the directory and the name of the member `path` of the entry `name`.
+pub(super) fn locate_member(kind: StateKind, directory: &Dir, name: &str, path: &str) -> io::Result<(Dir, String)> {
+    if kind != StateKind::Repository || path.is_empty() {
+        return Ok((directory.open_directory(".")?, [name, path].concat()));
+    }
+    let mut names = path.split('/');
+    let last = names.next_back().unwrap_or_default().to_owned();
+    Ok((names.try_fold(directory.open_directory(name)?, |above, name| above.open_directory(name))?, last))
+}

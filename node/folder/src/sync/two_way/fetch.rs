@@ -1,0 +1,220 @@
+//! Writes an entry of the state into a slot of the private directory.
+
+use std::{
+    fs::File,
+    io::{self, Write as _},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_content::ingest::is_two_way_directory;
+use p2p_node_fs::{
+    tree::TreePath,
+    two_way::{EntryReader, RepositoryMember, StoredMember},
+};
+use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind};
+use p2p_node_util::progress::JobProgress;
+use p2p_protocol::{
+    dag::{ChildLink, FileMetadata},
+    two_way::{EntryContent, StateKind, group_id, is_git_object},
+};
+use tokio::sync::watch;
+
+use super::{
+    FolderDisk,
+    disk::RESERVED,
+    entry::{EntryDigest, locate_member},
+    unblock,
+};
+
+/// Bytes per visit of a blocking thread.
+const WRITE_BYTES: usize = 1 << 20;
+/// Files of one repository that are fetched at once.
+const CONCURRENT_MEMBERS: usize = 8;
+/// The size of the blocks of zeros that become holes.
+const HOLE_BYTES: usize = 64 << 10;
+
+/// An entry on this disk from which bytes can be taken.
+#[derive(Clone, Debug)]
+pub(super) struct LocalSource {
+    /// The path of its directory, or `None` for the private one.
+    pub(super) directory: Option<TreePath>,
+    pub(super) name: String,
+    pub(super) digest: Option<EntryDigest>,
+}
+
+/// One entry on its way to the disk. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct SlotWriter {
+    pub(super) disk: Arc<FolderDisk>,
+    pub(super) reader: EntryReader,
+    pub(super) progress: watch::Sender<JobProgress>,
+    pub(super) slot: u64,
+    pub(super) kind: StateKind,
+    /// An equal file, or the repository that is replaced.
+    pub(super) source: Option<Arc<LocalSource>>,
+    /// Whether each file is synced, or else the caller syncs the disk.
+    pub(super) syncs: bool,
+}
+
+/// A file that is being written.
+struct GrowingFile {
+    file: File,
+    hasher: blake3::Hasher,
+}
+
+impl GrowingFile {
+    fn append(&mut self, piece: &[u8]) -> io::Result<()> {
+        static ZEROS: [u8; HOLE_BYTES] = [0; HOLE_BYTES];
+        self.hasher.update(piece);
+        if piece.chunks(HOLE_BYTES).all(|block| block == ZEROS) {
+            self.file.set_len(self.hasher.count())?;
+            return io::Seek::seek(&mut self.file, io::SeekFrom::End(0)).map(drop);
+        }
+        self.file.write_all(piece)
+    }
+}
+
+impl SlotWriter {
+    /// Writes all files of `content`, and returns its digest.
+    pub(super) async fn write(&self, content: &EntryContent) -> io::Result<EntryDigest> {
+        let mut members: Vec<_> = content.links("").collect();
+        let mut digests = Vec::new();
+        if content.kind == StateKind::Repository {
+            let listed = self.reader.list(content.node).await.map_err(io::Error::other)?;
+            let (writer, mode) = (self.clone(), content.mode);
+            let (linked, missing) = unblock(move || writer.lay_out_repository(listed, mode)).await?;
+            digests.extend(linked.into_iter().map(|path| (path, [0; 32])));
+            members = missing;
+        }
+        let written = stream::iter(members).map(|(path, link)| async move {
+            let digest = self.write_member(&path, link, content.mode.filter(|_| path.is_empty())).await?;
+            io::Result::Ok((path, digest))
+        });
+        digests.extend(written.buffer_unordered(CONCURRENT_MEMBERS).try_collect::<Vec<_>>().await?);
+        Ok(group_id(digests.iter().map(|(path, digest)| (&**path, *digest))))
+    }
+
+    fn locate(&self, path: &str) -> io::Result<(Dir, String)> {
+        locate_member(self.kind, &self.disk.private, &self.slot.to_string(), path)
+    }
+
+    fn locate_source(&self, path: &str) -> io::Result<(Dir, String)> {
+        let source = self.source.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        let directory = source.directory.as_ref().map(|path| self.disk.open_path(path, None)).transpose()?;
+        locate_member(self.kind, directory.as_ref().unwrap_or(&self.disk.private), &source.name, path)
+    }
+
+    /// Makes a repository's directories, and links the objects that the old one has. Returns the paths of these, and
+    /// the other files.
+    fn lay_out_repository(
+        &self,
+        members: Vec<RepositoryMember>,
+        mode: Option<u32>,
+    ) -> io::Result<(Vec<String>, MemberLinks)> {
+        let make_directory = |(above, name): (Dir, String), mode| {
+            above.create_directory(&name, 0o777)?;
+            self.disk.adopt(&above.open_directory(name)?, mode)
+        };
+        make_directory(self.locate("")?, mode)?;
+        let mut linked = Vec::new();
+        let mut missing = Vec::new();
+        for RepositoryMember { path, link, is_directory } in members {
+            let (above, name) = self.locate(&path)?;
+            let link_old = |(old, name): (Dir, String)| {
+                old.status_of(&name).is_ok_and(|found| found.kind == FileKind::File)
+                    && old.hard_link(&name, &above, &name).is_ok()
+            };
+            if is_two_way_directory(&name) {
+                return Err(io::Error::other(RESERVED));
+            } else if is_directory {
+                make_directory((above, name), None)?;
+            } else if is_git_object(&path) && self.locate_source(&path).is_ok_and(link_old) {
+                linked.push(path);
+            } else {
+                missing.push((path, link));
+            }
+        }
+        Ok((linked, missing))
+    }
+
+    async fn write_member(&self, path: &str, link: ChildLink, mode: Option<u32>) -> io::Result<EntryDigest> {
+        let context = || (self.clone(), path.to_owned());
+        let (mut metadata, mut pieces) = match self.reader.open(link).await.map_err(io::Error::other)? {
+            StoredMember::File(metadata, pieces) if self.kind != StateKind::Link => (metadata, pieces),
+            StoredMember::Link(target) if self.kind != StateKind::File => {
+                let (writer, path) = context();
+                let digest = blake3::hash(&target).into();
+                unblock(move || writer.locate(&path).and_then(|(above, name)| above.create_symlink(name, &target)))
+                    .await?;
+                return Ok(digest);
+            }
+            _ => return Err(io::Error::other("its content is of another kind than its sender says")),
+        };
+        metadata.mode = mode.or(metadata.mode);
+        if self.kind == StateKind::File && self.source.is_some() {
+            let (writer, path) = context();
+            if let Some(digest) = unblock(move || writer.copy_source(&path, metadata)).await? {
+                return Ok(digest);
+            }
+        }
+        let mut growing = None;
+        loop {
+            let mut batch: Vec<Bytes> = Vec::new();
+            let mut bytes = 0;
+            while bytes < WRITE_BYTES
+                && let Some(piece) = pieces.try_next().await.map_err(io::Error::other)?
+            {
+                bytes += piece.len();
+                batch.push(piece);
+            }
+            let (writer, path) = context();
+            let is_last = bytes < WRITE_BYTES;
+            let grown = unblock(move || {
+                let mut growing = growing.map_or_else(|| writer.create(&path), Ok)?;
+                batch.iter().try_for_each(|piece| growing.append(piece))?;
+                if is_last {
+                    writer.finish(&growing.file, metadata)?;
+                }
+                Ok(growing)
+            });
+            let grown = grown.await?;
+            self.progress.send_modify(|progress| progress.bytes += bytes as u64);
+            if is_last {
+                return Ok(grown.hasher.finalize().into());
+            }
+            growing = Some(grown);
+        }
+    }
+
+    fn create(&self, path: &str) -> io::Result<Box<GrowingFile>> {
+        let (above, name) = self.locate(path)?;
+        Ok(GrowingFile { file: above.create_file(name, 0o666)?, hasher: blake3::Hasher::new() }.into())
+    }
+
+    fn finish(&self, file: &File, metadata: FileMetadata) -> io::Result<()> {
+        self.disk.adopt(file, metadata.mode)?;
+        let _out_of_the_disks_range = metadata.mtime.map(|time| file.set_time(time));
+        if self.syncs { platform::sync_file(file) } else { Ok(()) }
+    }
+
+    /// Copies the equal file, which shares its blocks where the disk can. Returns `None` if it has changed.
+    fn copy_source(&self, path: &str, metadata: FileMetadata) -> io::Result<Option<EntryDigest>> {
+        let Ok(mut source) = self.locate_source(path).and_then(|(above, name)| above.open_file(name)) else {
+            return Ok(None);
+        };
+        let mut copy = self.create(path)?;
+        let bytes = io::copy(&mut source, &mut copy.file).unwrap_or_default();
+        let (above, name) = self.locate(path)?;
+        let digest = Some(copy.hasher.update_reader(above.open_file(&name)?)?.finalize().into());
+        if self.source.as_ref().is_none_or(|source| source.digest != digest) {
+            return above.remove_file(name).map(|()| None);
+        }
+        self.progress.send_modify(|progress| progress.bytes += bytes);
+        self.finish(&copy.file, metadata).map(|()| digest)
+    }
+}
+
+/// Files of an entry, by path.
+type MemberLinks = Vec<(String, ChildLink)>;

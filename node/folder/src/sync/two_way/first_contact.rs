@@ -1,0 +1,112 @@
+//! A folder's first meeting with its name, which deletes nothing.
+
+use std::{collections::BTreeMap, fmt};
+
+use p2p_node_fs::tree::composed_path;
+use p2p_node_util::plain_text::composed;
+use p2p_protocol::two_way::{ContentId, StateKind, StateLayout};
+
+use super::{
+    record::{DirectoryNote, FileNote, RecordChange, TwoWayRecord},
+    scan::FolderScan,
+};
+
+/// How the files of a folder compare with those of the name that it joins.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct FirstContact {
+    equal: u64,
+    different: u64,
+    only_here: u64,
+    only_stored: u64,
+}
+
+impl FirstContact {
+    /// Compares a scan in which the files have been read that equal stored ones.
+    pub(super) fn of(scan: &FolderScan, layout: &StateLayout) -> Self {
+        let mut counts = Self::default();
+        for scanned in &scan.directories {
+            let there =
+                layout.find(&composed_path(&scanned.path)).map(|number| layout.files(number)).unwrap_or_default();
+            for (name, file) in &scanned.files {
+                match (there.contains_key(&*composed(name)), &file.read) {
+                    (true, Some(_)) => counts.equal += 1,
+                    (true, None) => counts.different += 1,
+                    (false, _) => counts.only_here += 1,
+                }
+            }
+        }
+        let stored: u64 = (0..layout.directories.len()).map(|number| layout.files(number).len() as u64).sum();
+        Self { only_stored: stored.saturating_sub(counts.equal + counts.different), ..counts }
+    }
+
+    /// Returns whether both sides have files, and they differ.
+    pub(super) fn needs_consent(&self) -> bool {
+        let common = self.equal + self.different;
+        common + self.only_here > 0
+            && common + self.only_stored > 0
+            && self.different + self.only_here + self.only_stored > 0
+    }
+}
+
+impl fmt::Display for FirstContact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { equal, different, only_here, only_stored } = self;
+        write!(
+            f,
+            "{equal} equal, {different} different, {only_here} only in the folder, {only_stored} only in the store"
+        )
+    }
+}
+
+/// Returns, for those of the `changed` files that may equal a stored one, the ids that would show it. Hashing these
+/// first saves sending them again.
+pub(super) fn stored_twins(
+    record: &TwoWayRecord,
+    scan: &FolderScan,
+    layout: &StateLayout,
+    changed: &[(usize, String)],
+) -> BTreeMap<(usize, String), Vec<ContentId>> {
+    let mut twins = BTreeMap::new();
+    for files in changed.chunk_by(|a, b| a.0 == b.0) {
+        let scanned = &scan.directories[files[0].0];
+        let there = layout.find(&composed_path(&scanned.path)).map(|number| layout.files(number)).unwrap_or_default();
+        for (index, name) in files {
+            let file = &scanned.files[name];
+            let note = scanned.key.and_then(|key| record.file(key, name));
+            let stored = there.get(&*composed(name)).map(|there| there.content()).map(|of| (of.kind, of.size, of.id));
+            let is_alike = |(kind, size, _): &(StateKind, u64, _)| *kind == file.kind && *size == file.size;
+            let alike = stored.into_iter().chain(note.map(|note| (note.kind, note.size, note.id))).filter(is_alike);
+            let ids: Vec<_> = alike.map(|(.., id)| id).collect();
+            if !ids.is_empty() && note.is_none_or(|note| note.digest.is_none()) {
+                twins.insert((*index, name.clone()), ids);
+            }
+        }
+    }
+    twins
+}
+
+impl TwoWayRecord {
+    /// Fills an empty record with the version that the folder came from. Files that are unchanged since then follow
+    /// the name, and missing ones are fetched.
+    pub(super) fn begin_at(&mut self, base: &StateLayout, now: &StateLayout) {
+        // The dots of a version from before the name was two-way mean nothing to the state.
+        let is_merged = now.state.seen.covers(&base.state.seen);
+        for (key, shown) in (0..).zip(&base.directories) {
+            let is_still_there = || now.find(&base.path(key as usize)).is_some();
+            let note = DirectoryNote {
+                parent: shown.parent as u64,
+                disk_name: shown.name.clone(),
+                name: shown.name.clone(),
+                heads: shown.heads().filter(|_| is_merged || !is_still_there()).cloned().collect(),
+                is_hidden: true,
+                ..DirectoryNote::default()
+            };
+            self.change(RecordChange::Directory(key, Some(note)));
+            for (name, file) in base.files(key as usize) {
+                let mut note = FileNote { is_hidden: true, ..FileNote::of(&file, &name, &name) };
+                note.dots.retain(|_| is_merged);
+                self.change(RecordChange::File(key, name, Some(note)));
+            }
+        }
+    }
+}

@@ -1,0 +1,321 @@
+//! Turns a scan into a commit and the matching changes of the record. Pure.
+//!
+//! A change replaces the dots in the record, and no others: the state may be ahead of the disk.
+
+use std::collections::{HashMap, HashSet};
+
+use p2p_node_fs::tree::TreePath;
+use p2p_node_util::plain_text::composed;
+use p2p_protocol::two_way::{DirectoryHead, Dot, EntryContent, StateKind, StateLayout, StateWrite};
+
+use super::{
+    child_path,
+    read::ReadEntry,
+    record::{DirectoryKey, DirectoryNote, DisplacedFile, FileNote, RecordChange, TOP, TwoWayRecord, dots_of},
+    scan::{DirectoryOnDisk, FolderScan},
+};
+
+/// What becomes of the files that have vanished or become empty.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LossHandling {
+    /// They go on all machines.
+    Commit,
+    /// They stay in the state and in the record.
+    Wait,
+    /// They are fetched again.
+    Undo,
+}
+
+/// The recorded entries that a scan has not found.
+#[derive(Default, Debug)]
+pub(super) struct FolderLosses {
+    /// The files whose bytes are nowhere else.
+    vanished: Vec<(DirectoryKey, String)>,
+    /// Those whose bytes have turned up under another name.
+    moved: Vec<(DirectoryKey, String)>,
+    /// Those whose absence is no deletion.
+    excused: Vec<(DirectoryKey, String)>,
+    /// Each after its parent, with whether it is excused.
+    directories: Vec<(DirectoryKey, bool)>,
+    emptied: u64,
+    /// The files with content that the folder still has.
+    pub(super) left: u64,
+}
+
+fn is_emptied(note: Option<&FileNote>, read: &ReadEntry) -> bool {
+    read.content.kind == StateKind::File && read.content.size == 0 && note.is_some_and(|note| note.size > 0)
+}
+
+/// Returns the dots that keep a directory in the state.
+fn live_dots<'a>(layout: &'a StateLayout, head: &DirectoryHead) -> &'a [Dot] {
+    layout.state.directories.get(&head.id).map_or(&[], |now| &now.head.dots)
+}
+
+impl FolderLosses {
+    pub(super) fn of(record: &TwoWayRecord, scan: &FolderScan, layout: &StateLayout) -> Self {
+        let mut losses = Self { left: record.file_count(), ..Self::default() };
+        let mut arrived = HashMap::<_, u64>::new();
+        for scanned in &scan.directories {
+            for (name, file) in &scanned.files {
+                let note = scanned.key.and_then(|key| record.file(key, name));
+                losses.left += u64::from(note.is_none());
+                if let Some(read) = &file.read {
+                    losses.emptied += u64::from(is_emptied(note, read));
+                    *arrived.entry(Some(read.digest)).or_default() += 1;
+                }
+            }
+        }
+        // A directory that another machine has moved meanwhile is saved from this deletion, with all that is in it.
+        let is_moved = |head: &DirectoryHead| live_dots(layout, head).iter().any(|dot| !head.dots.contains(dot));
+        let mut saved = HashSet::new();
+        let mut files: Vec<_> = scan.gone_files(record).collect();
+        let found = scan.keys();
+        for top in scan.gone_directories(record) {
+            for key in record.below(top, |key| !found.contains(&key)) {
+                let noted = record.directory(key);
+                saved.extend(
+                    (saved.contains(&noted.note.parent) || noted.note.heads.iter().any(is_moved)).then_some(key),
+                );
+                losses.directories.push((key, noted.note.is_hidden || saved.contains(&key)));
+                files.extend(noted.files.keys().map(|name| (key, name)));
+            }
+        }
+        losses.left -= files.len() as u64 + losses.emptied;
+        for (key, name) in files {
+            let note = &record.directory(key).files[name];
+            let list = match arrived.get_mut(&note.digest).filter(|count| **count > 0) {
+                _ if note.is_hidden || saved.contains(&key) => &mut losses.excused,
+                Some(count) => {
+                    *count -= 1;
+                    &mut losses.moved
+                }
+                None => &mut losses.vanished,
+            };
+            list.push((key, name.clone()));
+        }
+        losses
+    }
+
+    /// Returns the number of files that the deletion guard counts.
+    pub(super) fn count(&self) -> u64 {
+        self.vanished.len() as u64 + self.emptied
+    }
+}
+
+pub(super) struct CommitPlan<'a> {
+    record: &'a TwoWayRecord,
+    layout: &'a StateLayout,
+    handling: LossHandling,
+    pub(super) write: StateWrite,
+    /// They hold once the commit has happened.
+    pub(super) changes: Vec<RecordChange>,
+    /// What must be read again.
+    pub(super) revisit: Vec<TreePath>,
+}
+
+/// Returns whether a listed directory is no longer where the record has it.
+pub(super) fn has_moved(record: &TwoWayRecord, scan: &FolderScan, scanned: &DirectoryOnDisk) -> bool {
+    scanned.key.filter(|key| *key != TOP).map(|key| &record.directory(key).note).is_some_and(|note| {
+        Some(note.parent) != scan.directories[scanned.parent].key || note.disk_name != scanned.disk_name()
+    })
+}
+
+impl<'a> CommitPlan<'a> {
+    pub(super) fn new(
+        record: &'a TwoWayRecord,
+        layout: &'a StateLayout,
+        write: StateWrite,
+        handling: LossHandling,
+    ) -> Self {
+        Self { record, layout, handling, write, changes: Vec::new(), revisit: Vec::new() }
+    }
+
+    /// Plans what is new, changed or moved.
+    pub(super) fn add_found(&mut self, scan: &FolderScan) {
+        // A directory that holds only what is left out is not new, or a deleted one would return.
+        let counts = |of: &DirectoryOnDisk| of.key.is_some() || of.is_empty || !of.files.is_empty();
+        let mut counting: Vec<_> = scan.directories.iter().map(counts).collect();
+        for (index, scanned) in scan.directories.iter().enumerate().rev() {
+            counting[scanned.parent] |= counting[index];
+        }
+        for scanned in scan.directories.iter().filter(|scanned| has_moved(self.record, scan, scanned)) {
+            self.rescue(scanned);
+        }
+        let mut known: HashSet<_> = self.record.by_id().into_keys().collect();
+        let mut free_keys = self.record.free_key()..;
+        let mut places = vec![(TOP, Dot::TOP); scan.directories.len()];
+        for (index, scanned) in scan.directories.iter().enumerate().filter(|(index, _)| counting[*index]) {
+            if index > 0 {
+                let note = self.place(scanned, places[scanned.parent], &mut known);
+                let key = scanned.key.or_else(|| free_keys.next()).unwrap_or_default();
+                places[index] = (key, note.id());
+                if scanned.key.is_none_or(|key| self.record.directory(key).note != note) {
+                    self.changes.push(RecordChange::Directory(key, Some(note)));
+                }
+            }
+            self.add_files(scanned, places[index]);
+        }
+    }
+
+    /// Makes the files of a moved directory count as new, if another machine has deleted it meanwhile.
+    fn rescue(&mut self, scanned: &DirectoryOnDisk) {
+        let (record, layout) = (self.record, self.layout);
+        let is_deleted = |key| record.directory(key).note.heads.iter().all(|head| live_dots(layout, head).is_empty());
+        for key in scanned.key.filter(|key| is_deleted(*key)).into_iter().flat_map(|top| record.below(top, is_deleted))
+        {
+            let now = layout
+                .number_of(record.directory(key).note.id())
+                .map(|number| layout.files(number))
+                .unwrap_or_default();
+            let dropped = record.directory(key).files.iter().filter(|(name, note)| !now.contains_key(note.name(name)));
+            self.changes.extend(dropped.map(|(name, _)| RecordChange::File(key, name.clone(), None)));
+            self.revisit.push(scanned.path.clone());
+        }
+    }
+
+    /// Moves, makes or takes over the directory of the state. The `known` ids are on the disk already.
+    fn place(
+        &mut self,
+        scanned: &DirectoryOnDisk,
+        (parent, above): (DirectoryKey, Dot),
+        known: &mut HashSet<Dot>,
+    ) -> DirectoryNote {
+        let old = scanned.key.map(|key| self.record.directory(key).note.clone()).unwrap_or_default();
+        let disk_name = scanned.disk_name().to_owned();
+        let name = if old.disk_name == disk_name { old.name.clone() } else { composed(&disk_name).into_owned() };
+        let mut heads = old.heads;
+        for head in &mut heads {
+            self.write.revive(head);
+            if old.parent != parent || old.name != name {
+                self.write.move_directory(head, above, &name);
+            }
+            if let Some(mode) = scanned.mode.filter(|mode| old.disk_mode.is_some_and(|old| old != *mode)) {
+                self.write.set_mode(head, mode);
+            }
+        }
+        if heads.is_empty() {
+            let there =
+                self.layout.number_of(above).and_then(|above| self.layout.directories[above].children.get(&name));
+            heads = match there.map(|number| &self.layout.directories[*number]) {
+                Some(there) if there.heads().all(|head| known.insert(head.id)) => there.heads().cloned().collect(),
+                _ => vec![self.write.add_directory(above, &name, scanned.mode)],
+            };
+        }
+        DirectoryNote {
+            parent,
+            disk_name,
+            name,
+            identity: scanned.identity,
+            disk_mode: scanned.mode,
+            heads,
+            is_hidden: false,
+        }
+    }
+
+    fn add_files(&mut self, scanned: &DirectoryOnDisk, (key, id): (DirectoryKey, Dot)) {
+        let read: Vec<_> =
+            scanned.files.iter().filter_map(|(name, file)| Some((name, file.read.as_deref()?))).collect();
+        if read.is_empty() {
+            return;
+        }
+        let noted = self.record.directories.get(&key);
+        let there = self.layout.number_of(id).map(|number| self.layout.files(number)).unwrap_or_default();
+        let mut shown: HashSet<_> =
+            noted.iter().flat_map(|of| of.files.values()).flat_map(|note| note.dots.clone()).collect();
+        // The directory may show others too, which are in another place on this disk.
+        let is_here = |of: Dot| noted.is_none_or(|noted| of == id || noted.note.heads.iter().any(|head| head.id == of));
+        for (disk_name, read) in read {
+            let old = self.record.file(key, disk_name);
+            let name = old.map_or_else(|| composed(disk_name), |old| old.name(disk_name).into());
+            let mut note = note_of(read, old);
+            note.stands_for = (*name != **disk_name).then(|| name.to_string());
+            let has_bytes = |old: &&FileNote| old.kind == note.kind && (old.digest == note.digest || old.id == note.id);
+            // A dot is at only one name on a disk, or deleting either file would delete both.
+            let equal = there.get(&*name).filter(|there| note.has_bytes_of(there)).map(dots_of);
+            let equal = equal.filter(|dots| dots.iter().all(|dot| is_here(dot.0) && shown.insert(*dot)));
+
+            if let Some(old) = old.filter(has_bytes).filter(|old| old.has_mode(note.disk_mode)) {
+                note = FileNote { dots: old.dots.clone(), mode: old.mode, ..note };
+            } else if is_emptied(old, read) && self.handling == LossHandling::Wait {
+                continue;
+            } else if is_emptied(old, read) && self.handling == LossHandling::Undo {
+                // Without dots, the stored file replaces it.
+            } else if let Some(dots) = equal {
+                self.remove(old);
+                note.dots = dots;
+            } else if read.is_stored {
+                self.remove(old);
+                note.dots = self.write_file(id, &name, read, note.mode);
+            } else {
+                self.revisit.push(child_path(&scanned.path, disk_name));
+                continue;
+            }
+            self.changes.push(RecordChange::File(key, disk_name.clone(), Some(note)));
+        }
+    }
+
+    fn write_file(&mut self, directory: Dot, name: &str, read: &ReadEntry, mode: Option<u32>) -> Vec<(Dot, Dot)> {
+        vec![(directory, self.write.add_file(directory, name, EntryContent { mode, ..read.content.clone() }).dot)]
+    }
+
+    fn remove(&mut self, note: Option<&FileNote>) {
+        note.iter().flat_map(|note| &note.dots).for_each(|(directory, dot)| self.write.remove(*directory, *dot));
+    }
+
+    /// Plans the save that reached a file after it had been moved out of the way.
+    pub(super) fn add_displaced(&mut self, slot: u64, read: &ReadEntry) {
+        let old = &self.record.displaced[&slot];
+        old.heads.iter().for_each(|head| self.write.revive(head));
+        self.remove(Some(&old.note));
+        let mut note = note_of(read, Some(&old.note));
+        note.dots = self.write_file(old.heads.first().map_or(Dot::TOP, |head| head.id), &old.name, read, note.mode);
+        self.changes.push(RecordChange::Displaced(slot, Some(DisplacedFile { note, ..old.clone() }.into())));
+    }
+
+    /// Plans what is gone. Call it after [`add_found`](Self::add_found).
+    pub(super) fn add_losses(&mut self, losses: FolderLosses) {
+        let record = self.record;
+        let commits = self.handling == LossHandling::Commit;
+        let vanished = if self.handling == LossHandling::Wait { Vec::new() } else { losses.vanished };
+        for (files, is_deleted) in [(losses.moved, true), (losses.excused, false), (vanished, commits)] {
+            for (key, name) in files {
+                self.remove(record.file(key, &name).filter(|_| is_deleted));
+                self.changes.push(RecordChange::File(key, name, None));
+            }
+        }
+        let place = |change: &RecordChange| match change {
+            RecordChange::Directory(_, Some(note)) => Some((note.parent, note.disk_name.clone())),
+            _ => None,
+        };
+        let taken: HashSet<_> = self.changes.iter().filter_map(place).collect();
+        for (key, is_excused) in losses.directories {
+            let note = &record.directory(key).note;
+            if self.handling != LossHandling::Wait {
+                note.heads.iter().filter(|_| commits && !is_excused).for_each(|head| self.write.remove_directory(head));
+                self.changes.push(RecordChange::Directory(key, None));
+            } else if taken.contains(&(note.parent, note.disk_name.clone())) {
+                // It waits under a name that no disk has.
+                let note = DirectoryNote { disk_name: format!("\0{key}"), ..note.clone() };
+                self.changes.push(RecordChange::Directory(key, Some(note)));
+            }
+        }
+    }
+}
+
+/// Returns the note, without dots, of a file that was `read`. A mode that the disk shows no change of stays.
+fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
+    let EntryContent { kind, id, size, mode: disk_mode, .. } = read.content;
+    let mode = old.filter(|old| old.kind == kind && old.disk_mode == disk_mode).and_then(|old| old.mode).or(disk_mode);
+    FileNote {
+        stands_for: None,
+        dots: Vec::new(),
+        kind,
+        id,
+        size,
+        mode,
+        disk_mode,
+        digest: Some(read.digest),
+        stamp: read.stamp,
+        is_hidden: false,
+    }
+}

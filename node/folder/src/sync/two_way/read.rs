@@ -1,0 +1,271 @@
+//! Finds the scanned files that differ from the record, and turns them into the content of entries.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet, VecDeque},
+    fs::File,
+    io,
+    path::PathBuf,
+    sync::Arc,
+    time::Instant,
+};
+
+use p2p_node_content::ingest::{FileFeed, capture_database, is_database};
+use p2p_node_fs::tree::TreePath;
+use p2p_node_platform::{Dir, FileKind};
+use p2p_protocol::{
+    Chunk,
+    dag::{ChildLink, DagLink, DagProfile, DirectoryEditor, FileAnnotation, FileMetadata, symlink_with_profile},
+    two_way::{ContentId, DatabaseLog, EntryContent, StateKind, group_id},
+};
+
+use super::{
+    FolderDisk, OpenFolder, child_path,
+    entry::{DiskEntry, EntryDigest, locate_member},
+    record::{FileNote, RecordChange},
+    scan::FolderScan,
+};
+use crate::sync::guide::MAX_DISTRUSTED_BYTES;
+
+/// An entry as it was read.
+#[derive(Clone, Debug)]
+pub(super) struct ReadEntry {
+    /// With the mode that the disk has.
+    pub(super) content: EntryContent,
+    pub(super) digest: EntryDigest,
+    pub(super) stamp: Option<u64>,
+    /// Whether its chunks were stored, and not only hashed.
+    pub(super) is_stored: bool,
+}
+
+/// Where an entry is read from.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReadPlace {
+    /// The directory with this index in the scan.
+    Scanned(usize),
+    /// This slot of the private directory.
+    Displaced(u64),
+}
+
+#[derive(Debug)]
+pub(super) struct EntryToRead {
+    pub(super) place: ReadPlace,
+    pub(super) name: String,
+    /// The objects of a repository that are stored already, by path.
+    pub(super) objects: BTreeMap<String, ChildLink>,
+}
+
+impl OpenFolder {
+    /// Returns the files whose bytes or modes may differ from the record. A new time alone is only noted. The `closed`
+    /// files may have been written through a memory map, which no stamp shows.
+    pub(super) fn changed_files(&mut self, scan: &FolderScan, closed: &HashSet<TreePath>) -> Vec<(usize, String)> {
+        let mut changed = Vec::new();
+        for (index, scanned) in scan.directories.iter().enumerate() {
+            for (name, file) in &scanned.files {
+                let is_same = |(_, note): &(_, &FileNote)| {
+                    if note.kind != file.kind || note.size != file.size || !note.has_mode(file.mode) {
+                        return false;
+                    }
+                    let is_distrusted = !closed.is_empty()
+                        && file.size <= MAX_DISTRUSTED_BYTES
+                        && closed.contains(&child_path(&scanned.path, name));
+                    let digest = || {
+                        let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
+                        DiskEntry::at(&directory, name).ok()??.digest(&directory, name).ok()
+                    };
+                    file.stamp.is_some() && note.stamp == file.stamp && !is_distrusted
+                        || note.digest.is_some() && note.digest == digest()
+                };
+                match scanned.key.and_then(|key| Some((key, self.record.file(key, name)?))).filter(is_same) {
+                    None => changed.push((index, name.clone())),
+                    Some((_, note)) if note.stamp == file.stamp && note.disk_mode == file.mode && !note.is_hidden => {}
+                    Some((key, note)) => {
+                        let note =
+                            FileNote { stamp: file.stamp, disk_mode: file.mode, is_hidden: false, ..note.clone() };
+                        self.record.change(RecordChange::File(key, name.clone(), Some(note)));
+                    }
+                }
+            }
+        }
+        changed
+    }
+}
+
+/// Hands the files of one entry after another to the ingest.
+pub(super) struct EntryFeed {
+    pub(super) disk: Arc<FolderDisk>,
+    /// The path and identity of each scanned directory.
+    pub(super) directories: Vec<(TreePath, Option<u64>)>,
+    pub(super) profile: DagProfile,
+    pub(super) scratch: PathBuf,
+    pub(super) is_stored: bool,
+    /// When it begins no further entry.
+    pub(super) deadline: Option<Instant>,
+    pub(super) waiting: VecDeque<EntryToRead>,
+    pub(super) open: Option<(EntryToRead, EntryInReading)>,
+    /// `NotFound` says that the entry has changed or gone while it was read.
+    pub(super) done: Vec<(EntryToRead, io::Result<ReadEntry>)>,
+}
+
+pub(super) struct EntryInReading {
+    directory: Dir,
+    entry: DiskEntry,
+    stamp: Option<u64>,
+    /// The copies of a database's files as of one moment, by ending.
+    captured: HashMap<String, File>,
+    /// Whether its files belong together, and are read where programs can change them.
+    must_stay: bool,
+    /// For each member so far; `None` for a directory.
+    members: Vec<Option<ReadMember>>,
+}
+
+#[derive(Clone, Copy)]
+struct ReadMember {
+    node: ChildLink,
+    size: u64,
+    id: ContentId,
+    digest: EntryDigest,
+}
+
+impl ReadMember {
+    fn new(root: DagLink, plain: DagLink, digest: EntryDigest) -> Self {
+        Self {
+            node: ChildLink { cid: root.cid, tsize: root.tsize },
+            size: plain.size,
+            id: plain.cid.hash.digest,
+            digest,
+        }
+    }
+}
+
+impl FileFeed for EntryFeed {
+    fn step(&mut self, made: &mut Vec<Chunk>) -> Option<(String, File)> {
+        let (job, reading) = match self.open.take() {
+            Some((job, reading)) => (job, Ok(reading)),
+            None => self.waiting.pop_front().map(|job| (self.begin(&job), job)).map(|(reading, job)| (job, reading))?,
+        };
+        let read = match reading {
+            Ok(mut reading) => match self.next_member(&job, &mut reading, made) {
+                Ok(Some(file)) => return Some((self.open.insert((job, reading)).0.name.clone(), file)),
+                Ok(None) => self.finish(&job, &reading, made),
+                Err(why) => Err(why),
+            },
+            Err(why) => Err(why),
+        };
+        self.done.push((job, read));
+        None
+    }
+
+    fn take(&mut self, read: Result<(DagLink, [u8; 32]), String>, made: &mut Vec<Chunk>) {
+        let Some((job, mut reading)) = self.open.take() else { return };
+        let (plain, digest) = match read {
+            Ok(read) => read,
+            Err(why) => return self.done.push((job, Err(io::Error::other(why)))),
+        };
+        let status = &reading.entry.members[reading.members.len()].1;
+        let metadata = FileMetadata { mode: self.disk.mode(status), mtime: Some(status.modified) };
+        let wrapped = FileAnnotation { metadata, ..FileAnnotation::default() }.wrap(plain, &self.profile);
+        let (chunk, root) = wrapped.expect("only attributes can be too long, and it has none");
+        made.push(chunk);
+        reading.members.push(Some(ReadMember::new(root, plain, digest)));
+        self.open = Some((job, reading));
+    }
+
+    fn is_done(&self) -> bool {
+        let is_late = self.deadline.is_some_and(|deadline| deadline < Instant::now()) && !self.done.is_empty();
+        self.open.is_none() && (self.waiting.is_empty() || is_late)
+    }
+}
+
+impl EntryFeed {
+    fn begin(&self, job: &EntryToRead) -> io::Result<EntryInReading> {
+        let directory = match job.place {
+            ReadPlace::Scanned(index) => self.disk.open_path(&self.directories[index].0, self.directories[index].1)?,
+            ReadPlace::Displaced(_) => self.disk.private.open_directory(".")?,
+        };
+        let mut entry = DiskEntry::at(&directory, &job.name)?.ok_or(io::ErrorKind::NotFound)?;
+        let mut stamp = entry.settled_stamp(&self.disk);
+        let mut must_stay = entry.kind == StateKind::Repository;
+        let mut captured = HashMap::new();
+        if entry.kind == StateKind::File && is_database(&directory.open_file(&job.name)?, entry.status()) {
+            entry.members.clear();
+            for file in capture_database(&directory, &job.name, &self.scratch)? {
+                let ending = file.name[job.name.len()..].to_owned();
+                must_stay |= file.is_original;
+                captured.extend(file.content.map(|content| (ending.clone(), content)));
+                entry.members.push((ending, file.status));
+            }
+            stamp = stamp.filter(|stamp| *stamp == entry.stamp(&self.disk));
+        }
+        Ok(EntryInReading { directory, entry, stamp, captured, must_stay, members: Vec::new() })
+    }
+
+    /// Returns the next member that is a file to read, after those before it that are not.
+    fn next_member(
+        &self,
+        job: &EntryToRead,
+        reading: &mut EntryInReading,
+        made: &mut Vec<Chunk>,
+    ) -> io::Result<Option<File>> {
+        while let Some((path, status)) = reading.entry.members.get(reading.members.len()) {
+            let stored =
+                job.objects.get(path).map(|node| ReadMember { node: *node, size: 0, id: [0; 32], digest: [0; 32] });
+            if stored.is_some() || status.kind == FileKind::Directory {
+                reading.members.push(stored.filter(|_| status.kind != FileKind::Directory));
+                continue;
+            }
+            let (directory, name) = locate_member(reading.entry.kind, &reading.directory, &job.name, path)?;
+            if status.kind == FileKind::File {
+                return reading.captured.remove(path).map_or_else(|| directory.open_file(name), Ok).map(Some);
+            }
+            let target = directory.read_link(name)?;
+            let (chunk, link) =
+                symlink_with_profile(&target, FileMetadata::default(), &self.profile).map_err(io::Error::other)?;
+            made.push(chunk);
+            reading
+                .members
+                .push(Some(ReadMember { size: 0, ..ReadMember::new(link, link, blake3::hash(&target).into()) }));
+        }
+        Ok(None)
+    }
+
+    fn finish(&self, job: &EntryToRead, reading: &EntryInReading, made: &mut Vec<Chunk>) -> io::Result<ReadEntry> {
+        let entry = &reading.entry;
+        let is_same = |now: DiskEntry| match entry.kind {
+            StateKind::Repository => now.stamp(&self.disk) == entry.stamp(&self.disk),
+            _ => now.status().has_same_content(entry.status()),
+        };
+        if reading.must_stay && !DiskEntry::at(&reading.directory, &job.name)?.is_some_and(is_same) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let files =
+            || entry.members.iter().zip(&reading.members).filter_map(|((path, _), read)| Some((&**path, (*read)?)));
+        let log = |log: DatabaseLog| Some((log, files().find(|(ending, _)| *ending == log.ending())?.1.node));
+        let (node, size, logs) = match reading.members[0] {
+            Some(own) => (own.node, own.size, DatabaseLog::ALL.into_iter().filter_map(log).collect()),
+            None => (self.link_repository(reading, made)?, 0, Vec::new()),
+        };
+        let id = group_id(files().map(|(path, read)| (path, read.id)));
+        Ok(ReadEntry {
+            content: EntryContent { kind: entry.kind, id, size, mode: self.disk.mode(entry.status()), node, logs },
+            digest: group_id(files().map(|(path, read)| (path, read.digest))),
+            stamp: reading.stamp,
+            is_stored: self.is_stored,
+        })
+    }
+
+    /// Makes the directories of a repository, from the innermost on.
+    fn link_repository(&self, reading: &EntryInReading, made: &mut Vec<Chunk>) -> io::Result<ChildLink> {
+        let mut open = HashMap::<&str, DirectoryEditor>::new();
+        let mut close = |directory: Option<DirectoryEditor>, status| {
+            let mut directory = directory.unwrap_or_default();
+            directory.metadata.mode = self.disk.mode(status);
+            directory.finish(&self.profile, &mut |chunk| made.push(chunk)).map_err(io::Error::other)
+        };
+        for ((path, status), read) in reading.entry.members.iter().zip(&reading.members).skip(1).rev() {
+            let link = read.map_or_else(|| close(open.remove(&**path), status), |read| Ok(read.node))?;
+            let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
+            open.entry(above).or_default().set(name, Some(link)).map_err(io::Error::other)?;
+        }
+        close(open.remove(""), reading.entry.status())
+    }
+}

@@ -1,0 +1,353 @@
+//! What a folder's user has been shown: each path with its dots. A change on the disk replaces these and no others.
+//!
+//! It is no cache. It lives in the folder, so that a backup restores both together.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    io,
+};
+
+use p2p_node_fs::tree::TreePath;
+use p2p_node_platform::Dir;
+use p2p_protocol::two_way::{ContentId, DirectoryHead, Dot, ShownDirectory, ShownFile, StateKind, VersionVector};
+use serde::{Deserialize, Serialize};
+
+use super::{PathFilter, entry::EntryDigest, log::TwoWayLog, swap::FileSwap};
+
+/// The number of a directory in the record. It stays through a move, which therefore touches nothing inside.
+pub(super) type DirectoryKey = u64;
+pub(super) const TOP: DirectoryKey = 0;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct DirectoryNote {
+    pub(super) parent: DirectoryKey,
+    pub(super) disk_name: String,
+    /// The name that `disk_name` stands for.
+    pub(super) name: String,
+    /// See [`FolderDisk::identity`](super::FolderDisk::identity).
+    pub(super) identity: Option<u64>,
+    pub(super) disk_mode: Option<u32>,
+    /// The directories of the state that it shows.
+    pub(super) heads: Vec<DirectoryHead>,
+    /// Whether it was excluded or unreadable at the last look, so that its absence is no deletion.
+    pub(super) is_hidden: bool,
+}
+
+impl DirectoryNote {
+    pub(super) fn id(&self) -> Dot {
+        self.heads.first().map_or(Dot::TOP, |first| first.id)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct FileNote {
+    /// The name that it has on other machines, if the disk has another.
+    pub(super) stands_for: Option<String>,
+    /// Each entry's directory and dot.
+    pub(super) dots: Vec<(Dot, Dot)>,
+    pub(super) kind: StateKind,
+    pub(super) id: ContentId,
+    pub(super) size: u64,
+    /// The mode in the state, and the one that was read back from the disk.
+    pub(super) mode: Option<u32>,
+    pub(super) disk_mode: Option<u32>,
+    /// `None` until the file has been read.
+    pub(super) digest: Option<EntryDigest>,
+    /// `None` if only the digest can tell whether it has changed.
+    pub(super) stamp: Option<u64>,
+    /// As [`DirectoryNote::is_hidden`].
+    pub(super) is_hidden: bool,
+}
+
+impl FileNote {
+    /// Returns the note of a file that is not on the disk yet.
+    pub(super) fn of(file: &ShownFile, name: &str, disk_name: &str) -> Self {
+        let content = file.content();
+        Self {
+            stands_for: (name != disk_name).then(|| name.to_owned()),
+            dots: dots_of(file),
+            kind: content.kind,
+            id: content.id,
+            size: content.size,
+            mode: content.mode,
+            disk_mode: None,
+            digest: None,
+            stamp: None,
+            is_hidden: false,
+        }
+    }
+
+    pub(super) fn name<'a>(&'a self, disk_name: &'a str) -> &'a str {
+        self.stands_for.as_deref().unwrap_or(disk_name)
+    }
+
+    /// Returns whether the disk shows no change of its mode.
+    pub(super) fn has_mode(&self, disk_mode: Option<u32>) -> bool {
+        self.disk_mode.zip(disk_mode).is_none_or(|(noted, found)| noted == found)
+    }
+
+    /// Returns whether it has the bytes of `file`. A dot says so even after a change of the key.
+    pub(super) fn has_bytes_of(&self, file: &ShownFile) -> bool {
+        let is_same = self.id == file.content().id && self.kind == file.content().kind;
+        is_same || file.entries().iter().any(|entry| self.dots.contains(&(entry.directory, entry.dot)))
+    }
+}
+
+pub(super) fn dots_of(file: &ShownFile) -> Vec<(Dot, Dot)> {
+    file.entries().iter().map(|entry| (entry.directory, entry.dot)).collect()
+}
+
+/// A user's file that was moved into the private directory. It stays until no program can write to it any more.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct DisplacedFile {
+    /// The directory that it was in, and then those above.
+    pub(super) heads: Vec<DirectoryHead>,
+    pub(super) name: String,
+    pub(super) note: FileNote,
+    /// In Unix milliseconds.
+    pub(super) since: u64,
+}
+
+/// A step that is noted before it is taken. After a crash, the state or the disk shows whether it was.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum RecordIntent {
+    /// These changes hold once the state has seen these writes.
+    Commit(VersionVector, Vec<RecordChange>),
+    /// A directory gets this place.
+    Move(DirectoryKey, DirectoryNote),
+    Swaps(Vec<FileSwap>),
+}
+
+/// The record's file is a log of these. New kinds go at the end.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum RecordChange {
+    Name(String),
+    /// The first contact is over.
+    Joined,
+    Seen(VersionVector),
+    /// The writes beyond this vector are in no version.
+    SeenOnly(VersionVector),
+    Directory(DirectoryKey, Option<DirectoryNote>),
+    File(DirectoryKey, String, Option<FileNote>),
+    Displaced(u64, Option<Box<DisplacedFile>>),
+    Intent(Option<RecordIntent>),
+    /// The intended commit has happened.
+    Committed,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct NotedDirectory {
+    pub(super) note: DirectoryNote,
+    /// Both by their names on the disk.
+    pub(super) files: BTreeMap<String, Box<FileNote>>,
+    pub(super) children: BTreeMap<String, DirectoryKey>,
+    /// The directory of a state whose files it is known to have. Not saved, nor is the count of its conflict copies.
+    pub(super) applied: Option<ShownDirectory>,
+    pub(super) conflicts: u64,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct TwoWayRecord {
+    pub(super) name: String,
+    pub(super) is_joined: bool,
+    /// Covers all dots in it.
+    pub(super) seen: VersionVector,
+    /// Has the top, and the parent and children of each.
+    pub(super) directories: BTreeMap<DirectoryKey, NotedDirectory>,
+    /// By their slots in the private directory.
+    pub(super) displaced: BTreeMap<u64, DisplacedFile>,
+    pub(super) intent: Option<RecordIntent>,
+    log: TwoWayLog,
+}
+
+impl TwoWayRecord {
+    /// Returns a record that has nothing, and replaces the file when it is flushed.
+    pub(super) fn new(name: &str) -> Self {
+        Self { name: name.to_owned(), directories: [(TOP, NotedDirectory::default())].into(), ..Self::default() }
+    }
+
+    pub(super) fn load(private: &Dir) -> io::Result<Self> {
+        let mut record = Self::new("");
+        record.log = TwoWayLog::read(private, |change| record.apply(change))?;
+        Ok(record)
+    }
+
+    /// Returns whether the file says what the memory does. A backup may have been put back under the daemon.
+    pub(super) fn is_current(&self, private: &Dir) -> bool {
+        self.log.is_current(private)
+    }
+
+    /// Returns whether it has never been saved.
+    pub(super) fn is_new(&self) -> bool {
+        self.log.is_new()
+    }
+
+    /// Makes a change, which the next [`flush`](Self::flush) saves together with all others or not at all.
+    pub(super) fn change(&mut self, change: RecordChange) {
+        self.log.push(&change);
+        self.apply(change);
+    }
+
+    /// Makes the changes durable. What they say of the disk must be durable already.
+    pub(super) fn flush(&mut self, private: &Dir) -> io::Result<()> {
+        self.log.append(private)?;
+        if self.log.wants_rewrite() {
+            match TwoWayLog::write(private, self.as_changes()) {
+                Ok(log) => self.log = log,
+                // A full disk can go on with the longer log.
+                Err(_) if self.log.is_current(private) => {}
+                Err(why) => return Err(why),
+            }
+        }
+        Ok(())
+    }
+
+    fn as_changes(&self) -> impl Iterator<Item = RecordChange> {
+        let start = [
+            RecordChange::Name(self.name.clone()),
+            RecordChange::Seen(self.seen.clone()),
+            RecordChange::Intent(self.intent.clone()),
+        ];
+        let tree = self.directories.iter().flat_map(|(key, directory)| {
+            let files = directory.files.iter();
+            let files = files.map(|(name, note)| RecordChange::File(*key, name.clone(), Some(FileNote::clone(note))));
+            [RecordChange::Directory(*key, Some(directory.note.clone()))].into_iter().chain(files)
+        });
+        let displaced =
+            self.displaced.iter().map(|(slot, file)| RecordChange::Displaced(*slot, Some(file.clone().into())));
+        start.into_iter().chain(self.is_joined.then_some(RecordChange::Joined)).chain(tree).chain(displaced)
+    }
+
+    fn apply(&mut self, change: RecordChange) {
+        match change {
+            RecordChange::Name(name) => self.name = name,
+            RecordChange::Joined => self.is_joined = true,
+            RecordChange::Seen(seen) => self.seen.join(&seen),
+            RecordChange::SeenOnly(seen) => self.seen = seen,
+            RecordChange::Directory(TOP, _) => {}
+            RecordChange::Directory(key, note) => self.set_directory(key, note),
+            RecordChange::File(key, name, note) => {
+                let Some(directory) = self.directories.get_mut(&key) else { return };
+                directory.applied = None;
+                match note {
+                    Some(note) => directory.files.insert(name, note.into()),
+                    None => directory.files.remove(&name),
+                };
+            }
+            RecordChange::Displaced(slot, Some(file)) => drop(self.displaced.insert(slot, *file)),
+            RecordChange::Displaced(slot, None) => drop(self.displaced.remove(&slot)),
+            RecordChange::Intent(intent) => self.intent = intent,
+            RecordChange::Committed => {
+                if let Some(RecordIntent::Commit(seen, changes)) = self.intent.take() {
+                    self.seen.join(&seen);
+                    changes.into_iter().for_each(|change| self.apply(change));
+                }
+            }
+        }
+    }
+
+    fn set_directory(&mut self, key: DirectoryKey, note: Option<DirectoryNote>) {
+        let old = self.directories.remove(&key).unwrap_or_default();
+        if let Some(parent) = self.directories.get_mut(&old.note.parent)
+            && parent.children.get(&old.note.disk_name) == Some(&key)
+        {
+            parent.children.remove(&old.note.disk_name);
+        }
+        if let Some(note) = note {
+            self.directories.entry(note.parent).or_default().children.insert(note.disk_name.clone(), key);
+            self.directories.insert(key, NotedDirectory { note, applied: None, ..old });
+        }
+    }
+
+    /// Returns a directory by a key that the record has given.
+    pub(super) fn directory(&self, key: DirectoryKey) -> &NotedDirectory {
+        &self.directories[&key]
+    }
+
+    pub(super) fn file(&self, key: DirectoryKey, disk_name: &str) -> Option<&FileNote> {
+        Some(self.directories.get(&key)?.files.get(disk_name)?)
+    }
+
+    pub(super) fn free_key(&self) -> DirectoryKey {
+        self.directories.keys().next_back().map_or(1, |last| last + 1)
+    }
+
+    /// Returns a directory and those above it, without the top.
+    pub(super) fn upwards(&self, key: DirectoryKey) -> impl Iterator<Item = &DirectoryNote> {
+        let note = |key| (key != TOP).then(|| &self.directory(key).note);
+        std::iter::successors(note(key), move |below| note(below.parent))
+    }
+
+    pub(super) fn path(&self, key: DirectoryKey) -> TreePath {
+        let mut path: TreePath = self.upwards(key).map(|note| note.disk_name.clone()).collect();
+        path.reverse();
+        path
+    }
+
+    /// Returns a directory and all below it that the walk `enters`, each after its parent.
+    pub(super) fn below(&self, key: DirectoryKey, enters: impl Fn(DirectoryKey) -> bool) -> Vec<DirectoryKey> {
+        let mut keys = vec![key];
+        let mut next = 0;
+        while let Some(key) = keys.get(next).copied() {
+            keys.extend(self.directory(key).children.values().copied().filter(|child| enters(*child)));
+            next += 1;
+        }
+        keys
+    }
+
+    /// Returns the directories by the ids that they show.
+    pub(super) fn by_id(&self) -> HashMap<Dot, DirectoryKey> {
+        self.directories.iter().flat_map(|(key, of)| of.note.heads.iter().map(move |head| (head.id, *key))).collect()
+    }
+
+    pub(super) fn file_count(&self) -> u64 {
+        self.directories.values().map(|directory| directory.files.len() as u64).sum()
+    }
+
+    /// Marks the entry `name` of a directory, and all below it, as one that cannot be seen.
+    pub(super) fn hide(&mut self, above: DirectoryKey, name: &str) {
+        if let Some(note) = self.file(above, name).filter(|note| !note.is_hidden).cloned() {
+            self.change(RecordChange::File(above, name.to_owned(), Some(FileNote { is_hidden: true, ..note })));
+        }
+        let Some(child) = self.directory(above).children.get(name) else { return };
+        for key in self.below(*child, |_| true) {
+            let NotedDirectory { note, files, .. } = self.directory(key);
+            let files = files.iter().filter(|(_, note)| !note.is_hidden).map(|(name, note)| {
+                RecordChange::File(key, name.clone(), Some(FileNote { is_hidden: true, ..FileNote::clone(note) }))
+            });
+            let own = || RecordChange::Directory(key, Some(DirectoryNote { is_hidden: true, ..note.clone() }));
+            let changes: Vec<_> = files.chain((!note.is_hidden).then(own)).collect();
+            changes.into_iter().for_each(|change| self.change(change));
+        }
+    }
+
+    /// Hides the entries of a directory at `path` that `filter` leaves out.
+    pub(super) fn hide_excluded(&mut self, key: DirectoryKey, path: &[String], filter: &PathFilter) {
+        let NotedDirectory { files, children, .. } = self.directory(key);
+        let files = files.iter().map(|(name, note)| (name, note.kind == StateKind::Repository));
+        let children = children.iter().filter(|(_, child)| !self.directory(**child).note.is_hidden);
+        let entries = files.chain(children.map(|(name, _)| (name, true)));
+        let excluded = entries.filter(|(name, is_directory)| filter.excludes(path, name, *is_directory));
+        for name in excluded.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.hide(key, &name);
+        }
+    }
+
+    /// Makes all count as new whose dots are beyond `seen`, because the versions with them are lost.
+    pub(super) fn forget_unknown(&mut self, seen: &VersionVector) {
+        let mut changes = vec![RecordChange::SeenOnly(seen.clone())];
+        for (key, NotedDirectory { note, files, .. }) in &self.directories {
+            if !note.heads.iter().all(|head| seen.has_seen(head.place.dot)) {
+                let heads = note.heads.iter().filter(|head| seen.has_seen(head.id)).cloned().collect();
+                changes.push(RecordChange::Directory(*key, Some(DirectoryNote { heads, ..note.clone() })));
+            }
+            for (name, note) in files.iter().filter(|(_, note)| !note.dots.iter().all(|(_, dot)| seen.has_seen(*dot))) {
+                // The note stays for the name that the file stands for.
+                let note =
+                    FileNote { dots: Vec::new(), id: [0; 32], digest: None, stamp: None, ..FileNote::clone(note) };
+                changes.push(RecordChange::File(*key, name.clone(), Some(FileNote { is_hidden: true, ..note })));
+            }
+        }
+        changes.into_iter().for_each(|change| self.change(change));
+    }
+}

@@ -1,0 +1,320 @@
+//! Lists the changed parts of a folder, and finds which recorded directory each listed one is.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use p2p_node_content::{
+    ingest::{PATTERN_FILE, PatternList, database_of, is_two_way_directory},
+    inspect::MAX_PATH_BYTES,
+};
+use p2p_node_fs::tree::TreePath;
+use p2p_node_platform::{Dir, FileHandle as _, FileKind};
+use p2p_node_util::{io_reason::reason, lock, plain_text::composed};
+use p2p_protocol::two_way::{StateKind, is_repository_name};
+
+use super::{
+    OpenFolder, child_path,
+    entry::{DiskEntry, companion_endings},
+    read::ReadEntry,
+    record::{DirectoryKey, TOP, TwoWayRecord},
+};
+use crate::sync::changes::ChangedPaths;
+
+/// A file whose time is this near counts as being written.
+const BUSY: Duration = Duration::from_millis(400);
+
+#[derive(Debug)]
+pub(super) struct ScannedFile {
+    pub(super) kind: StateKind,
+    pub(super) size: u64,
+    pub(super) mode: Option<u32>,
+    /// `None` if it was written a moment ago.
+    pub(super) stamp: Option<u64>,
+    pub(super) is_busy: bool,
+    /// Set if it differs from the record, and has been read.
+    pub(super) read: Option<Box<ReadEntry>>,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct DirectoryOnDisk {
+    /// The index of the one above.
+    pub(super) parent: usize,
+    /// As the disk spells it.
+    pub(super) path: TreePath,
+    pub(super) identity: Option<u64>,
+    pub(super) mode: Option<u32>,
+    /// Which recorded directory it is.
+    pub(super) key: Option<DirectoryKey>,
+    /// The names that were looked for, if not all.
+    only: Option<BTreeSet<String>>,
+    pub(super) files: BTreeMap<String, ScannedFile>,
+    pub(super) children: BTreeSet<String>,
+    /// The entries that are excluded or unreadable.
+    hidden: BTreeSet<String>,
+    /// Those that changed while they were looked at.
+    unsteady: BTreeSet<String>,
+    /// Whether it has no entry at all, not even one that is left out.
+    pub(super) is_empty: bool,
+}
+
+impl DirectoryOnDisk {
+    pub(super) fn disk_name(&self) -> &str {
+        self.path.last().map_or("", String::as_str)
+    }
+
+    /// Returns whether the scan would have found an entry of this name.
+    pub(super) fn covers(&self, name: &str) -> bool {
+        !self.hidden.contains(name)
+            && !self.unsteady.contains(name)
+            && self.only.as_ref().is_none_or(|only| only.contains(name))
+    }
+}
+
+/// The listed directories: the top first, and each after its parent.
+#[derive(Default, Debug)]
+pub(super) struct FolderScan {
+    pub(super) directories: Vec<DirectoryOnDisk>,
+    /// The directories that have moved, and whose content is left for the next scan.
+    pub(super) unlisted: Vec<TreePath>,
+}
+
+impl FolderScan {
+    pub(super) fn keys(&self) -> HashSet<DirectoryKey> {
+        self.directories.iter().filter_map(|directory| directory.key).collect()
+    }
+
+    /// Returns the recorded directories that were looked for and are nowhere, without those below them.
+    pub(super) fn gone_directories(&self, record: &TwoWayRecord) -> Vec<DirectoryKey> {
+        let found = self.keys();
+        let mut gone = Vec::new();
+        for (scanned, key) in self.recorded() {
+            let children = record.directory(key).children.iter();
+            gone.extend(
+                children.filter(|(name, key)| scanned.covers(name) && !found.contains(key)).map(|(_, key)| *key),
+            );
+        }
+        gone
+    }
+
+    /// Returns the recorded files that are missing from the listed directories.
+    pub(super) fn gone_files<'a>(
+        &'a self,
+        record: &'a TwoWayRecord,
+    ) -> impl Iterator<Item = (DirectoryKey, &'a String)> {
+        self.recorded().flat_map(|(scanned, key)| {
+            let names = record.directory(key).files.keys();
+            names.filter(|name| scanned.covers(name) && !scanned.files.contains_key(*name)).map(move |name| (key, name))
+        })
+    }
+
+    fn recorded(&self) -> impl Iterator<Item = (&DirectoryOnDisk, DirectoryKey)> {
+        self.directories.iter().filter_map(|scanned| Some((scanned, scanned.key?)))
+    }
+
+    /// Gives a key to the directories whose identity is unknown: that of their path, or else that of one among `gone`
+    /// which had the same entries.
+    fn recognise(&mut self, record: &TwoWayRecord, gone: Vec<DirectoryKey>) {
+        let entries_of = |key: DirectoryKey| {
+            let files = record.directory(key).files.iter().map(|(name, note)| (name.clone(), note.size));
+            (files.chain(record.directory(key).children.keys().map(|name| (name.clone(), 0))).collect::<Vec<_>>(), key)
+        };
+        let visible = gone.into_iter().filter(|key| !record.directory(*key).note.is_hidden);
+        let gone: HashMap<_, _> = visible.map(entries_of).filter(|(entries, _)| !entries.is_empty()).collect();
+        let mut taken = self.keys();
+        for index in 1..self.directories.len() {
+            let scanned = &self.directories[index];
+            let above = self.directories[scanned.parent].key.map(|key| record.directory(key));
+            let by_path = || above?.children.get(scanned.disk_name()).filter(|key| !taken.contains(key));
+            let by_entries = || {
+                let files = scanned.files.iter().map(|(name, file)| (name.clone(), file.size));
+                gone.get(&files.chain(scanned.children.iter().map(|name| (name.clone(), 0))).collect::<Vec<_>>())
+            };
+            if scanned.key.is_none() {
+                self.directories[index].key = by_path().or_else(by_entries).copied().filter(|key| taken.insert(*key));
+            }
+        }
+    }
+}
+
+impl OpenFolder {
+    /// Lists what is `changed`. With `is_quick`, a directory that has moved is not entered, so that its move is sent at
+    /// once however large it is.
+    pub(super) fn scan(&mut self, changed: &ChangedPaths, is_quick: bool) -> io::Result<FolderScan> {
+        let mut identities: HashMap<_, _> =
+            self.record.directories.iter().filter_map(|(key, noted)| Some((noted.note.identity?, *key))).collect();
+        let mut scan = FolderScan::default();
+        // Each has its parent's index, its path, and the directory that the record has there.
+        let mut open = vec![(0, TreePath::new(), Some(TOP))];
+        while let Some((parent, path, expected)) = open.pop() {
+            let mut scanned = DirectoryOnDisk { parent, path, ..DirectoryOnDisk::default() };
+            let listed = self.disk.open_path(&scanned.path, None).and_then(|directory| {
+                scanned.mode = self.disk.mode(&directory.status()?);
+                scanned.identity = self.disk.identity(&directory).filter(|_| expected != Some(TOP));
+                scanned.key =
+                    scanned.identity.and_then(|id| identities.remove(&id)).or(expected.filter(|key| *key == TOP));
+                if is_quick && scanned.key.is_some() && scanned.key != expected {
+                    scanned.only = Some(BTreeSet::new());
+                    scan.unlisted.push(scanned.path.clone());
+                    return Ok(());
+                }
+                let is_known = expected.is_some_and(|key| self.record.directory(key).note.identity == scanned.identity);
+                let is_partial = is_known && scan.directories.get(parent).is_none_or(|above| above.only.is_some());
+                scanned.only = changed.names_in(&scanned.path).filter(|_| is_partial).map(with_companions);
+                if scanned.only.is_none() {
+                    self.watcher.watch(&scanned.path.iter().map(String::as_str).collect::<Vec<_>>());
+                }
+                self.list(&directory, &mut scanned)
+            });
+            if let Err(why) = listed {
+                let Some(above) = scan.directories.get_mut(parent) else { return Err(why) };
+                self.note_failure(above, scanned.disk_name(), &why);
+                continue;
+            }
+            let noted = scanned.key.or(expected).map(|key| &self.record.directory(key).children);
+            for name in &scanned.children {
+                let expected = noted.and_then(|children| children.get(name)).copied();
+                open.push((scan.directories.len(), child_path(&scanned.path, name), expected));
+            }
+            scan.directories.push(scanned);
+        }
+        scan.recognise(&self.record, Vec::new());
+        scan.recognise(&self.record, scan.gone_directories(&self.record));
+        for (scanned, key) in scan.recorded() {
+            scanned.hidden.iter().for_each(|name| self.record.hide(key, name));
+            if scanned.only.is_none() {
+                self.record.hide_excluded(key, &scanned.path, &self.filter);
+                // Its patterns may have changed.
+                self.record.directories.entry(key).and_modify(|noted| noted.applied = None);
+            }
+        }
+        Ok(scan)
+    }
+
+    fn note_failure(&mut self, above: &mut DirectoryOnDisk, name: &str, why: &io::Error) {
+        if why.kind() == io::ErrorKind::NotFound {
+            above.unsteady.insert(name.to_owned());
+            self.findings.look_again(&above.path, name);
+        } else {
+            above.hidden.insert(name.to_owned());
+            self.findings.skip(&above.path, name, reason(why));
+        }
+    }
+
+    fn list(&mut self, directory: &Dir, scanned: &mut DirectoryOnDisk) -> io::Result<()> {
+        let listed = directory.entries(usize::MAX)?;
+        scanned.is_empty = listed.is_empty();
+        if scanned.only.is_none() {
+            self.read_patterns(directory, &scanned.path, listed.iter().any(|(name, _)| name == PATTERN_FILE))?;
+        }
+        let mut names = BTreeMap::new();
+        for (name, kind) in listed {
+            match name.into_string().map_err(|raw| raw.to_string_lossy().into_owned()) {
+                Ok(name) => drop(names.insert(name, kind)),
+                Err(shown) if self.filter.excludes(&scanned.path, &shown, kind == Some(FileKind::Directory)) => {}
+                Err(shown) => self.findings.skip(&scanned.path, &shown, "its name is not UTF-8; rename it"),
+            }
+        }
+        let mut companions = HashSet::new();
+        for name in names.keys() {
+            if scanned.covers(name) && !companions.contains(name) && !is_two_way_directory(name) {
+                match self.look_at(directory, scanned, name, &names) {
+                    Ok(entry) => {
+                        companions.extend(entry.iter().flat_map(DiskEntry::companions).map(|end| [name, end].concat()))
+                    }
+                    Err(why) => {
+                        companions.extend(companion_endings().map(|ending| [name, ending].concat()));
+                        scanned.unsteady.extend(companion_endings().map(|ending| [name, ending].concat()));
+                        self.note_failure(scanned, name, &why);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the patterns cannot be read, because the directory could then expose files that must not leave it.
+    fn read_patterns(&self, directory: &Dir, path: &TreePath, has_file: bool) -> io::Result<()> {
+        let patterns = has_file.then(|| PatternList::read(directory).map(Arc::new)).transpose();
+        let patterns =
+            patterns.map_err(|why| io::Error::other(format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
+        let files = &mut lock(&self.filter.inbox.patterns).files;
+        match patterns {
+            Some(patterns) => files.insert(path.clone(), patterns),
+            None => files.remove(path),
+        };
+        Ok(())
+    }
+
+    /// Adds one of the listed `names` to `scanned`, and returns it unless it is a directory or is left out.
+    fn look_at(
+        &mut self,
+        directory: &Dir,
+        scanned: &mut DirectoryOnDisk,
+        name: &str,
+        names: &BTreeMap<String, Option<FileKind>>,
+    ) -> io::Result<Option<DiskEntry>> {
+        let kind = names[name].map_or_else(|| directory.status_of(name).map(|status| status.kind), Ok)?;
+        let is_directory = kind == FileKind::Directory;
+        if !matches!(kind, FileKind::File | FileKind::Directory | FileKind::Symlink)
+            || self.filter.excludes(&scanned.path, name, is_directory)
+            || is_directory && self.disk.is_reserved(name, &directory.status_of(name)?)
+        {
+            scanned.hidden.insert(name.to_owned());
+            return Ok(None);
+        }
+        check_length(&self.record.name, &scanned.path, name)?;
+        if composed(name) != name && names.contains_key(&*composed(name)) {
+            return Err(io::Error::other("another file has this name in another Unicode form; rename one"));
+        }
+        if is_directory && !is_repository_name(name) {
+            scanned.children.insert(name.to_owned());
+            return Ok(None);
+        }
+        let entry = DiskEntry::inspect(directory, name, &|other| names.contains_key(other))?;
+        let entry = entry.filter(|entry| entry.status().kind == kind).ok_or(io::ErrorKind::NotFound)?;
+        let inside = entry.members.iter().filter(|(_, status)| status.kind == FileKind::Directory);
+        for (path, _) in inside.filter(|(path, _)| !path.starts_with("objects/")) {
+            self.watcher.watch(
+                &scanned
+                    .path
+                    .iter()
+                    .map(String::as_str)
+                    .chain([name])
+                    .chain(path.split_terminator('/'))
+                    .collect::<Vec<_>>(),
+            );
+        }
+        let file = ScannedFile {
+            kind: entry.kind,
+            size: entry.size(),
+            mode: self.disk.mode(entry.status()),
+            stamp: entry.settled_stamp(&self.disk),
+            is_busy: entry.was_written_within(BUSY),
+            read: None,
+        };
+        scanned.files.insert(name.to_owned(), file);
+        Ok(Some(entry))
+    }
+}
+
+/// Fails if a path would be too long for a reference.
+pub(super) fn check_length(top: &str, directory: &[String], name: &str) -> io::Result<()> {
+    match top.len() + directory.iter().map(|name| name.len() + 1).sum::<usize>() + name.len() < MAX_PATH_BYTES {
+        true => Ok(()),
+        false => Err(io::Error::other(format!("its path is over {MAX_PATH_BYTES} bytes long"))),
+    }
+}
+
+/// Adds the names that are one entry with any of `names`.
+fn with_companions(mut names: BTreeSet<String>) -> BTreeSet<String> {
+    for name in names.clone() {
+        for base in database_of(&name).into_iter().chain([&*name]) {
+            names.extend(companion_endings().chain([""]).map(|ending| [base, ending].concat()));
+        }
+    }
+    names
+}

@@ -1,0 +1,252 @@
+//! Replaces and deletes users' files without overwriting or unlinking one.
+//!
+//! The new file waits in the private directory as `SLOT`, and the old one ends there as `SLOT.old`. Which of these
+//! exist tells how far a swap has come, also after a crash. A save can always land between a check and a rename, so the
+//! old file is examined afterwards, and again when no program has it open.
+
+use std::{
+    collections::HashSet,
+    io::{self, ErrorKind},
+    time::Duration,
+};
+
+use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_platform::{self as platform, Dir, FileKind};
+use p2p_protocol::two_way::DatabaseLog;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    OpenFolder,
+    disk::{remove_all, status_in},
+    entry::{DiskEntry, companion_endings},
+    record::{DirectoryKey, DisplacedFile, FileNote, RecordChange, RecordIntent},
+};
+
+/// How long a displaced file stays at least, since a program may have been in the middle of opening it; and how long
+/// where the system cannot tell whether it is open.
+pub(super) const MIN_STAY: Duration = Duration::from_secs(1);
+const BLIND_STAY: Duration = Duration::from_secs(86_400);
+
+/// One change of a name on the disk. What is there before is in the record.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct FileSwap {
+    pub(super) slot: u64,
+    pub(super) directory: DirectoryKey,
+    pub(super) disk_name: String,
+    /// What waits in the slot, and its logs.
+    pub(super) new: Option<FileNote>,
+    pub(super) logs: Vec<DatabaseLog>,
+}
+
+pub(super) fn displaced_name(slot: u64) -> String {
+    format!("{slot}.old")
+}
+
+impl OpenFolder {
+    /// Returns the entry at `name` if it is as `noted`. Fails with `NotFound` or `AlreadyExists` otherwise.
+    pub(super) fn check_unchanged(
+        &self,
+        directory: &Dir,
+        name: &str,
+        noted: Option<&FileNote>,
+    ) -> io::Result<Option<DiskEntry>> {
+        let Some(note) = noted else {
+            return match status_in(directory, name)?.map(|status| status.kind) {
+                None => Ok(None),
+                Some(FileKind::File | FileKind::Symlink) => Err(ErrorKind::AlreadyExists.into()),
+                Some(_) => Err(io::Error::other("a folder or special file is in its place")),
+            };
+        };
+        let entry = DiskEntry::at(directory, name)?.ok_or(ErrorKind::NotFound)?;
+        let is_same = entry.kind == note.kind
+            && entry.size() == note.size
+            && note.has_mode(self.disk.mode(entry.status()))
+            && (note.stamp == Some(entry.stamp(&self.disk)) || note.digest == Some(entry.digest(directory, name)?));
+        if is_same { Ok(Some(entry)) } else { Err(ErrorKind::NotFound.into()) }
+    }
+
+    /// As [`check_unchanged`](Self::check_unchanged), and also fails if a program is using the entry.
+    pub(super) fn check_replaceable(&self, key: DirectoryKey, name: &str) -> io::Result<(Dir, Option<DiskEntry>)> {
+        let directory = self.open(key)?;
+        let entry = self.check_unchanged(&directory, name, self.record.file(key, name))?;
+        match entry.as_ref().map_or(Ok(None), |entry| entry.user(&directory, name))? {
+            Some(why) => Err(io::Error::other(why)),
+            None => Ok((directory, entry)),
+        }
+    }
+
+    /// Takes the `swaps`, whose new files are durable, and returns the outcome of each.
+    pub(super) fn swap_all(&mut self, swaps: &[FileSwap]) -> io::Result<Vec<io::Result<()>>> {
+        self.record.change(RecordChange::Intent(Some(RecordIntent::Swaps(swaps.to_vec()))));
+        self.record.flush(&self.disk.private)?;
+        let mut outcomes = Vec::new();
+        for swap in swaps {
+            match self.swap(swap) {
+                Ok(placed) => {
+                    self.note_swap(swap, placed);
+                    outcomes.push(Ok(()));
+                }
+                Err(why) => {
+                    self.settle_swap(swap)?;
+                    outcomes.push(Err(why));
+                }
+            }
+        }
+        self.end_intent(swaps.iter().map(|swap| swap.directory).collect())?;
+        Ok(outcomes)
+    }
+
+    fn end_intent(&mut self, touched: HashSet<DirectoryKey>) -> io::Result<()> {
+        self.record.change(RecordChange::Intent(None));
+        self.disk.private.sync()?;
+        self.flush(touched)
+    }
+
+    /// Returns the note of the new file, with the stamp that was read back.
+    fn swap(&self, swap: &FileSwap) -> io::Result<Option<FileNote>> {
+        let private = &self.disk.private;
+        let name = &swap.disk_name;
+        let staged = swap.slot.to_string();
+        let displaced = displaced_name(swap.slot);
+        let before = status_in(private, &staged)?;
+        let (directory, old) = self.check_replaceable(swap.directory, name)?;
+
+        let is_single =
+            swap.new.is_some() && swap.logs.is_empty() && old.as_ref().is_some_and(|old| old.companions().count() == 0);
+        let exchanged = is_single.then(|| private.exchange_with(&staged, &directory, name));
+        if let Some(exchanged) = exchanged.filter(|done| !done.as_ref().is_err_and(platform::is_unsupported)) {
+            exchanged?;
+            private.move_new(&staged, private, &displaced)?;
+        } else {
+            // A database goes first and comes last, so that no program finds it beside the log of another.
+            for ending in old.iter().flat_map(|old| [""].into_iter().chain(old.companions())) {
+                directory.move_new(&[name, ending].concat(), private, &[&displaced, ending].concat())?;
+            }
+            for ending in swap.logs.iter().map(|log| log.ending()).chain(swap.new.as_ref().map(|_| "")) {
+                private.move_new(&[&staged, ending].concat(), &directory, &[name, ending].concat())?;
+            }
+        }
+        let Some((new, before)) = swap.new.clone().zip(before) else { return Ok(None) };
+        // A stamp must not vouch for a save that came between the rename and this look.
+        let placed = DiskEntry::inspect(&directory, name, &|_| false).ok().flatten();
+        let placed = placed.filter(|placed| {
+            placed.members.len() == 1 && swap.logs.is_empty() && placed.status().has_same_content(&before)
+        });
+        let stamp = placed.and_then(|placed| placed.settled_stamp(&self.disk));
+        Ok(Some(FileNote { stamp, disk_mode: self.disk.mode(&before), ..new }))
+    }
+
+    /// Records that the old file, if there was one, has left its name to `placed`.
+    fn note_swap(&mut self, swap: &FileSwap, placed: Option<FileNote>) {
+        if let Some(old) = self.record.file(swap.directory, &swap.disk_name) {
+            let displaced = DisplacedFile {
+                heads: self.record.upwards(swap.directory).flat_map(|note| note.heads.clone()).collect(),
+                name: old.name(&swap.disk_name).to_owned(),
+                note: FileNote { stamp: None, ..old.clone() },
+                since: now_milliseconds(),
+            };
+            self.record.change(RecordChange::Displaced(swap.slot, Some(displaced.into())));
+            self.findings.has_displaced = true;
+        }
+        self.record.change(RecordChange::File(swap.directory, swap.disk_name.clone(), placed));
+    }
+
+    /// Records how far a swap has come that failed or was interrupted.
+    fn settle_swap(&mut self, swap: &FileSwap) -> io::Result<()> {
+        let private = &self.disk.private;
+        let staged = swap.slot.to_string();
+        let displaced = displaced_name(swap.slot);
+        let exists = |name: &str| status_in(private, name).map(|status| status.is_some());
+        let had_old = self.record.file(swap.directory, &swap.disk_name).is_some();
+        if let Some(new) = swap.new.as_ref().filter(|_| had_old && swap.logs.is_empty())
+            && exists(&staged)?
+            && !exists(&displaced)?
+            && DiskEntry::at(private, &staged)?.map(|entry| entry.digest(private, &staged)).transpose()? != new.digest
+        {
+            private.move_new(&staged, private, &displaced)?;
+        }
+        let is_placed = swap.new.is_some() && !exists(&staged)?;
+        let is_vacated = exists(&displaced)?;
+        if !is_placed
+            && (is_vacated || !had_old)
+            && let Ok(directory) = self.open(swap.directory)
+            && matches!(status_in(&directory, &swap.disk_name), Ok(None))
+        {
+            // Logs that are left without their database follow it.
+            for ending in companion_endings() {
+                let log = [&swap.disk_name, ending].concat();
+                let is_new =
+                    swap.logs.iter().any(|log| log.ending() == ending) && !exists(&[&staged, ending].concat())?;
+                if is_new || is_vacated && self.record.file(swap.directory, &log).is_none() {
+                    let _absent = directory.move_new(
+                        &log,
+                        private,
+                        &[if is_new { &staged } else { &displaced }, ending].concat(),
+                    );
+                }
+            }
+        }
+        if is_placed || is_vacated {
+            self.note_swap(swap, swap.new.clone().filter(|_| is_placed));
+        }
+        Ok(())
+    }
+
+    /// Finishes the record of the steps on the disk that a crash has interrupted.
+    pub(super) fn recover(&mut self) -> io::Result<()> {
+        match self.record.intent.clone() {
+            Some(RecordIntent::Swaps(swaps)) => swaps.iter().try_for_each(|swap| self.settle_swap(swap))?,
+            Some(RecordIntent::Move(key, note)) => self.settle_move(key, note),
+            Some(RecordIntent::Commit(..)) | None => return self.remove_staged(&[]),
+        }
+        self.disk.private.sync_tree()?;
+        self.end_intent(HashSet::new())?;
+        self.remove_staged(&[])
+    }
+
+    /// Removes the new files that were not put in place, but for those of the `coming` swaps.
+    pub(super) fn remove_staged(&self, coming: &[FileSwap]) -> io::Result<()> {
+        let slot = |name: &str| name.split('-').next()?.parse::<u64>().ok();
+        let is_staged = |name: &str| slot(name).is_some_and(|slot| coming.iter().all(|swap| swap.slot != slot));
+        let mut names = self.disk.private.names()?.into_iter().filter(|name| name.to_str().is_some_and(is_staged));
+        names.try_for_each(|name| remove_all(&self.disk.private, &name))
+    }
+
+    /// Returns the slots of the displaced files that have changed, and removes those that no longer can.
+    pub(super) fn examine_displaced(&mut self) -> Vec<u64> {
+        let mut changed = Vec::new();
+        for slot in self.record.displaced.keys().copied().collect::<Vec<_>>() {
+            match self.examine(slot) {
+                Ok(has_changed) => changed.extend(has_changed.then_some(slot)),
+                Err(error) => tracing::debug!(%error, "cannot examine a file that was replaced"),
+            }
+        }
+        changed
+    }
+
+    fn examine(&mut self, slot: u64) -> io::Result<bool> {
+        let private = &self.disk.private;
+        let name = displaced_name(slot);
+        let Some(file) = self.record.displaced.get_mut(&slot) else { return Ok(false) };
+        if let Some(entry) = DiskEntry::at(private, &name)? {
+            let age = Duration::from_millis(now_milliseconds().abs_diff(file.since));
+            let is_final = age >= MIN_STAY && !entry.has_writer(private, &name).unwrap_or(age < BLIND_STAY);
+            let stamp = entry.settled_stamp(&self.disk);
+            if (is_final || stamp.is_none() || stamp != file.note.stamp)
+                && Some(entry.digest(private, &name)?) != file.note.digest
+            {
+                return Ok(true);
+            }
+            file.note.stamp = stamp;
+            if !is_final {
+                return Ok(false);
+            }
+            // After a crash, a half-removed entry must not count as changed. Under this name it is a leftover.
+            private.move_new(&name, private, &slot.to_string())?;
+            remove_all(private, slot.to_string().as_ref())?;
+            entry.companions().try_for_each(|ending| private.remove_file([&name, ending].concat()))?;
+        }
+        self.record.change(RecordChange::Displaced(slot, None));
+        Ok(false)
+    }
+}

@@ -1,0 +1,176 @@
+//! Finds the files in which the record differs from the state.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    io,
+};
+
+use p2p_node_content::ingest::{PATTERN_FILE, is_two_way_directory};
+use p2p_node_platform::FileHandle as _;
+use p2p_protocol::two_way::{Dot, ShownFile, StateKind, StateLayout};
+
+use super::{
+    OpenFolder,
+    directories::DirectoryTargets,
+    disk::RESERVED,
+    record::{DirectoryKey, FileNote, RecordChange, dots_of},
+    scan::check_length,
+};
+
+/// What is to be at a name on the disk.
+#[derive(Clone, Debug)]
+pub(super) struct WantedFile {
+    pub(super) directory: DirectoryKey,
+    pub(super) disk_name: String,
+    /// The file with the name that it is shown under, or nothing.
+    pub(super) file: Option<(String, ShownFile)>,
+}
+
+impl WantedFile {
+    pub(super) fn size(&self) -> Option<u64> {
+        self.file.as_ref().map(|(_, file)| file.content().size)
+    }
+
+    fn dots(&self) -> impl Iterator<Item = Dot> {
+        self.file.iter().flat_map(|(_, file)| file.entries()).map(|entry| entry.dot)
+    }
+}
+
+impl OpenFolder {
+    /// Returns the steps that can be taken now: removals first, then small files. What needs no new bytes is done here.
+    pub(super) fn wanted_files(&mut self, layout: &StateLayout, targets: &DirectoryTargets) -> Vec<WantedFile> {
+        let mut wanted = Vec::new();
+        for key in &targets.surplus {
+            // Without their patterns, the ignored files that stay would be sent, and bring the directory back.
+            let mut steps = self.compare(*key, BTreeMap::new());
+            let is_last =
+                || self.open(*key).and_then(|directory| directory.entries(2)).is_ok_and(|left| left.len() < 2);
+            steps.retain(|step| step.disk_name != PATTERN_FILE || is_last());
+            wanted.extend(steps);
+        }
+        for (key, number) in &targets.shown {
+            let shown = &layout.directories[*number];
+            if self.record.directory(*key).applied.as_ref().is_some_and(|applied| applied.has_same_files(shown)) {
+                continue;
+            }
+            let files = layout.files(*number);
+            let conflicts = files.iter().filter(|(name, file)| **name != file.entry().name).count() as u64;
+            let unwritten = self.findings.unwritten;
+            let steps = self.compare(*key, files);
+            let is_done = steps.is_empty() && unwritten == self.findings.unwritten;
+            self.record.directories.entry(*key).and_modify(|noted| {
+                noted.applied = is_done.then(|| shown.clone());
+                noted.conflicts = conflicts;
+            });
+            wanted.extend(steps);
+        }
+        self.hold_back_twins(&mut wanted, targets);
+        wanted.sort_by_key(|step| (step.size().map(|size| size >> 16), step.directory));
+        wanted
+    }
+
+    /// Keeps each dot at only one name on the disk, or a replaced file would live on as a conflict copy. A file that
+    /// changes its name leaves the old one first.
+    fn hold_back_twins(&mut self, wanted: &mut Vec<WantedFile>, targets: &DirectoryTargets) {
+        let record = &self.record;
+        let elsewhere =
+            record.directories.iter().filter(|(key, _)| !wanted.is_empty() && !targets.shown.contains_key(key));
+        let elsewhere = elsewhere
+            .flat_map(|(_, noted)| &noted.files)
+            .filter(|(name, note)| !note.is_hidden && *name != PATTERN_FILE)
+            .map(|(_, note)| &**note);
+        let leaving = wanted.iter().filter_map(|step| record.file(step.directory, &step.disk_name));
+        let leaving: HashSet<_> = leaving.chain(elsewhere).flat_map(|note| &note.dots).map(|(_, dot)| *dot).collect();
+        let held: Vec<_> = wanted.extract_if(.., |step| step.dots().any(|dot| leaving.contains(&dot))).collect();
+        self.findings.unwritten += held.len() as u64;
+        // Two files that trade their names would wait for each other.
+        let awaited: HashSet<_> = held.iter().flat_map(WantedFile::dots).collect();
+        let is_awaited = |note: &FileNote| note.dots.iter().any(|(_, dot)| awaited.contains(dot));
+        let trading =
+            held.into_iter().filter(|step| record.file(step.directory, &step.disk_name).is_some_and(is_awaited));
+        wanted.extend(trading.map(|step| WantedFile { file: None, ..step }));
+    }
+
+    /// Returns the steps that give a directory these `files`.
+    fn compare(&mut self, directory: DirectoryKey, mut files: BTreeMap<String, ShownFile>) -> Vec<WantedFile> {
+        let path = self.record.path(directory);
+        files.retain(|name, file| !self.filter.excludes(&path, name, file.content().kind == StateKind::Repository));
+        let noted = self.record.directory(directory);
+        let mut names_of_dots = None;
+        let mut steps = Vec::new();
+        let mut updates = Vec::new();
+        for (disk_name, note) in &noted.files {
+            match files.remove_entry(note.name(disk_name)) {
+                // A file that the scan could not read may have changed.
+                _ if note.is_hidden => {}
+                Some((_, file))
+                    if note.dots == dots_of(&file)
+                        && (note.id, note.mode) == (file.content().id, file.content().mode) => {}
+                Some((name, file)) if note.has_bytes_of(&file) => {
+                    let all = || {
+                        noted.files.iter().flat_map(|(name, of)| of.dots.iter().map(move |dot| (*dot, name))).collect()
+                    };
+                    let names: &HashMap<_, _> = names_of_dots.get_or_insert_with(all);
+                    match dots_of(&file).iter().all(|dot| names.get(dot).is_none_or(|other| *other == disk_name)) {
+                        true => updates.push((disk_name.clone(), FileNote::of(&file, &name, disk_name))),
+                        false => self.findings.unwritten += 1,
+                    }
+                }
+                file => steps.push(WantedFile { directory, disk_name: disk_name.clone(), file }),
+            }
+        }
+        for (disk_name, new) in updates {
+            if let Err(why) = self.update_note(directory, &disk_name, new) {
+                self.note_unwritten(&path, &disk_name, &why);
+            }
+        }
+        self.add_new(directory, files, &mut steps);
+        steps
+    }
+
+    /// Gives a file whose bytes stay its new dots and mode.
+    fn update_note(&mut self, directory: DirectoryKey, disk_name: &str, new: FileNote) -> io::Result<()> {
+        let old = self.record.file(directory, disk_name).ok_or(io::ErrorKind::NotFound)?;
+        let mut note = FileNote { dots: new.dots, id: new.id, mode: new.mode, ..old.clone() };
+        // A change or deletion that is not scanned yet must not replace dots that came after it.
+        let above = self.open(directory)?;
+        self.check_unchanged(&above, disk_name, Some(old))?;
+        if new.mode != old.mode && new.kind != StateKind::Link {
+            let file = above.open_file(disk_name)?;
+            self.disk.set_mode(&file, new.mode)?;
+            note.disk_mode = self.disk.mode(&file.status()?);
+        }
+        self.record.change(RecordChange::File(directory, disk_name.to_owned(), Some(note)));
+        Ok(())
+    }
+
+    /// Adds the steps for `files` that the directory lacks. Where the disk refuses a name, the file gets a stand-in.
+    fn add_new(&mut self, directory: DirectoryKey, files: BTreeMap<String, ShownFile>, steps: &mut Vec<WantedFile>) {
+        if files.is_empty() {
+            return;
+        }
+        let rules = self.disk.abilities.names;
+        let path = self.record.path(directory);
+        let noted = self.record.directory(directory);
+        // A directory with the very name of a file is about to go.
+        let staying = noted.children.keys().filter(|name| !files.contains_key(*name));
+        let mut taken: HashSet<_> = noted.files.keys().chain(staying).map(|name| rules.key(name)).collect();
+        steps.iter().filter(|step| step.file.is_none()).for_each(|step| _ = taken.remove(&rules.key(&step.disk_name)));
+        let (plain, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|(name, _)| rules.accepts(name));
+        for (name, file) in plain.into_iter().chain(others) {
+            let checked = match check_length(&self.record.name, &path, &name) {
+                _ if is_two_way_directory(&name) => Err(io::Error::other(RESERVED)),
+                _ if file.content().kind == StateKind::Link && rules.lacks_links => {
+                    Err(io::Error::other("this disk has no symbolic links"))
+                }
+                checked => checked,
+            };
+            if let Err(why) = checked {
+                self.note_unwritten(&path, &name, &why);
+                continue;
+            }
+            let disk_name = rules.stand_in(&name, |name| !taken.insert(rules.key(name)));
+            steps.push(WantedFile { directory, disk_name, file: Some((name, file)) });
+        }
+    }
+}

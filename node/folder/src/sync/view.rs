@@ -1,0 +1,114 @@
+//! What a folder's worker shows of itself.
+
+use std::{mem, sync::Arc};
+
+use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_fs::Fs;
+use p2p_node_util::io_reason::SkippedEntry;
+use p2p_protocol::catalogue::Publication;
+
+use super::{
+    FolderCondition, SyncedFolder,
+    record::SyncRecord,
+    standing::{FolderStanding, NameDispute},
+};
+
+#[derive(Clone, Debug)]
+pub(super) struct WorkerView {
+    pub(super) record: SyncRecord,
+    pub(super) condition: FolderCondition,
+    since_milliseconds: u64,
+    pub(super) skipped: Arc<[SkippedEntry]>,
+    unwatched: Option<String>,
+    pub(super) conflicts: u64,
+    pub(super) pending: u64,
+    /// The heads of a two-way name whose state is malformed or unavailable, each with the cause.
+    pub(super) unmerged: Vec<(Publication, String)>,
+}
+
+impl WorkerView {
+    pub(super) fn new(record: SyncRecord) -> Self {
+        Self {
+            record,
+            condition: FolderCondition::Saving,
+            since_milliseconds: now_milliseconds(),
+            skipped: Arc::default(),
+            unwatched: None,
+            conflicts: 0,
+            pending: 0,
+            unmerged: Vec::new(),
+        }
+    }
+
+    /// Shows a condition, and logs it if it is new and needs the user.
+    pub(super) fn show(&mut self, condition: FolderCondition, unwatched: Option<String>) {
+        let path = self.record.path();
+        if mem::discriminant(&self.condition) != mem::discriminant(&condition) {
+            self.since_milliseconds = now_milliseconds();
+            match &condition {
+                FolderCondition::InStep => self.since_milliseconds = self.record.time_milliseconds,
+                FolderCondition::Failed(why) => tracing::warn!("{} is not being saved: {why}", path.display()),
+                FolderCondition::DeletionsWait(files) => {
+                    tracing::warn!("{files} files vanished from {}. They stay in the store.", path.display());
+                }
+                _ => {}
+            }
+        }
+        if let Some(why) = unwatched.as_ref().filter(|_| self.unwatched.is_none()) {
+            tracing::warn!("Changes in {} are found by scanning, because {why}.", path.display());
+        }
+        self.condition = condition;
+        self.unwatched = unwatched;
+    }
+
+    /// Shows that so many files are being sent or received. An open question stays.
+    pub(super) fn show_work(&mut self, pending: u64) {
+        self.pending = pending;
+        if matches!(self.condition, FolderCondition::InStep | FolderCondition::Ahead) {
+            self.show(FolderCondition::Saving, self.unwatched.clone());
+        }
+    }
+
+    /// Adds what the catalogue says now to what the worker found last.
+    pub(super) fn describe(&self, fs: &Fs) -> SyncedFolder {
+        let dispute = if self.record.is_two_way { None } else { FolderStanding::of(fs, &self.record, None).dispute };
+        let (condition, since_milliseconds) = match (dispute, &self.condition) {
+            _ if self.record.is_paused => (FolderCondition::Paused, self.since_milliseconds),
+            _ if self.record.is_two_way => (self.two_way_condition(fs), self.since_milliseconds),
+            (Some(NameDispute::Removed(time)), _) => (FolderCondition::Removed, time),
+            (Some(NameDispute::Apart(current)), FolderCondition::InStep) => {
+                let time = current.time_milliseconds;
+                (FolderCondition::Apart(current), time)
+            }
+            (_, condition) => (condition.clone(), self.since_milliseconds),
+        };
+        SyncedFolder {
+            path: self.record.path(),
+            name: self.record.name.clone(),
+            condition,
+            since_milliseconds,
+            version: self.record.version,
+            skipped: self.skipped.clone(),
+            unwatched: self.unwatched.clone(),
+            is_two_way: self.record.is_two_way,
+            only: self.record.options.only.iter().map(|path| path.join("/")).collect(),
+            conflicts: self.conflicts,
+            pending: self.pending,
+        }
+    }
+
+    pub(super) fn two_way_condition(&self, fs: &Fs) -> FolderCondition {
+        let Some(versions) = fs.two_way_versions(&self.record.name) else {
+            return if self.record.version.is_some() { FolderCondition::Removed } else { self.condition.clone() };
+        };
+        let faulty = self.unmerged.iter().filter(|(old, _)| versions.heads().any(|head| head == old));
+        let mut unmerged =
+            versions.stateless().map(|head| (head, None)).chain(faulty.map(|(head, why)| (head, Some(why))));
+        match (&self.condition, unmerged.next()) {
+            (FolderCondition::InStep | FolderCondition::Saving, Some((head, fault))) => {
+                FolderCondition::Unmerged(head.clone().into(), fault.cloned())
+            }
+            (condition, _) => condition.clone(),
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Names that every machine writes (`docs/dev/two-way.md`).
+//!
+//! Each version has a [state](p2p_protocol::two_way) beside its tree, [`stored`] as blocks. A machine's state is the
+//! [`merge`] of the retained versions. A [`commit`] changes it and [`draw`]s the tree. A synced folder writes the state
+//! itself. The other [`fronts`] make a tree, and [`absorb`] finds their changes. The [`merger`] joins heads that no
+//! writer does.
+
+mod absorb;
+mod added;
+mod commit;
+mod content;
+mod draw;
+mod fronts;
+mod merge;
+mod merger;
+mod reseal;
+mod stored;
+mod warm;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::TryStreamExt as _;
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    catalogue::{Publication, Timeline},
+    two_way::StateLayout,
+};
+
+pub(crate) use self::merge::MergedState;
+pub use self::{
+    commit::{PreparedCommit, TwoWayCommit, TwoWayWishes},
+    content::{EntryReader, RepositoryMember, StoredMember},
+};
+use crate::{
+    Fs, FsError, Result,
+    folder_base::{self, FolderId},
+    tree::TreePath,
+    volume::Volume,
+};
+
+/// A name that is two-way, or is to become so. Its state stays in memory while this handle lives.
+#[derive(Clone, Debug)]
+pub struct TwoWayName(Volume);
+
+/// What a machine knows of a two-way name at one moment.
+#[derive(Clone, Debug)]
+pub struct TwoWaySnapshot {
+    /// The merged state.
+    pub layout: Arc<StateLayout>,
+    /// Reads its content.
+    pub reader: EntryReader,
+    /// The number of copies that new content gets.
+    pub replicas: u8,
+    /// Whether versions have all of its dots. A folder must record no others, because a restart forgets them.
+    pub is_published: bool,
+    /// Whether a version is left out because its machine is away.
+    pub is_partial: bool,
+    /// Whether every machine has been heard, so that a write which the state lacks is in no version.
+    pub is_complete: bool,
+    /// The heads whose state is malformed or unavailable, each with the cause.
+    pub unmerged: Vec<(Publication, String)>,
+}
+
+/// The versions of a two-way name.
+#[derive(Clone, Debug)]
+pub struct TwoWayVersions(Vec<Timeline>);
+
+impl TwoWayVersions {
+    /// Returns the current version, or the highest one of timelines that began separately.
+    pub fn current(&self) -> &Publication {
+        self.0[0].current()
+    }
+
+    /// Returns the heads that older programs have made. They are never merged, because what their authors had seen is
+    /// unknown.
+    pub fn stateless(&self) -> impl Iterator<Item = &Publication> {
+        self.heads().filter(|head| !head.lineage.has_state)
+    }
+
+    /// Returns the versions that nothing continues.
+    pub fn heads(&self) -> impl Iterator<Item = &Publication> {
+        self.0.iter().flat_map(Timeline::heads)
+    }
+
+    /// Returns the heads, and then the other versions with content.
+    fn all(&self) -> impl Iterator<Item = &Publication> {
+        let is_other = |version: &&Publication| version.is_content() && self.heads().all(|head| head != *version);
+        self.heads().chain(self.0.iter().flat_map(Timeline::versions).filter(is_other))
+    }
+}
+
+/// A file that was changed on several machines.
+#[derive(Clone, Debug)]
+pub struct FileConflict {
+    /// The name that it is in.
+    pub name: String,
+    /// Its path there.
+    pub path: TreePath,
+    /// The contents that did not keep that path.
+    pub copies: Vec<ConflictCopy>,
+}
+
+/// One side of a conflict.
+#[derive(Clone, Debug)]
+pub struct ConflictCopy {
+    /// Where it is shown.
+    pub path: TreePath,
+    /// The machine that wrote it.
+    pub label: String,
+    /// When, in Unix seconds.
+    pub seconds: u64,
+}
+
+/// Returns whether a timeline is two-way. It stays so until it is removed.
+pub(crate) fn is_two_way(line: &Timeline) -> bool {
+    line.versions().iter().any(|version| version.lineage.has_state && !version.removed)
+}
+
+impl Fs {
+    /// Returns the versions of a name, if it is two-way.
+    pub fn two_way_versions(&self, name: &str) -> Option<TwoWayVersions> {
+        let shared = self.writable(&self.published_form(name));
+        let lines: Vec<_> = shared.active().filter(|line| is_two_way(line)).cloned().collect();
+        (!lines.is_empty()).then_some(TwoWayVersions(lines))
+    }
+
+    /// Returns the handle through which a folder is synced both ways.
+    pub fn two_way(&self, name: &str) -> TwoWayName {
+        TwoWayName(self.volume(name))
+    }
+
+    /// Returns whether `version` belongs to a two-way name, even if an older program has made it.
+    pub(crate) fn is_in_two_way(&self, version: &Publication) -> bool {
+        let versions = version.name.as_ref().and_then(|name| self.two_way_versions(name));
+        versions.is_some_and(|versions| versions.0.iter().any(|line| line.includes(version)))
+    }
+
+    /// Returns the conflicts at or below a reference, or in all names, sorted by path.
+    ///
+    /// # Errors
+    /// Fails if the name is unknown, or a state cannot be read.
+    #[boxed]
+    pub async fn conflicts(&self, reference: Option<&str>) -> Result<Vec<FileConflict>> {
+        let (versions, below) = match reference {
+            Some(reference) => {
+                self.prepare_read(reference, false).await?;
+                let (version, path) = self.find_after_catch_up(reference, || self.find_version(reference)).await?;
+                (vec![version], crate::tree::composed_path(&path))
+            }
+            None => (self.names().await.try_collect().await?, Vec::new()),
+        };
+        let two_way = versions.into_iter().filter(|version| version.lineage.has_state);
+        let mut conflicts = Vec::new();
+        for name in two_way.filter_map(|version| version.name).collect::<std::collections::BTreeSet<_>>() {
+            let layout = self.two_way(&name).snapshot(&TwoWayWishes::default()).await?.layout;
+            let found = self.deps.blocking.run(move || conflicts_in(&layout)).await?;
+            let found = found.into_iter().filter(|(path, _)| path.starts_with(&below));
+            conflicts.extend(found.map(|(path, copies)| FileConflict { name: name.clone(), path, copies }));
+        }
+        Ok(conflicts)
+    }
+}
+
+fn conflicts_in(layout: &StateLayout) -> BTreeMap<TreePath, Vec<ConflictCopy>> {
+    let mut conflicts = BTreeMap::<_, Vec<_>>::new();
+    for number in 0..layout.directories.len() {
+        let path = |name: &str| [layout.path(number), vec![name.to_owned()]].concat();
+        for (shown, file) in layout.files(number).iter().filter(|(shown, file)| **shown != file.entry().name) {
+            let entry = file.entry();
+            let label = layout.state.seen.label(entry.dot.writer).to_owned();
+            let copy = ConflictCopy { path: path(shown), label, seconds: entry.time.seconds };
+            conflicts.entry(path(&entry.name)).or_default().push(copy);
+        }
+    }
+    conflicts
+}
+
+impl TwoWayName {
+    /// Merges the versions that this machine knows. Nothing is published.
+    ///
+    /// # Errors
+    /// Fails if no state can be read, or if the name is not two-way and cannot become so.
+    #[boxed]
+    pub async fn snapshot(&self, wishes: &TwoWayWishes) -> Result<TwoWaySnapshot> {
+        Ok(self.begin(wishes).await?.snapshot())
+    }
+
+    /// Begins a commit, which holds the name's lock. Fails as [`snapshot`](Self::snapshot) does.
+    pub async fn begin(&self, wishes: &TwoWayWishes) -> Result<TwoWayCommit<'_>> {
+        TwoWayCommit::lock(&self.0, wishes).await
+    }
+
+    /// Waits for the versions that the connected machines have, and returns whether these are all.
+    #[boxed]
+    pub async fn hear_all(&self) -> bool {
+        let fs = &self.0.fs;
+        fs.deps.catalogue.caught_up().await;
+        fs.deps.catch_up.refresh(&self.0.published_name()).await && fs.is_all_connected()
+    }
+
+    /// Returns the entries with which a get, an add or a one-way sync left a folder, if the name continues them.
+    #[boxed]
+    pub async fn base_of(&self, folder: &FolderId, now: &TwoWaySnapshot) -> Option<Arc<StateLayout>> {
+        let fs = &self.0.fs;
+        let name = self.0.published_name();
+        let base = folder_base::recall(&fs.deps.catalogue, &name, folder)?;
+        if let Some(added) = fs.recall_added(&name, &base, now.reader.key()).await {
+            return now.layout.state.seen.covers(&added.seen).then(|| StateLayout::of(added.into()).into());
+        }
+        let shared = fs.writable(&name);
+        let is_founded = shared.active().any(is_two_way);
+        for line in shared.active().filter(|line| !is_founded || is_two_way(line)) {
+            let mut versions = line.versions().iter().cloned().chain(fs.snapshots(line));
+            let is_base =
+                |old: &Publication| old.root == base.root && line.current().contains(&old.publisher, old.version);
+            let Some(version) = versions.find(is_base) else { continue };
+            let tree = fs.open_version(version).ok().filter(|tree| tree.content_key() == now.reader.key())?;
+            let state = fs.state_of(&tree).await.ok()?;
+            let is_merged = !tree.head.lineage.has_state || now.layout.state.seen.covers(&state.seen);
+            return is_merged.then(|| StateLayout::of(state.into()).into());
+        }
+        None
+    }
+}
+
+impl From<p2p_protocol::two_way::InvalidState> for FsError {
+    fn from(why: p2p_protocol::two_way::InvalidState) -> Self {
+        Self::BadState(why.to_string())
+    }
+}

@@ -1,0 +1,301 @@
+//! Turns the difference between a tree and the one that its author saw into changes of the state.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_util::plain_text::composed;
+use p2p_protocol::{
+    Cid,
+    dag::ChildLink,
+    two_way::{
+        DatabaseLog, DirectoryHead, Dot, EntryContent, ShownDirectory, ShownFile, StateDirectory, StateFile, StateKind,
+        StateLayout, StateWrite, TwoWayState, is_repository_name,
+    },
+};
+
+use super::{
+    content::{DescribedLink, describe, with_logs},
+    draw::DrawnTree,
+};
+use crate::{
+    FsError, Result,
+    tree::{DraftNodes, TreePath, check_new_path},
+};
+
+/// Roots that are read at once.
+const CONCURRENT_READS: usize = 64;
+
+/// The moves of a list of edits, in order and in composed form.
+#[derive(Default, Debug)]
+pub(super) struct PathMoves(pub(super) Vec<(TreePath, TreePath)>);
+
+impl PathMoves {
+    /// Returns where the entry at `path` was before the first `count` moves, or `None` if it has come since.
+    pub(super) fn origin(&self, path: &[String], count: usize) -> Option<TreePath> {
+        self.0[..count].iter().rev().try_fold(path.to_vec(), |path, (from, to)| match path.strip_prefix(&to[..]) {
+            Some(rest) => Some([from, rest].concat()),
+            None => (!path.starts_with(from)).then_some(path),
+        })
+    }
+}
+
+/// How a tree came about.
+#[derive(Debug)]
+pub(super) enum TreeAuthor {
+    /// By edits of the merged tree. They did not see what is at the `spared` paths, which therefore stays.
+    Edits { moves: PathMoves, spared: HashSet<TreePath> },
+    /// As a whole, so that a new time alone is no change, and a file that equals the stored one takes over its dots.
+    Whole,
+}
+
+pub(super) struct TreeAbsorber<'a> {
+    pub(super) nodes: &'a DraftNodes<FetchJob>,
+    /// What the author saw.
+    pub(super) seen: &'a DrawnTree,
+    /// The state that is changed.
+    pub(super) now: &'a StateLayout,
+    pub(super) author: &'a TreeAuthor,
+}
+
+/// A directory of the new tree.
+struct AbsorbedDirectory {
+    path: TreePath,
+    cid: Cid,
+    /// The directories of the state that it stands for. There is at least one.
+    heads: Vec<DirectoryHead>,
+    /// Its number in what the author saw.
+    origin: Option<usize>,
+    /// The entries that its files stand for, with the names and contents that it has.
+    files: Vec<Arc<StateFile>>,
+}
+
+impl AbsorbedDirectory {
+    fn id(&self) -> Dot {
+        self.heads[0].id
+    }
+
+    fn note(&mut self, name: &str, content: &EntryContent, entries: &[Arc<StateFile>]) {
+        let own = |entry: &Arc<StateFile>| match entry.name == name && entry.content == *content {
+            true => entry.clone(),
+            false => StateFile { name: name.to_owned(), content: content.clone(), ..**entry }.into(),
+        };
+        self.files.extend(entries.iter().map(own));
+    }
+
+    fn into_parts(self) -> impl Iterator<Item = (Dot, Arc<StateDirectory>)> {
+        self.heads.into_iter().map(move |head| {
+            let files = self.files.iter().filter(|file| file.directory == head.id).cloned().collect();
+            (head.id, StateDirectory { head, files }.into())
+        })
+    }
+}
+
+/// What became of a directory that the author saw.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DirectoryFate {
+    Gone,
+    Compared,
+    /// With all that is below it.
+    Unchanged,
+}
+
+impl TreeAbsorber<'_> {
+    /// Writes the changes that lead to the directory `root`. Equal arguments give equal dots. Returns what the author
+    /// has now in the directories that were compared, unsorted and without a vector.
+    pub(super) async fn run(&self, root: Cid, write: &mut StateWrite) -> Result<TwoWayState> {
+        let mut has = TwoWayState::default();
+        let seen = &self.seen.layout;
+        let disturbed = self.above_moves();
+        let mut fates = vec![DirectoryFate::Gone; seen.directories.len()];
+        let mut open = vec![AbsorbedDirectory {
+            path: Vec::new(),
+            cid: root,
+            heads: vec![DirectoryHead::default()],
+            origin: Some(0),
+            files: Vec::new(),
+        }];
+        while let Some(mut directory) = open.pop() {
+            if let Some(origin) = directory.origin {
+                let is_same = self.seen.link(origin).is_some_and(|link| link.cid == directory.cid);
+                if is_same && !disturbed.contains(&origin) {
+                    fates[origin] = DirectoryFate::Unchanged;
+                    continue;
+                }
+                fates[origin] = DirectoryFate::Compared;
+            }
+            open.extend(self.compare(&mut directory, write).await?);
+            has.directories.extend(directory.into_parts());
+        }
+        for (number, shown) in seen.directories.iter().enumerate().skip(1) {
+            if fates[shown.parent] == DirectoryFate::Unchanged {
+                fates[number] = DirectoryFate::Unchanged;
+            } else if fates[number] == DirectoryFate::Gone {
+                shown.heads().for_each(|head| write.remove_directory(head));
+                self.remove_files(number, seen.files(number), write);
+            }
+        }
+        Ok(has)
+    }
+
+    /// Returns the directories from below which something has moved away. An equal one may have taken its place.
+    fn above_moves(&self) -> HashSet<usize> {
+        let TreeAuthor::Edits { moves, .. } = self.author else { return HashSet::new() };
+        let origins = moves.0.iter().enumerate().filter_map(|(count, (from, _))| moves.origin(from, count));
+        origins.flat_map(|path| (0..path.len()).filter_map(move |end| self.seen.layout.find(&path[..end]))).collect()
+    }
+
+    /// Writes the changes of a directory's own entries, and returns the directories in it.
+    async fn compare(
+        &self,
+        directory: &mut AbsorbedDirectory,
+        write: &mut StateWrite,
+    ) -> Result<Vec<AbsorbedDirectory>> {
+        let entries = self.nodes.entries(directory.cid).await?;
+        let mut entries = entries.ok_or_else(|| FsError::NotFolder(self.nodes.name.clone()))?;
+        let mut old = directory.origin.map(|origin| self.seen.layout.files(origin)).unwrap_or_default();
+        old.retain(|name, file| {
+            let is_same = file.content().links(name).all(|(name, link)| entries.get(&name) == Some(&link));
+            if is_same {
+                file.content().links(name).for_each(|(name, _)| _ = entries.remove(&name));
+                directory.note(name, file.content(), file.entries());
+            }
+            !is_same
+        });
+        let described = stream::iter(entries).map(|(name, link)| self.describe(directory, name, link));
+        let mut files = BTreeMap::new();
+        let mut inside = Vec::new();
+        for (name, link, described) in described.buffered(CONCURRENT_READS).try_collect::<Vec<_>>().await? {
+            match described {
+                DescribedLink::Entry(content) => drop(files.insert(name, content)),
+                DescribedLink::Directory(mode) => inside.push(self.place(directory, &name, link.cid, mode, write)?),
+            }
+        }
+        let there = self.unseen_files(directory);
+        while let Some((name, content)) = files.pop_first() {
+            let take_log = |log: DatabaseLog| {
+                let name = log.beside(&name);
+                files.get(&name).filter(|log| log.kind == StateKind::File && content.kind == StateKind::File)?;
+                Some((log, files.remove(&name)?))
+            };
+            let logs: Vec<_> = DatabaseLog::ALL.into_iter().filter_map(take_log).collect();
+            let name = composed(&name);
+            let mode = content.mode.or(old.get(&*name).and_then(|old| old.content().mode));
+            let content = EntryContent { mode, ..with_logs(content, &logs) };
+            let entries = self.put(directory, &name, &content, (&mut old, &there), write);
+            directory.note(&name, &content, &entries);
+        }
+        if let Some(origin) = directory.origin {
+            self.remove_files(origin, old, write);
+        }
+        Ok(inside)
+    }
+
+    async fn describe(
+        &self,
+        above: &AbsorbedDirectory,
+        name: String,
+        link: ChildLink,
+    ) -> Result<(String, ChildLink, DescribedLink)> {
+        let old = above.origin.and_then(|origin| self.seen.layout.directories[origin].children.get(&name));
+        let described = match old.is_some_and(|old| self.seen.link(*old) == Some(link)) {
+            true => DescribedLink::Directory(None),
+            false => describe(self.nodes, link, is_repository_name(&name)).await?,
+        };
+        Ok((name, link, described))
+    }
+
+    /// Writes a file, and returns the entries that stand for it. It leaves the `old` files, which will be removed, if
+    /// it is unchanged.
+    fn put(
+        &self,
+        directory: &AbsorbedDirectory,
+        name: &str,
+        content: &EntryContent,
+        (old, there): (&mut BTreeMap<String, ShownFile>, &BTreeMap<String, ShownFile>),
+        write: &mut StateWrite,
+    ) -> Vec<Arc<StateFile>> {
+        let is_same = |file: &&ShownFile| matches!(self.author, TreeAuthor::Whole) && file.content().id == content.id;
+        let equal = match old.get(name).filter(is_same) {
+            Some(same) if same.content().mode == content.mode => old.remove(name),
+            Some(_) => None,
+            None => there.get(name).filter(is_same).cloned(),
+        };
+        equal.map_or_else(
+            || vec![write.add_file(directory.id(), name, content.clone())],
+            |equal| equal.entries().to_vec(),
+        )
+    }
+
+    /// Returns the files of `directory` whose dots an equal file may take over. Those that the author saw are not among
+    /// them: they are about to be removed if they have another name now.
+    fn unseen_files(&self, directory: &AbsorbedDirectory) -> BTreeMap<String, ShownFile> {
+        let (TreeAuthor::Whole, Some(number)) = (self.author, self.now.number_of(directory.id())) else {
+            return BTreeMap::new();
+        };
+        let ids: HashSet<_> = directory.heads.iter().map(|head| head.id).collect();
+        let parts = ids.iter().filter_map(|id| self.seen.layout.state.directories.get(id));
+        let seen: HashSet<_> = parts.flat_map(|part| &part.files).map(|file| file.dot).collect();
+        let is_unseen = |entry: &Arc<StateFile>| ids.contains(&entry.directory) && !seen.contains(&entry.dot);
+        let mut files = self.now.files(number);
+        files.retain(|_, file| file.entries().iter().all(is_unseen));
+        files
+    }
+
+    /// Finds, moves or makes the directory of the state that an entry of `above` stands for.
+    fn place(
+        &self,
+        above: &AbsorbedDirectory,
+        name: &str,
+        cid: Cid,
+        mode: Option<u32>,
+        write: &mut StateWrite,
+    ) -> Result<AbsorbedDirectory> {
+        let name = composed(name).into_owned();
+        let path = [&above.path[..], std::slice::from_ref(&name)].concat();
+        let (origin, there) = match self.author {
+            TreeAuthor::Edits { moves, .. } => (moves.origin(&path, moves.0.len()), None),
+            TreeAuthor::Whole => (Some(path.clone()), self.now.number_of(above.id())),
+        };
+        let origin = origin.and_then(|origin| self.seen.layout.find(&origin));
+        let there = there.and_then(|above| self.now.directories[above].children.get(&name));
+        let is_new = |there: &&ShownDirectory| there.heads().all(|head| self.seen.layout.number_of(head.id).is_none());
+        let there = there.map(|there| &self.now.directories[*there]).filter(is_new);
+        let mut heads: Vec<_> = match (origin.map(|origin| &self.seen.layout.directories[origin]), there) {
+            (Some(shown), _) => {
+                let update = |mut head: DirectoryHead| {
+                    write.revive(&head);
+                    if Some(shown.parent) != above.origin || shown.name != name {
+                        write.move_directory(&mut head, above.id(), &name);
+                    }
+                    if let Some(mode) = mode.filter(|mode| shown.mode() != Some(*mode)) {
+                        write.set_mode(&mut head, mode);
+                    }
+                    head
+                };
+                shown.heads().cloned().map(update).collect()
+            }
+            (None, Some(there)) => there.heads().cloned().collect(),
+            (None, None) => {
+                check_new_path(&self.nodes.name, &path)?;
+                vec![write.add_directory(above.id(), &name, mode)]
+            }
+        };
+        heads.iter_mut().for_each(|head| head.place.parent = above.id());
+        Ok(AbsorbedDirectory { path, cid, heads, origin, files: Vec::new() })
+    }
+
+    fn remove_files(&self, directory: usize, mut files: BTreeMap<String, ShownFile>, write: &mut StateWrite) {
+        if let TreeAuthor::Edits { spared, .. } = self.author {
+            let above = self.seen.layout.path(directory);
+            files.retain(|name, _| {
+                let path = [&above[..], std::slice::from_ref(name)].concat();
+                !(1..=path.len()).any(|end| spared.contains(&path[..end]))
+            });
+        }
+        files.values().flat_map(ShownFile::entries).for_each(|entry| write.remove(entry.directory, entry.dot));
+    }
+}

@@ -1,0 +1,100 @@
+//! Remembers the dots of the files that a folder had when it was added to a two-way name.
+//!
+//! The version of that add also has changes of others, which the folder's next add must not take back. Without this
+//! record, that add is a first contact.
+
+use std::{fs, io, path::PathBuf, sync::Arc};
+
+use p2p_protocol::{
+    Chunk, Cid, Codec,
+    catalogue::BaseVersion,
+    seal::ContentKey,
+    two_way::{StateDirectory, StatePart, TwoWayState, VersionVector},
+};
+
+use crate::{
+    Fs,
+    folder_base::{self, FolderId},
+    tree::EditableTree,
+};
+
+/// Beside the scratch directory. A file there has the blocks of the vector and of each directory, in postcard's format.
+/// They are sealed as the content is, since they have its names.
+const DIRECTORY: &str = "added";
+
+type SealedBlocks = Vec<Vec<u8>>;
+
+fn encode(state: &TwoWayState, key: Option<&ContentKey>) -> Option<Vec<u8>> {
+    let seal = |block: Vec<u8>| match key {
+        Some(key) => Some(key.seal(Codec::Raw, &block)?.1.bytes().to_vec()),
+        None => Some(block),
+    };
+    let directories = state.directories.values().map(|of| of.to_parts().iter().map(StatePart::encode).collect());
+    let groups = [state.seen.to_blocks()].into_iter().chain(directories);
+    let sealed: Option<Vec<SealedBlocks>> = groups.map(|blocks| blocks.into_iter().map(seal).collect()).collect();
+    postcard::to_allocvec(&sealed?).ok()
+}
+
+fn decode(bytes: &[u8], key: Option<&ContentKey>) -> Option<TwoWayState> {
+    let open = |block: Vec<u8>| {
+        let chunk = Chunk::new(Codec::Raw, block).ok()?;
+        if let Some(key) = key { key.open(*chunk.cid(), chunk).ok() } else { Some(chunk) }
+    };
+    let mut groups = postcard::from_bytes::<Vec<SealedBlocks>>(bytes).ok()?.into_iter();
+    let mut seen = VersionVector::default();
+    groups.next()?.into_iter().try_for_each(|block| seen.add_block(open(block)?.bytes()).ok())?;
+    let directory = |blocks: SealedBlocks| {
+        let parts: Option<_> = blocks.into_iter().map(|block| StatePart::decode(open(block)?.bytes()).ok()).collect();
+        StateDirectory::from_parts(parts?, &seen).ok().map(Arc::new)
+    };
+    let directories = groups.map(directory).collect::<Option<_>>()?;
+    TwoWayState::from_directories(seen, directories).ok()
+}
+
+impl Fs {
+    fn added_path(&self, name: &str, base: &BaseVersion) -> PathBuf {
+        let hash = blake3::hash(&[name.as_bytes(), &base.to_bytes()].concat());
+        self.deps.scratch.with_file_name(DIRECTORY).join(&hash.to_hex()[..32])
+    }
+
+    /// Returns what the folder with this `base` had, if an add with this `key` has left it so.
+    pub(super) async fn recall_added(
+        &self,
+        name: &str,
+        base: &BaseVersion,
+        key: Option<ContentKey>,
+    ) -> Option<TwoWayState> {
+        let path = self.added_path(name, base);
+        self.deps.blocking.run(move || decode(&fs::read(path).ok()?, key.as_ref())).await.ok()?
+    }
+
+    /// Notes that `folder` had the `entries` and the `root` when it went into `version`.
+    pub(super) async fn remember_added(
+        &self,
+        folder: &FolderId,
+        version: &EditableTree,
+        root: Cid,
+        entries: TwoWayState,
+    ) {
+        let (catalogue, name) = (&self.deps.catalogue, &version.name);
+        let old = folder_base::recall(catalogue, name, folder).map(|old| self.added_path(name, &old));
+        let mut base = BaseVersion::of(&version.head);
+        // A later `get` of the same version then gives the folder another base.
+        base.root = root;
+        let path = self.added_path(name, &base);
+        let old = old.filter(|old| *old != path);
+        let key = version.content_key();
+        let write = move || {
+            path.parent().map(p2p_node_platform::create_private_directory).transpose()?;
+            let new = path.with_extension("new");
+            fs::write(&new, encode(&entries, key.as_ref()).ok_or(io::ErrorKind::FileTooLarge)?)?;
+            p2p_node_platform::sync_file(&fs::File::open(&new)?)?;
+            fs::rename(new, path)
+        };
+        match self.deps.blocking.run(write).await {
+            Ok(Ok(())) => folder_base::remember(catalogue, name, folder, &base).await,
+            failure => return tracing::debug!(?failure, "cannot record which files a folder has"),
+        }
+        let _never_written = self.deps.blocking.run(move || old.map(fs::remove_file)).await;
+    }
+}

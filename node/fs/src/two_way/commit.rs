@@ -1,0 +1,310 @@
+//! Publishes a change of the merged state, with its tree, as a version that continues all that were merged.
+
+use std::{ops::DerefMut, sync::Arc};
+
+use futures::{FutureExt as _, future::BoxFuture};
+use p2p_node_cluster::{
+    copies::fetch::FetchJob,
+    names::catalogue::{PublicationDraft, PublishError},
+};
+use p2p_node_content::ingest::SentCopies;
+use p2p_protocol::{
+    catalogue::{ContentKind, Publication, SoleWriter, VersionParent, VersionTerms, WriterKind},
+    seal::RootKey,
+    two_way::{StateLayout, StateWrite, TwoWayState},
+};
+
+use super::{
+    EntryReader, TwoWaySnapshot, TwoWayVersions,
+    merge::{MergedState, WriterRun, state_root},
+    stored::StateBlocks,
+};
+use crate::{
+    CopyWait, FsError, Receipt, Result,
+    commit::NewVersion,
+    tree::{DraftNodes, EditableTree, StoredTree, TreeRoots, submit_all},
+    volume::{Publisher, Volume},
+};
+
+/// What a user asks of a two-way name. What is not asked for stays.
+#[derive(Clone, Default, Debug)]
+pub struct TwoWayWishes {
+    /// Whether a name that is not two-way becomes so.
+    pub founds: bool,
+    /// Whether the name is encrypted from now on.
+    pub encrypts: bool,
+    /// The number of copies.
+    pub replicas: Option<u8>,
+    /// The count of versions (0: all).
+    pub keep: Option<u64>,
+    /// Whether the heads that cannot be merged are replaced.
+    pub replaces_heads: bool,
+    /// The copies to wait for.
+    pub wait: CopyWait,
+}
+
+/// The next version of a two-way name. Dropping it changes nothing.
+pub struct TwoWayCommit<'a> {
+    pub(super) volume: &'a Volume,
+    pub(super) publisher: Box<dyn DerefMut<Target = Publisher> + Send + Sync + 'a>,
+    pub(super) nodes: DraftNodes<FetchJob>,
+    /// `None` until the name is two-way.
+    pub(super) versions: Option<TwoWayVersions>,
+    /// The versions that it continues, heads first.
+    pub(super) parents: Vec<Publication>,
+    /// The last write of this machine's journal that it contains.
+    pub(super) sequence: u64,
+    pub(super) wishes: TwoWayWishes,
+    pub(super) replicas: u8,
+    writer: Option<WriterRun>,
+    /// Set by a writer that has just sent every chunk of the entries that it adds.
+    pub sent: Option<SentCopies>,
+}
+
+/// A commit whose state is final.
+pub struct PreparedCommit<'a> {
+    commit: TwoWayCommit<'a>,
+    /// The state that it publishes.
+    pub layout: Arc<StateLayout>,
+    /// Whether it makes a version.
+    pub is_news: bool,
+}
+
+impl<'a> TwoWayCommit<'a> {
+    /// Takes the name's lock, and begins after this machine's acknowledged writes.
+    pub(super) fn lock(volume: &'a Volume, wishes: &TwoWayWishes) -> BoxFuture<'a, Result<Self>> {
+        let wishes = wishes.clone();
+        async move {
+            let mut publisher = volume.publisher.lock().await;
+            if wishes.founds || wishes.encrypts || wishes.replaces_heads {
+                volume.publish_earlier_writes(&mut publisher).await?;
+            }
+            Self::begin(volume, Box::new(publisher), wishes).await
+        }
+        .boxed()
+    }
+
+    pub(super) async fn begin(
+        volume: &'a Volume,
+        mut publisher: Box<dyn DerefMut<Target = Publisher> + Send + Sync + 'a>,
+        wishes: TwoWayWishes,
+    ) -> Result<Self> {
+        let fs = &volume.fs;
+        let name = volume.published_name();
+        fs.deps.catalogue.wait_for_first_catch_up().await;
+        let versions = fs.two_way_versions(&name);
+        let state = &mut publisher.two_way;
+        match &versions {
+            Some(versions) => volume.merge(state, versions).await?,
+            None if wishes.founds => volume.found(state).await?,
+            None => return Err(FsError::Changed(name)),
+        }
+        let merged = versions.iter().flat_map(TwoWayVersions::all).filter(|version| state.has_merged(version));
+        let mut parents: Vec<_> = merged.chain(&state.founded_on).cloned().collect();
+        let heads: Vec<_> = versions.iter().flat_map(TwoWayVersions::heads).chain(&state.founded_on).cloned().collect();
+        let inherited = heads.iter().map(|head| head.replicas).max();
+        let replicas = wishes.replicas.or(inherited).unwrap_or(fs.deps.replicas);
+
+        let shared = fs.writable(&name);
+        // A name stays encrypted even if it is added anew.
+        let was_sealed = shared.versions().any(|version| !version.removed && version.wrapped_key.is_some());
+        let has_key =
+            |version: &Publication| fs.open_version(version.clone()).is_ok_and(|of| of.content_key() == state.key);
+        let needs_key = match &state.key {
+            None => wishes.encrypts || was_sealed,
+            key => *key != fs.name_key(&name) && !parents.iter().any(|old| !fs.has_old_key(old) && has_key(old)),
+        };
+        if needs_key {
+            let mut sealed = TwoWayState::clone(&state.layout.state);
+            volume
+                .reseal(&mut sealed, &TwoWayState::default(), [state.key.clone(), fs.name_key(&name)], replicas)
+                .await?;
+            state.set(sealed, fs.name_key(&name));
+            state.is_unpublished = true;
+        }
+
+        parents.extend(heads.into_iter().filter(|head| wishes.replaces_heads && !state.has_merged(head)));
+        // A folder that was synced one way beside the name brings its history along.
+        let synced = shared.active().map(|line| line.current()).filter(|head| fs.is_synced_one_way_here(head));
+        parents.extend(synced.filter(|_| wishes.founds).cloned());
+        let sequence = shared.versions().filter_map(|own| fs.own_claim(own)).map(|own| own.sequence).max().unwrap_or(0);
+        let nodes = fs.new_nodes(&name, replicas, state.key.clone());
+        Ok(Self { volume, publisher, nodes, versions, parents, sequence, wishes, replicas, writer: None, sent: None })
+    }
+
+    /// Returns the state that the commit changes.
+    pub fn snapshot(&self) -> TwoWaySnapshot {
+        let (fs, state) = (&self.volume.fs, self.state());
+        let heads = self.versions.iter().flat_map(TwoWayVersions::heads);
+        let fault = |head: &Publication| {
+            let malformed = state.refused.get(&state_root(head)?).map(|why| format!("it is malformed ({why})"));
+            let unread = state.unavailable.get(&state_root(head)?).map(|why| format!("it cannot be read yet ({why})"));
+            Some((head.clone(), malformed.or(unread)?))
+        };
+        let is_partial = state.unavailable.values().any(|why| !fs.is_lost(why));
+        TwoWaySnapshot {
+            layout: state.layout.clone(),
+            reader: EntryReader { fs: fs.clone(), nodes: self.nodes.clone().into() },
+            replicas: self.replicas,
+            is_published: !state.is_unpublished,
+            is_partial,
+            is_complete: !is_partial && fs.is_all_connected(),
+            unmerged: heads.filter_map(fault).collect(),
+        }
+    }
+
+    /// Returns the empty set of this commit's changes.
+    pub fn write(&mut self) -> StateWrite {
+        let run = *self.writer.insert(self.publisher.two_way.take_writer());
+        StateWrite::new(self.state().layout.state.clone(), self.volume.fs.state_writer(run.id))
+    }
+
+    /// Takes the changes.
+    pub fn prepare(self, write: StateWrite) -> PreparedCommit<'a> {
+        let changed = write.finish().map(|state| Arc::new(StateLayout::of(state.into())));
+        let is_asked = self.parents.iter().any(|parent| !self.state().has_merged(parent))
+            || self.wishes.keep.is_some()
+            || self.wishes.replicas.is_some_and(|asked| self.parents.first().is_none_or(|head| head.replicas != asked));
+        let is_news = changed.is_some() || self.state().is_unpublished || is_asked;
+        PreparedCommit { layout: changed.unwrap_or_else(|| self.state().layout.clone()), is_news, commit: self }
+    }
+
+    pub(super) fn state(&self) -> &MergedState {
+        &self.publisher.two_way
+    }
+
+    /// Returns the live version whose chunks need no renewal.
+    pub(super) fn base(&self) -> Option<EditableTree> {
+        let fs = &self.volume.fs;
+        let is_usable = |old: &&Publication| {
+            (self.versions.is_none() || self.state().has_merged(old)) && fs.trusts(old, self.replicas)
+        };
+        let mut trees = self.parents.iter().filter(is_usable).filter_map(|old| fs.open_version(old.clone()).ok());
+        trees.find(|tree| tree.content_key() == self.state().key)
+    }
+
+    /// Returns whether the publisher of `base` may have dropped it long ago, so that its chunks may be freed.
+    async fn may_be_freed(&self, base: &Publication) -> bool {
+        let deps = &self.volume.fs.deps;
+        if base.publisher == self.volume.fs.local() {
+            return false;
+        }
+        deps.catalogue.caught_up().await;
+        !deps.locate.connected().contains(&base.publisher) && !deps.catch_up.refresh(&self.nodes.name).await
+    }
+
+    /// Returns the copies of all content that the version has beyond `base`, if this commit's writer has sent that.
+    async fn sent_beyond(&self, base: Option<&EditableTree>) -> Option<SentCopies> {
+        let fs = &self.volume.fs;
+        let sent = self.sent.filter(|sent| fs.relies_on(sent, self.replicas))?;
+        let state = &self.state().layout.state;
+        let Some(base) = base else { return self.parents.is_empty().then_some(sent) };
+        // A directory that is not drawn again must be in `base`.
+        self.state().drawn.link(0).filter(|top| top.cid == base.root())?;
+        let is_sole_head = self.versions.as_ref()?.heads().eq([&base.head]);
+        let has_all = fs.vector_of(&base.head).await.ok()? == state.seen && !self.state().is_unpublished;
+        (is_sole_head && has_all).then_some(sent)
+    }
+
+    async fn publish(&mut self, layout: Arc<StateLayout>) -> Result<Receipt> {
+        let fs = &self.volume.fs;
+        let name = self.nodes.name.clone();
+        let wait = self.wishes.wait;
+        let job = fs.begin_job(wait.replication(self.replicas)).await?;
+        let base = self.base();
+        if let Some(base) = &base
+            && self.may_be_freed(&base.head).await
+        {
+            // Alone, a machine publishes only what it holds whole. In company, at least the state must be readable.
+            if fs.deps.locate.reachable() == 0 {
+                fs.renew(&base.head, |_| true).await?;
+            } else {
+                let mut all = fs.new_nodes(&name, self.replicas, self.nodes.key());
+                StateBlocks::default().write(&mut all, &layout.state, Vec::new()).await?;
+                submit_all(all.made.into_values().collect(), &job).await?;
+            }
+        }
+        let state = &self.publisher.two_way;
+        let drawn = state.drawn.redraw(layout.clone(), &mut self.nodes).await?;
+        let (second, blocks) = state.blocks.write(&mut self.nodes, &layout.state, drawn.hidden()).await?;
+        let roots = TreeRoots { content: drawn.root(), attributes: Some(second) };
+        let sent = self.sent_beyond(base.as_ref()).await.inspect(|sent| job.assume_copies(sent.copies));
+        let StoredTree { listing, chunks, size } =
+            fs.store_tree(&self.nodes, base.as_ref(), roots, (&job, sent.is_some())).await?;
+        let report = job.finish().await?;
+        let is_dropped = base.is_some_and(|base| !fs.trusts(&base.head, self.replicas));
+        let has_expired = sent.is_some_and(|sent| !sent.is_recent(fs.deps.grace_period));
+        if is_dropped || has_expired || self.versions.is_some() != fs.two_way_versions(&name).is_some() {
+            return Err(PublishError::Outdated(name).into());
+        }
+
+        let draft = PublicationDraft {
+            label: name.clone(),
+            name: Some(name),
+            root: self.nodes.stored(roots.content, 0).0,
+            attributes: roots.attributes,
+            has_state: true,
+            kind: if state.key.is_some() { ContentKind::Sealed } else { ContentKind::Directory },
+            size,
+            replicas: self.replicas,
+            chunks,
+            listing,
+            keep: 0,
+            wrapped_key: state.key.clone().and_then(|key| fs.wrap_key(&RootKey { codec: roots.content.codec, key })),
+            parent: VersionParent::Merge(self.parents.clone()),
+        };
+        let is_alone = wait.local || fs.deps.locate.reachable() == 0 && !fs.is_all_connected();
+        // A provisional head would never be current above one that cannot be merged.
+        let has_rival = self.versions.iter().flat_map(TwoWayVersions::heads).any(|head| state.refuses(head));
+        let terms =
+            VersionTerms { is_uncopied: wait.local, is_provisional: is_alone && !has_rival, ..VersionTerms::default() };
+        // The mark of a synced folder makes older programs refuse to edit the version.
+        let new = NewVersion::new(draft, Some(SoleWriter { kind: WriterKind::Sync, sequence: self.sequence }), terms);
+        let publication = fs.publish(NewVersion { keep: self.wishes.keep, preserve: Some(true), ..new }).await?;
+
+        let state = &mut self.publisher.two_way;
+        state.layout = layout;
+        state.drawn = drawn;
+        state.blocks = blocks;
+        state.is_unpublished = false;
+        state.founded_on = None;
+        state.sample = Some(publication.clone());
+        state.merged.insert(second);
+        Ok(Receipt { report: Some(report), ..Receipt::of(publication) })
+    }
+}
+
+impl<'a> PreparedCommit<'a> {
+    /// Publishes the version, if there is one, and has the peers confirm it.
+    ///
+    /// # Errors
+    /// Fails if it cannot be stored or published. Its dots are then never used again.
+    pub fn commit(self) -> BoxFuture<'a, Result<Option<Receipt>>> {
+        let (fs, wait, is_news) = (&self.commit.volume.fs, self.commit.wishes.wait, self.is_news);
+        async move {
+            let receipt = self.publish().await?;
+            Ok(if is_news { Some(fs.confirm(receipt, wait).await) } else { None })
+        }
+        .boxed()
+    }
+
+    /// Returns the new version, or without news the current one.
+    pub(super) fn publish(self) -> BoxFuture<'a, Result<Receipt>> {
+        let Self { mut commit, layout, is_news } = self;
+        async move {
+            let before = commit.parents.first().cloned();
+            let receipt = match before.clone().filter(|_| !is_news) {
+                Some(current) => Ok(Receipt::of(current)),
+                None => commit.publish(layout).await,
+            };
+            match &receipt {
+                Ok(_) => commit.publisher.two_way.writer = commit.writer,
+                // The state may have entries of a version that was dropped and freed since it was merged.
+                Err(why) if commit.volume.fs.is_lost(why) => commit.publisher.two_way = MergedState::default(),
+                Err(_) => {}
+            }
+            Ok(Receipt { before, ..receipt? })
+        }
+        .boxed()
+    }
+}

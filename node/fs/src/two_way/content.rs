@@ -1,0 +1,167 @@
+//! Describes stored content as the entry of a state, and reads the files of such an entry.
+
+use std::{fmt, sync::Arc};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
+use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_content::inspect::{MAX_PATH_BYTES, ResolvedNode};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Codec,
+    dag::{ChildLink, DagLink, DagNode, FileBuilder, FileMetadata, MAX_ENTRIES, decode, symlink_with_profile},
+    seal::ContentKey,
+    two_way::{DatabaseLog, EntryContent, StateKind, group_id, is_git_object},
+};
+
+use crate::{Fs, FsError, Result, tree::DraftNodes};
+
+/// What a link of a tree leads to.
+pub(super) enum DescribedLink {
+    /// A directory with these permission bits.
+    Directory(Option<u32>),
+    Entry(EntryContent),
+}
+
+/// Reads the root at `node`. With `is_repository`, a directory is one entry.
+pub(super) async fn describe(
+    nodes: &DraftNodes<FetchJob>,
+    node: ChildLink,
+    is_repository: bool,
+) -> Result<DescribedLink> {
+    let mode = match describe_root(nodes, node).await? {
+        DescribedLink::Directory(mode) if is_repository => mode,
+        described => return Ok(described),
+    };
+    let members = list_repository(nodes, node).await?;
+    let mut ids = Vec::new();
+    for member in &members {
+        if is_git_object(&member.path) {
+            ids.push((&*member.path, [0; 32]));
+        } else if let DescribedLink::Entry(content) = describe_root(nodes, member.link).await? {
+            ids.push((&*member.path, content.id));
+        }
+    }
+    let id = group_id(ids);
+    Ok(DescribedLink::Entry(EntryContent { kind: StateKind::Repository, id, size: 0, mode, node, logs: Vec::new() }))
+}
+
+/// The id of a file or link is the hash of the root that it would have without its time and mode.
+async fn describe_root(nodes: &DraftNodes<FetchJob>, node: ChildLink) -> Result<DescribedLink> {
+    let entry = |kind, plain: DagLink, mode| {
+        let size = if kind == StateKind::File { plain.size } else { 0 };
+        Ok(DescribedLink::Entry(EntryContent { kind, id: plain.cid.hash.digest, size, mode, node, logs: Vec::new() }))
+    };
+    let own = |size| DagLink { cid: node.cid, size, tsize: node.tsize };
+    if node.cid.codec == Codec::Raw {
+        return entry(StateKind::File, own(node.tsize), None);
+    }
+    let root = nodes.valid(decode(&nodes.read(node.cid).await?))?;
+    let mode = root.metadata().mode.map(|mode| mode & 0o777);
+    match root {
+        DagNode::Directory { .. } | DagNode::Shard { .. } => Ok(DescribedLink::Directory(mode)),
+        DagNode::Symlink { target, .. } => {
+            let (_, plain) = nodes.valid(symlink_with_profile(&target, FileMetadata::default(), &nodes.profile()))?;
+            entry(StateKind::Link, plain, None)
+        }
+        DagNode::Leaf(leaf) => {
+            let size = leaf.bytes.len() as u64;
+            entry(StateKind::File, nodes.profile().leaf(leaf.bytes).map_or(own(size), |(plain, _)| plain), mode)
+        }
+        DagNode::File { size, inline, .. } if !inline.is_empty() => entry(StateKind::File, own(size), mode),
+        DagNode::File { parts, .. } => {
+            let mut plain = FileBuilder::with_profile(FileMetadata::default(), nodes.profile());
+            for part in parts {
+                plain.add_leaf(DagLink { cid: part.cid, size: part.size, tsize: part.tsize }, &mut Vec::new());
+            }
+            entry(StateKind::File, plain.finish(&mut Vec::new()), mode)
+        }
+    }
+}
+
+/// Makes a database and its logs one entry.
+pub(super) fn with_logs(database: EntryContent, logs: &[(DatabaseLog, EntryContent)]) -> EntryContent {
+    let id = group_id(logs.iter().map(|(log, content)| (log.ending(), content.id)).chain([("", database.id)]));
+    EntryContent { id, logs: logs.iter().map(|(log, content)| (*log, content.node)).collect(), ..database }
+}
+
+/// A file, link or directory in a stored repository.
+#[derive(Clone, Debug)]
+pub struct RepositoryMember {
+    /// Valid names, joined by `/`.
+    pub path: String,
+    /// Its root.
+    pub link: ChildLink,
+    /// Whether it is a directory, which is listed before all that is in it.
+    pub is_directory: bool,
+}
+
+async fn list_repository(nodes: &DraftNodes<FetchJob>, root: ChildLink) -> Result<Vec<RepositoryMember>> {
+    let mut members = Vec::new();
+    let mut unread = vec![(String::new(), root)];
+    while let Some((path, link)) = unread.pop() {
+        if path.len() > MAX_PATH_BYTES || members.len() + unread.len() > MAX_ENTRIES {
+            return Err(FsError::TooLarge(nodes.name.clone()));
+        }
+        let entries = if is_git_object(&path) { None } else { nodes.entries(link.cid).await? };
+        let above = if path.is_empty() { String::new() } else { format!("{path}/") };
+        members.push(RepositoryMember { path, link, is_directory: entries.is_some() });
+        unread.extend(entries.into_iter().flatten().map(|(name, link)| (format!("{above}{name}"), link)));
+    }
+    Ok(members.split_off(1))
+}
+
+/// A stored file or link that is being read.
+pub enum StoredMember {
+    /// The target of a symbolic link.
+    Link(Bytes),
+    /// The time, mode and verified bytes of a file. An error is the reason why the rest cannot be read.
+    File(FileMetadata, BoxStream<'static, Result<Bytes, String>>),
+}
+
+/// Reads the content of a state's entries. Cheap to clone.
+#[derive(Clone)]
+pub struct EntryReader {
+    pub(super) fs: Fs,
+    pub(super) nodes: Arc<DraftNodes<FetchJob>>,
+}
+
+impl fmt::Debug for EntryReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EntryReader").field("name", &self.nodes.name).finish_non_exhaustive()
+    }
+}
+
+impl EntryReader {
+    /// Returns the key of the content, with which new content must be sealed too.
+    pub fn key(&self) -> Option<ContentKey> {
+        self.nodes.key()
+    }
+
+    /// Lists all that is in a repository.
+    ///
+    /// # Errors
+    /// Fails if one of its directories is unavailable.
+    #[boxed]
+    pub async fn list(&self, repository: ChildLink) -> Result<Vec<RepositoryMember>> {
+        list_repository(&self.nodes, repository).await
+    }
+
+    /// Opens a file or link.
+    ///
+    /// # Errors
+    /// Returns the reason if its root is unavailable, or is that of a directory.
+    #[boxed]
+    pub async fn open(&self, link: ChildLink) -> Result<StoredMember, String> {
+        let DraftNodes { name, source, .. } = &*self.nodes;
+        let root = self.nodes.read(link.cid).await.map_err(|why| why.to_string())?;
+        let file = ResolvedNode::new(root, self.fs.local(), name.clone(), None, source.clone());
+        let file = file.map_err(|why| why.to_string())?;
+        if let DagNode::Symlink { target, .. } = file.node() {
+            return Ok(StoredMember::Link(target.clone()));
+        }
+        let metadata = file.node().metadata();
+        let bytes = self.fs.read(file, name, 0, None).map_err(|why| why.to_string())?;
+        Ok(StoredMember::File(metadata, bytes.map_err(|why| why.to_string()).boxed()))
+    }
+}

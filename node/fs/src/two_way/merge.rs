@@ -1,0 +1,309 @@
+//! Keeps the merge of a name's versions in memory.
+//!
+//! All versions count, not only the heads, because a restored machine's new versions hide its own lost ones. Nothing is
+//! on disk beside them: a machine's last version is always retained, and changes wait in their folder or journal.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use p2p_node_cluster::names::catalogue::{local_offset_minutes, now_milliseconds};
+use p2p_protocol::{
+    Cid,
+    catalogue::{Publication, WriterKind},
+    seal::ContentKey,
+    two_way::{InvalidState, StateLayout, StateWrite, StateWriter, TwoWayState, VersionVector, WriteTime, WriterId},
+};
+use tokio::time::Instant;
+
+use super::{
+    TwoWayVersions,
+    absorb::{TreeAbsorber, TreeAuthor},
+    draw::DrawnTree,
+    reseal::Resealer,
+    stored::{StateBlocks, read_vector},
+};
+use crate::{CopyWait, Fs, FsError, Result, tree::EditableTree, volume::Volume};
+
+/// A state whose counts are further ahead is malformed, so that no machine can use the counts up.
+const MAX_COUNT_GAP: u64 = 1 << 32;
+/// How long a version that could not be read is left alone, unless a machine connects.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// The date's lead over the running time that shows a sleep, or a virtual machine that was set back.
+const SLEEP: Duration = Duration::from_secs(5);
+
+/// A writer id with its time of birth by both clocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriterRun {
+    pub(super) id: WriterId,
+    began: (Instant, SystemTime),
+}
+
+/// What the holder of a name's lock knows of its state. Versions are known by their second roots.
+#[derive(Default, Debug)]
+pub(crate) struct MergedState {
+    pub(super) layout: Arc<StateLayout>,
+    /// That of the layout's content, of `blocks` and of `drawn`.
+    pub(super) key: Option<ContentKey>,
+    pub(super) blocks: StateBlocks,
+    /// The tree of this run's last version.
+    pub(super) drawn: DrawnTree,
+    /// Whether the layout has dots or chunks that no version has.
+    pub(super) is_unpublished: bool,
+    /// The version of an ordinary name that the layout was made from, until the name is two-way.
+    pub(super) founded_on: Option<Publication>,
+    /// A version of the timeline, which tells it from a name that was removed and added anew.
+    pub(super) sample: Option<Publication>,
+    pub(super) merged: HashSet<Cid>,
+    pub(super) refused: HashMap<Cid, String>,
+    pub(super) unavailable: HashMap<Cid, FsError>,
+    /// When these were tried, and the count of changes among the peers then.
+    tried: Option<(Instant, u64)>,
+    /// It is put back only after a commit has succeeded, so the dots of a failed one are never seen.
+    pub(super) writer: Option<WriterRun>,
+    /// The versions of which a machine without the state in memory has read the vector, and their join.
+    pub(super) surveyed: (HashSet<Cid>, VersionVector),
+}
+
+/// Returns the second root of a version, if it has a state.
+pub(super) fn state_root(version: &Publication) -> Option<Cid> {
+    version.lineage.attributes.filter(|_| version.lineage.has_state)
+}
+
+impl MergedState {
+    pub(super) fn has_merged(&self, version: &Publication) -> bool {
+        state_root(version).is_some_and(|root| self.merged.contains(&root))
+    }
+
+    /// Returns whether a version is never merged, because it has no state or a malformed one.
+    pub(super) fn refuses(&self, version: &Publication) -> bool {
+        state_root(version).is_none_or(|root| self.refused.contains_key(&root))
+    }
+
+    pub(super) fn take_writer(&mut self) -> WriterRun {
+        let is_awake = |run: &WriterRun| run.began.1.elapsed().unwrap_or_default() < run.began.0.elapsed() + SLEEP;
+        let new = || WriterRun { id: rand::random(), began: (Instant::now(), SystemTime::now()) };
+        self.writer.take().filter(is_awake).unwrap_or_else(new)
+    }
+
+    pub(super) fn set(&mut self, state: TwoWayState, key: Option<ContentKey>) {
+        if key != self.key {
+            self.blocks = StateBlocks::default();
+            self.drawn = DrawnTree::default();
+            self.key = key;
+        }
+        self.layout = StateLayout::of(state.into()).into();
+    }
+
+    /// Forgets the versions that are gone, and all of an earlier name.
+    pub(super) fn follow(&mut self, versions: &TwoWayVersions) {
+        if !self.sample.as_ref().is_some_and(|sample| versions.0.iter().any(|line| line.includes(sample))) {
+            *self = Self { sample: Some(versions.current().clone()), ..Self::default() };
+        }
+        let retained: HashSet<_> = versions.all().filter_map(state_root).collect();
+        self.merged.retain(|root| retained.contains(root));
+        self.surveyed.0.retain(|root| retained.contains(root));
+        self.refused.retain(|root, _| retained.contains(root));
+        self.unavailable.retain(|root, _| retained.contains(root));
+        if self.merged.is_empty() {
+            self.set(TwoWayState::default(), self.key.clone());
+            self.is_unpublished = false;
+            self.writer = None;
+        }
+    }
+}
+
+impl Fs {
+    pub(super) fn state_writer(&self, id: WriterId) -> StateWriter {
+        let now = now_milliseconds();
+        let time = WriteTime { seconds: now / 1000, offset_minutes: local_offset_minutes(now) };
+        StateWriter { id, label: self.label(&self.local()).unwrap_or_else(|| self.local().to_string()), time }
+    }
+
+    pub(super) async fn vector_of(&self, version: &Publication) -> Result<VersionVector> {
+        let root = state_root(version).ok_or(InvalidState::Encoding)?;
+        read_vector(&self.nodes(&self.open_version(version.clone())?), root).await
+    }
+
+    /// Returns the state of a version. One without gets the state that every machine would make of it.
+    pub(super) async fn state_of(&self, tree: &EditableTree) -> Result<TwoWayState> {
+        let (nodes, head) = (self.nodes(tree), &tree.head);
+        if let Some(root) = state_root(head) {
+            return Ok(StateBlocks::default().read(&nodes, root, read_vector(&nodes, root).await?).await?.0);
+        }
+        let hash = blake3::hash(&[&head.root.to_bytes()[..], &head.time_milliseconds.to_be_bytes()].concat());
+        let id = hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
+        let time = WriteTime { seconds: head.time_milliseconds / 1000, offset_minutes: 0 };
+        let mut write = StateWrite::new(Arc::default(), StateWriter { id, label: "stored".to_owned(), time });
+        let nothing = DrawnTree::default();
+        let absorber = TreeAbsorber { nodes: &nodes, seen: &nothing, now: &nothing.layout, author: &TreeAuthor::Whole };
+        absorber.run(tree.root(), &mut write).await?;
+        Ok(write.finish().unwrap_or_default())
+    }
+
+    /// Returns the versions that may be merged.
+    pub(super) fn with_states<'a>(&self, versions: &'a TwoWayVersions) -> Vec<(Cid, &'a Publication)> {
+        let members = versions.all().filter(|version| !self.deps.catalogue.is_excluded(&version.publisher));
+        members.filter_map(|version| Some((state_root(version)?, version))).collect()
+    }
+
+    /// Returns the key that a two-way name gets when it is encrypted, and after each rotation.
+    pub(crate) fn name_key(&self, name: &str) -> Option<ContentKey> {
+        Some(self.deps.keyring.as_ref()?.current().name_key(&p2p_node_util::plain_text::composed(name)))
+    }
+
+    pub(super) fn has_old_key(&self, version: &Publication) -> bool {
+        let key = version.wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped));
+        key.is_some_and(|key| self.wrap_key(&key) != version.wrapped_key)
+    }
+}
+
+impl Volume {
+    /// Makes the first state of a name that is not two-way yet, of its current version if it has one.
+    pub(super) async fn found(&self, state: &mut MergedState) -> Result<()> {
+        if !self.fs.shares_names() {
+            return Err(FsError::TwoWayInOpenNetwork);
+        }
+        let tree = match self.update(&mut *self.state.lock().await).await {
+            Err(why) if why.is_unused_name() => None,
+            tree => Some(tree?),
+        };
+        let Some(tree) = tree else {
+            *state = MergedState { is_unpublished: true, ..MergedState::default() };
+            return Ok(());
+        };
+        match self.fs.check_claim(&tree.head, Some(WriterKind::Sync)) {
+            Err(FsError::OtherWriter { name, machine, kind: WriterKind::Sync, .. }) => {
+                return Err(FsError::SyncedOneWay { name, machine });
+            }
+            checked => checked?,
+        }
+        if state.founded_on.as_ref() != Some(&tree.head) {
+            let first = self.fs.state_of(&tree).await?;
+            *state =
+                MergedState { is_unpublished: true, founded_on: Some(tree.head.clone()), ..MergedState::default() };
+            state.set(first, tree.content_key());
+        }
+        Ok(())
+    }
+
+    /// Merges the versions that are new. One that cannot be read now stays a head, and holds up no other.
+    pub(super) async fn merge(&self, state: &mut MergedState, versions: &TwoWayVersions) -> Result<()> {
+        let fs = &self.fs;
+        state.follow(versions);
+        let peers = *fs.deps.locate.changes().borrow();
+        if state.tried.is_none_or(|(at, then)| then != peers || at.elapsed() >= RETRY_PAUSE) {
+            state.unavailable.clear();
+            state.tried = Some((Instant::now(), peers));
+        }
+        for (root, version) in fs.with_states(versions) {
+            if state.has_merged(version) || state.refuses(version) || state.unavailable.contains_key(&root) {
+                continue;
+            }
+            match self.merge_version(state, versions, version).await {
+                Ok(()) => drop(state.merged.insert(root)),
+                Err(FsError::BadState(why)) => drop(state.refused.insert(root, why)),
+                Err(why) => drop(state.unavailable.insert(root, why)),
+            }
+        }
+        // Without this machine's last version, a folder could not tell whether its last commit has happened.
+        let own = versions.0.iter().filter_map(|line| line.newest_by(&fs.local())).filter_map(state_root);
+        let own = own.filter_map(|root| state.unavailable.get(&root)).find(|why| !fs.is_lost(why));
+        match own.or(state.unavailable.values().next().filter(|_| state.merged.is_empty())) {
+            Some(why) => Err(why.clone()),
+            None if state.merged.is_empty() => Err(state
+                .refused
+                .values()
+                .next()
+                .cloned()
+                .map_or(FsError::Changed(self.name.clone()), FsError::BadState)),
+            None => Ok(()),
+        }
+    }
+
+    async fn merge_version(&self, state: &mut MergedState, all: &TwoWayVersions, version: &Publication) -> Result<()> {
+        let fs = &self.fs;
+        let ours = state.layout.state.clone();
+        let seen = fs.vector_of(version).await?;
+        if seen.highest() > ours.seen.highest().saturating_add(MAX_COUNT_GAP) {
+            return Err(InvalidState::Count.into());
+        }
+        // Heads that have seen the same can differ in their key, and in the place of a directory that was deleted.
+        let is_rival = seen == ours.seen && all.heads().any(|head| head == version);
+        if ours.seen.covers(&seen) && !is_rival && !state.merged.is_empty() {
+            return Ok(());
+        }
+        let tree = fs.open_version(version.clone())?;
+        self.check_available(state, all, &tree).await?;
+        let root = state_root(version).ok_or(InvalidState::Encoding)?;
+        let (theirs, blocks) = state.blocks.read(&fs.nodes(&tree), root, seen).await?;
+        if theirs.seen.covers(&ours.seen) && (!is_rival || all.heads().count() == 1 || state.merged.is_empty()) {
+            state.set(theirs, tree.content_key());
+            state.is_unpublished = false;
+        } else {
+            self.join(state, &theirs, &tree).await?;
+        }
+        if state.key == tree.content_key() {
+            state.blocks = blocks;
+        }
+        Ok(())
+    }
+
+    /// Copies what a machine published out of contact. It may leave again before repair has done so, and a state with
+    /// its files could then not be published.
+    async fn check_available(&self, state: &MergedState, all: &TwoWayVersions, tree: &EditableTree) -> Result<()> {
+        let fs = &self.fs;
+        let is_copied = |version: &Publication| !version.terms().is_provisional || version.publisher == fs.local();
+        let is_base = |other: &&Publication| {
+            other.wrapped_key == tree.head.wrapped_key && (is_copied(other) || state.has_merged(other))
+        };
+        let Some(base) = all.all().find(is_base).filter(|_| !is_copied(&tree.head)) else { return Ok(()) };
+        let job = fs.deps.replicate.begin_renewal(tree.head.replicas).await;
+        let roots = (Some(fs.open_version(base.clone())?.roots()), tree.roots());
+        match fs.confirm_gained(&fs.nodes(tree), roots, (&job, false)).await {
+            Err(why) if !fs.is_lost(&why) => Err(why),
+            _ => Ok(job.finish().await.map(drop)?),
+        }
+    }
+
+    /// Merges a state that is concurrent with this machine's.
+    async fn join(&self, state: &mut MergedState, theirs: &TwoWayState, tree: &EditableTree) -> Result<()> {
+        let ours = state.layout.state.clone();
+        let newest = self.fs.name_key(&self.name);
+        let mut sides = [(&*ours, state.key.clone()), (theirs, tree.content_key())];
+        sides.sort_by_key(|(_, key)| (*key != newest, key.is_none(), key.as_ref().map(|key| *key.bytes())));
+        let [(first, key), (second, other_key)] = sides;
+
+        let run = state.take_writer();
+        let mut is_unpublished = key != other_key;
+        let mut rescue = |merged: TwoWayState, mover, deleter| {
+            let mut write = StateWrite::new(merged.clone().into(), self.fs.state_writer(run.id));
+            is_unpublished |= !write.rescue(mover, deleter).is_empty();
+            write.finish().unwrap_or(merged)
+        };
+        let mut merged = rescue(first.merge(second), second, first);
+        if key != other_key {
+            self.reseal(&mut merged, first, [other_key, key.clone()], tree.head.replicas).await?;
+        }
+        state.set(rescue(merged, first, second), key);
+        state.is_unpublished |= is_unpublished;
+        state.writer = Some(run);
+        Ok(())
+    }
+
+    /// Takes the entries of `state` that `done` lacks from the first key to the second.
+    pub(super) async fn reseal(
+        &self,
+        state: &mut TwoWayState,
+        done: &TwoWayState,
+        keys: [Option<ContentKey>; 2],
+        replicas: u8,
+    ) -> Result<()> {
+        let [from, to] = keys.map(|key| self.fs.new_nodes(&self.name, replicas, key));
+        let job = self.fs.begin_job(CopyWait::default().replication(replicas)).await?;
+        Resealer { from: &from, to: &to, job: &job }.state(state, done).await?;
+        Ok(job.finish().await.map(drop)?)
+    }
+}

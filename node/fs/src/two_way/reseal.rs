@@ -1,0 +1,131 @@
+//! Encrypts stored content again under another key. No dot changes, so no folder sees a change.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Chunk, Cid,
+    dag::{
+        ChildLink, DagLink, DagNode, DirectoryBuilder, FileAnnotation, FileBuilder, FileMetadata, decode,
+        symlink_with_profile,
+    },
+    seal::MAX_CONTENT_BYTES,
+    two_way::{EntryContent, InvalidState, StateFile, StateKind, TwoWayState},
+};
+
+use super::content::{DescribedLink, describe, with_logs};
+use crate::{FsError, Result, tree::DraftNodes};
+
+/// Files at once, each with one chunk in memory.
+const CONCURRENT_FILES: usize = 16;
+/// Levels of directories and of a file's nodes, which each take some of the stack.
+const MAX_DEPTH: usize = 128;
+
+/// Copies content from one key to another.
+pub(super) struct Resealer<'a> {
+    pub(super) from: &'a DraftNodes<FetchJob>,
+    pub(super) to: &'a DraftNodes<FetchJob>,
+    pub(super) job: &'a ReplicationJob,
+}
+
+impl Resealer<'_> {
+    /// Gives the new key to all entries of `state` but those of `done`.
+    pub(super) async fn state(&self, state: &mut TwoWayState, done: &TwoWayState) -> Result<()> {
+        for directory in state.directories.values_mut() {
+            let files = stream::iter(directory.files.clone()).map(|file| async move {
+                if done.has(&file) {
+                    return Ok::<_, FsError>(file);
+                }
+                let mut logs = Vec::new();
+                for (log, link) in &file.content.logs {
+                    logs.push((*log, self.content(*link, StateKind::File).await?));
+                }
+                let content = with_logs(self.content(file.content.node, file.content.kind).await?, &logs);
+                let content = EntryContent { mode: file.content.mode, ..content };
+                Ok(Arc::new(StateFile { content, ..StateFile::clone(&file) }))
+            });
+            Arc::make_mut(directory).files = files.buffered(CONCURRENT_FILES).try_collect().await?;
+        }
+        Ok(())
+    }
+
+    async fn content(&self, link: ChildLink, kind: StateKind) -> Result<EntryContent> {
+        // The new nodes may not have reached their holders yet.
+        let mut nodes = self.to.clone();
+        let DagLink { cid, tsize, .. } = self.dag(link.cid, 0, &mut nodes).await?;
+        match describe(&nodes, ChildLink { cid, tsize }, kind == StateKind::Repository).await? {
+            DescribedLink::Entry(content) => Ok(content),
+            DescribedLink::Directory(_) => Err(InvalidState::Encoding.into()),
+        }
+    }
+
+    /// Stores the DAG at `cid` under the new key. Its inner nodes also go into `nodes`.
+    #[boxed]
+    pub(super) async fn dag(&self, cid: Cid, depth: usize, nodes: &mut DraftNodes<FetchJob>) -> Result<DagLink> {
+        if depth > MAX_DEPTH {
+            return Err(self.too_large());
+        }
+        let chunk = self.from.read(cid).await?;
+        let profile = self.to.profile();
+        let mut made = Vec::new();
+        let link = match self.from.valid(decode(&chunk))? {
+            DagNode::Symlink { target, metadata } => {
+                let (root, link) = self.from.valid(symlink_with_profile(&target, metadata, &profile))?;
+                made.push(root);
+                link
+            }
+            DagNode::Directory { metadata, .. } | DagNode::Shard { metadata, .. } => {
+                let mut directory = DirectoryBuilder::with_profile(metadata, profile);
+                for (name, link) in self.from.entries(cid).await?.unwrap_or_default() {
+                    self.from.valid(directory.add_entry(name, self.dag(link.cid, depth + 1, nodes).await?))?;
+                }
+                self.from.valid(directory.finish(&mut |chunk| made.push(chunk)))?
+            }
+            DagNode::Leaf(leaf) => self.file(&chunk, self.leaves(leaf.bytes).await?, &mut made)?,
+            DagNode::File { inline, parts, .. } => {
+                let mut links = self.leaves(inline).await?;
+                for part in parts {
+                    links.push(self.dag(part.cid, depth + 1, nodes).await?);
+                }
+                self.file(&chunk, links, &mut made)?
+            }
+        };
+        for chunk in made {
+            nodes.keep(chunk.clone());
+            self.job.submit(chunk).await?;
+        }
+        Ok(link)
+    }
+
+    /// Encryption adds a few bytes, so a plain leaf of the greatest size becomes two.
+    async fn leaves(&self, mut bytes: Bytes) -> Result<Vec<DagLink>> {
+        let mut links = Vec::new();
+        while !bytes.is_empty() {
+            let leaf = self.to.profile().leaf(bytes.split_to(bytes.len().min(MAX_CONTENT_BYTES)));
+            let (link, chunk) = leaf.ok_or_else(|| self.too_large())?;
+            self.job.submit(chunk).await?;
+            links.push(link);
+        }
+        Ok(links)
+    }
+
+    fn file(&self, old: &Chunk, parts: Vec<DagLink>, made: &mut Vec<Chunk>) -> Result<DagLink> {
+        let mut file = FileBuilder::with_profile(FileMetadata::default(), self.to.profile());
+        parts.into_iter().for_each(|part| file.add_leaf(part, made));
+        let plain = file.finish(made);
+        let annotation = self.from.valid(FileAnnotation::of(old))?;
+        if annotation == FileAnnotation::default() {
+            return Ok(plain);
+        }
+        let (root, link) = annotation.wrap(plain, &self.to.profile()).ok_or_else(|| self.too_large())?;
+        made.push(root);
+        Ok(link)
+    }
+
+    fn too_large(&self) -> FsError {
+        FsError::TooLarge(self.from.name.clone())
+    }
+}

@@ -1,0 +1,42 @@
+//! Asks whether a file is open for writing (fcntl(2), "Leases").
+
+use std::fs::File;
+
+/// Returns whether any program has the file open or mapped for writing, or `None` if the system cannot tell. `file`
+/// must be open for reading only.
+#[cfg(target_os = "linux")]
+pub fn has_writer(file: &File) -> Option<bool> {
+    use std::{io, os::fd::AsRawFd as _};
+
+    use nix::libc;
+
+    /// From `asm-generic/fcntl.h`. The crate `libc` lacks it for glibc.
+    const F_SETSIG: libc::c_int = 10;
+    #[allow(unsafe_code)] // Neither nix nor rustix has leases.
+    let control = |command, argument: libc::c_int| {
+        // SAFETY: the descriptor is open, and both commands take an integer.
+        if unsafe { libc::fcntl(file.as_raw_fd(), command, argument) } == 0 {
+            Ok(())
+        } else {
+            Err(io::Error::last_os_error())
+        }
+    };
+    // A writer that comes during the lease raises a signal. SIGIO would end the process; this one is ignored.
+    control(F_SETSIG, libc::SIGURG).ok()?;
+    match control(libc::F_SETLEASE, libc::F_RDLCK) {
+        Ok(()) => control(libc::F_SETLEASE, libc::F_UNLCK).ok().map(|()| false),
+        Err(why) => (why.kind() == io::ErrorKind::WouldBlock && !is_share(file)).then_some(true),
+    }
+}
+
+/// NFS, CIFS and SMB2 also refuse a lease that their server has not granted.
+#[cfg(target_os = "linux")]
+fn is_share(file: &File) -> bool {
+    rustix::fs::fstatfs(file).is_ok_and(|disk| [0x6969, 0xff53_4d42, 0xfe53_4d42].contains(&(disk.f_type as u32)))
+}
+
+/// Only Linux has leases.
+#[cfg(not(target_os = "linux"))]
+pub fn has_writer(_: &File) -> Option<bool> {
+    None
+}

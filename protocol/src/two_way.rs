@@ -1,0 +1,27 @@
+//! The state of a name that several machines write, and its merge (`SPEC.md`, "Two-way names").
+//!
+//! It is an observed-remove set without tombstones (Bieniusa et al., "An optimized conflict-free replicated set",
+//! 2012). Each [`write`](mod@write) tags what it adds with a [`dot`]. The [`merge`] keeps an entry if both states have
+//! it, or if the other has never seen its dot. The [`layout`] turns a [`state`] into a tree with conflict copies, and
+//! [`blocks`] are its stored form.
+
+mod blocks;
+mod copy_name;
+mod dot;
+mod layout;
+mod merge;
+mod state;
+#[cfg(test)]
+mod tests;
+mod write;
+
+pub use self::{
+    blocks::{InvalidState, StatePart, part_of},
+    dot::{Dot, VersionVector, WriterId},
+    layout::{ShownDirectory, ShownFile, StateLayout},
+    state::{
+        ContentId, DatabaseLog, DirectoryHead, DirectoryPlace, EntryContent, StateDirectory, StateFile, StateKind,
+        TwoWayState, WriteTime, group_id, is_git_object, is_repository_name,
+    },
+    write::{StateWrite, StateWriter},
+};

@@ -1,0 +1,155 @@
+//! The blocks of a state, in postcard's wire format. A change rewrites only the blocks that it touches.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
+
+use super::{
+    DirectoryHead, Dot, StateDirectory, StateFile, StateKind, TwoWayState, VersionVector, WriterId, state::sort_files,
+};
+use crate::{
+    Cid,
+    dag::{ChildLink, check_new_name},
+};
+
+/// Files above which a directory gets twice as many blocks. That is 32 KiB with usual names, and a fifth of a chunk
+/// with the longest.
+const PART_FILES: usize = 256;
+/// Writers per block of the vector, about 5 KiB.
+const BLOCK_WRITERS: usize = 256;
+
+/// Why a state is not merged.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[allow(missing_docs)] // The messages document the variants.
+pub enum InvalidState {
+    #[error("a part of it cannot be decoded")]
+    Encoding,
+    #[error("{0:?} cannot be the name of a file")]
+    Name(String),
+    #[error("the folder above {0:?} is unknown")]
+    Parent(String),
+    #[error("its changes are numbered wrongly")]
+    Count,
+}
+
+/// One block of a directory.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StatePart {
+    /// The directory itself. Only the first block has it, so that a move rewrites no other.
+    pub head: Option<DirectoryHead>,
+    /// The files whose names [select](part_of) this block.
+    pub files: Vec<Arc<StateFile>>,
+}
+
+/// Returns which of a directory's `parts` blocks has the entries of `name`.
+pub fn part_of(name: &str, parts: usize) -> usize {
+    if parts <= 1 {
+        return 0;
+    }
+    let [a, b, c, d, ..] = *blake3::hash(name.as_bytes()).as_bytes();
+    u32::from_be_bytes([a, b, c, d]) as usize % parts
+}
+
+impl StatePart {
+    /// Returns its bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Decodes a block, whose names can then be used as components of a path.
+    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidState> {
+        let part: Self = decode(bytes)?;
+        let check = |name: &str| check_new_name(name).map_err(|_| InvalidState::Name(name.chars().take(255).collect()));
+        part.head.iter().filter(|head| head.id != Dot::TOP).try_for_each(|head| check(&head.place.name))?;
+        for StateFile { name, content, .. } in part.files.iter().map(|file| &**file) {
+            content.links(name).try_for_each(|(name, _)| check(&name))?;
+            let may_have_logs = content.kind == StateKind::File && content.logs.is_sorted_by(|a, b| a.0 < b.0);
+            if !may_have_logs && !content.logs.is_empty() {
+                return Err(InvalidState::Encoding);
+            }
+        }
+        Ok(part)
+    }
+}
+
+impl StateDirectory {
+    /// Splits it into its blocks.
+    pub fn to_parts(&self) -> Vec<StatePart> {
+        let count = self.files.len().div_ceil(PART_FILES).next_power_of_two();
+        let mut parts = vec![StatePart { head: None, files: Vec::new() }; count];
+        parts[0].head = Some(self.head.clone());
+        self.files.iter().for_each(|file| parts[part_of(&file.name, count)].files.push(file.clone()));
+        parts
+    }
+
+    /// Joins the blocks of a directory whose state has `seen` these writes.
+    pub fn from_parts(parts: Vec<StatePart>, seen: &VersionVector) -> Result<Self, InvalidState> {
+        let head = parts.first().and_then(|first| first.head.clone()).ok_or(InvalidState::Encoding)?;
+        let mut files: Vec<_> = parts.into_iter().flat_map(|part| part.files).collect();
+        for file in files.iter_mut().filter(|file| file.directory != head.id) {
+            Arc::make_mut(file).directory = head.id;
+        }
+        sort_files(&mut files);
+        let mut dots: Vec<_> = files.iter().map(|file| file.dot).chain(head.dots.iter().copied()).collect();
+        dots.sort_unstable();
+        if !dots.is_sorted_by(|a, b| a < b) || !dots.iter().all(|dot| dot.count > 0 && seen.has_seen(*dot)) {
+            return Err(InvalidState::Count);
+        }
+        Ok(Self { head, files })
+    }
+}
+
+impl VersionVector {
+    /// Returns its blocks, oldest writers first, so that a commit rewrites only the last.
+    pub fn to_blocks(&self) -> Vec<Vec<u8>> {
+        let mut writers: Vec<_> = self.0.iter().map(|(id, (count, label))| (count, id, label)).collect();
+        writers.sort_unstable();
+        writers.chunks(BLOCK_WRITERS).map(|block| encode(&block)).collect()
+    }
+
+    /// Adds the writers of a block.
+    pub fn add_block(&mut self, bytes: &[u8]) -> Result<(), InvalidState> {
+        let writers: Vec<(u64, WriterId, String)> = decode(bytes)?;
+        self.0.extend(writers.into_iter().map(|(count, id, label)| (id, (count, label))));
+        Ok(())
+    }
+}
+
+impl TwoWayState {
+    /// Joins the directories of a state.
+    pub fn from_directories(seen: VersionVector, all: Vec<Arc<StateDirectory>>) -> Result<Self, InvalidState> {
+        let count = all.len();
+        let state = Self { seen, directories: all.into_iter().map(|one| (one.head.id, one)).collect() };
+        let mut places = state.directories.values().map(|directory| &directory.head.place);
+        match places.find(|place| place.parent != Dot::TOP && !state.directories.contains_key(&place.parent)) {
+            Some(orphan) => Err(InvalidState::Parent(orphan.name.clone())),
+            None if state.directories.len() < count => Err(InvalidState::Encoding),
+            None => Ok(state),
+        }
+    }
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    // Only a sequence of unknown length fails.
+    postcard::to_allocvec(value).unwrap_or_default()
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, InvalidState> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((value, [])) => Ok(value),
+        _ => Err(InvalidState::Encoding),
+    }
+}
+
+impl Serialize for ChildLink {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.cid.to_bytes()[..], self.tsize).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for ChildLink {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (cid, tsize) = <(&[u8], u64)>::deserialize(deserializer)?;
+        Ok(Self { cid: Cid::from_bytes(cid).map_err(serde::de::Error::custom)?, tsize })
+    }
+}

@@ -1,0 +1,45 @@
+//! Names conflict copies. Every machine computes the same name, because the state has all that goes into it.
+
+use super::{DatabaseLog, StateFile, WriteTime};
+
+/// The longest name that common file systems take.
+const MAX_BYTES: usize = 255;
+/// A longer ending is a part of the title rather than a file type.
+const MAX_EXTENSION_BYTES: usize = 16;
+const MAX_LABEL_BYTES: usize = 64;
+
+/// Returns `notes (conflict, desk, 2026-05-03 14.07).txt`, with `number` after the time from 2 on.
+pub(super) fn copy_name(file: &StateFile, label: &str, number: u64) -> String {
+    let name = &file.name;
+    let dot = name.rfind('.').filter(|at| *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);
+    let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));
+    let label = &label[..label.floor_char_boundary(MAX_LABEL_BYTES)];
+    let label = label.replace(|letter: char| letter.is_control() || "/\\<>:\"|?*".contains(letter), "_");
+    let number = if number > 1 { format!(" {number}") } else { String::new() };
+    let ending = format!(" (conflict, {label}, {}{number}){extension}", local_minute(file.time));
+    let log_bytes = if file.content.logs.is_empty() { 0 } else { DatabaseLog::Journal.ending().len() };
+    format!("{}{ending}", &stem[..stem.floor_char_boundary(MAX_BYTES - log_bytes - ending.len())])
+}
+
+fn local_minute(time: WriteTime) -> String {
+    /// The Gregorian calendar repeats after 400 years.
+    const CYCLE_DAYS: u64 = 146_097;
+    let minutes = (time.seconds / 60).saturating_add_signed(time.offset_minutes.into());
+    let mut year = 1970 + minutes / 1440 / CYCLE_DAYS * 400;
+    let mut month = 1;
+    let mut day = minutes / 1440 % CYCLE_DAYS;
+    while let Some(rest) = day.checked_sub(days_in(year, month)) {
+        day = rest;
+        year += month / 12;
+        month = month % 12 + 1;
+    }
+    format!("{year}-{month:02}-{:02} {:02}.{:02}", day + 1, minutes / 60 % 24, minutes % 60)
+}
+
+fn days_in(year: u64, month: u64) -> u64 {
+    match month {
+        2 => 28 + u64::from(year.is_multiple_of(4) && !year.is_multiple_of(100) || year.is_multiple_of(400)),
+        4 | 6 | 9 | 11 => 30,
+        _ => 31,
+    }
+}

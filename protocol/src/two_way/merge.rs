@@ -1,0 +1,81 @@
+//! Merges two states, without a clock or a common ancestor.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{DirectoryHead, Dot, StateDirectory, StateFile, StateWrite, TwoWayState, state::sort_files};
+
+impl TwoWayState {
+    /// Returns the merge: an entry stays if both have it, or if the other has never seen its dot. An entry that both
+    /// have under different keys is taken from `self`.
+    #[must_use]
+    pub fn merge(&self, other: &Self) -> Self {
+        let mut merged = self.clone();
+        merged.seen.join(&other.seen);
+        for id in self.directories.keys().chain(other.directories.keys()).collect::<BTreeSet<_>>() {
+            if self.directories.get(id) != other.directories.get(id) {
+                merged.directories.insert(*id, self.merge_directory(other, *id).into());
+            }
+        }
+        merged.trim();
+        merged
+    }
+
+    fn merge_directory(&self, other: &Self, id: Dot) -> StateDirectory {
+        let absent = StateDirectory::default();
+        let [ours, theirs] = [self, other].map(|state| state.directories.get(&id).map_or(&absent, |found| found));
+
+        let kept = ours.files.iter().filter(|file| theirs.has(file) || !other.seen.has_seen(file.dot));
+        let new = theirs.files.iter().filter(|file| !self.seen.has_seen(file.dot));
+        let mut files: Vec<_> = kept.chain(new).cloned().collect();
+        sort_files(&mut files);
+
+        let kept = ours.head.dots.iter().filter(|dot| theirs.head.dots.contains(dot) || !other.seen.has_seen(**dot));
+        let new = theirs.head.dots.iter().filter(|dot| !self.seen.has_seen(**dot));
+        let mut dots: Vec<_> = kept.chain(new).copied().collect();
+        dots.sort_unstable();
+
+        let place = std::cmp::max(&ours.head.place, &theirs.head.place).clone();
+        StateDirectory { head: DirectoryHead { id, place, dots, mode: ours.head.mode.max(theirs.head.mode) }, files }
+    }
+
+    /// Returns the directories that this state moved while `other` deleted them, and those below them.
+    fn moved_while_deleted(&self, other: &Self) -> Vec<&StateDirectory> {
+        let is_deleted = |id: &Dot| other.directories.get(id).is_none_or(|theirs| theirs.head.dots.is_empty());
+        let is_moved = |head: &DirectoryHead| {
+            other.seen.has_seen(head.id) && head.dots.iter().any(|dot| !other.seen.has_seen(*dot))
+        };
+        let mut found = Vec::new();
+        let mut children = BTreeMap::<_, Vec<_>>::new();
+        for (_, directory) in self.directories.iter().filter(|(id, _)| **id != Dot::TOP && is_deleted(id)) {
+            match is_moved(&directory.head) {
+                true => found.push(&**directory),
+                false => children.entry(directory.head.place.parent).or_default().push(&**directory),
+            }
+        }
+        let mut next = 0;
+        while let Some(directory) = found.get(next) {
+            found.extend(children.remove(&directory.head.id).unwrap_or_default());
+            next += 1;
+        }
+        found
+    }
+}
+
+impl StateWrite {
+    /// Writes the files again that the merge has dropped because `mover` moved their directory while `deleter` deleted
+    /// it. Moving a folder out of `Downloads` must save it from a clean-up elsewhere. Returns the new entries.
+    pub fn rescue(&mut self, mover: &TwoWayState, deleter: &TwoWayState) -> Vec<Arc<StateFile>> {
+        let mut rescued = Vec::new();
+        for directory in mover.moved_while_deleted(deleter) {
+            let merged = self.base().directories.get(&directory.head.id).cloned().unwrap_or_default();
+            self.revive(&directory.head);
+            for file in directory.files.iter().filter(|file| merged.named(&file.name).is_empty()) {
+                rescued.push(self.add_file(file.directory, &file.name, file.content.clone()));
+            }
+        }
+        rescued
+    }
+}

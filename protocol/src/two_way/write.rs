@@ -1,0 +1,155 @@
+//! One commit's changes of a state. A change replaces the dots that its author saw, and no others.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
+
+use super::{
+    DirectoryHead, DirectoryPlace, Dot, EntryContent, StateDirectory, StateFile, TwoWayState, WriteTime, WriterId,
+    state::sort_files,
+};
+
+/// The author of a commit.
+#[derive(Clone, Debug)]
+pub struct StateWriter {
+    /// The base must have seen all earlier commits with this id.
+    pub id: WriterId,
+    /// Its machine's label.
+    pub label: String,
+    /// The time of the commit.
+    pub time: WriteTime,
+}
+
+/// The changes of one commit.
+#[derive(Debug)]
+pub struct StateWrite {
+    base: Arc<TwoWayState>,
+    writer: StateWriter,
+    next: Dot,
+    /// Their files are not sorted, and include the removed ones.
+    edited: BTreeMap<Dot, StateDirectory>,
+    removed: HashSet<Dot>,
+}
+
+impl StateWrite {
+    /// Begins a commit whose dots are above all that `base` has seen.
+    pub fn new(base: Arc<TwoWayState>, writer: StateWriter) -> Self {
+        let next = Dot { count: base.seen.highest().max(1).saturating_add(1), writer: writer.id, index: 0 };
+        Self { base, writer, next, edited: BTreeMap::new(), removed: HashSet::new() }
+    }
+
+    /// Gives a commit that is still empty a new writer and dots below all that the base has seen, so that its files lose
+    /// every conflict. It must not move a directory.
+    pub fn yield_to_base(&mut self, random: u64) {
+        /// Keeps concurrent first contacts apart, and leaves room for a million in a row.
+        const ID_STEP: u64 = 1 << 44;
+        let lowest = self.base.seen.0.iter().find(|(_, (count, _))| *count == 1).map_or(WriterId::MAX, |(id, _)| *id);
+        self.next = Dot { count: 1, writer: lowest.wrapping_sub(1 + random % ID_STEP), index: 0 };
+    }
+
+    /// Returns the state before the commit.
+    pub fn base(&self) -> &Arc<TwoWayState> {
+        &self.base
+    }
+
+    /// Makes a directory usable that its author still has, although the base may have dropped it. Call it for the
+    /// directories above too. It returns only if something is put below it.
+    pub fn revive(&mut self, head: &DirectoryHead) {
+        if !self.base.directories.contains_key(&head.id) {
+            let head = DirectoryHead { dots: Vec::new(), ..head.clone() };
+            self.edited.entry(head.id).or_insert(StateDirectory { head, files: Vec::new() });
+        }
+    }
+
+    /// Adds an entry to a directory of the base, or to one that was made or revived.
+    pub fn add_file(&mut self, directory: Dot, name: &str, content: EntryContent) -> Arc<StateFile> {
+        let dot = self.dot();
+        let file =
+            Arc::new(StateFile { dot, directory, name: name.to_owned(), time: self.writer.time, serial: 1, content });
+        self.edit(directory).files.push(file.clone());
+        file
+    }
+
+    /// Removes an entry of `directory`, or a dot of its own, if the base still has that.
+    pub fn remove(&mut self, directory: Dot, dot: Dot) {
+        if self.base.directories.contains_key(&directory) {
+            self.edit(directory);
+            self.removed.insert(dot);
+        }
+    }
+
+    /// Removes the dots that keep a directory while it is empty.
+    pub fn remove_directory(&mut self, seen: &DirectoryHead) {
+        seen.dots.iter().for_each(|dot| self.remove(seen.id, *dot));
+    }
+
+    /// Makes a directory.
+    pub fn add_directory(&mut self, parent: Dot, name: &str, mode: Option<u32>) -> DirectoryHead {
+        let id = self.dot();
+        let place = DirectoryPlace { dot: id, parent, name: name.to_owned() };
+        let head = DirectoryHead { id, place, dots: vec![id], mode: mode.map(|mode| (id, mode)) };
+        self.edit(id).head = head.clone();
+        head
+    }
+
+    /// Moves a directory. Nothing in it is touched, so edits that are made elsewhere follow it.
+    pub fn move_directory(&mut self, seen: &mut DirectoryHead, parent: Dot, name: &str) {
+        self.revive(seen);
+        self.remove_directory(seen);
+        let dot = self.dot();
+        seen.place = DirectoryPlace { dot, parent, name: name.to_owned() };
+        seen.dots = vec![dot];
+        let head = &mut self.edit(seen.id).head;
+        head.place = seen.place.clone();
+        head.dots.push(dot);
+    }
+
+    /// Sets the permission bits of a directory.
+    pub fn set_mode(&mut self, seen: &mut DirectoryHead, mode: u32) {
+        self.revive(seen);
+        seen.mode = Some((self.dot(), mode));
+        self.edit(seen.id).head.mode = seen.mode;
+    }
+
+    /// Returns the new state, or `None` if nothing has changed.
+    pub fn finish(self) -> Option<TwoWayState> {
+        let mut state = TwoWayState::clone(&self.base);
+        let edited: HashSet<_> = self.edited.keys().copied().collect();
+        for (id, mut directory) in self.edited {
+            // A revived directory that a cycle had lifted to the top can have a parent that its author never had.
+            let parent = &mut directory.head.place.parent;
+            if !edited.contains(parent) && !self.base.directories.contains_key(parent) {
+                *parent = Dot::TOP;
+            }
+            directory.files.retain(|file| !self.removed.contains(&file.dot));
+            directory.head.dots.retain(|dot| !self.removed.contains(dot));
+            sort_files(&mut directory.files);
+            for named in directory.files.chunk_by_mut(|a, b| a.name == b.name).filter(|named| named.len() > 1) {
+                let is_alike = |old: &&Arc<StateFile>| {
+                    self.base.seen.has_seen(old.dot)
+                        && self.base.seen.label(old.dot.writer) == self.writer.label
+                        && old.time.seconds / 60 == self.writer.time.seconds / 60
+                };
+                let serial = named.iter().filter(is_alike).map(|old| old.serial.saturating_add(1)).max().unwrap_or(1);
+                let new = named.iter_mut().filter(|file| !self.base.seen.has_seen(file.dot));
+                new.for_each(|file| Arc::make_mut(file).serial = serial);
+            }
+            state.directories.insert(id, directory.into());
+        }
+        state.trim();
+        let is_changed = self.next.index > 0 || state.directories != self.base.directories;
+        state.seen.0.insert(self.next.writer, (self.next.count, self.writer.label));
+        is_changed.then_some(state)
+    }
+
+    fn dot(&mut self) -> Dot {
+        self.next.index += 1;
+        self.next
+    }
+
+    fn edit(&mut self, id: Dot) -> &mut StateDirectory {
+        let known = || self.base.directories.get(&id).map(|known| StateDirectory::clone(known)).unwrap_or_default();
+        self.edited.entry(id).or_insert_with(known)
+    }
+}

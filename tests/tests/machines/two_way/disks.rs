@@ -1,0 +1,114 @@
+//! Disks that refuse names or bytes, and names that must not be written.
+
+use libp2p::identity::Keypair;
+use p2p_protocol::catalogue::{Lineage, Publication, SignedPublication, TimelineOrigin};
+use p2p_tests::{
+    drive::DriveClient,
+    process::{
+        DEFAULT_NETWORK, ScratchDir,
+        evil::{EvilPeer, Tactic},
+        forge, membership,
+        mounts::SmallDisk,
+        text, utf8,
+    },
+};
+
+use super::{pair, start, versions};
+
+pub fn exfat() -> Result<(), String> {
+    let work = ScratchDir::new("exfat");
+    let disk = SmallDisk::exfat(&work.join("image"))?;
+    let setup = "echo 1 >README; echo 2 >Readme; mkdir d:d; echo 3 >d:d/a:b; chmod 750 d:d/a:b";
+    let [desk, lap] = start(setup, |options| disk.visible_to(options));
+    let sync = || lap.run_words(&["sync", "--two-way", utf8(&disk.path().join("docs"))]).ok();
+    sync();
+    assert!(disk.shell("cd docs && grep 2 'Readme (2)' && echo 4 >'Readme (2)' && echo 5 >d_d/a_b").0);
+    sync();
+    desk.wait_for_docs("README=1 Readme=4 d:d/a:b=5");
+    assert_eq!(desk.shell("stat -c %a docs/d:d/a:b"), "750");
+
+    desk.shell("cd docs; mv README readme; mv d:d D:D; echo 6 >Readme");
+    desk.run("sync docs").ok();
+    let before = versions(&desk);
+    sync();
+    sync();
+    assert_eq!(
+        disk.shell("cd docs && grep -r . * | LC_ALL=C sort | xargs").1.trim(),
+        "D_D/a_b:5 Readme (2):6 readme:1"
+    );
+    assert_eq!(versions(&lap), before);
+    Ok(())
+}
+
+pub fn obstacles() -> Result<(), String> {
+    let disk = SmallDisk::new(8)?;
+    let [desk, lap] = start("mkdir fixed; echo 0 | tee fixed/f >small", |options| disk.visible_to(options));
+    let sync = || lap.run_words(&["sync", "--two-way", utf8(&disk.path().join("docs"))]);
+    sync().ok();
+    assert!(
+        disk.shell("head -c 5M /dev/urandom >filler && mount --bind -o ro docs/fixed docs/fixed && echo 1 >docs/own").0
+    );
+    desk.shell(
+        "cd docs; head -c 4M /dev/urandom >large; echo 1 | tee fixed/f >small; mkdir -p $(printf '%0200d/' $(seq 21))",
+    );
+    assert!(desk.run("sync docs").expect_code(7).to_string().contains("bytes long"));
+    desk.shell("rm -r docs/000*");
+    desk.run("sync docs").ok();
+    for said in [sync().expect_code(7).to_string(), lap.node.status().to_string()] {
+        assert!(said.contains("docs/large") && said.contains("no space") && said.contains("docs/fixed"), "{said}");
+    }
+    assert!(lap.node.status_text().contains("Some files of docs are not synced"));
+    assert!(disk.shell("grep 1 docs/small && rm filler && umount docs/fixed").0);
+    sync().ok();
+    assert!(disk.shell(&format!("grep 1 docs/fixed/f && cmp docs/large {}", desk.path("docs/large").display())).0);
+    desk.wait_for("grep 1 docs/own");
+    Ok(())
+}
+
+pub fn confinement() -> Result<(), String> {
+    let [desk, lap] = pair("echo 0 >f; ln -s ../outside d");
+    lap.shell("mkdir outside");
+    desk.run("sync --stop docs").ok();
+    desk.shell("mkdir -p other/d; echo 1 >other/d/f");
+    desk.run("add --name docs other").ok();
+    let drive = DriveClient::new(&desk.node);
+    for name in [".P2P-SYNC", ".p2p-sync"] {
+        drive.dav(&format!("MKCOL docs/{name}"), &[], "", 201);
+        drive.dav(&format!("PUT docs/{name}/record"), &[], "foreign", 201);
+    }
+    lap.node.wait_for_file("docs/.p2p-sync/record", Some("foreign"));
+    lap.run("sync docs").expect_code(7);
+    lap.wait_for_docs("d(desk)=-> ../outside d/f=1 f=0");
+    assert_eq!(lap.shell("ls -A outside; grep -rl foreign docs || true"), "");
+    assert!(lap.node.status_text().contains("docs/.P2P-SYNC"));
+    Ok(())
+}
+
+pub fn malformed() -> Result<(), String> {
+    let [desk, lap] = pair("echo 0 >f");
+    // The blocks of a state in which the writer 7 has made a directory called `..`.
+    desk.shell(
+        r"mkdir -p state/%state; cd state; printf '\1\2\7\1x' >%seen0
+        printf '\1\2\7\1\2\7\1\0\0\0\2..\1\2\7\1\0\0' >%state/2.7.1-0000",
+    );
+    let lineage = Lineage {
+        origins: [TimelineOrigin::first(&desk.node.peer_id().parse().expect("a peer id"))].into(),
+        attributes: text(&desk.node.add(&desk.path("state"))["cid"]).parse().ok(),
+        has_state: true,
+        ..Lineage::default()
+    };
+    let keypair = Keypair::generate_ed25519();
+    let sample = SignedPublication::decode_trusted(&forge::publication(DEFAULT_NETWORK, &keypair, 1, b"anything"));
+    let version =
+        Publication { name: Some("docs".to_owned()), version: 9, lineage, ..sample.expect("valid").into_parts().0 };
+    let signed = SignedPublication::sign(&keypair, membership(DEFAULT_NETWORK).id(), version).expect("valid");
+    let peer = EvilPeer::start(DEFAULT_NETWORK, &[&lap.node], Tactic::Silence, forge::Chunks::new());
+    peer.wait_until_connected_to(&lap.node);
+    assert_eq!(peer.push_publications(&lap.node, [signed.bytes().to_vec().into()]), 1);
+    drop(peer);
+    assert!(text(&lap.node.wait_for_sync("apart")["summary"]).contains("\"..\" cannot be the name of a file"));
+    lap.shell("echo 1 >docs/f");
+    desk.wait_for_docs("f=1");
+    assert_eq!(lap.shell("ls -A"), "docs");
+    Ok(())
+}

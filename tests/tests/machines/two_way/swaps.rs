@@ -1,0 +1,88 @@
+//! Kills and saves at chosen steps of a swap. `strace` holds the daemon at the system call.
+
+use std::{
+    fs,
+    io::Write as _,
+    process::{Child, Command, Stdio},
+};
+
+use p2p_tests::process::{TIMEOUT, UserHome, wait::check, wait_until};
+
+use super::{pair, versions};
+
+/// Dropping it lets the daemon go on.
+struct Tracer(Child);
+
+impl Tracer {
+    /// Does `action` at the daemon's calls of `call` that concern the folder, and logs them in the file `trace`.
+    fn attach(home: &UserHome, call: &str, action: &str) -> Result<Self, String> {
+        let mut strace = Command::new("strace");
+        strace.args(["-f", "-p", &home.node.pid().to_string(), "-e", &format!("trace={call}")]);
+        for path in ["docs", "docs/.p2p-sync", "docs/.p2p-sync/record"] {
+            strace.arg("-P").arg(home.path(path));
+        }
+        strace.args(["-e", &format!("inject={call}:{action}")]).stdin(Stdio::null());
+        let tracer =
+            Self(strace.stderr(fs::File::create(home.path("trace")).expect("a file")).spawn().expect("it starts"));
+        home.wait_for("grep -q attach trace");
+        check(home.shell("cat trace").contains("attached"), "strace may not attach to a process").map(|()| tracer)
+    }
+}
+
+impl Drop for Tracer {
+    fn drop(&mut self) {
+        let _has_ended = self.0.kill();
+        let _status = self.0.wait();
+    }
+}
+
+pub fn kills() -> Result<(), String> {
+    let [desk, mut lap] = pair("mkdir d0; echo 0 | tee f g g-wal n0 >d0/f");
+    // Calls are counted for each thread, and one thread takes a whole batch: the move, the removal, or the new files.
+    let steps = (1..=7).map(|nth| ("renameat2", nth)).chain((1..=5).map(|nth| ("fsync", nth)));
+    for (new, (call, nth)) in (1..).zip(steps) {
+        let old = new - 1;
+        lap.wait_for("[ \"$(ls docs/.p2p-sync)\" = record ]");
+        desk.run("sync --pause docs").ok();
+        desk.shell(&format!("cd docs; mv d{old} d{new}; rm n{old}; echo {new} | tee f g g-wal >n{new}"));
+        let tracer = Tracer::attach(&lap, call, &format!("signal=KILL:when={nth}"))?;
+        // The kill may come before the copy is confirmed.
+        desk.run("sync --resume docs");
+        let before = versions(&desk);
+        wait_until(&format!("the kill at {call} {nth}"), TIMEOUT, || check(!lap.node.is_alive(), "it runs"));
+        drop(tracer);
+        lap.node.restart();
+        lap.node.wait_for_peers(1);
+        lap.wait_for_docs(&format!("d{new}/f=0 f={new} g={new} g-wal={new} n{new}={new}"));
+        lap.run("sync docs").ok();
+        assert_eq!(versions(&lap), before, "after a kill at {call} {nth}");
+    }
+    Ok(())
+}
+
+pub fn saves() -> Result<(), String> {
+    let [desk, lap] = pair("echo 0 | tee a b c >d");
+    let races = [
+        ("echo desk >a", "echo lap >new; mv new a", "a=lap a(desk)=desk b=0 c=0 d=0"),
+        ("echo desk >b", "echo lap >b", "a=lap a(desk)=desk b=lap b(desk)=desk c=0 d=0"),
+        ("rm c", "echo lap >c", "a=lap a(desk)=desk b=lap b(desk)=desk c=lap d=0"),
+    ];
+    for (on_desk, in_the_gap, expected) in races {
+        lap.wait_for("[ \"$(ls docs/.p2p-sync)\" = record ]");
+        let tracer = Tracer::attach(&lap, "renameat2", "delay_enter=600s")?;
+        desk.shell(&format!("cd docs; {on_desk}"));
+        lap.wait_for("grep -q renameat2 trace");
+        lap.shell(&format!("cd docs; {in_the_gap}"));
+        drop(tracer);
+        [&desk, &lap].iter().for_each(|home| home.wait_for_docs(expected));
+    }
+
+    let mut open = fs::OpenOptions::new().append(true).open(lap.path("docs/d")).expect("it exists");
+    desk.shell("cd docs; echo desk >d; rm a* b* c");
+    lap.wait_for_docs("d=desk");
+    lap.wait_for("[ $(ls docs/.p2p-sync | wc -l) = 2 ]");
+    open.write_all(b"late").expect("it is open");
+    drop(open);
+    [&desk, &lap].iter().for_each(|home| home.wait_for_docs("d=0\nlate d(desk)=desk"));
+    Ok(())
+}

@@ -1,0 +1,270 @@
+//! The operations on a name that three machines sync in both directions, and its laws.
+//!
+//! Every save has a content of its own. The ledger knows only which contents were saved, and which a user has seen and
+//! replaced or deleted. So it holds for every order in which the machines meet.
+
+use std::{collections::BTreeSet, fs, path::PathBuf, process::Command};
+
+use p2p_node::{
+    api::commands::{add::AddRequest, sync::SyncStartRequest},
+    report::{SyncLine, SyncState},
+};
+use p2p_tests::process::two_way::files_in;
+use serde_json::json;
+
+use super::{
+    SETTLE, World, events, fronts,
+    laws::{Verdict, Violation, require},
+    steps::{Pace, Step},
+};
+use crate::{
+    client::{Answer, Login},
+    machines::{LABELS, Machine},
+};
+
+pub const NAME: &str = "shared";
+const NO_SAVE_IS_LOST: &str = "two-way, no save is lost";
+const NOTHING_RETURNS: &str = "two-way, nothing deleted returns";
+const TREES_END_EQUAL: &str = "two-way, all trees end equal";
+const VERSIONS_STOP: &str = "two-way, versions stop";
+
+#[derive(Default)]
+pub struct TwoWayLedger {
+    machines: BTreeSet<Machine>,
+    is_encrypted: bool,
+    saved: BTreeSet<String>,
+    ended: BTreeSet<String>,
+    /// The contents that a move may have saved from their end, or whose end is undecided.
+    may_stay: BTreeSet<String>,
+}
+
+impl TwoWayLedger {
+    pub fn is_used(&self) -> bool {
+        !self.machines.is_empty()
+    }
+}
+
+/// Returns whether a trace may wait for a day, and waits at its end until all is freed. That costs more than its steps.
+pub fn has_long_waits(seed: u64) -> bool {
+    seed % 10 == 1
+}
+
+/// The NAS has no folder, so its steps are the laptop's.
+fn user(step: &Step) -> Machine {
+    if step.machine == 0 { LABELS.len() - 1 } else { step.machine }
+}
+
+/// Returns the file or directory that a step acts on. It is picked among those that exist, conflict copies too.
+fn target(world: &World, step: &Step, is_directory: bool) -> Option<PathBuf> {
+    let folder = world.machines.home(user(step), NAME);
+    let paths =
+        files_in(&folder).into_keys().flat_map(|path| Vec::from_iter(folder.join(path).ancestors().map(PathBuf::from)));
+    let paths: BTreeSet<_> = paths.filter(|path| *path > folder && path.is_dir() == is_directory).collect();
+    let pick = (world.two_way.saved.len() + usize::from(step.path.as_bytes()[0])).checked_rem(paths.len())?;
+    paths.into_iter().nth(pick)
+}
+
+/// Syncs a folder, and confirms its deletions.
+async fn sync(world: &World, machine: Machine) -> Answer<SyncLine> {
+    let client = world.machines.client(machine);
+    let mut request = json!({
+        "path": world.machines.home(machine, NAME), "options": { "encrypt": world.two_way.is_encrypted },
+        "two_way": true, "yes": true, "confirm": false, "replace": false,
+    });
+    let line = client.command::<SyncStartRequest>(request.clone()).await?.remove(0);
+    request["confirm"] = true.into();
+    if line.state == SyncState::DeletionsWait {
+        Ok(client.command::<SyncStartRequest>(request).await?.remove(0))
+    } else {
+        Ok(line)
+    }
+}
+
+/// Has the folder synced, unless the step is hurried. Its watcher then finds the change at some time.
+pub async fn join(world: &mut World, step: &Step) -> Verdict {
+    let machine = user(step);
+    world.two_way.machines.insert(machine);
+    if step.pace != Pace::Hurried && world.machines.is_running(machine) {
+        let answer = world.at_pace(step, sync(world, machine)).await;
+        tracing::info!("{answer:?}: {:?}", files_in(&world.machines.home(machine, NAME)));
+    }
+    if let Pace::Killed(_) = step.pace {
+        world.machines.kill(machine).await;
+    }
+    Ok(())
+}
+
+pub async fn encrypt(world: &mut World, step: &Step) -> Verdict {
+    world.two_way.is_encrypted = true;
+    join(world, step).await
+}
+
+/// The old content is read through the same descriptor, since a swap can come at any moment.
+fn write(world: &mut World, path: &std::path::Path) -> std::io::Result<()> {
+    path.parent().map(fs::create_dir_all).transpose()?;
+    let content = world.record.new_content();
+    let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+    world.two_way.ended.insert(std::io::read_to_string(&file)?);
+    std::os::unix::fs::FileExt::write_all_at(&file, content.as_bytes(), 0)?;
+    file.set_len(content.len() as u64)?;
+    world.two_way.saved.insert(content);
+    Ok(())
+}
+
+pub async fn save(world: &mut World, step: &Step) -> Verdict {
+    let _a_directory_is_there = write(world, &world.machines.home(user(step), NAME).join(step.path));
+    join(world, step).await
+}
+
+pub async fn save_deep(world: &mut World, step: &Step) -> Verdict {
+    let _a_file_is_there = target(world, step, true).map(|directory| write(world, &directory.join(step.path)));
+    join(world, step).await
+}
+
+pub async fn edit(world: &mut World, step: &Step) -> Verdict {
+    let _has_gone = target(world, step, false).map(|file| write(world, &file));
+    join(world, step).await
+}
+
+/// Moves an entry into a desktop's trash, which shows exactly what was deleted.
+async fn delete_entry(world: &mut World, step: &Step, is_directory: bool) -> Verdict {
+    let trash = world.machines.home(user(step), "trash");
+    fs::create_dir_all(&trash).expect("a writable directory");
+    let _has_gone =
+        target(world, step, is_directory).map(|path| fs::rename(path, trash.join(world.record.new_content())));
+    world.two_way.ended.extend(files_in(&trash).into_values());
+    join(world, step).await
+}
+
+pub async fn delete(world: &mut World, step: &Step) -> Verdict {
+    delete_entry(world, step, false).await
+}
+
+pub async fn delete_directory(world: &mut World, step: &Step) -> Verdict {
+    delete_entry(world, step, true).await
+}
+
+async fn move_entry(world: &mut World, step: &Step, is_directory: bool) -> Verdict {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+    let to = world.machines.home(user(step), NAME).join(step.path);
+    if target(world, step, is_directory)
+        .is_some_and(|from| renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE).is_ok())
+    {
+        world.two_way.may_stay.extend(files_in(&to).into_values().chain(fs::read_to_string(&to)));
+    }
+    join(world, step).await
+}
+
+pub async fn move_file(world: &mut World, step: &Step) -> Verdict {
+    move_entry(world, step, false).await
+}
+
+pub async fn move_directory(world: &mut World, step: &Step) -> Verdict {
+    move_entry(world, step, true).await
+}
+
+/// Opens a file on the drive as an office program does, and saves it later.
+pub async fn drive_edit(world: &mut World, step: &Step) -> Verdict {
+    let client = world.machines.client(step.machine);
+    let file = format!("{NAME}/{}", step.path);
+    let Ok(lock) = client.lock(&file).await else { return Ok(()) };
+    let Ok(old) = client.http(Login::Drive, &format!("GET /dav/{file}"), "").await else { return Ok(()) };
+    world.wait(SETTLE).await;
+    let content = world.record.new_content();
+    if client.put_locked(&file, &lock, &content).await.is_ok() {
+        world.two_way.saved.insert(content);
+    }
+    // It stays if it has become a conflict copy meanwhile.
+    world.two_way.may_stay.insert(old.clone());
+    world.two_way.ended.insert(old);
+    Ok(())
+}
+
+pub async fn add_into(world: &mut World, step: &Step) -> Verdict {
+    let content = world.record.new_content();
+    let path = world.machines.home(step.machine, &content);
+    fs::create_dir_all(path.parent().expect("a home"))
+        .and_then(|()| fs::write(&path, &content))
+        .expect("a writable directory");
+    let request = json!({ "path": path, "shown": content, "options": { "into": NAME } });
+    if world.at_pace(step, world.machines.client(step.machine).command::<AddRequest>(request)).await.is_ok() {
+        world.two_way.saved.insert(content);
+    }
+    Ok(())
+}
+
+pub async fn upload(world: &mut World, step: &Step) -> Verdict {
+    let content = world.record.new_content();
+    let client = world.machines.client(step.machine);
+    if world.at_pace(step, fronts::upload_file(&client, NAME, &content)).await.is_ok() {
+        world.two_way.saved.insert(content);
+    }
+    Ok(())
+}
+
+/// Copies a folder with its record, or puts that copy back. Both wait for a moment at which it has no unsent save.
+pub async fn back_up_or_restore(world: &mut World, step: &Step) -> Verdict {
+    let machine = user(step);
+    if !world.machines.is_running(machine) || !is_calm(&sync(world, machine).await) {
+        return Ok(());
+    }
+    let [folder, backup] = [NAME, "folder-backup"].map(|name| world.machines.home(machine, name));
+    world.machines.kill(machine).await;
+    if backup.exists() {
+        fs::remove_dir_all(&folder).and_then(|()| fs::rename(&backup, &folder)).expect("a writable directory");
+    } else {
+        assert!(Command::new("cp").arg("-a").args([folder, backup]).status().expect("cp runs").success());
+    }
+    world.machines.start(machine).await;
+    join(world, step).await
+}
+
+fn is_calm(line: &Answer<SyncLine>) -> bool {
+    line.as_ref().is_ok_and(|line| line.state == SyncState::InStep && line.pending == 0)
+}
+
+/// Lets all machines meet, and checks the laws.
+pub async fn at_the_end(world: &mut World) -> Verdict {
+    if !world.two_way.is_used() {
+        return Ok(());
+    }
+    events::reunite(world).await;
+    let nas = world.machines.client(0);
+    let mut versions = Vec::new();
+    let mut lines = Vec::new();
+    for _ in 0..3 {
+        lines.clear();
+        for machine in &world.two_way.machines {
+            lines.push(sync(world, *machine).await);
+        }
+        world.wait(4 * SETTLE).await;
+        versions.push(nas.history(NAME).await.ok().map(|history| history[0].version));
+    }
+    require!(TREES_END_EQUAL, lines.iter().all(is_calm), "{lines:?}");
+    require!(VERSIONS_STOP, versions[1] == versions[2], "{versions:?}");
+
+    let ledger = &world.two_way;
+    let mut trees: Vec<_> =
+        ledger.machines.iter().map(|machine| files_in(&world.machines.home(*machine, NAME))).collect();
+    require!(TREES_END_EQUAL, trees.iter().all(|tree| *tree == trees[0]), "{trees:#?}");
+    trees[0].retain(|path, _| !path.ends_with('/'));
+    let stored = nas.tree(NAME).await;
+    require!(
+        TREES_END_EQUAL,
+        stored.as_ref().ok() == Some(&trees[0]),
+        "the name has {stored:?}, the folders {:?}",
+        trees[0]
+    );
+
+    let mut there: BTreeSet<_> = trees[0].values().cloned().collect();
+    let ghosts: Vec<_> =
+        ledger.ended.intersection(&there).filter(|of| !of.is_empty() && !ledger.may_stay.contains(*of)).collect();
+    require!(NOTHING_RETURNS, ghosts.is_empty(), "{ghosts:?} in {:?}", trees[0]);
+    // A drive's write that met a folder or a new key is saved beside the name.
+    for line in nas.ls().await.iter().filter(|line| line.name.starts_with(&format!("{NAME} unsaved"))) {
+        there.extend(nas.tree(&format!("{}/{}", line.publisher, line.name)).await.unwrap_or_default().into_values());
+    }
+    let lost: Vec<_> = ledger.saved.difference(&ledger.ended).filter(|content| !there.contains(*content)).collect();
+    require!(NO_SAVE_IS_LOST, lost.is_empty(), "{lost:?} not in {:?}", trees[0]);
+    Ok(())
+}

@@ -1,0 +1,126 @@
+//! Two-way folders on a paused clock: `desk` and `pi` have the folder `docs`, and `nas` only stores copies.
+//!
+//! The file watchers run in real time, so each scan that a test depends on is asked for.
+
+mod folders;
+mod fronts;
+mod machines;
+
+use std::{path::PathBuf, time::Duration};
+
+use p2p_node::{
+    api::commands::sync::SyncStartRequest,
+    report::{SyncLine, SyncState},
+};
+use p2p_tests::{
+    drive::local_command,
+    process::{
+        CommandOutput,
+        two_way::{files_in, summary},
+    },
+};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::{
+    client::Answer,
+    household::{DESK, Household, NAS, PI, until},
+    machines::Machine,
+};
+
+/// Longer than any machine waits before it merges.
+const MERGE_TIME: Duration = Duration::from_secs(100);
+
+impl Household {
+    /// Starts with the files that the script `setup` makes in both folders.
+    async fn two_way(setup: &str) -> Self {
+        Self::two_way_with(setup, json!({})).await
+    }
+
+    async fn two_way_with(setup: &str, options: Value) -> Self {
+        let home = Self::found(3).await;
+        home.sh(DESK, setup);
+        home.sync_with(DESK, json!({ "options": options })).await.expect("it begins");
+        home.sync(PI).await;
+        assert_eq!(home.files(PI), home.files(DESK));
+        home
+    }
+
+    fn docs(&self, machine: Machine) -> PathBuf {
+        self.machines.home(machine, "docs")
+    }
+
+    /// Runs a script in a machine's folder. `put d/f 1` writes a file.
+    fn sh(&self, machine: Machine, script: &str) -> String {
+        std::fs::create_dir_all(self.docs(machine)).expect("a writable directory");
+        let mut shell = local_command("sh", &self.docs(machine));
+        shell.args([
+            "-ec",
+            &format!(r#"umask 022; put() {{ mkdir -p "$(dirname "$1")"; echo "$2" >"$1"; }}; {script}"#),
+        ]);
+        CommandOutput::run(shell).ok().text().trim_end().to_owned()
+    }
+
+    fn files(&self, machine: Machine) -> String {
+        summary(&files_in(&self.docs(machine)))
+    }
+
+    async fn sync_with(&self, machine: Machine, fields: Value) -> Answer<SyncLine> {
+        let mut request =
+            json!({ "path": self.docs(machine), "options": {}, "confirm": false, "replace": false, "two_way": true });
+        fields.as_object().into_iter().flatten().for_each(|(name, value)| request[name] = value.clone());
+        Ok(self.on(machine).command::<SyncStartRequest>(request).await?.remove(0))
+    }
+
+    async fn sync(&self, machine: Machine) -> SyncLine {
+        self.sync_with(machine, json!({})).await.expect("it is synced")
+    }
+
+    /// Changes a folder in one step, and syncs it.
+    async fn change(&self, machine: Machine, script: &str) -> SyncLine {
+        self.sync_with(machine, json!({ "paused": true })).await.expect("it is paused");
+        self.sh(machine, script);
+        self.sync_with(machine, json!({ "paused": false })).await.expect("it is synced")
+    }
+
+    async fn cut_off(&mut self, machine: Machine) {
+        self.machines.move_to(machine, machine + 1);
+        sleep(Duration::from_secs(5)).await;
+    }
+
+    /// Lets both work without contact.
+    async fn apart(&mut self, on_desk: &str, on_pi: &str) {
+        self.cut_off(PI).await;
+        self.change(DESK, on_desk).await;
+        self.change(PI, on_pi).await;
+    }
+
+    async fn version(&self) -> u64 {
+        self.on(NAS).history("docs").await.expect("it exists")[0].version
+    }
+
+    /// Lets all meet, and returns the files on which the folders and the name agree. No version may follow.
+    async fn meet(&mut self) -> String {
+        for machine in [NAS, DESK, PI] {
+            self.machines.move_to(machine, 0);
+            self.machines.start(machine).await;
+        }
+        until("all are connected", async || self.on(PI).status().await.peers == 2).await;
+        sleep(2 * MERGE_TIME).await;
+        let (version, files) = (self.version().await, self.files(DESK));
+        assert_eq!(self.files(PI), files);
+        for machine in [DESK, PI] {
+            let line = self.sync(machine).await;
+            assert!(line.state == SyncState::InStep && line.pending == 0 && line.skipped.is_empty(), "{line:?}");
+        }
+        sleep(MERGE_TIME).await;
+        assert_eq!(self.version().await, version, "versions stop");
+        for client in self.all() {
+            assert!(client.ls().await.iter().all(|line| line.others.is_empty()));
+        }
+        let got = tempfile::tempdir().expect("a directory");
+        self.on(NAS).library.get("docs", &got.path().join("docs")).await.expect("it can be read");
+        assert_eq!(files_in(&got.path().join("docs")), files_in(&self.docs(PI)));
+        files
+    }
+}

@@ -1,0 +1,116 @@
+//! The other ways in, on a machine that does not have the folder.
+
+use p2p_node::{
+    api::commands::{edit::MvRequest, sync::SyncStopRequest},
+    report::SyncState,
+};
+use serde_json::json;
+
+use crate::{
+    client::Login,
+    household::{DESK, Household, NAS, PI},
+};
+
+#[tokio::test(start_paused = true)]
+async fn edits_drives_and_restores_arrive_on_the_disks() {
+    for encrypt in [false, true] {
+        let mut home = Household::two_way_with("put d/f 0; put gone 0", json!({ "encrypt": encrypt })).await;
+        home.apart("true", "put d/f pi").await;
+        let nas = home.on(NAS);
+        nas.command::<MvRequest>(json!({ "sources": ["docs/d"], "destination": "docs/e", "force": false }))
+            .await
+            .expect("it moves");
+        home.put(NAS, "docs/e/added", "1").await;
+        home.rm(NAS, "docs/gone").await;
+        nas.http(Login::Drive, "PUT /dav/docs/nas", "2").await.expect("the drive writes");
+        home.on(PI).http(Login::Drive, "PUT /dav/docs/d/pi", "3").await.expect("also offline");
+        assert!(nas.http(Login::Restic, "POST /restic/docs/?create=true", "").await.is_err());
+        tokio::time::sleep(super::MERGE_TIME).await;
+        assert_eq!(home.meet().await, "e/added=1 e/f=pi e/pi=3 nas=2");
+        home.restore(NAS, "docs/gone").await;
+        assert_eq!(home.meet().await, "e/added=1 e/f=pi e/pi=3 gone=0 nas=2");
+        home.restore(NAS, "docs@1").await;
+        assert_eq!(home.meet().await, "d/f=0 gone=0");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_save_under_a_lock_keeps_the_edit_that_came_in_between() {
+    let mut home = Household::two_way("put f 0; put g 0").await;
+    let nas = home.on(NAS);
+    let locks = [nas.lock("docs/f").await.expect("a lock"), nas.lock("docs/g").await.expect("a lock")];
+    home.change(PI, "put f pi").await;
+    for content in ["1", "2"] {
+        nas.put_locked("docs/f", &locks[0], content).await.expect("it is saved");
+        nas.put_locked("docs/g", &locks[1], content).await.expect("it is saved");
+        assert_eq!(home.meet().await, format!("f={content} f(pi)=pi g={content}"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_add_changes_only_what_its_folder_has_changed() {
+    let mut home = Household::two_way_with("for f in a b c d; do put $f 0; done", json!({ "encrypt": true })).await;
+    home.check_out(NAS, "docs").await;
+    home.change(DESK, "put a desk; rm b; put new desk").await;
+    for content in ["1", "2"] {
+        home.sh(NAS, &format!("put c {content}; rm -f d"));
+        home.add(NAS, "docs", json!({ "name": "docs" })).await;
+        assert_eq!(home.meet().await, format!("a=desk c={content} new=desk"));
+    }
+    home.sh(NAS, "put x/edited 0; put x/deleted 0; put x/own 0");
+    home.add(NAS, "docs", json!({ "name": "docs" })).await;
+    home.meet().await;
+    home.change(PI, "put x/edited pi; rm x/deleted; mv x y").await;
+    home.sh(NAS, "rm x/own");
+    home.add(NAS, "docs", json!({ "name": "docs" })).await;
+    assert_eq!(home.meet().await, "a=desk c=2 new=desk y/edited=pi");
+    home.rm(NAS, "docs/y").await;
+    home.write(NAS, "unrelated/a", "other");
+    home.add(NAS, "unrelated", json!({ "name": "docs" })).await;
+    assert_eq!(home.meet().await, "a=desk a(nas)=other c=2 new=desk");
+    home.add(NAS, "unrelated", json!({ "name": "docs", "replace": true })).await;
+    assert_eq!(home.meet().await, "a=other");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_becomes_two_way_on_its_own_machine_with_its_history() {
+    let mut home = Household::found(3).await;
+    let one_way = || json!({ "two_way": false });
+    home.sh(DESK, "put d/a 0; put b 0; put e/gone 0");
+    home.sync_with(DESK, one_way()).await.expect("it is saved");
+    home.check_out(PI, "docs").await;
+    home.sh(DESK, "put d/a 1; rm -r e");
+    home.sync_with(DESK, one_way()).await.expect("it is saved");
+    let refusal = home.sync_with(PI, json!({})).await.expect_err("desk comes first");
+    assert!(refusal.is_refusal && refusal.message.contains("a backup of a folder on desk"), "{refusal:?}");
+
+    let (chunks, _) = home.stat(NAS, "docs/d/a").await;
+    home.sh(DESK, "put b 1");
+    assert!(home.sync(DESK).await.two_way);
+    home.sync(PI).await;
+    home.machines.kill(DESK).await;
+    assert_eq!(home.meet().await, "b=1 d/a=1");
+    assert_eq!(home.stat(NAS, "docs/d/a").await.0, chunks);
+    assert_eq!(home.on(NAS).cat("docs@1/e/gone").await.expect("it is in the history"), "0\n");
+    home.sh(NAS, "put x 0");
+    assert!(home.sync_with(NAS, one_way()).await.expect_err("it is refused").message.contains("both directions"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn removing_the_name_or_stopping_deletes_nothing() {
+    let mut home = Household::two_way("put d/a 0; put b 0").await;
+    home.rm(NAS, "docs").await;
+    assert_eq!(home.change(PI, "put b 1").await.state, SyncState::Removed);
+    home.restore(NAS, "docs").await;
+    assert_eq!(home.meet().await, "b=1 d/a=0");
+
+    home.rm(NAS, "docs").await;
+    home.sync_with(PI, json!({ "confirm": true })).await.expect("it is added again");
+    assert_eq!(home.meet().await, "b=1 d/a=0");
+
+    home.on(PI).command::<SyncStopRequest>(json!({ "path": home.docs(PI) })).await.expect("it stops");
+    home.sh(PI, "rm b");
+    home.change(DESK, "put d/a 1").await;
+    home.sync(PI).await;
+    assert_eq!(home.meet().await, "d/a=1");
+}
