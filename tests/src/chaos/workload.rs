@@ -193,7 +193,7 @@ fn remove(chaos: &ChaosRun, content: u64, node: usize) {
     let Some((command, peer)) = chaos.cluster.command(node, ["rm", &cid]) else { return };
     let Some(claim) = chaos.model().begin_removal(content, &peer) else { return };
     // A wiped node that lacks its own entry would remove that of another node.
-    let listed = chaos.cluster.command(node, ["ls", "--json"]).map(|(command, _)| CommandOutput::run(command).text());
+    let listed = chaos.cluster.command(node, ["ls"]).map(|(command, _)| CommandOutput::run(command).text());
     if !listed.is_some_and(|lines| lines.lines().any(|line| line.contains(&cid) && line.contains(&peer))) {
         return chaos.model().end_removal(&claim, OpOutcome::Refused);
     }
