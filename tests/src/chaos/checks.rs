@@ -75,6 +75,18 @@ pub fn check_repaired(chaos: &ChaosRun) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns the published chunks that lack a copy, whatever content they belong to.
+///
+/// # Errors
+///
+/// Fails if a node does not answer.
+pub fn short_chunks(chaos: &ChaosRun) -> Result<BTreeSet<String>, String> {
+    let stores = stores(chaos)?;
+    let published = stores.iter().flatten().filter(|(_, role)| *role == "replica").map(|(chunk, _)| chunk);
+    let is_short = |chunk: &&String| stores.iter().filter(|store| store.contains_key(*chunk)).count() < COPIES;
+    Ok(published.filter(is_short).cloned().collect())
+}
+
 /// Checks that each chunk of a content is on at least its replica set.
 fn check_placed(chaos: &ChaosRun, content: u64, stores: &ChunkRoles) -> Result<(), String> {
     let chunks = chaos.model().content(content).and_then(|content| content.chunks.clone());

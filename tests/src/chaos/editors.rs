@@ -23,6 +23,8 @@ const NAME: &str = "edited";
 const PAUSE: Duration = Duration::from_millis(2500);
 /// How often a user looks at the folder's state.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+/// Dropping the history now and then frees old chunks during the run, and bounds the time of a repair.
+const SAVES_PER_FORGET: u32 = 60;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The lines that editors have written, and those that they have replaced or deleted.
@@ -60,6 +62,9 @@ pub fn run(chaos: &ChaosRun) -> SavedLines {
             if look_at <= Instant::now() {
                 attend(chaos, node);
                 look_at = Instant::now() + LOOK_INTERVAL;
+            }
+            if rng.random_ratio(1, SAVES_PER_FORGET) {
+                chaos.cluster.run(node, ["forget", NAME, "--before", "now"]);
             }
             sleep_random(&mut rng, PAUSE);
             let _the_file_has_gone = lines.act(&folder(chaos, node), &format!("{node}-{number}"), &mut rng);

@@ -38,6 +38,8 @@ struct FaultInjector<'a> {
     /// Time from which injection pauses until the repair is complete.
     pause_at: Option<Instant>,
     repair_started: Option<Instant>,
+    /// The chunks that have lacked a copy at every check since then.
+    short_chunks: Option<BTreeSet<String>>,
 }
 
 /// Injects faults for the configured time, then reverts those still active.
@@ -49,6 +51,7 @@ pub fn run(chaos: &ChaosRun) {
         flipped: BTreeSet::new(),
         pause_at: None,
         repair_started: None,
+        short_chunks: None,
     };
     let mut next = Instant::now() + Duration::from_secs(2);
     while !chaos.log.is_over() && chaos.log.elapsed() < chaos.config.time {
@@ -247,7 +250,7 @@ impl FaultInjector<'_> {
         self.read_flipped();
         let outcome =
             if self.flipped.is_empty() { checks::check_repaired(self.chaos) } else { Err("damage".to_owned()) };
-        match outcome {
+        match outcome.and_then(|()| self.check_folder_repaired()) {
             Ok(()) => {
                 let took = since.elapsed().as_secs();
                 self.event(format!("all is repaired, {took} s after the last machine was back"));
@@ -264,6 +267,21 @@ impl FaultInjector<'_> {
             // The next check is delayed, because each one lists every node's chunks.
             Err(_) => (0..10).for_each(|_| sleep_tick()),
         }
+    }
+
+    /// The model does not know the chunks of the editors' folder, and new ones are always on their way.
+    fn check_folder_repaired(&mut self) -> Result<(), String> {
+        if !self.chaos.config.two_way {
+            return Ok(());
+        }
+        let mut short = checks::short_chunks(self.chaos)?;
+        if let Some(before) = self.short_chunks.take() {
+            short.retain(|chunk| before.contains(chunk));
+        }
+        let Some(first) = short.first() else { return Ok(()) };
+        let why = format!("{} chunks lack a copy, such as {first}", short.len());
+        self.short_chunks = Some(short);
+        Err(why)
     }
 
     /// Runs `verify` on each corrupted node and reads all kept content from it, because only reads detect damage.
