@@ -35,6 +35,8 @@ const RESERVE_BYTES: u64 = 1 << 20;
 const MIN_REUSED_BYTES: u64 = 64 << 10;
 /// The time after which the folder's own changes and commands get their turn.
 const TURN: Duration = Duration::from_secs(30);
+/// Each turn plans all that is left. Lasting this many times as long keeps a first sync linear in its files.
+const TURN_PER_PLAN: u32 = 20;
 
 /// The second half of a round.
 pub(super) struct FolderReceiver<'a> {
@@ -55,6 +57,7 @@ impl FolderReceiver<'_> {
     pub(super) async fn run(&mut self) -> io::Result<bool> {
         let began = Instant::now();
         let skipped = lock(&self.folder.0).findings.skipped.clone();
+        let mut turn = None;
         loop {
             let (layout, skipped) = (self.layout.clone(), skipped.clone());
             let plan = self.folder.with(move |folder| {
@@ -70,6 +73,7 @@ impl FolderReceiver<'_> {
                 Ok(folder.wanted_files(&layout, &targets))
             });
             let wanted = plan.await?;
+            let turn = *turn.get_or_insert_with(|| TURN.max(TURN_PER_PLAN * began.elapsed()));
             let bytes = wanted.iter().filter_map(WantedFile::size).fold(0, u64::saturating_add);
             self.progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes.saturating_add(bytes)));
             let mut left = &wanted[..];
@@ -77,7 +81,7 @@ impl FolderReceiver<'_> {
             let mut has_advanced = false;
             while !left.is_empty() {
                 (self.report)(left.len() as u64);
-                if has_advanced && began.elapsed() > TURN {
+                if has_advanced && began.elapsed() > turn {
                     lock(&self.folder.0).findings.unwritten += left.len() as u64;
                     return Ok(true);
                 }

@@ -65,7 +65,7 @@ impl OpenFolder {
             wanted.extend(steps);
         }
         self.hold_back_twins(&mut wanted, targets);
-        wanted.sort_by_key(|step| (step.size().map(|size| size >> 16), step.directory));
+        wanted.sort_by_cached_key(|step| (step.size().map(|size| size >> 16), step.directory));
         wanted
     }
 
