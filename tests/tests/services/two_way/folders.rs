@@ -146,13 +146,13 @@ async fn times_modes_links_and_decomposed_names_arrive() {
 #[tokio::test(start_paused = true)]
 async fn no_move_or_deletion_elsewhere_sends_what_is_excluded() {
     let home =
-        Household::two_way("put work/a 0; for d in d e f; do put $d/.p2pignore secret; put $d/s/f 0; done").await;
-    home.sync_with(PI, json!({ "options": { "exclude": ["/work/secret"] } })).await.expect("it is left out");
-    home.change(PI, "for d in work d e; do put $d/secret 1; done").await;
-    home.change(DESK, "mv work job; mv e g; rm -r d f").await;
+        Household::two_way("put firm/a 0; for d in d e f; do put $d/.p2pignore secret; put $d/s/f 0; done").await;
+    home.sync_with(PI, json!({ "options": { "exclude": ["/firm/secret"] } })).await.expect("it is left out");
+    home.change(PI, "for d in firm d e; do put $d/secret 1; done").await;
+    home.change(DESK, "mv firm job; mv e g; rm -r d f").await;
     let skipped = home.sync(PI).await.skipped;
-    assert!(skipped.len() == 1 && skipped[0].reason.contains("work/secret would no longer be excluded"), "{skipped:?}");
-    home.sync_with(PI, json!({ "options": { "exclude": ["/work/secret", "/job/secret"] } })).await.expect("it moves");
+    assert!(skipped.len() == 1 && skipped[0].reason.contains("firm/secret would no longer be excluded"), "{skipped:?}");
+    home.sync_with(PI, json!({ "options": { "exclude": ["/firm/secret", "/job/secret"] } })).await.expect("it moves");
     home.sync(PI).await;
     home.sync(DESK).await;
     assert_eq!(home.files(DESK), "g/.p2pignore=secret g/s/f=0 job/a=0");
