@@ -35,6 +35,9 @@ const MAX_ESTABLISHED: usize = 8192;
 /// reached. Recounts are at least this far apart, and at least `RECOUNT_FACTOR` times the last one's duration.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(60);
 const RECOUNT_FACTOR: u32 = 20;
+/// The charges of earlier runs are counted once those of this run approach the free space divided by this. A count
+/// reads every row, which would delay the first save after each start by seconds in a store of a million files.
+const UNCOUNTED_DIVISOR: u64 = 64;
 
 /// Tracks unpublished bytes per uploader.
 #[derive(Debug, Default)]
@@ -286,7 +289,7 @@ impl ReferenceTable {
             return Ok(free());
         }
         let uploader = UploaderId::from(peer);
-        self.recount_usage(None).await?;
+        self.count_earlier_usage().await?;
         let left = || self.inner.quotas.usage().remaining(&uploader, free(), now());
         if left() <= MAX_CHUNK_BYTES as u64 {
             self.recount_usage(Some(RECOUNT_INTERVAL)).await?;
@@ -301,7 +304,7 @@ impl ReferenceTable {
         length: u32,
         stored: ChargeState,
     ) -> Result<QuotaCharge<'_>, StoreError> {
-        self.recount_usage(None).await?;
+        self.count_earlier_usage().await?;
         let charge = || self.inner.quotas.try_charge(uploader, length, stored, self.inner.store.usage().free_bytes);
         let mut charged = charge();
         if charged.is_none() && self.recount_usage(Some(RECOUNT_INTERVAL)).await? {
@@ -311,6 +314,15 @@ impl ReferenceTable {
             needed: u64::from(length),
             reason: "the sending machine has used up its quota for unpublished data".to_owned(),
         })
+    }
+
+    /// Counts the charges of earlier runs, unless that is done or cannot matter much yet.
+    async fn count_earlier_usage(&self) -> Result<(), StoreError> {
+        let charged: u64 = self.inner.quotas.usage().bytes.values().sum();
+        if charged + MAX_CHUNK_BYTES as u64 >= self.inner.store.usage().free_bytes / UNCOUNTED_DIVISOR {
+            self.recount_usage(None).await?;
+        }
+        Ok(())
     }
 
     /// Counts the usage if it was never counted, or if `interval` has passed since. Returns whether it counted.

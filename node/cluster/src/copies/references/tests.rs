@@ -349,6 +349,21 @@ async fn unpublished_uploads_are_limited_by_the_quota() {
     assert!((20..=27).contains(&more), "half of what is free by then: {more}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn charges_of_an_earlier_run_are_counted_only_for_a_large_upload() {
+    let store = Store::in_memory(192 << 20);
+    let uploader = peer();
+    let (earlier, _) = table_on(store.clone(), 0).await;
+    let chunk_bytes = p2p_node_store::space_needed(fill(&earlier, &uploader, 0..50).await[0].length);
+    let table = ReferenceTable::open(store.clone()).expect("open");
+    for (numbers, charged_chunks) in [(50..51, 1), (51..200, 200)] {
+        fill(&table, &uploader, numbers).await;
+        let charged = charged_chunks * chunk_bytes;
+        let quota = (store.usage().free_bytes + charged) / 4 * 2;
+        assert_eq!(table.space_for(&uploader, &chunk(0).1.cid.hash).await.expect("read"), quota - charged);
+    }
+}
+
 /// A peer's exhausted quota is recounted at most once a minute.
 /// A damaged chunk that is uploaded again is charged twice.
 #[tokio::test(start_paused = true)]
