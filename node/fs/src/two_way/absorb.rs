@@ -185,7 +185,7 @@ impl TreeAbsorber<'_> {
             let name = composed(&name);
             let mode = content.mode.or(old.get(&*name).and_then(|old| old.content().mode));
             let content = EntryContent { mode, ..with_logs(content, &logs) };
-            let entries = self.put(directory, &name, &content, (&mut old, &there), write);
+            let entries = self.put(directory, &name, &content, (&mut old, &there), write).await;
             directory.note(&name, &content, &entries);
         }
         if let Some(origin) = directory.origin {
@@ -210,7 +210,7 @@ impl TreeAbsorber<'_> {
 
     /// Writes a file, and returns the entries that stand for it. It leaves the `old` files, which will be removed, if
     /// it is unchanged.
-    fn put(
+    async fn put(
         &self,
         directory: &AbsorbedDirectory,
         name: &str,
@@ -220,7 +220,7 @@ impl TreeAbsorber<'_> {
     ) -> Vec<Arc<StateFile>> {
         let is_same = |file: &&ShownFile| matches!(self.author, TreeAuthor::Whole) && file.content().id == content.id;
         let equal = match old.get(name).filter(is_same) {
-            Some(same) if same.content().mode == content.mode => old.remove(name),
+            Some(same) if self.keeps_mode(same.content(), content.mode).await => old.remove(name),
             Some(_) => None,
             None => there.get(name).filter(is_same).cloned(),
         };
@@ -228,6 +228,19 @@ impl TreeAbsorber<'_> {
             || vec![write.add_file(directory.id(), name, content.clone())],
             |equal| equal.entries().to_vec(),
         )
+    }
+
+    /// Returns whether the author has left the mode of `seen` alone. A file that was stored without one, as by a drive,
+    /// has got its mode from the author's umask, which makes nothing executable.
+    async fn keeps_mode(&self, seen: &EntryContent, mode: Option<u32>) -> bool {
+        if seen.mode == mode {
+            return true;
+        }
+        if seen.kind == StateKind::File && mode.is_some_and(|mode| mode & 0o111 != 0) {
+            return false;
+        }
+        let stored = describe(self.nodes, seen.node, false).await;
+        matches!(stored, Ok(DescribedLink::Entry(EntryContent { mode: None, .. }) | DescribedLink::Directory(None)))
     }
 
     /// Returns the files of `directory` whose dots an equal file may take over. Those that the author saw are not among

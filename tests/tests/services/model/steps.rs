@@ -90,6 +90,8 @@ static TABLE: &[Row] = table![
     "drive-edit"      TwoWay      4  two_way::drive_edit,
     "put"             TwoWay      2  two_way::add_into,
     "phone"           TwoWay      1  two_way::upload,
+    "get-and-add"     TwoWay      2  two_way::get_and_add,
+    "undelete"        TwoWay      2  two_way::remove_and_restore,
     "folder-backup"   TwoWay      4  two_way::back_up_or_restore,
 
     "kill"            Machine     2  events::kill,

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, process::Command};
 
 use p2p_node::{
-    api::commands::{add::AddRequest, sync::SyncStartRequest},
+    api::commands::{add::AddRequest, restore::RestoreRequest, rm::RmRequest, sync::SyncStartRequest},
     report::{SyncLine, SyncState},
 };
 use p2p_tests::process::two_way::files_in;
@@ -180,14 +180,52 @@ pub async fn drive_edit(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-pub async fn add_into(world: &mut World, step: &Step) -> Verdict {
+/// Adds a file that is named after its content. Returns that, if it was acknowledged.
+async fn add_file(world: &mut World, step: &Step) -> Option<String> {
     let content = world.record.new_content();
     let path = world.machines.home(step.machine, &content);
     fs::create_dir_all(path.parent().expect("a home"))
         .and_then(|()| fs::write(&path, &content))
         .expect("a writable directory");
     let request = json!({ "path": path, "shown": content, "options": { "into": NAME } });
-    if world.at_pace(step, world.machines.client(step.machine).command::<AddRequest>(request)).await.is_ok() {
+    world.at_pace(step, world.machines.client(step.machine).command::<AddRequest>(request)).await.ok()?;
+    Some(content)
+}
+
+pub async fn add_into(world: &mut World, step: &Step) -> Verdict {
+    let added = add_file(world, step).await;
+    world.two_way.saved.extend(added);
+    Ok(())
+}
+
+/// Removes a new file and restores it. No machine's knowledge of the removal may end it again.
+pub async fn remove_and_restore(world: &mut World, step: &Step) -> Verdict {
+    let Some(content) = add_file(world, step).await else { return Ok(()) };
+    let client = world.machines.client(step.machine);
+    let file = format!("{NAME}/{content}");
+    let removing = client.command::<RmRequest>(json!({ "references": [file] }));
+    let restoring = client.command::<RestoreRequest>(json!({ "reference": file }));
+    if world.at_pace(step, removing).await.is_ok() && world.at_pace(step, restoring).await.is_ok() {
+        world.two_way.saved.insert(content);
+    }
+    Ok(())
+}
+
+/// Gets the name, and adds it with one more file after another machine has edited and deleted some.
+pub async fn get_and_add(world: &mut World, step: &Step) -> Verdict {
+    let client = world.machines.client(step.machine);
+    let content = world.record.new_content();
+    let copy = world.machines.home(step.machine, &content);
+    fs::create_dir_all(copy.parent().expect("a home")).expect("a writable directory");
+    if client.library.get(NAME, &copy).await.is_err() {
+        return Ok(());
+    }
+    let elsewhere = Step { machine: step.machine % (LABELS.len() - 1) + 1, pace: Pace::Settled, ..*step };
+    edit(world, &elsewhere).await?;
+    delete(world, &elsewhere).await?;
+    fs::write(copy.join(&content), &content).expect("a writable directory");
+    let request = json!({ "path": copy, "shown": NAME, "options": { "name": NAME } });
+    if world.at_pace(step, client.command::<AddRequest>(request)).await.is_ok() {
         world.two_way.saved.insert(content);
     }
     Ok(())

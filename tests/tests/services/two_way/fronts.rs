@@ -73,6 +73,21 @@ async fn an_add_changes_only_what_its_folder_has_changed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_mode_that_a_get_gives_a_file_from_the_drive_is_no_change() {
+    let mut home = Household::two_way("put private 0; chmod 600 private").await;
+    for file in ["private", "deleted", "script"] {
+        home.on(NAS).http(Login::Drive, &format!("PUT /dav/docs/{file}"), "1").await.expect("the drive writes");
+    }
+    home.meet().await;
+    home.check_out(NAS, "docs").await;
+    home.change(DESK, "rm deleted").await;
+    home.sh(NAS, "chmod 755 script");
+    home.add(NAS, "docs", json!({ "name": "docs" })).await;
+    assert_eq!(home.meet().await, "private=1 script=1");
+    assert_eq!(home.sh(PI, "stat -c %a private script"), "600\n755");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_backup_becomes_two_way_on_its_own_machine_with_its_history() {
     let mut home = Household::found(3).await;
     let one_way = || json!({ "two_way": false });
