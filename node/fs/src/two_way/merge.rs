@@ -5,10 +5,12 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    ops::Range,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
+use futures::future::join_all;
 use p2p_node_cluster::names::catalogue::{local_offset_minutes, now_milliseconds};
 use p2p_protocol::{
     Cid,
@@ -30,7 +32,11 @@ use crate::{CopyWait, Fs, FsError, Result, tree::EditableTree, volume::Volume};
 /// A state whose counts are further ahead is malformed, so that no machine can use the counts up.
 const MAX_COUNT_GAP: u64 = 1 << 32;
 /// How long a version that could not be read is left alone, unless a machine connects.
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(60);
+/// Within that range, the pause is this many times as long as the failed attempt, during which no save was sent.
+const PAUSE_PER_ATTEMPT: u32 = 10;
+/// Vectors that are read at once. After a start, those of all retained versions are needed.
+const CONCURRENT_VECTORS: usize = 32;
 /// The date's lead over the running time that shows a sleep, or a virtual machine that was set back.
 const SLEEP: Duration = Duration::from_secs(5);
 
@@ -59,8 +65,8 @@ pub(crate) struct MergedState {
     pub(super) merged: HashSet<Cid>,
     pub(super) refused: HashMap<Cid, String>,
     pub(super) unavailable: HashMap<Cid, FsError>,
-    /// When these were tried, and the count of changes among the peers then.
-    tried: Option<(Instant, u64)>,
+    /// When these are tried again, and the count of changes among the peers at the last attempt.
+    retry: Option<(Instant, u64)>,
     /// It is put back only after a commit has succeeded, so the dots of a failed one are never seen.
     pub(super) writer: Option<WriterRun>,
     /// The versions of which a machine without the state in memory has read the vector, and their join.
@@ -194,19 +200,15 @@ impl Volume {
         let fs = &self.fs;
         state.follow(versions);
         let peers = *fs.deps.locate.changes().borrow();
-        if state.tried.is_none_or(|(at, then)| then != peers || at.elapsed() >= RETRY_PAUSE) {
+        let began = Instant::now();
+        if state.retry.take_if(|(at, then)| *then != peers || *at <= began).is_some() {
             state.unavailable.clear();
-            state.tried = Some((Instant::now(), peers));
         }
-        for (root, version) in fs.with_states(versions) {
-            if state.has_merged(version) || state.refuses(version) || state.unavailable.contains_key(&root) {
-                continue;
-            }
-            match self.merge_version(state, versions, version).await {
-                Ok(()) => drop(state.merged.insert(root)),
-                Err(FsError::BadState(why)) => drop(state.refused.insert(root, why)),
-                Err(why) => drop(state.unavailable.insert(root, why)),
-            }
+        self.merge_untried(state, versions).await;
+        if state.retry.is_none() && !state.unavailable.is_empty() {
+            let pause = (PAUSE_PER_ATTEMPT * began.elapsed()).clamp(RETRY_PAUSE.start, RETRY_PAUSE.end);
+            tracing::debug!(versions = state.unavailable.len(), ?pause, "cannot read all versions of a two-way name");
+            state.retry = Some((Instant::now() + pause, peers));
         }
         // Without this machine's last version, a folder could not tell whether its last commit has happened.
         let own = versions.0.iter().filter_map(|line| line.newest_by(&fs.local())).filter_map(state_root);
@@ -223,10 +225,32 @@ impl Volume {
         }
     }
 
-    async fn merge_version(&self, state: &mut MergedState, all: &TwoWayVersions, version: &Publication) -> Result<()> {
+    async fn merge_untried(&self, state: &mut MergedState, versions: &TwoWayVersions) {
+        let mut untried = self.fs.with_states(versions);
+        let mut roots: HashSet<_> = state.unavailable.keys().copied().collect();
+        untried.retain(|(root, version)| !state.has_merged(version) && !state.refuses(version) && roots.insert(*root));
+        for batch in untried.chunks(CONCURRENT_VECTORS) {
+            let vectors = join_all(batch.iter().map(|(_, version)| self.fs.vector_of(version))).await;
+            for (&(root, version), seen) in batch.iter().zip(vectors) {
+                let merging = async { self.merge_version(state, versions, version, seen?).await };
+                match merging.await {
+                    Ok(()) => drop(state.merged.insert(root)),
+                    Err(FsError::BadState(why)) => drop(state.refused.insert(root, why)),
+                    Err(why) => drop(state.unavailable.insert(root, why)),
+                }
+            }
+        }
+    }
+
+    async fn merge_version(
+        &self,
+        state: &mut MergedState,
+        all: &TwoWayVersions,
+        version: &Publication,
+        seen: VersionVector,
+    ) -> Result<()> {
         let fs = &self.fs;
         let ours = state.layout.state.clone();
-        let seen = fs.vector_of(version).await?;
         if seen.highest() > ours.seen.highest().saturating_add(MAX_COUNT_GAP) {
             return Err(InvalidState::Count.into());
         }
