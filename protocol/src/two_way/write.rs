@@ -39,8 +39,8 @@ impl StateWrite {
         Self { base, writer, next, edited: BTreeMap::new(), removed: HashSet::new() }
     }
 
-    /// Gives a commit that is still empty a new writer and dots below all that the base has seen, so that its files lose
-    /// every conflict. It must not move a directory.
+    /// Gives a commit that is still empty a new writer and dots below all that the base has seen, so that its files
+    /// lose every conflict. It must not move a directory.
     pub fn yield_to_base(&mut self, random: u64) {
         /// Keeps concurrent first contacts apart, and leaves room for a million in a row.
         const ID_STEP: u64 = 1 << 44;

@@ -228,10 +228,12 @@ impl<'a> TwoWayCommit<'a> {
         let drawn = state.drawn.redraw(layout.clone(), &mut self.nodes).await?;
         let (second, blocks) = state.blocks.write(&mut self.nodes, &layout.state, drawn.hidden()).await?;
         let roots = TreeRoots { content: drawn.root(), attributes: Some(second) };
+        tracing::debug!(chunks = self.nodes.made.len(), "made the tree and the state");
         let sent = self.sent_beyond(base.as_ref()).await.inspect(|sent| job.assume_copies(sent.copies));
         let StoredTree { listing, chunks, size } =
             fs.store_tree(&self.nodes, base.as_ref(), roots, (&job, sent.is_some())).await?;
         let report = job.finish().await?;
+        tracing::debug!(has_base = base.is_some(), is_sent = sent.is_some(), "stored the version");
         let is_dropped = base.is_some_and(|base| !fs.trusts(&base.head, self.replicas));
         let has_expired = sent.is_some_and(|sent| !sent.is_recent(fs.deps.grace_period));
         if is_dropped || has_expired || self.versions.is_some() != fs.two_way_versions(&name).is_some() {

@@ -17,6 +17,7 @@ use p2p_protocol::{
     dag::{ChildLink, DagLink, DagProfile, DirectoryEditor, FileAnnotation, FileMetadata, symlink_with_profile},
     two_way::{ContentId, DatabaseLog, EntryContent, StateKind, group_id},
 };
+use tokio::sync::watch;
 
 use super::{
     FolderDisk, OpenFolder, child_path,
@@ -24,7 +25,7 @@ use super::{
     record::{FileNote, RecordChange},
     scan::FolderScan,
 };
-use crate::sync::guide::MAX_DISTRUSTED_BYTES;
+use crate::sync::{guide::MAX_DISTRUSTED_BYTES, view::WorkerView};
 
 /// An entry as it was read.
 #[derive(Clone, Debug)]
@@ -100,6 +101,8 @@ pub(super) struct EntryFeed {
     pub(super) is_stored: bool,
     /// When it begins no further entry.
     pub(super) deadline: Option<Instant>,
+    /// Shows how many entries are left.
+    pub(super) view: watch::Sender<WorkerView>,
     pub(super) waiting: VecDeque<EntryToRead>,
     pub(super) open: Option<(EntryToRead, EntryInReading)>,
     /// `NotFound` says that the entry has changed or gone while it was read.
@@ -143,6 +146,7 @@ impl FileFeed for EntryFeed {
             Some((job, reading)) => (job, Ok(reading)),
             None => self.waiting.pop_front().map(|job| (self.begin(&job), job)).map(|(reading, job)| (job, reading))?,
         };
+        self.view.send_modify(|view| view.show_work(self.waiting.len() as u64 + 1));
         let read = match reading {
             Ok(mut reading) => match self.next_member(&job, &mut reading, made) {
                 Ok(Some(file)) => return Some((self.open.insert((job, reading)).0.name.clone(), file)),

@@ -73,6 +73,7 @@ impl FolderReceiver<'_> {
                 Ok(folder.wanted_files(&layout, &targets))
             });
             let wanted = plan.await?;
+            tracing::debug!(files = wanted.len(), "planned what to receive");
             let turn = *turn.get_or_insert_with(|| TURN.max(TURN_PER_PLAN * began.elapsed()));
             let bytes = wanted.iter().filter_map(WantedFile::size).fold(0, u64::saturating_add);
             self.progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes.saturating_add(bytes)));

@@ -168,6 +168,7 @@ impl TwoWayRound<'_> {
             folder.findings.unsent =
                 (changed.len() + displaced.len() + found.scan.gone_files(&folder.record).count()) as u64;
         }
+        tracing::debug!(directories = found.scan.directories.len(), changed = changed.len(), "scanned");
         self.postpone_busy(&found.scan, &mut changed);
         self.recognise_stored(&mut found.scan, &mut changed).await?;
         if lock(&self.folder.0).record.is_new() && !has_base && !self.order.has_consent {
@@ -184,8 +185,10 @@ impl TwoWayRound<'_> {
         self.worker.save().await?;
 
         let unsent = self.store(&mut found, changed, displaced).await?;
+        tracing::debug!(unsent, "stored the files");
         outcome.has_more = found.has_more;
         outcome.receipt = self.commit(found).await?;
+        tracing::debug!(is_news = outcome.receipt.is_some(), "committed");
         let folder = &mut *lock(&self.folder.0);
         folder.findings.unsent = unsent + self.worker.postponed.len() as u64;
         folder.must_scan &= outcome.has_more;
@@ -350,6 +353,7 @@ impl TwoWayRound<'_> {
             scratch: scratch(ingest.data_dir()),
             is_stored,
             deadline: is_stored.then(|| std::time::Instant::now() + self.worker.read_time),
+            view: self.worker.view.clone(),
             waiting: jobs.into(),
             open: None,
             done: Vec::new(),

@@ -324,6 +324,7 @@ impl TwoWayWorker {
     /// Runs a round, shows its result, and plans the next.
     async fn run_round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
         let began = Instant::now();
+        tracing::debug!(name = self.record.name, scans_all = order.changed.is_everything(), "a round begins");
         let is_first = self.record.version.is_none();
         let is_two_way = self.deps.fs.two_way_versions(&self.record.name).is_some();
         order.wishes.founds |= is_first && (!is_two_way || self.record.base.is_some());
@@ -370,6 +371,7 @@ impl TwoWayWorker {
             Ok(_) if pending > self.view.borrow().skipped.len() as u64 || !is_done => FolderCondition::Saving,
             Ok(_) => FolderCondition::InStep,
         };
+        tracing::debug!(took = ?now - began, pending, ?condition, "the round is over");
         self.view.send_modify(|view| view.show(condition, self.watcher.failure()));
         outcome
     }
@@ -379,6 +381,7 @@ impl TwoWayWorker {
             Ok(snapshot) => snapshot,
             Err(why) => return Err(self.explain(why.into())),
         };
+        tracing::debug!(is_partial = snapshot.is_partial, "merged the versions");
         self.view.send_modify(|view| view.unmerged.clone_from(&snapshot.unmerged));
         let folder = self.open(order.may_begin).await?;
         if order.changed.is_empty() && !lock(&folder.0).must_scan {
