@@ -87,6 +87,16 @@ pub fn short_chunks(chaos: &ChaosRun) -> Result<BTreeSet<String>, String> {
     Ok(published.filter(is_short).cloned().collect())
 }
 
+/// Returns whether the other nodes that answer have every published chunk of `node`.
+pub fn is_dispensable(chaos: &ChaosRun, node: usize) -> bool {
+    let chunks_of =
+        |node| Some(chaos.cluster.run(node, ["stat", "--local"]).filter(|output| output.code == 0)?.json_lines());
+    let Some(own) = chunks_of(node) else { return false };
+    let others = (0..chaos.cluster.count()).filter(|other| *other != node).filter_map(chunks_of);
+    let elsewhere: BTreeSet<_> = others.flatten().map(|line| line["cid"].to_string()).collect();
+    own.iter().all(|line| line["role"] != "replica" || elsewhere.contains(&line["cid"].to_string()))
+}
+
 /// Checks that each chunk of a content is on at least its replica set.
 fn check_placed(chaos: &ChaosRun, content: u64, stores: &ChunkRoles) -> Result<(), String> {
     let chunks = chaos.model().content(content).and_then(|content| content.chunks.clone());

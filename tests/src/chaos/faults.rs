@@ -113,9 +113,15 @@ impl FaultInjector<'_> {
         self.active.push(ActiveFault { at, nodes: vec![node], kind: FaultKind::Down });
     }
 
+    /// The model does not know the saves that an editor has made with few copies, while it was cut off.
+    fn may_damage(&self, node: usize) -> bool {
+        let is_allowed = self.chaos.model().may_damage(node);
+        is_allowed && (!self.chaos.config.two_way || checks::is_dispensable(self.chaos, node))
+    }
+
     fn wipe(&mut self) {
         let Some(node) = self.victim() else { return };
-        if !self.chaos.model().may_damage(node) {
+        if !self.may_damage(node) {
             return;
         }
         let left = if self.rng.random_range(0..5) < 3 { WipeKeeps::Identity } else { WipeKeeps::Nothing };
@@ -133,7 +139,7 @@ impl FaultInjector<'_> {
 
     fn flip(&mut self) {
         let Some(node) = self.victim() else { return };
-        if !self.chaos.model().may_damage(node) {
+        if !self.may_damage(node) {
             return;
         }
         let stopped = self.rng.random_range(0..2) == 0;
