@@ -63,8 +63,8 @@ pub enum SyncState {
     InStep,
     /// Many files vanished, and stay in the store until `sync --confirm`. Other changes are saved.
     DeletionsWait,
-    /// It is saved, but its name gives a version that did not come from it. A two-way name has one that cannot be
-    /// merged.
+    /// It is saved, but the name's current version did not come from it. For a two-way folder: the name has a version
+    /// that cannot be merged.
     Apart,
     /// A two-way folder is newer than this machine's store, and waits for the other machines or `sync --confirm`.
     Waiting,
