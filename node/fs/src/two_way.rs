@@ -23,7 +23,8 @@ use futures::TryStreamExt as _;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{Publication, Timeline},
-    two_way::StateLayout,
+    seal::ContentKey,
+    two_way::{StateLayout, TwoWayState},
 };
 
 pub(crate) use self::merge::MergedState;
@@ -201,23 +202,39 @@ impl TwoWayName {
     /// Returns the entries with which a get, an add or a one-way sync left a folder, if the name continues them.
     #[boxed]
     pub async fn base_of(&self, folder: &FolderId, now: &TwoWaySnapshot) -> Option<Arc<StateLayout>> {
+        let (mut state, key) = self.recall_state(folder, now).await?;
+        // Content ids can be compared only under one key.
+        if key != now.reader.key() {
+            let keys = [key, Some(now.reader.key()?)];
+            self.0.reseal(&mut state, &now.layout.state, keys, now.replicas).await.ok()?;
+        }
+        Some(StateLayout::of(state.into()).into())
+    }
+
+    /// Returns the entries for [`base_of`](Self::base_of), with the key that they had then.
+    async fn recall_state(&self, folder: &FolderId, now: &TwoWaySnapshot) -> Option<(TwoWayState, Option<ContentKey>)> {
         let fs = &self.0.fs;
         let name = self.0.published_name();
         let base = folder_base::recall(&fs.deps.catalogue, &name, folder)?;
-        if let Some(added) = fs.recall_added(&name, &base, now.reader.key()).await {
-            return now.layout.state.seen.covers(&added.seen).then(|| StateLayout::of(added.into()).into());
-        }
         let shared = fs.writable(&name);
+        let trees = shared.versions().filter_map(|version| fs.open_version(version.clone()).ok());
+        let mut keys: Vec<_> = trees.map(|tree| tree.content_key()).collect();
+        keys.dedup();
+        for key in keys {
+            if let Some(added) = fs.recall_added(&name, &base, key.clone()).await {
+                return now.layout.state.seen.covers(&added.seen).then_some((added, key));
+            }
+        }
         let is_founded = shared.active().any(is_two_way);
         for line in shared.active().filter(|line| !is_founded || is_two_way(line)) {
             let mut versions = line.versions().iter().cloned().chain(fs.snapshots(line));
             let is_base =
                 |old: &Publication| old.root == base.root && line.current().contains(&old.publisher, old.version);
             let Some(version) = versions.find(is_base) else { continue };
-            let tree = fs.open_version(version).ok().filter(|tree| tree.content_key() == now.reader.key())?;
+            let tree = fs.open_version(version).ok()?;
             let state = fs.state_of(&tree).await.ok()?;
             let is_merged = !tree.head.lineage.has_state || now.layout.state.seen.covers(&state.seen);
-            return is_merged.then(|| StateLayout::of(state.into()).into());
+            return is_merged.then(|| (state, tree.content_key()));
         }
         None
     }

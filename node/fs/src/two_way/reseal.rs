@@ -32,12 +32,13 @@ pub(super) struct Resealer<'a> {
 }
 
 impl Resealer<'_> {
-    /// Gives the new key to all entries of `state` but those of `done`.
+    /// Gives the new key to all entries of `state`. Those that `done` has are taken from there.
     pub(super) async fn state(&self, state: &mut TwoWayState, done: &TwoWayState) -> Result<()> {
         for directory in state.directories.values_mut() {
             let files = stream::iter(directory.files.clone()).map(|file| async move {
-                if done.has(&file) {
-                    return Ok::<_, FsError>(file);
+                let namesakes = done.directories.get(&file.directory).map(|of| of.named(&file.name));
+                if let Some(sealed) = namesakes.unwrap_or_default().iter().find(|other| other.dot == file.dot) {
+                    return Ok::<_, FsError>(sealed.clone());
                 }
                 let mut logs = Vec::new();
                 for (log, link) in &file.content.logs {

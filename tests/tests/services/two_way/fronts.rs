@@ -88,6 +88,24 @@ async fn the_mode_that_a_get_gives_a_file_from_the_drive_is_no_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_add_takes_nothing_back_after_the_key_has_changed() {
+    for has_added in [false, true] {
+        let mut home = Household::two_way("for f in edited deleted own same; do put $f $f; done").await;
+        home.check_out(NAS, "docs").await;
+        if has_added {
+            home.change(DESK, "put edited 1").await;
+            home.sh(NAS, "put own 1");
+            home.add(NAS, "docs", json!({ "name": "docs" })).await;
+        }
+        home.sync_with(DESK, json!({ "options": { "encrypt": true } })).await.expect("it is encrypted");
+        home.change(DESK, "put edited 2; rm deleted").await;
+        home.sh(NAS, "put own 2");
+        home.add(NAS, "docs", json!({ "name": "docs" })).await;
+        assert_eq!(home.meet().await, "edited=2 own=2 same=same");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_backup_becomes_two_way_on_its_own_machine_with_its_history() {
     let mut home = Household::found(3).await;
     let one_way = || json!({ "two_way": false });
