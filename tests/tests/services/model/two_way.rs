@@ -36,11 +36,23 @@ pub struct TwoWayLedger {
     ended: BTreeSet<String>,
     /// The contents that a move may have saved from their end, or whose end is undecided.
     may_stay: BTreeSet<String>,
+    /// The contents that were deleted with a directory, each with its machine and path.
+    swept: Vec<(Machine, PathBuf, String)>,
+    /// The directories that were moved, each with its machine and former path.
+    moved: Vec<(Machine, PathBuf)>,
 }
 
 impl TwoWayLedger {
     pub fn is_used(&self) -> bool {
         !self.machines.is_empty()
+    }
+
+    /// A move saves a directory from another machine's deletion, also with the files that the mover had not received.
+    fn may_return(&self, content: &str) -> bool {
+        let is_rescued = |(deleter, path, swept): &(Machine, PathBuf, String)| {
+            swept == content && self.moved.iter().any(|(mover, from)| mover != deleter && path.starts_with(from))
+        };
+        self.may_stay.contains(content) || self.swept.iter().any(is_rescued)
     }
 }
 
@@ -62,6 +74,10 @@ fn target(world: &World, step: &Step, is_directory: bool) -> Option<PathBuf> {
     let paths: BTreeSet<_> = paths.filter(|path| *path > folder && path.is_dir() == is_directory).collect();
     let pick = (world.two_way.saved.len() + usize::from(step.path.as_bytes()[0])).checked_rem(paths.len())?;
     paths.into_iter().nth(pick)
+}
+
+fn path_in_folder(world: &World, step: &Step, path: &std::path::Path) -> PathBuf {
+    path.strip_prefix(world.machines.home(user(step), NAME)).expect("it is in the folder").to_owned()
 }
 
 /// Syncs a folder, and confirms its deletions.
@@ -130,8 +146,13 @@ pub async fn edit(world: &mut World, step: &Step) -> Verdict {
 async fn delete_entry(world: &mut World, step: &Step, is_directory: bool) -> Verdict {
     let trash = world.machines.home(user(step), "trash");
     fs::create_dir_all(&trash).expect("a writable directory");
-    let _has_gone =
-        target(world, step, is_directory).map(|path| fs::rename(path, trash.join(world.record.new_content())));
+    if let Some(path) = target(world, step, is_directory) {
+        let trashed = trash.join(world.record.new_content());
+        let _has_gone = fs::rename(&path, &trashed);
+        let directory = path_in_folder(world, step, &path);
+        let swept = files_in(&trashed).into_iter().filter(|_| is_directory);
+        world.two_way.swept.extend(swept.map(|(below, content)| (user(step), directory.join(below), content)));
+    }
     world.two_way.ended.extend(files_in(&trash).into_values());
     join(world, step).await
 }
@@ -147,9 +168,11 @@ pub async fn delete_directory(world: &mut World, step: &Step) -> Verdict {
 async fn move_entry(world: &mut World, step: &Step, is_directory: bool) -> Verdict {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     let to = world.machines.home(user(step), NAME).join(step.path);
-    if target(world, step, is_directory)
-        .is_some_and(|from| renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE).is_ok())
+    if let Some(from) = target(world, step, is_directory)
+        && renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE).is_ok()
     {
+        let from = path_in_folder(world, step, &from);
+        world.two_way.moved.extend(is_directory.then_some((user(step), from)));
         world.two_way.may_stay.extend(files_in(&to).into_values().chain(fs::read_to_string(&to)));
     }
     join(world, step).await
@@ -296,7 +319,7 @@ pub async fn at_the_end(world: &mut World) -> Verdict {
 
     let mut there: BTreeSet<_> = trees[0].values().cloned().collect();
     let ghosts: Vec<_> =
-        ledger.ended.intersection(&there).filter(|of| !of.is_empty() && !ledger.may_stay.contains(*of)).collect();
+        ledger.ended.intersection(&there).filter(|of| !of.is_empty() && !ledger.may_return(of)).collect();
     require!(NOTHING_RETURNS, ghosts.is_empty(), "{ghosts:?} in {:?}", trees[0]);
     // A drive's write that met a folder or a new key is saved beside the name.
     for line in nas.ls().await.iter().filter(|line| line.name.starts_with(&format!("{NAME} unsaved"))) {
