@@ -34,6 +34,9 @@ use crate::{PeerId, rng::SeededRng, state_machine::StateMachine};
 const MAX_FOREIGN: usize = 1024;
 /// How long a peer of another network is ignored.
 const FOREIGN_TTL: Duration = Duration::from_secs(10 * 60);
+/// Refusals after which a peer counts as another network's. One proves nothing: a member also closes the connection if
+/// either machine is too busy to finish the handshake in time. The backoff spreads these over half a minute.
+const MAX_REFUSALS: u32 = 6;
 /// Maximum banned peers. Bans cannot stop a larger flood anyway (a guess).
 const MAX_BANNED: usize = 4096;
 /// Maximum concurrent dials: the size of a small network, with up to eight sockets each.
@@ -218,6 +221,7 @@ impl<A: Clone + Eq> Discovery<A> {
             last_seen: None,
             last_reported: now,
             failures: 0,
+            refusals: 0,
             next_dial,
             tried: false,
         });
@@ -259,7 +263,7 @@ impl<A: Clone + Eq> Discovery<A> {
                 self.known.get_mut(&peer).into_iter().for_each(|known| known.next_dial = soon);
                 self.bootstraps.iter_mut().filter(|b| b.peer == Some(peer)).for_each(|b| b.next_dial = soon);
             }
-            (DialTarget::Peer(peer), DialFailure::Foreign) if !self.was_member(&peer) => self.ignore_foreign(peer, now),
+            (DialTarget::Peer(peer), DialFailure::Foreign) if !self.was_member(&peer) => self.on_refused(peer, now),
             (DialTarget::Peer(peer), _) => {
                 let failures = self.record_failure(peer, now);
                 if failures >= MAX_ROUTE_FAILURES && reason != DialFailure::NotStarted {
@@ -274,6 +278,17 @@ impl<A: Clone + Eq> Discovery<A> {
                 self.bootstraps[index].is_self |= reason == DialFailure::OwnAddress;
                 self.record_bootstrap_failure(index, now);
             }
+        }
+    }
+
+    /// Handles the refusal of a peer that has never connected.
+    fn on_refused(&mut self, peer: PeerId, now: Instant) {
+        match self.known.get_mut(&peer) {
+            Some(known) if known.refusals + 1 < MAX_REFUSALS => {
+                known.refusals += 1;
+                self.record_failure(peer, now);
+            }
+            _ => self.ignore_foreign(peer, now),
         }
     }
 

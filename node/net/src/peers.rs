@@ -250,6 +250,10 @@ impl PeerTracker {
             self.changed = true;
         }
         self.disconnected.remove(&peer);
+        if self.foreign.remove(&peer) {
+            self.table.foreign_peers = self.foreign.len();
+            self.changed = true;
+        }
         Some(IdentifyOutcome::Member { addresses, first })
     }
 

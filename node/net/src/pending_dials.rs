@@ -170,17 +170,17 @@ impl PendingDials {
 
 /// Returns the admission failure in `error` that shows the peer to be a non-member, if any.
 pub(super) fn foreign_reason(error: &DialError) -> Option<&AdmissionFailure> {
-    let member = |failure: &&AdmissionFailure| {
-        matches!(failure, AdmissionFailure::WrongPeer(_) | AdmissionFailure::RotationsExchanged)
-    };
-    admission_failures(error).map(|(_, failure)| failure).find(|failure| !member(failure))
+    refusal(error).map(|(_, failure)| failure)
 }
 
 /// Returns the address that refused the network key, if any.
 pub(super) fn refused_at(error: &DialError) -> Option<Multiaddr> {
-    let refusal = admission_failures(error)
-        .find(|(_, why)| matches!(why, AdmissionFailure::Closed | AdmissionFailure::Refused(_)));
-    refusal.map(|(address, _)| address::without_peer(address))
+    refusal(error).map(|(address, _)| address::without_peer(address))
+}
+
+/// A timeout is no refusal: it shows only that a machine is busy, or a link slow.
+fn refusal(error: &DialError) -> Option<(&Multiaddr, &AdmissionFailure)> {
+    admission_failures(error).find(|(_, why)| matches!(why, AdmissionFailure::Closed | AdmissionFailure::Refused(_)))
 }
 
 /// Returns whether the dial ended in an exchange of rotations, and can be retried immediately.

@@ -50,7 +50,7 @@ pub enum DialFailure {
     OwnAddress,
     /// No peer answered, or the wrong peer did.
     Unreachable,
-    /// The peer refused admission: it belongs to another network, or is shutting down.
+    /// The peer refused admission: it belongs to another network, is shutting down, or gave up waiting.
     Foreign,
 }
 

@@ -31,6 +31,8 @@ pub(super) struct DiscoveredPeer<A> {
     pub last_reported: Instant,
     /// Attempts in a row that failed.
     pub failures: u32,
+    /// Those of them that it refused, while it has never connected.
+    pub refusals: u32,
     /// When it is dialled next, if it is not connected.
     pub next_dial: Instant,
     /// Whether it has connected, or a dial has failed, at least once.

@@ -104,6 +104,8 @@ impl DiscoveryModel {
             }
             DiscoveryInput::Failed { attempt, reason } => {
                 let peer = self.attempts.remove(attempt).flatten().filter(|_| *reason == DialFailure::Foreign);
+                let known = &self.machine.known;
+                let peer = peer.filter(|peer| known.get(peer).is_none_or(|known| known.refusals + 1 == MAX_REFUSALS));
                 self.foreign.extend(peer.map(|peer| (peer, self.now + FOREIGN_TTL)));
             }
             DiscoveryInput::Connected { peer, .. } if self.is_banned(peer) => {

@@ -254,17 +254,19 @@ fn foreign_peer_is_forgotten_and_ignored() {
 }
 
 #[test]
-fn refusing_peer_is_ignored_unless_it_was_a_member() {
+fn peer_that_keeps_refusing_is_ignored_unless_it_was_a_member() {
     let (now, stranger, member) = (Instant::now(), PeerId::random(), PeerId::random());
     let mut discovery = with_bootstrap(&[], CONFIG, now);
     connect(&mut discovery, member, &[2], now);
     discovery.handle(now, DiscoveryInput::Lost { peer: member });
     learn(&mut discovery, stranger, 1, PeerSource::Mdns, now);
-    let soon = now + CONFIG.redial_min + TIE_BREAK_DELAY;
-    let attempts = attempts(outputs_at(&mut discovery, soon));
-    assert_eq!(attempts.len(), 2);
-    for attempt in attempts {
-        discovery.handle(soon, DiscoveryInput::Failed { attempt, reason: DialFailure::Foreign });
+    for refusal in 1..=MAX_REFUSALS {
+        let later = now + CONFIG.redial_max * 2 * refusal;
+        let attempts = attempts(outputs_at(&mut discovery, later));
+        assert_eq!(attempts.len(), 2, "a busy member refuses too, so both are dialled again");
+        for attempt in attempts {
+            discovery.handle(later, DiscoveryInput::Failed { attempt, reason: DialFailure::Foreign });
+        }
     }
     // The member may have been stopping.
     assert_eq!(discovery.known_count(), 1);
@@ -335,6 +337,7 @@ fn known_peers_are_bounded_and_only_the_nearest_are_dialled() {
             last_seen: None,
             last_reported: now,
             failures: 0,
+            refusals: 0,
             next_dial: now,
             tried: false,
         });
