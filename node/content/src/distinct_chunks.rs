@@ -27,6 +27,8 @@ const USES_AT: usize = KEY_BYTES + 1 + 1 + 32 + 4;
 const KEY_BYTES: usize = 32;
 /// Records buffered in memory (4.9 MiB) before a run is written to disk.
 const RUN_RECORDS: usize = 64 * 1024;
+/// A parked set buffers at most this fraction of a run. Smaller runs would soon make it fragmented.
+const PARKED_DIVISOR: usize = 4;
 /// Manifest entries per step: 320 KiB of chunks. This bounds memory and the time for which a step holds its thread.
 const STEP_ENTRIES: usize = 64 * LEAF_ENTRIES;
 /// Total read-ahead of the merge across all runs; no more than the buffer took.
@@ -218,12 +220,28 @@ impl DistinctChunks {
             .is_some_and(|spilled| spilled.ends.len() as u64 > 16 + 4 * chunks / self.run_records as u64)
     }
 
+    /// Frees most of the memory of a set that is kept for later. On a full disk, the records stay in memory.
+    pub fn park(&mut self) {
+        sort_and_sum(&mut self.buffer);
+        if self.buffer.len() > self.run_records / PARKED_DIVISOR
+            && let Err(error) = self.write_run()
+        {
+            tracing::debug!(%error, "cannot move a set of chunks to the disk");
+        }
+        self.buffer.shrink_to_fit();
+    }
+
     fn spill(&mut self) -> io::Result<()> {
         sort_and_sum(&mut self.buffer);
         if self.buffer.is_empty() || self.buffer.len() < self.run_records / 2 && self.spilled.is_none() {
             // The buffer held mostly duplicates and has space again.
             return Ok(());
         }
+        self.write_run()
+    }
+
+    /// Appends the buffer, which must be sorted, to the file.
+    fn write_run(&mut self) -> io::Result<()> {
         let spilled = match &mut self.spilled {
             Some(spilled) => spilled,
             None => {

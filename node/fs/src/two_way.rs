@@ -206,7 +206,11 @@ impl TwoWayName {
         // Content ids can be compared only under one key.
         if key != now.reader.key() {
             let keys = [key, Some(now.reader.key()?)];
-            self.0.reseal(&mut state, &now.layout.state, keys, now.replicas).await.ok()?;
+            if let Err(error) = self.0.reseal(&mut state, &now.layout.state, keys, now.replicas).await {
+                // The old content may be freed for good, and a first contact loses no file.
+                tracing::warn!(%error, "cannot tell which files a folder had before, so deleted ones may return");
+                return None;
+            }
         }
         Some(StateLayout::of(state.into()).into())
     }

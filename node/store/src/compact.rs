@@ -3,6 +3,7 @@
 
 use std::{
     sync::{Arc, Condvar, Mutex, PoisonError, mpsc::Receiver},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -68,13 +69,21 @@ impl CompactionStop {
     }
 }
 
+/// Runs `job` on a thread that ends with it. mimalloc keeps a sleeping thread's free pages, 8 MiB after a trim.
+fn on_own_thread<T: Send>(job: &(impl Fn() -> T + Sync)) -> T {
+    thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, job) {
+        Ok(running) => running.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(_) => job(),
+    })
+}
+
 /// State of the compaction thread.
 pub(super) struct Compactor {
     pub(super) shared: Arc<StoreState>,
     pub(super) directory: std::path::PathBuf,
     pub(super) disk: Arc<dyn Disk>,
     /// Sends a request to the writer and waits for the reply.
-    pub(super) submit: Box<dyn Fn(WriteRequest) -> Result<(), StoreError> + Send>,
+    pub(super) submit: Box<dyn Fn(WriteRequest) -> Result<(), StoreError> + Send + Sync>,
     pub(super) stop: Arc<CompactionStop>,
 }
 
@@ -82,13 +91,13 @@ impl Compactor {
     /// Runs `jobs` until the sender is dropped.
     pub(super) fn run(&self, jobs: &Receiver<CompactionJob>) {
         while let Ok(job) = jobs.recv() {
-            let (outcome, number) = match job {
+            let (outcome, number) = on_own_thread(&|| match job {
                 CompactionJob::Segment(number, sealed) => (self.compact(number, sealed), Some(number)),
                 CompactionJob::Sweep => {
                     (self.tidy_index(|table| table.keys().sweep(SWEEP_ENTRIES)).map(|()| true), None)
                 }
                 CompactionJob::Trim => (self.tidy_index(|table| table.backend().trim()).map(|()| true), None),
-            };
+            });
             let done = match outcome {
                 Ok(done) => done,
                 Err(StoreError::Closed) => return,

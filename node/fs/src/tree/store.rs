@@ -79,7 +79,7 @@ impl Fs {
             let (submit, too_large) = (|_, made| submit_all(made, job), |_| FsError::TooLarge(nodes.name.clone()));
             sorted.list_in_steps(rollout.form().await, blocking, submit, scratch_error, too_large).await?
         };
-        self.shared.uses.insert(&nodes.name, root, uses, chunks);
+        self.keep_uses(&nodes.name, root, uses, chunks).await?;
         Ok(StoredTree { listing, chunks, size })
     }
 
@@ -128,7 +128,15 @@ impl Fs {
     /// Has the use counts of `tree` ready for its next version.
     pub(crate) async fn count_uses(&self, tree: &EditableTree) -> Result<()> {
         let uses = self.uses_of(&self.nodes(tree), Some(tree.roots())).await?;
-        self.shared.uses.insert(&tree.name, tree.roots(), uses, tree.head.chunks);
+        self.keep_uses(&tree.name, tree.roots(), uses, tree.head.chunks).await
+    }
+
+    async fn keep_uses(&self, name: &str, root: TreeRoots, mut uses: DistinctChunks, chunks: u64) -> Result<()> {
+        let park = move || {
+            uses.park();
+            uses
+        };
+        self.shared.uses.insert(name, root, self.deps.blocking.run(park).await?, chunks);
         Ok(())
     }
 

@@ -28,7 +28,7 @@ const CROWDED: usize = 1 << 16;
 /// Unread nodes, and nodes read, at which a walk gives up. Trees of 30 million files stay below both.
 const MAX_UNREAD: usize = 1 << 20;
 const MAX_READ: usize = 1 << 25;
-/// Trees whose counts are kept. Each takes at most 5 MiB of memory, and 78 bytes of scratch space per chunk.
+/// Trees whose counts are kept. Each takes at most 1.2 MiB of memory, and 78 bytes of scratch space per chunk.
 const CACHED_TREES: usize = 4;
 /// Chunks below which a tree is walked in a few round trips, and so does not displace a large one.
 const MIN_CACHED_CHUNKS: u64 = 64;
