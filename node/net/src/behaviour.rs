@@ -8,13 +8,13 @@ use libp2p::{
     connection_limits::{self, ConnectionLimits},
     dcutr, gossipsub, identify,
     identity::Keypair,
-    kad, mdns, relay,
+    kad, relay,
     swarm::{NetworkBehaviour, behaviour::toggle::Toggle},
 };
 
 use super::{
-    NetError, NetTuning, address_limit::AddressLimit, bounded_identify::BoundedIdentify, dht::Dht, ping::OnDemandPing,
-    protocol_name, providers::ProviderStore, rate_limit::RateLimitedBehaviour, reachability,
+    NetError, NetTuning, address_limit::AddressLimit, bounded_identify::BoundedIdentify, dht::Dht, mdns::MdnsThread,
+    ping::OnDemandPing, protocol_name, providers::ProviderStore, rate_limit::RateLimitedBehaviour, reachability,
     unsolicited::UnsolicitedTracker,
 };
 
@@ -23,12 +23,6 @@ pub(super) const MAX_GOSSIP_BYTES: usize = 64 * 1024;
 
 /// An effectively infinite duration that can be added to an `Instant`.
 pub(super) const NEVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-
-/// mDNS query interval once a peer is found; before that it doubles from 0.5 s. Every node answers every query, so
-/// traffic is quadratic: with fifty nodes, each sends 1.5 MB a day.
-const MDNS_QUERY_INTERVAL: Duration = Duration::from_secs(15 * 60);
-/// Lifetime of an mDNS record: it survives two lost responses.
-const MDNS_TTL: Duration = Duration::from_secs(45 * 60);
 
 /// Rate limit for Kademlia messages per connection. It allows a response for each of this node's concurrent lookups,
 /// and more requests than an honest peer sends.
@@ -53,8 +47,8 @@ pub(super) struct Behaviour {
     pub kad: RateLimitedBehaviour<kad::Behaviour<ProviderStore>>,
     pub gossipsub: gossipsub::Behaviour,
     pub streams: libp2p_stream::Behaviour,
-    pub mdns4: Toggle<mdns::tokio::Behaviour>,
-    pub mdns6: Toggle<mdns::tokio::Behaviour>,
+    pub mdns4: Toggle<MdnsThread>,
+    pub mdns6: Toggle<MdnsThread>,
 }
 
 impl Behaviour {
@@ -164,12 +158,11 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
 }
 
 /// Starts mDNS for one address family. Returns `None` if it is disabled or fails; other discovery methods still work.
-fn start_mdns(local: PeerId, on: bool, ipv6: bool) -> Option<mdns::tokio::Behaviour> {
+fn start_mdns(local: PeerId, on: bool, ipv6: bool) -> Option<MdnsThread> {
     if !on {
         return None;
     }
-    let config = mdns::Config { ttl: MDNS_TTL, query_interval: MDNS_QUERY_INTERVAL, enable_ipv6: ipv6 };
-    mdns::tokio::Behaviour::new(config, local)
+    MdnsThread::start(local, ipv6)
         .inspect_err(|error| tracing::warn!(ipv6, "cannot search the local network for other machines: {error}"))
         .ok()
 }

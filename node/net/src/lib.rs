@@ -20,6 +20,7 @@ mod gossip;
 mod handshake_limit;
 mod listen;
 pub mod liveness;
+mod mdns;
 mod muxer;
 mod peers;
 mod pending_dials;
