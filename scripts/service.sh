@@ -174,6 +174,7 @@ inside() {
     package 2
     boot
     installation
+    login_service
     network
     interruptions
     mistakes
@@ -215,6 +216,31 @@ start_user_service() {
     nas loginctl enable-linger bob
     until bob_systemctl is-system-running --wait; do sleep 0.2; done
     bob_systemctl enable --now p2p-node
+}
+
+# own COMMAND...: runs a p2p-node command of cy, whose data directory has an awkward name
+own() { as cy env XDG_RUNTIME_DIR="/run/user/$cy" P2P_NODE_DATA_DIR='/home/cy/my "node" 5%h $HOME' p2p-node "$@"; }
+log_in_again() { nas systemctl restart "user@$cy"; }
+login_service() {
+    nas adduser --quiet --disabled-password --gecos '' cy
+    cy=$(nas id -u cy)
+    check "service install needs a login" exits_with 1 'login of your own' own service install
+    nas loginctl enable-linger cy
+    nas systemctl start "user@$cy"
+    own daemon --label air --replicas 2 --no-mdns >/dev/null 2>&1 &
+    eventually "a user starts a daemon by hand" own status
+    check "service install replaces it" prints 'light machine holds no copies' own service install --role light
+    wait $!
+    check "with its options" prints '"label":"air".*"factor":2.*"role":"light"' own status --json
+    check "stop ends it" own stop
+    check "until the next login" exits_with 3 '' own status
+    log_in_again
+    eventually "which starts it" own status
+    check "service uninstall ends that" own service uninstall
+    log_in_again
+    check "for good" exits_with 3 '' own status
+    nas loginctl disable-linger cy
+    check "the system's service is not stopped by a user" exits_with 6 'systemctl stop' as ann p2p-node stop
 }
 
 network() {

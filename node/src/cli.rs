@@ -20,6 +20,7 @@ mod text;
 mod typed;
 
 mod add;
+mod alerts;
 mod cat;
 mod completions;
 mod conflicts;
@@ -43,15 +44,18 @@ mod pin;
 mod remote;
 mod restart;
 mod rm;
+mod service;
 mod space;
 mod special_file;
 mod stat;
 mod status;
+mod stop;
 mod sync;
 mod verify;
 mod watch;
 mod web;
 mod welcome;
+mod what_if;
 
 #[cfg(test)]
 mod docs_tests;
@@ -96,7 +100,7 @@ fn normalise_args(args: &[OsString]) -> Vec<OsString> {
                 args.push("--help".into());
             }
             "version" => args[at] = "--version".into(),
-            _ if word == "network" || word.starts_with('-') => at += 1,
+            _ if matches!(word, "network" | "service") || word.starts_with('-') => at += 1,
             _ => break,
         }
     }
@@ -167,8 +171,10 @@ fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result
             CliCommand::Connect(arguments) => connect::run(&arguments, &client()?, &mut output).await,
             CliCommand::Verify(arguments) => verify::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Network(arguments) => network::run(arguments, client, global, &mut output).await,
-            CliCommand::Status { dismiss: true, .. } => status::dismiss(&client()?, &mut output).await,
-            CliCommand::Status { check, .. } => status::run(check, &client()?, &mut output).await,
+            CliCommand::Status(arguments) => status::run(arguments, &client()?, &mut output).await,
+            CliCommand::WhatIf(arguments) => what_if::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Service(arguments) => service::run(arguments, global, &mut output).await,
+            CliCommand::Stop => Ok(stop::run(&client()?).await?),
             CliCommand::Web(arguments) => web::run(&arguments, &client()?, &mut output).await,
             CliCommand::Daemon(_) | CliCommand::Completions(_) | CliCommand::Man(_) => Ok(()),
         };

@@ -10,3 +10,4 @@ pub mod http;
 pub mod process;
 pub mod sessions;
 pub mod swarm;
+pub mod webhook;

@@ -125,5 +125,6 @@ pub fn isolate(command: &mut Command) {
             command.env_remove(name);
         }
     }
+    command.env("P2P_NODE_DESKTOP_ALERTS", "false");
     command.env("P2P_NODE_JOIN", default_join_code().to_text().as_str());
 }

@@ -1,6 +1,7 @@
 //! Inspects DAGs: resolves references, lists directories and finds the copies of chunks.
 
 mod check;
+mod drill;
 mod error;
 mod label;
 mod lengths;
@@ -45,6 +46,7 @@ use tokio::sync::watch::Sender;
 pub(crate) use self::resolve::resolve_root;
 pub use self::{
     check::{DagCheck, ListingDiff},
+    drill::{DRILL_FILES, DrillOutcome},
     error::{ReadError, dag_error, fetch_error},
     lengths::{MAX_PATH_BYTES, check_lengths},
     level_walk::measure_dag,

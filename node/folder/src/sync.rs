@@ -17,6 +17,7 @@ mod worker;
 
 use std::{
     collections::BTreeMap,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
@@ -81,7 +82,7 @@ pub enum FolderSyncError {
     NotOneWay(String),
     #[error("{} and the stored {name} both have files: {counts}", path.display())]
     Differs { path: PathBuf, name: String, counts: FirstContact },
-    #[error("{} lacks its record in .p2p-sync; its disk may not be mounted", .0.display())]
+    #[error("{} is missing, or lacks its record in .p2p-sync; its disk may not be mounted", .0.display())]
     NoRecord(PathBuf),
     #[error("cannot use the folder: {0}")]
     Disk(String),
@@ -147,6 +148,8 @@ pub struct SyncedFolder {
     pub since_milliseconds: u64,
     /// The version that has its content.
     pub version: Option<u64>,
+    /// When that was made, in Unix milliseconds.
+    pub saved_milliseconds: u64,
     /// What could not be read.
     pub skipped: Arc<[SkippedEntry]>,
     /// Why changes are found only by scanning, if they are.
@@ -201,6 +204,21 @@ pub struct SyncDeps {
     pub catalogue: Catalogue,
     pub locate: LocateService,
     pub store: Store,
+}
+
+impl SyncDeps {
+    /// Names the real cause of a failure that comes from being offline.
+    fn explain(&self, why: FolderSyncError) -> FolderSyncError {
+        let lacks_peers = |why: &FsError| {
+            matches!(why, FsError::Read(_) | FsError::Unavailable(_) | FsError::Add(_)) || why.is_out_of_space()
+        };
+        let is_offline = self.locate.reachable() == 0 && !self.fs.is_all_connected();
+        if is_offline && matches!(&why, FolderSyncError::Tree(why) if lacks_peers(why)) {
+            FolderSyncError::Offline
+        } else {
+            why
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -411,6 +429,16 @@ impl SyncService {
     pub fn list(&self) -> Vec<SyncedFolder> {
         let views: Vec<_> = lock(&self.folders).values().map(|folder| folder.view.borrow().clone()).collect();
         views.iter().map(|view| view.describe(&self.deps.fs)).collect()
+    }
+
+    /// Returns a number that changes when a folder's worker shows something new. It is far cheaper than the list.
+    pub fn revision(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for folder in lock(&self.folders).values() {
+            let WorkerView { record, condition, skipped, .. } = &*folder.view.borrow();
+            (record.version, record.is_paused, std::mem::discriminant(condition), skipped.len()).hash(&mut hasher);
+        }
+        hasher.finish()
     }
 }
 

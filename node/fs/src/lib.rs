@@ -28,6 +28,7 @@ pub mod tree;
 pub mod two_way;
 mod view;
 mod volume;
+mod what_if;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -73,6 +74,7 @@ pub use self::{
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
     transaction::{AddSource, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest},
     view::{FsEntry, View},
+    what_if::LossForecast,
 };
 use self::{journal::JournalTotals, search::SearchService, tree::UseCache, volume::VolumeShared};
 

@@ -15,7 +15,7 @@ mod uses;
 
 use std::collections::HashSet;
 
-use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_cluster::copies::fetch::{FetchJob, FetchPurpose};
 use p2p_node_content::inspect::{MAX_PATH_BYTES, ReadError};
 use p2p_node_util::{boxed, plain_text::composed};
 pub use p2p_protocol::dag::PathChange;
@@ -257,7 +257,12 @@ impl Fs {
 
     /// Returns the nodes of a version.
     pub(crate) fn nodes(&self, tree: &EditableTree) -> DraftNodes<FetchJob> {
-        let job = self.deps.fetch.begin(tree.head.root, vec![tree.head.publisher], tree.head.replicas);
+        self.nodes_for(FetchPurpose::Work, tree)
+    }
+
+    pub(crate) fn nodes_for(&self, purpose: FetchPurpose, tree: &EditableTree) -> DraftNodes<FetchJob> {
+        let job =
+            self.deps.fetch.for_purpose(purpose).begin(tree.head.root, vec![tree.head.publisher], tree.head.replicas);
         self.nodes_from(job, &tree.name, tree.content_key())
     }
 

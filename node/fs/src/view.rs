@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::{FutureExt as _, future::try_join_all};
-use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_cluster::copies::fetch::{FetchJob, FetchPurpose};
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::{Cid, catalogue::WriterKind, dag::ChildLink};
 use tokio::time::timeout;
@@ -98,7 +98,7 @@ impl View {
     }
 
     fn at(fs: &Fs, root: Cid, tree: EditableTree) -> Self {
-        let nodes = fs.nodes(&tree);
+        let nodes = fs.nodes_for(FetchPurpose::Read, &tree);
         let source = nodes.source.clone();
         let draft = Arc::new(Mutex::new(TreeDraft::new(nodes, root)));
         Self { fs: fs.clone(), tree: Arc::new(tree), source, draft }

@@ -179,7 +179,7 @@ fn create_key(directory: &Path, file: &str) -> Result<Keypair> {
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Atomically writes `bytes` to the file `name`, readable only by its owner.
-fn write_secret(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+pub(crate) fn write_secret(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let _held = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     // The rename ensures that a crash leaves either the old or the complete new file.
     let (path, temporary) = (directory.join(name), directory.join(format!("{name}.new")));

@@ -4,6 +4,7 @@ pub mod accounts;
 pub mod error;
 pub mod identity;
 pub mod messages;
+pub mod monitor;
 pub mod node;
 pub mod report;
 pub mod settings;

@@ -8,15 +8,17 @@ mod journal;
 mod membership;
 mod network_move;
 mod new_identity;
+mod role;
 mod rotation;
 mod services;
 mod upgrade;
 
 use std::{
     fs,
+    num::NonZeroU64,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -72,11 +74,14 @@ pub use self::{
 use crate::{
     identity,
     identity::{IdentityError, network::SavedNetwork, web::ReplacedAccess},
-    settings::{DEFAULT_PORT, Settings},
+    monitor::{self, Monitor},
+    settings::{DEFAULT_PORT, MachineRole, Settings},
 };
 
 /// Key of the record that stores the port chosen when the default port was in use.
 const PORT_RECORD: &[u8] = b"setting/port";
+/// Size of a light machine's cache, unless its capacity is set.
+const DEFAULT_CACHE_BYTES: u64 = 2 << 30;
 /// Shutdown timeouts for background work and then for the store's last writes. A whole stop may take 10 s.
 const WORKERS_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -153,8 +158,24 @@ pub struct LocalNode {
     inner: Arc<NodeInner>,
 }
 
+/// The handle for a node's own tasks, which must not keep it alive.
+#[derive(Clone, Debug)]
+pub(crate) struct WeakNode(Weak<NodeInner>);
+
+impl WeakNode {
+    pub(crate) fn upgrade(&self) -> Option<LocalNode> {
+        self.0.upgrade().map(|inner| LocalNode { inner })
+    }
+}
+
 #[derive(Debug)]
 struct NodeInner {
+    monitor: Arc<Monitor>,
+    /// As [`Settings::role_file`].
+    role_file: Option<PathBuf>,
+    requested_role: watch::Sender<Option<MachineRole>>,
+    /// Cancelled to ask the daemon to exit.
+    exit: CancellationToken,
     services: Services,
     admission: Admission,
     keyring: Keyring,
@@ -212,7 +233,12 @@ impl LocalNode {
     #[boxed]
     pub async fn start(settings: Settings) -> Result<Self> {
         let store = network_move::open_store(&settings.data_dir, settings.capacity_bytes).await?;
-        Self::start_on(settings, store, rand::random(), net::start).await
+        let bandwidth = net::BandwidthLimits {
+            upload: NonZeroU64::new(settings.upload_rate),
+            download: NonZeroU64::new(settings.download_rate),
+        };
+        let tuning = net::NetTuning { bandwidth, ..net::NetTuning::default() };
+        Self::start_on(settings, store, rand::random(), |config| net::start_tuned(config, tuning)).await
     }
 
     /// Starts a whole node on a simulated network and the given store. The data directory must exist, and holds the
@@ -235,6 +261,9 @@ impl LocalNode {
         seed: u64,
         connect: impl FnOnce(net::NetConfig) -> F,
     ) -> Result<Self> {
+        if settings.role == MachineRole::Light {
+            store.make_light();
+        }
         let opened = settings.clone();
         let OpenedDataDir { store, keypair, network_state, known, port } =
             tokio::task::spawn_blocking(move || open(&opened, store)).await.map_err(|_| NodeError::Opening)??;
@@ -325,6 +354,7 @@ impl LocalNode {
             limits: CatalogueLimits::with_total(settings.catalogue_entries.unwrap_or(default_entries)),
             keyring: Some(keyring.clone()),
             data_dir: Some(settings.data_dir.as_path()),
+            cache_bytes: if store.takes_copies() { 0 } else { settings.capacity_bytes.unwrap_or(DEFAULT_CACHE_BYTES) },
             seed,
         };
         if new_identity::is_renewed(&store, &network.local())? {
@@ -373,8 +403,12 @@ impl LocalNode {
         services
             .top_tasks
             .spawn("announcing roots", |work| announce(network, services.locate.clone(), catalogue, work));
-        Ok(Self {
+        let node = Self {
             inner: Arc::new(NodeInner {
+                monitor: Monitor::open(settings, &membership, &services).await,
+                role_file: settings.role_file.clone(),
+                requested_role: watch::Sender::default(),
+                exit: CancellationToken::new(),
                 services,
                 admission,
                 keyring,
@@ -393,7 +427,23 @@ impl LocalNode {
                 stopping: CancellationToken::new(),
                 driver: Mutex::new(Some(driver)),
             }),
-        })
+        };
+        monitor::start(&node).await?;
+        Ok(node)
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakNode {
+        WeakNode(Arc::downgrade(&self.inner))
+    }
+
+    /// Returns what watches over the network, and has its alerts.
+    pub fn monitor(&self) -> &Arc<Monitor> {
+        &self.inner.monitor
+    }
+
+    /// Returns the token that is cancelled to ask the daemon to exit.
+    pub fn exit_request(&self) -> &CancellationToken {
+        &self.inner.exit
     }
 
     /// Returns the details for the `ready` line.
@@ -416,6 +466,7 @@ impl LocalNode {
         let Services { network, store, locate, .. } = &self.inner.services;
         peer_cache::finish(network, store, locate, &self.inner.network_id).await;
         driver.stop().await;
+        self.inner.monitor.save().await;
         match tokio::time::timeout(STORE_CLOSE_TIMEOUT, self.inner.services.store.close()).await {
             Ok(closed) => Ok(closed?),
             Err(_) => Err(NodeError::NotClosed),

@@ -4,6 +4,7 @@
 //! UTC, peer ids in base58, and CIDs are CIDv1 in base32. Fields may be added but are never renamed.
 
 mod got;
+mod household;
 mod names;
 mod network;
 mod past;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 pub use self::ConfirmedCopies as Copies;
 pub(crate) use self::time::rfc3339_ago;
 pub use self::{
+    household::{Alert, AlertChange, AlertEvent, AlertReceiverLine, DrillReport, MachineFolder, WhatIfReport},
     names::{OtherVersion, RemovedLine},
     network::{
         DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,

@@ -7,6 +7,8 @@ mod display;
 mod environment;
 mod file;
 mod origin;
+mod receivers;
+mod role;
 pub mod units;
 
 use std::{
@@ -31,7 +33,14 @@ use zeroize::Zeroizing;
 // Version 0.1.0 used these names in the signatures of the library.
 #[doc(hidden)]
 pub use self::{DisplayedSetting as Shown, ListenSetting as Served, PartialSettings as Partial};
-pub use self::{display::DisplayedSetting, environment::DATA_DIR_VARIABLE, file::CONFIG_FILE, origin::HttpOrigin};
+pub use self::{
+    display::DisplayedSetting,
+    environment::DATA_DIR_VARIABLE,
+    file::{CONFIG_FILE, save_setting},
+    origin::HttpOrigin,
+    receivers::{AlertCommand, AlertUrl},
+    role::MachineRole,
+};
 use crate::error::{Error, Result};
 
 /// Default number of copies of each chunk.
@@ -44,6 +53,8 @@ pub const DEFAULT_GATEWAY_TIMEOUT: Duration = Duration::from_secs(30);
 pub const DEFAULT_PORT: u16 = 4242;
 /// Maximum number of copies.
 pub const MAX_REPLICAS: u8 = p2p_protocol::placement::MAX_REPLICAS;
+/// The lowest limit of a rate, in bytes a second. A frame of 64 KiB must pass well within a session's timeout.
+const MIN_RATE: u64 = 32 * 1024;
 /// Maximum length of a network name, which is part of every protocol name.
 pub const MAX_NETWORK_BYTES: usize = 64;
 
@@ -103,6 +114,20 @@ pub struct Settings {
     pub group: Option<String>,
     /// Marker file that records an earlier start, so that the daemon refuses to run if its data disk is not mounted.
     pub mount_check: Option<PathBuf>,
+    /// Whether this machine holds copies for the others.
+    pub role: MachineRole,
+    /// Bytes a second to machines outside the local network; 0 is no limit.
+    pub upload_rate: u64,
+    /// Bytes a second from such machines; 0 is no limit.
+    pub download_rate: u64,
+    /// The program to which the daemon gives each alert.
+    pub on_alert: Option<AlertCommand>,
+    /// The address to which the daemon posts each alert.
+    pub alert_url: Option<AlertUrl>,
+    /// Whether the daemon shows alerts on a desktop, if there is one.
+    pub desktop_alerts: bool,
+    /// The settings file that decides the role, unless an option or the environment does.
+    pub role_file: Option<PathBuf>,
 }
 
 /// Format of the log.
@@ -222,6 +247,18 @@ pub struct PartialSettings {
     pub group: Option<String>,
     /// As [`Settings::mount_check`].
     pub mount_check: Option<PathBuf>,
+    /// As [`Settings::role`].
+    pub role: Option<MachineRole>,
+    /// As [`Settings::upload_rate`].
+    pub upload_rate: Option<u64>,
+    /// As [`Settings::download_rate`].
+    pub download_rate: Option<u64>,
+    /// As [`Settings::on_alert`].
+    pub on_alert: Option<AlertCommand>,
+    /// As [`Settings::alert_url`].
+    pub alert_url: Option<AlertUrl>,
+    /// As [`Settings::desktop_alerts`].
+    pub desktop_alerts: Option<bool>,
 }
 
 impl PartialSettings {
@@ -255,6 +292,12 @@ impl PartialSettings {
             log_format: self.log_format.or(other.log_format),
             group: self.group.or(other.group),
             mount_check: self.mount_check.or(other.mount_check),
+            role: self.role.or(other.role),
+            upload_rate: self.upload_rate.or(other.upload_rate),
+            download_rate: self.download_rate.or(other.download_rate),
+            on_alert: self.on_alert.or(other.on_alert),
+            alert_url: self.alert_url.or(other.alert_url),
+            desktop_alerts: self.desktop_alerts.or(other.desktop_alerts),
         }
     }
 }
@@ -272,14 +315,16 @@ impl Settings {
     ) -> Result<Self> {
         let environment = environment::read(&variable)?;
         let named = config.map(Path::to_path_buf).or_else(|| environment::config(&variable));
-        let file = match named {
-            Some(path) => file::read(&path)?.ok_or_else(|| {
+        let file = match &named {
+            Some(path) => file::read(path)?.ok_or_else(|| {
                 Error::usage(format!("The settings file {} does not exist", path.display()))
                     .hint("give the path of an existing file, or leave --config out")
             })?,
             None => file::read(&data_dir.join(CONFIG_FILE))?.unwrap_or_default(),
         };
-        Self::resolve(data_dir, flags.or(environment).or(file))
+        let given = flags.or(environment);
+        let role_file = given.role.is_none().then(|| named.unwrap_or_else(|| data_dir.join(CONFIG_FILE)));
+        Ok(Self { role_file, ..Self::resolve(data_dir, given.or(file))? })
     }
 
     /// Returns the default settings for `data_dir`.
@@ -329,7 +374,20 @@ impl Settings {
             log_format: partial.log_format.unwrap_or_default(),
             group: partial.group,
             mount_check: partial.mount_check,
+            role: partial.role.unwrap_or_default(),
+            upload_rate: partial.upload_rate.unwrap_or(0),
+            download_rate: partial.download_rate.unwrap_or(0),
+            on_alert: partial.on_alert,
+            alert_url: partial.alert_url,
+            desktop_alerts: partial.desktop_alerts.unwrap_or(true),
+            role_file: None,
         };
+        for (option, rate) in [("--upload-rate", settings.upload_rate), ("--download-rate", settings.download_rate)] {
+            if (1..MIN_RATE).contains(&rate) {
+                return Err(Error::usage(format!("{rate} bytes a second are too few to keep connections alive"))
+                    .hint(format!("give {option} at least {}, or 0 for no limit", units::write_size(MIN_RATE))));
+            }
+        }
         settings.listen.iter().try_for_each(check_listen)?;
         settings.bootstrap.iter().try_for_each(check_dial)?;
         if !(1..=MAX_REPLICAS).contains(&settings.replicas) {

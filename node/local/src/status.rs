@@ -5,21 +5,35 @@
 
 mod chunks;
 mod counters;
+mod faults;
+mod finding;
 mod folders;
 mod isolation;
 mod machines;
 mod members;
 mod peers;
 mod verdict;
+mod what_if;
 
 use std::sync::Arc;
 
+use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_node_util::worker::{WorkerActivity, WorkerSnapshot};
 
 pub use self::{chunks::GcResponse, counters::NodeCounters, folders::sync_line, peers::peer_label};
+pub(crate) use self::{
+    faults::Voice,
+    finding::{Finding, Patience},
+    verdict::sentence,
+};
 use crate::{
+    monitor,
     node::{LocalNode, Services},
-    report::{DiskStatus, IdentityFault, NoticeLine, ReplicationStatus, StatusReport, TaskReport, TransferTotals},
+    report::{
+        DiskStatus, IdentityFault, MachineState, NoticeLine, ReplicationStatus, SafetyLevel, SafetyReport,
+        StatusReport, TaskReport, TransferTotals,
+    },
+    settings::MachineRole,
 };
 
 /// Cap on the count of damaged chunks. More than this means a failing disk anyway.
@@ -102,6 +116,12 @@ impl NodeStatus<'_> {
                 .collect(),
             unpublished: services.fs.unpublished().into(),
             notices: services.fs.notices().iter().map(NoticeLine::from).collect(),
+            role: node.role(),
+            cache_bytes: services.fetch.read_cache().map(|cache| cache.bytes()),
+            alerts: node.monitor().open_alerts(),
+            receivers: node.monitor().receivers(),
+            drill: node.monitor().last_drill(),
+            recovery_file: self.recovery_file(),
             safety: None,
             machines: Vec::new(),
         }
@@ -110,10 +130,56 @@ impl NodeStatus<'_> {
     /// Returns the status with the machines and the verdict.
     pub async fn checked_report(self) -> StatusReport {
         let findings = self.services.copy_check.findings().await;
-        let status = StatusReport { machines: machines::list(self.node, findings.as_ref()), ..self.report() };
-        let mut safety = verdict::assess(&status, findings.as_ref());
+        let status = self.report_with_machines(findings.as_ref());
+        let mut copies = verdict::copies(&status, findings.as_ref());
+        // A light machine has no copies to compare. Nor can a newcomer, while the others count on a machine that it
+        // has never met.
+        let lacks_machine = status.machines.iter().any(|machine| machine.state == MachineState::Away);
+        let cannot_tell = match status.role {
+            MachineRole::Light => copies.level != SafetyLevel::Empty,
+            MachineRole::Full => copies.level == SafetyLevel::Unknown && lacks_machine,
+        };
+        if cannot_tell && let Some(theirs) = monitor::ask_for_verdict(self.node).await {
+            copies = theirs;
+        }
+        let faults = [self.own_faults(&status, findings.as_ref(), Voice::ThisMachine), self.others_faults(&status)];
+        let mut safety = verdict::combine(faults.concat(), copies);
         safety.notes.extend(upgrade_note(self.services));
         StatusReport { safety: Some(safety), ..status }
+    }
+
+    pub(crate) fn report_with_machines(self, findings: Option<&CopyFindings>) -> StatusReport {
+        let status = self.report();
+        StatusReport { machines: machines::list(self.node, &status, findings), ..status }
+    }
+
+    /// Checks the copies, and leaves all other trouble out.
+    pub(crate) async fn verdict_on_copies(self) -> SafetyReport {
+        let findings = self.services.copy_check.findings().await;
+        verdict::copies(&self.report_with_machines(findings.as_ref()), findings.as_ref())
+    }
+
+    pub(crate) fn own_faults(
+        self,
+        status: &StatusReport,
+        findings: Option<&CopyFindings>,
+        voice: Voice,
+    ) -> Vec<Finding> {
+        let mut found = faults::own(status, &self.node.monitor().stale_folders(), voice);
+        found.extend(verdict::loss(status, findings));
+        found
+    }
+
+    fn others_faults(self, status: &StatusReport) -> Vec<Finding> {
+        let monitor = self.node.monitor();
+        verdict::others(status, |machine| {
+            monitor.card(&machine.peer_id).map(|card| card.problems.clone()).unwrap_or_default()
+        })
+    }
+
+    /// Returns all that can raise an alert, beside the [own faults](Self::own_faults).
+    pub(crate) fn network_faults(self, status: &StatusReport, findings: Option<&CopyFindings>) -> Vec<Finding> {
+        [self.others_faults(status), verdict::copy_alarms(status, findings)].concat()
     }
 
     /// Returns the state of the disk.
@@ -121,10 +187,10 @@ impl NodeStatus<'_> {
         self.services.store.disk()
     }
 
-    /// Returns the space for copies, or `None` on a machine without capacity.
+    /// Returns the space for copies, or `None` on a light machine.
     pub fn space(self) -> Option<StoreSpace> {
         let usage = self.services.store.usage();
-        (usage.capacity_bytes > 0).then_some(StoreSpace {
+        self.services.store.takes_copies().then_some(StoreSpace {
             used_bytes: usage.bytes,
             free_bytes: usage.capacity_bytes.saturating_sub(usage.bytes),
         })

@@ -57,7 +57,7 @@ pub async fn start(config: NetConfig) -> Result<(Network, NetDriver), NetError> 
     start_tuned(config, NetTuning::default()).await
 }
 
-/// Like [`start`], with custom timing for tests.
+/// Like [`start`], with custom rates or timing.
 ///
 /// # Errors
 /// Same as [`start`].

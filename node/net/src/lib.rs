@@ -7,6 +7,7 @@
 pub mod address;
 mod address_limit;
 mod admission;
+mod bandwidth;
 mod bans;
 mod behaviour;
 mod bounded_identify;
@@ -46,6 +47,7 @@ use std::{
 };
 
 pub use admission::Keyring;
+pub use bandwidth::BandwidthLimits;
 pub use bans::BAN_DURATION;
 use bytes::Bytes;
 pub use dial_limit::DialLimiter;
@@ -101,9 +103,11 @@ pub enum TransportKind {
     Memory,
 }
 
-/// Times and sizes that only tests change.
+/// Rates, times and sizes. Only tests change the times and sizes.
 #[derive(Clone, Debug)]
 pub struct NetTuning {
+    /// The rates for machines outside the local network.
+    pub bandwidth: BandwidthLimits,
     /// Timeout for establishing a connection, including upgrades.
     pub handshake_timeout: Duration,
     /// A peer is pinged after sending nothing for this long.
@@ -127,6 +131,7 @@ pub struct NetTuning {
 impl Default for NetTuning {
     fn default() -> Self {
         Self {
+            bandwidth: BandwidthLimits::default(),
             // Three round trips and a key exchange: long even for a satellite link (a guess).
             handshake_timeout: Duration::from_secs(10),
             // TCP and QUIC keep-alives detect a dead peer sooner (`transport.rs`, `quic.rs`), so only a relayed peer

@@ -61,6 +61,8 @@ const MAX_INBOUND_STREAMS: u32 = 256;
 /// Receive window per stream. quinn closes a connection if a stream has over 1,024 gaps; this size allows about 900,
 /// even if every second 1,200-byte datagram is lost.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// Enough for a LAN, whose connections get the same window as those with a limited rate.
+const MIN_STREAM_WINDOW_BYTES: u32 = 128 << 10;
 /// Receive window per connection.
 const CONNECTION_WINDOW_BYTES: u32 = 15_000_000;
 /// Limits for connections not yet accepted: count, bytes each, and bytes in total. The swarm takes at most 128.
@@ -107,7 +109,10 @@ impl QuicTransport {
     ///
     /// # Errors
     /// Fails if the certificate cannot be generated.
-    pub fn new(keypair: &Keypair) -> io::Result<Self> {
+    pub fn new(keypair: &Keypair, download_rate: Option<std::num::NonZeroU64>) -> io::Result<Self> {
+        // A whole window arrives at the link's speed, whatever the limit. Half a second's bytes outlast a round trip.
+        let window = download_rate.and_then(|rate| u32::try_from(rate.get() / 2).ok()).unwrap_or(u32::MAX);
+        let window = window.clamp(MIN_STREAM_WINDOW_BYTES, STREAM_WINDOW_BYTES);
         let tls = Tls::new(keypair)?;
         let mut transport = TransportConfig::default();
         transport
@@ -116,7 +121,7 @@ impl QuicTransport {
             .datagram_receive_buffer_size(None)
             .keep_alive_interval(Some(KEEP_ALIVE))
             .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_TIMEOUT_MS))))
-            .stream_receive_window(STREAM_WINDOW_BYTES.into())
+            .stream_receive_window(window.into())
             .receive_window(CONNECTION_WINDOW_BYTES.into())
             .congestion_controller_factory(Arc::new(BbrConfig::default()))
             .allow_spin(false);

@@ -31,6 +31,7 @@ use rustix::net::sockopt;
 use super::{
     NetConfig, NetError, NetTuning, TransportKind, address,
     admission::{Keyring, admit},
+    bandwidth::BandwidthLimiter,
     behaviour::{Behaviour, NEVER},
     dial_limit::{DialLimitTransport, DialLimiter},
     handshake_limit::{HandshakeLimitTransport, HandshakeLimiter},
@@ -109,11 +110,19 @@ pub fn build_transport(
                 }
             };
             let quic = admission.wrap(
-                DelayedTransport { inner: QuicTransport::new(keypair).map_err(setup_error)?, delay: quic_delay }
-                    .map(track),
+                DelayedTransport {
+                    inner: QuicTransport::new(keypair, tuning.bandwidth.download).map_err(setup_error)?,
+                    delay: quic_delay,
+                }
+                .map(track),
             );
-            let inner = OrTransport::new(tcp, quic).map(|either, _| either.into_inner()).boxed();
-            // The limit applies below the resolver, because a name can resolve to any host.
+            let bandwidth = BandwidthLimiter::new(tuning.bandwidth);
+            let paced = OrTransport::new(tcp, quic).map(move |either, point| {
+                let (peer, connection) = either.into_inner();
+                (peer, bandwidth.wrap(connection, point.get_remote_address()))
+            });
+            let inner = paced.boxed();
+            // The limits apply below the resolver, because a name can resolve to any host.
             let limited = DialLimitTransport { inner, limiter: limiter.clone() }.boxed();
             with_dns(limited, dns::tokio::Transport::system(DummyTransport::<()>::new()).err())?
         }

@@ -16,19 +16,22 @@ use super::{
     find::FindArgs,
     get::GetArgs,
     global::GlobalOptions,
-    help::exit_codes,
+    help::{exit_codes, grouped_template},
     history::HistoryArgs,
     ls::LsArgs,
     network::NetworkArgs,
     peers::PeersArgs,
     pin::{PinArgs, UnpinArgs},
     rm::{RestoreArgs, RmArgs},
+    service::ServiceArgs,
     space::{DuArgs, ForgetArgs},
     stat::StatArgs,
+    status::StatusArgs,
     sync::SyncArgs,
     verify::VerifyArgs,
     watch::WatchArgs,
     web::WebArgs,
+    what_if::WhatIfArgs,
 };
 
 /// Footer of the top-level help.
@@ -65,7 +68,7 @@ The first start creates a private network. Other machines need its join code to 
     arg_required_else_help = true,
     max_term_width = 110,
     subcommand_value_name = "COMMAND",
-    subcommand_help_heading = "Commands",
+    help_template = grouped_template(),
     disable_help_subcommand = true
 )]
 pub struct Cli {
@@ -166,14 +169,16 @@ pub enum CliCommand {
     Network(NetworkArgs),
     /// Show whether everything is safe, and which machines are away
     #[command(after_help = exit_codes())]
-    Status {
-        /// Ask the other machines about their copies with --json too, and add `safety` and `machines`
-        #[arg(long)]
-        check: bool,
-        /// End the notices about lost or unsaved writes, which you have seen, and print them
-        #[arg(long, conflicts_with = "check")]
-        dismiss: bool,
-    },
+    Status(StatusArgs),
+    /// Say what would be lost or copied if these machines died now
+    #[command(after_help = exit_codes(), after_long_help = WHAT_IF)]
+    WhatIf(WhatIfArgs),
+    /// Start the daemon at each login, or end that
+    #[command(after_help = exit_codes(), after_long_help = SERVICE)]
+    Service(ServiceArgs),
+    /// Stop the daemon; a service starts it again at the next login
+    #[command(after_help = exit_codes())]
+    Stop,
     /// Check and repair the data on this machine, or check a REF across the network
     #[command(after_help = exit_codes(), after_long_help = VERIFY)]
     Verify(VerifyArgs),
@@ -202,10 +207,34 @@ Examples:
   p2p-node verify
   p2p-node verify photos
   p2p-node verify CID --json
+  p2p-node verify --drill
 
-Exit codes: 0 everything is intact; 1 chunks are still damaged or missing, or the index \
+Exit codes: 0 everything is intact; 1 the drill failed, chunks are still damaged or missing, or the index \
 is wrong (standard error says what to do); 2 usage; 3 no daemon; 4 the REF does not exist, or \
 no reachable machine has its root.";
+
+const WHAT_IF: &str = "\
+Asks the other machines which copies they have now, of all versions and of the trash, and changes nothing. Machines \
+that are away count as lost too. Synced folders do not count as copies.
+
+Examples:
+  p2p-node what-if nas
+  p2p-node what-if nas desk --json
+
+Exit codes: 0 done, whatever the answer; 1 failed; 2 usage (also: unknown machine); 3 no daemon.";
+
+const SERVICE: &str = "\
+Installs a service of your own user, with systemd or launchd, and needs no root. It replaces a daemon that you started \
+by hand, and saves that one's options in config.toml in the data directory. The service reads no others. \
+Install again to restart it, after an upgrade or a change of that file.
+
+Examples:
+  p2p-node service install
+  p2p-node service install --role light
+  p2p-node service uninstall
+
+Exit codes: 0 done; 1 failed (also: there is no service manager); 2 usage (also: invalid setting); 6 this machine has \
+the system service.";
 
 const WEB: &str = "\
 Keep the link secret: it gives the same access as this command line. The browser stays logged in.
@@ -231,6 +260,7 @@ standard output:
 
 Each option can be set by an environment variable: P2P_NODE_LISTEN and \
 P2P_NODE_BOOTSTRAP (comma-separated addresses), P2P_NODE_NO_MDNS, P2P_NODE_RELAY, P2P_NODE_REPLICAS, P2P_NODE_KEEP_GOING, P2P_NODE_APPEND_ONLY, \
+P2P_NODE_ROLE, P2P_NODE_UPLOAD_RATE, P2P_NODE_DOWNLOAD_RATE, P2P_NODE_ON_ALERT, P2P_NODE_ALERT_URL, P2P_NODE_DESKTOP_ALERTS, \
 P2P_NODE_CAPACITY, P2P_NODE_REPAIR_DELAY, P2P_NODE_REPAIR_RATE, P2P_NODE_AUDIT_INTERVAL, \
 P2P_NODE_TRASH_PERIOD, P2P_NODE_GC_GRACE, P2P_NODE_SCRUB_PERIOD, P2P_NODE_LABEL, P2P_NODE_HTTP, P2P_NODE_HTTP_ORIGIN, P2P_NODE_GATEWAY, P2P_NODE_GATEWAY_TIMEOUT, P2P_NODE_METRICS, P2P_NODE_LOG_FORMAT, P2P_NODE_GROUP, P2P_NODE_MOUNT_CHECK, P2P_NODE_CATALOGUE_ENTRIES, P2P_NODE_JOIN, \
 P2P_NODE_JOIN_FILE, P2P_NODE_NETWORK and P2P_NODE_CONFIG. Each option except --config is also a key in the settings file:
@@ -254,7 +284,7 @@ Examples:
   p2p-node daemon --capacity 200GiB --join p2p1...
   p2p-node daemon --listen /ip4/127.0.0.1/tcp/0 --bootstrap /ip4/127.0.0.1/tcp/4242
 
-Exit codes: 0 stopped by a signal; 1 could not start (another daemon is running, or a port is in \
+Exit codes: 0 stopped by a signal or by `stop`; 1 could not start (another daemon is running, or a port is in \
 use); 2 invalid setting; 6 the data directory has content of another network, or belongs to another user.";
 
 const NETWORK: &str = "\
@@ -347,7 +377,7 @@ Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 released, 
 
 const GET: &str = "\
 Prints the path that was written. All data is verified. To resume an interrupted download, repeat the \
-command. No second copy is kept on this machine, and nothing is replaced without --force or --merge.
+command. Nothing is replaced without --force or --merge.
 
 Examples:
   p2p-node get bafy...                       into the current directory, under its label or its CID
@@ -395,7 +425,8 @@ pinned here.";
 
 const GC: &str = "\
 Removed content is freed automatically once --gc-grace has passed and all recently seen machines know \
-of the removal. This command frees it now and reports how much must still wait. The daemon stays available.
+of the removal. This command frees it now and reports how much must still wait. On a light machine it also \
+empties the cache. The daemon stays available.
 
 Examples:
   p2p-node gc

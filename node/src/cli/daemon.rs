@@ -21,9 +21,9 @@ use p2p_node_local::{
     node,
     node::{LocalNode, NodeError, ReadyInfo},
     settings::{
-        HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, PartialSettings, Settings, admission, host_name, multiaddr,
-        read_join_file,
-        units::{parse_duration, parse_period, parse_size},
+        AlertCommand, AlertUrl, HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, MachineRole, PartialSettings,
+        Settings, admission, host_name, multiaddr, read_join_file,
+        units::{parse_duration, parse_period, parse_rate, parse_size},
     },
     system_service,
 };
@@ -79,9 +79,28 @@ pub struct DaemonArgs {
     /// Let restic delete nothing but its locks; give its clients the password from `p2p-node web --password restic`
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub append_only: Option<bool>,
+    /// light holds no copies for the others: only its pins, unsent writes and a cache, within --capacity [default:
+    /// full]
+    #[arg(long, value_name = "full|light")]
+    pub role: Option<MachineRole>,
     /// Maximum disk space for stored content [default: 80 % of the free space, adjusted as that changes]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub capacity: Option<u64>,
+    /// Bytes a second to all machines outside the local network, at least 32KiB [default: 0, no limit]
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
+    pub upload_rate: Option<u64>,
+    /// Bytes a second from all machines outside the local network, at least 32KiB [default: 0, no limit]
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
+    pub download_rate: Option<u64>,
+    /// Run this program, without a shell, when trouble begins or ends; it gets one line of JSON on standard input
+    #[arg(long, value_name = "COMMAND")]
+    pub on_alert: Option<AlertCommand>,
+    /// Post that JSON to this address, such as a topic of ntfy or a webhook
+    #[arg(long, value_name = "URL")]
+    pub alert_url: Option<AlertUrl>,
+    /// Show alerts as notifications, if there is a desktop [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub desktop_alerts: Option<bool>,
     /// How long a machine may be offline before its copies are recreated elsewhere [default: 15m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub repair_delay: Option<Duration>,
@@ -188,6 +207,12 @@ impl DaemonArgs {
             log_format: self.log_format,
             group: self.group.clone(),
             mount_check: self.mount_check.clone(),
+            role: self.role,
+            upload_rate: self.upload_rate,
+            download_rate: self.download_rate,
+            on_alert: self.on_alert.clone(),
+            alert_url: self.alert_url.clone(),
+            desktop_alerts: self.desktop_alerts,
         })
     }
 }
@@ -318,11 +343,13 @@ enum StopReason {
     JoinNetwork(SavedNetwork),
     /// The node restarts with a new identity.
     RenewIdentity,
+    /// The node restarts with this role.
+    ChangeRole(MachineRole),
 }
 
-/// Serves until `stop.stopping`, restarting the node when it joins another network or renews its identity.
+/// Serves until `stop.stopping`, restarting the node when its network, identity or role changes.
 async fn daemon(
-    settings: Settings,
+    mut settings: Settings,
     interactive: [bool; 3],
     json: bool,
     recent: LogBuffer,
@@ -335,6 +362,10 @@ async fn daemon(
             StopReason::Shutdown => return Ok(()),
             StopReason::JoinNetwork(network) => network,
             StopReason::RenewIdentity => continue,
+            StopReason::ChangeRole(role) => {
+                settings.role = role;
+                continue;
+            }
         };
         let name = network.admission.name().to_owned();
         match node::enter_network(&settings.data_dir, network).await {
@@ -363,6 +394,7 @@ async fn serve_node(
     }
     let outcome = match DaemonListeners::open(settings, interactive).await {
         Ok(listeners) => {
+            node.send_alerts(super::alerts::receivers(settings));
             let ready = node.ready();
             print_network_notes(&node, &ready);
             let _announcement = if !json && output::is_interactive() {
@@ -382,6 +414,11 @@ async fn serve_node(
                 () = serving.as_mut() => None,
                 network = node.requested_network() => Some(StopReason::JoinNetwork(network)),
                 () = renewing.cancelled() => Some(StopReason::RenewIdentity),
+                role = node.requested_role() => Some(StopReason::ChangeRole(role)),
+                () = node.exit_request().cancelled() => {
+                    tracing::info!("p2p-node is stopping.");
+                    Some(StopReason::Shutdown)
+                }
             };
             if stopped.is_some() {
                 stop.stopping.cancel();
@@ -499,7 +536,7 @@ fn print_ready(ready: &ReadyInfo, data_dir: &Path, served: [Option<SocketAddr>; 
 
 /// Creates the data directory with mode 0700. An existing directory is restricted only if it is empty; otherwise its
 /// permissions are the user's choice.
-fn make_private(dir: &Path) -> Result<()> {
+pub(super) fn make_private(dir: &Path) -> Result<()> {
     let cannot = |error: std::io::Error| {
         Error::failed(format!("The data directory {} cannot be used: {error}", dir.display()))
             .hint("choose another with --data-dir, or make this one writable")

@@ -30,9 +30,10 @@ pub(super) async fn run(client: &ApiClient, global: &GlobalOptions, output: &mut
     if output.is_json() { output.json(&freed.report) } else { output.line(&summary(&freed)) }
 }
 
-fn summary(GcResponse { report, bytes_in_grace, next_expiry, bytes_overdue }: &GcResponse) -> String {
+fn summary(GcResponse { report, bytes_in_grace, next_expiry, bytes_overdue, held }: &GcResponse) -> String {
     let mut text = match (report.chunks_freed, report.kept_in_grace) {
-        (0, 0) => "Nothing to free.".to_owned(),
+        (0, _) if report.bytes_freed > 0 => format!("Freed {} of cache.", human_size(report.bytes_freed)),
+        (0, 0) if held.is_empty() => "Nothing to free.".to_owned(),
         (0, _) => "Nothing to free yet.".to_owned(),
         _ => format!("Freed {}.", human_size(report.bytes_freed)),
     };
@@ -44,6 +45,7 @@ fn summary(GcResponse { report, bytes_in_grace, next_expiry, bytes_overdue }: &G
     if *bytes_overdue > 0 {
         text += &format!(" {} is freed once the other machines know of the removal.", human_size(*bytes_overdue));
     }
+    text.extend(held.iter().map(|holder| format!("\n{holder}")));
     text
 }
 
@@ -56,7 +58,9 @@ mod tests {
         let older_daemon = r#"{"chunks_freed":2,"bytes_freed":1024,"kept_in_grace":1,"seconds":0.5}"#;
         let mut response: GcResponse = serde_json::from_str(older_daemon).expect("the other fields have defaults");
         assert_eq!(summary(&response), "Freed 1.0 KiB.");
-        (response.report.chunks_freed, response.bytes_overdue) = (0, 5);
+        response.report.chunks_freed = 0;
+        assert_eq!(summary(&response), "Freed 1.0 KiB of cache.");
+        (response.report.bytes_freed, response.bytes_overdue) = (0, 5);
         assert_eq!(
             summary(&response),
             "Nothing to free yet. 5 B is freed once the other machines know of the removal."

@@ -19,6 +19,15 @@ fn relative_to(time: Timestamp, now: &ZonedDateTime) -> String {
     time.strftime(pattern).to_string()
 }
 
+/// Formats the day of an RFC 3339 time: the weekday within the last six days, and else the date.
+pub(super) fn day(rfc3339: &str) -> String {
+    let time = rfc3339.parse::<Timestamp>().unwrap_or_default();
+    let is_recent = Timestamp::now().duration_since(time).as_hours() < 6 * 24;
+    time.to_zoned_datetime(ZonedDateTime::now().time_zone().clone())
+        .strftime(if is_recent { "%A" } else { "%Y-%m-%d" })
+        .to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use jiff::tz::{TimeZone, offset};

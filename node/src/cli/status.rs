@@ -1,13 +1,21 @@
 //! `status`: whether the files are safe, then the machines, then details.
 
+use std::time::Duration;
+
+use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::status::{DismissRequest, StatusRequest},
+    commands::status::{DismissRequest, StatusRequest, TestAlertRequest},
 };
 use p2p_node_local::{
-    error::Kind,
-    report::{DiskState, DiskStatus, MachineReport, MachineState, StatusReport, TaskReport},
-    settings::units::{human_duration, human_size},
+    error::{Error, Kind},
+    report::{
+        AlertReceiverLine, DiskState, DiskStatus, MachineReport, MachineState, SafetyLevel, StatusReport, TaskReport,
+    },
+    settings::{
+        MachineRole,
+        units::{human_duration, human_size},
+    },
 };
 
 use super::{
@@ -19,21 +27,78 @@ use super::{
 /// Width of the output in columns.
 const WIDTH: usize = 80;
 /// Width at which a name in the table of machines is cut.
-const NAME_WIDTH: usize = 20;
+const NAME_WIDTH: usize = 16;
 /// Maximum rows in the table of machines.
 const MAX_MACHINES: usize = 20;
+/// How often `--exit-code` asks while the copies are being checked, and the pause between.
+const CHECKS: u32 = 10;
+const CHECK_PAUSE: Duration = Duration::from_millis(500);
+
+/// Arguments of `status`.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct StatusArgs {
+    /// Ask the other machines about their copies with --json too, and add `safety` and `machines`
+    #[arg(long)]
+    pub check: bool,
+    /// Exit with code 5 unless everything is safe and no alert is open; implies --check
+    #[arg(long)]
+    pub exit_code: bool,
+    /// End the notices about lost or unsaved writes, which you have seen, and print them
+    #[arg(long, conflicts_with_all = ["check", "exit_code"])]
+    pub dismiss: bool,
+    /// Send a test message to each receiver of alerts, and say whether it arrived
+    #[arg(long, conflicts_with_all = ["check", "exit_code", "dismiss"])]
+    pub test_alert: bool,
+}
 
 /// Prints the node's status.
-pub(super) async fn run(check: bool, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+pub(super) async fn run(args: StatusArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    if args.dismiss {
+        return dismiss(client, output).await;
+    } else if args.test_alert {
+        return test_alert(client, output).await;
+    }
     // Scripts poll the JSON, so by default it causes no traffic and waits for no peer.
-    let answer = client.call(&StatusRequest { check: check || !output.is_json() }).await?;
+    let request = StatusRequest { check: args.check || args.exit_code || !output.is_json() };
+    let answer = client.call(&request).await?;
     warn_version_mismatch(answer.version_difference());
-    let status: StatusReport = single_result(answer, |_| {}).await?;
-    if output.is_json() { output.json(&status) } else { output.text(&format_status(&status)) }
+    let mut status: StatusReport = single_result(answer, |_| {}).await?;
+    let level = |status: &StatusReport| status.safety.as_ref().map_or(SafetyLevel::Unknown, |safety| safety.level);
+    for _ in 1..CHECKS {
+        if args.exit_code && level(&status) == SafetyLevel::Unknown {
+            tokio::time::sleep(CHECK_PAUSE).await;
+            status = single_result(client.call(&request).await?, |_| {}).await?;
+        }
+    }
+    let printed = if output.is_json() { output.json(&status) } else { output.text(&format_status(&status)) };
+    let is_well = level(&status) <= SafetyLevel::Empty && status.alerts.is_empty();
+    if args.exit_code && !is_well { Err(CliFailure::Reported(Kind::UnderReplicated)) } else { printed }
+}
+
+async fn test_alert(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let mut lines = client.call(&TestAlertRequest {}).await?;
+    let mut errors = Vec::new();
+    while let Some(line) = lines.next(|_| {}).await? {
+        if output.is_json() { output.json(&line) } else { output.line(&receiver_line(&line, "sent")) }?;
+        errors.push(line.error);
+    }
+    if errors.is_empty() {
+        return Err(Error::failed("This machine sends alerts nowhere")
+            .hint("give the daemon --alert-url or --on-alert")
+            .into());
+    }
+    if errors.iter().any(Option::is_some) { Err(CliFailure::Reported(Kind::Failed)) } else { Ok(()) }
+}
+
+fn receiver_line(AlertReceiverLine { receiver, waiting, error }: &AlertReceiverLine, if_well: &str) -> String {
+    match error {
+        Some(why) => format!("{receiver}: {waiting} not sent yet: {}", text::escape(why)),
+        None => format!("{receiver}: {if_well}"),
+    }
 }
 
 /// Ends the notices, and prints them.
-pub(super) async fn dismiss(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+async fn dismiss(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut notices = client.call(&DismissRequest {}).await?;
     while let Some(notice) = notices.next(|_| {}).await? {
         if output.is_json() {
@@ -85,6 +150,12 @@ fn format_status(status: &StatusReport) -> String {
         machines.truncate(MAX_MACHINES);
     }
     let mut page = verdict(status, &machines);
+    page.extend(status.alerts.iter().map(|alert| wrap("Alert: ", &text::escape(&alert.message))));
+    page.extend(status.drill.iter().map(|drill| wrap("", &super::verify::describe_drill(drill))));
+    if let Some(file) = &status.recovery_file {
+        let reminder = "The recovery code would be lost with this machine. Keep it elsewhere, and delete";
+        page += &wrap("Reminder: ", &format!("{reminder} {}", text::escape(file)));
+    }
     if !machines.is_empty() {
         page += &format!("\n{}", machine_table(&machines));
     }
@@ -94,6 +165,13 @@ fn format_status(status: &StatusReport) -> String {
     if !status.folders.is_empty() {
         page += "\nFolders\n";
         page.extend(status.folders.iter().map(|folder| wrap("", &super::sync::describe(folder))));
+    }
+    for machine in machines.iter().filter(|machine| !machine.this && !machine.folders.is_empty()) {
+        page += &format!("\nFolders on {}\n", text::escape(&machine.name()));
+        for folder in &machine.folders {
+            let saved = folder.last_save.as_deref().map_or_else(|| "never".to_owned(), local_time::format);
+            page += &wrap("", &text::escape(&format!("{} (last saved {saved}): {}", folder.name, folder.summary)));
+        }
     }
     page += "\nDetails\n";
     page.extend(details(status).iter().map(|(key, value)| wrap(&format!("{key:<12}"), value)));
@@ -122,7 +200,7 @@ fn verdict(status: &StatusReport, machines: &[&MachineReport]) -> String {
 }
 
 fn machine_table(machines: &[&MachineReport]) -> String {
-    let mut rows = vec![["Machine", "State", "Free space", "Last seen"].map(str::to_owned)];
+    let mut rows = vec![["Machine", "State", "Free space", "Version", "Last seen"].map(str::to_owned)];
     for machine in machines {
         let mut name = text::escape(&machine.name());
         if name.chars().count() > NAME_WIDTH {
@@ -131,14 +209,16 @@ fn machine_table(machines: &[&MachineReport]) -> String {
         let state = match machine.state {
             MachineState::Online => "online",
             MachineState::Copying => "copying",
-            MachineState::Full => "full",
+            MachineState::Full => "no room",
             MachineState::Unreliable => "unreliable",
             MachineState::Draining => "draining",
             MachineState::Away => "away",
+            MachineState::NotStoring if machine.role == Some(MachineRole::Light) => "light",
             MachineState::NotStoring => "not storing",
             MachineState::Excluded => "excluded",
         };
-        let space = match machine.free_bytes.zip(machine.capacity) {
+        let disk = machine.disk.as_ref().map(|disk| (disk.free_bytes, disk.total_bytes));
+        let space = match machine.free_bytes.zip(machine.capacity).or(disk) {
             Some((free, capacity)) => format!("{} of {}", human_size(free), human_size(capacity)),
             None => "-".to_owned(),
         };
@@ -147,10 +227,12 @@ fn machine_table(machines: &[&MachineReport]) -> String {
             (_, true) => "now".to_owned(),
             _ => local_time::format(&machine.last_seen),
         };
-        rows.push([name, state.to_owned(), space, seen]);
+        rows.push([name, state.to_owned(), space, text::escape(machine.version.as_deref().unwrap_or("-")), seen]);
     }
-    let [a, b, c] = [0, 1, 2].map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
-    rows.iter().map(|[name, state, space, seen]| format!("{name:a$}  {state:b$}  {space:c$}  {seen}\n")).collect()
+    let [a, b, c, d] = [0, 1, 2, 3].map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
+    rows.iter()
+        .map(|[name, state, space, version, seen]| format!("{name:a$}  {state:b$}  {space:c$}  {version:d$}  {seen}\n"))
+        .collect()
 }
 
 fn details(status: &StatusReport) -> Vec<(&'static str, String)> {
@@ -163,6 +245,8 @@ fn details(status: &StatusReport) -> Vec<(&'static str, String)> {
     rows.push(("Network", network_line(status)));
     let (bytes, capacity) = (human_size(status.bytes), human_size(status.capacity));
     rows.push(("Stored", format!("{bytes} of {capacity}, in {}", text::chunks(status.chunks))));
+    rows.extend(status.cache_bytes.map(|bytes| ("Cache", human_size(bytes))));
+    rows.extend(status.receivers.iter().map(|receiver| ("Alerts", receiver_line(receiver, "nothing to send"))));
     rows.extend(status.disk.as_ref().map(|disk| ("Disk", disk_line(disk, status.capacity))));
     let replication = &status.replication;
     rows.push(("Copies", format!("{} of each file added here", replication.factor)));

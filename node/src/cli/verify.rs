@@ -3,16 +3,17 @@
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::verify::{VerifyReferenceRequest, VerifyRequest},
+    commands::verify::{DrillRequest, VerifyReferenceRequest, VerifyRequest},
 };
 use p2p_node_local::{
     error::Error,
-    report::{ManifestCheck, VerifyDagReport, VerifyReport},
+    report::{DrillReport, ManifestCheck, VerifyDagReport, VerifyReport},
     settings::units::{human_duration, human_size},
 };
 
 use super::{
     global::GlobalOptions,
+    local_time,
     output::{CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
     stat, text,
@@ -25,6 +26,9 @@ pub struct VerifyArgs {
     /// machine]
     #[arg(value_name = "REF")]
     pub reference: Option<String>,
+    /// Rebuild up to 300 random files from the other machines alone, as the daemon does once a week
+    #[arg(long, conflicts_with = "reference")]
+    pub drill: bool,
 }
 
 /// Prints a summary, and fails if chunks remain damaged or missing.
@@ -34,6 +38,9 @@ pub(super) async fn run(
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
+    if args.drill {
+        return drill(client, global, output).await;
+    }
     let meter = ProgressMeter::new("verify", args.reference.as_deref().unwrap_or("this machine"), global);
     let answer = match args.reference {
         Some(reference) => client.call(&VerifyReferenceRequest { reference }).await?,
@@ -53,6 +60,36 @@ pub(super) async fn run(
     // The result is already on stdout.
     output.print_error_to_stderr(&failure);
     Err(CliFailure::Reported(failure.kind))
+}
+
+async fn drill(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
+    let answer = client.call(&DrillRequest {}).await?;
+    let meter = ProgressMeter::new("drill", "the other machines", global);
+    let report = single_result(answer, |now| meter.show(now)).await;
+    meter.finish();
+    let report = report?;
+    if output.is_json() {
+        output.json(&report)?;
+    } else {
+        output.line(&describe_drill(&report))?;
+        report.failed.iter().try_for_each(|file| output.line(&format!("  {}", text::escape(file))))?;
+    }
+    output.flush()?;
+    if report.failed.is_empty() {
+        return Ok(());
+    }
+    let failure = Error::failed("Some files cannot be rebuilt without this machine")
+        .hint("start the machines that are off and try again; `p2p-node verify REF` shows where a file's copies are");
+    output.print_error_to_stderr(&failure);
+    Err(CliFailure::Reported(failure.kind))
+}
+
+pub(super) fn describe_drill(DrillReport { files, failed, time, .. }: &DrillReport) -> String {
+    let day = local_time::day(time);
+    match failed.len() {
+        0 => format!("Drill passed on {day}: {files} file{} without this machine", if *files == 1 { "" } else { "s" }),
+        failed => format!("Drill failed on {day}: {failed} not rebuilt without this machine, {files} rebuilt"),
+    }
 }
 
 fn format_summary(found: &VerifyReport) -> String {

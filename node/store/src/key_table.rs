@@ -9,7 +9,7 @@ use bytes::Bytes;
 use p2p_protocol::{Chunk, Key};
 
 use super::{
-    OUTBOX_BYTES, PutOutcome, PutTarget, Store, StoreError,
+    PutOutcome, PutTarget, Store, StoreError,
     writer::{WriteReply, WriteRequest},
 };
 
@@ -81,12 +81,6 @@ impl Store {
     /// Returns this store's key table.
     pub fn key_table(&self) -> KeyTable {
         KeyTable { store: self.clone() }
-    }
-
-    /// Returns whether the store has no capacity, and no more chunks than fit its outbox.
-    pub fn is_outbox(&self) -> bool {
-        let usage = self.usage();
-        usage.capacity_bytes == 0 && usage.bytes <= OUTBOX_BYTES
     }
 
     /// Like [`Store::put`], but on success also applies `change` in the same commit. The flag is as for

@@ -51,6 +51,7 @@ impl Store {
             batches: AtomicU64::new(0),
             timings: StoreTimings::default(),
             capacity_bytes: AtomicU64::new(capacity_bytes),
+            is_light: AtomicBool::new(false),
             health: Mutex::new(DiskHealth::new(Instant::now(), 0)),
             full: AtomicBool::new(false),
             volume: None,

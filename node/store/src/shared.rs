@@ -66,6 +66,8 @@ pub(super) struct StoreState {
     pub(super) timings: StoreTimings,
     /// Maximum space for chunks.
     pub(super) capacity_bytes: AtomicU64,
+    /// Whether that space is only for this machine's own use.
+    pub(super) is_light: AtomicBool,
     pub(super) health: Mutex<DiskHealth>,
     /// Last value of [`StoreUsage::full`], for hysteresis.
     pub(super) full: AtomicBool,

@@ -1,6 +1,10 @@
 //! Result types of chunk operations, and the store's space usage.
 
+use std::sync::atomic::Ordering;
+
 use p2p_protocol::Chunk;
+
+use super::Store;
 
 /// Size of the outbox, in which a store without capacity holds this machine's own writes until they are published. It
 /// takes a day's documents, or a dozen of restic's packs.
@@ -56,6 +60,24 @@ pub struct StoreUsage {
     /// Whether peers see this node as full: set at 95 % of the usable space and cleared below 85 %. Both the capacity
     /// and the disk's free space limit the usable space.
     pub full: bool,
+}
+
+impl Store {
+    /// Reserves the capacity for this machine's own pins and writes. Call it before the services start.
+    pub fn make_light(&self) {
+        self.inner.shared.is_light.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether this machine holds copies for the network. One without capacity is light too.
+    pub fn takes_copies(&self) -> bool {
+        let shared = &self.inner.shared;
+        shared.capacity_bytes.load(Ordering::Relaxed) > 0 && !shared.is_light.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the store is light, and has no more chunks than fit the smallest outbox.
+    pub fn is_outbox(&self) -> bool {
+        !self.takes_copies() && self.usage().bytes <= OUTBOX_BYTES
+    }
 }
 
 /// Returns the bytes to reserve or charge for a chunk: its `length` plus an upper bound on the log and index overhead.

@@ -161,6 +161,7 @@ pub(super) fn open(
         batches: AtomicU64::new(0),
         timings: StoreTimings::default(),
         capacity_bytes: AtomicU64::new(0),
+        is_light: AtomicBool::new(false),
         health,
         full: AtomicBool::new(false),
         volume: Some(StoreVolume::new(disk, segments, tuning.reserve_bytes)),

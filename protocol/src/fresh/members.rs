@@ -48,6 +48,10 @@ pub struct QuorumMembers {
     overflowed: bool,
     /// Whether the founding delay has passed, so that no earlier founder is expected.
     founding_delay_passed: bool,
+    /// Whether this node has caught up with a complete peer that stores nothing, such as a laptop that founded it all.
+    has_met_founder: bool,
+    /// The peers that have said that they store nothing, whatever others still report. At most `MAX_MEMBERS`.
+    light: BTreeSet<PeerId>,
 }
 
 impl QuorumMembers {
@@ -66,6 +70,8 @@ impl QuorumMembers {
             rows: BTreeMap::new(),
             overflowed: false,
             founding_delay_passed: false,
+            has_met_founder: false,
+            light: BTreeSet::new(),
         };
         for (peer, row) in rows {
             members.was_complete |= peer == local && row.complete;
@@ -93,7 +99,7 @@ impl QuorumMembers {
 
     /// Returns another member's record, creating it if the limit allows.
     fn row(&mut self, peer: PeerId) -> Option<&mut MemberRecord> {
-        if peer == self.local {
+        if peer == self.local || self.light.contains(&peer) {
             return None;
         }
         if !self.rows.contains_key(&peer) && self.rows.len() >= MAX_MEMBERS {
@@ -138,6 +144,24 @@ impl QuorumMembers {
         is_newer || completed
     }
 
+    /// Records what a peer has just said of itself. Returns whether its record changed.
+    pub fn record_statement(&mut self, now: u64, peer: PeerId, stores: bool, complete: bool) -> bool {
+        if stores {
+            self.light.remove(&peer);
+            return self.record_seen(now, peer, complete);
+        }
+        if self.light.len() < MAX_MEMBERS {
+            self.light.insert(peer);
+        }
+        self.rows.remove(&peer).is_some()
+    }
+
+    /// Records an introduction to a complete peer that stores nothing. Its members, which must be merged already, are
+    /// all that it knows, so there is no earlier founder to wait for.
+    pub fn record_founder(&mut self) {
+        self.has_met_founder = true;
+    }
+
     /// Records an introduction to a member and whether it was `complete` then. Returns whether its record changed.
     pub fn record_introduction(&mut self, peer: PeerId, complete: bool) -> bool {
         let Some(row) = self.rows.get_mut(&peer) else { return false };
@@ -156,6 +180,11 @@ impl QuorumMembers {
     /// Returns all members except this node, in ascending order.
     pub fn others(&self) -> impl Iterator<Item = PeerId> + '_ {
         self.rows.keys().copied()
+    }
+
+    /// Returns the peers that are known to store nothing.
+    pub(super) fn light(&self) -> impl Iterator<Item = PeerId> + '_ {
+        self.light.iter().copied()
     }
 
     /// Returns the number of members, including this node if it stores.
@@ -181,6 +210,7 @@ impl QuorumMembers {
         // separate network) remain to be met.
         let others = if self.was_complete { complete } else { self.rows.len() };
         match complete {
+            0 if self.has_met_founder && (all || self.rows.is_empty()) => true,
             0 => self.was_complete || self.origin == LogOrigin::Founding || (all && self.founding_delay_passed),
             _ => all || introduced >= required_introductions(others),
         }

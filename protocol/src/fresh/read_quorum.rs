@@ -36,6 +36,8 @@ pub struct ReadQuorum {
     members: BTreeSet<PeerId>,
     /// Connected peers that have not reported whether they store. They count as members until they do.
     unknown: BTreeSet<PeerId>,
+    /// Peers that store nothing, although a responder may still take them for members.
+    light: BTreeSet<PeerId>,
     query_counts: BTreeMap<PeerId, u8>,
     /// Peers whose response is outstanding.
     in_flight: BTreeSet<PeerId>,
@@ -64,6 +66,7 @@ impl ReadQuorum {
             publisher,
             members: known,
             unknown,
+            light: members.light().collect(),
             query_counts: BTreeMap::new(),
             in_flight: BTreeSet::new(),
             complete: BTreeMap::new(),
@@ -94,7 +97,8 @@ impl ReadQuorum {
     pub fn on_response(&mut self, peer: PeerId, response: &FreshResponse) {
         self.in_flight.remove(&peer);
         self.unknown.remove(&peer);
-        self.members.extend(response.members.iter().map(|member| member.peer));
+        let reported = || response.members.iter().map(|member| member.peer).filter(|peer| !self.light.contains(peer));
+        self.members.extend(reported());
         if response.stores {
             self.members.insert(peer);
         }
@@ -103,7 +107,7 @@ impl ReadQuorum {
             return;
         }
         if response.complete && response.stores {
-            let counted: BTreeSet<PeerId> = response.members.iter().map(|member| member.peer).chain([peer]).collect();
+            let counted: BTreeSet<PeerId> = reported().chain([peer]).collect();
             self.complete.insert(peer, counted.len());
         }
         self.vouched |= response.has_own_history && self.publisher == Some(peer);

@@ -43,6 +43,13 @@ impl Network {
         reader
     }
 
+    /// Adds a light member.
+    pub fn add_light(&mut self) {
+        let light = self.member.clone().arguments(["--role", "light"]).start();
+        light.wait_for_peers(1);
+        self.nodes.push(light);
+    }
+
     pub fn cpu_seconds(&self) -> f64 {
         self.nodes.iter().map(cpu_seconds).sum()
     }

@@ -31,7 +31,7 @@ pub struct TwoWayOptions {
     /// Makes every tree that many times smaller. The full sizes need 20 GB of disk space
     #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
     divisor: u64,
-    #[arg(value_enum, default_values = ["tree", "million"])]
+    #[arg(value_enum, default_values = ["tree", "million", "light"])]
     parts: Vec<TwoWayPart>,
 }
 
@@ -41,6 +41,8 @@ enum TwoWayPart {
     Tree,
     /// A million small files in two folders; the third machine only stores copies
     Million,
+    /// The tree on two light machines and a full one: their disks, and the traffic of status cards
+    Light,
 }
 
 const MACHINES: usize = 3;
@@ -77,12 +79,16 @@ struct SyncTrial {
 pub fn run(setup: Setup, options: &TwoWayOptions) {
     for part in &options.parts {
         let make = |tree: &Path| match part {
-            TwoWayPart::Tree => {
+            TwoWayPart::Tree | TwoWayPart::Light => {
                 make_folders(tree, 200 / options.divisor, 29_000);
                 make_files(tree, "large", 2, 256 * MIB / options.divisor);
             }
             TwoWayPart::Million => make_folders(tree, 10_000 / options.divisor, 100),
         };
+        if matches!(part, TwoWayPart::Light) {
+            SyncTrial::new(2, make).light(setup);
+            continue;
+        }
         let is_tree = matches!(part, TwoWayPart::Tree);
         // A hundred files, and all of them.
         let renamed = if is_tree { "top/00/01" } else { "top" };
@@ -121,6 +127,30 @@ impl SyncTrial {
             });
         });
         self.measure(first, setup.rounds, renamed, Some(&network))
+    }
+
+    fn light(self, setup: Setup) {
+        let mut network = Network::found(setup.program, 1);
+        for (machine, folder) in (1..).zip(&self.folders) {
+            network.add_light();
+            output(network[machine].command(["sync", "--two-way", utf8(folder)]));
+        }
+        (0..2).for_each(|machine| self.save(machine, "top/00/00/small-0"));
+        network.settle(REST / 4);
+        let total = |arguments: &[&str]| {
+            let sizes = output(command("du", [&["-sk"], arguments].concat()));
+            sizes.lines().filter_map(|line| line.split('\t').next()?.parse::<f64>().ok()).sum::<f64>()
+        };
+        for (machine, side) in [(1, "sent"), (2, "received")] {
+            let folder = utf8(&self.folders[machine - 1]);
+            let ratio = total(&[folder, utf8(network[machine].data_dir())]) / total(&["--exclude=.p2p-sync", folder]);
+            row(&format!("disk of the light machine that {side} it / the files"), format!("{ratio:.3}"));
+        }
+        // A pause changes nothing but the card, which goes to two machines. At rest, each starts one exchange an hour.
+        let before = network.sent_kilobytes();
+        output(network[1].command(["sync", "--pause", utf8(&self.folders[0])]));
+        sleep(REST / 4);
+        row("cards at rest, KB a day and machine", format!("{:.0}", (network.sent_kilobytes() - before) / 2.0 * 24.0));
     }
 
     fn theirs(mut self, setup: Setup, renamed: &str) -> Figures {

@@ -34,6 +34,7 @@ pub fn trials() -> Vec<Trial> {
         trial("search_finds_files_within_folders", editing::search),
         trial("synced_folder_shows_its_state_and_asks_before_deleting", editing::synced_folder),
         trial("hundreds_of_photos_outlast_broken_connections", editing::photos),
+        trial("role_is_offered_with_its_effect_and_outlasts_a_restart", change_role),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
     ]
@@ -86,6 +87,28 @@ const FILES: [(usize, &str, usize); 15] = [
     (1, "Documents/CV.pdf", 120),
     (1, "Documents/Rental contract.pdf", 530),
 ];
+
+fn change_role() {
+    let mut cluster = NODE.cluster(2);
+    let work = ScratchDir::new("browser");
+    fs::create_dir(work.join("<b>Mail")).and_then(|()| fs::write(work.join("<b>Mail/a"), "a")).expect("write file");
+    cluster[1].run(["sync", utf8(&work.join("<b>Mail"))]).ok();
+    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    browser.open(&text(&cluster[0].json(["web"])["url"]));
+    browser.click("nav a", "Machines");
+    browser.wait_for_text("#machines", "<b>Mail: up to date; last saved");
+    browser.click("nav a", "This machine");
+    browser.click("#role button", "Make it light");
+    browser.wait_for_text("dialog", "Files are then on only 1 machine, and 3 copies are wanted.");
+    browser.click("dialog button", "Change the role");
+    browser.wait("the dialog has closed", "!document.querySelector('dialog')");
+    wait_until("the node has the new role", TIMEOUT, || {
+        let status = cluster[0].run_json(["status"]).json();
+        check(status["role"] == "light", status)
+    });
+    cluster.nodes[0].restart();
+    assert_eq!(cluster[0].status()["role"], "light");
+}
 
 fn browse_catalogue() {
     let mut cluster = Cluster::start_with(NODE, 3, |index, options| {

@@ -13,12 +13,13 @@ use p2p_tests::{
 use crate::{NODE, trial_with};
 
 /// The starts of the lines that are not run. The command line's own tests parse those of `p2p-node`.
-const NOT_RUN: [&str; 8] = [
+const NOT_RUN: [&str; 9] = [
     // They build and test the project.
     "cargo ",
     "scripts/",
     // The harness starts the daemons, on the loopback.
     "p2p-node daemon",
+    "p2p-node service",
     // They run until they are stopped.
     "p2p-node watch",
     "rclone mount",
@@ -43,8 +44,7 @@ const HOME: &str = r#"
 fn story(page: &str) -> (&'static str, &'static str) {
     match page {
         "README" => ("get_on_other_machine", "diff -r holiday other/holiday; p2p-node stat backup/config"),
-        "two-machines" => ("get_on_other_machine", "diff -r holiday other/holiday"),
-        "commands" => ("get_on_other_machine", "p2p-node cat holiday/2024/b.jpg; test -s holiday.car"),
+        "leaving" => ("versions Films 2 scans", "diff -r scans Films; grep -x 1 Films-old/count"),
         "backup" => {
             ("versions laptop 12 Documents", "grep -x 12 old/count; test -s 2025.ods; restic dump latest ~/a.pdf")
         }

@@ -16,6 +16,7 @@ mod full_disks;
 mod idle;
 mod namespaces;
 mod nat;
+mod rates;
 #[cfg(target_os = "linux")]
 mod service;
 mod sync;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
         clocks::trials(),
         addresses::trials(),
         nat::trials(),
+        rates::trials(),
         browser::trials(),
         file_systems::trials(),
         bad_input::trials(),

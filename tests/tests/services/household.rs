@@ -65,6 +65,14 @@ impl Household {
         (0..self.count).map(|machine| self.on(machine)).collect()
     }
 
+    /// Restarts a machine with other settings, and gives it time to meet the others.
+    pub async fn restart_with(&mut self, machine: Machine, change: impl FnOnce(&mut p2p_node::Settings)) {
+        self.machines.kill(machine).await;
+        change(self.machines.settings(machine));
+        self.machines.start(machine).await;
+        sleep(Duration::from_secs(10)).await;
+    }
+
     pub async fn wait_for_mesh(&self) {
         for client in self.all() {
             until("the machines have met", async || client.status().await.known_peers as usize == self.count - 1).await;

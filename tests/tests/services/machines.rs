@@ -170,6 +170,11 @@ impl Machines {
         }
     }
 
+    /// Returns the settings for the next start.
+    pub fn settings(&mut self, machine: Machine) -> &mut Settings {
+        &mut self.hosts[machine].settings
+    }
+
     /// Sets the capacity for the next start to 0.
     pub fn remove_capacity(&mut self, machine: Machine) {
         self.hosts[machine].settings.capacity_bytes = Some(0);

@@ -2,6 +2,7 @@
 //!
 //! To run one module: `cargo test --workspace --test services simulation::`.
 
+mod alerts;
 mod audit_budgets;
 mod audits;
 mod client;
@@ -10,6 +11,7 @@ mod drift;
 mod fresh_history;
 mod household;
 mod introductions;
+mod laptops;
 mod laws;
 mod lookups;
 mod machines;

@@ -151,7 +151,9 @@ impl CopyCheck {
         Some(FinishedCheck { revision, findings, at: Instant::now(), pause: (20 * took).clamp(MIN_PAUSE, MAX_PAUSE) })
     }
 
-    async fn wanted_copies(&self) -> Option<WantedCopies> {
+    /// Reads from the catalogue how many copies are wanted.
+    #[boxed]
+    pub async fn wanted_copies(&self) -> Option<WantedCopies> {
         let (mut pages, mut wanted, mut read) = (self.deps.catalogue.live_pages(), WantedCopies::default(), 0);
         while !wanted.partial
             && let Some(page) = pages.try_next().await.ok()?
@@ -161,6 +163,12 @@ impl CopyCheck {
             wanted.partial = read > MAX_PUBLICATIONS;
         }
         Some(wanted)
+    }
+
+    /// Returns what this node knows without any traffic. That can show trouble, but never that files are safe.
+    #[boxed]
+    pub async fn local_findings(&self, wanted: WantedCopies) -> Option<CopyFindings> {
+        self.compare(&[], wanted).await
     }
 
     async fn compare(&self, peers: &[PeerId], wanted: WantedCopies) -> Option<CopyFindings> {

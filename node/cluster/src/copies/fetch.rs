@@ -8,6 +8,7 @@ mod driver;
 mod manifest_diff;
 mod node_cache;
 mod prefetch;
+mod read_cache;
 #[cfg(test)]
 mod tests;
 
@@ -29,11 +30,11 @@ use p2p_protocol::{
 };
 use tokio::{sync::Mutex, time::Instant};
 
-pub use self::prefetch::ManifestPrefetcher;
 use self::{
     driver::{FetchPeers, FetchQueue, PeerFetchError, driver},
     node_cache::NodeCache,
 };
+pub use self::{prefetch::ManifestPrefetcher, read_cache::ReadCache};
 use super::{
     locate::LocateService,
     transfer::{TransferError, TransferService},
@@ -164,8 +165,21 @@ pub struct FetchService {
     transfer: TransferService,
     workers: TaskGroup,
     node_cache: Arc<NodeCache>,
-    /// Whether fetches are background work that no user waits for.
-    background: bool,
+    read_cache: Option<Arc<ReadCache>>,
+    purpose: FetchPurpose,
+}
+
+/// What chunks are fetched for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FetchPurpose {
+    /// Work that a user waits for, such as a commit or a synced folder.
+    Work,
+    /// Work that no user waits for, which does not activate the background throttle.
+    Background,
+    /// A user's read, which a light machine caches.
+    Read,
+    /// A drill, which uses nothing that this machine has.
+    Drill,
 }
 
 /// One reader's fetches for a root and its publishers. Cheap to clone; the driver task ends with the last clone.
@@ -209,13 +223,33 @@ impl FetchService {
         transfer: TransferService,
         workers: TaskGroup,
     ) -> Self {
-        Self { network, store, locate, transfer, workers, node_cache: Arc::default(), background: false }
+        Self {
+            network,
+            store,
+            locate,
+            transfer,
+            workers,
+            node_cache: Arc::default(),
+            read_cache: None,
+            purpose: FetchPurpose::Work,
+        }
     }
 
-    /// Returns a handle for background work, whose fetches do not activate the background throttle.
+    /// Gives the service a cache, or none.
     #[must_use]
-    pub fn for_background(&self) -> Self {
-        Self { background: true, ..self.clone() }
+    pub fn with_read_cache(self, read_cache: Option<Arc<ReadCache>>) -> Self {
+        Self { read_cache, ..self }
+    }
+
+    /// Returns the cache of a light machine.
+    pub fn read_cache(&self) -> Option<Arc<ReadCache>> {
+        self.read_cache.clone()
+    }
+
+    /// Returns a handle whose fetches have another purpose.
+    #[must_use]
+    pub fn for_purpose(&self, purpose: FetchPurpose) -> Self {
+        Self { purpose, ..self.clone() }
     }
 
     /// Starts a read of `root`. The `replicas` nearest peers are asked first; `publishers` are a fallback.
@@ -245,9 +279,11 @@ impl FetchJob {
 
     /// Like [`chunk`](Self::chunk), with a size hint that is charged to the peer's window.
     pub async fn sized_chunk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
-        let FetchService { network, store, transfer, background, .. } = &self.inner.fetch;
-        if !background {
-            transfer.throttle().record_activity();
+        let FetchService { network, store, transfer, read_cache, purpose, .. } = &self.inner.fetch;
+        match purpose {
+            FetchPurpose::Work | FetchPurpose::Read => transfer.throttle().record_activity(),
+            FetchPurpose::Background => {}
+            FetchPurpose::Drill => return self.inner.queue().request(cid, bytes).await,
         }
         let failure = match store.get(&cid.hash).await {
             Ok(Some(chunk)) => match with_cid(cid, chunk) {
@@ -260,10 +296,24 @@ impl FetchJob {
                 Some(why.into())
             }
         };
-        match self.inner.queue().request(cid, bytes).await {
-            Err(FetchError::NotFound { .. }) if failure.is_some() => Err(failure.unwrap_or(FetchError::Stopped)),
-            answer => answer,
+        if let Some(cache) = read_cache
+            && let Some(chunk) = cache.clone().get(cid).await
+        {
+            return Ok((chunk, network.local()));
         }
+        let fetched = match self.inner.queue().request(cid, bytes).await {
+            Err(why @ FetchError::NotFound { .. }) => return Err(failure.unwrap_or(why)),
+            answer => answer?,
+        };
+        if let (Some(cache), FetchPurpose::Read) = (read_cache, purpose) {
+            cache.clone().insert(fetched.0.clone()).await;
+        }
+        Ok(fetched)
+    }
+
+    /// Returns whether what this machine has of a chunk may stand in for a read of it.
+    fn takes_shortcuts(&self) -> bool {
+        !self.decrypts() && self.inner.fetch.purpose != FetchPurpose::Drill
     }
 }
 
@@ -287,7 +337,11 @@ impl ChunkSource for FetchJob {
     async fn read_range(&self, cid: Cid, length: u64, range: Range<usize>) -> Option<Bytes> {
         // Encrypted chunks can only be decrypted whole. Errors are dropped, because the fallback to a full read reports
         // them.
-        if self.decrypts() { None } else { self.inner.fetch.store.get_range(&cid.hash, length, range).await.ok()? }
+        if self.takes_shortcuts() {
+            self.inner.fetch.store.get_range(&cid.hash, length, range).await.ok()?
+        } else {
+            None
+        }
     }
 
     fn matches(&self, cid: Cid, bytes: Vec<u8>) -> bool {
@@ -309,7 +363,7 @@ impl ChunkSource for FetchJob {
     fn cached_node(&self, cid: &Cid) -> Option<DecodedChunk> {
         let FetchService { store, node_cache: cache, .. } = &self.inner.fetch;
         // Decrypted nodes are not cached, so plaintext does not outlive the read.
-        if self.decrypts() { None } else { cache.get(cid, store) }
+        if self.takes_shortcuts() { cache.get(cid, store) } else { None }
     }
 
     fn cache_node(&self, decoded: &DecodedChunk) {

@@ -1,4 +1,4 @@
-//! Finds the holders of chunks. Queries the nearest peers first, then all storing peers for chunks that were not found.
+//! Finds the holders of chunks. Queries the nearest peers first, then all other peers for chunks that were not found.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +21,12 @@ impl HolderFinder {
         Self { transfer, locate, unresponsive: BTreeSet::new() }
     }
 
+    /// Leaves `peers` out, as if they did not answer.
+    #[must_use]
+    pub fn without(self, peers: BTreeSet<PeerId>) -> Self {
+        Self { unresponsive: peers, ..self }
+    }
+
     /// Returns, for each hash, the peers that claim to hold it. `copies` is the wanted number of copies. A batch of
     /// 1024 costs each peer one or two requests. Cancel-safe.
     pub async fn find(&mut self, hashes: &[Multihash], copies: u8) -> Vec<Vec<PeerId>> {
@@ -37,8 +43,7 @@ impl HolderFinder {
         self.ask(queries, hashes, &mut found).await;
         let not_found: Vec<usize> = (0..hashes.len()).filter(|at| found[*at].is_empty()).collect();
         if !not_found.is_empty() {
-            let all_peers: Vec<PeerId> =
-                self.locate.storing().into_iter().filter(|storing| storing.1).map(|storing| storing.0).collect();
+            let all_peers = self.locate.connected();
             let beyond = not_found.iter().map(|at| {
                 let asked = near(&hashes[*at]);
                 (*at, all_peers.iter().copied().filter(|peer| !asked.contains(peer)).collect())

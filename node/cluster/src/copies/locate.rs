@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -16,6 +16,7 @@ use std::{
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use p2p_node_net::{Network, PeerInfo, PeerTable};
 use p2p_node_util::{
+    lock,
     runner::{self, StateMachineIo, now},
     worker::{TaskGroup, WorkerHandle},
 };
@@ -77,8 +78,8 @@ struct LocateInner {
     transfer: TransferService,
     started: Instant,
     table: Mutex<LocateTable>,
-    /// Labels from earlier runs, for peers that have not been greeted in this one.
-    remembered_labels: OnceLock<BTreeMap<PeerId, Label>>,
+    /// Labels from earlier runs and from other machines, for peers that have not been greeted.
+    remembered_labels: Mutex<BTreeMap<PeerId, Label>>,
     /// Serialises lookups, because most chunks of a burst need the same few regions.
     lookup_lock: tokio::sync::Mutex<()>,
     changes: watch::Sender<u64>,
@@ -106,6 +107,7 @@ impl LocateInner {
         let Greeting { hello, storing, full, draining, label, .. } = greeting;
         let abilities = PeerAbilities { storing, prefix_trees: hello.features & PREFIX_TREES != 0 };
         let mut table = self.table();
+        let stored_before = self.abilities.borrow().get(&peer).is_some_and(|known| known.storing);
         self.abilities.send_if_modified(|known| {
             if known.len() >= MAX_ABILITIES && !known.contains_key(&peer) {
                 known.retain(|other, _| table.is_connected(other));
@@ -116,7 +118,7 @@ impl LocateInner {
         let reported = PeerFlags { storing, full, draining: draining || outdated };
         let changed = table.on_greeting(now(), (peer, label), epoch, connected, reported);
         drop(table);
-        self.notify_if(changed);
+        self.notify_if(changed || stored_before && !storing);
     }
 
     /// Returns the connection epoch of a peer that advertises this network's transfer protocol. Unsolicited greetings
@@ -312,7 +314,7 @@ impl LocateService {
             transfer,
             started,
             table,
-            remembered_labels: OnceLock::new(),
+            remembered_labels: Mutex::default(),
             lookup_lock,
             changes,
             abilities: watch::Sender::default(),
@@ -426,14 +428,14 @@ impl LocateService {
         if *peer == self.local() {
             return Some(self.shared.transfer.own_label()).filter(|label| !label.is_empty());
         }
-        self.shared.table().label(peer).or_else(|| self.shared.remembered_labels.get()?.get(peer).cloned())
+        self.shared.table().label(peer).or_else(|| lock(&self.shared.remembered_labels).get(peer).cloned())
     }
 
     /// Returns the peers with this label, possibly including this node.
     pub fn peers_with_label(&self, label: &str) -> Vec<PeerId> {
         let mut peers = self.shared.table().peers_with_label(label);
         peers.push(self.local());
-        peers.extend(self.shared.remembered_labels.get().into_iter().flat_map(BTreeMap::keys));
+        peers.extend(lock(&self.shared.remembered_labels).keys());
         peers.retain(|peer| self.label(peer).is_some_and(|own| own.as_str() == label));
         peers.sort_unstable();
         peers.dedup();
@@ -449,9 +451,9 @@ impl LocateService {
         }
     }
 
-    /// Restores labels from earlier runs. Only the first call has an effect.
+    /// Adds labels that were not learnt from greetings. The caller bounds their number.
     pub fn restore_labels(&self, labels: BTreeMap<PeerId, Label>) {
-        self.shared.remembered_labels.get_or_init(|| labels);
+        lock(&self.shared.remembered_labels).extend(labels);
     }
 
     /// Storing peers connected now, this node not counted.

@@ -83,8 +83,8 @@ pub struct ReplicationReport {
     pub seen: usize,
     /// Peers that should have taken a copy and did not, and why (at most 16).
     pub failures: Vec<(PeerId, String)>,
-    /// Whether every chunk is on this machine's disk. Always true on a machine with capacity. If not, the write must be
-    /// published before it is acknowledged, because the peers free unpublished chunks after their grace period.
+    /// Whether every chunk is on this machine's disk. If not, the write must be published before it is acknowledged,
+    /// because the peers free unpublished chunks after their grace period.
     pub is_here: bool,
 }
 
@@ -127,8 +127,8 @@ struct ReplicaBackoff {
 }
 
 impl ReplicateInner {
-    fn has_capacity(&self) -> bool {
-        self.store.usage().capacity_bytes > 0
+    fn takes_copies(&self) -> bool {
+        self.store.takes_copies()
     }
 
     fn lock_backoffs(&self) -> MutexGuard<'_, HashMap<PeerId, ReplicaBackoff>> {
@@ -293,9 +293,6 @@ impl ReplicateService {
             grace,
             scratch,
         });
-        if !shared.has_capacity() {
-            drop(workers.task(shared.clone().run_outbox()));
-        }
         Self { shared }
     }
 
@@ -310,22 +307,22 @@ impl ReplicateService {
     /// Starts the job of an add. Waits for the first discovery round unless `options.local` is set.
     #[boxed]
     pub async fn begin(&self, options: ReplicationOptions) -> ReplicationJob {
-        self.begin_with(options, LocalCopies::Assigned).await
+        let local_copies = if self.shared.takes_copies() { LocalCopies::All } else { LocalCopies::Assigned };
+        self.begin_with(options, local_copies).await
     }
 
-    /// Like [`begin`](Self::begin), for a write that is acknowledged before it is published. A machine without capacity
-    /// holds the chunks in its outbox. Once that is full, the job sends them to the peers, even with `options.local`,
+    /// Like [`begin`](Self::begin), for a write that is acknowledged before it is published. A light machine holds the
+    /// chunks in its outbox. Once there is no room, the job sends them to the peers, even with `options.local`,
     /// and [`ReplicationReport::is_here`] is false.
     #[boxed]
     pub async fn begin_staging(&self, options: ReplicationOptions) -> ReplicationJob {
         self.begin_with(options, LocalCopies::Outbox).await
     }
 
-    async fn begin_with(&self, options: ReplicationOptions, without_capacity: LocalCopies) -> ReplicationJob {
+    async fn begin_with(&self, options: ReplicationOptions, local_copies: LocalCopies) -> ReplicationJob {
         if !options.local {
             self.shared.locate.discovered().await;
         }
-        let local_copies = if self.shared.has_capacity() { LocalCopies::All } else { without_capacity };
         ReplicationJob::new(self.shared.clone(), options, local_copies)
     }
 

@@ -88,6 +88,7 @@ impl WorkerView {
             condition,
             since_milliseconds,
             version: self.record.version,
+            saved_milliseconds: self.record.time_milliseconds,
             skipped: self.skipped.clone(),
             unwatched: self.unwatched.clone(),
             is_two_way: self.record.is_two_way,

@@ -227,7 +227,8 @@ impl SyncWorker {
         }
         self.has_reread &= outcome.is_err();
         self.show(match &outcome {
-            Err(why) => FolderCondition::Failed(why.clone()),
+            Err(why) if self.deps.store.takes_copies() => FolderCondition::Failed(why.clone()),
+            Err(why) => FolderCondition::Failed(self.deps.explain(why.clone())),
             Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.vanished),
             Ok(_) if self.postponed.is_empty() && !self.has_changed_link => FolderCondition::InStep,
             Ok(_) => FolderCondition::Saving,

@@ -20,6 +20,7 @@ pub mod history;
 pub mod import;
 pub mod interpret;
 pub mod ls;
+pub mod machine;
 pub mod names;
 pub mod network;
 pub mod parent;
@@ -39,6 +40,7 @@ pub mod sync;
 pub mod verify;
 pub mod watch;
 pub mod web;
+pub mod what_if;
 
 use std::future::ready;
 
@@ -196,6 +198,12 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<connect::ConnectRequest>();
     registry.register::<status::StatusRequest>();
     registry.register::<status::DismissRequest>();
+    registry.register::<status::TestAlertRequest>();
+    registry.register::<verify::DrillRequest>();
+    registry.register::<what_if::WhatIfRequest>();
+    registry.register::<machine::RoleRequest>();
+    registry.register::<machine::StopRequest>();
+    registry.register::<machine::CommandLineRequest>();
     registry.register::<network::ShowRequest>();
     registry.register::<network::CodeRequest>();
     registry.register::<network::RotateRequest>();

@@ -138,8 +138,23 @@ impl Volume {
             state.view = None;
             publisher.last = version.clone().map(|receipt| (receipt, Instant::now())).or(publisher.last.take());
             drop(self.fs.deps.tasks.task(self.clone().confirm_and_count(version)));
+            if self.fs.deps.fetch.read_cache().is_some() {
+                let paths = batch.iter().flat_map(|entry| entry.edits.iter()).flat_map(TreeEdit::paths);
+                drop(
+                    self.fs.deps.tasks.task(self.clone().cache_directories(paths.map(|path| path.to_vec()).collect())),
+                );
+            }
         }
         Ok(batch.len())
+    }
+
+    /// Reads the new directories above `paths`, which a light machine has sent away, so that they open offline.
+    async fn cache_directories(self, paths: HashSet<TreePath>) -> Result<()> {
+        let view = self.fs.view(&self.name).await?;
+        for path in paths {
+            view.link(&path).await?;
+        }
+        Ok(())
     }
 
     /// Has the peers confirm a version of the journal. Its writes count as unpublished until then.

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use p2p_node_content::inspect::{PublicationChunks, ReadError, measure_dag};
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    Cid, Codec,
+    ChunkRef, Cid, Codec,
     catalogue::{Publication, Timeline},
     dag::DiffDepth,
     manifest::{ManifestDiff, ManifestRef},
@@ -36,23 +36,54 @@ pub struct NameUsage {
     pub is_incomplete: bool,
 }
 
+/// Tells the chunks of one store apart.
+pub(crate) fn short_id(cid: Cid) -> [u8; 8] {
+    cid.hash.digest.first_chunk().copied().unwrap_or_default()
+}
+
+/// Receives the chunks that are new to a [`ChunkTally`].
+pub(crate) trait ChunkVisitor: Send {
+    fn visit(&mut self, chunk: ChunkRef) -> impl Future<Output = ()> + Send;
+}
+
+/// Adds up their bytes.
+impl ChunkVisitor for u64 {
+    async fn visit(&mut self, chunk: ChunkRef) {
+        *self += u64::from(chunk.length);
+    }
+}
+
 /// Counts each chunk once. Memory is 16 bytes per chunk.
 #[derive(Default)]
-pub(super) struct ChunkTally {
+pub(crate) struct ChunkTally {
     seen: HashSet<[u8; 8]>,
     /// The manifest that was counted last. The next is read only where it differs.
     last: Option<ManifestRef>,
-    is_incomplete: bool,
+    pub(crate) is_incomplete: bool,
 }
 
 impl ChunkTally {
     fn add(&mut self, cid: Cid, bytes: u32) -> u64 {
-        if self.seen.insert(cid.hash.digest.first_chunk().copied().unwrap_or_default()) { bytes.into() } else { 0 }
+        if self.seen.insert(short_id(cid)) { bytes.into() } else { 0 }
     }
 
     /// Returns the bytes of those chunks of the `versions` that were not counted before.
     pub(super) async fn add_versions(&mut self, fs: &Fs, versions: &[Publication]) -> u64 {
         let mut bytes = 0;
+        self.visit_versions(fs, versions, &mut bytes).await;
+        bytes
+    }
+
+    async fn visit_new(&mut self, chunks: Vec<ChunkRef>, visitor: &mut impl ChunkVisitor) {
+        for chunk in chunks {
+            if self.seen.insert(short_id(chunk.cid)) {
+                visitor.visit(chunk).await;
+            }
+        }
+    }
+
+    /// Visits those chunks of the `versions` that were not counted before.
+    pub(crate) async fn visit_versions(&mut self, fs: &Fs, versions: &[Publication], visitor: &mut impl ChunkVisitor) {
         for version in versions.iter().filter(|version| !version.removed) {
             let job = fs.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
             let Some(manifest) = version.listing.prefix_tree(version.chunks) else {
@@ -60,7 +91,7 @@ impl ChunkTally {
                 while let Ok(batch) = chunks.next(BATCH).await.inspect_err(|_| self.is_incomplete = true)
                     && !batch.is_empty()
                 {
-                    bytes += batch.iter().map(|chunk| self.add(chunk.cid, chunk.length)).sum::<u64>();
+                    self.visit_new(batch, visitor).await;
                 }
                 continue;
             };
@@ -68,14 +99,13 @@ impl ChunkTally {
             while let Some(wanted) = diff.wanted() {
                 let reads: Vec<_> = wanted.into_iter().map(|node| job.manifest_node(node)).collect();
                 let changes = diff.advance(join_all(reads).await.into_iter().map(|node| node.ok()?));
-                let added = changes.iter().filter(|change| change.added);
-                bytes += added.map(|change| self.add(change.chunk.cid, change.chunk.length)).sum::<u64>();
+                let added = changes.iter().filter(|change| change.added).map(|change| change.chunk).collect();
+                self.visit_new(added, visitor).await;
                 tokio::task::coop::consume_budget().await;
             }
             self.is_incomplete |= diff.has_gaps();
             self.last = Some(manifest).filter(|_| !diff.has_gaps());
         }
-        bytes
     }
 
     /// Returns the bytes not counted before of the entries that `snapshot` has and `current` lacks.

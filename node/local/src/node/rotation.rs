@@ -34,6 +34,7 @@ impl LocalNode {
         let known = peer_cache::load(&services.store, self.network_id())?;
         let mut ago: std::collections::BTreeMap<_, _> =
             known.into_iter().map(|known| (known.peer, known.last_seen_ago)).collect();
+        self.monitor().add_sightings(&mut ago);
         for (peer, row) in &services.network.peers().borrow().peers {
             ago.insert(*peer, if row.connected { Duration::ZERO } else { row.liveness.last_seen().elapsed() });
         }

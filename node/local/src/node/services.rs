@@ -16,7 +16,7 @@ use p2p_node_cluster::{
         audit::AuditService,
         baseline::Baselines,
         copy_check::CopyCheck,
-        fetch::FetchService,
+        fetch::{FetchPurpose, FetchService, ReadCache},
         locate::LocateService,
         references::ReferenceTable,
         repair::{RepairDeps, RepairService, drain},
@@ -33,7 +33,7 @@ use p2p_node_content::{
 use p2p_node_folder::sync::{SyncDeps, SyncService};
 use p2p_node_fs::{Fs, FsDeps, protect_unpublished};
 use p2p_node_net::{Keyring, Network};
-use p2p_node_store::Store;
+use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
     blocking::BlockingPool,
     boxed,
@@ -68,6 +68,8 @@ pub struct ServiceConfig<'a> {
     pub keyring: Option<Keyring>,
     /// Directory whose `tmp` holds data that does not fit in memory. `None` selects the system's temporary directory.
     pub data_dir: Option<&'a Path>,
+    /// The most space for the cache of what is read, in the data directory. Zero disables it.
+    pub cache_bytes: u64,
     /// Seed of all randomness in the services. The same seed on the same network gives the same run.
     pub seed: u64,
 }
@@ -85,6 +87,7 @@ impl<'a> ServiceConfig<'a> {
             limits: CatalogueLimits::default(),
             keyring: None,
             data_dir: None,
+            cache_bytes: 0,
             seed,
         }
     }
@@ -146,7 +149,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// Starts the services bottom-up, each with its own task group. With a zero-capacity store, the node only reads and
+    /// Starts the services bottom-up, each with its own task group. With a light store, the node only reads and
     /// publishes.
     pub async fn build(network: Network, store: Store, keypair: Keypair, config: ServiceConfig<'_>) -> Result<Self> {
         let ServiceConfig {
@@ -159,9 +162,10 @@ impl Services {
             limits,
             keyring,
             data_dir,
+            cache_bytes,
             seed,
         } = config;
-        let storing = store.usage().capacity_bytes > 0;
+        let storing = store.takes_copies();
         let workers = Arc::new(Workers::default());
         let blocking = BlockingPool::new(workers.group());
         let scratch = ingest::scratch(data_dir);
@@ -182,8 +186,15 @@ impl Services {
             scratch.clone(),
             &workers.group(),
         );
+        let mut cache = None;
+        if let Some(data_dir) = data_dir {
+            let opened = ReadCache::open(data_dir.join("cache"), cache_bytes, store.clone(), workers.group()).await;
+            cache = opened.map_err(StoreError::from)?;
+        }
+        replicate.start_outbox(cache.clone(), keyring.as_ref().is_some_and(|keys| keys.current().is_private()));
         let fetch =
-            FetchService::new(network.clone(), store.clone(), locate.clone(), transfer.clone(), workers.group());
+            FetchService::new(network.clone(), store.clone(), locate.clone(), transfer.clone(), workers.group())
+                .with_read_cache(cache);
         let import = ImportService::new(network.local(), scratch.clone(), blocking.clone());
         let ingest = IngestService::new(replicate.clone(), data_dir.map(Path::to_owned), blocking.clone())
             .with_scan_records(scrub_period);
@@ -213,7 +224,7 @@ impl Services {
             references: references.clone(),
             locate: locate.clone(),
             transfer: transfer.clone(),
-            fetch: fetch.for_background(),
+            fetch: fetch.for_purpose(FetchPurpose::Background),
             catalogue: catalogue.clone(),
             catch_up: catch_up.clone(),
             audit: audit.clone(),
@@ -240,7 +251,7 @@ impl Services {
             store.clone(),
             transfer.clone(),
             locate.clone(),
-            fetch.clone(),
+            fetch.for_purpose(FetchPurpose::Read),
             catalogue.clone(),
             catch_up.clone(),
             replicas,

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use libp2p::identity::Keypair;
+use p2p_node_cluster::copies::fetch::FetchPurpose;
 use p2p_node_cluster::peers::peer_cache;
 use p2p_node_content::{
     ingest,
@@ -63,7 +64,7 @@ pub(super) async fn republish(services: &Services, keypair: &Keypair, directory:
         catalogue: services.catalogue.clone(),
         repair: services.repair.clone(),
         replicate: services.replicate.clone(),
-        fetch: services.fetch.for_background(),
+        fetch: services.fetch.for_purpose(FetchPurpose::Background),
         locate: services.locate.clone(),
         blocking: BlockingPool::new(services.top_tasks.clone()),
         scratch: ingest::scratch(Some(directory)),

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use p2p_node_store::DiskStatus;
 use serde::{Deserialize, Serialize};
 
-use super::{IdentityFault, NoticeLine, SyncLine, UnpublishedReport};
+use super::{
+    Alert, AlertReceiverLine, DrillReport, IdentityFault, MachineFolder, NoticeLine, SyncLine, UnpublishedReport,
+};
+use crate::settings::MachineRole;
 
 /// Output of `status --json`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -81,6 +84,24 @@ pub struct StatusReport {
     /// What became of acknowledged writes that did not fit their name, until `status --dismiss`. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<NoticeLine>,
+    /// Whether this machine holds copies for the others.
+    #[serde(default)]
+    pub role: MachineRole,
+    /// Bytes in a light machine's cache of what it has read. Omitted if it has no cache.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_bytes: Option<u64>,
+    /// The alerts that were raised and not cleared yet, about any machine. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub alerts: Vec<Alert>,
+    /// Where this machine sends alerts. Omitted if nowhere.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub receivers: Vec<AlertReceiverLine>,
+    /// This machine's last drill. Omitted before the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<DrillReport>,
+    /// Path of the recovery code, while it is still on this machine. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_file: Option<String>,
     /// Whether the files are safe, and what to do. Present with `--check`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub safety: Option<SafetyReport>,
@@ -140,6 +161,18 @@ pub struct MachineReport {
     pub free_bytes: Option<u64>,
     /// Time from which an absent machine's copies are made elsewhere; `null` if it has passed or no machine is spare.
     pub repair_at: Option<String>,
+    /// Its role; `null` if it has reported none, as in an open network. The same goes for the next two fields.
+    pub role: Option<MachineRole>,
+    /// Its version of the program.
+    pub version: Option<String>,
+    /// The disk of its data directory.
+    pub disk: Option<DiskStatus>,
+    /// Whether it is often off or asleep, so that an absence of under a week raises no alert.
+    #[serde(default)]
+    pub sleeps: bool,
+    /// The first 32 folders that it syncs.
+    #[serde(default)]
+    pub folders: Vec<MachineFolder>,
 }
 
 impl MachineReport {
@@ -167,7 +200,7 @@ pub enum MachineState {
     Draining,
     /// Stores copies, but is not connected.
     Away,
-    /// Stores no copies, because it was drained or has no capacity.
+    /// Stores no copies, because it was drained or is light.
     NotStoring,
     /// Excluded by key rotation.
     Excluded,

@@ -17,6 +17,12 @@ pub struct SyncLine {
     pub since: String,
     /// The version that has its content; `null` before the first.
     pub version: Option<u64>,
+    /// Time of that version. Omitted before the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_save: Option<String>,
+    /// True if it is not saved only because no other machine is reachable. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub offline: bool,
     /// Whether changes of other machines are written into it.
     #[serde(default)]
     pub two_way: bool,

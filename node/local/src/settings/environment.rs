@@ -7,7 +7,7 @@ use p2p_protocol::admission::Admission;
 
 use super::{
     PartialSettings, admission, multiaddr, read_join_file,
-    units::{parse_duration, parse_period, parse_size},
+    units::{parse_duration, parse_period, parse_rate, parse_size},
 };
 use crate::error::{Error, Result};
 
@@ -53,6 +53,12 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
         log_format: value(variable, "P2P_NODE_LOG_FORMAT", str::parse)?,
         group: value(variable, "P2P_NODE_GROUP", |text| Ok(text.to_owned()))?,
         mount_check: value(variable, "P2P_NODE_MOUNT_CHECK", |text| Ok(text.into()))?,
+        role: value(variable, "P2P_NODE_ROLE", str::parse)?,
+        upload_rate: value(variable, "P2P_NODE_UPLOAD_RATE", parse_rate)?,
+        download_rate: value(variable, "P2P_NODE_DOWNLOAD_RATE", parse_rate)?,
+        on_alert: value(variable, "P2P_NODE_ON_ALERT", str::parse)?,
+        alert_url: value(variable, "P2P_NODE_ALERT_URL", str::parse)?,
+        desktop_alerts: value(variable, "P2P_NODE_DESKTOP_ALERTS", parse_bool)?,
     })
 }
 
@@ -87,7 +93,7 @@ fn addresses(text: &str) -> Result<Vec<Multiaddr>, String> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(multiaddr).collect()
 }
 
-fn parse_bool(text: &str) -> Result<bool, String> {
+pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "1" | "true" | "yes" | "on" => Ok(true),
         "0" | "false" | "no" | "off" => Ok(false),

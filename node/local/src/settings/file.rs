@@ -1,8 +1,9 @@
 //! Settings from a TOML file. Keys are the daemon's options without the leading dashes; an unknown key is an error.
 
 use std::{
-    io::{ErrorKind, Read as _},
+    io::{ErrorKind, Read as _, Write as _},
     path::{Path, PathBuf},
+    str::FromStr,
     time::Duration,
 };
 
@@ -11,8 +12,10 @@ use p2p_node_util::plain_text;
 use serde::Deserialize;
 
 use super::{
-    HttpOrigin, ListenSetting, PartialSettings, admission, multiaddr, read_join_file,
-    units::{parse_duration, parse_period, parse_size},
+    HttpOrigin, PartialSettings, admission,
+    environment::parse_bool,
+    multiaddr, read_join_file,
+    units::{parse_duration, parse_period, parse_rate, parse_size},
 };
 use crate::error::{Error, Result};
 
@@ -67,6 +70,17 @@ struct SettingsFile {
     group: Option<String>,
     #[serde(alias = "mount_check")]
     mount_check: Option<PathBuf>,
+    role: Option<String>,
+    #[serde(alias = "upload_rate")]
+    upload_rate: Option<SizeValue>,
+    #[serde(alias = "download_rate")]
+    download_rate: Option<SizeValue>,
+    #[serde(alias = "on_alert")]
+    on_alert: Option<String>,
+    #[serde(alias = "alert_url")]
+    alert_url: Option<String>,
+    #[serde(alias = "desktop_alerts")]
+    desktop_alerts: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -111,6 +125,45 @@ pub(super) fn read(path: &Path) -> Result<Option<PartialSettings>> {
     })
 }
 
+/// Sets one key of a settings file to the values of its option, and leaves its other lines as they are.
+///
+/// # Errors
+/// Fails if the file is not valid, before or after, or cannot be written.
+pub fn save_setting(path: &Path, key: &str, values: &[String]) -> Result<()> {
+    let failed = |why: String| Error::failed(format!("{key} cannot be set in {}: {why}", path.display()));
+    let bytes = read(path)?.map(|_| std::fs::read(path)).transpose().map_err(|why| failed(why.to_string()))?;
+    let old = bytes.and_then(|bytes| plain_text::decode(&bytes)).unwrap_or_default();
+    let is_key = |name: &str| name.trim().trim_matches(['"', '\'']).replace('_', "-") == key;
+    let others = old.lines().filter(|line| !line.split_once('=').is_some_and(|(name, _)| is_key(name)));
+    let others: String = others.flat_map(|line| [line, "\n"]).collect();
+    let with = |value: toml::Value| {
+        let new = format!("{others}{key} = {value}\n");
+        parse(&new).map(|_| new)
+    };
+    let new = match values {
+        // Only the parser knows which keys take a number or a boolean.
+        [one] => with(one.clone().into()).or_else(|why| {
+            let number = one.parse::<i64>().ok().and_then(|number| with(number.into()).ok());
+            number.or_else(|| with(parse_bool(one).ok()?.into()).ok()).ok_or(why)
+        }),
+        many => with(many.to_vec().into()),
+    };
+    let new = new.map_err(failed)?;
+    replace(path, &new).map_err(|why| failed(why.to_string()))
+}
+
+/// Replaces a file at once, also behind a link. It keeps its mode, since it may have a join code.
+fn replace(path: &Path, text: &str) -> std::io::Result<()> {
+    let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+    let mut new = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+    if let Ok(old) = path.metadata() {
+        new.as_file().set_permissions(old.permissions())?;
+    }
+    new.write_all(text.as_bytes())?;
+    new.as_file().sync_all()?;
+    Ok(new.persist(path).map(drop)?)
+}
+
 /// Replaces the list of all keys in serde's unknown-field error with the most similar key.
 fn with_nearest_key(message: &str) -> Option<String> {
     /// The similarity threshold that clap uses for suggestions.
@@ -151,14 +204,20 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         catalogue_entries: file.catalogue_entries,
         network: admission(file.network.as_deref(), join)?,
         label: file.label,
-        http: listen_setting("http", file.http)?,
+        http: parsed("http", file.http)?,
         http_origin: file.http_origin.map(origins).transpose()?,
-        gateway: listen_setting("gateway", file.gateway)?,
+        gateway: parsed("gateway", file.gateway)?,
         gateway_timeout: duration("gateway-timeout", file.gateway_timeout)?,
-        metrics: listen_setting("metrics", file.metrics)?,
-        log_format: file.log_format.map(|text| text.parse().map_err(|why| format!("log-format: {why}"))).transpose()?,
+        metrics: parsed("metrics", file.metrics)?,
+        log_format: parsed("log-format", file.log_format)?,
         group: file.group,
         mount_check: file.mount_check,
+        role: parsed("role", file.role)?,
+        upload_rate: rate("upload-rate", file.upload_rate)?,
+        download_rate: rate("download-rate", file.download_rate)?,
+        on_alert: parsed("on-alert", file.on_alert)?,
+        alert_url: parsed("alert-url", file.alert_url)?,
+        desktop_alerts: file.desktop_alerts,
     })
 }
 
@@ -170,7 +229,14 @@ fn size(key: &str, size: Option<SizeValue>) -> Result<Option<u64>, String> {
     }
 }
 
-fn listen_setting(key: &str, text: Option<String>) -> Result<Option<ListenSetting>, String> {
+fn rate(key: &str, rate: Option<SizeValue>) -> Result<Option<u64>, String> {
+    match rate {
+        Some(SizeValue::Text(text)) => parse_rate(&text).map(Some).map_err(|why| format!("{key}: {why}")),
+        bytes => size(key, bytes),
+    }
+}
+
+fn parsed<T: FromStr<Err = String>>(key: &str, text: Option<String>) -> Result<Option<T>, String> {
     text.map(|text| text.parse().map_err(|why| format!("{key}: {why}"))).transpose()
 }
 
@@ -195,6 +261,22 @@ mod tests {
     use p2p_protocol::admission::Admission;
 
     use super::*;
+
+    #[test]
+    fn saved_settings_get_their_types_and_leave_other_lines_alone() -> Result<(), Box<dyn std::error::Error>> {
+        let directory = tempfile::tempdir()?;
+        let path = directory.path().join(CONFIG_FILE);
+        std::fs::write(&path, "\u{feff}# mine\r\n no_mdns=false\r\nrelay = true")?;
+        for (key, value) in [("no-mdns", "yes"), ("replicas", "2"), ("label", "2")] {
+            save_setting(&path, key, &[value.to_owned()])?;
+        }
+        assert!(save_setting(&path, "role", &["heavy".to_owned()]).is_err());
+        assert_eq!(
+            std::fs::read_to_string(path)?,
+            "# mine\nrelay = true\nno-mdns = true\nreplicas = 2\nlabel = \"2\"\n"
+        );
+        Ok(())
+    }
 
     #[test]
     fn every_setting_has_a_key() {

@@ -104,6 +104,11 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     total.ok_or_else(|| format!("\"{}\" is too large", text.escape_debug()))
 }
 
+/// Parses bytes a second: a size, with or without `/s`.
+pub fn parse_rate(text: &str) -> Result<u64, String> {
+    parse_size(text.trim().trim_end_matches("/s"))
+}
+
 fn malformed(text: &str) -> String {
     format!("\"{}\" is not a size; examples: 500MiB, 10GiB, 1.5TiB, 2TB", text.escape_debug())
 }

@@ -1,7 +1,10 @@
 //! Upkeep of the stored chunks on request: listing, verifying, freeing and handing over.
 
-use futures::{StreamExt as _, stream, stream::BoxStream};
-use p2p_node_cluster::copies::repair::{CopyKind, drain::DrainOutcome};
+use futures::{StreamExt as _, future::OptionFuture, stream, stream::BoxStream};
+use p2p_node_cluster::copies::{
+    fetch::ReadCache,
+    repair::{CopyKind, drain::DrainOutcome, gc::GcOutcome},
+};
 use p2p_node_content::inspect::{DagCheck, ListingDiff};
 use p2p_node_util::progress::JobProgress;
 use p2p_protocol::{ChunkRef, PeerId};
@@ -14,6 +17,7 @@ use crate::{
     report::{
         ConfirmedCopies, DrainReport, GcReport, LocalChunk, ManifestCheck, VerifyDagReport, VerifyReport, rfc3339_in,
     },
+    settings::units::human_size,
 };
 
 /// Index entries read per page. A page is at most a few hundred KiB.
@@ -34,6 +38,9 @@ pub struct GcResponse {
     /// Bytes past their grace period that wait for a catch-up with a peer.
     #[serde(default)]
     pub bytes_overdue: u64,
+    /// What holds the space of a machine that is light or over its capacity, in words.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub held: Vec<String>,
 }
 
 impl NodeStatus<'_> {
@@ -95,14 +102,16 @@ impl NodeStatus<'_> {
         Ok(dag_report(found, left + unnamed, began, |peer| peer_label(&services.locate, peer)))
     }
 
-    /// Deletes the unreferenced chunks whose grace period has expired.
+    /// Deletes the unreferenced chunks whose grace period has expired, and empties the cache.
     pub async fn collect_garbage(self, progress: &Sender<JobProgress>) -> Result<GcResponse> {
         let began = Instant::now();
         let collected = self.services.repair.collect_garbage(progress).await?;
+        let cached = OptionFuture::from(self.services.fetch.read_cache().map(ReadCache::clear)).await.unwrap_or(0);
         Ok(GcResponse {
+            held: self.space_holders(&collected),
             report: GcReport {
                 chunks_freed: collected.chunks,
-                bytes_freed: collected.bytes,
+                bytes_freed: collected.bytes + cached,
                 kept_in_grace: collected.kept,
                 seconds: began.elapsed().as_secs_f64(),
             },
@@ -110,6 +119,26 @@ impl NodeStatus<'_> {
             next_expiry: collected.next_expiry.map(rfc3339_in),
             bytes_overdue: collected.bytes_overdue,
         })
+    }
+
+    fn space_holders(self, found: &GcOutcome) -> Vec<String> {
+        let usage = self.services.store.usage();
+        let copies = match self.services.store.takes_copies() {
+            true if usage.bytes <= usage.capacity_bytes => return Vec::new(),
+            true => {
+                "of copies stays until enough other machines have room for it. Add a machine, or start this one with --role light to do with fewer copies."
+            }
+            false => {
+                "of copies stays until the machines that store copies have taken it; they must be on and have room."
+            }
+        };
+        let holders =
+            [(found.bytes_pinned, "is pinned; `p2p-node ls --pinned` lists it."), (found.bytes_published, copies)];
+        holders
+            .iter()
+            .filter(|(bytes, _)| *bytes > 0)
+            .map(|(bytes, why)| format!("{} {why}", human_size(*bytes)))
+            .collect()
     }
 
     /// Hands this node's replicas to its peers, or with `cancel` takes replicas again.

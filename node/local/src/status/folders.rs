@@ -10,6 +10,7 @@ use crate::{
 
 /// Puts a folder's state into words, and lists up to `max_skipped` unreadable files.
 pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
+    let offline = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Offline));
     let (state, summary, confirm) = match folder.condition {
         FolderCondition::Saving if folder.is_two_way => (SyncState::Saving, "syncing".to_owned(), None),
         FolderCondition::InStep if folder.is_two_way => (SyncState::InStep, "up to date".to_owned(), None),
@@ -56,6 +57,8 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         state,
         since: rfc3339(folder.since_milliseconds),
         version: folder.version,
+        last_save: folder.version.map(|_| rfc3339(folder.saved_milliseconds)),
+        offline,
         two_way: folder.is_two_way,
         only: folder.only,
         conflicts: folder.conflicts,

@@ -10,11 +10,11 @@ use tokio::time::Instant;
 use super::peer_label;
 use crate::{
     node::LocalNode,
-    report::{MachineReport, MachineState},
+    report::{MachineFolder, MachineReport, MachineState, StatusReport, SyncLine, SyncState},
 };
 
 /// Returns this machine, then the others by label.
-pub(super) fn list(node: &LocalNode, findings: Option<&CopyFindings>) -> Vec<MachineReport> {
+pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&CopyFindings>) -> Vec<MachineReport> {
     let services = node.services();
     let (local, membership, own) = (services.network.local(), node.membership(), services.transfer.own_greeting());
     let table = services.network.peers().borrow().clone();
@@ -27,6 +27,7 @@ pub(super) fn list(node: &LocalNode, findings: Option<&CopyFindings>) -> Vec<Mac
     let cached = peer_cache::load(&services.store, node.network_id()).unwrap_or_default();
     // Later sources are more exact.
     let mut seen: BTreeMap<_, _> = cached.iter().map(|known| (known.peer, known.last_seen_ago)).collect();
+    node.monitor().add_sightings(&mut seen);
     seen.extend(table.peers.iter().filter(|(_, row)| row.connected).map(|(peer, _)| (*peer, Duration::ZERO)));
     seen.extend(services.locate.last_seen());
     seen.insert(local, Duration::ZERO);
@@ -44,6 +45,8 @@ pub(super) fn list(node: &LocalNode, findings: Option<&CopyFindings>) -> Vec<Mac
     });
     let now = Timestamp::now();
     let report = |(peer, ago): (PeerId, Duration)| {
+        let card = node.monitor().card(&peer.to_string());
+        let was_storing = cached.iter().any(|known| known.peer == peer && known.last_storing_ago.is_some());
         let state = match storing.get(&peer) {
             _ if membership.is_excluded(&peer) => MachineState::Excluded,
             Some((true, flags)) if flags.draining => MachineState::Draining,
@@ -53,9 +56,7 @@ pub(super) fn list(node: &LocalNode, findings: Option<&CopyFindings>) -> Vec<Mac
             Some((_, flags)) if flags.full => MachineState::Full,
             Some(_) if is_copying(peer) => MachineState::Copying,
             Some(_) => MachineState::Online,
-            None if cached.iter().any(|known| known.peer == peer && known.last_storing_ago.is_some()) => {
-                MachineState::Away
-            }
+            None if card.as_ref().map_or(was_storing, |card| card.stores) => MachineState::Away,
             None => MachineState::NotStoring,
         };
         let connected = peer == local || table.peers.get(&peer).is_some_and(|row| row.connected);
@@ -63,6 +64,8 @@ pub(super) fn list(node: &LocalNode, findings: Option<&CopyFindings>) -> Vec<Mac
         let greeting = greeting.filter(|greeting| greeting.storing);
         let repair_at = repairable.filter(|_| !connected).and_then(|found| found.local.repair_at.get(&peer));
         let repair_in = repair_at.map(|at| Instant::from_std(*at).saturating_duration_since(Instant::now()));
+        let space = greeting.map(|greeting| (greeting.capacity_bytes, greeting.free_bytes));
+        let space = space.or(card.as_ref().filter(|card| card.stores).map(|card| (card.capacity, card.free_bytes)));
         MachineReport {
             peer_id: peer.to_string(),
             label: peer_label(&services.locate, &peer)
@@ -71,12 +74,28 @@ pub(super) fn list(node: &LocalNode, findings: Option<&CopyFindings>) -> Vec<Mac
             state,
             connected,
             last_seen: format!("{:.0}", now.checked_sub(ago).unwrap_or_default()),
-            capacity: greeting.as_ref().map(|greeting| greeting.capacity_bytes),
-            free_bytes: greeting.as_ref().map(|greeting| greeting.free_bytes),
+            capacity: space.map(|(capacity, _)| capacity),
+            free_bytes: space.map(|(_, free)| free),
             repair_at: repair_in.and_then(|wait| now.checked_add(wait).ok()).map(|at| format!("{at:.0}")),
+            role: card.as_ref().map(|card| card.role),
+            version: card.as_ref().map(|card| card.version.clone()),
+            disk: card.as_ref().map(|card| card.disk.clone()),
+            sleeps: card.as_ref().is_some_and(|card| card.sleeps),
+            folders: card.map(|card| card.folders.clone()).unwrap_or_default(),
         }
     };
     let mut machines: Vec<_> = seen.into_iter().map(report).collect();
     machines.sort_by_cached_key(|machine| (!machine.this, machine.name()));
+    let own = &mut machines[0];
+    own.role = Some(status.role);
+    own.version = Some(status.version.clone());
+    own.disk = status.disk.clone();
+    own.sleeps = node.monitor().sleeps();
+    own.folders = status.folders.iter().cloned().map(folder).collect();
     machines
+}
+
+fn folder(SyncLine { name, state, summary, last_save, .. }: SyncLine) -> MachineFolder {
+    let summary = if state == SyncState::InStep { "up to date".to_owned() } else { summary };
+    MachineFolder { name, state, summary, last_save }
 }

@@ -42,7 +42,7 @@ impl NodeStatus<'_> {
     /// Gives the network a new key, which the machines with the ids or labels in `without` do not get.
     pub async fn rotate_key(self, code: &RecoveryCode, without: &[String]) -> Result<RotatedKey> {
         let node = self.node;
-        let without = resolve_peers(node, without)?;
+        let without = resolve_peers(node, without, false)?;
         let rotated = node.rotate(code, without).await?;
         Ok(RotatedKey {
             name: node.network_name().to_owned(),
@@ -53,22 +53,26 @@ impl NodeStatus<'_> {
     }
 }
 
-/// Resolves ids and labels to peers. Naming this node is an error.
-fn resolve_peers(node: &LocalNode, names: &[String]) -> Result<BTreeSet<PeerId>> {
+/// Resolves ids and labels to peers. Naming this node is an error unless it `may_be_local`.
+pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bool) -> Result<BTreeSet<PeerId>> {
     let (locate, local) = (&node.services().locate, node.services().network.local());
     let members = node.members()?;
     let mut peers = BTreeSet::new();
     for name in names {
-        let candidates: Vec<PeerId> = match name.parse() {
+        let mut candidates: Vec<PeerId> = match name.parse() {
             Ok(peer) => vec![peer],
             Err(_) => {
                 let has = |(peer, _): &(PeerId, Duration)| peer_label(locate, peer).as_deref() == Some(name);
                 members.iter().filter(|member| has(member)).map(|(peer, _)| *peer).collect()
             }
         };
+        // A replacement often has the label of the machine that was lost.
+        if !may_be_local && candidates.len() > 1 {
+            candidates.retain(|peer| *peer != local);
+        }
         let shown = name.escape_debug();
         match candidates[..] {
-            [peer] if peer == local => {
+            [peer] if peer == local && !may_be_local => {
                 return Err(Error::usage(format!("\"{shown}\" is this machine itself"))
                     .hint("run the command on a machine that stays in the network"));
             }
@@ -86,7 +90,7 @@ fn resolve_peers(node: &LocalNode, names: &[String]) -> Result<BTreeSet<PeerId>>
     Ok(peers)
 }
 
-fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
+pub(super) fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
     let locate = &node.services().locate;
     peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: peer_label(locate, peer) }).collect()
 }

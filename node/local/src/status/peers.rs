@@ -42,7 +42,7 @@ impl NodeStatus<'_> {
             .collect()
     }
 
-    /// Lists the connected peers that store copies, and this machine if it has capacity.
+    /// Lists the connected peers that store copies, and this machine if it does.
     pub fn storing_peers(self) -> Vec<PeerId> {
         let connected = self.services.locate.storing().into_iter().filter(|(_, connected, _)| *connected);
         connected.map(|(peer, ..)| peer).chain(self.space().map(|_| self.services.network.local())).collect()

@@ -1,127 +1,108 @@
 //! Decides whether the files are safe and puts that into words, for `status` and the dashboard.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
+use jiff::Timestamp;
 use p2p_node_cluster::copies::copy_check::CopyFindings;
-use p2p_node_store::DiskState;
 use p2p_protocol::replication::EXTRA;
 
-use crate::report::{
-    IdentityFault, MachineReport, MachineState,
-    MachineState::{Away, Copying, Draining, Full, Online, Unreliable},
-    SafetyLevel,
-    SafetyLevel::{Critical, Empty, Safe, Unknown, Warning},
-    SafetyReport, StatusReport,
+use super::finding::{Finding, Patience, report};
+use crate::{
+    monitor::WEEK,
+    report::{
+        MachineReport, MachineState,
+        MachineState::{Away, Copying, Draining, Excluded, Full, NotStoring, Online, Unreliable},
+        SafetyLevel,
+        SafetyLevel::{Critical, Empty, Safe, Unknown, Warning},
+        SafetyReport, StatusReport,
+    },
+    settings::MachineRole,
 };
 
 const ADD_MACHINE: &str = "Add another machine with the code from `p2p-node network code`.";
 
-fn report(level: SafetyLevel, summary: impl Into<String>) -> SafetyReport {
-    SafetyReport { level, summary: summary.into(), notes: Vec::new(), advice: Vec::new() }
-}
-
-/// Returns the most serious finding, with the other problems as its notes. `findings` is `None` during a slow check.
-pub(super) fn assess(status: &StatusReport, findings: Option<&CopyFindings>) -> SafetyReport {
-    let mut all = faults(status);
-    all.push(copies(status, findings));
+/// Returns the most serious of `faults` and `copies`, with the other problems as its notes.
+pub(super) fn combine(faults: Vec<Finding>, copies: SafetyReport) -> SafetyReport {
+    let mut all: Vec<_> = faults.into_iter().map(|finding| finding.report).chain([copies]).collect();
+    let mut seen = BTreeSet::new();
+    all.retain(|finding| seen.insert(finding.summary.clone()));
     all.sort_by_key(|finding| Reverse(finding.level));
     let mut worst = all.remove(0);
     for other in all.into_iter().filter(|other| other.level >= Warning) {
-        worst.notes.push(format!("{}.", other.summary));
+        worst.notes.push(sentence(&other.summary));
         worst.advice.extend(other.advice);
     }
     worst
 }
 
-/// Returns the problems that do not depend on the number of copies.
-fn faults(status: &StatusReport) -> Vec<SafetyReport> {
+/// Ends a summary with a full stop, unless it is a question.
+pub(crate) fn sentence(summary: &str) -> String {
+    format!("{summary}{}", if summary.ends_with('?') { "" } else { "." })
+}
+
+/// Returns the problems of the other machines: those that they have `reported`, and those that show from outside.
+pub(super) fn others(status: &StatusReport, reported: impl Fn(&MachineReport) -> Vec<Finding>) -> Vec<Finding> {
     let mut found = Vec::new();
-    found.extend(status.identity.map(|fault| {
-        match fault {
-            IdentityFault::ShutOut => report(Critical, "This machine was excluded from the network")
-                .advise("Run `p2p-node network new-identity` here, then join again."),
-            IdentityFault::Copied => report(Critical, "This machine is a copy of another one and cannot add files")
-                .advise("Run `p2p-node network new-identity` on this machine."),
-            IdentityFault::CopyElsewhere => report(Warning, "A copy of this machine is running elsewhere")
-                .advise("Run `p2p-node network new-identity` on the copy."),
-        }
-    }));
-    let disk = status.disk.as_ref().and_then(|disk| match disk.state {
-        DiskState::Ok => None,
-        DiskState::Failing => Some(report(Critical, "This machine's disk is failing").advise("Replace the disk soon.")),
-        DiskState::ReadOnly => Some(
-            report(Warning, "This machine's disk is read-only").advise("Check the disk and make it writable again."),
-        ),
-        DiskState::Full => Some(report(Warning, "This machine's disk is full").advise("Free some space on the disk.")),
-    });
-    let mut full = in_state(status, &[Full]);
-    full.retain(|machine| !(machine.this && disk.is_some()));
-    found.extend(disk);
-    if status.damaged > 0 {
-        found.push(
-            report(Warning, "Some data on this machine is damaged")
-                .note("It is fetched again if another machine has it.")
-                .advise("Run `p2p-node verify` to see whether all of it can be repaired."),
-        );
-    }
-    if !full.is_empty() {
+    for machine in status.machines.iter().filter(|machine| !machine.this && machine.state != Excluded) {
+        let mut problems = reported(machine);
+        // What it said about the network may have changed since it left.
+        problems.retain(|problem| machine.connected || !problem.is_about("lost", ""));
         // A greeting also says "full" for a disk that cannot be written.
-        found.push(
-            report(Warning, format!("{} full: copies may be missing", subject(&full)))
-                .advise(format!("Check the disk and --capacity on {}, or remove files.", names(&full))),
-        );
-    }
-    let unreliable = in_state(status, &[Unreliable]);
-    if !unreliable.is_empty() {
-        found.push(
-            report(Warning, format!("The copies on {} failed a check and do not count", names(&unreliable)))
-                .advise(format!("Run `p2p-node verify` on {}.", names(&unreliable))),
-        );
-    }
-    if status.catalogue_full {
-        found.push(
-            report(Warning, "The list of files is full: some get no copy on this machine")
-                .advise("Start the daemon with a higher --catalogue-entries."),
-        );
-    }
-    for folder in status.folders.iter().filter(|folder| folder.needs_attention()) {
-        let finding = report(Warning, format!("The folder {} needs attention", folder.name));
-        found.push(finding.advise("Run `p2p-node sync` to see why."));
-    }
-    for folder in status.folders.iter().filter(|folder| folder.two_way && !folder.needs_attention()) {
-        if let Some(file) = folder.skipped.first() {
-            let finding = report(Warning, format!("Some files of {} are not synced", folder.name));
-            found.push(finding.note(format!("{}: {}.", file.path, file.reason)));
+        let has_cause =
+            problems.iter().any(|of| ["full", "read-only", "failing"].iter().any(|state| of.is_about("disk", state)));
+        if machine.state == Full && !has_cause {
+            problems.push(is_full(machine));
+        } else if machine.state == Unreliable {
+            let unreliable =
+                report(Warning, format!("The copies on {} failed a check and do not count", machine.name()))
+                    .advise(format!("Run `p2p-node verify` on {}.", machine.name()));
+            problems.push(unreliable.alarm(Some(machine), "disk", "damaged", Patience::RepairDelay));
         }
-    }
-    for (name, why) in &status.unpublished.stuck {
-        found.push(
-            report(Warning, format!("The latest changes to {name} are only on this machine"))
-                .note(format!("The cause: {why}.")),
-        );
-    }
-    if status.unpublished.writes > 0 && status.unpublished.stuck.is_empty() {
-        found.push(report(Warning, "The latest changes are only on this machine").note("They are being copied."));
-    }
-    for notice in &status.notices {
-        let level = if notice.kind == "lost" { Critical } else { Warning };
-        let advice = match &*notice.kind {
-            "conflict" => "`p2p-node ls` names both versions, and `p2p-node restore` chooses one.",
-            _ => "Run `p2p-node status --dismiss` once you have seen to that.",
-        };
-        found.push(report(level, &notice.message).advise(advice));
-    }
-    if status.draining {
-        found.push(
-            report(Warning, "This machine is handing its copies to the others")
-                .advise("Switch it off only after `p2p-node drain` has finished."),
-        );
+        found.extend(problems);
     }
     found
 }
 
-/// Assesses the number of copies.
-fn copies(status: &StatusReport, findings: Option<&CopyFindings>) -> SafetyReport {
+pub(super) fn is_full(machine: &MachineReport) -> Finding {
+    report(Warning, format!("{} is full: copies may be missing", machine.name()))
+        .advise(format!("Check the disk and --capacity on {}, or remove files.", machine.name()))
+        .alarm(Some(machine), "disk", "full", Patience::Brief)
+}
+
+/// Returns the alarm for content that no machine has, unless it may be on one that sleeps.
+pub(super) fn loss(status: &StatusReport, findings: Option<&CopyFindings>) -> Option<Finding> {
+    let may_return = in_state(status, &[Away]).iter().any(|machine| machine.sleeps || status.peers == 0);
+    let is_lost = findings?.local.unavailable > 0 && !may_return;
+    is_lost.then(|| copies(status, findings).alarm(None, "lost", "", Patience::RepairDelay))
+}
+
+/// Returns the alarms that follow from [`copies`]: one for each absent machine, or else one for missing copies.
+pub(super) fn copy_alarms(status: &StatusReport, findings: Option<&CopyFindings>) -> Vec<Finding> {
+    let verdict = copies(status, findings);
+    let away = in_state(status, &[Away]);
+    if away.is_empty() {
+        let fewest = findings.and_then(|found| found.wanted.counts.first().copied());
+        let is_short = verdict.level >= Warning && fewest > Some(1) && loss(status, findings).is_none();
+        return Vec::from_iter(is_short.then(|| verdict.alarm(None, "copies", "", Patience::Day)));
+    }
+    let is_travelling = status.peers == 0 && (status.machines[0].sleeps || status.role == MachineRole::Light);
+    let alarm = |machine: &MachineReport| {
+        let seen = machine.last_seen.parse::<Timestamp>().unwrap_or_default();
+        let is_asleep = machine.sleeps && Timestamp::now().as_second().abs_diff(seen.as_second()) < WEEK;
+        let patience = match () {
+            () if is_asleep => Patience::Endless,
+            () if is_travelling => Patience::Day,
+            () => Patience::RepairDelay,
+        };
+        report(Warning, format!("{} is away, with the copies that it holds", machine.name()))
+            .advise("Bring it back online, or exclude it with `p2p-node network rotate` if it is gone for good.")
+            .alarm(Some(machine), "away", "", patience)
+    };
+    away.into_iter().map(alarm).collect()
+}
+
+/// Assesses the number of copies. `findings` is `None` during a slow check.
+pub(super) fn copies(status: &StatusReport, findings: Option<&CopyFindings>) -> SafetyReport {
     let online = in_state(status, &[Online, Copying, Full]).len();
     let mut away = in_state(status, &[Away]);
     let add_machine =
@@ -166,6 +147,12 @@ fn copies(status: &StatusReport, findings: Option<&CopyFindings>) -> SafetyRepor
         away.retain(is_awaited);
     }
     if awaited > 0 || !away.is_empty() {
+        let mut retired = in_state(status, &[NotStoring]);
+        retired.retain(is_awaited);
+        let absence = |level, away: &[_], effect: &str| match retired[..] {
+            [one] if away.is_empty() => report(level, format!("{} no longer stores copies: {effect}", one.name())),
+            _ => absence(level, away, effect),
+        };
         // Lower bound on the reachable copies of any chunk.
         let left = fewest.min(online + awaited).saturating_sub(awaited);
         let effect = match left {
@@ -252,11 +239,29 @@ fn ordinal(number: usize) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use p2p_node_store::DiskStatus;
+    use p2p_node_store::{DiskState, DiskStatus};
     use p2p_protocol::PeerId;
 
     use super::*;
-    use crate::report::MachineState::{Excluded, NotStoring};
+    use crate::{report::IdentityFault, status::faults};
+
+    fn assess(status: &StatusReport, findings: Option<&CopyFindings>) -> SafetyReport {
+        let faults = [faults::own(status, &[], faults::Voice::ThisMachine), others(status, |_| Vec::new())];
+        combine(faults.concat(), copies(status, findings))
+    }
+
+    #[test]
+    fn machine_that_sleeps_is_missed_after_a_week() {
+        let (mut status, found) = network(&[Online, Online, Away], &[3]);
+        let mut patience = |sleeps, days: u64| {
+            status.machines[2].sleeps = sleeps;
+            status.machines[2].last_seen = crate::report::rfc3339_ago(std::time::Duration::from_secs(days * 86_400));
+            copy_alarms(&status, Some(&found)).remove(0).alarm.expect("an alarm").patience
+        };
+        assert_eq!(patience(false, 0), Patience::RepairDelay);
+        assert_eq!(patience(true, 6), Patience::Endless);
+        assert_eq!(patience(true, 8), Patience::RepairDelay);
+    }
 
     /// Builds machines called a, b, c, … of which a is the local one. Absent machines are within the repair delay.
     fn network(states: &[MachineState], wanted: &[u8]) -> (StatusReport, CopyFindings) {

@@ -17,7 +17,7 @@ type BoxedQuic = Boxed<(PeerId, StreamMuxerBox)>;
 type QuicFactory = fn(&Keypair) -> BoxedQuic;
 
 fn our_transport(keypair: &Keypair) -> BoxedQuic {
-    let quic = QuicTransport::new(keypair).expect("a certificate can be made");
+    let quic = QuicTransport::new(keypair, None).expect("a certificate can be made");
     quic.map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer))).boxed()
 }
 

@@ -53,6 +53,12 @@ pub async fn no_capacity(world: &mut World, step: &Step) -> Verdict {
     restart(world, &Step { machine: LAPTOP, ..*step }).await
 }
 
+/// Restarts the laptop, whatever the step's machine, as a light one.
+pub async fn light(world: &mut World, step: &Step) -> Verdict {
+    world.machines.settings(LAPTOP).role = p2p_node::settings::MachineRole::Light;
+    restart(world, &Step { machine: LAPTOP, ..*step }).await
+}
+
 pub async fn image(world: &mut World, step: &Step) -> Verdict {
     world.record.take_image(step.machine, world.machines.image(step.machine));
     Ok(())

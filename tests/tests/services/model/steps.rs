@@ -101,6 +101,7 @@ static TABLE: &[Row] = table![
     "online"          Machine     3  events::online,
     "fill-disk"       Machine     1  events::fill_disk,
     "no-capacity"     Machine     1  events::no_capacity,
+    "light"           Machine     2  events::light,
     "image"           Machine     2  events::image,
     "put-back"        Machine     2  events::put_back,
     "wipe"            Machine     1  events::wipe,

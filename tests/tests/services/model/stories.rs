@@ -20,6 +20,9 @@ stories! {
         "desk add docs/a; desk image; nas add-into docs/b; desk add docs/c; desk put-back; desk add docs/a",
     write_without_capacity_outlasts_a_weekend:
         "laptop no-capacity; nas add docs/a; laptop drive-put docs/b killed-1000; nas wait-grace",
+    offline_writes_of_a_light_machine_outlast_a_weekend:
+        "laptop light; nas add docs/a; laptop drive-put docs/b; laptop offline; laptop drive-put docs/c;
+         laptop add photos/a; laptop restart; nas wait-grace",
     add_across_an_absence_is_whole_or_fails:
         "laptop no-capacity; laptop add-slowly docs",
     claims_refuse_other_ways_in:

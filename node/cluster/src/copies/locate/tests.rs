@@ -186,7 +186,7 @@ async fn manual_driver(fabric: &SimulatedNetwork) -> (LocateService, GreeterDriv
         transfer,
         started,
         table,
-        remembered_labels: OnceLock::new(),
+        remembered_labels: Mutex::default(),
         lookup_lock,
         changes,
         abilities: watch::Sender::default(),

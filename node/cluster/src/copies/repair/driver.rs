@@ -157,9 +157,13 @@ impl<'a> RepairDriver<'a> {
             }
             self.pending.push_back(RepairInput::Flags(*peer, *flags));
         }
-        for (peer, (connected, _)) in &self.peers {
-            if *connected && !present.contains_key(peer) {
+        for (peer, (connected, flags)) in self.peers.iter().filter(|(peer, _)| !present.contains_key(peer)) {
+            if *connected {
                 self.pending.push_back(RepairInput::Left(*peer, now()));
+            }
+            // It has become light, so waiting for its return is of no use.
+            if self.deps.locate.connected().contains(peer) {
+                self.pending.push_back(RepairInput::Flags(*peer, PeerFlags { storing: false, ..*flags }));
             }
         }
         self.peers = present;
@@ -395,7 +399,8 @@ async fn pull(
     let row = deps.references.row(&key).ok().flatten();
     if found.is_none() {
         let copies = row.as_ref().map_or(0, ReferenceRow::copies);
-        let job = deps.fetch.begin(entry.cid, Vec::new(), copies.max(1));
+        // A light machine is in no ranking, and its pin may hold the only copy of what it wrote offline.
+        let job = deps.fetch.begin(entry.cid, deps.locate.connected(), copies.max(1));
         found = job.entry_chunk(entry).await.ok();
     }
     let Some(chunk) = found else { return Some(RepairInput::Pulled(key, PullOutcome::Failed)) };

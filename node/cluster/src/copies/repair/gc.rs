@@ -36,6 +36,10 @@ pub struct GcOutcome {
     pub next_expiry: Option<Duration>,
     /// Bytes of the remaining chunks that only wait for a catch-up.
     pub bytes_overdue: u64,
+    /// Bytes that pins keep here.
+    pub bytes_pinned: u64,
+    /// Bytes of the other chunks here that are still needed.
+    pub bytes_published: u64,
 }
 
 impl RepairService {
@@ -84,6 +88,13 @@ impl RepairService {
                         collected.chunks += 1;
                         collected.bytes += u64::from(entry.length);
                     }
+                }
+            }
+            for row in rows.iter().filter(|scanned| scanned.held).map(|scanned| &scanned.row) {
+                if row.is_pinned() {
+                    collected.bytes_pinned += u64::from(row.entry.length);
+                } else if row.is_referenced() {
+                    collected.bytes_published += u64::from(row.entry.length);
                 }
             }
             checked += rows.iter().filter(|scanned| scanned.held).count() as u64;

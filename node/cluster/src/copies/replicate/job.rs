@@ -49,11 +49,11 @@ const DEDUP_WINDOW: usize = 65_536;
 /// The chunks of a job that this node stores itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LocalCopies {
-    /// Every chunk.
+    /// Every chunk for which there is room.
     All,
-    /// At least those whose replica set it is in, which are none without capacity.
+    /// At least those whose replica set it is in, which are none on a light machine.
     Assigned,
-    /// Those that fit the [outbox](super::outbox).
+    /// Those that fit, also on a light machine, whose [outbox](super::outbox) they are.
     Outbox,
 }
 
@@ -71,8 +71,8 @@ pub(super) struct ReplicationJobState {
     pub(super) shared: Arc<ReplicateInner>,
     pub(super) options: ReplicationOptions,
     pub(super) local_copies: LocalCopies,
-    /// Whether every chunk so far is in the outbox.
-    pub(super) is_in_outbox: AtomicBool,
+    /// Whether every chunk so far is on this machine.
+    pub(super) is_all_here: AtomicBool,
     /// The start as the reference table counts time.
     began_locally: LocalTime,
     /// Chunks to renew if the add takes long.
@@ -147,24 +147,45 @@ impl ReplicationJobState {
 
     /// Returns whether the job needs no peer.
     pub(super) fn is_local(&self) -> bool {
-        self.options.local && (self.local_copies != LocalCopies::Outbox || self.is_in_outbox.load(Ordering::Acquire))
+        self.options.local && (self.local_copies != LocalCopies::Outbox || self.is_all_here.load(Ordering::Acquire))
     }
 
-    /// Stores a chunk on this node, and returns whether it did. A node without capacity, such as a laptop, stores its
-    /// adds only on peers.
+    /// Stores a chunk on this node, and returns whether it did. A light or full node stores its adds only on peers.
     async fn put_here(&self, chunk: &Chunk, missing: bool) -> Result<bool, StoreError> {
-        let put = |target| self.shared.references.put_hinted(chunk.clone(), missing, target);
-        if self.is_in_outbox.load(Ordering::Acquire) {
-            match put(PutTarget::Outbox).await {
-                Err(StoreError::NoSpace { .. }) => self.is_in_outbox.store(false, Ordering::Release),
-                stored => return stored.map(|_| true),
+        let target = match self.local_copies {
+            LocalCopies::Outbox if self.is_all_here.load(Ordering::Acquire) => PutTarget::Outbox,
+            _ if self.is_local() || self.shared.takes_copies() => PutTarget::Copies,
+            _ => return Ok(false),
+        };
+        match self.shared.references.put_hinted(chunk.clone(), missing, target).await {
+            Err(StoreError::NoSpace { .. }) if target == PutTarget::Outbox || !self.is_local() => {
+                self.is_all_here.store(false, Ordering::Release);
+                Ok(false)
+            }
+            stored => stored.map(|_| true),
+        }
+    }
+
+    /// Takes this node out of the candidates for a chunk that it has no room for.
+    pub(super) fn pass_over_self(&self, ranked: &mut Vec<PeerId>) {
+        let peer = self.shared.locate.local();
+        if let Some(rank) = ranked.iter().position(|other| *other == peer) {
+            ranked.remove(rank);
+            self.progress().tally.record_failure(peer, TransferError::NoSpace { peer }.to_string());
+        }
+    }
+
+    /// Stores a chunk that no peer took. On a light machine it then waits in the outbox.
+    async fn put_as_last_copy(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        let mut stored = self.shared.references.put(chunk).await;
+        if let Err(StoreError::NoSpace { reason, .. }) = &mut stored {
+            match self.shared.locate.reachable() {
+                0 if self.shared.takes_copies() => {}
+                0 => reason.push_str(", and no machine that stores copies is reachable"),
+                _ => reason.push_str(", and no other machine took the data"),
             }
         }
-        if self.is_local() || self.shared.has_capacity() {
-            put(PutTarget::Copies).await.map(|_| true)
-        } else {
-            Ok(false)
-        }
+        stored
     }
 
     fn failed(&self) -> Option<StoreError> {
@@ -200,7 +221,7 @@ impl ReplicationJobState {
         let local = shared.locate.local();
         let since = Instant::now();
         let may_exist = !missing
-            || !shared.has_capacity()
+            || !shared.takes_copies()
             || crate::copies::transfer::is_offered_first(&chunk)
             || shared.may_be_published(&chunk);
         let kept = match self.put_here(&chunk, missing).await {
@@ -213,13 +234,16 @@ impl ReplicationJobState {
             self.progress().failed.get_or_insert(error.clone());
         })?;
         if self.options.local && !is_here {
-            // The outbox is full, and the job has not waited for the peers yet.
+            // There is no room here, and the job has not waited for the peers yet.
             shared.locate.discovered().await;
         }
-        let ranked = shared.locate.ranked(&hash, max_candidates(wanted)).await;
+        let mut ranked = shared.locate.ranked(&hash, max_candidates(wanted)).await;
         if self.options.local && is_here {
             pending.complete(ranked.iter().take(wanted.into()).any(|peer| *peer == local).into());
             return Ok(());
+        }
+        if !is_here {
+            self.pass_over_self(&mut ranked);
         }
         let mut plan = ReplicaPlan::new(wanted, ranked);
         // A chunk that is not here needs a copy, however few the caller waits for.
@@ -234,8 +258,7 @@ impl ReplicationJobState {
         })
         .await;
         if !is_here && plan.copies() == 0 {
-            // No peer took the chunk. The local put produces the out-of-space error, unless the outbox has it.
-            shared.references.put(chunk).await.inspect_err(|error| {
+            self.put_as_last_copy(chunk).await.inspect_err(|error| {
                 self.progress().failed.get_or_insert(error.clone());
             })?;
         }
@@ -329,7 +352,7 @@ impl ReplicationJob {
             shared,
             options,
             local_copies,
-            is_in_outbox: AtomicBool::new(local_copies == LocalCopies::Outbox),
+            is_all_here: AtomicBool::new(local_copies != LocalCopies::Assigned),
             began_locally,
             renewal_queue,
             renewer: tokio::sync::Mutex::default(),
@@ -436,7 +459,7 @@ impl ReplicationJob {
             min: progress.tally.min_copies().unwrap_or(0),
             seen: self.state.shared.locate.seen(),
             failures,
-            is_here: self.state.shared.has_capacity() || self.state.is_in_outbox.load(Ordering::Acquire),
+            is_here: self.state.is_all_here.load(Ordering::Acquire),
         })
     }
 }
@@ -447,6 +470,7 @@ impl Drop for ReplicationJob {
         if *local_copies == LocalCopies::Outbox {
             shared.outbox.end(*began_locally, shared.references.local_time());
         }
+        shared.outbox.wake();
         self.state.ended.cancel();
         if !self.finished {
             self.state.aborted.cancel();

@@ -1,8 +1,8 @@
-//! Empties the outbox: the chunks that a machine without capacity holds for writes that it has acknowledged.
+//! Hands over the chunks that this machine should not keep: a light machine's *outbox*, and copies beyond the capacity.
 //!
-//! [`ReplicateService::begin_staging`](super::ReplicateService::begin_staging) fills it, up to
-//! [`OUTBOX_BYTES`](p2p_node_store::OUTBOX_BYTES). A chunk leaves once it is published, no write can still depend on
-//! it, and its holders have it. Garbage collection deletes the chunks that are never published.
+//! The outbox has the writes that are acknowledged before they are published, the adds that reached no peer, and the
+//! copies from before the machine became light. A chunk leaves once it is published, no write can still depend on it,
+//! and its holders have it. Garbage collection deletes the chunks that are never published.
 
 use std::{
     sync::{Arc, Mutex},
@@ -13,17 +13,24 @@ use futures::{StreamExt as _, TryStreamExt as _, future::ready, stream};
 use p2p_node_store::StoreError;
 use p2p_node_util::lock;
 use p2p_protocol::{
-    ChunkRef, Key,
+    ChunkRef, Key, PeerId,
     replicate::max_candidates,
     replication::{LocalTime, ReferenceRow},
 };
-use tokio::{sync::Notify, time::sleep};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
 
-use super::{ReplicateInner, renew::CONCURRENT_RESENDS};
+use super::{ReplicateInner, ReplicateService, renew::CONCURRENT_RESENDS};
+use crate::copies::fetch::ReadCache;
 
 /// Bounds of the pause between two passes. It doubles while nothing is written and nothing leaves.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// A pass that frees nothing, as over large pins, is followed by a rest this many times as long, up to a limit.
+const IDLE_FACTOR: u32 = 100;
+const MAX_IDLE: Duration = Duration::from_secs(600);
 /// Seconds that a writer has between the end of its job and the record that freezes the grace periods.
 const HANDOVER_SECONDS: u64 = 2;
 /// Chunks listed and evicted per step.
@@ -48,6 +55,10 @@ impl OutboxWriters {
         }
         // The call also forgets old jobs, which bounds the list.
         self.oldest(now);
+    }
+
+    /// Brings the next pass forward.
+    pub(super) fn wake(&self) {
         self.wrote.notify_one();
     }
 
@@ -59,25 +70,57 @@ impl OutboxWriters {
     }
 }
 
-impl ReplicateInner {
-    /// Evicts what the outbox no longer needs, for as long as the node runs.
-    pub(super) async fn run_outbox(self: Arc<Self>) {
+impl ReplicateService {
+    /// Starts emptying the outbox of a light machine, or shedding the copies beyond a lowered capacity. What is written
+    /// from now on leaves into the `cache`. Unless it `trusts_peers`, a large store is left to the repair loop, which
+    /// asks for proofs.
+    pub fn start_outbox(&self, cache: Option<Arc<ReadCache>>, trusts_peers: bool) {
+        let started = self.shared.references.local_time();
+        drop(self.shared.workers.task(Outbox { shared: self.shared.clone(), cache, trusts_peers, started }.run()));
+    }
+}
+
+struct Outbox {
+    shared: Arc<ReplicateInner>,
+    cache: Option<Arc<ReadCache>>,
+    trusts_peers: bool,
+    started: LocalTime,
+}
+
+impl Outbox {
+    /// Returns the bytes that should leave, if they can.
+    fn surplus(&self) -> u64 {
+        let store = &self.shared.store;
+        let usage = store.usage();
+        let allowed = if store.takes_copies() { usage.capacity_bytes } else { 0 };
+        if self.trusts_peers || store.is_outbox() { usage.bytes.saturating_sub(allowed) } else { 0 }
+    }
+
+    async fn run(self) {
+        let shared = &self.shared;
+        let mut peers = shared.locate.changes();
         let (mut pause, mut settled) = (MIN_PAUSE, LocalTime::default());
-        loop {
+        shared.locate.discovered().await;
+        while !shared.takes_copies() || self.surplus() > 0 {
             sleep(MIN_PAUSE).await;
             // The jobs are read first, because a write passes from its job to the frozen grace periods.
-            let oldest = self.outbox.oldest(self.references.local_time());
-            if !self.references.is_frozen() {
+            let oldest = shared.outbox.oldest(shared.references.local_time());
+            if !shared.references.is_frozen() {
                 settled = oldest;
             }
+            let began = Instant::now();
             let evicted = self.evict_published(settled).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot empty the outbox");
                 0
             });
+            if evicted == 0 {
+                sleep((IDLE_FACTOR * began.elapsed()).min(MAX_IDLE)).await;
+            }
             pause = if evicted > 0 { MIN_PAUSE } else { (2 * pause).min(MAX_PAUSE) };
             tokio::select! {
-                () = self.outbox.wrote.notified() => pause = MIN_PAUSE,
-                () = sleep(pause - MIN_PAUSE), if self.store.usage().chunks > 0 => {}
+                () = shared.outbox.wrote.notified() => pause = MIN_PAUSE,
+                Ok(()) = peers.changed() => pause = MIN_PAUSE,
+                () = sleep(pause - MIN_PAUSE) => {}
             }
         }
     }
@@ -85,39 +128,68 @@ impl ReplicateInner {
     /// Evicts the published chunks that were last written before `settled`, and returns their number. A later chunk may
     /// belong to a write that still waits, even if another name has published it.
     async fn evict_published(&self, settled: LocalTime) -> Result<u64, StoreError> {
+        let ReplicateInner { references, locate, store, .. } = &*self.shared;
         let is_due = |row: &ReferenceRow| row.is_published() && !row.is_pinned() && row.renewed_at() < settled;
-        let due_row = |key: &Key| self.references.row(key).ok().flatten().filter(is_due);
+        let due_row = |key: &Key| references.row(key).ok().flatten().filter(is_due);
         let (mut after, mut evicted) = (None, 0);
-        while self.store.is_outbox() && self.locate.reachable() > 0 {
-            let page = self.store.scan(after, PAGE)?;
+        while locate.reachable() > 0 {
+            let mut page = store.scan(after, PAGE)?;
+            let mut surplus = self.surplus();
+            page.retain(|entry| {
+                let is_surplus = surplus > 0;
+                surplus = surplus.saturating_sub(entry.length.into());
+                is_surplus
+            });
             let Some(last) = page.last() else { break };
             after = Some(last.key());
             let due: Vec<_> = page.iter().filter_map(|entry| due_row(&entry.key())).collect();
-            let handed_over = stream::iter(due).map(|row| self.hand_over(row.entry, row.copies()));
+            let handed_over = stream::iter(due).map(|row| self.hand_over(row));
             let handed_over: Vec<_> = handed_over.buffer_unordered(CONCURRENT_RESENDS).try_collect().await?;
             let entries: Vec<_> = handed_over.into_iter().flatten().collect();
-            evicted += self.references.evict(&entries, |key, _| due_row(key).is_some()).await?;
+            if !entries.is_empty() {
+                evicted += references.evict(&entries, |key, _| due_row(key).is_some()).await?;
+            }
             tokio::task::yield_now().await;
         }
         Ok(evicted)
     }
 
-    /// Has the nearest peers verify their copy of a chunk or take one. Returns the chunk if it has `wanted` copies, or
-    /// one on every storing machine.
-    async fn hand_over(&self, entry: ChunkRef, wanted: u8) -> Result<Option<ChunkRef>, StoreError> {
-        let mut lacking = usize::from(wanted).min(self.locate.seen()).max(1);
-        if self.locate.reachable() < lacking {
+    /// Returns the peers that may take a chunk over, nearest first, and how many of them must.
+    async fn heirs(&self, row: &ReferenceRow) -> (Vec<PeerId>, usize) {
+        let locate = &self.shared.locate;
+        let wanted = usize::from(row.copies());
+        let mut heirs = locate.ranked(&row.entry.cid.hash, max_candidates(row.copies())).await;
+        if !self.shared.takes_copies() {
+            return (heirs, wanted.min(locate.seen()).max(1));
+        }
+        // A full peer may be shedding the same chunk, and any one peer may be evicting it on this node's proof.
+        let storing = locate.storing();
+        heirs.retain(|heir| storing.iter().any(|(peer, _, flags)| peer == heir && !flags.full));
+        (heirs, wanted.max(2))
+    }
+
+    /// Has the heirs verify their copy of a chunk or take one. Returns the chunk if enough of them did.
+    async fn hand_over(&self, row: ReferenceRow) -> Result<Option<ChunkRef>, StoreError> {
+        let shared = &self.shared;
+        let (mut heirs, mut lacking) = self.heirs(&row).await;
+        heirs.retain(|heir| shared.backoff_error(heir).is_none());
+        if heirs.len() < lacking {
             return Ok(None);
         }
-        let Some(chunk) = self.store.get(&entry.cid.hash).await? else { return Ok(None) };
-        for peer in self.locate.ranked(&entry.cid.hash, max_candidates(wanted)).await {
-            if lacking > 0 && self.backoff_error(&peer).is_none() {
-                match self.transfer.store_unless_held(peer, chunk.clone(), true, ready(None)).await {
-                    Ok(()) => lacking -= 1,
-                    Err(error) => self.start_backoff(peer, &error),
+        let Some(chunk) = shared.store.get(&row.entry.cid.hash).await? else { return Ok(None) };
+        for heir in heirs {
+            match shared.transfer.store_unless_held(heir, chunk.clone(), true, ready(None)).await {
+                Ok(()) => lacking -= 1,
+                Err(error) => shared.start_backoff(heir, &error),
+            }
+            if lacking == 0 {
+                // The next offline write to a drive needs the directories of the last.
+                if let Some(cache) = self.cache.clone().filter(|_| row.renewed_at() > self.started) {
+                    cache.insert(chunk).await;
                 }
+                return Ok(Some(row.entry));
             }
         }
-        Ok((lacking == 0).then_some(entry))
+        Ok(None)
     }
 }

@@ -185,7 +185,7 @@ impl ReplicationJobState {
     /// Waits a little for a connection, if the chunks are only on peers.
     async fn wait_for_a_peer(&self) {
         let (locate, mut changes) = (&self.shared.locate, self.shared.locate.changes());
-        if !self.shared.has_capacity() && !self.is_in_outbox.load(Ordering::Acquire) {
+        if !self.shared.takes_copies() && !self.is_all_here.load(Ordering::Acquire) {
             let connected = async { while locate.reachable() == 0 && changes.changed().await.is_ok() {} };
             // Without a peer, the round finds the chunks lost.
             let _ = timeout(RECONNECT_TIMEOUT, connected).await;
@@ -269,14 +269,15 @@ impl ReplicationJobState {
         let hashes: Vec<_> = entries.iter().map(|entry| entry.cid.hash).collect();
         let here = shared.references.renew(&hashes).await?;
         if here.contains(&false) {
-            self.is_in_outbox.store(false, Ordering::Release);
+            self.is_all_here.store(false, Ordering::Release);
         }
         let (wanted, is_local) = (usize::from(self.options.wanted), self.is_local());
         let late = renewer.late();
         let (timeout, mut by_peer) = (shared.grace / 4, BTreeMap::<PeerId, Vec<Multihash>>::new());
         let deadline = Instant::now() + timeout;
         let mut ranked = Vec::with_capacity(entries.len());
-        for hash in &hashes {
+        let is_full = shared.store.usage().full;
+        for (hash, is_here) in hashes.iter().zip(&here) {
             let mut peers = if is_local {
                 Vec::new()
             } else {
@@ -286,6 +287,9 @@ impl ReplicationJobState {
                 ranked.unwrap_or_else(|_| shared.locate.ranked_cached(&Key::from(hash), limit))
             };
             let known = peers.len();
+            if is_full && !is_here {
+                self.pass_over_self(&mut peers);
+            }
             peers.retain(|peer| !late.contains(peer));
             for peer in peers.iter().take(wanted).filter(|peer| **peer != shared.locate.local()) {
                 by_peer.entry(*peer).or_default().push(*hash);
@@ -306,7 +310,8 @@ impl ReplicationJobState {
             let count = closest.clone().filter(|peer| if **peer == local { here } else { have.contains(peer) }).count();
             // The count is at most `wanted`, which is a u8.
             let copies = u8::try_from(count).unwrap_or(u8::MAX);
-            if count < closest.len() || !here && (self.local_copies == LocalCopies::All || peers.is_empty()) {
+            if count < closest.len() || !here && (self.local_copies == LocalCopies::All && !is_full || peers.is_empty())
+            {
                 return Some(UnderReplicatedChunk { entry: *entry, copies, peers, have });
             }
             // Either no peer is available to replace the overdue peers, or holders may have left since they confirmed.
@@ -368,7 +373,7 @@ impl ReplicationJobState {
             match shared.references.put(chunk.clone()).await {
                 Ok(_) => {}
                 // The next nearest peer takes the copy.
-                Err(StoreError::NoSpace { .. } | StoreError::ReadOnly) if !keeps_all => {
+                Err(StoreError::NoSpace { .. } | StoreError::ReadOnly) if !self.is_local() => {
                     peers.retain(|peer| *peer != local)
                 }
                 Err(error) => return Err(error),

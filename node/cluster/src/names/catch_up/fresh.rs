@@ -109,7 +109,7 @@ impl MemberStore {
             },
             _ => LogOrigin::Lost,
         };
-        let stores = store.usage().capacity_bytes > 0;
+        let stores = store.takes_copies();
         let members = QuorumMembers::new(local, stores, origin, rows);
         Ok(Self {
             ledger,
@@ -175,7 +175,7 @@ impl MemberStore {
         let now = unix_seconds();
         self.update(|members| {
             let mut changed = members.merge(now, &request.members);
-            if request.stores && members.record_seen(now, peer, false) {
+            if members.record_statement(now, peer, request.stores, false) {
                 changed.push(peer);
             }
             changed
@@ -229,7 +229,7 @@ impl MemberStore {
             if response.stores {
                 self.reported_at.store(now, Ordering::Relaxed);
             }
-            if response.stores && members.record_seen(now, peer, response.complete) {
+            if members.record_statement(now, peer, response.stores, response.complete) {
                 changed.push(peer);
             }
             changed
@@ -237,11 +237,16 @@ impl MemberStore {
         .await
     }
 
-    /// Records an introduction: `peer` added this node as a member, then the two caught up. `complete` is its prior
-    /// status.
-    async fn record_introduction(&self, peer: PeerId, complete: bool) -> Result<(), StoreError> {
+    /// Records an introduction: `peer` added this node as a member and sent `response`, then the two caught up.
+    async fn record_introduction(&self, peer: PeerId, response: &FreshResponse) -> Result<(), StoreError> {
         self.ledger.flushed().await?;
-        self.update(|members| if members.record_introduction(peer, complete) { vec![peer] } else { Vec::new() }).await
+        self.update(|members| {
+            if response.complete && !response.stores {
+                members.record_founder();
+            }
+            Vec::from_iter(members.record_introduction(peer, response.complete).then_some(peer))
+        })
+        .await
     }
 }
 
@@ -383,13 +388,21 @@ impl CatchUpService {
     /// `None` if another attempt is useless, because it does not store or is outdated.
     async fn introduce(&self, peer: PeerId) -> Result<Option<bool>, String> {
         let response = self.query(peer, None).await?;
-        if !response.stores {
+        let is_needless = {
+            let members = self.member_store.members();
+            match response.stores {
+                true => members.get(&peer).is_some_and(|row| row.introduced == Some(true)),
+                // A network may have no other founder.
+                false => members.is_founded() || !members.stores(),
+            }
+        };
+        if is_needless {
             return Ok(None);
         }
         let compared =
             run_session(&self.ledger, &self.refused, &self.blocking, &self.network, peer, &self.protocol).await;
         match compared {
-            Ok(summary) => match self.member_store.record_introduction(peer, response.complete).await {
+            Ok(summary) => match self.member_store.record_introduction(peer, &response).await {
                 Ok(()) => Ok((!summary.outdated).then_some(response.complete)),
                 Err(error) => Err(error.to_string()),
             },
@@ -437,8 +450,11 @@ pub(super) async fn run(catch_up: CatchUpService, work: WorkerHandle) {
         let due: Vec<PeerId> = {
             let members = catch_up.member_store.members();
             let pending = connected.iter().filter(|(peer, _)| {
-                members.get(peer).is_none_or(|row| row.introduced != Some(true))
-                    && retries.get(*peer).is_none_or(|retry| retry.at.is_some_and(|at| at <= now))
+                // The peer may still count this node, and would wait for it while it sleeps.
+                let must_resign = !members.stores() && !retries.contains_key(*peer);
+                must_resign
+                    || members.get(peer).is_none_or(|row| row.introduced != Some(true))
+                        && retries.get(*peer).is_none_or(|retry| retry.at.is_some_and(|at| at <= now))
             });
             pending.map(|(peer, _)| *peer).collect()
         };

@@ -379,7 +379,7 @@ impl TwoWayWorker {
     async fn round(&mut self, order: &TwoWayOrder) -> Result<TwoWayOutcome> {
         let snapshot = match self.name.snapshot(&order.wishes).await {
             Ok(snapshot) => snapshot,
-            Err(why) => return Err(self.explain(why.into())),
+            Err(why) => return Err(self.deps.explain(why.into())),
         };
         tracing::debug!(is_partial = snapshot.is_partial, "merged the versions");
         self.view.send_modify(|view| view.unmerged.clone_from(&snapshot.unmerged));
@@ -423,7 +423,7 @@ impl TwoWayWorker {
         self.must_scan = must_scan;
         self.loaded = (is_sound && !record.is_new()).then_some((record, abilities));
 
-        let outcome = outcome.map_err(|why| self.explain(why))?;
+        let outcome = outcome.map_err(|why| self.deps.explain(why))?;
         if let Some(versions) = self.deps.fs.two_way_versions(&self.record.name) {
             self.record.version = Some(versions.current().version);
             self.record.time_milliseconds = versions.current().time_milliseconds;
@@ -434,19 +434,6 @@ impl TwoWayWorker {
         }
         self.save().await?;
         Ok(outcome)
-    }
-
-    /// Names the real cause of a failure that comes from being offline.
-    fn explain(&self, why: FolderSyncError) -> FolderSyncError {
-        let lacks_peers = |why: &FsError| {
-            matches!(why, FsError::Read(_) | FsError::Unavailable(_) | FsError::Add(_)) || why.is_out_of_space()
-        };
-        let is_offline = self.deps.locate.reachable() == 0 && !self.deps.fs.is_all_connected();
-        if is_offline && matches!(&why, FolderSyncError::Tree(why) if lacks_peers(why)) {
-            FolderSyncError::Offline
-        } else {
-            why
-        }
     }
 
     /// Saves the options. From the first call on, the folder is resumed after a restart.

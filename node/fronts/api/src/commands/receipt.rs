@@ -132,6 +132,10 @@ fn assess_copies(
         );
         return (Vec::new(), Some(short));
     }
+    if min == 0 && required > 0 && report.failures.is_empty() {
+        let waiting = "no machine that stores copies is reachable, so this waits here, and is copied when one is back";
+        return if available > 0 { (Vec::new(), Some(waiting.into())) } else { (vec![waiting.into()], None) };
+    }
     if min < required.min(available) {
         let short =
             format!("only {min} of {required} copies were confirmed: some machines did not take their copy{reasons}");

@@ -3,7 +3,7 @@
 use futures::FutureExt as _;
 use p2p_node_local::{
     node::LocalNode,
-    report::{NoticeLine, StatusReport},
+    report::{AlertReceiverLine, NoticeLine, StatusReport},
 };
 use serde::{Deserialize, Serialize};
 
@@ -42,5 +42,18 @@ impl ApiCommand for DismissRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<NoticeLine> {
         async move { Ok(item_stream(node.fs().dismiss_notices().await?.into_iter().map(|of| NoticeLine::from(&of)))) }
             .boxed()
+    }
+}
+
+/// `status --test-alert`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TestAlertRequest {}
+
+impl ApiCommand for TestAlertRequest {
+    const PATH: &'static str = "test-alert";
+    type Answer = AlertReceiverLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Self::Answer> {
+        async move { Ok(item_stream(node.test_alert().await)) }.boxed()
     }
 }

@@ -1,7 +1,10 @@
 //! `verify`: rehashes all local chunks or checks one reference, and waits for the repairs.
 
 use futures::FutureExt as _;
-use p2p_node_local::{node::LocalNode, report::VerifyReport};
+use p2p_node_local::{
+    node::LocalNode,
+    report::{DrillReport, VerifyReport},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
@@ -32,5 +35,18 @@ impl ApiCommand for VerifyReferenceRequest {
 
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<VerifyReport> {
         async move { Ok(single_item(node.status().verify_reference(&self.reference, &call.progress).await?)) }.boxed()
+    }
+}
+
+/// `verify --drill`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DrillRequest {}
+
+impl ApiCommand for DrillRequest {
+    const PATH: &'static str = "drill";
+    type Answer = DrillReport;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Self::Answer> {
+        async move { Ok(single_item(node.drill(&call.progress).await?)) }.boxed()
     }
 }

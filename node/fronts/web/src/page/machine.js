@@ -1,8 +1,11 @@
-// This machine's settings and recent log lines.
-import { byId, h } from './node.js';
+// This machine's role, settings and recent log lines.
+import { actionButton, openDialog } from './dialog.js';
+import { byId, h, post, update } from './node.js';
 
 const REFRESH_MS = 2000;
 let timer;
+/** @type {string | undefined} */
+let shownRole;
 
 async function refreshLog() {
   const text = await (await fetch('/api/v1/log')).text();
@@ -23,4 +26,21 @@ export async function showMachine(visible) {
   const settings = await (await fetch('/api/v1/settings')).json();
   const row = ([name, value]) => h('tr', {}, h('th', { scope: 'row' }, name), value === null ? h('td', { class: 'muted' }, 'automatic') : h('td', {}, value));
   byId('settings').tBodies[0].replaceChildren(...settings.map(row));
+}
+
+/**
+ * Shows the role, with a button for the other one.
+ * @param {'full' | 'light'} role
+ */
+export function showRole(role) {
+  if (role === shownRole) return;
+  if (shownRole && !byId('machine').hidden) showMachine(true).catch(() => {});
+  shownRole = role;
+  const other = role === 'full' ? 'light' : 'full';
+  const offer = async () => {
+    const [{ effect }] = await post('role', { role: other });
+    openDialog(`Make this machine ${other}?`, h('p', {}, effect), 'Change the role', () => post('role', { role: other, apply: true }));
+  };
+  const holds = role === 'full' ? 'copies for the others' : 'only its pins, its unsent writes and a cache';
+  update(byId('role'), [`This machine is ${role}: it holds ${holds}. `, actionButton(`Make it ${other}`, offer)]);
 }

@@ -3,7 +3,7 @@ import { byId, formatTime, h, machineName, update } from './node.js';
 import { showNetwork } from './network.js';
 import { scheduleLoad, load, showContent } from './content.js';
 import { showProgress } from './upload.js';
-import { showMachine } from './machine.js';
+import { showMachine, showRole } from './machine.js';
 import { showSynced } from './synced.js';
 import { currentRoute, recordParents } from './route.js';
 
@@ -43,12 +43,14 @@ function onSnapshot(snapshot) {
   const { level, summary, notes, advice } = status.safety;
   update(byId('name'), [`${status.network} · ${machineName(status.peer_id, status.label)}`]);
   const absences = status.machines.filter(({ state }) => state === 'away').slice(0, MAX_ABSENCES).map(absenceText);
-  const explanation = level === 'safe' || level === 'empty' ? [] : [...notes, ...absences, ...advice];
+  const alerts = (status.alerts ?? []).map(({ message }) => message);
+  const explanation = level === 'safe' || level === 'empty' ? alerts : [...notes, ...absences, ...advice];
   const causes = [status.alone, status.wrong_clock].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);
   showVerdict(level, summary, [...explanation, ...causes]);
   showNetwork(snapshot);
   showProgress(snapshot);
   showSynced(snapshot);
+  showRole(status.role);
 }
 
 function connect() {

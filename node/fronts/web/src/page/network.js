@@ -24,13 +24,17 @@ export function showNetwork(snapshot) {
 }
 
 function machineRow(machine, isPrivate) {
-  const { peer_id: id, capacity, free_bytes: free, state } = machine;
+  const { peer_id: id, disk, state } = machine;
+  const capacity = machine.capacity ?? disk?.total_bytes;
+  const free = machine.free_bytes ?? disk?.free_bytes;
+  const folders = machine.folders.map(({ name, summary, last_save: saved }) => `${name}: ${summary}; last saved ${saved ? formatTime(saved) : 'never'}`);
+  const notes = [machine.version, ...folders].filter(Boolean).map((note) => h('div', { class: 'muted' }, note));
   const space = capacity
     ? [h('progress', { value: (1 - free / capacity).toFixed(2), 'aria-hidden': 'true' }), `${formatSize(free)} free of ${formatSize(capacity)}`]
     : '–';
   return tableRow(
-    [h('strong', { title: id }, machineName(id, machine.label)), machine.this ? h('span', { class: 'muted' }, ' this machine') : null],
-    h('span', { class: `badge ${STATE_STYLES[state] ?? 'warning'}` }, state.replace('_', ' ')),
+    [h('strong', { title: id }, machineName(id, machine.label)), machine.this ? h('span', { class: 'muted' }, ' this machine') : null, ...notes],
+    h('span', { class: `badge ${STATE_STYLES[state] ?? 'warning'}` }, state === 'not_storing' && machine.role === 'light' ? 'light' : state.replace('_', ' ')),
     space,
     machine.connected ? 'now' : formatTime(machine.last_seen),
     isPrivate && !machine.this && state !== 'excluded' ? h('button', { class: 'danger', onclick: () => exclude(machine) }, 'Exclude') : '');

@@ -244,6 +244,7 @@ async fn a_suspend_counts_although_the_running_clock_stands_still() {
 #[tokio::test(start_paused = true)]
 async fn the_outbox_holds_a_write_until_it_is_published_and_has_its_copies() {
     let ((fabric, [laptop, holders @ ..]), chunks) = (writer_and_holders(0, DAY).await, chunks(5));
+    laptop.replicate.start_outbox(None, true);
     fabric.take_offline(peer(3));
     let report = submit_all(laptop.replicate.begin_staging(LOCAL).await, &chunks).await.finish().await;
     assert!(report.is_ok_and(|report| report.is_here && report.min == 0));

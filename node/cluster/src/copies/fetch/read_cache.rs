@@ -1,0 +1,188 @@
+//! A light machine's cache of what it has read, so that it can be read again offline.
+//!
+//! Each chunk is a file named after its CID. The cache is apart from the store, because nothing may count on it: no
+//! write is synced, any file may be deleted, and a read checks the hash. The least recently used chunks leave first.
+
+use std::{
+    collections::HashMap,
+    fs::{self, File},
+    io::{self, Read as _},
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::{Duration, SystemTime},
+};
+
+use p2p_node_store::Store;
+use p2p_node_util::{
+    blocking::{BlockingError, BlockingPool},
+    boxed, lock,
+    worker::TaskGroup,
+};
+use p2p_protocol::{Chunk, Cid, MAX_CHUNK_BYTES};
+
+/// Bounds the list in memory to 8 MiB.
+const MAX_FILES: usize = 100_000;
+/// A file takes whole blocks of the disk.
+const BLOCK_BYTES: u64 = 4096;
+/// The share of the store's free space that the cache may take. The rest is for pins and writes until the next trim.
+const ROOM_PERCENT: u64 = 80;
+/// A trim goes down to this share of the limits, because it sorts all files.
+const TRIMMED_PERCENT: u64 = 90;
+const TRIM_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug)]
+struct CacheFile {
+    bytes: u64,
+    /// Also the file's time, so that the order outlasts a restart.
+    used: SystemTime,
+}
+
+#[derive(Default, Debug)]
+struct CacheContents {
+    files: HashMap<Cid, CacheFile>,
+    bytes: u64,
+}
+
+/// The cache. It takes only the part of the capacity that the store leaves free.
+#[derive(Debug)]
+pub struct ReadCache {
+    directory: PathBuf,
+    max_bytes: u64,
+    store: Store,
+    blocking: BlockingPool,
+    contents: Mutex<CacheContents>,
+}
+
+impl ReadCache {
+    /// Takes up what an earlier run left in `directory`. With a limit of 0 that is deleted, and there is no cache.
+    ///
+    /// # Errors
+    /// Fails if the node stops.
+    #[boxed]
+    pub async fn open(
+        directory: PathBuf,
+        max_bytes: u64,
+        store: Store,
+        tasks: TaskGroup,
+    ) -> Result<Option<Arc<Self>>, BlockingError> {
+        let blocking = BlockingPool::new(tasks.clone());
+        let cache = Arc::new(Self { directory, max_bytes, store, blocking, contents: Mutex::default() });
+        cache.on_disk(Self::load).await?;
+        if max_bytes == 0 {
+            return Ok(None);
+        }
+        drop(tasks.task(cache.clone().yield_to_store()));
+        Ok(Some(cache))
+    }
+
+    /// Returns the space that it takes.
+    pub fn bytes(&self) -> u64 {
+        lock(&self.contents).bytes
+    }
+
+    /// Deletes all chunks, and returns the space that they took.
+    #[boxed]
+    pub async fn clear(self: Arc<Self>) -> u64 {
+        let bytes = self.bytes();
+        self.on_disk(|cache| cache.shrink_to(0)).await.map_or(0, |()| bytes)
+    }
+
+    /// Boxed, like `insert`, so that the futures of readers without a cache stay small.
+    #[boxed]
+    pub(super) async fn get(self: Arc<Self>, cid: Cid) -> Option<Chunk> {
+        lock(&self.contents).files.get_mut(&cid)?.used = SystemTime::now();
+        self.on_disk(move |cache| cache.read(cid).inspect_err(|_| cache.remove(cid))).await.ok()?.ok()
+    }
+
+    #[boxed]
+    pub(crate) async fn insert(self: Arc<Self>, chunk: Chunk) {
+        let write = move |cache: &Self| cache.write(&chunk).inspect_err(|_| cache.remove(*chunk.cid()));
+        if let Ok(Err(error)) = self.on_disk(write).await {
+            tracing::debug!(%error, "cannot cache a chunk");
+        }
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, BlockingError> {
+        let cache = self.clone();
+        self.blocking.run(move || work(&cache)).await
+    }
+
+    async fn yield_to_store(self: Arc<Self>) {
+        while self.bytes() <= self.limit() || self.on_disk(Self::trim).await.is_ok() {
+            tokio::time::sleep(TRIM_INTERVAL).await;
+        }
+    }
+
+    fn limit(&self) -> u64 {
+        let usage = self.store.usage();
+        // The disk's free space is less by the cache, and the capacity is not.
+        let room = usage.capacity_bytes.saturating_sub(usage.bytes).min(usage.free_bytes.saturating_add(self.bytes()));
+        self.max_bytes.min(room / 100 * ROOM_PERCENT)
+    }
+
+    fn path(&self, cid: Cid) -> PathBuf {
+        self.directory.join(cid.to_string())
+    }
+
+    fn load(&self) {
+        for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
+            if let Some(Ok(cid)) = entry.file_name().to_str().map(str::parse)
+                && let Ok(status) = entry.metadata()
+            {
+                self.note(cid, status.len(), status.modified().unwrap_or(SystemTime::UNIX_EPOCH));
+            }
+        }
+        self.trim();
+    }
+
+    fn read(&self, cid: Cid) -> io::Result<Chunk> {
+        let file = File::open(self.path(cid))?;
+        let mut bytes = Vec::with_capacity(file.metadata()?.len().min(MAX_CHUNK_BYTES as u64) as usize);
+        (&file).take(MAX_CHUNK_BYTES as u64).read_to_end(&mut bytes)?;
+        let _read_only = file.set_modified(SystemTime::now());
+        Chunk::verify(cid, bytes).map_err(|_| io::ErrorKind::InvalidData.into())
+    }
+
+    fn write(&self, chunk: &Chunk) -> io::Result<()> {
+        if chunk.len() as u64 >= self.limit() || lock(&self.contents).files.contains_key(chunk.cid()) {
+            return Ok(());
+        }
+        p2p_node_platform::create_private_directory(&self.directory)?;
+        fs::write(self.path(*chunk.cid()), chunk.bytes())?;
+        self.note(*chunk.cid(), chunk.len() as u64, SystemTime::now());
+        self.trim();
+        Ok(())
+    }
+
+    fn note(&self, cid: Cid, length: u64, used: SystemTime) {
+        let bytes = length.max(1).next_multiple_of(BLOCK_BYTES);
+        let mut contents = lock(&self.contents);
+        contents.bytes += bytes;
+        contents.bytes -= contents.files.insert(cid, CacheFile { bytes, used }).map_or(0, |old| old.bytes);
+    }
+
+    fn remove(&self, cid: Cid) {
+        let mut contents = lock(&self.contents);
+        contents.bytes -= contents.files.remove(&cid).map_or(0, |old| old.bytes);
+        drop(contents);
+        let _gone_already = fs::remove_file(self.path(cid));
+    }
+
+    fn trim(&self) {
+        let limit = self.limit();
+        if self.bytes() > limit || lock(&self.contents).files.len() > MAX_FILES {
+            self.shrink_to(limit / 100 * TRIMMED_PERCENT);
+        }
+    }
+
+    fn shrink_to(&self, mut bytes: u64) {
+        let mut files: Vec<_> = lock(&self.contents).files.iter().map(|(cid, file)| (*cid, *file)).collect();
+        files.sort_unstable_by_key(|(_, file)| std::cmp::Reverse(file.used));
+        let newest = files.iter().take(MAX_FILES / 100 * TRIMMED_PERCENT as usize);
+        let kept = newest.map_while(|(_, file)| bytes.checked_sub(file.bytes).map(|left| bytes = left)).count();
+        files[kept..].iter().for_each(|(cid, _)| self.remove(*cid));
+    }
+}

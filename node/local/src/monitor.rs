@@ -1,0 +1,161 @@
+//! Watches over the network while nobody looks (`docs/dev/monitor.md`).
+//!
+//! A [`review`] writes this machine's status on its [card](cards), which the [`exchange`] spreads. It then takes the
+//! verdict of `status` over all cards, and opens or closes [`alerts`], whose messages wait for their [`delivery`]. A
+//! weekly [`drill`] adds to the status.
+
+mod alerts;
+mod cards;
+mod delivery;
+mod drill;
+mod exchange;
+mod review;
+
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use p2p_node_cluster::peers::clock_check::unix_seconds;
+use p2p_node_net::{NetError, protocol_name};
+use p2p_node_util::lock;
+use p2p_protocol::{PeerId, admission::Membership};
+use serde::{Deserialize, Serialize};
+use tokio::{sync::watch, time::Instant};
+
+pub use self::delivery::AlertSender;
+use self::{alerts::AlertLedger, cards::CardBoard, review::FolderLag};
+pub(crate) use self::{cards::MachineCard, exchange::ask_for_verdict};
+use crate::{
+    identity::write_secret,
+    node::{LocalNode, Services},
+    report::{Alert, DrillReport},
+    settings::Settings,
+};
+
+/// In the data directory. Losing it repeats the open alerts once, and the cards come back from the peers.
+const FILE: &str = "monitor.json";
+pub(crate) const HOUR: u64 = 3600;
+pub(crate) const DAY: u64 = 24 * HOUR;
+pub(crate) const WEEK: u64 = 7 * DAY;
+
+/// What outlasts a restart. Times are Unix seconds.
+#[derive(Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+struct MonitorRecord {
+    network: String,
+    /// The last time at which the node ran.
+    awake: u64,
+    /// The ends of its last long absences.
+    wakings: Vec<u64>,
+    own: MachineCard,
+    others: CardBoard,
+    /// The folders that are not up to date, by name.
+    lags: BTreeMap<String, FolderLag>,
+    alerts: AlertLedger,
+    drill: Option<DrillReport>,
+    /// The time of that drill, or of the first start.
+    drilled: u64,
+}
+
+/// The cards of all machines, and this machine's alerts.
+#[derive(Debug)]
+pub struct Monitor {
+    directory: PathBuf,
+    /// That of the exchange. An open network has none, because anyone could raise alerts there.
+    protocol: Option<String>,
+    repair_delay: Duration,
+    started: (Instant, u64),
+    record: Mutex<MonitorRecord>,
+    /// Keeps two saves in order.
+    saving: tokio::sync::Mutex<()>,
+    /// Signals that the own card is to be sent.
+    card_changed: watch::Sender<()>,
+    /// Signals that a receiver's queue has changed.
+    queues_changed: watch::Sender<()>,
+    /// Signals that the verdict may have changed.
+    news: watch::Sender<()>,
+}
+
+impl Monitor {
+    pub(crate) async fn open(settings: &Settings, membership: &Membership, services: &Services) -> Arc<Self> {
+        let saved = tokio::fs::read(settings.data_dir.join(FILE)).await.ok().and_then(|bytes| {
+            let parsed = serde_json::from_slice::<MonitorRecord>(&bytes);
+            parsed.inspect_err(|error| tracing::warn!(%error, "{FILE} is damaged, and is begun anew")).ok()
+        });
+        let now = unix_seconds();
+        let network = membership.id().to_owned();
+        let saved = saved.filter(|saved| saved.network == network);
+        let record = saved.unwrap_or(MonitorRecord { network, awake: now, drilled: now, ..MonitorRecord::default() });
+        services.locate.restore_labels(record.others.labels());
+        Arc::new(Self {
+            directory: settings.data_dir.clone(),
+            protocol: membership.is_private().then(|| protocol_name(membership.id(), "cards", 1)),
+            repair_delay: settings.duty.repair_delay,
+            started: (Instant::now(), now),
+            record: Mutex::new(record),
+            saving: tokio::sync::Mutex::default(),
+            card_changed: watch::Sender::default(),
+            queues_changed: watch::Sender::default(),
+            news: watch::Sender::default(),
+        })
+    }
+
+    fn record(&self) -> MutexGuard<'_, MonitorRecord> {
+        lock(&self.record)
+    }
+
+    /// Returns the date, which counts a sleep, in Unix seconds. It runs on if the clock is set back.
+    fn now(&self) -> u64 {
+        unix_seconds().max(self.started.1 + self.started.0.elapsed().as_secs())
+    }
+
+    /// Writes the record. Alerts must also work on a disk that fails, so that is no error.
+    pub(crate) async fn save(&self) {
+        let _in_order = self.saving.lock().await;
+        let bytes = serde_json::to_vec(&*self.record()).unwrap_or_default();
+        let directory = self.directory.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_secret(&directory, FILE, &bytes)).await {
+            tracing::debug!(%error, "cannot save the cards and alerts");
+        }
+    }
+
+    /// Returns the last card of another machine.
+    pub(crate) fn card(&self, peer: &str) -> Option<Arc<MachineCard>> {
+        self.record().others.card(peer)
+    }
+
+    /// Lowers each time since a machine was seen to what other machines have told, and adds the unknown machines.
+    pub(crate) fn add_sightings(&self, seen: &mut BTreeMap<PeerId, Duration>) {
+        for (peer, ago) in self.record().others.absences(self.now()) {
+            seen.entry(peer).and_modify(|known| *known = ago.min(*known)).or_insert(ago);
+        }
+    }
+
+    pub(crate) fn sleeps(&self) -> bool {
+        self.record().own.sleeps
+    }
+
+    pub(crate) fn open_alerts(&self) -> Vec<Alert> {
+        self.record().alerts.open().cloned().collect()
+    }
+
+    pub(crate) fn last_drill(&self) -> Option<DrillReport> {
+        self.record().drill.clone()
+    }
+
+    /// Returns the folders that have had unsaved changes, or a pause, for a week.
+    pub(crate) fn stale_folders(&self) -> Vec<String> {
+        let now = self.now();
+        self.record().lags.iter().filter(|(_, lag)| lag.since + WEEK <= now).map(|(name, _)| name.clone()).collect()
+    }
+}
+
+/// Starts the monitor's tasks.
+pub(crate) async fn start(node: &LocalNode) -> Result<(), NetError> {
+    review::start(node);
+    drop(node.tasks().task(drill::run_weekly(node.downgrade())));
+    exchange::start(node).await
+}

@@ -1,0 +1,151 @@
+//! What each machine has last said of itself (`protocol/SPEC.md`, "Status cards").
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use p2p_protocol::{Label, PeerId};
+use serde::{Deserialize, Serialize};
+
+use super::DAY;
+use crate::{
+    report::{DiskStatus, MachineFolder},
+    settings::MachineRole,
+    status::Finding,
+};
+
+/// Four times the machines that stay connected to each other.
+const MAX_CARDS: usize = 256;
+/// As long as the machine counts as a member.
+const RETENTION: u64 = 30 * DAY;
+/// A card has at most so many folders, and as many problems.
+pub(super) const MAX_CARD_ROWS: usize = 32;
+/// A card with a few folders has 1 KB.
+const MAX_CARD_BYTES: usize = 32 * 1024;
+
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct MachineCard {
+    /// Rises with each change.
+    pub(super) sequence: u64,
+    pub(crate) label: String,
+    pub(crate) version: String,
+    pub(crate) role: MachineRole,
+    /// Whether it is full and not draining.
+    pub(crate) stores: bool,
+    pub(crate) sleeps: bool,
+    pub(crate) capacity: u64,
+    pub(crate) free_bytes: u64,
+    pub(crate) disk: DiskStatus,
+    pub(crate) folders: Vec<MachineFolder>,
+    pub(crate) problems: Vec<Finding>,
+}
+
+impl MachineCard {
+    fn fits(&self) -> bool {
+        serde_json::to_vec(self).is_ok_and(|bytes| bytes.len() <= MAX_CARD_BYTES)
+    }
+
+    /// Drops folders, and then problems, until the peers accept it.
+    pub(super) fn shorten(&mut self) {
+        while !self.fits() && (self.folders.pop().is_some() || self.problems.pop().is_some()) {}
+    }
+}
+
+/// For each peer id, the sequence number of its card and the seconds since any machine saw it.
+pub(super) type CardDigest = BTreeMap<String, (u64, u64)>;
+pub(super) type CardsByPeer = BTreeMap<String, Arc<MachineCard>>;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct KnownCard {
+    card: Arc<MachineCard>,
+    seen: u64,
+}
+
+/// The cards of the other machines, by peer id.
+#[derive(Default, Debug, Serialize, Deserialize)]
+pub(super) struct CardBoard(BTreeMap<String, KnownCard>);
+
+impl CardBoard {
+    pub(super) fn card(&self, peer: &str) -> Option<Arc<MachineCard>> {
+        self.0.get(peer).map(|known| known.card.clone())
+    }
+
+    fn by_peer(&self) -> impl Iterator<Item = (PeerId, &KnownCard)> {
+        self.0.iter().filter_map(|(peer, known)| Some((peer.parse().ok()?, known)))
+    }
+
+    pub(super) fn labels(&self) -> BTreeMap<PeerId, Label> {
+        let labels = self.by_peer().map(|(peer, known)| (peer, Label::new(&known.card.label)));
+        labels.filter(|(_, label)| !label.is_empty()).collect()
+    }
+
+    pub(super) fn absences(&self, now: u64) -> impl Iterator<Item = (PeerId, Duration)> {
+        self.by_peer().map(move |(peer, known)| (peer, Duration::from_secs(now.saturating_sub(known.seen))))
+    }
+
+    pub(super) fn digest(&self, now: u64) -> CardDigest {
+        // Rounding up keeps two machines from moving a third one's time forward.
+        let row = |known: &KnownCard| (known.card.sequence, now.saturating_sub(known.seen) + 1);
+        self.0.iter().map(|(peer, known)| (peer.clone(), row(known))).collect()
+    }
+
+    /// Returns the cards that the sender of `digest` lacks.
+    pub(super) fn newer_than(&self, digest: &CardDigest) -> CardsByPeer {
+        let newer =
+            self.0.iter().filter(|(peer, known)| digest.get(*peer).is_none_or(|row| row.0 < known.card.sequence));
+        newer.map(|(peer, known)| (peer.clone(), known.card.clone())).collect()
+    }
+
+    /// Takes over what `sender` knows, and returns whether a card is new. Its own card always counts, because its
+    /// numbers go back when it is restored.
+    pub(super) fn merge(&mut self, sender: &str, digest: &CardDigest, cards: CardsByPeer, now: u64) -> bool {
+        let mut has_news = false;
+        for (peer, card) in cards {
+            let is_new = match self.0.get(&peer) {
+                Some(known) if peer == sender => card != known.card,
+                Some(known) => card.sequence > known.card.sequence,
+                None => self.0.len() < MAX_CARDS && is_peer_id(&peer),
+            };
+            if is_new && card.fits() {
+                self.0.entry(peer).and_modify(|known| known.card = card.clone()).or_insert(KnownCard { card, seen: 0 });
+                has_news = true;
+            }
+        }
+        digest.iter().for_each(|(peer, (_, ago))| self.see(peer, now.saturating_sub(*ago)));
+        self.expire(now);
+        has_news
+    }
+
+    pub(super) fn see(&mut self, peer: &str, time: u64) {
+        if let Some(known) = self.0.get_mut(peer) {
+            known.seen = known.seen.max(time);
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: u64) {
+        self.0.retain(|_, known| now.abs_diff(known.seen) < RETENTION);
+    }
+}
+
+/// The length comes first, because decoding takes time with its square.
+fn is_peer_id(text: &str) -> bool {
+    text.len() <= 64 && text.parse::<PeerId>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn card_goes_back_only_on_its_own_word_and_expires() {
+        let laptop = PeerId::random().to_string();
+        let mut board = CardBoard::default();
+        let mut tell = |sender: &str, sequence| {
+            let card = Arc::new(MachineCard { sequence, ..MachineCard::default() });
+            board.merge(sender, &[(laptop.clone(), (sequence, DAY))].into(), [(laptop.clone(), card)].into(), 100 * DAY)
+        };
+        assert_eq!([tell("nas", 5), tell("nas", 4), tell(&laptop, 3), tell(&laptop, 3)], [true, false, true, false]);
+        assert_eq!(board.digest(101 * DAY)[&laptop], (3, 2 * DAY + 1));
+        board.expire(129 * DAY);
+        assert_eq!(board.card(&laptop), None);
+    }
+}

@@ -1,0 +1,206 @@
+//! Spreads the cards: to each peer when it connects and when the own card changes, and to one peer every hour.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{
+    AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _,
+    stream::{self, FuturesUnordered},
+};
+use p2p_node_net::{InboundStream, NetError, Network, Stream};
+use p2p_protocol::PeerId;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use super::{
+    HOUR, Monitor,
+    cards::{CardDigest, CardsByPeer},
+};
+use crate::{
+    node::{LocalNode, WeakNode},
+    report::{SafetyLevel, SafetyReport},
+};
+
+/// Fits all cards at their greatest size.
+const MAX_MESSAGE_BYTES: u64 = 9 << 20;
+/// Inbound streams that are served at once, and that wait.
+const MAX_INBOUND: usize = 8;
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The hourly exchange brings the cards of machines that are never connected to this one.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(HOUR);
+/// A peer takes up to two seconds for its check.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Peers that are asked for a verdict at once, so that one that has just died delays nothing.
+const JUDGES: usize = 3;
+
+/// A request or its response.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct CardMessage {
+    known: CardDigest,
+    cards: CardsByPeer,
+    /// In a request: the fingerprint of the catalogue whose copies are to be checked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    check: Option<[u8; 16]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verdict: Option<SafetyReport>,
+}
+
+impl CardMessage {
+    /// Returns this node's digest, with its own card or with those that a peer with the digest `theirs` lacks.
+    fn of(node: &LocalNode, theirs: Option<&CardDigest>) -> Self {
+        let local = node.fs().local().to_string();
+        let record = node.monitor().record();
+        let mut cards = theirs.map(|theirs| record.others.newer_than(theirs)).unwrap_or_default();
+        if theirs.and_then(|theirs| theirs.get(&local)).is_none_or(|row| row.0 != record.own.sequence) {
+            cards.insert(local.clone(), Arc::new(record.own.clone()));
+        }
+        let mut known = record.others.digest(node.monitor().now());
+        known.insert(local, (record.own.sequence, 0));
+        Self { known, cards, ..Self::default() }
+    }
+
+    fn merge_into(&mut self, node: &LocalNode, sender: PeerId) {
+        let monitor = node.monitor();
+        let local = node.fs().local().to_string();
+        self.cards.remove(&local);
+        let mut record = monitor.record();
+        if let Some((sequence, _)) = self.known.get(&local).filter(|row| row.0 > record.own.sequence) {
+            record.own.sequence = sequence.saturating_add(1);
+            monitor.card_changed.send_replace(());
+        }
+        if record.others.merge(&sender.to_string(), &self.known, std::mem::take(&mut self.cards), monitor.now()) {
+            node.services().locate.restore_labels(record.others.labels());
+            monitor.news.send_replace(());
+        }
+    }
+
+    async fn write(&self, stream: &mut Stream) -> io::Result<()> {
+        let json = serde_json::to_vec(self)?;
+        stream.write_all(&[&(json.len() as u32).to_be_bytes(), &json[..]].concat()).await?;
+        stream.flush().await
+    }
+
+    async fn read(stream: &mut Stream) -> io::Result<Self> {
+        let mut length = [0; 4];
+        stream.read_exact(&mut length).await?;
+        let mut json = Vec::new();
+        stream.take(MAX_MESSAGE_BYTES.min(u32::from_be_bytes(length).into())).read_to_end(&mut json).await?;
+        Ok(serde_json::from_slice(&json)?)
+    }
+}
+
+pub(super) async fn start(node: &LocalNode) -> Result<(), NetError> {
+    let Some(protocol) = node.monitor().protocol.clone() else { return Ok(()) };
+    let network = node.services().network.clone();
+    let inbound = network.accept_streams(&*protocol, MAX_INBOUND).await?;
+    drop(node.tasks().task(serve(node.downgrade(), inbound)));
+    drop(node.tasks().task(spread(node.downgrade(), node.monitor().clone(), network, protocol)));
+    Ok(())
+}
+
+async fn serve(node: WeakNode, mut inbound: mpsc::Receiver<InboundStream>) {
+    let streams = stream::poll_fn(|context| inbound.poll_recv(context));
+    let answer = |(peer, stream)| {
+        let node = node.upgrade();
+        async move {
+            let Some(node) = node else { return };
+            let _the_peer_retries = timeout(TIMEOUT, respond(&node, peer, stream)).await;
+        }
+    };
+    streams.for_each_concurrent(MAX_INBOUND, answer).await;
+}
+
+async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Result<()> {
+    let mut request = CardMessage::read(&mut stream).await?;
+    request.merge_into(node, peer);
+    let mut response = CardMessage::of(node, Some(&request.known));
+    // A verdict on another catalogue would leave the peer's newest files out.
+    if request.check.is_some_and(|theirs| theirs == node.services().catalogue.fingerprint().0) {
+        response.verdict = Some(node.status().verdict_on_copies().await);
+    }
+    response.write(&mut stream).await?;
+    stream.close().await
+}
+
+async fn exchange(node: &LocalNode, peer: PeerId, check: Option<[u8; 16]>) -> io::Result<Option<SafetyReport>> {
+    let protocol = node.monitor().protocol.clone().ok_or(io::ErrorKind::Unsupported)?;
+    let mut stream = node.services().network.open_stream(peer, protocol).await.map_err(io::Error::other)?;
+    CardMessage { check, ..CardMessage::of(node, None) }.write(&mut stream).await?;
+    let mut response = CardMessage::read(&mut stream).await?;
+    response.merge_into(node, peer);
+    Ok(response.verdict)
+}
+
+async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protocol: String) {
+    let mut table = network.peers();
+    let mut card = monitor.card_changed.subscribe();
+    // The peers that get the current card, each with the epoch of its connection.
+    let mut told = BTreeMap::new();
+    // A peer has one exchange at a time, so that an older card cannot overtake a newer one.
+    let mut busy = BTreeSet::new();
+    let mut running = FuturesUnordered::new();
+    let mut refresh_at = Instant::now() + REFRESH_INTERVAL;
+    loop {
+        let peers = table.borrow_and_update().clone();
+        told.retain(|peer, epoch| peers.peers.get(peer).is_some_and(|row| row.connected && row.epoch == *epoch));
+        for (peer, row) in peers.peers.iter().filter(|(_, row)| row.connected && row.protocols.contains(&protocol)) {
+            if !told.contains_key(peer) && busy.insert(*peer) {
+                told.insert(*peer, row.epoch);
+                running.push(tell(node.clone(), *peer));
+            }
+        }
+        tokio::select! {
+            changed = table.changed() => if changed.is_err() { return },
+            Ok(()) = card.changed() => told.clear(),
+            Some((peer, is_told)) = running.next() => {
+                busy.remove(&peer);
+                told.retain(|other, _| is_told || *other != peer);
+            }
+            () = sleep_until(refresh_at) => {
+                refresh_at = Instant::now() + REFRESH_INTERVAL;
+                let next = told.keys().nth((monitor.now() / HOUR) as usize % told.len().max(1)).copied();
+                told.retain(|peer, _| Some(*peer) != next);
+            }
+        }
+    }
+}
+
+/// Returns whether the peer has got the own card, after a pause if not.
+async fn tell(node: WeakNode, peer: PeerId) -> (PeerId, bool) {
+    if let Some(node) = node.upgrade()
+        && let Ok(Ok(_)) = timeout(TIMEOUT, exchange(&node, peer, None)).await
+    {
+        return (peer, true);
+    }
+    sleep(RETRY_DELAY).await;
+    (peer, false)
+}
+
+/// Has machines that store copies check them, and returns the first clear verdict.
+pub(crate) async fn ask_for_verdict(node: &LocalNode) -> Option<SafetyReport> {
+    let catalogue = node.services().catalogue.fingerprint().0;
+    let mut judges = node.status().storing_peers();
+    judges.retain(|peer| node.monitor().card(&peer.to_string()).is_some());
+    let mut answers: FuturesUnordered<_> = judges
+        .into_iter()
+        .take(JUDGES)
+        .map(|peer| timeout(VERDICT_TIMEOUT, exchange(node, peer, Some(catalogue))))
+        .collect();
+    while let Some(answer) = answers.next().await {
+        if let Ok(Ok(Some(verdict))) = answer
+            && verdict.level != SafetyLevel::Unknown
+        {
+            return Some(verdict);
+        }
+    }
+    None
+}

@@ -1,0 +1,94 @@
+//! The JSON about other machines' folders, alerts, drills and `what-if`.
+
+use serde::{Deserialize, Serialize};
+
+use super::{LabelledPeer, SyncState};
+
+/// A synced folder, as its machine last reported it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MachineFolder {
+    /// Its name in the store.
+    pub name: String,
+    /// How it relates to the store.
+    pub state: SyncState,
+    /// The state in words.
+    pub summary: String,
+    /// Time of the version that has its content; `null` before the first.
+    pub last_save: Option<String>,
+}
+
+/// Trouble that has lasted long enough to tell a person.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Alert {
+    /// `away`, `copies`, `lost`, `disk`, `folder`, `unsaved`, `drill`, `setup` or `test`. More may be added.
+    pub kind: String,
+    /// The machine that has the trouble. For `copies` and `lost`, the one that sends the alert.
+    pub label: String,
+    /// What happened and what to do, in words.
+    pub message: String,
+}
+
+/// Output of an alert, which `--on-alert` and `--alert-url` receive.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AlertEvent {
+    /// Whether the trouble begins or ends.
+    pub event: AlertChange,
+    /// The trouble.
+    #[serde(flatten)]
+    pub alert: Alert,
+}
+
+/// What became of an alert.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AlertChange {
+    /// The trouble has begun.
+    Raised,
+    /// It is over.
+    Cleared,
+}
+
+/// Output of `status --test-alert --json`: one line per receiver of alerts.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AlertReceiverLine {
+    /// `on-alert`, `alert-url` or `desktop`.
+    pub receiver: String,
+    /// Number of messages that it has not taken yet.
+    pub waiting: usize,
+    /// Why the last attempt failed; `null` if it did not.
+    pub error: Option<String>,
+}
+
+/// Output of `verify --drill --json`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct DrillReport {
+    /// Number of files that were rebuilt from the other machines.
+    pub files: u64,
+    /// Bytes read of them.
+    pub bytes: u64,
+    /// The first 20 files and folders that could not be rebuilt.
+    pub failed: Vec<String>,
+    /// Duration of the drill.
+    pub seconds: f64,
+    /// When it ended.
+    pub time: String,
+}
+
+/// Output of `what-if --json`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct WhatIfReport {
+    /// Bytes that no other machine has.
+    pub lost_bytes: u64,
+    /// The names whose current version would be incomplete.
+    pub lost: Vec<String>,
+    /// The other names that would lose earlier versions, or their place in the trash.
+    pub lost_history: Vec<String>,
+    /// Bytes that the other machines would fetch to replace the copies.
+    pub copied_bytes: u64,
+    /// The least time for that, at this machine's `--repair-rate`.
+    pub seconds: f64,
+    /// Number of connected machines that would still store copies.
+    pub remaining: usize,
+    /// The other machines that store copies and did not answer. Their copies are not counted.
+    pub away: Vec<LabelledPeer>,
+}

@@ -1,0 +1,76 @@
+//! Where alerts go. Both settings may hold a secret, so they are displayed only in part.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    str::FromStr,
+};
+
+use url::Url;
+
+/// A program with its arguments. No shell runs it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AlertCommand {
+    /// A path, or a name to look up in `PATH`.
+    pub program: PathBuf,
+    /// Its arguments.
+    pub arguments: Vec<String>,
+}
+
+impl FromStr for AlertCommand {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        // A path may have spaces.
+        let words = if Path::new(text).is_file() { Some(vec![text.to_owned()]) } else { shlex::split(text) };
+        let mut words = words.ok_or("a quotation mark is not closed")?.into_iter();
+        let program = words.next().ok_or("the command is empty")?;
+        let in_home = program.strip_prefix("~/").and_then(|rest| Some(std::env::home_dir()?.join(rest)));
+        Ok(Self { program: in_home.unwrap_or_else(|| program.into()), arguments: words.collect() })
+    }
+}
+
+impl fmt::Display for AlertCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.program.display().fmt(f)
+    }
+}
+
+/// An HTTP or HTTPS address, which may have a user and a password.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AlertUrl(pub Url);
+
+impl FromStr for AlertUrl {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        url.map(Self).ok_or_else(|| "this is not an address that begins with https:// or http://".to_owned())
+    }
+}
+
+impl fmt::Display for AlertUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.origin().ascii_serialization())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_is_split_into_words_and_nothing_is_expanded() {
+        let command: AlertCommand = "mail -s 'The store' $USER".parse().expect("a command");
+        assert_eq!(command.arguments, ["-s", "The store", "$USER"]);
+        assert_eq!(command.to_string(), "mail");
+        assert!(["", "mail 'a"].iter().all(|text| text.parse::<AlertCommand>().is_err()));
+    }
+
+    #[test]
+    fn url_is_displayed_without_its_secrets() {
+        let url: AlertUrl = " https://me:secret@example.org/topic\n".parse().expect("an address");
+        assert_eq!(url.to_string(), "https://example.org");
+        assert!(["example.org/topic", "nas:8080", "file:///a"].iter().all(|text| text.parse::<AlertUrl>().is_err()));
+    }
+}

@@ -1,0 +1,47 @@
+//! Whether a machine holds copies for the others.
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+/// What a machine does for the network.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MachineRole {
+    /// It holds its share of the copies.
+    #[default]
+    Full,
+    /// It holds only its pins, its unsent writes and a cache.
+    Light,
+}
+
+impl MachineRole {
+    /// Says what the role does.
+    pub fn explanation(self) -> &'static str {
+        match self {
+            Self::Full => "A full machine holds copies for the others.",
+            Self::Light => "A light machine holds no copies for the others, and does not count as one.",
+        }
+    }
+}
+
+impl fmt::Display for MachineRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Full => "full",
+            Self::Light => "light",
+        })
+    }
+}
+
+impl FromStr for MachineRole {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match &*text.trim().to_ascii_lowercase() {
+            "full" => Ok(Self::Full),
+            "light" => Ok(Self::Light),
+            _ => Err(format!("\"{}\" is neither full nor light", text.escape_debug())),
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Limits the bytes a second to and from machines outside the local network.
+//!
+//! Each stream is paced, not each connection, so that a ping does not wait behind megabytes of chunks. A slow reader
+//! slows the sender through the stream's window.
+
+use std::{
+    io,
+    net::IpAddr,
+    num::NonZeroU64,
+    pin::Pin,
+    sync::{Arc, Mutex},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use futures::{AsyncRead, AsyncWrite};
+use if_addrs::IfAddr;
+use if_watch::IpNet;
+use libp2p::{
+    Multiaddr,
+    core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent, StreamMuxerExt as _, SubstreamBox},
+};
+use p2p_node_util::lock;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::address;
+
+/// A stream moves at most this fraction of a second's bytes before the others have their turn.
+const TURNS_PER_SECOND: u64 = 20;
+/// Unused time that may be made up for. It bridges late timers, and the pauses between two chunks.
+const BURST: Duration = Duration::from_millis(250);
+
+/// Bytes a second, shared by all machines outside the local network. `None` is no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct BandwidthLimits {
+    /// To them.
+    pub upload: Option<NonZeroU64>,
+    /// From them.
+    pub download: Option<NonZeroU64>,
+}
+
+/// One direction's schedule, as in the generic cell rate algorithm (ITU-T I.371).
+struct RateSchedule {
+    rate: NonZeroU64,
+    /// When the bytes so far would have passed at that rate.
+    busy_until: Mutex<Instant>,
+}
+
+impl RateSchedule {
+    /// Books bytes that have passed, and returns when their stream may go on.
+    fn charge(&self, bytes: usize) -> Instant {
+        let now = Instant::now();
+        let mut busy_until = lock(&self.busy_until);
+        let start = (*busy_until).max(now.checked_sub(BURST).unwrap_or(now));
+        *busy_until = start + Duration::from_secs_f64(bytes as f64 / self.rate.get() as f64);
+        *busy_until
+    }
+}
+
+/// The schedules of a node. Clones share them.
+#[derive(Clone)]
+pub(super) struct BandwidthLimiter {
+    upload: Option<Arc<RateSchedule>>,
+    download: Option<Arc<RateSchedule>>,
+}
+
+impl BandwidthLimiter {
+    pub(super) fn new(limits: BandwidthLimits) -> Self {
+        let schedule = |rate| Arc::new(RateSchedule { rate, busy_until: Mutex::new(Instant::now()) });
+        Self { upload: limits.upload.map(schedule), download: limits.download.map(schedule) }
+    }
+
+    /// Paces a direct connection if `remote` is outside. A relayed one is paced as a stream to its relay.
+    pub(super) fn wrap(self, connection: StreamMuxerBox, remote: &Multiaddr) -> StreamMuxerBox {
+        if self.upload.is_none() && self.download.is_none() || is_local(remote, &own_subnets()) {
+            return connection;
+        }
+        StreamMuxerBox::new(PacedMuxer { inner: connection, limiter: self })
+    }
+
+    fn pace<S>(&self, inner: S) -> PacedStream<S> {
+        let pacer = |schedule: &Option<_>| StreamPacer { schedule: schedule.clone(), pause: None };
+        PacedStream { inner, reading: pacer(&self.download), writing: pacer(&self.upload) }
+    }
+}
+
+/// A VPN has a subnet too, but its traffic crosses the internet.
+fn own_subnets() -> Vec<IpNet> {
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default().into_iter().filter(|interface| !interface.is_p2p);
+    let subnets = interfaces.map(|interface| match interface.addr {
+        IfAddr::V4(own) => IpNet::new(own.ip.into(), own.prefixlen),
+        IfAddr::V6(own) => IpNet::new(own.ip.into(), own.prefixlen),
+    });
+    subnets.flatten().collect()
+}
+
+/// The neighbours of a public IPv4 address are a provider's other customers, while a home has an IPv6 subnet of its own.
+fn is_local(remote: &Multiaddr, subnets: &[IpNet]) -> bool {
+    let is_neighbour = |ip: IpAddr| subnets.iter().any(|subnet| subnet.contains(&ip));
+    address::ip(remote)
+        .is_some_and(|ip| ip.is_loopback() || is_neighbour(ip) && (ip.is_ipv6() || address::is_private(remote)))
+}
+
+/// One direction of one stream.
+struct StreamPacer {
+    schedule: Option<Arc<RateSchedule>>,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl StreamPacer {
+    /// Waits for the stream's turn, and has `transfer` move up to so many of `wanted` bytes.
+    fn poll_turn(
+        &mut self,
+        context: &mut Context<'_>,
+        wanted: usize,
+        transfer: impl FnOnce(&mut Context<'_>, usize) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        let Some(schedule) = &self.schedule else { return transfer(context, wanted) };
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+        }
+        let turn = usize::try_from(schedule.rate.get().div_ceil(TURNS_PER_SECOND)).unwrap_or(usize::MAX);
+        let moved = ready!(transfer(context, wanted.min(turn)))?;
+        let resume = schedule.charge(moved);
+        self.pause = (resume > Instant::now()).then(|| Box::pin(sleep_until(resume)));
+        Poll::Ready(Ok(moved))
+    }
+}
+
+struct PacedStream<S> {
+    inner: S,
+    reading: StreamPacer,
+    writing: StreamPacer,
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        let Self { inner, reading, .. } = self.get_mut();
+        reading
+            .poll_turn(context, buffer.len(), |context, most| Pin::new(inner).poll_read(context, &mut buffer[..most]))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let Self { inner, writing, .. } = self.get_mut();
+        let written = writing
+            .poll_turn(context, bytes.len(), |context, most| Pin::new(&mut *inner).poll_write(context, &bytes[..most]));
+        // Bytes that stayed in a buffer during the pauses would leave in one burst.
+        if written.is_pending() {
+            ready!(Pin::new(inner).poll_flush(context))?;
+        }
+        written
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(context)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_close(context)
+    }
+}
+
+struct PacedMuxer {
+    inner: StreamMuxerBox,
+    limiter: BandwidthLimiter,
+}
+
+impl StreamMuxer for PacedMuxer {
+    type Substream = PacedStream<SubstreamBox>;
+    type Error = io::Error;
+
+    fn poll_inbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<Self::Substream>> {
+        self.inner.poll_inbound_unpin(context).map_ok(|stream| self.limiter.pace(stream))
+    }
+
+    fn poll_outbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<Self::Substream>> {
+        self.inner.poll_outbound_unpin(context).map_ok(|stream| self.limiter.pace(stream))
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.inner.poll_close_unpin(context)
+    }
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
+        self.inner.poll_unpin(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{AsyncReadExt as _, AsyncWriteExt as _, future::try_join_all};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_share_each_rate_and_save_none_up() -> io::Result<()> {
+        let limits = BandwidthLimits { upload: NonZeroU64::new(30_000), download: NonZeroU64::new(60_000) };
+        let limiter = BandwidthLimiter::new(limits);
+        tokio::time::sleep(Duration::from_secs(3600)).await;
+        let began = Instant::now();
+        try_join_all([(); 3].map(async |()| limiter.pace(futures::io::sink()).write_all(&[0; 200_000]).await)).await?;
+        assert_eq!(began.elapsed().as_secs_f64().round(), 20.0);
+        let began = Instant::now();
+        limiter.pace(futures::io::repeat(0)).read_exact(&mut vec![0; 600_000]).await?;
+        assert_eq!(began.elapsed().as_secs_f64().round(), 10.0);
+        Ok(())
+    }
+
+    #[test]
+    fn only_the_own_private_subnets_are_local() {
+        let subnets =
+            ["192.168.1.5/24", "198.51.100.5/24", "2001:db8:1::5/64"].map(|net| net.parse().expect("a subnet"));
+        let is_local = |address: &str| is_local(&address.parse().expect("an address"), &subnets);
+        assert!(["/ip4/127.0.0.2", "/ip4/192.168.1.9", "/ip6/2001:db8:1::9"].into_iter().all(is_local));
+        assert!(!["/ip4/192.168.2.9", "/ip4/198.51.100.9", "/ip6/2001:db8:2::9"].into_iter().any(is_local));
+    }
+}

@@ -1,0 +1,158 @@
+//! `service install` and `service uninstall`: the user's own daemon, started at login.
+
+mod manager;
+
+use std::{
+    io::{self, IsTerminal as _},
+    path::Path,
+};
+
+use clap::{Args, CommandFactory as _, Subcommand};
+use p2p_node_api::{
+    client::ApiClient,
+    commands::{
+        machine::{CommandLineRequest, RoleRequest},
+        status::StatusRequest,
+    },
+};
+use p2p_node_local::{
+    error::{Error, Result},
+    settings::{CONFIG_FILE, MachineRole, PartialSettings, Settings, save_setting},
+    system_service,
+};
+use serde::Serialize;
+
+use self::manager::ServiceManager;
+use super::{
+    args::Cli,
+    daemon::make_private,
+    global::{GlobalOptions, daemon_dir, data_dir},
+    output::{CliFailure, Printer, note, single_result},
+    restart, status, stop, text,
+};
+
+/// Arguments of `service`.
+#[derive(Args, Clone, Debug)]
+pub struct ServiceArgs {
+    /// What to do.
+    #[command(subcommand)]
+    pub action: ServiceAction,
+}
+
+/// The subcommands of `service`.
+#[derive(Subcommand, Clone, Debug)]
+pub enum ServiceAction {
+    /// Start the daemon now, and at each login
+    Install {
+        /// light for a laptop that holds no copies for the others; saved in config.toml [default: unchanged; a terminal
+        /// asks]
+        #[arg(long, value_name = "full|light")]
+        role: Option<MachineRole>,
+    },
+    /// Stop the daemon, and no longer start it at login; its data stays
+    Uninstall,
+}
+
+/// Output of `service install --json` and `service uninstall --json`.
+#[derive(Serialize)]
+struct ServiceLine {
+    /// Whether the daemon starts at login.
+    installed: bool,
+    /// The file for the service manager.
+    file: String,
+}
+
+pub(super) async fn run(args: ServiceArgs, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
+    let manager = ServiceManager::of_this_user()?;
+    let directory = data_dir(global)?;
+    let (installed, sentence) = match args.action {
+        ServiceAction::Install { .. } if daemon_dir(global)? != directory => {
+            let refusal = Error::refused("This machine has a node already: the system service, which starts at boot");
+            return Err(refusal.hint("for a node of your own, give --data-dir").into());
+        }
+        ServiceAction::Install { role } => (true, install(&manager, &directory, role, global).await?),
+        ServiceAction::Uninstall if !manager.file.exists() => (false, "No service is installed.".to_owned()),
+        ServiceAction::Uninstall => {
+            manager.uninstall()?;
+            (false, "The daemon is stopped, and no longer starts at login. Its data stays.".to_owned())
+        }
+    };
+    let line = ServiceLine { installed, file: manager.file.display().to_string() };
+    if output.is_json() { output.json(&line) } else { output.line(&sentence) }
+}
+
+async fn install(
+    manager: &ServiceManager,
+    directory: &Path,
+    mut role: Option<MachineRole>,
+    global: &GlobalOptions,
+) -> Result<String> {
+    system_service::refuse_root(directory)?;
+    make_private(directory)?;
+    // The service gets no variable of this shell.
+    let saved = Settings::load(directory, None, PartialSettings::default(), |_| None)?;
+    let config = directory.join(CONFIG_FILE);
+    let client = ApiClient::new(directory);
+    let running = status::query(&client).await;
+    let is_new = !manager.file.exists();
+    let before = running.as_ref().map_or(saved.role, |running| running.role);
+    let is_asked = role.is_none() && is_new && before == MachineRole::Full;
+    if is_asked && !global.json && io::stdin().is_terminal() && io::stderr().is_terminal() {
+        role = Some(ask_role(&effect(&client, MachineRole::Light).await));
+    }
+    let mut options = if running.is_some() { running_options(&client).await? } else { Vec::new() };
+    options.extend(role.map(|role| ("role".to_owned(), vec![role.to_string()])));
+    manager.register(directory)?;
+    options.iter().try_for_each(|(key, values)| save_setting(&config, key, values))?;
+    if running.is_some() {
+        stop::run(&client).await?;
+    }
+    manager.restart()?;
+    restart::wait(&client, &StatusRequest { check: false }, "as a service", |_| true).await?;
+    if global.quiet == 0 {
+        note(&format!("the service takes its settings from {} alone", text::path(&config)));
+        if is_asked && role.is_none() {
+            let light = effect(&client, MachineRole::Light).await;
+            note(&format!("on a small laptop, consider `p2p-node service install --role light`. {light}"));
+        }
+    }
+    let chosen = status::query(&client).await.map_or(before, |status| status.role);
+    Ok(format!("The daemon runs, and starts at each login.\n{}", effect(&client, chosen).await))
+}
+
+/// Returns the options on the running daemon's command line, apart from the network, which it remembers by itself.
+async fn running_options(client: &ApiClient) -> Result<Vec<(String, Vec<String>)>> {
+    let words = client.call(&CommandLineRequest {}).await?.next(|_| {}).await?.unwrap_or_default();
+    let program = Cli::command();
+    let given = program.clone().try_get_matches_from(words).unwrap_or_default();
+    let Some((daemon, (_, given))) = program.find_subcommand("daemon").zip(given.subcommand()) else {
+        return Ok(Vec::new());
+    };
+    let mut options = Vec::new();
+    for argument in daemon.get_arguments() {
+        match argument.get_long().zip(given.get_raw(argument.get_id().as_str())) {
+            None | Some(("join" | "join-file" | "network", _)) => {}
+            Some(("config", _)) => {
+                let refusal = Error::refused("The daemon runs with --config, which a service does not read");
+                return Err(refusal.hint("stop it, and move that file to config.toml in the data directory"));
+            }
+            Some((key, values)) => {
+                options.push((key.to_owned(), values.map(|value| value.to_string_lossy().into()).collect()))
+            }
+        }
+    }
+    Ok(options)
+}
+
+/// Says what a role does, with the number of copies if a daemon can tell it.
+async fn effect(client: &ApiClient, role: MachineRole) -> String {
+    let answer =
+        async { single_result(client.call(&RoleRequest { role, apply: false }).await.ok()?, |_| {}).await.ok() };
+    answer.await.map_or_else(|| role.explanation().to_owned(), |answer| answer.effect)
+}
+
+fn ask_role(effect: &str) -> MachineRole {
+    eprint!("{effect}\nMake this machine light, as suits a small laptop? [y/N] ");
+    let answer = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    if answer.trim().starts_with(['y', 'Y']) { MachineRole::Light } else { MachineRole::Full }
+}

@@ -1,0 +1,27 @@
+//! `stop`.
+
+use std::time::Duration;
+
+use p2p_node_api::{client::ApiClient, commands::machine::StopRequest};
+use p2p_node_local::error::{Error, Result};
+
+/// Three times as long as a daemon may take.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Stops the daemon, and returns once another could start on its data directory.
+pub(super) async fn run(client: &ApiClient) -> Result<()> {
+    if client.is_remote().await? {
+        return Err(Error::refused("The daemon belongs to another user, or to the system")
+            .hint("stop the system's service with `sudo systemctl stop p2p-node`"));
+    }
+    // The daemon may be gone before its answer is whole.
+    let _answer = client.call(&StopRequest {}).await?.next(|_| {}).await;
+    let lock = client.data_dir().join("lock");
+    let unlocked = tokio::task::spawn_blocking(move || std::fs::File::open(lock)?.lock_shared());
+    match tokio::time::timeout(TIMEOUT, unlocked).await {
+        Ok(Ok(Ok(()))) => Ok(()),
+        _ => {
+            Err(Error::failed("The daemon was asked to stop, and has not stopped yet").hint("its log shows the cause"))
+        }
+    }
+}

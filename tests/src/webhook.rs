@@ -1,0 +1,50 @@
+//! A receiver of alerts on the loopback.
+
+use std::{
+    net::{SocketAddr, TcpListener},
+    sync::{Arc, Mutex},
+};
+
+use axum::{
+    Json, Router,
+    http::{HeaderMap, StatusCode},
+    routing::post,
+};
+use serde_json::Value;
+use tokio::runtime::{Builder, Runtime};
+
+/// Takes JSON at `/topic` until it is dropped.
+pub struct Webhook {
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// The messages that it has taken. While this is `None` it answers 503, and while it is locked, nothing.
+    pub taken: Arc<Mutex<Option<Vec<Value>>>>,
+    _runtime: Runtime,
+}
+
+impl Webhook {
+    /// Starts a server that wants this `Authorization` header, or none.
+    pub fn start(authorization: Option<&'static str>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        listener.set_nonblocking(true).expect("a socket");
+        let address = listener.local_addr().expect("it is bound");
+        let taken = Arc::new(Mutex::new(Some(Vec::new())));
+        let inbox = taken.clone();
+        let take = async move |headers: HeaderMap, Json(message): Json<Value>| {
+            if headers.get("authorization").and_then(|value| value.to_str().ok()) != authorization {
+                return StatusCode::UNAUTHORIZED;
+            }
+            let taken = inbox.lock().expect("no panic").as_mut().map(|inbox| inbox.push(message));
+            taken.map_or(StatusCode::SERVICE_UNAVAILABLE, |()| StatusCode::OK)
+        };
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+        let routes = Router::new().route("/topic", post(take));
+        runtime.spawn(async { axum::serve(tokio::net::TcpListener::from_std(listener)?, routes).await });
+        Self { address, taken, _runtime: runtime }
+    }
+
+    /// Returns the messages so far.
+    pub fn messages(&self) -> Vec<Value> {
+        self.taken.lock().expect("no panic").clone().unwrap_or_default()
+    }
+}

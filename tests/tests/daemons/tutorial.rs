@@ -1,0 +1,105 @@
+//! Types the tutorial and "A new laptop" on four machines, and compares what they print with the pages.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::symlink,
+    process::{Child, Command, Stdio},
+};
+
+use p2p_tests::{
+    drive::local_command,
+    process::{CommandOutput, ScratchDir, TIMEOUT, reaper, text, tree, utf8, wait::check, wait_until},
+    webhook::Webhook,
+};
+
+use crate::NODE;
+
+/// A reader repeats these until the machines have caught up.
+const LOOKS: [&str; 3] = ["p2p-node status", "p2p-node cat", "cat"];
+
+struct Background(Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _has_stopped = self.0.kill();
+        let _status = self.0.wait();
+        reaper::unregister_process(self.0.id());
+    }
+}
+
+struct Reader {
+    daemons: BTreeMap<String, Background>,
+    code: String,
+    phone: Webhook,
+    work: ScratchDir,
+}
+
+/// Returns whether `text` is `pattern`, in which `…` stands for anything. All white space is alike.
+fn matches(pattern: &str, text: &str) -> bool {
+    let [pattern, text] = [pattern, text].map(|of| format!("^{}$", Vec::from_iter(of.split_whitespace()).join(" ")));
+    pattern.split('…').try_fold(&*text, |rest, part| Some(rest.split_once(part.trim())?.1)).is_some()
+}
+
+impl Reader {
+    fn shell(&self, machine: &str, line: &str) -> Command {
+        let line = line.replace("CODE", &self.code).replace("/media/stick", utf8(self.work.path()));
+        let line = line.replace("https://ntfy.sh/YOUR-TOPIC", &format!("http://{}/topic", self.phone.address));
+        let home = self.work.join(machine);
+        fs::create_dir_all(&home).expect("create dir");
+        let mut shell = local_command("sh", &home);
+        shell.env("P2P_NODE_DATA_DIR", home.join(".local/share/p2p-node"));
+        shell.env("P2P_NODE_LISTEN", "/ip4/127.0.0.1/tcp/0").env("P2P_NODE_NO_MDNS", "1").env("P2P_NODE_HTTP", "off");
+        shell.args(["-ec", &format!("PATH=$HOME/..:$PATH; {line}")]);
+        shell
+    }
+
+    fn follow(&mut self, page: &str) {
+        for block in page.split("```").filter_map(|block| block.strip_prefix("console\n")) {
+            for step in Vec::from_iter(block.lines()).chunk_by(|_, next| !next.contains("$ ")) {
+                let (machine, line) = step[0].split_once("$ ").expect("a prompt");
+                match line.strip_suffix('&') {
+                    Some(line) => self.start(machine, line),
+                    None => self.enter(machine, line, &step[1..].join("\n")),
+                }
+            }
+        }
+    }
+
+    fn start(&mut self, machine: &str, line: &str) {
+        let mut shell = self.shell(machine, &format!("exec {line}"));
+        let daemon = Background(shell.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts"));
+        reaper::register_process(daemon.0.id());
+        self.daemons.insert(machine.to_owned(), daemon);
+        self.enter(machine, "p2p-node status", "…");
+    }
+
+    fn enter(&mut self, machine: &str, line: &str, expected: &str) {
+        let printed = wait_until(&format!("{machine}$ {line}\n{expected}\n"), TIMEOUT, || {
+            let output = CommandOutput::run(self.shell(machine, line));
+            let is_right = output.code == 0 && matches(expected, &output.text());
+            let shown = format!("{}{}", output.text(), output.stderr);
+            assert!(is_right || LOOKS.iter().any(|look| line.starts_with(look)), "{machine}$ {line}\n{shown}");
+            check(is_right, shown).map(|()| output.text())
+        });
+        if line == "p2p-node network code" {
+            self.code = printed.trim().to_owned();
+        }
+    }
+}
+
+#[test]
+fn household_follows_the_manual_and_replaces_a_lost_laptop() {
+    let work = ScratchDir::new("tutorial");
+    symlink(NODE.0, work.join("p2p-node")).expect("link the program");
+    fs::create_dir_all(work.join("nas/Films")).expect("create dir");
+    tree::write_random(&work.join("nas/Films/film"), 1, 5 << 20);
+    let mut reader = Reader { daemons: BTreeMap::new(), code: String::new(), phone: Webhook::start(None), work };
+    reader.follow(include_str!("../../../docs/tutorial.md"));
+    reader.daemons.remove("air");
+    reader.follow(include_str!("../../../docs/new-laptop.md"));
+    reader.enter("new", "p2p-node status --exit-code", "Safe on 2 machines … air excluded …");
+    let messages =
+        reader.phone.messages().into_iter().map(|of| ["event", "kind", "label"].map(|key| text(&of[key])).join(" "));
+    assert_eq!(Vec::from_iter(messages), ["raised test nas", "raised folder air", "cleared folder air"]);
+}
