@@ -269,6 +269,7 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
     let recent = LogBuffer::default();
     logging::start(global, Some((settings.log_format, &recent)));
     make_private(&settings.data_dir)?;
+    p2p_node_store::on_writer_idle(super::memory::release_free_pages);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(blocking_threads())
         .on_thread_park(super::memory::release_free_pages)

@@ -85,6 +85,7 @@ pub use self::{
     scrub::{ScrubCursor, ScrubStep},
     shared::StoreTimings,
     usage::{BoundedRead, OUTBOX_BYTES, PutOutcome, PutTarget, RemovedChunks, StoreUsage, space_needed},
+    writer_thread::on_writer_idle,
 };
 
 /// Segment size: small enough to compact in seconds, large enough to keep the file count low.

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc,
+        Arc, OnceLock,
         mpsc::{Receiver, RecvTimeoutError, SyncSender},
     },
     thread::JoinHandle,
@@ -22,6 +22,14 @@ const BATCH_OPERATIONS: usize = 256;
 pub(super) const BATCH_BYTES: u64 = 16 * 1024 * 1024;
 /// How long a batch waits for the callers of the previous batch. Shorter than a sync.
 const LINGER: Duration = Duration::from_millis(2);
+
+static ON_IDLE: OnceLock<fn()> = OnceLock::new();
+
+/// Has each writer thread of this process call `on_idle` now and then while it has no work, so that an allocator can
+/// free what it keeps for that thread. The first call counts.
+pub fn on_writer_idle(on_idle: fn()) {
+    ON_IDLE.get_or_init(|| on_idle);
+}
 
 /// State of the writer thread.
 pub(super) struct WriterThread {
@@ -59,7 +67,12 @@ impl WriterThread {
             }
             let first = match self.receiver.recv_timeout(self.check_interval.saturating_sub(last_check.elapsed())) {
                 Ok(first) => first,
-                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Timeout) => {
+                    if let Some(on_idle) = ON_IDLE.get() {
+                        on_idle();
+                    }
+                    continue;
+                }
                 Err(RecvTimeoutError::Disconnected) => break None,
             };
             let (batch, barrier) = self.gather(first, last);
