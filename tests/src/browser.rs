@@ -1,6 +1,9 @@
 //! Headless Chromium, controlled through chromedriver (W3C, "WebDriver", 2018).
 
+mod accessibility;
+
 use std::{
+    cell::Cell,
     fs::{self, Permissions},
     io::{BufRead as _, BufReader, Lines},
     net::SocketAddr,
@@ -46,6 +49,8 @@ pub struct Browser {
     _stdout: Lines<BufReader<ChildStdout>>,
     address: SocketAddr,
     session: String,
+    /// Width and height of the page, if they differ from the window's.
+    viewport: Cell<Option<(u32, u32)>>,
 }
 
 impl Browser {
@@ -93,12 +98,13 @@ impl Browser {
             // Chromium refuses to run as root otherwise.
             arguments.push("--no-sandbox".to_owned());
         }
-        let mut browser = Self { driver, _stdout: stdout, address, session: String::new() };
+        let mut browser = Self { driver, _stdout: stdout, address, session: String::new(), viewport: Cell::default() };
         let mut options = json!({ "args": arguments });
         if let Some(program) = program {
             options["binary"] = json!(program);
         }
-        let capabilities = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": options}}});
+        let required = json!({"goog:chromeOptions": options, "timeouts": {"script": TIMEOUT.as_secs() * 1000}});
+        let capabilities = json!({"capabilities": {"alwaysMatch": required}});
         let started = browser.send_command("POST", "/session", &capabilities);
         browser.session = started["sessionId"].as_str().expect("a session").to_owned();
         browser
@@ -125,6 +131,7 @@ impl Browser {
     pub fn open_in_tab(&self, url: &str) {
         let tab = self.send_command("POST", "/window/new", &json!({"type": "tab"}));
         self.send_command("POST", "/window", &json!({"handle": tab["handle"]}));
+        self.viewport.set(None);
         self.open(url);
     }
 
@@ -138,11 +145,14 @@ impl Browser {
     #[track_caller]
     pub fn set_viewport(&self, width: u32, height: u32) {
         let params = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < height});
-        self.send_command(
-            "POST",
-            "/goog/cdp/execute",
-            &json!({"cmd": "Emulation.setDeviceMetricsOverride", "params": params}),
-        );
+        self.devtools("Emulation.setDeviceMetricsOverride", &params);
+        self.viewport.set(Some((width, height)));
+    }
+
+    /// Sends a command of the Chrome DevTools Protocol to the current tab, and returns its result.
+    #[track_caller]
+    pub fn devtools(&self, command: &str, params: &Value) -> Value {
+        self.send_command("POST", "/goog/cdp/execute", &json!({"cmd": command, "params": params}))
     }
 
     /// Waits for a visible element that matches `selector` and contains `text`.

@@ -1,0 +1,14 @@
+// Runs `tsc --checkJs --strict`. The command itself would also report on the unchecked files that the others import.
+import ts from 'typescript';
+import { UNCHECKED } from './unchecked.js';
+
+const FLAGS = '--checkJs --strict --noEmit --target es2023 --module es2022 --moduleResolution bundler';
+
+const { options, errors } = ts.parseCommandLine(FLAGS.split(' '));
+const files = ts.sys.readDirectory('node', ['.js']).filter((path) => !UNCHECKED.includes(path));
+const host = ts.createCompilerHost(options);
+const program = ts.createProgram(files, { ...options, types: [] }, host);
+const found = files.flatMap((path) => ts.getPreEmitDiagnostics(program, program.getSourceFile(path)));
+const problems = ts.sortAndDeduplicateDiagnostics([...errors, ...found]);
+console.log(`${ts.formatDiagnostics(problems, host)}tsc: ${problems.length} problems in ${files.length} files`);
+process.exitCode = problems.length || !files.length ? 1 : 0;

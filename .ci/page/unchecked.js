@@ -1,0 +1,16 @@
+// The page's files that have no types yet. Every other file is linted and type-checked.
+export const UNCHECKED = [
+  'content.js',
+  'dialog.js',
+  'entry.js',
+  'folder.js',
+  'machine.js',
+  'main.js',
+  'network.js',
+  'node.js',
+  'route.js',
+  'start.js',
+  'synced.js',
+  'trash.js',
+  'versions.js',
+].map((name) => `node/fronts/web/src/page/${name}`);
