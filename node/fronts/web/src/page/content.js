@@ -1,25 +1,51 @@
 // The searchable list of all files and folders in the network.
+import { addButton, setUploadTarget } from './add-menu.js';
+import { TYPING_PAUSE_MS, searchDeep } from './deep-search.js';
+import { actionButton } from './dialog.js';
+import { newFolder } from './edits.js';
 import { showEntry } from './entry.js';
-import { newFolder } from './folder.js';
-import { byId, formatSize, formatTime, get, h, icon, itemsText, machineName, plural, publisherName } from './node.js';
-import { showTrash } from './trash.js';
-import { entryAddress, ownerOf } from './versions.js';
+import { downloadAction, downloadZip, editActions, pinAction, shareAction } from './file-actions.js';
+import { Items, PAGE_ITEMS } from './items.js';
+import { Listing } from './listing.js';
+import { byId, formatSize, get, machineName, plural, publisherName } from './node.js';
+import { session } from './permissions.js';
+import { placeAt } from './places.js';
+import { currentRoute } from './route.js';
+import { browse, refusalOf } from './stored.js';
+import { syncState } from './sync-state.js';
+import { removeEntry } from './trash.js';
+import { entryAddress, findEntry, ownerOf } from './versions.js';
+import { reloadOtherViews } from './views.js';
 
-const ROW_HEIGHT = 44;
-const SPARE_ROWS = 8;
-/** Maximum number of results from within folders. Typing on is quicker than reading more. */
-const MAX_FOUND = 200;
-const TYPING_PAUSE_MS = 150;
+const NAMES = new Intl.Collator(undefined, { numeric: true });
+const COMPARISONS = {
+  name: (a, b) => NAMES.compare(a.name, b.name),
+  date: (a, b) => (a.updated > b.updated) - (a.updated < b.updated),
+  size: (a, b) => a.size - b.size,
+};
+
+const place = placeAt('#content', { sort: 'date', descending: true });
+const listing = new Listing({
+  place,
+  searchLabel: 'Search all folders',
+  onChange: showContent,
+  selectionActions: (items) => [
+    actionButton('Download ZIP', async () => downloadZip(null, (await entriesOf(items)).map(({ source }) => source))),
+    // In an open network, where links cannot be made, a name may belong to another machine.
+    session.can_share
+      && actionButton('Remove', () => removeNames(items), { class: 'removal', 'aria-keyshortcuts': 'Delete' }),
+  ],
+  menuActions,
+  stateOf: ({ name }) => syncState(name),
+});
 
 let all;
 /** The catalogue's lines by name. */
 let named;
 /** The search within folders: its text, its results, and a note if they are incomplete. */
 let search = { text: '', found: [] };
-let shown = [];
-let selected = -1;
+let wasVisible = false;
 let loadTimer;
-let frameRequest;
 let loads = 0;
 
 /** Groups the catalogue's lines by name, and notes on them what tells namesakes apart. */
@@ -48,18 +74,26 @@ export async function load() {
   const byName = await groupByName(entries);
   // A later request supersedes this one.
   if (generation !== loads) return;
-  all = entries.sort((a, b) => (a.updated < b.updated ? 1 : a.updated > b.updated ? -1 : 0));
+  all = entries.sort((a, b) => COMPARISONS.date(b, a));
   named = byName;
   showContent();
+  reloadOtherViews();
 }
 
-/** Renders the list, the trash and the open file or folder, once the catalogue is loaded. */
+/** Renders the list and the open file or folder, once the catalogue is loaded. */
 export function showContent() {
   if (!all) return;
   searchFolders();
-  applySearch();
   showEntry(all);
-  showTrash();
+  const isVisible = !byId('content').hidden;
+  if (isVisible) {
+    setUploadTarget({ into: null });
+    applySearch();
+    if (!wasVisible) listing.list.resume();
+  } else if (currentRoute().view !== 'content') {
+    setUploadTarget({ refusal: 'Open Files to add files.' });
+  }
+  wasVisible = isVisible;
 }
 
 /** Reloads the catalogue once for a burst of updates. An update alone does not say which version is current. */
@@ -76,23 +110,18 @@ const fold = (text) => text.toLowerCase().normalize();
 const searchText = (entry) => (entry.searchText ??= fold(`${entry.name} ${entry.publisher_label ?? ''} ${entry.cid}`));
 
 /** Turns a line of `find` into a row, unless it is a whole entry, which has its row already. */
-function foundRow({ path, reference, name, kind, size, skipped }) {
+function foundRow({ path, reference, name, kind, size }) {
   const [top, ...inside] = path.split('/');
   const [start, exact] = reference.split('/');
   const namesakes = named.get(top) ?? [];
   const isMeant = (line) => (exact === `${top}@${line.version}` ? [line.publisher, line.publisher_label] : [line.cid]).includes(start);
   const entry = namesakes.find(isMeant) ?? namesakes.find((line) => ownerOf(line).includes(start)) ?? namesakes[0];
-  return entry && inside.length && !skipped ? { ...entry, name, kind, size, entry, inside } : [];
-}
-
-function searchNote(lines) {
-  const skipped = lines.filter((line) => line.skipped).map(({ path }) => path);
-  return skipped.length ? `${itemsText(skipped)} could not be searched` : lines.length >= MAX_FOUND && 'there may be more';
+  return entry && inside.length ? { ...entry, name, kind, size, entry, inside } : [];
 }
 
 /** Asks the daemon for matches within folders, in place of any earlier search. */
 function searchFolders() {
-  const text = byId('search').value.trim();
+  const text = place.search;
   search.request?.abort();
   clearTimeout(search.timer);
   if (text !== search.text) search = { text, found: [], note: text && 'searching in folders …' };
@@ -100,40 +129,31 @@ function searchFolders() {
   search.request = new AbortController();
   const { signal } = search.request;
   search.timer = setTimeout(async () => {
-    const result = await get('find', { text, limit: MAX_FOUND }, signal).then(
-      (lines) => ({ found: lines.flatMap(foundRow), note: searchNote(lines) }),
-      (error) => ({ note: `cannot search in folders: ${error.message}` }));
+    const { lines, note } = await searchDeep({ text }, signal);
     if (signal.aborted) return;
-    Object.assign(search, result);
+    Object.assign(search, { found: lines.flatMap(foundRow), note });
     applySearch();
   }, TYPING_PAUSE_MS);
 }
 
 function applySearch() {
   const words = fold(search.text).split(/\s+/).filter(Boolean);
-  shown = words.length ? all.filter((entry) => words.every((word) => searchText(entry).includes(word))).concat(search.found) : all;
-  selected = Math.min(selected, shown.length - 1);
+  const shown = all.filter((entry) => words.every((word) => searchText(entry).includes(word)));
+  const compare = COMPARISONS[place.sort];
+  const sign = place.descending ? -1 : 1;
+  shown.sort((a, b) => (b.kind === 'directory') - (a.kind === 'directory') || sign * compare(a, b));
+  const slice = (offset, limit) => shown.slice(offset, offset + limit).map(itemOf);
+  const pages = Math.floor(Math.max(0, listing.list.range.end) / PAGE_ITEMS) + 1;
+  const items = new Items(shown.length, slice, slice(0, pages * PAGE_ITEMS));
+  items.deeper = search.found.map(itemOf);
   byId('empty').hidden = all.length > 0;
-  byId('list').hidden = all.length === 0;
-  byId('search').hidden = all.length === 0;
+  byId('list').hidden = false;
   const bytes = shown.reduce((sum, entry) => sum + entry.size, 0);
-  const count = words.length ? [plural(shown.length, 'result'), search.note] : [plural(all.length, 'item'), formatSize(bytes)];
-  byId('count').textContent = all.length ? count.filter(Boolean).join(', ') : '';
-  byId('rows').style.height = `${shown.length * ROW_HEIGHT}px`;
-  draw(true);
-}
-
-function openRow(index) {
-  selected = index;
-  location.hash = entryAddress(shown[index].entry ?? shown[index], shown[index].inside);
-}
-
-/** Creates an empty row. */
-function createRow() {
-  const row = h('div', { class: 'row', role: 'option', onclick: () => openRow(row.index) },
-    icon('file'), h('span'), h('span', { class: 'size' }), h('span', { class: 'muted time' }), h('span', { class: 'muted publisher' }));
-  row.kind = 'file';
-  return row;
+  const count = words.length
+    ? [plural(items.total, 'result'), search.note]
+    : [plural(all.length, 'item'), formatSize(bytes)];
+  listing.show(items, count.filter(Boolean).join(', '), [`No name contains “${search.text}”.`]);
+  byId('list').hidden = all.length === 0;
 }
 
 /** Returns the small line below a row's name: where it is, whose it is, and where else it was changed. */
@@ -144,66 +164,52 @@ function rowNote(line) {
     line.hasNamesake && `from ${machineName(...ownerOf(line))}`,
     others.length && `also changed on ${others.join(', ')}`,
   ].filter(Boolean);
-  return notes.length ? h('small', { class: others.length ? 'warning' : 'muted' }, notes.join(' · ')) : '';
+  return notes.join(' · ');
 }
 
-function fillRow(row, index) {
-  const entry = shown[index];
-  row.index = index;
-  row.id = `row-${index}`;
-  row.setAttribute('aria-posinset', index + 1);
-  row.setAttribute('aria-setsize', shown.length);
-  row.style.transform = `translateY(${index * ROW_HEIGHT}px)`;
-  if (row.kind !== entry.kind) row.firstChild.replaceWith(icon(entry.kind));
-  row.kind = entry.kind;
-  const texts = [entry.name, formatSize(entry.size), formatTime(entry.updated), publisherName(entry)];
-  texts.forEach((text, column) => { row.children[column + 1].textContent = text; });
-  row.children[1].append(rowNote(entry));
+/**
+ * @param {object} line Of the catalogue, or a result of the search.
+ * @returns {import('./items.js').Item}
+ */
+function itemOf(line) {
+  const { name, kind, cid, size, inside } = line;
+  const href = entryAddress(line.entry ?? line, inside);
+  const item = { key: line.hasNamesake || inside ? href : name, name, kind, cid, size, href, note: rowNote(line) };
+  if (inside) return { ...item, isDeeper: true };
+  return { ...item, date: line.updated, machine: publisherName(line), hasConflict: Boolean(line.others) };
 }
 
-/** Renders only the visible rows and reuses the others, which keeps scrolling smooth. `refill` rewrites every row. */
-function draw(refill = false) {
-  const [list, rows] = [byId('list'), byId('rows')];
-  const first = Math.max(0, Math.floor(list.scrollTop / ROW_HEIGHT) - SPARE_ROWS);
-  const last = Math.min(shown.length, Math.ceil((list.scrollTop + list.clientHeight) / ROW_HEIGHT) + SPARE_ROWS);
-  const existing = [...rows.children];
-  const kept = existing.filter((row) => !refill && row.index >= first && row.index < last);
-  const free = existing.filter((row) => !kept.includes(row));
-  const next = (index) => {
-    const row = free.shift() ?? createRow();
-    fillRow(row, index);
-    return row;
-  };
-  // The kept rows are contiguous. Rows stay in order in the DOM, for screen readers.
-  const [from, to] = kept.length ? [kept[0].index, kept.at(-1).index + 1] : [last, last];
-  for (let index = first; index < from; index += 1) {
-    const row = next(index);
-    if (kept.length) kept[0].before(row);
-    else if (!row.isConnected) rows.append(row);
-  }
-  for (let index = to; index < last; index += 1) rows.append(next(index));
-  for (const row of free) row.remove();
-  for (const row of rows.children) row.setAttribute('aria-selected', String(row.index === selected));
-  if (selected >= 0) list.setAttribute('aria-activedescendant', `row-${selected}`);
+/** @param {import('./items.js').Item} item */
+async function entryOf({ name, href }) {
+  const entry = await findEntry({ path: [name], query: href.split('?')[1] }, named.get(name) ?? []);
+  if (!entry) throw new Error(`${name} has been removed.`);
+  return entry;
 }
 
-byId('list').addEventListener('scroll', () => {
-  cancelAnimationFrame(frameRequest);
-  frameRequest = requestAnimationFrame(() => draw());
-});
-new ResizeObserver(() => draw()).observe(byId('list'));
-byId('search').addEventListener('input', showContent);
-byId('new-folder').addEventListener('click', () => newFolder([], all ?? []));
-byId('find').addEventListener('submit', (event) => event.preventDefault());
-byId('list').addEventListener('keydown', (event) => {
-  const page = Math.floor(byId('list').clientHeight / ROW_HEIGHT);
-  const step = { ArrowDown: 1, ArrowUp: -1, PageDown: page, PageUp: -page, Home: -shown.length, End: shown.length }[event.key];
-  if (event.key === 'Enter' && shown[selected]) openRow(selected);
-  if (!step) return;
-  event.preventDefault();
-  selected = Math.max(0, Math.min(shown.length - 1, selected + step));
-  const [list, top] = [byId('list'), selected * ROW_HEIGHT];
-  if (top < list.scrollTop) list.scrollTop = top;
-  if (top + ROW_HEIGHT > list.scrollTop + list.clientHeight) list.scrollTop = top + ROW_HEIGHT - list.clientHeight;
-  draw();
-});
+/** @param {import('./items.js').Item[]} items */
+async function entriesOf(items) {
+  const entries = [];
+  for (const item of items) entries.push(await entryOf(item));
+  return entries;
+}
+
+/** @param {import('./items.js').Item[]} items */
+async function removeNames(items) {
+  await removeEntry(...await entriesOf(items));
+  listing.selection.clear();
+}
+
+/** @param {import('./items.js').Item} row */
+async function menuActions(row) {
+  const entry = await entryOf(row);
+  // What cannot be read can still be removed.
+  const item = await browse(entry.source, { limit: 0 }).catch(() => entry);
+  const stored = { entry, inside: [], item, refusal: refusalOf(entry, item.refusal) };
+  const edits = editActions([stored], () => listing.selection.clear());
+  return [downloadAction(stored), shareAction(stored), pinAction(stored), ...edits];
+}
+
+listing.search.id = 'search';
+listing.count.id = 'count';
+byId('list').append(listing.element);
+byId('top-actions').append(addButton({ newFolder: () => newFolder(null) }));

@@ -28,14 +28,13 @@ export function openDialog(title, content, verb, action) {
   dialog.showModal();
 }
 
-/** Asks for a file name that is not the name of one of `siblings`, and passes it to `action`. */
-export function askName(title, verb, value, siblings, action) {
+/** Asks for a file name, and passes it to `action`. */
+export function askName(title, verb, value, action) {
   const input = h('input', { value, required: true, 'aria-label': 'Name', autocomplete: 'off', autocapitalize: 'off' });
   openDialog(title, input, verb, async () => {
     const name = input.value.trim().normalize();
     if (['', '.', '..'].includes(name) || name.includes('/')) throw new Error('A name cannot be empty, "." or "..", or contain a slash.');
     if (name === value.normalize()) return;
-    if (siblings.some((other) => other.name.normalize() === name)) throw new Error(`${name} exists already.`);
     await action(name);
   });
   const dot = value.lastIndexOf('.');
@@ -60,7 +59,7 @@ export function actionButton(text, action, attributes = {}) {
 }
 
 function showNotice(...content) {
-  byId('notice').replaceChildren(...content, h('button', { 'aria-label': 'Dismiss', onclick: () => byId('notice').replaceChildren() }, '✕'));
+  byId('notice').replaceChildren(...content, h('button', { class: 'quiet', 'aria-label': 'Dismiss', onclick: () => byId('notice').replaceChildren() }, '✕'));
 }
 
 export const notifyError = (error) => showNotice(errorText(error));
@@ -72,4 +71,4 @@ export function notify(text, lines, undo) {
   buttons[0]?.focus();
 }
 
-addEventListener('hashchange', () => document.querySelector('dialog')?.close());
+addEventListener('hashchange', () => document.querySelector('dialog:not(.viewer)')?.close());

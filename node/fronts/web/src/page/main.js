@@ -2,26 +2,32 @@
 import { byId, formatTime, h, machineName, update } from './node.js';
 import { showNetwork } from './network.js';
 import { scheduleLoad, load, showContent } from './content.js';
-import { showProgress } from './upload.js';
+import { invalidateEntry } from './entry.js';
 import { showMachine, showRole } from './machine.js';
-import { showSynced } from './synced.js';
 import { currentRoute, recordParents } from './route.js';
+import { showOtherView, updateOtherViews } from './views.js';
 
 /** Maximum number of absences described below the verdict. The table of machines has all. */
 const MAX_ABSENCES = 3;
 
 let events;
+/** Which machine syncs which folder. That decides what may be edited, and changes without a new version. */
+let syncing;
 
-function showView() {
+function showView(event) {
   recordParents();
-  const { view, path } = currentRoute();
+  const { view, path, photo } = currentRoute();
   const visible = path.length ? 'entry' : view;
   for (const section of document.querySelectorAll('main > section')) section.hidden = section.id !== visible;
   for (const link of document.querySelectorAll('nav a')) link.ariaCurrent = link.hash === `#${view}` ? 'page' : null;
   document.body.dataset.view = visible;
   document.title = [...path.slice(-1), 'p2p-node'].join(' · ');
-  byId('main').scrollTop = 0;
+  if (view !== 'content') byId('main').scrollTop = 0;
+  // The link that was followed is about to go. The viewer keeps its folder, and returns the focus by itself.
+  const isViewer = photo || document.querySelector('.viewer');
+  if (event && view === 'content' && !isViewer && !document.activeElement.closest('#notice')) byId('main').focus();
   showContent();
+  showOtherView(view);
   showMachine(view === 'machine').catch(() => {});
 }
 
@@ -48,9 +54,14 @@ function onSnapshot(snapshot) {
   const causes = [status.alone, status.wrong_clock].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);
   showVerdict(level, summary, [...explanation, ...causes]);
   showNetwork(snapshot);
-  showProgress(snapshot);
-  showSynced(snapshot);
   showRole(status.role);
+  updateOtherViews(snapshot);
+  const before = syncing;
+  syncing = JSON.stringify(status.machines.flatMap(({ folders }) => folders.map(({ name }) => name)));
+  if (before && before !== syncing) {
+    invalidateEntry();
+    showContent();
+  }
 }
 
 function connect() {

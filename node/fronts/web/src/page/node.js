@@ -41,12 +41,15 @@ async function parseLines(response) {
     all.push(...JSON.parse(`[${text.slice(start, start + BATCH_LINES)}]`));
   }
   const failed = all.find((line) => line.error);
-  if (failed) throw new Error([failed.error.message, failed.error.hint].filter(Boolean).join('; '));
+  if (failed) {
+    const { kind, message, hint } = failed.error;
+    throw Object.assign(new Error([message, hint].filter(Boolean).join('; ')), { kind, hint });
+  }
   return all;
 }
 
 /** Runs a read-only command. */
-export async function get(command, query = {}, signal = undefined) {
+export async function get(command, query = {}, signal) {
   return parseLines(await fetch(`/api/v1/${command}?${new URLSearchParams(query)}`, { signal }));
 }
 
@@ -91,7 +94,7 @@ export function formatTime(text) {
   return day === undefined ? DATE_AND_TIME.format(new Date(text)) : day + TIME.format(new Date(text));
 }
 
-export const plural = (count, noun) => `${count} ${noun}${count === 1 ? '' : 's'}`;
+export const plural = (count, noun) => `${count.toLocaleString()} ${noun}${count === 1 ? '' : 's'}`;
 
 export const itemsText = (names) => (names.length === 1 ? names[0] : plural(names.length, 'item'));
 

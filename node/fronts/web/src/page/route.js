@@ -1,7 +1,8 @@
-// Page addresses: `#content/NAME/folder/file?machine=…`, `#trash`, `#network` and `#machine`.
+// Page addresses: `#content/NAME/folder/file?machine=…`, and `#VIEW` for the other views.
+// A folder's address with `photo=NAME` shows that picture over the folder.
 //
 // The history entries before a file or folder are always its parents, so the browser's Back goes up one level.
-const VIEWS = ['content', 'trash', 'network', 'machine'];
+const VIEWS = ['content', 'trash', 'conflicts', 'space', 'links', 'network', 'machine'];
 
 let previous;
 
@@ -16,9 +17,13 @@ function decode(part) {
 
 /** Parses the current address. `query` distinguishes entries with the same name, and may choose a version. */
 export function currentRoute() {
-  const [text, query = ''] = location.hash.slice(1).split('?');
+  const [text, search = ''] = location.hash.slice(1).split('?');
   const [first, ...path] = text.split('/').filter(Boolean).map(decode);
-  return { view: VIEWS.includes(first) ? first : 'content', path: first === 'content' ? path : [], query };
+  const parameters = new URLSearchParams(search);
+  const photo = parameters.get('photo');
+  parameters.delete('photo');
+  const view = VIEWS.includes(first) ? first : 'content';
+  return { view, path: first === 'content' ? path : [], query: parameters.toString(), photo };
 }
 
 /** Returns the address of a file or folder. An empty path is the list of all files. */
@@ -26,13 +31,24 @@ export function address(path, query) {
   return ['#content', ...path.map(encodeURIComponent)].join('/') + (path.length && query ? `?${query}` : '');
 }
 
+/**
+ * Returns the address of a picture in the viewer, over its folder.
+ * @param {{path: string[], query: string}} folder
+ * @param {string} photo
+ */
+export function photoAddress({ path, query }, photo) {
+  return address(path, [query, new URLSearchParams({ photo })].filter(Boolean).join('&'));
+}
+
 /** Inserts the parents into the history, unless the current address was reached from its parent. */
 export function recordParents() {
-  const { view, path, query } = currentRoute();
+  const { view, path, query, photo } = currentRoute();
   if (path.length && !history.state) {
-    const first = previous === address(path.slice(0, -1), query) ? path.length : 0;
-    for (let depth = first; depth <= path.length; depth += 1) {
-      history[depth === first ? 'replaceState' : 'pushState']({ depth }, '', address(path.slice(0, depth), query));
+    const steps = [address([]), ...path.map((_, index) => address(path.slice(0, index + 1), query))];
+    if (photo) steps.push(photoAddress({ path, query }, photo));
+    const first = previous === steps.at(-2) ? steps.length - 1 : 0;
+    for (let depth = first; depth < steps.length; depth += 1) {
+      history[depth === first ? 'replaceState' : 'pushState']({ depth }, '', steps[depth]);
     }
   }
   previous = view === 'content' ? address(path, query) : undefined;

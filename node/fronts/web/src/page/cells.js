@@ -1,0 +1,79 @@
+// One item as a row of a list or as a tile of a grid.
+import { typeIcon } from './file-types.js';
+import { formatSize, formatTime, h } from './node.js';
+
+/** @import { Item } from './items.js' */
+
+/** While the page scrolls, a tile has to stay this long before its thumbnail is asked for. */
+const LINGER_MS = 80;
+
+let lastScroll = -Infinity;
+addEventListener('scroll', () => { lastScroll = performance.now(); }, { capture: true });
+
+/** @param {Item} item */
+function checkbox({ name, isDeeper }) {
+  if (isDeeper) return h('span', { class: 'check' });
+  return h('label', { class: 'check' }, h('input', { type: 'checkbox', value: name, 'aria-label': `Select ${name}` }));
+}
+
+/**
+ * @param {Item} item
+ * @param {HTMLElement | null} menu
+ * @param {HTMLElement | null} [state] Stands below the name.
+ * @returns {HTMLElement}
+ */
+export function row(item, menu, state) {
+  const { name, href } = item;
+  const size = formatSize(item.size);
+  const date = item.date ? formatTime(item.date) : '';
+  const note = item.note ? h('span', { class: item.hasConflict && 'warning' }, item.note) : null;
+  const brief = h('span', { class: 'brief' }, [size, date].filter(Boolean).join(' · '));
+  return h('li', { class: 'row', 'data-name': name },
+    checkbox(item),
+    h('a', { href, title: name, draggable: 'false' },
+      typeIcon(item),
+      h('span', { class: 'name' }, name, h('small', {}, note, state, brief)),
+      item.machine ? h('span', { class: 'publisher' }, item.machine) : null,
+      h('span', { class: 'date' }, date || '–'),
+      h('span', { class: 'size' }, size)),
+    menu ?? h('span', { class: 'square' }));
+}
+
+/**
+ * @param {Item} item
+ * @returns {HTMLElement}
+ */
+export function tile(item) {
+  const { name, href, thumbnail } = item;
+  const caption = h('span', { class: 'caption' }, name, item.note ? h('small', {}, item.note) : null);
+  const link = h('a', { href, draggable: 'false' }, caption);
+  const cell = h('li', { class: 'tile', 'data-name': name }, checkbox(item), link);
+  const showIcon = () => {
+    cell.classList.add('plain');
+    link.replaceChildren(typeIcon(item), caption);
+  };
+  if (!thumbnail) {
+    showIcon();
+    return cell;
+  }
+  // With a low priority, other requests get the next of the browser's six connections.
+  const image = h('img', { alt: '', fetchpriority: 'low', decoding: 'async', draggable: 'false', onerror: showIcon });
+  image.addEventListener('load', () => image.classList.add('loaded'));
+  link.prepend(image);
+  const request = () => { image.src = `${thumbnail}&size=small`; };
+  if (performance.now() - lastScroll > LINGER_MS) request();
+  else setTimeout(() => cell.isConnected && request(), LINGER_MS);
+  return cell;
+}
+
+/**
+ * Removes an element and aborts the requests of its media, so the daemon does no work for what is not seen.
+ * @param {Element} element
+ */
+export function discard(element) {
+  for (const medium of element.querySelectorAll('img, video, audio')) {
+    medium.removeAttribute('src');
+    if (medium instanceof HTMLMediaElement) medium.load();
+  }
+  element.remove();
+}

@@ -1,0 +1,163 @@
+// The page of one file or folder: its title and actions, its content, its versions and its details.
+import { addButton, setUploadTarget } from './add-menu.js';
+import { discard } from './cells.js';
+import { glyph, menuButton, offered } from './controls.js';
+import { detailsSection } from './details.js';
+import { newFolder } from './edits.js';
+import { downloadAction, editActions, pinAction, shareAction } from './file-actions.js';
+import { FolderView } from './folder-view.js';
+import { historySection } from './history.js';
+import { errorText, h } from './node.js';
+import { filePreview, noPreview } from './preview.js';
+import { parentLink } from './route.js';
+import { nameOf } from './stored.js';
+import { syncPanel } from './sync-state.js';
+import { versionBanner } from './versions.js';
+import { showViewer } from './viewer.js';
+
+/** @import { Browsed, Stored } from './stored.js' */
+
+const TABS = ['Files', 'Versions', 'Details'];
+const NO_FOLDER = 'Open a folder to add files to it.';
+
+const section = /** @type {HTMLElement} */ (document.getElementById('entry'));
+
+export class EntryPage {
+  /** @type {FolderView | undefined} Set once its first items are shown. */
+  shownFolder;
+  /** @type {FolderView | undefined} */
+  #folder;
+  /** @type {Stored | undefined} */
+  #stored;
+  #closed = new AbortController();
+  #actions = h('div', { class: 'buttons' });
+  #banner = h('div');
+  #tabs = h('div', { class: 'tabs', hidden: true });
+  #tab = TABS[0];
+  #preview = h('div', { class: 'preview', tabindex: -1 }, h('p', { class: 'muted' }, 'Loading …'));
+  #about = h('div', { class: 'about' });
+  #route;
+
+  /** @param {import('./folder-view.js').Route} route */
+  constructor(route) {
+    const { path } = route;
+    this.#route = route;
+    const parents = ['Files', ...path.slice(0, -1)].map((name, depth) => h('a', parentLink(route, depth), name));
+    const back = h('a', { id: 'back', class: 'button quiet square', ...parentLink(route, path.length - 1) },
+      glyph('left'), h('span', { class: 'visually-hidden' }, 'Back'));
+    const title = h('div', { class: 'title' },
+      h('div', { class: 'breadcrumbs' }, parents), h('h2', { id: 'entry-title' }, path.at(-1)));
+    this.#tabs.append(...TABS.map((tab) => h('button', { onclick: () => this.#showTab(tab) }, tab)));
+    section.replaceChildren(h('div', { class: 'toolbar' }, back, title, this.#actions),
+      path.length === 1 ? syncPanel(path[0]) : '', this.#banner, this.#tabs, this.#preview, this.#about);
+    setUploadTarget({ refusal: NO_FOLDER });
+  }
+
+  close() {
+    this.#closed.abort();
+    showViewer();
+    discard(this.#preview);
+    section.replaceChildren();
+    section.removeAttribute('data-editable');
+  }
+
+  /** @param {Node[]} explanation */
+  showFailure(...explanation) {
+    this.#preview.replaceChildren(h('div', { class: 'blank' }, explanation));
+  }
+
+  /**
+   * Shows the first or a new version.
+   * @param {Stored} stored
+   * @param {{answer?: Browsed, error?: Error}} content A folder's first page, or why there is no content.
+   */
+  async show(stored, { answer, error }) {
+    const { entry, item, refusal } = stored;
+    const before = this.#stored;
+    const focused = document.activeElement;
+    const isFolder = item.kind === 'directory' && !error;
+    this.#stored = stored;
+    section.toggleAttribute('data-editable', !refusal);
+    // A namesake that appears during an upload does not make this reference ambiguous.
+    const into = [entry.reference, ...stored.inside].join('/');
+    if (isFolder) setUploadTarget(refusal ? { refusal } : { into, title: nameOf(stored) });
+    else setUploadTarget({ refusal: NO_FOLDER });
+    // The Add menu stays open while uploads make new versions.
+    if (!isFolder || !this.#folder || before?.refusal !== refusal) this.#showActions(stored);
+    this.#banner.replaceChildren(versionBanner(entry) ?? '');
+    this.#tabs.hidden = !isFolder;
+    this.#showTab(isFolder ? this.#tab : TABS[0]);
+    if (!focused?.isConnected) section.closest('main')?.focus({ preventScroll: true });
+    if (isFolder) {
+      await this.#showFolder(stored, answer);
+      return;
+    }
+    this.#folder = undefined;
+    // A change to another file must not restart a video.
+    const isSame = before?.item.cid === item.cid && !this.#preview.querySelector('.bad');
+    if (error) this.showFailure(errorText(error));
+    else if (!isSame) await this.#showFile(stored);
+  }
+
+  /**
+   * @param {Stored} stored
+   * @param {Browsed} [answer]
+   */
+  async #showFolder(stored, answer) {
+    const { signal } = this.#closed;
+    if (!this.#folder) {
+      this.#folder = new FolderView(this.#route, stored, signal);
+      this.#preview.replaceChildren(this.#folder.element);
+    }
+    await this.#folder.show(stored, answer);
+    if (signal.aborted || this.#stored !== stored) return;
+    this.shownFolder = this.#folder;
+    showViewer(this.#folder);
+  }
+
+  /** @param {Stored} stored */
+  async #showFile(stored) {
+    const reason = {
+      symlink: 'This is a symbolic link.',
+      encrypted: 'This is encrypted and has no name. Read it with p2p-node get and its key.',
+    }[stored.item.kind];
+    const shown = reason ? noPreview(stored, reason) : await filePreview(stored, this.#closed.signal).catch(errorText);
+    if (this.#stored?.item.cid === stored.item.cid) this.#preview.replaceChildren(shown);
+  }
+
+  /**
+   * A folder has tabs, because its list may be too long to scroll past. A file shows everything.
+   * @param {string} tab
+   */
+  #showTab(tab) {
+    const stored = this.#stored;
+    if (!stored) return;
+    this.#tab = tab;
+    for (const button of this.#tabs.children) button.ariaPressed = String(button.textContent === tab);
+    this.#preview.hidden = tab !== 'Files';
+    this.#about.replaceChildren(...offered([
+      (this.#tabs.hidden || tab === 'Versions') && historySection(stored.entry, stored.inside, stored.item),
+      (this.#tabs.hidden || tab === 'Details') && detailsSection(stored),
+    ]));
+    this.#folder?.list.draw();
+  }
+
+  /** @param {Stored} stored */
+  #showActions(stored) {
+    const latest = () => this.#stored ?? stored;
+    const isFolder = stored.item.kind === 'directory';
+    const leave = () => this.#closed.signal.aborted || history.back();
+    const more = menuButton('More actions', () => [
+      downloadAction(latest()), pinAction(latest()), ...editActions([latest()], leave),
+    ]);
+    more.id = 'more';
+    const download = isFolder ? null : downloadAction(stored);
+    if (download) {
+      download.id = 'download';
+      download.classList.add('primary');
+      download.replaceChildren(glyph('download'), h('span', {}, 'Download'));
+    }
+    const add = isFolder && !stored.refusal && addButton({ newFolder: () => newFolder(latest()) });
+    this.#actions.replaceChildren(...offered([more, shareAction(stored), download, add]));
+  }
+}

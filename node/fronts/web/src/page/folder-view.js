@@ -1,0 +1,229 @@
+// The content of the open folder: loads it in the chosen order, and follows its new versions.
+import { TYPING_PAUSE_MS, searchDeep } from './deep-search.js';
+import { actionButton } from './dialog.js';
+import { downloadAction, downloadZip, editActions, shareAction } from './file-actions.js';
+import { typeIcon, typeOf } from './file-types.js';
+import { Items, PAGE_ITEMS } from './items.js';
+import { Listing } from './listing.js';
+import { errorText, formatSize, h, plural } from './node.js';
+import { placeAt } from './places.js';
+import { address, photoAddress } from './route.js';
+import { browse, childOf, exactReference, thumbnailUrl } from './stored.js';
+
+/** @import { Item } from './items.js' */
+/** @import { Browsed, Child, Stored } from './stored.js' */
+/** @typedef {{path: string[], query: string}} Route */
+
+/** Pause before asking again while the daemon reads when pictures were taken. */
+const DATING_PAUSE_MS = 500;
+
+/**
+ * Returns the query for the first page of the folder at an address.
+ * @param {Route} route
+ */
+export function firstPageQuery({ path, query }) {
+  const { sort, descending, search } = placeAt(address(path, query));
+  return { sort, descending, ...(search && { search }), limit: PAGE_ITEMS };
+}
+
+export class FolderView {
+  /** Whether the folder has nothing but pictures. */
+  isAlbum = false;
+  #loading = new AbortController();
+  #isShown = false;
+  #route;
+  #place;
+  #listing;
+
+  /**
+   * @param {Route} route
+   * @param {Stored} folder
+   * @param {AbortSignal} signal Ends the view.
+   */
+  constructor(route, folder, signal) {
+    this.folder = folder;
+    this.#route = route;
+    this.#place = placeAt(address(route.path, route.query));
+    this.#listing = new Listing({
+      place: this.#place,
+      signal,
+      searchLabel: 'Search this folder',
+      onChange: () => {
+        this.#listing.count.textContent = 'Loading …';
+        this.#reloadIn(this.#place.search ? TYPING_PAUSE_MS : 0);
+      },
+      selectionActions: (items) => this.#selectionActions(items),
+      menuActions: (item) => this.#menuActions(item),
+    });
+    this.#listing.selection.bar.id = 'edit';
+    this.#listing.count.textContent = 'Loading …';
+    this.element = this.#listing.element;
+    this.list = this.#listing.list;
+    signal.addEventListener('abort', () => this.#loading.abort());
+  }
+
+  /**
+   * @param {Stored} folder
+   * @param {Browsed} [answer] To the present `firstPageQuery`.
+   */
+  async show(folder, answer) {
+    this.folder = folder;
+    const signal = this.#supersede();
+    try {
+      const isUsable = answer && !this.#chooseLayout(answer);
+      await this.#load(signal, isUsable ? answer : undefined);
+    } catch (error) {
+      if (signal.aborted) return;
+      const retry = actionButton('Try again', () => this.show(this.folder));
+      this.#listing.show(new Items(0, () => [], []), '', [errorText(error), retry]);
+    }
+  }
+
+  /**
+   * Returns the address of an item's own page.
+   * @param {string[]} inside
+   */
+  addressOf(...inside) {
+    return address([...this.#route.path, ...inside], this.#route.query);
+  }
+
+  /**
+   * Returns the position of a name in the present order, or -1.
+   * @param {string} name
+   */
+  async indexOf(name) {
+    const known = this.list.items.indexOf(name);
+    if (known >= 0) return known;
+    const query = { ...firstPageQuery(this.#route), find: name, limit: 0 };
+    return (await browse(exactReference(this.folder), query)).index ?? -1;
+  }
+
+  #supersede() {
+    this.#loading.abort();
+    this.#loading = new AbortController();
+    return this.#loading.signal;
+  }
+
+  /** @param {number} milliseconds */
+  #reloadIn(milliseconds) {
+    const signal = this.#supersede();
+    setTimeout(() => signal.aborted || this.show(this.folder), milliseconds);
+  }
+
+  /**
+   * Returns whether the order has changed. A folder that is being looked at stays as it is.
+   * @param {Browsed} answer
+   */
+  #chooseLayout({ pictures, total }) {
+    const place = this.#place;
+    if (place.isChosen || place.search || this.list.items.total) return false;
+    const before = place.sort;
+    place.layout = pictures > total / 2 ? 'grid' : 'rows';
+    place.sort = place.layout === 'grid' ? 'taken' : 'name';
+    return place.sort !== before;
+  }
+
+  /**
+   * @param {AbortSignal} signal
+   * @param {Browsed} [known]
+   */
+  async #load(signal, known) {
+    const { folder } = this;
+    const reference = exactReference(folder);
+    const query = firstPageQuery(this.#route);
+    const answer = known ?? await browse(reference, query, signal);
+    /** @param {Browsed} page */
+    const itemsOf = (page) => page.entries.map((child) => this.#itemOf(childOf(folder, child), answer.pictures > 0));
+    const items = new Items(answer.total,
+      async (offset, limit) => itemsOf(await browse(reference, { ...query, offset, limit })), itemsOf(answer));
+    // What is on the screen is replaced in one step.
+    await items.load(this.list.range.start, this.list.range.end, signal);
+    signal.throwIfAborted();
+    this.isAlbum = answer.pictures === answer.total;
+    this.#listing.hasPictures = answer.pictures > 0;
+    const dating = answer.undated ? `reading the dates of ${plural(answer.undated, 'picture')} …` : '';
+    this.#render(items, query.search ? 'searching in folders …' : dating || formatSize(answer.size));
+    if (query.search) {
+      const { lines, note } = await searchDeep({ text: query.search, reference }, signal);
+      signal.throwIfAborted();
+      items.deeper = lines.flatMap((line) => this.#deeperItem(line, line.path.slice(reference.length + 1).split('/')));
+      this.#render(items, note);
+    }
+    if (answer.undated) this.#reloadIn(DATING_PAUSE_MS);
+  }
+
+  /**
+   * @param {Items} items
+   * @param {string} note
+   */
+  #render(items, note) {
+    const { search } = this.#place;
+    const noun = this.isAlbum && items.total ? 'picture' : 'item';
+    const summary = [plural(items.total, search ? 'result' : noun), note].filter(Boolean).join(', ');
+    const hint = this.folder.refusal ? '' : 'Drop files here, or press Add.';
+    const empty = [typeIcon(this.folder.item), h('strong', {}, 'This folder is empty.'), hint];
+    this.#listing.show(items, summary, search ? [`No name here contains “${search}”.`] : empty);
+    if (!this.#isShown) this.list.resume();
+    this.#isShown = true;
+  }
+
+  /**
+   * @param {Stored} stored
+   * @param {boolean} isAmongPictures
+   * @returns {Item}
+   */
+  #itemOf(stored, isAmongPictures) {
+    const { item } = stored;
+    const inViewer = item.picture || (isAmongPictures && typeOf(item) === 'video');
+    return {
+      ...item,
+      key: item.name,
+      date: item.taken ?? item.modified,
+      href: inViewer ? photoAddress(this.#route, item.name) : this.addressOf(item.name),
+      thumbnail: item.picture ? thumbnailUrl(stored) : undefined,
+      inViewer,
+    };
+  }
+
+  /**
+   * @param {Child} item
+   * @param {string[]} path Below this folder.
+   * @returns {Item[]} None for a direct child, which is listed already.
+   */
+  #deeperItem(item, path) {
+    if (path.length < 2) return [];
+    const stored = { ...this.folder, inside: [...this.folder.inside, ...path], item };
+    const thumbnail = typeOf(item) === 'picture' ? thumbnailUrl(stored) : undefined;
+    const note = `in ${path.slice(0, -1).join(' / ')}`;
+    return [{ ...item, key: path.join('/'), href: this.addressOf(...path), note, thumbnail, isDeeper: true }];
+  }
+
+  /**
+   * @param {Item[]} items
+   * @returns {import('./controls.js').Actions}
+   */
+  #selectionActions(items) {
+    const chosen = items.map((item) => childOf(this.folder, item));
+    const isAll = !this.#place.search && items.length === this.list.items.count;
+    const zip = () => downloadZip(exactReference(this.folder), isAll ? [] : items.map(({ name }) => name));
+    const isFile = items.length === 1 && items[0].kind === 'file';
+    return [
+      isFile ? downloadAction(chosen[0]) : actionButton('Download ZIP', zip),
+      ...editActions(chosen, () => this.#listing.selection.clear()),
+    ];
+  }
+
+  /**
+   * @param {Item} item
+   * @returns {import('./controls.js').Actions}
+   */
+  #menuActions(item) {
+    const stored = childOf(this.folder, item);
+    return [
+      downloadAction(stored),
+      shareAction(stored),
+      item.kind === 'file' && h('a', { href: this.addressOf(item.name) }, 'Versions and details'),
+      ...editActions([stored], () => this.#listing.selection.clear()),
+    ];
+  }
+}

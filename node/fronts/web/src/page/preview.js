@@ -1,0 +1,91 @@
+// Shows a file in the page: a picture, a video, audio, a PDF or text.
+import { typeIcon } from './file-types.js';
+import { contentUrl, formatSize, h } from './node.js';
+import { contentReference, nameOf, thumbnailUrl } from './stored.js';
+
+/** @import { Stored } from './stored.js' */
+
+/** A browser lays out this much text without a noticeable pause. */
+const TEXT_BYTES = 256 * 1024;
+
+/**
+ * @param {Stored} stored
+ * @param {(Node | string)[]} explanation
+ * @returns {HTMLElement}
+ */
+export const noPreview = ({ item }, ...explanation) => h('div', { class: 'blank' }, typeIcon(item), explanation);
+
+/**
+ * The original of a picture is not shown unasked: it may be too large for the browser.
+ * @param {Stored} stored
+ * @returns {HTMLImageElement}
+ */
+export function picturePreview(stored) {
+  const original = contentUrl(contentReference(stored));
+  const image = h('img', { src: `${thumbnailUrl(stored)}&size=large`, alt: nameOf(stored), draggable: 'false' });
+  image.addEventListener('error', () => image.replaceWith(noPreview(stored, 'This picture cannot be shown here.',
+    h('a', { href: original, target: '_blank' }, 'Open the original'))));
+  // A thumbnail does not move.
+  if (/\.gif$/i.test(nameOf(stored))) image.addEventListener('load', () => { image.src = original; }, { once: true });
+  return image;
+}
+
+/**
+ * @param {Stored} stored
+ * @param {'audio' | 'video'} tag
+ * @returns {HTMLMediaElement}
+ */
+export function player(stored, tag) {
+  const src = contentUrl(contentReference(stored));
+  const element = h(tag, { src, controls: true, playsinline: true, preload: 'metadata', 'aria-label': nameOf(stored) });
+  element.addEventListener('error', () => {
+    element.replaceWith(noPreview(stored, 'This browser cannot play this file. Download it to play it.'));
+  });
+  return element;
+}
+
+/**
+ * Returns nothing for binary data.
+ * @param {Uint8Array} bytes
+ * @param {boolean} isPart Then the bytes may end inside a character.
+ */
+function decodeText(bytes, isPart) {
+  const encoding = { '255,254': 'utf-16le', '254,255': 'utf-16be' }[bytes.subarray(0, 2).join()] ?? 'utf-8';
+  let text;
+  try {
+    text = new TextDecoder(encoding, { fatal: true }).decode(bytes, { stream: isPart });
+  } catch {
+    // Text from older programs is told from binary data by having no control characters.
+    text = new TextDecoder('windows-1252').decode(bytes);
+    if (/[^\P{Cc}\s]/u.test(text)) return undefined;
+  }
+  return text.includes('\0') ? undefined : text;
+}
+
+/**
+ * Goes by the content type that the daemon sends, because a name need not have the extension of its file.
+ * @param {Stored} stored
+ * @param {AbortSignal} signal
+ * @returns {Promise<HTMLElement>}
+ */
+export async function filePreview(stored, signal) {
+  if (stored.item.size === 0) return noPreview(stored, 'This file is empty.');
+  const url = contentUrl(contentReference(stored));
+  const response = await fetch(url, { headers: { range: `bytes=0-${TEXT_BYTES - 1}` }, signal });
+  if (!response.ok) throw new Error('No connected machine has this file.');
+  const type = response.headers.get('content-type') ?? '';
+  const bytes = new Uint8Array(await response.arrayBuffer());
+  if (type.startsWith('image/')) return picturePreview(stored);
+  if (type.startsWith('video/')) return player(stored, 'video');
+  if (type.startsWith('audio/')) return player(stored, 'audio');
+  if (type === 'application/pdf') {
+    const link = h('a', { href: url, target: '_blank' }, 'Open the PDF by itself');
+    if (navigator.pdfViewerEnabled === false) return noPreview(stored, 'This browser shows no PDF in a page.', link);
+    return h('div', {}, h('iframe', { src: url, title: nameOf(stored) }), link);
+  }
+  const isPart = stored.item.size > bytes.length;
+  const text = decodeText(bytes, isPart);
+  if (text === undefined) return noPreview(stored, 'There is no preview for this type of file.');
+  return h('div', {}, h('pre', { tabindex: 0, role: 'region', 'aria-label': `Text of ${nameOf(stored)}` }, text),
+    isPart ? h('p', { class: 'muted' }, `These are the first ${formatSize(TEXT_BYTES)}. Download the rest.`) : null);
+}

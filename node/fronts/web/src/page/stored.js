@@ -1,0 +1,99 @@
+// Describes a stored file or folder, and makes the references that read, edit and share it.
+import { contentUrl, get } from './node.js';
+
+/** @typedef {{kind: string, reference: string, target?: string, isCurrent: boolean, editable?: boolean}} Access */
+/** @typedef {import('./reports.js').FoundEntry & Access} Entry A version of a name. */
+
+/**
+ * @typedef {object} Child
+ * @property {string} name
+ * @property {string} kind
+ * @property {string} cid
+ * @property {number} size
+ * @property {string | null} [modified]
+ * @property {string | null} [taken]
+ * @property {boolean} [picture]
+ */
+
+/**
+ * @typedef {object} Contents
+ * @property {string | null} refusal
+ * @property {number} total
+ * @property {number} pictures
+ * @property {number} undated
+ * @property {number | null} index
+ * @property {Child[]} entries
+ */
+
+/** @typedef {Child & Contents} Browsed */
+
+/**
+ * @typedef {object} Stored
+ * @property {Entry} entry
+ * @property {string[]} inside Its path within the entry.
+ * @property {Child} item
+ * @property {string | null} [refusal] Why it cannot be edited.
+ */
+
+/**
+ * @param {string} reference
+ * @param {Record<string, string | number | boolean>} query
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<Browsed>}
+ */
+export async function browse(reference, query, signal) {
+  const [answer] = await get('browse', { reference, ...query }, signal);
+  return answer;
+}
+
+/**
+ * @param {Stored} folder
+ * @param {Child} item
+ * @returns {Stored}
+ */
+export const childOf = (folder, item) => ({ ...folder, inside: [...folder.inside, item.name], item });
+
+/** @param {Stored} stored */
+export const nameOf = ({ entry, inside }) => inside.at(-1) ?? entry.name;
+
+/**
+ * Returns the reference to this very version.
+ * @param {Stored} stored
+ */
+export const exactReference = ({ entry, inside }) => [entry.source, ...inside].join('/');
+
+/**
+ * Returns a reference that follows new versions.
+ * @param {{entry: Pick<Entry, 'name' | 'reference' | 'target'>, inside: string[]}} stored
+ */
+export function lastingReference({ entry, inside }) {
+  return [entry.target === entry.name ? entry.name : entry.reference, ...inside].join('/');
+}
+
+/**
+ * Only a name gives the key and the original file name. A CID can be cached, and outlasts its version.
+ * @param {Stored} stored
+ */
+export function contentReference({ entry, inside }) {
+  return [inside.length && entry.kind !== 'encrypted' ? entry.cid : entry.source, ...inside].join('/');
+}
+
+/**
+ * Returns a thumbnail's address, without the size. By CID it stays in the browser's cache when its folder changes.
+ * @param {Stored} stored
+ */
+export function thumbnailUrl(stored) {
+  const reference = stored.entry.kind === 'encrypted' ? exactReference(stored) : stored.item.cid;
+  return contentUrl(reference, { v: stored.item.cid }).replace('/content/', '/thumbnail/');
+}
+
+/**
+ * Says why an entry cannot be edited, if so.
+ * @param {Entry} entry
+ * @param {string | null} [refusal] The daemon's reason.
+ */
+export function refusalOf(entry, refusal) {
+  if (refusal || entry.editable) return refusal;
+  if (!entry.target) return `${entry.name} was added without a name, so it cannot be changed.`;
+  return entry.changeable ? 'Open the current version to change it.' : `Another machine has added ${entry.name}.`;
+}

@@ -1,0 +1,37 @@
+// Recognises swipes, and lets the content follow the finger meanwhile.
+
+const SWIPE_PX = 50;
+/** The strip at the bottom of a video in which dragging seeks. */
+const CONTROLS_PX = 70;
+
+/**
+ * @param {HTMLElement} element Gets the distance so far as `--drag`.
+ * @param {Record<'left' | 'right' | 'down', () => unknown>} actions
+ */
+export function onSwipe(element, actions) {
+  /** @type {PointerEvent | undefined} */
+  let start;
+  const reset = () => {
+    start = undefined;
+    element.style.removeProperty('--drag');
+  };
+  element.addEventListener('pointerdown', (event) => {
+    const { target } = event;
+    const isSeeking = target instanceof HTMLVideoElement && event.offsetY > target.clientHeight - CONTROLS_PX;
+    reset();
+    // A second finger begins a pinch.
+    if (event.isPrimary && !event.button && !isSeeking && !element.matches('.zoomed, .pinched')) start = event;
+  });
+  element.addEventListener('pointermove', ({ clientX }) => {
+    if (start) element.style.setProperty('--drag', `${clientX - start.clientX}px`);
+  });
+  element.addEventListener('pointerleave', reset);
+  element.addEventListener('pointerup', ({ clientX, clientY }) => {
+    if (!start) return;
+    const across = clientX - start.clientX;
+    const down = clientY - start.clientY;
+    reset();
+    if (Math.abs(across) > Math.max(SWIPE_PX, Math.abs(down))) actions[across < 0 ? 'left' : 'right']();
+    else if (down > 2 * SWIPE_PX) actions.down();
+  });
+}

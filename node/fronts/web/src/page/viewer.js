@@ -1,0 +1,229 @@
+// The full-screen viewer. It lies over its folder and has one history entry, so Back returns to the same place.
+import { discard } from './cells.js';
+import { glyphButton, menuButton } from './controls.js';
+import { notifyError } from './dialog.js';
+import { downloadAction, editActions, shareAction } from './file-actions.js';
+import { contentUrl, errorText, formatSize, formatTime, h } from './node.js';
+import { picturePreview, player } from './preview.js';
+import { currentRoute } from './route.js';
+import { childOf, contentReference } from './stored.js';
+import { onSwipe } from './swipe.js';
+
+/** @import { FolderView } from './folder-view.js' */
+/** @import { Item } from './items.js' */
+
+/** How many other files are passed in search of the next picture. */
+const MAX_SKIPPED = 1000;
+/** A held arrow key changes the address only when it rests: Safari allows 100 changes in 10 s. */
+const REST_MS = 120;
+
+const notice = /** @type {HTMLElement} */ (document.getElementById('notice'));
+
+class Viewer {
+  #title = h('h2');
+  #facts = h('p');
+  #stage = h('div', { class: 'stage', tabindex: 0, autofocus: true, role: 'group', 'aria-label': 'Picture' });
+  #previous = glyphButton('left', 'Previous', () => this.#step(-1));
+  #next = glyphButton('right', 'Next', () => this.#step(1));
+  #zoom = glyphButton('zoom', 'Original size', () => this.#toggleZoom());
+  #closed = new AbortController();
+  /** Steps run one after the other, so no key is lost while a page of the folder loads. */
+  #steps = Promise.resolve();
+  /** @type {Item | undefined} */
+  #item;
+  /** @type {Item | undefined} Shown if the item is removed. */
+  #successor;
+  /** @type {Map<string, HTMLElement>} The picture and, hidden, its neighbours. */
+  #slides = new Map();
+  #dialog;
+  #view;
+
+  /** @param {FolderView} view */
+  constructor(view) {
+    this.#view = view;
+    const leave = () => this.#dialog.close();
+    const download = () => this.#item && downloadAction(childOf(view.folder, this.#item))?.click();
+    const bar = h('div', { class: 'viewer-bar' },
+      glyphButton('close', 'Close', leave),
+      h('div', { class: 'title', role: 'status' }, this.#title, this.#facts),
+      this.#zoom, glyphButton('download', 'Download', download), menuButton('More actions', () => this.#actions()));
+    this.#previous.classList.add('previous');
+    this.#next.classList.add('next');
+    // Outside the dialog, the notice's Undo could not be reached.
+    this.#dialog = /** @type {HTMLDialogElement} */ (h('dialog', { class: 'viewer', 'aria-label': 'Picture viewer' },
+      bar, this.#stage, this.#previous, this.#next, notice));
+    const { signal } = this.#closed;
+    this.#dialog.addEventListener('close', () => history.back(), { signal });
+    addEventListener('keydown', (event) => this.#onKey(event), { signal });
+    visualViewport?.addEventListener('resize', () => {
+      this.#stage.classList.toggle('pinched', Number(visualViewport?.scale) > 1.01);
+    }, { signal });
+    this.#stage.addEventListener('dblclick', () => this.#toggleZoom());
+    onSwipe(this.#stage, { left: () => this.#step(1), right: () => this.#step(-1), down: leave });
+    document.body.append(this.#dialog);
+    this.#dialog.showModal();
+  }
+
+  close() {
+    this.#closed.abort();
+    document.querySelector('body > footer')?.append(notice);
+    this.#dialog.close();
+    discard(this.#dialog);
+  }
+
+  /** @param {string} name */
+  async open(name) {
+    this.#title.textContent = name;
+    try {
+      const index = await this.#view.indexOf(name);
+      const [item] = index < 0 ? [] : await this.#view.list.items.load(index, index + 1);
+      if (!item) throw new Error('There is no such picture. It may have been removed.');
+      this.#show(item);
+    } catch (error) {
+      this.#stage.replaceChildren(h('div', { class: 'slide' }, errorText(error)));
+      this.#previous.hidden = true;
+      this.#next.hidden = true;
+    }
+  }
+
+  /** Follows a new version of the folder. */
+  refresh() {
+    if (this.#item) this.#showSurroundings(this.#item).catch(notifyError);
+  }
+
+  /**
+   * @param {number} start
+   * @param {number} direction
+   */
+  async #neighbour(start, direction) {
+    const { items } = this.#view.list;
+    for (let distance = 1; distance <= MAX_SKIPPED; distance += 1) {
+      const index = start + direction * distance;
+      if (index < 0 || index >= items.count) break;
+      const [item] = await items.load(index, index + 1);
+      if (item.inViewer) return item;
+    }
+    return undefined;
+  }
+
+  /** @param {number} direction */
+  #step(direction) {
+    this.#steps = this.#steps.then(async () => {
+      if (!this.#item) return;
+      const index = await this.#view.indexOf(this.#item.name);
+      const item = index < 0 ? this.#successor : await this.#neighbour(index, direction);
+      if (item) this.#show(item);
+    }).catch(notifyError);
+  }
+
+  /** @param {Item} item */
+  #slideOf(item) {
+    const key = `${item.cid}/${item.name}`;
+    let slide = this.#slides.get(key);
+    if (slide) return slide;
+    const stored = childOf(this.#view.folder, item);
+    const medium = item.thumbnail ? picturePreview(stored) : player(stored, 'video');
+    // The grid's thumbnail is there at once, and stands in until the large one arrives.
+    const draft = item.thumbnail && h('img', { class: 'draft', alt: '', src: `${item.thumbnail}&size=small` });
+    for (const outcome of ['load', 'error']) medium.addEventListener(outcome, () => draft?.remove());
+    slide = /** @type {HTMLElement} */ (h('div', { class: 'slide', hidden: true }, draft, medium));
+    this.#slides.set(key, slide);
+    this.#stage.append(slide);
+    return slide;
+  }
+
+  /** @param {Item} item */
+  #show(item) {
+    const { signal } = this.#closed;
+    if (signal.aborted) return;
+    if (this.#stage.matches('.zoomed')) this.#toggleZoom();
+    this.#item = item;
+    this.#title.textContent = item.name;
+    this.#zoom.hidden = !item.thumbnail;
+    const current = this.#slideOf(item);
+    for (const slide of this.#stage.children) slide.hidden = slide !== current;
+    setTimeout(() => {
+      const isResting = this.#item === item && !signal.aborted && currentRoute().photo;
+      if (isResting) history.replaceState(history.state, '', item.href);
+    }, REST_MS);
+    this.refresh();
+  }
+
+  /** @param {Item} item */
+  async #showSurroundings(item) {
+    const index = await this.#view.indexOf(item.name);
+    if (index < 0) return;
+    const next = await this.#neighbour(index, 1);
+    const previous = await this.#neighbour(index, -1);
+    if (this.#item !== item || this.#closed.signal.aborted) return;
+    const position = this.#view.isAlbum && `${index + 1} of ${this.#view.list.items.count}`;
+    const facts = [position, item.date && formatTime(item.date), formatSize(item.size)];
+    this.#facts.textContent = facts.filter(Boolean).join(' · ');
+    this.#successor = next ?? previous;
+    this.#next.hidden = !next;
+    this.#previous.hidden = !previous;
+    if (document.activeElement?.matches('[hidden]')) this.#stage.focus();
+    const ahead = [next, previous].flatMap((other) => (other?.thumbnail ? other : []));
+    const wanted = [item, ...ahead].map((other) => this.#slideOf(other));
+    for (const [key, slide] of this.#slides) {
+      if (wanted.includes(slide)) continue;
+      discard(slide);
+      this.#slides.delete(key);
+    }
+  }
+
+  #toggleZoom() {
+    const stage = this.#stage;
+    const image = stage.querySelector('.slide:not([hidden]) > img:not(.draft)');
+    const isZoomed = stage.classList.toggle('zoomed', Boolean(image) && !stage.matches('.zoomed'));
+    this.#zoom.ariaPressed = String(isZoomed);
+    if (!isZoomed || !this.#item) return;
+    const centre = () => image.scrollIntoView({ block: 'center', inline: 'center' });
+    centre();
+    stage.focus();
+    // The thumbnail stays if the browser does not know the original's format.
+    const src = contentUrl(contentReference(childOf(this.#view.folder, this.#item)));
+    h('img', { src, onload: () => Object.assign(image, { src, onload: centre }) });
+  }
+
+  #actions() {
+    if (!this.#item) return [];
+    const stored = childOf(this.#view.folder, this.#item);
+    const page = this.#view.addressOf(this.#item.name);
+    const successor = this.#successor;
+    return [
+      shareAction(stored),
+      h('button', { onclick: () => location.replace(page) }, 'Versions and details'),
+      ...editActions([stored], () => (successor ? this.#show(successor) : this.#dialog.close())),
+    ];
+  }
+
+  /** @param {KeyboardEvent} event */
+  #onKey(event) {
+    const direction = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+    const usesArrows = document.activeElement?.closest('video, .zoomed, dialog:not(.viewer)');
+    if (!direction || usesArrows || event.altKey || event.metaKey) return;
+    event.preventDefault();
+    this.#step(direction);
+  }
+}
+
+/** @type {Viewer | undefined} */
+let viewer;
+
+/**
+ * Opens, updates or closes the viewer, as the address says.
+ * @param {FolderView} [view] The open folder.
+ */
+export function showViewer(view) {
+  const { photo } = currentRoute();
+  if (!view || !photo) {
+    viewer?.close();
+    viewer = undefined;
+  } else if (viewer) {
+    viewer.refresh();
+  } else {
+    viewer = new Viewer(view);
+    viewer.open(photo);
+  }
+}

@@ -1,0 +1,195 @@
+// Lays out any number of rows or tiles, of which only those near the screen exist, and moves the focus among them.
+import { discard } from './cells.js';
+import { notifyError } from './dialog.js';
+import { Items } from './items.js';
+import { h } from './node.js';
+
+/** @import { Item } from './items.js' */
+/** @import { Place } from './places.js' */
+
+const ROW_REM = 3.25;
+const MIN_TILE_PX = 160;
+const MIN_COLUMNS = 3;
+/** Drawn above and below the screen. */
+const SPARE_PX = 150;
+
+const scroller = /** @type {HTMLElement} */ (document.getElementById('main'));
+
+/**
+ * @typedef {object} Painter
+ * @property {(item: Item) => HTMLElement} create
+ * @property {(cell: HTMLElement, item: Item) => void} refresh Called for each cell whenever the list is drawn.
+ * @property {(items: Item[]) => void} onDrawn
+ */
+
+/** @param {Element} cell */
+export const indexOfCell = (cell) => Number(cell.ariaPosInSet) - 1;
+
+export class VirtualList {
+  /** @type {HTMLElement} */
+  element = h('ul', { 'aria-label': 'Files and folders' });
+  items = new Items(0, () => [], []);
+  /** The indices that were drawn last. The end is exclusive. */
+  range = { start: 0, end: 0 };
+  /** @type {Map<string, HTMLElement>} By what they show, so a new version keeps the thumbnails and the focus. */
+  #cells = new Map();
+  #columns = 1;
+  #cellHeight = 1;
+  #isLoading = false;
+  #place;
+  #painter;
+
+  /**
+   * @param {Place} place
+   * @param {Painter} painter
+   * @param {AbortSignal} [signal] Ends the list.
+   */
+  constructor(place, painter, signal) {
+    this.#place = place;
+    this.#painter = painter;
+    const observer = new ResizeObserver(() => this.draw());
+    observer.observe(scroller);
+    signal?.addEventListener('abort', () => observer.disconnect());
+    scroller.addEventListener('scroll', () => {
+      if (this.element.offsetHeight) place.scrollTop = scroller.scrollTop;
+      this.draw();
+    }, { signal });
+    this.element.addEventListener('keydown', (event) => this.#onKey(event));
+    this.element.addEventListener('focusin', () => {
+      const cell = document.activeElement?.closest('li');
+      if (cell) place.active = indexOfCell(cell);
+      this.#setTabStops();
+    });
+  }
+
+  /** @param {Items} items */
+  show(items) {
+    const place = this.#place;
+    const control = this.#focusedControl();
+    const moved = control ? items.indexOf(this.items.at(place.active)?.key ?? '') : -1;
+    place.active = Math.max(0, moved < 0 ? Math.min(place.active, items.total - 1) : moved);
+    this.items = items;
+    this.draw();
+    if (control) this.#focusActive(control);
+  }
+
+  /** Returns to where the list was left. */
+  resume() {
+    this.#measure();
+    scroller.scrollTop = this.#place.scrollTop;
+    this.draw();
+    if (document.activeElement === scroller) this.#focusActive('a');
+  }
+
+  #measure() {
+    const { style, clientWidth } = this.element;
+    const isGrid = this.#place.layout === 'grid';
+    const rem = parseFloat(getComputedStyle(document.documentElement).fontSize);
+    this.#columns = isGrid ? Math.max(MIN_COLUMNS, Math.floor(clientWidth / MIN_TILE_PX)) : 1;
+    this.#cellHeight = Math.round(isGrid ? clientWidth / this.#columns : ROW_REM * rem);
+    style.setProperty('--columns', `${this.#columns}`);
+    style.setProperty('--cell-height', `${this.#cellHeight}px`);
+    style.height = `${Math.ceil(this.items.total / this.#columns) * this.#cellHeight}px`;
+  }
+
+  draw() {
+    if (!this.element.clientWidth) return;
+    this.#measure();
+    const { items } = this;
+    const top = scroller.getBoundingClientRect().top - this.element.getBoundingClientRect().top;
+    const bottom = top + scroller.clientHeight;
+    const start = Math.max(0, Math.floor((top - SPARE_PX) / this.#cellHeight) * this.#columns);
+    const end = Math.min(items.total, Math.ceil((bottom + SPARE_PX) / this.#cellHeight) * this.#columns);
+    this.range = { start, end };
+    const indices = Array.from({ length: end - start }, (_, offset) => start + offset);
+    const present = indices.flatMap((index) => items.at(index) ?? []);
+    if (present.length < indices.length) this.#loadRange();
+    // The cell with the focus stays when it leaves the screen.
+    const { active } = this.#place;
+    if (!indices.includes(active)) {
+      if (this.#focusedControl() && items.at(active)) indices.push(active);
+      else if (top > 0 || !this.#place.scrollTop) this.#place.active = start;
+    }
+    this.#arrange(indices.sort((a, b) => a - b));
+    this.#setTabStops();
+    this.#painter.onDrawn(present);
+  }
+
+  /** One request at a time, so dragging the scroll bar does not fetch all that it passes. */
+  #loadRange() {
+    if (this.#isLoading) return;
+    this.#isLoading = true;
+    const { items } = this;
+    items.load(this.range.start, this.range.end).finally(() => { this.#isLoading = false; }).then(
+      () => requestAnimationFrame(() => this.draw()),
+      (error) => (items === this.items ? notifyError(error) : this.draw()));
+  }
+
+  /** @param {number[]} indices Ascending: screen readers follow the order of the document. */
+  #arrange(indices) {
+    /** @type {Map<string, HTMLElement>} */
+    const cells = new Map();
+    for (const index of indices) {
+      const item = this.items.at(index);
+      const key = JSON.stringify(item ? [this.#place.layout, item.href, item.cid, item.date, item.note] : index);
+      const cell = this.#cells.get(key) ?? (item ? this.#painter.create(item) : h('li', { class: 'awaited' }));
+      cell.ariaPosInSet = `${index + 1}`;
+      cell.ariaSetSize = `${this.items.total}`;
+      cell.style.top = `${Math.floor(index / this.#columns) * this.#cellHeight}px`;
+      cell.style.left = `${(100 * (index % this.#columns)) / this.#columns}%`;
+      if (item) this.#painter.refresh(cell, item);
+      cells.set(key, cell);
+    }
+    for (const [key, cell] of this.#cells) if (!cells.has(key)) discard(cell);
+    this.#cells = cells;
+    let next = this.element.firstElementChild;
+    for (const cell of cells.values()) {
+      if (cell === next) next = cell.nextElementSibling;
+      else this.element.insertBefore(cell, next);
+    }
+  }
+
+  /** Tab passes through one cell only, or it would never get past a long list. */
+  #setTabStops() {
+    for (const cell of this.#cells.values()) {
+      const stop = indexOfCell(cell) === this.#place.active ? '0' : '-1';
+      for (const control of cell.querySelectorAll(`:is(a, input, button):not([tabindex="${stop}"])`)) {
+        control.setAttribute('tabindex', stop);
+      }
+    }
+  }
+
+  /** Returns the tag of the control that has the focus, if that is in the list. */
+  #focusedControl() {
+    return this.element.contains(document.activeElement) ? document.activeElement?.localName : undefined;
+  }
+
+  /** @param {string} tag */
+  #focusActive(tag) {
+    const cell = this.element.querySelector(`[aria-posinset="${this.#place.active + 1}"]`);
+    const control = cell?.querySelector(tag) ?? cell?.querySelector('a');
+    if (control instanceof HTMLElement) control.focus({ preventScroll: true });
+    return cell;
+  }
+
+  /** @param {KeyboardEvent} event */
+  async #onKey(event) {
+    const { items } = this;
+    const line = this.#columns;
+    const screen = line * Math.max(1, Math.floor(scroller.clientHeight / this.#cellHeight) - 2);
+    const sideways = line > 1 ? 1 : 0;
+    const step = {
+      ArrowDown: line, ArrowUp: -line, ArrowRight: sideways, ArrowLeft: -sideways,
+      PageDown: screen, PageUp: -screen, End: items.total, Home: -items.total,
+    }[event.key];
+    if (!step || event.altKey || event.metaKey) return;
+    event.preventDefault();
+    const index = Math.max(0, Math.min(items.total - 1, this.#place.active + step));
+    await items.load(index, index + 1).catch(notifyError);
+    const control = this.#focusedControl();
+    if (!control) return;
+    this.#place.active = index;
+    this.draw();
+    this.#focusActive(control)?.scrollIntoView({ block: 'nearest' });
+  }
+}
