@@ -1,5 +1,9 @@
 // The table of machines, adding and excluding machines, and the technical details.
+import { actionButton, notify, openDialog } from './dialog.js';
+import { whatIfButton } from './drill.js';
 import { byId, formatDuration, formatSize, formatTime, get, h, machineName, plural, post, tableRow, update } from './node.js';
+import { redraw } from './parts.js';
+import { session } from './permissions.js';
 
 /** Number of samples in the traffic chart, one per second. */
 const SAMPLES = 120;
@@ -8,7 +12,7 @@ const STATE_STYLES = { online: 'good', excluded: 'muted', not_storing: 'muted' }
 const rates = [];
 let latest;
 
-const setRows = (id, rows) => update(byId(id).tBodies[0], rows);
+const setRows = (id, rows) => redraw(byId(id).tBodies[0], rows);
 
 /** Shows a snapshot from the daemon. */
 export function showNetwork(snapshot) {
@@ -32,17 +36,26 @@ function machineRow(machine, isPrivate) {
   const space = capacity
     ? [h('progress', { value: (1 - free / capacity).toFixed(2), 'aria-hidden': 'true' }), `${formatSize(free)} free of ${formatSize(capacity)}`]
     : '–';
+  const canExclude = session.owner && isPrivate && !machine.this && state !== 'excluded';
   return tableRow(
     [h('strong', { title: id }, machineName(id, machine.label)), machine.this ? h('span', { class: 'muted' }, ' this machine') : null, ...notes],
     h('span', { class: `badge ${STATE_STYLES[state] ?? 'warning'}` }, state === 'not_storing' && machine.role === 'light' ? 'light' : state.replace('_', ' ')),
     space,
     machine.connected ? 'now' : formatTime(machine.last_seen),
-    isPrivate && !machine.this && state !== 'excluded' ? h('button', { class: 'danger', onclick: () => exclude(machine) }, 'Exclude') : '');
+    h('div', { class: 'record-actions' }, whatIfButton(machine),
+      canExclude ? actionButton('Exclude', () => exclude(machine), { class: 'quiet' }) : null));
 }
 
-async function exclude({ peer_id: id, label }) {
-  const recovery = prompt(`Every machine except ${machineName(id, label)} gets a new network key. Enter the recovery code:`);
-  if (recovery) await post('network/rotate', { recovery, without: [id] }).catch((error) => alert(error.message));
+function exclude({ peer_id: id, label }) {
+  const name = machineName(id, label);
+  const input = h('input', { required: true, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+  const content = [
+    h('p', {}, `Every machine except ${name} gets a new network key. This cannot be undone.`),
+    h('label', { class: 'labelled' }, 'Recovery code', input),
+  ];
+  openDialog(`Exclude ${name}?`, content, 'Exclude', async () => {
+    notify(`${name} is locked out.`, await post('network/rotate', { recovery: input.value.trim(), without: [id] }));
+  });
 }
 
 async function joinInstructions() {
@@ -55,6 +68,7 @@ async function joinInstructions() {
 }
 
 for (const button of document.querySelectorAll('.add-machine')) {
+  button.hidden = !session.owner;
   button.addEventListener('click', async () => {
     const panel = button.nextElementSibling;
     const open = !panel.hasChildNodes();

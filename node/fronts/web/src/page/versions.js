@@ -1,10 +1,9 @@
-// Finds the version that an address stands for, and shows the other versions of its name.
-import { actionButton } from './dialog.js';
+// Finds the version that an address stands for, and says if it is not the only current one.
 import { formatSize, formatTime, get, h, publisherName } from './node.js';
-import { address } from './route.js';
-import { restore } from './trash.js';
-
-const exactReference = ({ publisher, name, version }) => `${publisher}/${name}@${version}`;
+import { awaited, note, record } from './parts.js';
+import { exactReference, itemAt } from './references.js';
+import { pathRefusal, restoreButton } from './restore.js';
+import { address, currentRoute } from './route.js';
 
 /** Returns the id and label of the machine that tells a line from its namesakes. */
 export const ownerOf = (line) => (line.owner ? [line.owner.peer_id, line.owner.label] : [line.publisher, line.publisher_label]);
@@ -16,7 +15,13 @@ function addressOf(line, query, inside = []) {
 /** Returns the address of a catalogue entry, or of a path in it. It follows the new versions of all machines. */
 export const entryAddress = (line, inside) => addressOf(line, line.hasNamesake && !line.owner ? { cid: line.cid } : {}, inside);
 
-const versionAddress = (line) => addressOf(line, { version: line.version });
+/**
+ * Returns the address of one version, or of a path in it.
+ * @param {import('./reports.js').VersionId} line
+ * @param {string[]} [inside]
+ */
+export const versionAddress = ({ name, publisher, version }, inside) => (
+  addressOf({ name, publisher }, { version }, inside));
 
 /**
  * Returns the version at an address, if there is one. `namesakes` are the catalogue's lines with that name, newest first.
@@ -42,37 +47,55 @@ export async function findEntry({ path: [name], query }, namesakes) {
   return line && { ...line, source: exactReference(line), reference, target, owner, versions, heads, isCurrent, changeable, editable: changeable && !version };
 }
 
-function restoreButton(entry, line, text) {
-  const run = async () => {
-    const { hash } = location;
-    await restore(exactReference(line), `version ${line.version} of ${line.name}`);
-    if (!entry.editable && location.hash === hash) location.hash = entryAddress(entry);
+/**
+ * Returns a function that goes from the page of an earlier version to the current one, unless the user has left it.
+ * @param {import('./reports.js').FoundEntry} entry
+ * @param {string[]} inside
+ */
+export function returnToCurrent(entry, inside) {
+  const { hash } = location;
+  const isEarlier = new URLSearchParams(currentRoute().query).has('version');
+  return () => {
+    if (isEarlier && location.hash === hash) location.hash = entryAddress(entry, inside);
   };
-  return entry.changeable ? actionButton(text, run) : null;
 }
 
-function versionRow(entry, line, verb) {
-  const [title, isCurrent] = [`Version ${line.version}`, line === entry.heads[0]];
-  return h('li', {},
-    h('div', {}, line.removed ? title : h('a', { href: isCurrent ? entryAddress(entry) : versionAddress(line) }, title), isCurrent ? ' (current)' : '',
-      h('div', { class: 'muted' }, `${publisherName(line)}, ${formatTime(line.time)} · ${line.removed ? 'removed' : formatSize(line.size)}`)),
-    verb && !line.removed ? restoreButton(entry, line, verb) : null);
+/**
+ * Offers to restore what is on display, and no more than that.
+ * @param {import('./reports.js').FoundEntry} entry
+ * @param {string[]} inside
+ */
+async function restoreOffer(entry, inside) {
+  const done = returnToCurrent(entry, inside);
+  if (!inside.length) return [restoreButton(entry, entry, { inside, text: 'Make current', done })];
+  if (await pathRefusal(entry)) return [];
+  const { kind } = await itemAt(exactReference(entry, inside));
+  const text = kind === 'directory' ? 'Restore this folder' : 'Restore this file';
+  return [restoreButton(entry, entry, { inside, text, done })];
 }
 
-/** Says that the version on display is not the current one, or that others were changed apart from it. */
+/** Says that the version on display is not the current one, or that others are in conflict with it. */
 export function versionBanner(entry) {
+  const inside = currentRoute().path.slice(1);
   if (!entry.isCurrent) {
-    return h('div', { id: 'others' }, h('p', {}, `This is version ${entry.version} of ${entry.name}, from ${publisherName(entry)}. `,
-      h('a', { href: entryAddress(entry) }, 'Open the current one')), restoreButton(entry, entry, 'Make current'));
+    const origin = `${publisherName(entry)}, ${formatTime(entry.time)}`;
+    return h('div', { id: 'others', class: 'earlier-version' },
+      h('p', {}, `This is version ${entry.version} of ${entry.name}, from ${origin}. `,
+        h('a', { href: entryAddress(entry, inside) }, 'Open the current one')),
+      awaited(restoreOffer(entry, inside), ''));
   }
   if (entry.heads.length < 2) return null;
-  return h('div', { id: 'others' }, h('p', {}, `${entry.name} was changed on several machines apart. Choose one; the rest stay under Versions.`),
-    h('ul', { class: 'listing versions' }, entry.heads.map((line, index) => versionRow(entry, line, index ? 'Make current' : 'Keep'))));
-}
-
-/** Lists the versions of all machines. */
-export function versionList(entry) {
-  if (entry.versions.length < 2) return null;
-  return h('div', { id: 'versions' }, h('h3', {}, 'Versions'),
-    h('ul', { class: 'listing versions' }, entry.versions.map((line) => versionRow(entry, line, line !== entry.heads[0] && 'Restore'))));
+  const done = returnToCurrent(entry, []);
+  const row = (line, index) => record({
+    text: [
+      h('a', { href: index ? versionAddress(line) : entryAddress(entry) }, `Version ${line.version}`),
+      index ? '' : ' (current)',
+      note(`${publisherName(line)}, ${formatTime(line.time)} · ${formatSize(line.size)}`),
+    ],
+    actions: [restoreButton(entry, line, { inside: [], text: index ? 'Make current' : 'Keep', done })],
+  });
+  return h('div', { id: 'others' },
+    h('p', {}, `Conflict: ${entry.name} was changed on ${entry.heads.map(publisherName).join(' and on ')}. `,
+      h('a', { href: '#conflicts' }, 'Compare them'), ', or choose one. The rest stay under Versions.'),
+    h('ul', { class: 'records' }, entry.heads.map(row)));
 }

@@ -1,0 +1,39 @@
+// The open alerts of all machines, and where this machine sends them.
+import { actionButton, notify } from './dialog.js';
+import { h, plural, post } from './node.js';
+import { note, record, redraw, withCode } from './parts.js';
+
+/** @import { Receiver, Status } from './reports.js' */
+
+/** @type {Record<string, string>} */
+const RECEIVERS = { desktop: 'the desktop', 'alert-url': 'the alert-url', 'on-alert': 'the on-alert program' };
+
+async function sendTest() {
+  const failed = (await post('test-alert')).filter(({ error }) => error);
+  if (failed.length) throw new Error(failed.map(receiverText).join(' '));
+  notify('The test alert was sent.', []);
+}
+
+const testButton = actionButton('Send a test alert', sendTest, { hidden: true });
+const body = h('div');
+export const alertsSection = h('div', { id: 'alerts', class: 'topic' }, h('h3', {}, 'Alerts'), testButton, body);
+
+/** @param {Receiver} line */
+function receiverText({ receiver, waiting, error }) {
+  const name = RECEIVERS[receiver] ?? receiver;
+  const queue = waiting ? ` (${plural(waiting, 'message')} waiting)` : '';
+  return error ? `Alerts do not reach ${name}${queue}: ${error}` : `Alerts go to ${name}${queue}.`;
+}
+
+/** @param {Status} status */
+export function showAlerts({ alerts = [], notices = [], receivers = [] }) {
+  const unannounced = notices.filter((notice) => !alerts.some(({ message }) => message.includes(notice.message)));
+  const rows = [...alerts, ...unannounced].map(({ message }) => record({ text: withCode(message), attention: true }));
+  testButton.hidden = !receivers.length;
+  redraw(body, [
+    rows.length ? h('ul', { class: 'records' }, rows) : h('p', {}, 'No alerts.'),
+    ...receivers.map((line) => note(h('span', { class: line.error && 'bad' }, receiverText(line)))),
+    receivers.length ? null : note(withCode('Set `alert-url` on this machine to hear of trouble on your phone.')),
+    notices.length ? actionButton('Dismiss the notices about writes', () => post('dismiss')) : null,
+  ]);
+}

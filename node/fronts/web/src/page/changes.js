@@ -1,0 +1,61 @@
+// Says in which files two versions of a folder differ.
+import { get, h } from './node.js';
+import { awaited, capitalized, longList, note } from './parts.js';
+import { exactReference } from './references.js';
+import { versionAddress } from './versions.js';
+
+/** @import { Change, ChangeKind, VersionId } from './reports.js' */
+/** @typedef {{ older: VersionId, newer: VersionId, inside: string[] }} Comparison */
+
+/** @type {ChangeKind[]} */
+const KINDS = ['added', 'changed', 'moved', 'removed'];
+/** Up to this many changes are named without being asked for. */
+const FEW_CHANGES = 3;
+
+/** @param {ChangeKind} kind */
+export const changeWord = (kind) => (kind === 'removed' ? 'deleted' : kind);
+
+/** @param {Record<ChangeKind, number>} counts */
+export function countsText(counts) {
+  const parts = KINDS.filter((kind) => counts[kind]).map((kind) => `${counts[kind]} ${changeWord(kind)}`);
+  return parts.join(', ') || 'Same files';
+}
+
+/**
+ * @param {Comparison} comparison
+ * @returns {Promise<Change[]>}
+ */
+export function changesOf({ older, newer, inside }) {
+  return get('diff', { old: exactReference(older, inside), new: exactReference(newer, inside) });
+}
+
+/**
+ * Lists the changes, each with a link to a version that has the file.
+ * @param {Comparison} comparison
+ */
+async function changeList(comparison) {
+  const { older, newer, inside } = comparison;
+  /** @param {Change} line */
+  const row = ({ change, path, from }) => {
+    const href = versionAddress(change === 'removed' ? older : newer, [...inside, ...path.split('/')]);
+    return h('li', {}, h('span', { 'data-change': change }, capitalized(changeWord(change))), ' ',
+      h('span', {}, h('a', { href }, path), from && ` from ${from}`));
+  };
+  const changes = await changesOf(comparison);
+  return [changes.length ? longList(changes, row, { shown: 20 }, 'change-list') : note('Same files')];
+}
+
+/**
+ * Names a few changes at once, and more on request.
+ * @param {Comparison} comparison
+ * @param {Record<ChangeKind, number>} [counts] Those of the whole name, which bound those of a folder in it.
+ * @returns {HTMLElement}
+ */
+export function changeSummary(comparison, counts) {
+  const total = counts ? KINDS.reduce((sum, kind) => sum + counts[kind], 0) : Infinity;
+  if (total <= FEW_CHANGES) return awaited(changeList(comparison));
+  const title = counts && !comparison.inside.length ? countsText(counts) : 'What changed';
+  const details = h('details', {}, h('summary', {}, title));
+  details.addEventListener('toggle', () => details.append(awaited(changeList(comparison))), { once: true });
+  return details;
+}

@@ -1,0 +1,99 @@
+// A file's past, and the versions of a folder with what each changed.
+import { changeSummary, changeWord, countsText } from './changes.js';
+import { contentUrl, formatSize, formatTime, get, h, publisherName } from './node.js';
+import { awaited, capitalized, longList, note, record } from './parts.js';
+import { exactReference } from './references.js';
+import { pathRefusal, restoreButton } from './restore.js';
+import { entryAddress, returnToCurrent, versionAddress } from './versions.js';
+
+/** @import { FoundEntry, Version } from './reports.js' */
+
+/**
+ * @typedef {object} Past
+ * @property {FoundEntry} entry
+ * @property {string[]} inside
+ * @property {boolean} isFolder
+ * @property {Version[]} lines Newest first.
+ * @property {string | null} refusal Why nothing can be restored.
+ */
+
+const FIRST_ROWS = 5;
+
+/**
+ * @param {Past} past
+ * @param {Version} line
+ */
+function folderChanges({ entry, inside, lines }, line) {
+  if (line.removed || line.change === 'added') return null;
+  const heads = entry.heads.map((head) => exactReference(head));
+  // No version continues a head.
+  const older = lines.slice(lines.indexOf(line) + 1)
+    .find((other) => !other.removed && !heads.includes(exactReference(other)));
+  const counts = entry.versions.find((other) => exactReference(other) === exactReference(line))?.changes;
+  if (older) return changeSummary({ older, newer: line, inside }, counts);
+  return counts && !inside.length ? note(countsText(counts)) : null;
+}
+
+/**
+ * @param {Past} past
+ * @param {Version} line
+ */
+function versionActions({ entry, inside, isFolder, lines, refusal }, line) {
+  if (line.removed || line.current) return [];
+  const href = contentUrl(exactReference(line, inside), { download: true });
+  const label = `Download version ${line.version}`;
+  const download = h('a', { href, class: 'button quiet', 'aria-label': label }, 'Download');
+  const isSame = lines.some(({ current, cid }) => current && cid === line.cid);
+  const text = isFolder ? 'Restore' : 'Restore this file';
+  const restore = refusal ? null : restoreButton(entry, line, { inside, text, done: returnToCurrent(entry, inside) });
+  return isSame ? [note('Same as the current one')] : [isFolder ? null : download, restore];
+}
+
+/**
+ * @param {Past} past
+ * @param {Version} line
+ */
+function versionRow(past, line) {
+  const { entry, inside } = past;
+  const title = `Version ${line.version}`;
+  const href = line.current ? entryAddress(entry, inside) : versionAddress(line, inside);
+  const change = line.removed ? 'removed' : line.change;
+  const event = `${change ? capitalized(changeWord(change)) : 'Saved'} on ${publisherName(line)}`;
+  return record({
+    text: [
+      h('strong', {}, line.removed ? title : h('a', { href }, title)),
+      line.current ? ' (current)' : null,
+      note(`${event}, ${formatTime(line.time)}`, line.removed ? null : ` · ${formatSize(line.size)}`),
+      past.isFolder ? folderChanges(past, line) : null,
+    ],
+    actions: versionActions(past, line),
+  });
+}
+
+/** @param {Past} past */
+function versionList(past) {
+  const { lines, refusal } = past;
+  return [
+    longList(lines, (line) => versionRow(past, line), { shown: FIRST_ROWS }),
+    refusal && lines.length > 1 ? note(`Download a version to get it back. ${refusal}`) : null,
+  ];
+}
+
+/**
+ * Returns the versions of the file or folder `item`, which is at the path `inside` of an entry.
+ * @param {FoundEntry} entry
+ * @param {string[]} inside
+ * @param {{ kind: string }} item
+ * @returns {HTMLElement}
+ */
+export function historySection(entry, inside, item) {
+  if (!entry.versions.length) return h('div');
+  const isFolder = item.kind === 'directory';
+  const load = async () => {
+    if (!inside.length) return versionList({ entry, inside, isFolder, lines: entry.versions, refusal: null });
+    const reference = exactReference(entry, inside);
+    const [lines, refusal] = await Promise.all([get('history', { reference }), pathRefusal(entry)]);
+    return versionList({ entry, inside, isFolder, lines, refusal });
+  };
+  return h('div', { id: 'versions' }, h('h3', {}, 'Versions'), awaited(load()));
+}

@@ -1,0 +1,58 @@
+// The links that friends can open: listing, copying and stopping them.
+import { actionButton, notify, openDialog } from './dialog.js';
+import { byId, formatTime, get, h, post } from './node.js';
+import { blankState, longList, note, record, reloader } from './parts.js';
+import { session } from './permissions.js';
+
+/** @typedef {{ id: string, url: string, ref: string, until: string, warnings?: string[] }} Link */
+
+const extent = { shown: 50 };
+const view = h('div', { class: 'stack' });
+byId('links')?.append(view);
+
+/**
+ * Shows an address with a button that copies it.
+ * @param {string} url
+ * @returns {HTMLElement}
+ */
+export function copyField(url) {
+  const input = h('input', { readonly: true, value: url, 'aria-label': 'Link', onfocus: () => input.select() });
+  const copySelection = () => {
+    input.select();
+    return document.execCommand('copy');
+  };
+  const onclick = async () => {
+    // A page on plain HTTP has no `navigator.clipboard`.
+    const isCopied = await (navigator.clipboard?.writeText(url).then(() => true, copySelection) ?? copySelection());
+    if (isCopied) button.textContent = 'Copied';
+  };
+  const onblur = () => { button.textContent = 'Copy'; };
+  const button = h('button', { type: 'button', 'aria-live': 'polite', onclick, onblur }, 'Copy');
+  return h('div', { class: 'copy-field' }, input, button);
+}
+
+/** @param {Link} link */
+function linkRow({ id, url, ref, until }) {
+  // A machine's id tells namesakes apart, and means nothing to a reader.
+  const title = ref.replace(/^12D3KooW\w{44}\//, '');
+  const effect = `The link to ${title} stops working on all machines. This cannot be undone.`;
+  const stop = () => openDialog('Stop sharing?', h('p', {}, effect), 'Stop sharing', async () => {
+    notify(`The link to ${title} has ended.`, await post('share-stop', { id }));
+    reloadLinks();
+  });
+  return record({
+    key: id,
+    text: [h('strong', {}, title), note(`Works until ${formatTime(until)}`)],
+    actions: [
+      copyField(url),
+      actionButton('Stop sharing', stop, { class: 'quiet', 'aria-label': `Stop sharing ${title}` }),
+    ],
+  });
+}
+
+export const reloadLinks = reloader(view, async () => {
+  if (!session.can_share) return [blankState('No links.', 'Links for friends need a private network.')];
+  const links = await get('shares');
+  if (!links.length) return [blankState('No links.', 'To give a friend a file or folder, open it and choose Share.')];
+  return [note('Anyone who has one of these links can read that file or folder.'), longList(links, linkRow, extent)];
+});

@@ -1,0 +1,123 @@
+// Building blocks of the views beside the files: rows, long lists, and parts that load themselves.
+import { errorText, h, machineName, update } from './node.js';
+
+/** @typedef {Node | string | null} Child */
+
+/** @param {string} text */
+export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/** @param {import('./reports.js').Peer[]} peers */
+export const peerNames = (peers) => peers.map((peer) => machineName(peer.peer_id, peer.label)).join(', ');
+
+/** @param {string} text A message of the daemon, with commands in backticks. */
+export const withCode = (text) => text.split('`').map((part, index) => (index % 2 ? h('code', {}, part) : part));
+
+/** @param {...(Child | Child[])} content */
+export const note = (...content) => h('div', { class: 'record-note' }, ...content);
+
+/**
+ * @param {string} title
+ * @param {string} text
+ */
+export const blankState = (title, text) => h('div', { class: 'blank' }, h('strong', {}, title), h('p', {}, text));
+
+/**
+ * Returns a row for a list of class `records`. `key` says what its buttons act on, since `update` sees no listeners.
+ * @param {{ key?: string, symbol?: Child, text: Child[], actions?: Child[], attention?: boolean }} row
+ * @returns {HTMLElement}
+ */
+export function record({ key, symbol, text, actions = [], attention }) {
+  return h('li', { 'data-key': key, class: attention && 'needs-attention' },
+    h('div', { class: 'record-main' }, symbol, h('div', { class: 'record-text' }, text)),
+    h('div', { class: 'record-actions' }, actions));
+}
+
+/**
+ * Returns a list that makes its rows only as they are asked for.
+ * @template T
+ * @param {T[]} items
+ * @param {(item: T) => HTMLElement} row
+ * @param {{ shown: number }} extent Updated, so that a list which replaces this one can be as long.
+ * @returns {HTMLElement}
+ */
+export function longList(items, row, extent, style = 'records') {
+  const list = h('ul', { class: style });
+  const more = h('button', { type: 'button', class: 'show-more' });
+  const fill = () => {
+    const rows = items.slice(list.children.length, extent.shown).map(row);
+    list.append(...rows);
+    more.hidden = items.length <= extent.shown;
+    more.textContent = more.hidden ? '' : `Show more (${items.length - extent.shown})`;
+    return rows;
+  };
+  more.addEventListener('click', () => {
+    extent.shown *= 3;
+    const [first] = fill();
+    first.tabIndex = -1;
+    first.focus();
+  });
+  fill();
+  return h('div', {}, list, more);
+}
+
+/**
+ * Like `update`, but a focused button hands the focus to the one that takes its place.
+ * @param {Element} element
+ * @param {Child[]} children
+ */
+export function redraw(element, children) {
+  const buttons = () => [...element.querySelectorAll('button')];
+  const place = buttons().findIndex((button) => button === document.activeElement);
+  update(element, children.filter(Boolean));
+  if (place >= 0) buttons()[place]?.focus({ preventScroll: true });
+}
+
+/**
+ * Returns an element that shows `content` when that has arrived, or its error.
+ * @param {Promise<Child[]>} content
+ * @returns {HTMLElement}
+ */
+export function awaited(content, waiting = 'Loading …') {
+  const element = h('div', {}, note(waiting));
+  content.catch((error) => [errorText(error)]).then((children) => redraw(element, children));
+  return element;
+}
+
+/**
+ * Returns a function that fills `element` anew. However often it is called during a load, one more load follows.
+ * @param {HTMLElement} element
+ * @param {() => Promise<Child[]>} load
+ */
+export function reloader(element, load) {
+  let isLoading = false;
+  let isStale = false;
+  /** @param {Error} error */
+  const failure = (error) => [errorText(error), h('button', { type: 'button', onclick: reload }, 'Try again')];
+  async function reload() {
+    isStale = true;
+    if (isLoading) return;
+    isLoading = true;
+    if (!element.hasChildNodes()) element.append(note('Loading …'));
+    while (isStale) {
+      isStale = false;
+      redraw(element, await load().catch(failure));
+    }
+    isLoading = false;
+  }
+  return reload;
+}
+
+/**
+ * Opens a dialog that asks for no decision.
+ * @param {string} title
+ * @param {...Child} content
+ * @returns {HTMLDialogElement}
+ */
+export function showDialog(title, ...content) {
+  const close = h('button', { type: 'button', onclick: () => dialog.close() }, 'Close');
+  const dialog = h('dialog', { 'aria-label': title, class: 'roomy', onclose: () => dialog.remove() },
+    h('h2', {}, title), content, h('div', { class: 'actions' }, close));
+  document.body.append(dialog);
+  dialog.showModal();
+  return dialog;
+}

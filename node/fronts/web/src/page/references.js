@@ -1,0 +1,46 @@
+// References to versions, and what they stand for now.
+import { get } from './node.js';
+
+/** @import { Item, VersionId } from './reports.js' */
+
+/**
+ * Returns the reference that reads one version, or a path in it.
+ * @param {VersionId} line
+ * @param {string[]} inside
+ */
+export function exactReference({ publisher, name, version }, inside = []) {
+  return [publisher, `${name}@${version}`, ...inside].join('/');
+}
+
+/**
+ * @typedef {object} Timeline
+ * @property {string} reference Stands for all versions.
+ * @property {string} target Edits the current version.
+ * @property {boolean} changeable
+ * @property {(VersionId & { cid: string })[]} heads The current version, then those in conflict with it.
+ */
+
+/**
+ * Returns what has become of a version, or of a name that has no namesakes.
+ * @param {Partial<VersionId> & { name: string }} line
+ * @returns {Promise<Timeline>}
+ */
+export async function timelineOf({ name, publisher, version }) {
+  const [found] = await get('entry', publisher ? { name, machine: publisher, version } : { name });
+  if (!found) throw new Error(`${name} has been removed or renamed.`);
+  return { ...found, heads: found.heads.map((/** @type {object} */ head) => ({ ...head, name })) };
+}
+
+/**
+ * @param {string} reference
+ * @returns {Promise<Item>}
+ */
+export async function itemAt(reference) {
+  const [item] = await get('browse', { reference, limit: 0 });
+  return item;
+}
+
+/** @param {string} reference */
+export function exists(reference) {
+  return itemAt(reference).then(() => true, (error) => (error.kind === 'not_found' ? false : Promise.reject(error)));
+}

@@ -1,0 +1,76 @@
+// Types of the daemon's answers, as far as the page reads them (docs/reference/json.md). Browsers never load this file.
+
+/**
+ * @typedef {object} Version A line of `history`. If a path was asked for, `cid`, `kind` and `size` are the path's.
+ * @property {string} name
+ * @property {string} publisher
+ * @property {number} version
+ * @property {string} cid
+ * @property {string} kind
+ * @property {number} size
+ * @property {string} time
+ * @property {boolean} [removed]
+ * @property {boolean} [current]
+ * @property {ChangeKind} [change]
+ * @property {Record<ChangeKind, number>} [changes]
+ */
+
+/** @typedef {Pick<Version, 'name' | 'publisher' | 'version'>} VersionId */
+/** @typedef {VersionId & { cid: string, kind: string, updated: string, others?: object[] }} CatalogueLine */
+/** @typedef {'added' | 'changed' | 'removed' | 'moved'} ChangeKind */
+/** @typedef {{ change: ChangeKind, path: string, from: string | null }} Change */
+
+/** @typedef {{ source: string, versions: Version[], heads: Version[], changeable: boolean }} EntryFacts */
+/** @typedef {Version & EntryFacts} FoundEntry The result of `findEntry`. */
+
+/**
+ * @typedef {object} Item An answer of `browse`.
+ * @property {string} kind
+ * @property {string} cid
+ * @property {number} size
+ * @property {string | null} modified
+ * @property {string | null} refusal
+ */
+
+/** @typedef {{ name: string, state: string, summary: string, last_save?: string | null }} FolderState */
+
+/**
+ * @typedef {object} FolderDetails
+ * @property {string} path
+ * @property {boolean} two_way
+ * @property {number} conflicts
+ * @property {number} pending
+ * @property {{ path: string, reason: string }[]} skipped
+ * @property {string} [confirm]
+ * @property {string} [unwatched]
+ */
+
+/** @typedef {FolderState & FolderDetails} LocalFolder */
+/** @typedef {{ peer_id: string, label?: string }} Peer */
+
+/**
+ * @typedef {object} Machine
+ * @property {string} peer_id
+ * @property {string} [label]
+ * @property {boolean} this
+ * @property {string} state
+ * @property {boolean} connected
+ * @property {string} last_seen
+ * @property {FolderState[]} folders
+ */
+
+/** @typedef {{ files: number, bytes: number, failed: string[], time: string }} Drill */
+/** @typedef {{ receiver: string, waiting: number, error: string | null }} Receiver */
+
+/**
+ * @typedef {object} Status
+ * @property {boolean} private
+ * @property {Machine[]} machines
+ * @property {LocalFolder[]} [folders]
+ * @property {{ message: string }[]} [alerts]
+ * @property {{ message: string }[]} [notices]
+ * @property {Receiver[]} [receivers]
+ * @property {Drill} [drill]
+ */
+
+export {};

@@ -1,0 +1,69 @@
+// Brings back a version or some of its paths, with Undo.
+import { actionButton, notify, openDialog } from './dialog.js';
+import { h, post } from './node.js';
+import { exactReference, exists, itemAt, timelineOf } from './references.js';
+
+/** @import { FoundEntry, Version, VersionId } from './reports.js' */
+
+/**
+ * Restores paths one after the other, and returns the daemon's lines.
+ * @param {string} version A reference.
+ * @param {string[]} paths
+ */
+export async function restorePaths(version, paths) {
+  const lines = [];
+  for (const path of paths) lines.push(...await post('restore', { reference: `${version}/${path}` }));
+  return lines;
+}
+
+/**
+ * Makes a version current, or only the path `inside` of it.
+ * @param {VersionId} line
+ * @param {string[]} inside
+ */
+export async function restoreVersion(line, inside) {
+  const { heads: [before] } = await timelineOf(line);
+  const reference = exactReference(line, inside);
+  const replaced = exactReference(before, inside);
+  const wasThere = !inside.length || await exists(replaced);
+  const what = inside.at(-1) ?? line.name;
+  const remove = async () => post('rm', { references: [[(await timelineOf(before)).target, ...inside].join('/')] });
+  const undo = async () => {
+    const lines = await (wasThere ? post('restore', { reference: replaced }) : remove());
+    notify(`${what} is as it was before.`, lines);
+  };
+  const lines = await post('restore', { reference });
+  if (reference === replaced) notify(`Kept version ${line.version} of ${what}. The rest stay under Versions.`, lines);
+  else notify(`Restored ${what} from version ${line.version}.`, lines, undo);
+}
+
+/**
+ * Returns why the paths of an entry cannot be restored, if there is a reason.
+ * @param {FoundEntry} entry
+ */
+export async function pathRefusal(entry) {
+  const { target } = await timelineOf(entry);
+  return (await itemAt(target)).refusal;
+}
+
+/**
+ * Returns the button that restores the path `inside` from the version `line`, unless it cannot be done.
+ * @param {FoundEntry} entry
+ * @param {Version} line
+ * @param {{ inside: string[], text: string, done: () => void }} options
+ * @returns {HTMLElement | null}
+ */
+export function restoreButton(entry, line, { inside, text, done }) {
+  const whole = entry.versions.find((other) => exactReference(other) === exactReference(line));
+  // A path cannot cross between a plain and an encrypted version.
+  if (!entry.changeable || (inside.length && whole?.kind !== entry.heads[0].kind)) return null;
+  const run = () => restoreVersion(line, inside).then(done);
+  const onclick = async () => {
+    // An unreadable current version is a reason to restore, so its error must not prevent that.
+    const writer = !inside.length && await pathRefusal(entry).catch(() => null);
+    if (!writer) return run();
+    const effect = 'Restoring changes the stored version only, and no folder on a disk.';
+    return openDialog(`Restore version ${line.version}?`, [h('p', {}, writer), h('p', {}, effect)], 'Restore', run);
+  };
+  return actionButton(text, onclick, { 'aria-label': `${text}: version ${line.version}` });
+}

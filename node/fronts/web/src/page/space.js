@@ -1,0 +1,57 @@
+// Where the space went: current files, earlier versions and the trash of each folder, as `du` counts them.
+import { byId, formatSize, get, h } from './node.js';
+import { blankState, longList, note, record, reloader, withCode } from './parts.js';
+import { address } from './route.js';
+
+/** @typedef {{ current: number, versions: number, trash: number }} Sizes */
+/** @typedef {Sizes & { name: string, replicas: number, incomplete?: boolean }} Usage */
+
+/** @type {[keyof Sizes, string][]} */
+const PARTS = [['current', 'Current files'], ['versions', 'Earlier versions'], ['trash', 'Trash']];
+
+const extent = { shown: 50 };
+const view = h('div', { class: 'stack' });
+byId('space')?.append(view);
+
+/** @param {Sizes} sizes */
+const totalOf = ({ current, versions, trash }) => current + versions + trash;
+
+/**
+ * @param {Usage} line
+ * @param {number} largest The bytes that fill a bar.
+ */
+function usageRow(line, largest) {
+  const parts = PARTS.filter(([part]) => line[part]);
+  const segments = parts.map(([part]) => {
+    const segment = h('span', { 'data-part': part });
+    segment.style.width = `${(100 * line[part]) / largest}%`;
+    return segment;
+  });
+  const isRemoved = !line.current && line.trash > 0;
+  const facts = parts.map(([part, title]) => `${title} ${formatSize(line[part])}`);
+  return record({
+    text: [
+      h('div', { class: 'usage-title' },
+        h('a', { href: isRemoved ? '#trash' : address([line.name], '') }, line.name),
+        h('strong', {}, line.incomplete ? 'at least ' : null, formatSize(totalOf(line)))),
+      h('div', { class: 'usage-bar' }, segments),
+      note(facts.join(' · ')),
+      line.incomplete ? note('A machine that is away has the rest.') : null,
+    ],
+  });
+}
+
+export const reloadSpace = reloader(view, async () => {
+  /** @type {Usage[]} */
+  const lines = (await get('du')).sort((a, b) => totalOf(b) - totalOf(a));
+  if (!lines.length) return [blankState('Nothing is stored yet.', 'This page shows how much space each folder takes.')];
+  const totals = PARTS.map(([part, title]) => h('div', {},
+    h('dt', {}, h('span', { 'data-part': part }), title),
+    h('dd', {}, formatSize(lines.reduce((sum, line) => sum + line[part], 0)))));
+  return [
+    h('dl', { class: 'usage-totals' }, totals),
+    longList(lines, (line) => usageRow(line, totalOf(lines[0])), extent),
+    note('These are the sizes of one copy. What two folders share counts for both, and is stored once. ',
+      withCode('`p2p-node forget` drops earlier versions.')),
+  ];
+});

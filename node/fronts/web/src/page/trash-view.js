@@ -1,0 +1,144 @@
+// The trash: removed names, and the paths that were deleted inside folders, the latest first.
+import { actionButton } from './dialog.js';
+import { typeIcon } from './file-types.js';
+import { byId, contentUrl, formatSize, formatTime, get, h, plural, post } from './node.js';
+import { blankState, longList, note, peerNames, record, redraw, reloader } from './parts.js';
+import { exactReference, exists, itemAt, timelineOf } from './references.js';
+import { restore } from './trash.js';
+import { entryAddress } from './versions.js';
+
+/** @import { CatalogueLine, Peer } from './reports.js' */
+/** @typedef {{ name: string, kind: string, cid: string, size: number, updated: string, reference: string }} Removed */
+/** @typedef {Removed & { until: string, versions: number, waits_for: Peer[] }} RemovedName */
+/** @typedef {Removed & { path: string, folder: CatalogueLine, refusal: string | null }} RemovedPath */
+
+/** Folders searched at a time, the last changed first. Each search compares all versions of a folder. */
+const FOLDER_STEP = 50;
+/** While folders are searched, what is known so far is shown at this interval. */
+const PROGRESS_MS = 500;
+
+const extent = { shown: 100 };
+let folderLimit = FOLDER_STEP;
+/** @type {(RemovedName | RemovedPath)[]} */
+let removed = [];
+/** @type {Map<string, RemovedPath[]>} By the reference of the version that lacks them. */
+let deletedPaths = new Map();
+
+const filter = h('input', { type: 'search', placeholder: 'Search the trash', 'aria-label': 'Search the trash' });
+const list = h('div');
+const remarks = h('div');
+filter.hidden = true;
+filter.addEventListener('input', draw);
+byId('trash')?.append(h('div', { id: 'removed', class: 'stack' }, filter, list, remarks));
+
+/** @param {RemovedName} line */
+function nameRow(line) {
+  const onRestore = async () => {
+    const taken = line.reference !== line.cid && (await get('entry', { name: line.name })).length;
+    await restore(line.reference, line.name, taken
+      && `There is another ${line.name}. If it was added in place of this one, it becomes an earlier version of it.`);
+  };
+  const fate = Date.parse(line.until) > Date.now() ? ', then freed by' : '; waits for';
+  return record({
+    key: line.reference,
+    symbol: typeIcon(line),
+    text: [
+      h('strong', {}, line.name),
+      note(`Removed ${formatTime(line.updated)} · ${formatSize(line.size)} · ${plural(line.versions, 'version')}`),
+      note(`Kept until ${formatTime(line.until)}${fate} ${peerNames(line.waits_for)}`),
+    ],
+    actions: [actionButton('Restore', onRestore, { 'aria-label': `Restore ${line.name}` })],
+  });
+}
+
+/** @param {RemovedPath} line */
+function downloadButton({ kind, name, reference }) {
+  const download = async () => {
+    if (kind === 'file') location.assign(contentUrl(reference, { download: true }));
+    else location.assign((await post('zip', { reference, names: [] }))[0].url);
+  };
+  const attributes = { class: 'quiet', 'aria-label': `Download ${name}` };
+  return kind === 'symlink' ? null : actionButton('Download', download, attributes);
+}
+
+/** @param {RemovedPath} line */
+function pathRow(line) {
+  const { folder, name, refusal } = line;
+  const above = line.path.split('/').slice(0, -1);
+  const place = h('a', { href: entryAddress(folder, above) }, [folder.name, ...above].join(' / '));
+  const onRestore = async () => {
+    const taken = await exists(`${(await timelineOf(folder)).target}/${line.path}`);
+    await restore(line.reference, name, taken && `There is another ${name} now. It becomes an earlier version.`);
+  };
+  return record({
+    key: line.reference,
+    symbol: typeIcon(line),
+    text: [
+      h('strong', {}, name),
+      note(`Deleted ${formatTime(line.updated)} · ${formatSize(line.size)} · from `, place),
+      refusal && note(`Download it to get it back. ${refusal}`),
+    ],
+    actions: [
+      downloadButton(line),
+      refusal ? null : actionButton('Restore', onRestore, { 'aria-label': `Restore ${name}` }),
+    ],
+  });
+}
+
+function draw() {
+  const fold = (/** @type {string} */ text) => text.toLowerCase().normalize();
+  const wanted = fold(filter.value.trim());
+  const matches = removed
+    .filter((line) => fold('folder' in line ? `${line.folder.name}/${line.path}` : line.name).includes(wanted))
+    .sort((a, b) => Date.parse(b.updated) - Date.parse(a.updated));
+  filter.hidden = !removed.length;
+  list.hidden = !removed.length;
+  const rows = longList(matches, (line) => ('folder' in line ? pathRow(line) : nameRow(line)), extent);
+  redraw(list, [matches.length ? rows : note('Nothing in the trash has that name.')]);
+}
+
+/**
+ * @param {CatalogueLine} folder
+ * @returns {Promise<RemovedPath[]>}
+ */
+async function deletedIn(folder) {
+  const [named] = await get('entry', { name: folder.name, machine: folder.publisher, version: folder.version });
+  const lines = named ? await get('ls-removed-inside', { reference: named.target }) : [];
+  if (!lines.length) return [];
+  const { refusal } = await itemAt(named.target);
+  return lines.map((line) => ({ ...line, folder, refusal }));
+}
+
+function searchMoreFolders() {
+  folderLimit += FOLDER_STEP;
+  return reloadTrash();
+}
+
+export const reloadTrash = reloader(remarks, async () => {
+  const [names, catalogue] = await Promise.all([get('ls-removed'), get('ls')]);
+  const folders = catalogue
+    .filter(({ kind, version }) => version > 1 && ['directory', 'encrypted'].includes(kind))
+    .sort((a, b) => Date.parse(b.updated) - Date.parse(a.updated));
+  const known = deletedPaths;
+  deletedPaths = new Map();
+  const showFound = () => {
+    removed = [names, ...deletedPaths.values()].flat();
+    draw();
+  };
+  const progress = removed.length ? undefined : setInterval(showFound, PROGRESS_MS);
+  const gaps = [];
+  for (const folder of folders.slice(0, folderLimit)) {
+    const key = exactReference(folder);
+    try {
+      deletedPaths.set(key, known.get(key) ?? await deletedIn(folder));
+    } catch (error) {
+      const { message } = /** @type {Error} */ (error);
+      gaps.push(h('p', { class: 'warning' }, `${folder.name} could not be searched: ${message}`));
+    }
+  }
+  clearInterval(progress);
+  showFound();
+  if (folders.length > folderLimit) gaps.push(actionButton('Look in older folders', searchMoreFolders));
+  if (removed.length || gaps.length) return gaps;
+  return [blankState('The trash is empty.', 'Files and folders that are deleted on any machine can be restored here.')];
+});

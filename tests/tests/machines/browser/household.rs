@@ -1,0 +1,166 @@
+//! Synced folders, the checks on the machines' page, a phone's login and a friend's link.
+
+use std::fs;
+
+use p2p_tests::{
+    browser::Browser,
+    process::{ScratchDir, text, utf8},
+};
+use serde_json::json;
+
+use super::{
+    NODE,
+    past::{LAPTOP, NAS, NasDashboard},
+};
+
+/// The dashboard's address behind an imagined proxy. The browser asks for the same paths on loopback.
+const ORIGIN: &str = "http://nas.invalid";
+
+pub(super) fn trials() -> Vec<(&'static str, fn())> {
+    vec![
+        ("folders_are_synced_and_machines_are_checked", folders_and_machines),
+        ("phone_logs_in_by_a_code_and_friend_opens_a_link", guests),
+    ]
+}
+
+fn has_button(browser: &Browser, label: &str) -> bool {
+    let script = format!(
+        "return [...document.querySelectorAll('button')].some((e) => e.checkVisibility() && e.textContent == '{label}')"
+    );
+    browser.run(&script) == true
+}
+
+fn folders_and_machines() {
+    let home = NasDashboard::start();
+    // This comes first because the alert takes a while.
+    home.write("Mail/inbox", "mail");
+    home.cluster[LAPTOP].json(["sync", utf8(&home.work.join("Mail"))]);
+    home.browser.wait_for_text(".row", "Up to date on laptop");
+    fs::remove_file(home.work.join("Mail/inbox")).expect("remove file");
+    own_folder(&home);
+    other_machine(&home);
+}
+
+fn own_folder(home: &NasDashboard) {
+    let browser = &home.browser;
+    (0..25).for_each(|number| drop(home.write(&format!("home/docs/old/{number}"), "text")));
+    browser.click("button.add", "Add");
+    browser.click(".popup button", "Sync a folder");
+    browser.click(".disk-folders button", "docs");
+    browser.wait_for_text(".disk-folders li", "old");
+    browser.click("dialog label", "Back up only");
+    home.assert_usable("sync dialog");
+    browser.click("dialog button", "Start syncing");
+    browser.wait_for_text(".row", "Up to date on nas");
+
+    fs::remove_dir_all(home.work.join("home/docs/old")).expect("remove dir");
+    browser.wait_for_text("#synced", "25 files vanished");
+    home.assert_usable("folders that need attention");
+    browser.click("#synced button", "Remove them");
+    home.cluster[LAPTOP].wait_for_file("docs/old/0", None);
+    browser.click("nav a", "Trash");
+    browser.wait_for_text("#removed li", "Download it to get it back.");
+    assert!(!has_button(browser, "Restore"), "a backup follows its folder alone");
+
+    browser.click("nav a", "Files");
+    browser.click(".row", "Up to date on nas");
+    browser.click(".sync-panel button", "Pause");
+    browser.wait_for_text(".sync-panel", "Paused");
+    assert_eq!(home.cluster[NAS].json(["sync"])["state"], "paused");
+    home.assert_usable("synced folder");
+    browser.click("nav a", "This machine");
+    browser.click("#own-folders button", "Resume");
+    browser.wait_for_text("#own-folders", "Up to date; last change");
+    home.assert_usable("this machine");
+    browser.click("#own-folders button", "Stop syncing");
+    browser.click("dialog button", "Stop syncing");
+    browser.wait_for_text("#own-folders", "This machine syncs no folder.");
+}
+
+fn other_machine(home: &NasDashboard) {
+    let browser = &home.browser;
+    browser.click("nav a", "Files");
+    browser.click(".row", "On laptop: 1 file vanished");
+    browser.wait_for_text(".sync-panel", "This can be settled on laptop only.");
+    assert!(!has_button(browser, "Pause"));
+
+    browser.click("nav a", "Machines");
+    browser.click("#drill button", "Run a drill");
+    browser.wait_for_text("#drill .good", "rebuilt without this machine");
+    browser.wait_for_text("#alerts li", "Mail on laptop");
+    home.assert_usable("machines with an alert");
+    browser.click("#machines tr:nth-child(2) button", "What if it died?");
+    browser.wait_for_text("dialog", "Nothing would be lost.");
+    browser.wait_for_text("dialog", "1 machine with copies would be left");
+    home.assert_usable("what if");
+}
+
+fn guests() {
+    let work = ScratchDir::new("guests");
+    let node = NODE.daemon().environment("P2P_NODE_JOIN", "").arguments(["--http-origin", ORIGIN]).start();
+    fs::write(work.join("pie.txt"), "Six apples").expect("write file");
+    node.json(["add", "--name", "Apple pie.txt", utf8(&work.join("pie.txt"))]);
+    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    let owner = text(&node.json(["web"])["url"]);
+    let open_anew = |url: &str| {
+        browser.open("about:blank");
+        browser.devtools("Network.clearBrowserCookies", &json!({}));
+        browser.open(url);
+    };
+    let shown_link = || {
+        browser.wait_for_text("dialog button", "Copy");
+        text(&browser.run(
+            "const url = new URL(document.querySelector('dialog input').value);
+            return location.origin + url.pathname + url.search + url.hash",
+        ))
+    };
+    let status_of = |url: &str| browser.run(&format!("return fetch('{url}').then(({{ status }}) => status)"));
+
+    browser.open(&owner);
+    browser.click(".row", "Apple pie.txt");
+    browser.click("#entry button", "Share");
+    browser.assert_accessible("share dialog");
+    browser.click("dialog button", "Create link");
+    let link = shown_link();
+    browser.assert_accessible("new link");
+    browser.click("dialog button", "Close");
+    browser.click("nav a", "Machines");
+    browser.click("#phones button", "Log in a phone");
+    let code = shown_link();
+    browser.wait("the QR code is shown", "document.querySelector('.login-code').naturalWidth > 0");
+    browser.assert_accessible("login code");
+
+    open_anew(&link);
+    browser.wait_for_text("body", "Apple pie.txt");
+    browser.wait_for_text("a", "Download");
+
+    open_anew(&code);
+    browser.wait_for_text(".row", "Apple pie.txt");
+    assert_eq!(status_of(&text(&browser.run("return document.querySelector('[rel=manifest]').href"))), 200);
+    browser.click("nav a", "Machines");
+    browser.wait_for_text("#phones li", "(this browser)");
+    assert!(!has_button(&browser, "Add another machine") && !has_button(&browser, "Log in a phone"));
+    let phone_cookies = browser.devtools("Network.getCookies", &json!({}));
+
+    open_anew(&owner);
+    browser.wait_for_text(".row", "Apple pie.txt");
+    browser.click("nav a", "Links");
+    browser.wait_for_text("#links li", "Apple pie.txt");
+    browser.assert_accessible("links");
+    assert_eq!(status_of(&link), 200);
+    browser.click("#links button", "Stop sharing");
+    browser.click("dialog button", "Stop sharing");
+    browser.wait_for_text("#links", "No links.");
+    assert_ne!(status_of(&link), 200);
+
+    browser.click("nav a", "Machines");
+    browser.click("#phones button", "Log out");
+    browser.assert_accessible("ending a login");
+    browser.click("dialog button", "Log out");
+    browser.wait_for_text("#phones", "No phone is logged in");
+    browser.click("nav a", "Files");
+    browser.devtools("Network.clearBrowserCookies", &json!({}));
+    browser.devtools("Network.setCookies", &phone_cookies);
+    browser.reload();
+    assert_eq!(browser.run("return performance.getEntriesByType('navigation')[0].responseStatus"), 401);
+}

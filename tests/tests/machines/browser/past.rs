@@ -1,0 +1,302 @@
+//! A file's past, the versions of a folder, the trash, conflicts and space.
+
+use std::{fs, path::PathBuf};
+
+use p2p_tests::{
+    browser::Browser,
+    process::{Cluster, ScratchDir, text, utf8},
+};
+use serde_json::json;
+
+use super::{NODE, save_screenshot};
+
+pub(super) const NAS: usize = 0;
+pub(super) const LAPTOP: usize = 1;
+
+pub(super) fn trials() -> Vec<(&'static str, fn())> {
+    vec![
+        ("name_is_one_row_and_either_side_of_a_conflict_can_be_kept", conflicts),
+        ("earlier_and_deleted_files_can_be_restored", restoring),
+    ]
+}
+
+/// Two machines, and the dashboard of the NAS at a phone's width.
+pub(super) struct NasDashboard {
+    pub(super) browser: Browser,
+    pub(super) cluster: Cluster,
+    pub(super) work: ScratchDir,
+}
+
+impl NasDashboard {
+    pub(super) fn start() -> Self {
+        let work = ScratchDir::new("past");
+        let cluster = Cluster::start_with(NODE, 2, |index, options| {
+            let options = options.environment("HOME", utf8(&work.join("home")));
+            options.arguments(["--label", ["nas", "laptop"][index], "--replicas", "2"])
+        });
+        let browser = Browser::start(&work.join("profile"), 500, 900);
+        browser.open(&text(&cluster[NAS].json(["web"])["url"]));
+        browser.set_viewport(360, 700);
+        browser.wait_for_text("#empty", "Add your files");
+        Self { browser, cluster, work }
+    }
+
+    pub(super) fn write(&self, path: &str, content: &str) -> PathBuf {
+        let path = self.work.join(path);
+        fs::create_dir_all(path.parent().expect("a parent")).expect("create dir");
+        fs::write(&path, content).expect("write file");
+        path
+    }
+
+    /// Writes a file, and adds the top of its path under `name`.
+    fn add(&self, machine: usize, name: &str, path: &str, content: &str) {
+        self.write(path, content);
+        let top = self.work.join(path.split('/').next().expect("a name"));
+        self.cluster[machine].json(["add", "--name", name, utf8(&top)]);
+    }
+
+    #[track_caller]
+    fn read(&self, reference: &str) -> String {
+        self.cluster[NAS].run(["cat", reference]).ok().text().trim().to_owned()
+    }
+
+    /// Waits until the list of all files, or the open folder, shows exactly these names.
+    #[track_caller]
+    fn wait_for_names(&self, names: &[&str]) {
+        self.browser.wait("no dialog is open", "!document.querySelector('dialog')");
+        let shown = "[...document.querySelectorAll('.row')]
+            .filter((row) => row.checkVisibility()).map((row) => row.dataset.name)";
+        self.browser
+            .wait(&format!("{names:?} are shown"), &format!("`${{{shown}.sort()}}` == {}.sort()", json!(names)));
+    }
+
+    /// Asserts that the view is accessible, and that its controls fit the phone.
+    #[track_caller]
+    pub(super) fn assert_usable(&self, view: &str) {
+        let outside = "return [...document.querySelectorAll(':is(main, dialog) :is(a, button, input)')]
+            .filter((control) => control.getBoundingClientRect().right > 360).map((control) => control.outerHTML)";
+        assert_eq!(self.browser.run(outside), json!([]));
+        self.browser.assert_accessible(view);
+    }
+
+    /// Clicks Undo in the notice that says `done`, and waits for the one that says `undone`.
+    #[track_caller]
+    fn undo(&self, done: &str, undone: &str) {
+        self.browser.wait_for_text("#notice", done);
+        self.browser.click("#notice button", "Undo");
+        self.browser.wait_for_text("#notice", undone);
+    }
+
+    fn remove_open_item(&self) {
+        self.browser.click("#more", "");
+        self.browser.click(".popup button", "Remove");
+    }
+}
+
+fn conflicts() {
+    let home = NasDashboard::start();
+    conflicting_versions(&home);
+    conflicting_files(&home);
+    namesakes(&home);
+}
+
+fn conflicting_versions(home: &NasDashboard) {
+    let browser = &home.browser;
+    home.add(LAPTOP, "documents", "first/plan.txt", "plan");
+    browser.click(".row", "documents");
+    home.wait_for_names(&["plan.txt"]);
+    home.cluster[NAS].get("documents", &home.work.join("second"));
+    home.add(NAS, "documents", "second/budget.txt", "budget");
+    home.wait_for_names(&["budget.txt", "plan.txt"]);
+    browser.click(".tabs button", "Versions");
+    browser.wait_for_text("#versions li:first-child", "nas");
+    browser.wait_for_text("#versions li:last-child", "laptop");
+    browser.click("#back", "");
+
+    // The laptop's folder lacks the budget, so its version is the newest but not the current one.
+    home.add(LAPTOP, "documents", "first/travel.txt", "travel");
+    browser.wait_for_text(".row", "changed on laptop");
+    home.wait_for_names(&["documents"]);
+    browser.click(".row", "documents");
+    browser.wait_for_text("#others", "Version 2 (current)");
+    home.wait_for_names(&["budget.txt", "plan.txt"]);
+    home.assert_usable("folder in conflict");
+    save_screenshot(browser, "versions");
+    browser.click("#others a", "Compare them");
+    browser.wait_for_text("[aria-label='From nas']", "Only here budget.txt");
+    browser.wait_for_text("[aria-label='From laptop']", "Only here travel.txt");
+    home.assert_usable("conflicting versions");
+    browser.click("[aria-label='From laptop'] button", "Keep this one");
+    browser.wait_for_text("#conflicts", "No conflicts.");
+    assert_eq!(home.read("documents/travel.txt"), "travel");
+    home.undo("Restored documents from version 3.", "as it was before");
+    assert_eq!(home.read("documents/budget.txt"), "budget");
+
+    browser.run("location.hash = '#content/documents?version=3'");
+    home.wait_for_names(&["plan.txt", "travel.txt"]);
+    let editable = "!!document.querySelector('#entry[data-editable]')";
+    assert_eq!(browser.run(&format!("return {editable}")), false, "only the current one is edited");
+    browser.click("#others button", "Make current");
+    browser.wait("the current version is shown", &format!("!document.getElementById('others') && {editable}"));
+    assert_eq!(home.read("documents/travel.txt"), "travel");
+}
+
+fn conflicting_files(home: &NasDashboard) {
+    let browser = &home.browser;
+    let sync = |machine: usize, option: &str| {
+        let folder = home.work.join(format!("{machine}/lists"));
+        home.cluster[machine].json(["sync", option, utf8(&folder)]);
+    };
+    let edit = |machine: usize, item: &str| {
+        for file in ["market #1.txt", "shop.txt"] {
+            home.write(&format!("{machine}/lists/{file}"), &format!("bread\n{item}\ntea"));
+        }
+    };
+    edit(NAS, "milk");
+    sync(NAS, "--two-way");
+    edit(LAPTOP, "milk");
+    sync(LAPTOP, "--two-way");
+    sync(LAPTOP, "--pause");
+    edit(LAPTOP, "<b>pears");
+    edit(NAS, "apples");
+    sync(NAS, "--two-way");
+    sync(LAPTOP, "--resume");
+    browser.click("nav a", "Conflicts");
+    let side = |file: &str, number: usize| format!("[aria-label='lists / {file}'] .conflict-side:nth-child({number})");
+    let marked = |side: &str| {
+        browser.wait_for_text(side, "bread");
+        let script = format!("return document.querySelector(\"{side} mark\").textContent");
+        format!("bread\n{}tea", text(&browser.run(&script)))
+    };
+    let file = side("market #1.txt", 1);
+    let copy = side("shop.txt", 2);
+    let [file_text, copy_text] = [marked(&file), marked(&copy)];
+    home.assert_usable("conflicting files");
+
+    browser.click(&format!("{file} button"), "Keep this one");
+    browser.wait_for_text("#notice", "Kept market #1.txt");
+    browser.click(&format!("{copy} button"), "Keep this one");
+    browser.wait_for_text("#conflicts", "No conflicts.");
+    assert_eq!(home.read("lists/market #1.txt"), file_text);
+    assert_eq!(home.read("lists/shop.txt"), copy_text);
+    assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 2);
+    home.undo("Kept shop.txt", "Each side of shop.txt is back");
+    assert_ne!(home.read("lists/shop.txt"), copy_text);
+    assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 3);
+}
+
+/// Namesakes stay separate, even once the same machine has written both.
+fn namesakes(home: &NasDashboard) {
+    let browser = &home.browser;
+    home.add(LAPTOP, "home", "laptop/a.txt", "a");
+    home.add(NAS, "home", "nas/b.txt", "b");
+    browser.click("nav a", "Files");
+    browser.wait_for_text(".row", "from nas");
+    browser.click(".row", "from laptop");
+    let mut names = vec!["a.txt"];
+    home.wait_for_names(&names);
+    for name in ["one", "two"] {
+        browser.click("button.add", "Add");
+        browser.click(".popup button", "New folder");
+        browser.wait_for_text("dialog", "New folder");
+        browser.press(name);
+        browser.click("dialog button", "Create");
+        names.push(name);
+        home.wait_for_names(&names);
+    }
+    let files = ["w", "x", "y", "z"].map(|name| home.write(name, name));
+    browser.choose_files("#files", &files.each_ref().map(PathBuf::as_path));
+    names.extend(["w", "x", "y", "z"]);
+    home.wait_for_names(&names);
+    browser.click("#back", "");
+    browser.wait_for_text(".row", "from nas");
+    browser.click(".row", "from laptop");
+    home.wait_for_names(&names);
+    assert_eq!(home.read("nas/home/b.txt"), "b");
+}
+
+fn restoring() {
+    let home = NasDashboard::start();
+    removed_name(&home);
+    earlier_file(&home);
+    deleted_paths(&home);
+}
+
+fn removed_name(home: &NasDashboard) {
+    let browser = &home.browser;
+    home.add(LAPTOP, "thesis", "thesis.txt", "draft");
+    home.add(LAPTOP, "thesis", "thesis.txt", "final");
+    let remove = || {
+        browser.click(".row", "thesis");
+        browser.wait_for_text(".preview pre", "final");
+        let disposition = "return fetch(document.getElementById('download').href)
+            .then((response) => response.headers.get('content-disposition'))";
+        assert!(text(&browser.run(disposition)).contains("\"thesis.txt\""));
+        home.remove_open_item();
+        browser.wait_for_text("#empty", "Add your files");
+    };
+    remove();
+    home.undo("Removed thesis.", "Restored thesis.");
+    remove();
+    browser.click("nav a", "Trash");
+    browser.wait_for_text("#removed li", "Kept until");
+    browser.wait_for_text("#removed li", "laptop");
+    browser.click("#removed button", "Restore");
+    browser.wait_for_text("#removed", "The trash is empty.");
+    browser.wait_for_text("#notice", "Restored thesis.");
+    assert_eq!([home.read("thesis@1"), home.read("thesis")], ["draft", "final"]);
+}
+
+const LETTER: &str = "papers/<b>Grüße #1?@2 100%.txt";
+
+fn earlier_file(home: &NasDashboard) {
+    let browser = &home.browser;
+    home.write(LETTER, "first draft");
+    home.cluster[LAPTOP].json(["add", "--encrypt", "--name", "papers", utf8(&home.work.join("papers"))]);
+    (2022..2026).for_each(|year| drop(home.write(&format!("papers/taxes/{year}.txt"), &year.to_string())));
+    home.add(LAPTOP, "papers", LETTER, "second draft");
+    home.add(LAPTOP, "papers", "papers/bill.txt", "bill");
+    browser.click("nav a", "Files");
+    browser.click(".row", "papers");
+    browser.wait_for_text("#entry .row", "bill.txt");
+    browser.click(".tabs button", "Versions");
+    browser.wait_for_text("#versions li", "Added bill.txt");
+    browser.click("#versions summary", "4 added, 1 changed");
+    browser.wait_for_text("#versions li", "Changed <b>Grüße");
+    home.assert_usable("versions of a folder");
+
+    browser.click("#versions a", "Grüße");
+    browser.wait_for_text("#others", "Restore this file");
+    browser.wait_for_text("#versions", "Added on laptop");
+    home.assert_usable("past of a file");
+    browser.click("#versions button", "Restore this file");
+    browser.wait_for_text(".preview pre", "first draft");
+    assert_eq!([home.read(LETTER), home.read("papers/bill.txt")], ["first draft", "bill"]);
+    home.undo("from version 1.", "as it was before");
+    browser.wait_for_text(".preview pre", "second draft");
+}
+
+fn deleted_paths(home: &NasDashboard) {
+    let browser = &home.browser;
+    home.remove_open_item();
+    browser.wait_for_text("#notice", "Removed <b>Grüße");
+    home.cluster[LAPTOP].json_lines(["rm", "papers/taxes", "thesis"]);
+    browser.click("nav a", "Trash");
+    for name in ["Grüße", "taxes", "thesis"] {
+        browser.wait_for_text("#removed li", name);
+    }
+    home.assert_usable("trash");
+    home.undo("Removed <b>Grüße", "Restored <b>Grüße");
+    assert_eq!(home.read(LETTER), "second draft");
+    assert_eq!(home.cluster[NAS].json_lines(["ls", "papers"]).len(), 2, "Undo leaves the later removal alone");
+    browser.click("[aria-label='Restore taxes']", "Restore");
+    browser.wait_for_text("#notice", "Restored taxes.");
+    assert_eq!(home.read("papers/taxes/2025.txt"), "2025");
+
+    browser.click("nav a", "Space");
+    browser.wait_for_text("#space li:first-child", "papers");
+    browser.wait_for_text("#space li:first-child", "Earlier versions");
+    let trash = &home.cluster[NAS].json(["du", "thesis"])["trash"];
+    browser.wait_for_text("#space li:last-child", &format!("Trash {trash} B"));
+    home.assert_usable("space");
+}
