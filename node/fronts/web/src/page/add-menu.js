@@ -1,0 +1,112 @@
+// The Add button, and where the files go that are chosen with it or dropped.
+import { actionButton, notifyError } from './dialog.js';
+import { menuButton } from './controls.js';
+import { h } from './node.js';
+import { canSync, syncFolderDialog } from './sync-state.js';
+import { UploadBatch } from './upload-batch.js';
+import { acceptDrops } from './upload-drop.js';
+import { startUpload } from './upload-panel.js';
+
+/** @import { Chosen } from './upload-batch.js' */
+/**
+ * @typedef {object} UploadTarget
+ * @property {string | null} [into] The open folder's reference, or null in the list of all files.
+ * @property {string} [title]
+ * @property {string} [refusal] Why nothing can be added on this page.
+ */
+
+/** Where photos go if no folder is open. */
+const PHOTOS = { into: 'Photos', title: 'Photos', create: true };
+
+/** @type {UploadTarget} */
+let currentTarget = { into: null };
+
+/** @param {UploadTarget} target */
+export function setUploadTarget(target) {
+  currentTarget = target;
+}
+
+/**
+ * Groups paths by their first folder, which is taken off them. Files in no folder have the key null.
+ * @param {Chosen} chosen
+ */
+function splitByTopFolder({ files, emptyFolders }) {
+  /** @type {Map<string | null, Chosen>} */
+  const groups = new Map();
+  /** @param {string | null} name */
+  const groupOf = (name) => {
+    const group = groups.get(name) ?? { files: [], emptyFolders: [] };
+    groups.set(name, group);
+    return group;
+  };
+  for (const { path, file } of files) {
+    const slash = path.indexOf('/');
+    groupOf(slash < 0 ? null : path.slice(0, slash)).files.push({ path: path.slice(slash + 1), file });
+  }
+  for (const path of emptyFolders) {
+    const [top, ...inside] = path.split('/');
+    const group = groupOf(top);
+    if (inside.length) group.emptyFolders.push(inside.join('/'));
+  }
+  return groups;
+}
+
+/**
+ * @param {Chosen} chosen
+ * @param {UploadTarget} target
+ */
+function addFiles(chosen, { into, title }) {
+  if (into) {
+    startUpload(new UploadBatch(chosen, { into, title }));
+    return;
+  }
+  for (const [name, group] of splitByTopFolder(chosen)) {
+    startUpload(new UploadBatch(group, name ? { into: name.normalize(), title: name, create: true } : { into: null }));
+  }
+}
+
+/**
+ * Cameras reuse their numbers, so a photo is never the next version of its namesake.
+ * @type {typeof addFiles}
+ */
+function addPhotos(chosen, { into, title }) {
+  startUpload(new UploadBatch(chosen, { ...(into ? { into, title } : PHOTOS), keepBoth: true }));
+}
+
+/**
+ * @param {object} attributes
+ * @param {typeof addFiles} add
+ * @returns {() => void} opens the browser's file chooser
+ */
+function makeChooser(attributes, add) {
+  const input = h('input', { type: 'file', multiple: true, hidden: true, ...attributes });
+  input.addEventListener('change', () => {
+    const files = [...input.files].map((file) => ({ path: file.webkitRelativePath || file.name, file }));
+    // Otherwise choosing the same files again would be no change.
+    input.value = '';
+    if (currentTarget.refusal) notifyError(new Error(currentTarget.refusal));
+    else if (files.length) add({ files, emptyFolders: [] }, currentTarget);
+  });
+  document.body.append(input);
+  return () => input.click();
+}
+
+const chooseFiles = makeChooser({ id: 'files' }, addFiles);
+const choosePhotos = makeChooser({ id: 'photos', accept: 'image/*,video/*' }, addPhotos);
+const chooseFolder = makeChooser({ id: 'folder', webkitdirectory: true }, addFiles);
+acceptDrops(() => currentTarget, addFiles);
+
+/** @param {{ newFolder: () => unknown }} actions */
+export function addButton({ newFolder }) {
+  const button = menuButton('Add', () => [
+    actionButton('Upload files', chooseFiles),
+    actionButton('Upload photos', choosePhotos),
+    actionButton('Upload a folder', chooseFolder),
+    actionButton('New folder', newFolder),
+    // A synced folder is never inside another.
+    canSync() && !currentTarget.into && actionButton('Sync a folder', syncFolderDialog),
+  ]);
+  button.className = 'add primary';
+  button.textContent = 'Add';
+  return button;
+}

@@ -1,0 +1,174 @@
+// Sends one file in parts, from the offset that the daemon has. It is then staged: stored, but in no folder yet.
+import { RequestError, send } from './upload-request.js';
+
+/** @typedef {'waiting' | 'sending' | 'staged' | 'stored' | 'failed' | 'cancelled'} FileState */
+/**
+ * @typedef {object} CommitLine
+ * @property {string} id
+ * @property {'added' | 'unchanged' | 'taken' | 'unknown' | 'failed'} outcome
+ * @property {string} stored_as
+ * @property {{ min: number, wanted: number }} replicas
+ * @property {string[]} [warnings]
+ * @property {string} [message]
+ */
+
+const MAX_PART_BYTES = 16 << 20;
+/** Below nginx's default limit of 1 MiB for a request. */
+const MIN_PART_BYTES = 512 << 10;
+const SAMPLE_BYTES = 16 << 10;
+/** So many parts in a row may break without any progress while the daemon is reachable. */
+const MAX_FRUITLESS_PARTS = 5;
+const FRUITLESS_PAUSE_MS = 500;
+
+/** @type {Set<string>} */
+const idsInUse = new Set();
+
+/**
+ * Reads a file's start, middle and end.
+ * @param {File} file
+ */
+async function readSample(file) {
+  const starts = [0, Math.floor(file.size / 2), Math.max(0, file.size - SAMPLE_BYTES)];
+  try {
+    const sample = new Blob(starts.map((start) => file.slice(start, start + SAMPLE_BYTES)));
+    return new Uint8Array(await sample.arrayBuffer());
+  } catch {
+    throw new Error('It was changed or removed, or cannot be read. Choose it again.');
+  }
+}
+
+/**
+ * Returns 64 bits in hexadecimal. `crypto.subtle` is missing where a phone reaches the page by plain HTTP.
+ * @param {Uint8Array} bytes
+ */
+function fingerprint(bytes) {
+  return [0x9e3779b1, 0x85ebca6b].map((factor) => {
+    let hash = factor;
+    for (const byte of bytes) {
+      hash = Math.imul(hash ^ byte, factor);
+      hash ^= hash >>> 15;
+    }
+    return (hash >>> 0).toString(16).padStart(8, '0');
+  }).join('');
+}
+
+export class FileUpload {
+  /** @type {FileState} */
+  state = 'waiting';
+  /** Empty unless the daemon may hold a part of the file. */
+  id = '';
+  sentBytes = 0;
+  /** How often the daemon had forgotten the staged file. */
+  losses = 0;
+  /** @type {CommitLine | undefined} Set once the file is stored. */
+  result;
+  failure = '';
+
+  /**
+   * @param {File} file
+   * @param {string} path
+   * @param {import('./upload-batch.js').Destination} destination
+   */
+  constructor(file, path, destination) {
+    this.file = file;
+    this.path = path;
+    this.destination = destination;
+    // A browser may give the size 0 once the file is gone.
+    this.size = file.size;
+    this.modified = file.lastModified;
+  }
+
+  /** Derives the id from the file, so that a reopened page finds what an earlier one has sent. */
+  async #claimId() {
+    const description = JSON.stringify([this.destination.into, this.path, this.size, this.modified]);
+    const stem = fingerprint(new TextEncoder().encode(description)) + fingerprint(await readSample(this.file));
+    let number = 0;
+    while (idsInUse.has(`${stem}-${number}`)) number += 1;
+    this.id = `${stem}-${number}`;
+    idsInUse.add(this.id);
+  }
+
+  /** @param {number} offset */
+  #route(offset) {
+    const query = new URLSearchParams({ path: this.path, size: `${this.size}`, offset: `${offset}` });
+    if (this.destination.into) query.set('into', this.destination.into);
+    if (this.modified > 0) query.set('modified', `${this.modified}`);
+    return `uploads/${this.id}?${query}`;
+  }
+
+  /** @param {import('./upload-request.js').Retrier} retrier */
+  async stage(retrier) {
+    this.state = 'sending';
+    if (!this.id) await this.#claimId();
+    // An empty part finds the offset, and also a refusal, which a browser may miss while it is still sending.
+    const askPosition = async () => (await retrier.send(this.#route(0), new Blob()))[0];
+    /** @type {{ offset: number, done: boolean }} */
+    let position = this.size > MIN_PART_BYTES ? await askPosition() : { offset: 0, done: false };
+    let partBytes = MAX_PART_BYTES;
+    let resumedAt = position.offset;
+    let fruitless = 0;
+    while (!position.done) {
+      const { offset } = position;
+      const part = this.file.slice(offset, offset + partBytes);
+      this.sentBytes = offset;
+      try {
+        [position] = await send(this.#route(offset), part, retrier.signal, (bytes) => {
+          this.sentBytes = offset + bytes;
+        });
+        if (!position.done && position.offset === offset) throw new RequestError('The machine takes no data.', 500);
+      } catch (error) {
+        if (!(error instanceof RequestError && (error.unreachable || [413, 500].includes(error.status)))) throw error;
+        // A browser reports a file that is gone as a network error.
+        await readSample(this.file);
+        await retrier.wait(fruitless * FRUITLESS_PAUSE_MS);
+        position = await askPosition();
+        fruitless = position.done || position.offset !== resumedAt ? 0 : fruitless + 1;
+        resumedAt = position.offset;
+        if (fruitless === MAX_FRUITLESS_PARTS) {
+          throw error.status ? error : new Error('The connection keeps breaking. Check that the machine has space.');
+        }
+        // A proxy may limit the size of a request.
+        if (fruitless) partBytes = Math.max(MIN_PART_BYTES, partBytes / 8);
+      }
+    }
+    this.sentBytes = this.size;
+    this.state = 'staged';
+  }
+
+  queue() {
+    this.state = 'waiting';
+    this.sentBytes = 0;
+  }
+
+  /** @param {'stored' | 'failed'} state */
+  #end(state) {
+    this.state = state;
+    idsInUse.delete(this.id);
+    this.id = '';
+  }
+
+  /** @param {CommitLine} result */
+  succeed(result) {
+    this.result = result;
+    this.#end('stored');
+  }
+
+  /**
+   * Leaves what was sent with the daemon, for another try.
+   * @param {string} message
+   */
+  fail(message) {
+    this.failure = message;
+    this.#end('failed');
+  }
+
+  cancel() {
+    const { id } = this;
+    this.state = 'cancelled';
+    this.id = '';
+    if (!id) return;
+    // The id stays in use meanwhile, or this could delete a new upload of the file. If it fails, the upload expires.
+    const release = () => idsInUse.delete(id);
+    fetch(`/api/v1/uploads/${id}`, { method: 'DELETE', priority: 'low' }).then(release, release);
+  }
+}
