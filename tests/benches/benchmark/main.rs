@@ -4,6 +4,7 @@
 mod again;
 mod commands;
 mod compare;
+mod dashboard;
 mod figures;
 mod folders;
 mod growth;
@@ -55,6 +56,8 @@ enum Benchmark {
     Folders(folders::FoldersOptions),
     /// A two-way folder on three machines, beside Syncthing
     TwoWay(two_way::TwoWayOptions),
+    /// The first screen of a folder of photos, and of a large folder; one run, in Chromium
+    Dashboard(dashboard::DashboardOptions),
     /// The same transfers with rsync, sendme and Kubo, as far as they are installed
     Compare(compare::CompareOptions),
     /// How add and get scale with file size, file count and chunk count
@@ -83,6 +86,7 @@ fn main() -> ExitCode {
         Benchmark::Writers(options) => writers::run(setup, &options),
         Benchmark::Folders(options) => folders::run(setup, &options),
         Benchmark::TwoWay(options) => two_way::run(setup, &options),
+        Benchmark::Dashboard(options) => dashboard::run(setup, &options),
         Benchmark::Compare(options) => compare::run(setup, &options),
         Benchmark::Growth(options) => growth::run(setup, &options),
         Benchmark::Idle(options) => idle::run(setup, &options),

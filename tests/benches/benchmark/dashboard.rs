@@ -1,0 +1,159 @@
+//! How soon Chromium shows a large folder, with the daemon on the same machine. Each figure is from one run.
+
+use std::{fs, path::Path, time::Duration};
+
+use p2p_tests::{
+    browser::{Browser, is_installed},
+    photos::{Landscape, with_exif},
+    process::{ScratchDir, text, utf8},
+};
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::{
+    Setup,
+    commands::{output, sync_disk},
+    figures::{row, row_with_goal},
+    input::{make_files, remove},
+    network::Network,
+    refuse,
+};
+
+#[derive(clap::Args)]
+pub struct DashboardOptions {
+    /// Photos of 12 megapixels, or 0 to leave them out. Each needs up to 6 MB of disk space
+    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(..=40_000))]
+    photos: u32,
+    /// Files in the large folder, or 0 to leave it out
+    #[arg(long, default_value_t = 100_000)]
+    files: u64,
+}
+
+const WIDTH: u32 = 1280;
+const HEIGHT: u32 = 800;
+/// Drawing takes seconds, so photos share these and differ in their EXIF blocks.
+const DRAWINGS: u32 = 7;
+/// Gives files of about 3 MB.
+const GRAIN: u8 = 10;
+const FILE_BYTES: u64 = 100;
+const FOLDER: &str = "folder";
+
+/// The result of `dashboard.js`.
+#[derive(Deserialize)]
+struct FirstScreen {
+    milliseconds: f64,
+    items: u32,
+    thumbnails: bool,
+}
+
+pub fn run(setup: Setup, options: &DashboardOptions) {
+    if !is_installed() {
+        refuse("chromium and chromedriver are needed");
+    }
+    let work = ScratchDir::new("dashboard");
+    let folder = work.join(FOLDER);
+    let browser = Browser::start(&work.join("profile"), WIDTH, HEIGHT);
+    browser.set_viewport(WIDTH, HEIGHT);
+    println!("one run at {WIDTH} x {HEIGHT} px, until the first screen is complete and stays as it is");
+    if options.photos > 0 {
+        let megabytes = make_photos(&browser, &folder, options.photos) / 1e6;
+        let network = store(setup, &folder);
+        println!("{} photos of 12 megapixels and {megabytes:.1} MB", options.photos);
+        report_photos(&browser, &network);
+    }
+    if options.files > 0 {
+        make_files(&folder, "file", options.files, FILE_BYTES);
+        let network = store(setup, &folder);
+        println!("{} files in one folder", options.files);
+        report_files(&browser, &network);
+    }
+}
+
+/// Writes photos that were taken a minute apart, and returns their mean size in bytes.
+fn make_photos(browser: &Browser, folder: &Path, count: u32) -> f64 {
+    let draw = |seed| Landscape::new(seed, 4000, 3000).grain(GRAIN).draw(browser);
+    let drawings: Vec<_> = (0..DRAWINGS.min(count)).map(draw).collect();
+    fs::create_dir_all(folder).expect("a writable directory");
+    let mut bytes = 0;
+    for (minute, drawing) in (0..count).zip(drawings.iter().cycle()) {
+        let hour = minute / 60;
+        let taken = format!("2026:05:{:02} {:02}:{:02}:00", 1 + hour / 24, hour % 24, minute % 60);
+        let photo = with_exif(drawing, 1, &taken);
+        bytes += photo.len();
+        fs::write(folder.join(format!("IMG_{minute:05}.jpg")), photo).expect("a writable directory");
+    }
+    bytes as f64 / f64::from(count)
+}
+
+/// Moves `folder` into a new daemon, and restarts that, so that neither its caches nor its peak memory show the add.
+fn store(setup: Setup, folder: &Path) -> Network {
+    let mut network = Network::found_with(setup.program.daemon().arguments(["--replicas", "1"]), 1);
+    output(network[0].command(["add", "--preserve", "--name", FOLDER, utf8(folder)]));
+    remove(folder);
+    network.settle(Duration::from_secs(1));
+    network.nodes[0].terminate();
+    network.nodes[0].restart();
+    sync_disk();
+    network
+}
+
+fn report_photos(browser: &Browser, network: &Network) {
+    for (state, goal) in [("never made before", "4 s"), ("made before", "0.5 s")] {
+        let screen = open_folder(browser, network, Arrival::Click);
+        assert!(screen.thumbnails, "the photos are shown as rows");
+        row_with_goal(&format!("  first {} thumbnails, {state}", screen.items), screen.seconds(), goal);
+    }
+    row("  again, with loading the page itself", open_folder(browser, network, Arrival::Address).seconds());
+    row_with_goal("  the daemon's peak memory", format!("{:.0} MiB", network.peak_mebibytes()), "300 MiB");
+}
+
+fn report_files(browser: &Browser, network: &Network) {
+    let screen = open_folder(browser, network, Arrival::Click);
+    row_with_goal(&format!("  first {} rows", screen.items), screen.seconds(), "1 s");
+    row("  again, with loading the page itself", open_folder(browser, network, Arrival::Address).seconds());
+}
+
+impl FirstScreen {
+    fn seconds(&self) -> String {
+        format!("{:.2} s", self.milliseconds / 1000.0)
+    }
+}
+
+/// What starts the clock.
+#[derive(Clone, Copy)]
+enum Arrival {
+    /// A click on the folder in the list of all files.
+    Click,
+    /// The navigation to the folder's address.
+    Address,
+}
+
+/// Opens the folder in a newly loaded page, with the browser's cache empty.
+fn open_folder(browser: &Browser, network: &Network, arrival: Arrival) -> FirstScreen {
+    let script = include_str!("dashboard.js");
+    network.settle(Duration::from_secs(1));
+    browser.devtools("Network.clearBrowserCache", &json!({}));
+    browser.open(&text(&network[0].json(["web"])["url"]));
+    browser.wait_for_text("#list .row", FOLDER);
+    let screen = match arrival {
+        Arrival::Click => browser.run(&format!(
+            "{script}
+            const screen = timeFirstScreen(performance.now());
+            document.querySelector('#list .row').click();
+            return screen;"
+        )),
+        Arrival::Address => {
+            let origin = text(&browser.run("return location.origin"));
+            browser.open("about:blank");
+            browser.devtools("Network.clearBrowserCache", &json!({}));
+            let source = format!("{script}\nwindow.firstScreen = timeFirstScreen(0);");
+            let added = browser.devtools("Page.addScriptToEvaluateOnNewDocument", &json!({ "source": source }));
+            browser.open(&format!("{origin}/#content/{FOLDER}"));
+            browser.devtools("Page.removeScriptToEvaluateOnNewDocument", &added);
+            browser.run("return window.firstScreen")
+        }
+    };
+    // An open page would keep the daemon from settling.
+    browser.open("about:blank");
+    serde_json::from_value(screen).expect("a measurement")
+}
