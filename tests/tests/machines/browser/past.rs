@@ -151,10 +151,13 @@ fn conflicting_files(home: &NasDashboard) {
         for file in ["market #1.txt", "shop.txt"] {
             home.write(&format!("{machine}/lists/{file}"), &format!("bread\n{item}\ntea"));
         }
+        home.write(&format!("{machine}/lists/app/db"), &format!("SQLite format 3\0{item:>496}"));
+        home.write(&format!("{machine}/lists/app/db-wal"), &format!("{item:>64}"));
     };
+    fs::create_dir(home.work.join(LAPTOP.to_string())).expect("create dir");
     edit(NAS, "milk");
     sync(NAS, "--two-way");
-    edit(LAPTOP, "milk");
+    home.cluster[LAPTOP].wait_for_file("lists/shop.txt", Some("bread\nmilk\ntea"));
     sync(LAPTOP, "--two-way");
     sync(LAPTOP, "--pause");
     edit(LAPTOP, "<b>pears");
@@ -173,16 +176,21 @@ fn conflicting_files(home: &NasDashboard) {
     let [file_text, copy_text] = [marked(&file), marked(&copy)];
     home.assert_usable("conflicting files");
 
+    browser.click(&format!("{} button", side("app / db", 2)), "Keep this one");
+    browser.wait_for_text("#notice", "Kept app/db");
+    assert!(home.read("lists/app/db").ends_with(&home.read("lists/app/db-wal")), "a database keeps its own log");
+    assert_eq!(home.cluster[NAS].json_lines(["ls", "lists/app"]).len(), 2);
+
     browser.click(&format!("{file} button"), "Keep this one");
     browser.wait_for_text("#notice", "Kept market #1.txt");
     browser.click(&format!("{copy} button"), "Keep this one");
     browser.wait_for_text("#conflicts", "No conflicts.");
     assert_eq!(home.read("lists/market #1.txt"), file_text);
     assert_eq!(home.read("lists/shop.txt"), copy_text);
-    assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 2);
+    assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 3);
     home.undo("Kept shop.txt", "Each side of shop.txt is back");
     assert_ne!(home.read("lists/shop.txt"), copy_text);
-    assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 3);
+    assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 4);
 }
 
 /// Namesakes stay separate, even once the same machine has written both.
@@ -266,10 +274,13 @@ fn earlier_file(home: &NasDashboard) {
     home.assert_usable("versions of a folder");
 
     browser.click("#versions a", "Grüße");
+    browser.wait_for_text("#others", "Unchanged since then");
+    browser.click("#versions a", "Version 1");
     browser.wait_for_text("#others", "Restore this file");
     browser.wait_for_text("#versions", "Added on laptop");
     home.assert_usable("past of a file");
     browser.click("#versions button", "Restore this file");
+    browser.wait("the current version is shown", "!document.getElementById('others')");
     browser.wait_for_text(".preview pre", "first draft");
     assert_eq!([home.read(LETTER), home.read("papers/bill.txt")], ["first draft", "bill"]);
     home.undo("from version 1.", "as it was before");

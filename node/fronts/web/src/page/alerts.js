@@ -9,8 +9,10 @@ import { note, record, redraw, withCode } from './parts.js';
 const RECEIVERS = { desktop: 'the desktop', 'alert-url': 'the alert-url', 'on-alert': 'the on-alert program' };
 
 async function sendTest() {
-  const failed = (await post('test-alert')).filter(({ error }) => error);
-  if (failed.length) throw new Error(failed.map(receiverText).join(' '));
+  // A receiver's `error` is a plain string, which `post` throws without a message. The next snapshot has it too.
+  await post('test-alert').catch((error) => {
+    throw error.message ? error : new Error('The test alert did not reach every receiver.');
+  });
   notify('The test alert was sent.', []);
 }
 

@@ -2,10 +2,17 @@
 import { get, h } from './node.js';
 import { awaited, capitalized, longList, note } from './parts.js';
 import { exactReference } from './references.js';
-import { versionAddress } from './versions.js';
+import { entryAddress, versionAddress } from './versions.js';
 
-/** @import { Change, ChangeKind, VersionId } from './reports.js' */
-/** @typedef {{ older: VersionId, newer: VersionId, inside: string[] }} Comparison */
+/** @import { Change, ChangeKind, FoundEntry, VersionId } from './reports.js' */
+
+/**
+ * @typedef {object} Comparison
+ * @property {VersionId} older
+ * @property {VersionId} newer
+ * @property {string[]} inside
+ * @property {FoundEntry} [current] Given if `newer` is current, so that links lead to files that can be edited.
+ */
 
 /** @type {ChangeKind[]} */
 const KINDS = ['added', 'changed', 'moved', 'removed'];
@@ -34,10 +41,12 @@ export function changesOf({ older, newer, inside }) {
  * @param {Comparison} comparison
  */
 async function changeList(comparison) {
-  const { older, newer, inside } = comparison;
+  const { older, newer, inside, current } = comparison;
   /** @param {Change} line */
   const row = ({ change, path, from }) => {
-    const href = versionAddress(change === 'removed' ? older : newer, [...inside, ...path.split('/')]);
+    const file = [...inside, ...path.split('/')];
+    const version = change === 'removed' ? older : newer;
+    const href = current && version === newer ? entryAddress(current, file) : versionAddress(version, file);
     return h('li', {}, h('span', { 'data-change': change }, capitalized(changeWord(change))), ' ',
       h('span', {}, h('a', { href }, path), from && ` from ${from}`));
   };

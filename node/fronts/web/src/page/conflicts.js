@@ -2,13 +2,13 @@
 import { changesOf } from './changes.js';
 import { actionButton, notify } from './dialog.js';
 import { glimpses } from './glimpse.js';
-import { byId, errorText, formatSize, formatTime, get, h, post, publisherName } from './node.js';
+import { byId, contentUrl, errorText, formatSize, formatTime, get, h, post, publisherName } from './node.js';
 import { blankState, longList, note, reloader } from './parts.js';
 import { exactReference, exists, itemAt, timelineOf } from './references.js';
 import { restorePaths, restoreVersion } from './restore.js';
 import { entryAddress, versionAddress } from './versions.js';
 
-/** @import { CatalogueLine, Change, Item, Version } from './reports.js' */
+/** @import { CatalogueLine, Change, Item, Version, VersionId } from './reports.js' */
 /** @typedef {{ path: string, label?: string, time?: string }} Copy */
 /** @typedef {{ name: string, path: string, copies: Copy[] }} FileConflict */
 /** @typedef {Copy & { reference: string, item: Item }} FileSide */
@@ -25,10 +25,37 @@ import { entryAddress, versionAddress } from './versions.js';
 
 /** Conflicts that are loaded at a time. Each takes about six requests. */
 const STEP = 10;
+/** SQLite's files beside a database. With those of the other side, it would be damaged. */
+const JOURNAL_SUFFIXES = ['-wal', '-journal'];
+const SQLITE_MAGIC = 'SQLite format 3\0';
 
 let limit = STEP;
 const view = h('div', { class: 'stack' });
 byId('conflicts')?.append(view);
+
+/** @param {FileSide} side */
+async function journalsOf({ reference, item }) {
+  if (item.kind !== 'file' || !item.size) return [];
+  const journals = JOURNAL_SUFFIXES.map((suffix) => reference + suffix);
+  const found = await Promise.all(journals.map(exists));
+  if (!found.includes(true)) return [];
+  const start = await fetch(contentUrl(reference), { headers: { range: `bytes=0-${SQLITE_MAGIC.length - 1}` } });
+  if (!start.ok) throw new Error(`${reference} cannot be read.`);
+  return await start.text() === SQLITE_MAGIC ? journals.filter((_, index) => found[index]) : [];
+}
+
+/**
+ * Restores the whole version `before`, because a database and its journal must come back at the same moment.
+ * @param {VersionId} before
+ * @param {string} cid That of the version which ended the conflict.
+ */
+async function restoreDatabases(before, cid) {
+  const { heads } = await timelineOf(before);
+  if (heads.some((head) => head.cid !== cid)) {
+    throw new Error(`${before.name} has changed since. Its version ${before.version} has each side of the database.`);
+  }
+  return post('restore', { reference: exactReference(before) });
+}
 
 /**
  * @param {string} name
@@ -36,23 +63,23 @@ byId('conflicts')?.append(view);
  * @param {FileSide} kept
  */
 async function keepFile(name, sides, kept) {
-  const { target, heads: [before] } = await timelineOf({ name });
-  const at = (/** @type {FileSide} */ side) => `${target}/${side.path}`;
-  for (const side of sides) {
-    if ((await itemAt(at(side))).cid !== side.item.cid) throw new Error(`${side.path} has changed. Compare again.`);
+  const { heads: [before] } = await timelineOf({ name });
+  for (const { reference, item, path } of sides) {
+    if ((await itemAt(reference)).cid !== item.cid) throw new Error(`${path} has changed. Compare again.`);
   }
   const [file] = sides;
-  // `mv` replaces only a file by a file.
-  const replaces = file.item.kind !== 'directory' && kept.item.kind !== 'directory';
-  const dropped = sides.filter((side) => side !== kept && !(side === file && replaces));
-  const lines = dropped.length ? await post('rm', { references: dropped.map(at) }) : [];
-  // The last copy of a deleted file takes its name by itself.
-  if (kept !== file && (replaces || await exists(at(kept)))) {
-    lines.push(...await post('mv', { sources: [at(kept)], destination: at(file), force: true }));
-  }
+  const journals = await Promise.all(sides.map(journalsOf));
+  const isDatabase = journals.flat().length > 0;
+  // `mv` replaces only one file by another. The last copy of anything else takes the free name by itself.
+  const moves = kept !== file && !isDatabase && [file, kept].every(({ item }) => item.kind !== 'directory');
+  const references = sides.flatMap((side, index) => (
+    side === kept || (side === file && moves) ? [] : [side.reference, ...journals[index]]));
+  const lines = references.length ? await post('rm', { references }) : [];
+  if (moves) lines.push(...await post('mv', { sources: [kept.reference], destination: file.reference, force: true }));
   const undo = async () => {
     const paths = sides.slice(kept === file ? 1 : 0).map(({ path }) => path);
-    notify(`Each side of ${file.path} is back in ${name}.`, await restorePaths(exactReference(before), paths));
+    const restored = isDatabase ? restoreDatabases(before, lines[0].cid) : restorePaths(exactReference(before), paths);
+    notify(`Each side of ${file.path} is back in ${name}.`, await restored);
   };
   notify(`Kept ${file.path}${kept.label ? ` from ${kept.label}` : ''}.`, lines, undo);
 }
@@ -72,10 +99,12 @@ async function writerOf({ reference, item }) {
  * @returns {Promise<Side[]>}
  */
 async function fileSides({ name, path, copies }) {
-  const { target, heads: [current] } = await timelineOf({ name });
+  const { reference: timeline, target, heads: [current] } = await timelineOf({ name });
+  // Any other target stands for one version.
+  const root = target === name ? name : timeline;
   /** @type {FileSide[]} */
   const sides = await Promise.all([{ path }, ...copies].map(async (copy) => {
-    const reference = `${target}/${copy.path}`;
+    const reference = `${root}/${copy.path}`;
     return { ...copy, reference, item: await itemAt(reference) };
   }));
   const [writer, previews] = await Promise.all([writerOf(sides[0]), glimpses(sides)]);

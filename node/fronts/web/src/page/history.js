@@ -30,7 +30,8 @@ function folderChanges({ entry, inside, lines }, line) {
   const older = lines.slice(lines.indexOf(line) + 1)
     .find((other) => !other.removed && !heads.includes(exactReference(other)));
   const counts = entry.versions.find((other) => exactReference(other) === exactReference(line))?.changes;
-  if (older) return changeSummary({ older, newer: line, inside }, counts);
+  const current = line.current ? entry : undefined;
+  if (older) return changeSummary({ older, newer: line, inside, current }, counts);
   return counts && !inside.length ? note(countsText(counts)) : null;
 }
 
@@ -95,5 +96,7 @@ export function historySection(entry, inside, item) {
     const [lines, refusal] = await Promise.all([get('history', { reference }), pathRefusal(entry)]);
     return versionList({ entry, inside, isFolder, lines, refusal });
   };
-  return h('div', { id: 'versions' }, h('h3', {}, 'Versions'), awaited(load()));
+  // A folder's tab has the same title.
+  const title = h('h3', { class: isFolder && 'visually-hidden' }, 'Versions');
+  return h('div', { id: 'versions' }, title, awaited(load()));
 }

@@ -2,7 +2,6 @@
 import { actionButton, notify, openDialog } from './dialog.js';
 import { byId, formatTime, get, h, post } from './node.js';
 import { blankState, longList, note, record, reloader } from './parts.js';
-import { session } from './permissions.js';
 
 /** @typedef {{ id: string, url: string, ref: string, until: string, warnings?: string[] }} Link */
 
@@ -51,7 +50,6 @@ function linkRow({ id, url, ref, until }) {
 }
 
 export const reloadLinks = reloader(view, async () => {
-  if (!session.can_share) return [blankState('No links.', 'Links for friends need a private network.')];
   const links = await get('shares');
   if (!links.length) return [blankState('No links.', 'To give a friend a file or folder, open it and choose Share.')];
   return [note('Anyone who has one of these links can read that file or folder.'), longList(links, linkRow, extent)];

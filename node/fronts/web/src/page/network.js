@@ -31,7 +31,8 @@ function machineRow(machine, isPrivate) {
   const { peer_id: id, disk, state } = machine;
   const capacity = machine.capacity ?? disk?.total_bytes;
   const free = machine.free_bytes ?? disk?.free_bytes;
-  const folders = machine.folders.map(({ name, summary, last_save: saved }) => `${name}: ${summary}; last saved ${saved ? formatTime(saved) : 'never'}`);
+  const folders = machine.folders.map(({ name, summary, last_save: saved }) => (
+    `${name}: ${summary}${summary.endsWith('?') ? ' Last' : '; last'} saved ${saved ? formatTime(saved) : 'never'}`));
   const notes = [machine.version, ...folders].filter(Boolean).map((note) => h('div', { class: 'muted' }, note));
   const space = capacity
     ? [h('progress', { value: (1 - free / capacity).toFixed(2), 'aria-hidden': 'true' }), `${formatSize(free)} free of ${formatSize(capacity)}`]
@@ -42,8 +43,8 @@ function machineRow(machine, isPrivate) {
     h('span', { class: `badge ${STATE_STYLES[state] ?? 'warning'}` }, state === 'not_storing' && machine.role === 'light' ? 'light' : state.replace('_', ' ')),
     space,
     machine.connected ? 'now' : formatTime(machine.last_seen),
-    h('div', { class: 'record-actions' }, whatIfButton(machine),
-      canExclude ? actionButton('Exclude', () => exclude(machine), { class: 'quiet' }) : null));
+    h('div', { class: 'record-actions' },
+      canExclude ? actionButton('Exclude', () => exclude(machine), { class: 'quiet' }) : null, whatIfButton(machine)));
 }
 
 function exclude({ peer_id: id, label }) {

@@ -67,9 +67,11 @@ export function longList(items, row, extent, style = 'records') {
  */
 export function redraw(element, children) {
   const buttons = () => [...element.querySelectorAll('button')];
-  const place = buttons().findIndex((button) => button === document.activeElement);
+  const before = buttons();
+  const place = before.findIndex((button) => button === document.activeElement);
   update(element, children.filter(Boolean));
-  if (place >= 0) buttons()[place]?.focus({ preventScroll: true });
+  // With more or fewer buttons, that place may have one that does something else.
+  if (place >= 0 && buttons().length === before.length) buttons()[place]?.focus({ preventScroll: true });
 }
 
 /**

@@ -28,11 +28,18 @@ export async function restoreVersion(line, inside) {
   const wasThere = !inside.length || await exists(replaced);
   const what = inside.at(-1) ?? line.name;
   const remove = async () => post('rm', { references: [[(await timelineOf(before)).target, ...inside].join('/')] });
-  const undo = async () => {
-    const lines = await (wasThere ? post('restore', { reference: replaced }) : remove());
-    notify(`${what} is as it was before.`, lines);
+  const revert = async () => {
+    notify(`${what} is as it was before.`, await (wasThere ? post('restore', { reference: replaced }) : remove()));
   };
   const lines = await post('restore', { reference });
+  const undo = async () => {
+    const { heads: [now] } = await timelineOf(before);
+    const cidIn = async (/** @type {VersionId} */ version) => (await itemAt(exactReference(version, inside))).cid;
+    const isUntouched = now.cid === lines[0].cid
+      || await Promise.all([now, line].map(cidIn)).then(([a, b]) => a === b, () => false);
+    const caveat = `${what} has changed since it was restored. Those changes then stay only under Versions.`;
+    return isUntouched ? revert() : openDialog('Undo the restore?', h('p', {}, caveat), 'Undo', revert);
+  };
   if (reference === replaced) notify(`Kept version ${line.version} of ${what}. The rest stay under Versions.`, lines);
   else notify(`Restored ${what} from version ${line.version}.`, lines, undo);
 }

@@ -3,7 +3,6 @@ import { actionButton, openDialog } from './dialog.js';
 import { copyField } from './links.js';
 import { formatTime, get, h, plural, post } from './node.js';
 import { awaited, note, showDialog, withCode } from './parts.js';
-import { session } from './permissions.js';
 
 const HOUR = 3600;
 const DAY = 24 * HOUR;
@@ -50,11 +49,11 @@ function askDuration(reference, name) {
 }
 
 /**
- * Returns the button that shares a file or folder, or null if links cannot be made.
+ * Returns the button that shares a file or folder.
  * @param {string} reference
  * @param {string} name
- * @returns {HTMLElement | null}
+ * @returns {HTMLElement}
  */
 export function shareButton(reference, name) {
-  return session.can_share ? actionButton('Share', () => askDuration(reference, name)) : null;
+  return actionButton('Share', () => askDuration(reference, name));
 }

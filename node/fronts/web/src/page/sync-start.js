@@ -45,7 +45,7 @@ function diskBrowser(input, name) {
     if ((to || name) && input.value === typed) input.value = chosen;
     /** @param {string} folder */
     const row = (folder) => h('li', {}, step(childPath(path, folder), icon('directory'), folder));
-    list.replaceChildren(parent ? step(parent, `‹ Up from ${path}`) : '',
+    list.replaceChildren(parent ? step(parent, '‹ Up') : '',
       folders.length ? longList(folders, row, { shown: 200 }, '') : note('No folders in here.'));
     list.scrollTop = 0;
     if (to) list.focus();

@@ -69,7 +69,9 @@ async function restoreOffer(entry, inside) {
   const done = returnToCurrent(entry, inside);
   if (!inside.length) return [restoreButton(entry, entry, { inside, text: 'Make current', done })];
   if (await pathRefusal(entry)) return [];
-  const { kind } = await itemAt(exactReference(entry, inside));
+  const { kind, cid } = await itemAt(exactReference(entry, inside));
+  const current = await itemAt(exactReference(entry.heads[0], inside)).catch(() => null);
+  if (current?.cid === cid) return [note('Unchanged since then')];
   const text = kind === 'directory' ? 'Restore this folder' : 'Restore this file';
   return [restoreButton(entry, entry, { inside, text, done })];
 }
