@@ -1,6 +1,10 @@
 //! Tests of the dashboard in a real browser. They are reported as ignored without Chromium and chromedriver.
 
 mod editing;
+mod household;
+mod past;
+mod photos;
+mod uploads;
 
 use std::{env, fs};
 
@@ -22,22 +26,16 @@ pub fn trials() -> Vec<Trial> {
             Ok(Completion::Completed)
         })
     };
-    vec![
+    let mut trials = vec![
         trial("files_machines_and_verdict_are_shown", browse_catalogue),
         trial("phone_has_an_address_for_each_file_and_keeps_actions_in_view", phone_navigation),
-        trial("file_can_be_uploaded_and_removed", upload_and_remove),
-        trial("name_is_one_row_and_versions_changed_apart_can_be_chosen", editing::shared_name),
-        trial("removal_on_any_machine_can_be_undone_or_restored", editing::trash),
-        trial("upload_asks_about_a_taken_name_or_keeps_both", editing::taken_names),
-        trial("encrypted_names_open_for_members", editing::encrypted),
-        trial("folder_is_edited_by_keyboard_at_a_phones_width", editing::edit_folder),
-        trial("search_finds_files_within_folders", editing::search),
-        trial("synced_folder_shows_its_state_and_asks_before_deleting", editing::synced_folder),
-        trial("hundreds_of_photos_outlast_broken_connections", editing::photos),
         trial("role_is_offered_with_its_effect_and_outlasts_a_restart", change_role),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
-    ]
+    ];
+    let modules = [editing::trials(), household::trials(), past::trials(), photos::trials(), uploads::trials()];
+    trials.extend(modules.into_iter().flatten().map(|(name, test)| trial(name, test)));
+    trials
 }
 
 /// Saves a screenshot in the directory `P2P_TEST_PICTURES`, if that is set (`scripts/pictures.sh`).
@@ -49,7 +47,7 @@ fn save_screenshot(browser: &Browser, name: &str) {
 }
 
 const PAINTED: &str = "performance.getEntriesByName('first-contentful-paint')[0]?.startTime";
-const ROWS: &str = "document.querySelectorAll('.row').length";
+const ROWS: &str = "document.querySelectorAll('#list .row').length";
 
 /// Prints the dashboard's time to first paint in a running browser. The baseline is a line of text from the same
 /// server.
@@ -130,7 +128,7 @@ fn browse_catalogue() {
     browser.set_viewport(1100, 660);
     browser.wait("the catalogue is shown", &format!("{ROWS} >= 10 && !location.search"));
     browser.wait_for_text("[data-level=safe] header #state", "Safe on 3 machines");
-    save_screenshot(&browser, "content");
+    browser.assert_accessible("all files");
     print_first_paint(&browser, "a whole browser");
     if let Some(engine) = Browser::start_engine(&work.join("engine"), 1200, 800) {
         engine.open(&text(&cluster[0].json(["web"])["url"]));
@@ -140,14 +138,16 @@ fn browse_catalogue() {
     browser.run("const s = document.getElementById('search'); s.value = 'docu'; s.dispatchEvent(new Event('input'))");
     browser.wait("the search has one result", &format!("{ROWS} === 1"));
     browser.click(".row", "Documents");
-    browser.wait_for_text(".listing", "Taxes");
-    browser.click("#copies button", "Check the copies");
-    browser.wait_for_text("#copies .good", "Safe on 3 machines");
-    browser.wait_for_text("#state", "Safe on 3 machines");
-    browser.set_viewport(1100, 830);
+    browser.wait_for_text("#entry .row", "Taxes");
+    browser.run("document.activeElement.blur()");
     save_screenshot(&browser, "entry");
     browser.set_viewport(390, 780);
     save_screenshot(&browser, "phone");
+    browser.click(".tabs button", "Details");
+    browser.click("#copies button", "Check the copies");
+    browser.wait_for_text("#copies .good", "Safe on 3 machines");
+    browser.wait_for_text("#state", "Safe on 3 machines");
+    browser.assert_accessible("details");
 
     browser.set_viewport(1100, 520);
     browser.click("nav a", "Machines");
@@ -181,17 +181,18 @@ fn phone_navigation() {
     browser.set_viewport(360, 640);
     browser.wait_for_text("[data-level=warning] #state", "Only on 1 machine");
     browser.click(".row", top);
-    browser.click(".listing a", folder);
-    browser.click(".listing a", file);
+    browser.click("#entry .row", folder);
+    browser.click("#entry .row", file);
     browser.wait_for_text(".preview pre", "Dear all");
     browser.reload();
     browser.wait_for_text(".preview pre", "Dear all");
     browser.wait_for_text("h1", "<img src=x>");
-    assert_eq!(browser.run("return document.images.length"), 0, "names and content must stay text");
+    let images = browser.run("return document.querySelectorAll('img:not(.brand > img)').length");
+    assert_eq!(images, 0, "names and content must stay text");
     let in_view = "
         const main = document.getElementById('main');
         main.scrollTop = main.scrollHeight;
-        return main.scrollTop > 0 && [...document.querySelectorAll('#state, nav a, #back, .actions a')].every((element) => {
+        return main.scrollTop > 0 && [...document.querySelectorAll('#state, nav a, #back, #download')].every((element) => {
             const { x, y, width, height } = element.getBoundingClientRect();
             return x + width <= 360 && element.contains(document.elementFromPoint(x + width / 2, y + height / 2));
         })";
@@ -261,7 +262,7 @@ const LARGE_CATALOGUE_SCRIPT: &str = "
     }, 20000);
     import('/content.js').then(async ({ load }) => {
         await load();
-        const list = document.getElementById('list');
+        const list = document.getElementById('main');
         let last = performance.now();
         const step = () => {
             const now = performance.now();
@@ -313,35 +314,4 @@ fn large_catalogue() {
         "const s = document.getElementById('search'); s.value = 'entry 65535'; s.dispatchEvent(new Event('input'))",
     );
     browser.wait("the search has one result", &format!("{ROWS} === 1"));
-}
-
-fn upload_and_remove() {
-    let cluster = Cluster::start(NODE, 3);
-    let work = ScratchDir::new("dropped");
-    let file = work.join("a film.bin");
-    tree::write_random(&file, 3, 9_000_000);
-    let browser = Browser::start(&work.join("profile"), 500, 900);
-    browser.open(&text(&cluster[0].json(["web"])["url"]));
-    browser.wait("the empty catalogue is shown", "!document.getElementById('empty').hidden");
-    let first = "[...document.querySelectorAll('main :is(button, input, a)')].find((e) => e.checkVisibility())";
-    assert_eq!(browser.run(&format!("return {first}.textContent")), "Add another machine");
-    browser.click("button", "Add another machine");
-    browser.wait_for_text(".join code", "p2p-node daemon --join ");
-    browser.wait("the QR code is shown", "document.querySelector('.join img')?.naturalWidth > 0");
-    browser.choose_files("#files", &[&file]);
-    browser.wait(
-        "the upload is shown as safe",
-        "document.querySelector('#uploads .good')?.textContent.startsWith('Safe on 3 machines')",
-    );
-    browser.wait("the upload is listed without a reload", &format!("{ROWS} === 1"));
-    let listed = cluster[2].json_lines(["ls"]);
-    assert_eq!((listed.len(), &listed[0]["name"]), (1, &"a film.bin".into()));
-    cluster[2].assert_serves(&text(&listed[0]["cid"]), &file);
-    browser.click(".row", "a film.bin");
-    browser.click("#entry button", "Remove");
-    wait_until("the entry is removed on the peer", TIMEOUT, || {
-        let listed = cluster[2].json_lines(["ls"]);
-        check(listed.is_empty(), format!("{listed:?}"))
-    });
-    browser.wait_for_text("#empty", "Add your files");
 }

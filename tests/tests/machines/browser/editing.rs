@@ -1,22 +1,36 @@
-//! Shared names, the trash, uploads, edits within folders and the search.
+//! The rows of a folder: order, selection, edits and the search.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::PathBuf,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use p2p_tests::{
     browser::Browser,
-    process::{Cluster, ScratchDir, text, utf8},
+    process::{Cluster, ScratchDir, TIMEOUT, text, utf8, wait_until},
 };
 use serde_json::json;
 
-use super::{NODE, save_screenshot};
+use super::NODE;
 
 const NAS: usize = 0;
 const LAPTOP: usize = 1;
 
 const ENTER: &str = "\u{e007}";
+const END: &str = "\u{e010}";
 const DOWN: &str = "\u{e015}";
 const DELETE: &str = "\u{e017}";
 const F2: &str = "\u{e032}";
+
+pub(super) fn trials() -> Vec<(&'static str, fn())> {
+    vec![
+        ("encrypted_names_open_for_members", encrypted),
+        ("folder_is_edited_by_keyboard_at_a_phones_width", edit_folder),
+        ("search_finds_files_within_folders", search),
+        ("long_folder_is_sorted_searched_and_downloaded_as_zip", long_folder),
+    ]
+}
 
 /// Two machines, and the dashboard of the NAS on a phone.
 struct PhoneAtHome {
@@ -61,8 +75,8 @@ impl PhoneAtHome {
     #[track_caller]
     fn wait_for_names(&self, names: &[&str]) {
         self.browser.wait("no dialog is open", "!document.querySelector('dialog')");
-        let shown = "[...document.querySelectorAll(':is(.row, .preview a) > svg + span')]
-            .filter((name) => name.checkVisibility()).map((name) => name.firstChild.data)";
+        let shown = "[...document.querySelectorAll('.row')]
+            .filter((row) => row.checkVisibility()).map((row) => row.dataset.name)";
         self.browser
             .wait(&format!("{names:?} are shown"), &format!("`${{{shown}.sort()}}` == {}.sort()", json!(names)));
     }
@@ -73,10 +87,36 @@ impl PhoneAtHome {
         self.browser.press(" ");
     }
 
+    /// Chooses an action from the menu of the open file or folder.
+    fn choose(&self, action: &str) {
+        self.browser.click("#more", "");
+        self.browser.click(".popup button", action);
+    }
+
+    fn new_folder(&self, name: &str) {
+        self.browser.click("button.add", "Add");
+        self.browser.click(".popup button", "New folder");
+        self.browser.press(&format!("{name}{ENTER}"));
+    }
+
+    /// Returns the archive that `start` makes the browser save. Its files are not compressed, so their text shows.
+    fn saved_zip(&self, start: impl FnOnce()) -> String {
+        let downloads = ScratchDir::new("downloads");
+        let folder = downloads.join("saved");
+        self.browser.devtools("Browser.setDownloadBehavior", &json!({"behavior": "allow", "downloadPath": folder}));
+        start();
+        let archive = wait_until("the archive is saved", TIMEOUT, || {
+            let mut files = fs::read_dir(&folder).into_iter().flatten().flatten().map(|file| file.path());
+            let path = files.find(|path| path.extension().is_some_and(|extension| extension == "zip"));
+            path.and_then(|path| fs::read(path).ok()).filter(|bytes| bytes.starts_with(b"PK")).ok_or("none".to_owned())
+        });
+        String::from_utf8_lossy(&archive).into_owned()
+    }
+
     /// Follows the page's download link, and returns the disposition and the content.
     fn download(&self) -> String {
         text(&self.browser.run(
-            "return fetch(document.querySelector('.actions a').href)
+            "return fetch(document.querySelector('#download').href)
                 .then(async (response) => response.headers.get('content-disposition') + await response.text())",
         ))
     }
@@ -89,126 +129,7 @@ impl PhoneAtHome {
     }
 }
 
-pub(super) fn shared_name() {
-    let home = PhoneAtHome::start();
-    let browser = &home.browser;
-    home.add(LAPTOP, "documents", "first/plan.txt", "plan");
-    browser.click(".row", "documents");
-    home.wait_for_names(&["plan.txt"]);
-    home.cluster[NAS].get("documents", &home.work.join("second"));
-    home.add(NAS, "documents", "second/budget.txt", "budget");
-    home.wait_for_names(&["budget.txt", "plan.txt"]);
-    browser.wait_for_text("#versions li:first-child", "nas");
-    browser.wait_for_text("#versions li:last-child", "laptop");
-
-    // The laptop's folder lacks the budget, so its version is the newest but not the current one.
-    home.add(LAPTOP, "documents", "first/travel.txt", "travel");
-    browser.wait_for_text("#others", "Version 2 (current)");
-    home.wait_for_names(&["budget.txt", "plan.txt"]);
-    home.assert_fits();
-    save_screenshot(browser, "versions");
-    browser.click("#back", "Back");
-    home.wait_for_names(&["documents"]);
-    browser.click(".row", "also changed on laptop");
-    browser.click("#others a", "Version 3");
-    home.wait_for_names(&["plan.txt", "travel.txt"]);
-    assert_eq!(browser.run("return !!document.getElementById('edit')"), false, "only the current one is edited");
-    browser.click("#others button", "Make current");
-    browser.wait("one version is left", "!document.getElementById('others') && !!document.getElementById('edit')");
-    assert_eq!(home.read("documents/travel.txt"), "travel");
-
-    // Namesakes stay apart, even once the same machine has written both.
-    home.add(LAPTOP, "home", "laptop/a.txt", "a");
-    home.add(NAS, "home", "nas/b.txt", "b");
-    browser.click("nav a", "Files");
-    browser.wait_for_text(".row", "from nas");
-    home.assert_fits();
-    browser.click(".row", "from laptop");
-    let mut names = vec!["a.txt"];
-    for name in ["one", "two"] {
-        browser.click("#edit button", "New folder");
-        browser.press(&format!("{name}{ENTER}"));
-        names.push(name);
-        home.wait_for_names(&names);
-    }
-    let files = ["w", "x", "y", "z"].map(|name| home.write(name, name));
-    browser.choose_files("#files", &files.each_ref().map(PathBuf::as_path));
-    names.extend(["w", "x", "y", "z"]);
-    home.wait_for_names(&names);
-    browser.click("#back", "Back");
-    browser.wait_for_text(".row", "from nas");
-    browser.click(".row", "from laptop");
-    home.wait_for_names(&names);
-    assert_eq!(home.read("nas/home/b.txt"), "b");
-}
-
-pub(super) fn trash() {
-    let home = PhoneAtHome::start();
-    let browser = &home.browser;
-    home.add(LAPTOP, "thesis", "thesis.txt", "draft");
-    home.add(LAPTOP, "thesis", "thesis.txt", "final");
-    let remove = || {
-        browser.click(".row", "thesis");
-        browser.wait_for_text(".preview pre", "final");
-        assert!(home.download().contains("\"thesis.txt\""));
-        browser.click("#entry button", "Remove");
-        browser.wait_for_text("#notice", "Removed thesis.");
-        browser.wait_for_text("#empty", "Add your files");
-    };
-    remove();
-    browser.click("#notice button", "Undo");
-    browser.wait_for_text("#notice", "Restored thesis.");
-    remove();
-    browser.click("nav a", "Trash");
-    browser.wait_for_text("#removed li", "Kept until");
-    browser.wait_for_text("#removed li", "laptop");
-    home.assert_fits();
-    browser.click("#removed button", "Restore");
-    browser.wait_for_text("#removed", "The trash is empty.");
-    browser.wait_for_text("#notice", "Restored thesis.");
-    assert_eq!([home.read("thesis@1"), home.read("thesis")], ["draft", "final"]);
-}
-
-pub(super) fn taken_names() {
-    let home = PhoneAtHome::start();
-    let browser = &home.browser;
-    let picture = |content: &str| home.write(&format!("{content}/image.jpg"), content);
-    home.add(LAPTOP, "image.jpg", "image.jpg", "one");
-    browser.choose_files("#files", &[&picture("one")]);
-    browser.wait_for_text("#uploads", "Already there. Safe on 2 machines");
-    browser.run(
-        "const { send } = XMLHttpRequest.prototype;
-        XMLHttpRequest.prototype.send = function (body) { window.lastUpload = this.upload; send.call(this, body); };",
-    );
-    browser.choose_files("#files", &[&picture("two")]);
-    browser.wait_for_text("#uploads", "Is this its next version?");
-    // A late report of progress must not replace the question.
-    browser.run("lastUpload.dispatchEvent(new ProgressEvent('progress', { loaded: 1, total: 1 }))");
-    browser.wait_for_text("#uploads", "Is this its next version?");
-    home.assert_fits();
-    browser.click("#uploads button", "Next version");
-    browser.wait_for_text("#uploads .good", "Safe on 2 machines");
-    assert_eq!([home.read("image.jpg@1"), home.read("image.jpg")], ["one", "two"]);
-    browser.choose_files("#files", &[&picture("three")]);
-    browser.click("#uploads button", "Keep both");
-    browser.wait_for_text("#uploads", "Added as image (2).jpg.");
-
-    // These are more than the daemon takes at once.
-    let several: Vec<_> = (0..10).map(|number| picture(&number.to_string())).collect();
-    let several: Vec<_> = several.iter().map(PathBuf::as_path).collect();
-    browser.choose_files("#files", &several);
-    browser.wait_for_text("#count", "12 items");
-    browser.wait_for_text("#uploads", "Added as image (12).jpg.");
-
-    home.cluster[NAS].json(["mkdir", "album"]);
-    browser.click(".row", "album");
-    browser.wait_for_text(".preview", "This folder is empty.");
-    browser.choose_files("#files", &several);
-    browser.wait_for_text("#uploads", "Added, 9 under a numbered name.");
-    assert_eq!(home.read("album@2/image (10).jpg"), "9", "all make one version");
-}
-
-pub(super) fn encrypted() {
+fn encrypted() {
     let home = PhoneAtHome::start();
     let browser = &home.browser;
     let file = home.write("diary/2026/may.txt", "Dear diary");
@@ -219,35 +140,34 @@ pub(super) fn encrypted() {
     browser.wait_for_text(".preview pre", "Dear diary");
     browser.click("#back", "Back");
     browser.click(".row", "diary");
-    browser.click(".listing a", "2026");
+    browser.click("#entry .row", "2026");
     home.wait_for_names(&["may.txt"]);
-    assert!(home.download().contains("Dear diary"));
+    assert!(home.saved_zip(|| home.choose("Download as ZIP")).contains("Dear diary"));
     browser.choose_files("#files", &[&file]);
     browser.wait_for_text("#uploads", "Already there.");
     browser.choose_files("#files", &[&file, &home.write("june.txt", "Sunshine")]);
     home.wait_for_names(&["june.txt", "may.txt"]);
-    browser.click(".listing a", "june.txt");
+    browser.click("#entry .row", "june.txt");
     browser.wait_for_text(".preview pre", "Sunshine");
     browser.wait_for_text("#entry", "encrypted");
     assert!(home.download().ends_with("june.txtSunshine"));
 }
 
-pub(super) fn edit_folder() {
+fn edit_folder() {
     let home = PhoneAtHome::start();
     let browser = &home.browser;
-    browser.click("button", "New folder");
-    browser.press(&format!("papers{ENTER}"));
+    home.new_folder("papers");
     browser.click(".row", "papers");
     browser.wait_for_text(".preview", "This folder is empty.");
+    browser.assert_accessible("empty folder");
     let [a, b, c] = ["a.txt", "b.txt", "c.txt"].map(|name| home.write(name, name));
     browser.choose_files("#files", &[&a, &b, &c]);
-    browser.wait_for_text("#uploads", "3 items Safe on 2 machines");
+    browser.wait_for_text("#uploads .good", "3 of 3 files safe");
     home.wait_for_names(&["a.txt", "b.txt", "c.txt"]);
     browser.choose_files("#files", &[&home.write("a.txt", "second")]);
-    browser.click("#uploads button", "Next version");
+    browser.click("#uploads button", "Replace");
     browser.click("#uploads .done button", "✕");
-    browser.click("#edit button", "New folder");
-    browser.press(&format!(" <b>Grüße #1 {ENTER}"));
+    home.new_folder(" <b>Grüße #1 ");
     let folder = "<b>Grüße #1";
     home.wait_for_names(&[folder, "a.txt", "b.txt", "c.txt"]);
 
@@ -255,6 +175,7 @@ pub(super) fn edit_folder() {
     browser.press(&format!("{F2}b{ENTER}"));
     browser.wait_for_text("dialog .bad", "b.txt exists already.");
     home.assert_fits();
+    browser.assert_accessible("rename");
     browser.press(&format!("ill{ENTER}"));
     home.wait_for_names(&[folder, "a.txt", "b.txt", "bill.txt"]);
 
@@ -274,40 +195,55 @@ pub(super) fn edit_folder() {
     browser.click("#edit button", "Move");
     browser.wait_for_text("dialog button", folder);
     home.assert_fits();
+    browser.assert_accessible("move");
     browser.click("dialog button", folder);
     browser.click("dialog button", "Move here");
     browser.wait_for_text("#notice", "Moved 2 items");
     home.wait_for_names(&[folder, "c.txt"]);
     assert_eq!(home.read(&format!("papers/{folder}/a.txt")), "second");
 
-    // Undo does not take back a later change unasked.
+    // Undo does not take back a later change.
     home.select("c.txt");
     browser.press(DELETE);
     browser.wait_for_text("#notice", "Removed c.txt.");
     home.cluster[LAPTOP].json(["mkdir", "papers/later"]);
     home.wait_for_names(&[folder, "later"]);
     browser.click("#notice button", "Undo");
-    browser.wait_for_text("dialog", "papers has other changes too.");
-    browser.click("dialog button", "Cancel");
+    home.wait_for_names(&[folder, "c.txt", "later"]);
+
+    browser.click("[data-name='c.txt'] button", "");
+    browser.click(".popup button", "Move");
+    ["later", "Move here"].into_iter().for_each(|step| browser.click("dialog button", step));
+    home.wait_for_names(&[folder, "later"]);
+    browser.click("#notice button", "Undo");
+    home.wait_for_names(&[folder, "c.txt", "later"]);
 
     home.write("scans/2026/one.txt", "one");
     browser.choose_files("#folder", &[&home.work.join("scans")]);
-    home.wait_for_names(&[folder, "later", "scans"]);
+    home.wait_for_names(&[folder, "c.txt", "later", "scans"]);
 
     home.add(LAPTOP, "loose.txt", "loose.txt", "loose");
     browser.click("#back", "Back");
     browser.click(".row", "loose.txt");
-    browser.click("#whole button", "Rename");
+    home.choose("Rename");
     browser.wait_for_text("dialog", "Rename loose.txt");
     browser.press(&format!("filed{ENTER}"));
     browser.click(".row", "filed.txt");
-    browser.click("#whole button", "Move");
+    home.choose("Move");
     ["papers", "later", "Move here"].into_iter().for_each(|step| browser.click("dialog button", step));
     home.wait_for_names(&["papers"]);
     assert_eq!(home.read("papers/later/filed.txt"), "loose");
+
+    browser.click("[data-name=papers] button", "");
+    browser.click(".popup button", "Rename");
+    browser.press(&format!("mistake{ENTER}"));
+    home.wait_for_names(&["mistake"]);
+    browser.click("#notice button", "Undo");
+    home.wait_for_names(&["papers"]);
+    assert!(home.cluster[NAS].json_lines(["history", "papers"]).len() > 5, "the earlier versions come back too");
 }
 
-pub(super) fn search() {
+fn search() {
     let home = PhoneAtHome::start();
     let browser = &home.browser;
     home.add(LAPTOP, "home", "laptop/2025/Gebu\u{308}hren.txt", "old fees");
@@ -326,36 +262,55 @@ pub(super) fn search() {
     }
 }
 
-pub(super) fn synced_folder() {
+fn long_folder() {
     let home = PhoneAtHome::start();
-    (0..25).for_each(|number| drop(home.write(&format!("docs/old/{number}"), "text")));
-    home.cluster[NAS].json(["sync", utf8(&home.work.join("docs"))]);
-    home.browser.wait_for_text("#synced", "in step since");
-    fs::remove_dir_all(home.work.join("docs/old")).expect("remove dir");
-    home.browser.wait_for_text("#synced", "25 files vanished");
-    home.assert_fits();
-    home.browser.click("#synced button", "Remove them");
-    home.browser.wait_for_text("#synced", "in step since");
-    home.cluster[LAPTOP].wait_for_file("docs/old/0", None);
-}
+    let browser = &home.browser;
+    for number in 1..=250 {
+        home.write(&format!("bills/bill {number}.txt"), &format!("amount {number};"));
+    }
+    home.write("bills/paid/bill 249 again.txt", "twice");
+    let contract = fs::File::open(home.write("bills/contract.pdf", &"long ".repeat(400))).expect("open file");
+    contract.set_modified(UNIX_EPOCH + Duration::from_secs(1_560_000_000)).expect("set time");
+    home.cluster[NAS].json(["add", "--preserve", "--name", "bills", utf8(&home.work.join("bills"))]);
+    let wait_for_row =
+        |position: u32, text| browser.wait_for_text(&format!("#entry [aria-posinset='{position}']"), text);
+    browser.click(".row", "bills");
+    wait_for_row(1, "paid");
+    wait_for_row(3, "bill 2.txt");
 
-pub(super) fn photos() {
-    let home = PhoneAtHome::start();
-    let pictures: Vec<_> =
-        (0..300).map(|number| home.write(&format!("IMG_{number}.jpg"), &format!("picture {number}"))).collect();
-    // A locked screen breaks the connection: the third request before it is sent, the fifth before its answer is read.
-    home.browser.run(
-        "const send = XMLHttpRequest.prototype.send;
-        let count = 0;
-        XMLHttpRequest.prototype.send = function (body) {
-            if (++count === 5) this.addEventListener('readystatechange', () => this.readyState === 2 && this.abort());
-            send.call(this, body);
-            if (count === 3) this.abort();
-        };",
-    );
-    home.browser.choose_files("#photos", &pictures.iter().map(PathBuf::as_path).collect::<Vec<_>>());
-    home.browser.wait_for_text(".batch .good", "300 of 300 files safe in Photos");
-    home.assert_fits();
-    assert_eq!(home.cluster[LAPTOP].json_lines(["ls", "Photos"]).len(), 300, "no picture is there twice");
-    assert_eq!(home.read("Photos/IMG_299.jpg"), "picture 299");
+    home.select("bill 2.txt");
+    browser.press(END);
+    browser.wait_for_text(".row:focus-within:has([aria-label=PDF]) .brief", "2019");
+    assert_eq!(browser.run("return document.querySelectorAll('.row').length < 50"), true, "only rows near the screen");
+    home.select("bill 250.txt");
+    browser.wait_for_text("#edit", "2 selected");
+    let archive = home.saved_zip(|| browser.click("#edit button", "Download ZIP"));
+    assert!(archive.contains("amount 2;") && archive.contains("amount 250;"), "{archive}");
+    assert_eq!(archive.matches("amount").count(), 2);
+
+    browser.click("[aria-label='Clear the selection']", "");
+    let scrolled = browser.run("return main.scrollTop");
+    browser.click(".row", "bill 249.txt");
+    browser.wait_for_text(".preview pre", "amount 249;");
+    browser.run("history.back()");
+    browser.wait_for_text(".row", "bill 249.txt");
+    assert_eq!(browser.run("return main.scrollTop"), scrolled);
+    browser.click("[aria-label='Select all']", "");
+    browser.wait_for_text("#edit", "252 selected");
+
+    browser.click(".columns button", "Size");
+    wait_for_row(2, "contract.pdf");
+    browser.click(".columns button", "Name");
+    wait_for_row(2, "bill 1.txt");
+    browser.assert_accessible("rows with a selection");
+    browser.click("[aria-label=Sort]", "");
+    browser.assert_accessible("menu");
+    browser.click(".popup button", "Modified, oldest first");
+    wait_for_row(2, "contract.pdf");
+
+    browser.run("document.querySelector('#entry [type=search]').focus()");
+    browser.press("BILL 249");
+    home.wait_for_names(&["bill 249.txt", "bill 249 again.txt"]);
+    browser.click(".row", "in paid");
+    browser.wait_for_text(".preview pre", "twice");
 }

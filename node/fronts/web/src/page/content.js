@@ -8,7 +8,6 @@ import { downloadAction, downloadZip, editActions, pinAction, shareAction } from
 import { Items, PAGE_ITEMS } from './items.js';
 import { Listing } from './listing.js';
 import { byId, formatSize, get, machineName, plural, publisherName } from './node.js';
-import { session } from './permissions.js';
 import { placeAt } from './places.js';
 import { currentRoute } from './route.js';
 import { browse, refusalOf } from './stored.js';
@@ -31,8 +30,8 @@ const listing = new Listing({
   onChange: showContent,
   selectionActions: (items) => [
     actionButton('Download ZIP', async () => downloadZip(null, (await entriesOf(items)).map(({ source }) => source))),
-    // In an open network, where links cannot be made, a name may belong to another machine.
-    session.can_share
+    // In an open network, a name may belong to another machine.
+    document.body.dataset.network === 'private'
       && actionButton('Remove', () => removeNames(items), { class: 'removal', 'aria-keyshortcuts': 'Delete' }),
   ],
   menuActions,

@@ -89,7 +89,7 @@ function openMenu(button, items) {
   const { top, right, bottom } = button.getBoundingClientRect();
   const fitsBelow = bottom + menu.offsetHeight + 2 * MARGIN < innerHeight;
   menu.style.top = `${fitsBelow ? bottom + MARGIN : Math.max(MARGIN, top - menu.offsetHeight - MARGIN)}px`;
-  menu.style.left = `${Math.max(MARGIN, right - menu.offsetWidth)}px`;
+  menu.style.right = `${Math.min(innerWidth - right, innerWidth - menu.offsetWidth - MARGIN)}px`;
   button.ariaExpanded = 'true';
   items[0]?.focus({ preventScroll: true });
 }

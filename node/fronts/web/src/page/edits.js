@@ -51,6 +51,13 @@ async function requireFree(parent, name) {
  */
 async function putBack(source, former) {
   await requireFree(parentOf(former), nameOf(former));
+  // A whole name has left its versions in the trash, if there is one. Moving it back would not bring them along.
+  const isUnchangedName = !former.inside.length && (await browse(source, { limit: 0 })).cid === former.item.cid;
+  if (isUnchangedName && (await get('ls-removed')).some(({ name }) => name === former.entry.name)) {
+    const lines = await post('restore', { reference: former.entry.reference });
+    await post('rm', { references: [source] });
+    return lines;
+  }
   return post('mv', { sources: [source], destination: laterIn(parentOf(former), nameOf(former)) });
 }
 

@@ -53,6 +53,7 @@ function onSnapshot(snapshot) {
   const explanation = level === 'safe' || level === 'empty' ? alerts : [...notes, ...absences, ...advice];
   const causes = [status.alone, status.wrong_clock].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);
   showVerdict(level, summary, [...explanation, ...causes]);
+  document.body.dataset.network = status.private ? 'private' : 'open';
   showNetwork(snapshot);
   showRole(status.role);
   updateOtherViews(snapshot);

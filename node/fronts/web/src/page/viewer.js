@@ -55,6 +55,7 @@ class Viewer {
     const { signal } = this.#closed;
     this.#dialog.addEventListener('close', () => history.back(), { signal });
     addEventListener('keydown', (event) => this.#onKey(event), { signal });
+    addEventListener('hashchange', () => this.open(currentRoute().photo ?? ''), { signal });
     visualViewport?.addEventListener('resize', () => {
       this.#stage.classList.toggle('pinched', Number(visualViewport?.scale) > 1.01);
     }, { signal });
@@ -80,6 +81,8 @@ class Viewer {
       if (!item) throw new Error('There is no such picture. It may have been removed.');
       this.#show(item);
     } catch (error) {
+      this.#item = undefined;
+      this.#slides.clear();
       this.#stage.replaceChildren(h('div', { class: 'slide' }, errorText(error)));
       this.#previous.hidden = true;
       this.#next.hidden = true;
