@@ -16,6 +16,7 @@ mod others;
 mod output;
 mod panic;
 mod progress;
+mod qr_code;
 mod text;
 mod typed;
 
@@ -45,6 +46,7 @@ mod remote;
 mod restart;
 mod rm;
 mod service;
+mod share;
 mod space;
 mod special_file;
 mod stat;
@@ -175,6 +177,7 @@ fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result
             CliCommand::WhatIf(arguments) => what_if::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Service(arguments) => service::run(arguments, global, &mut output).await,
             CliCommand::Stop => Ok(stop::run(&client()?).await?),
+            CliCommand::Share(arguments) => share::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Web(arguments) => web::run(&arguments, &client()?, &mut output).await,
             CliCommand::Daemon(_) | CliCommand::Completions(_) | CliCommand::Man(_) => Ok(()),
         };

@@ -74,7 +74,10 @@ use self::{
 };
 pub use self::{
     dag::{BlockSource, CompleteDag},
-    database::{DatabaseFile, INDEX as DATABASE_INDEX, capture_database, database_of, is_database, is_database_locked},
+    database::{
+        DatabaseFile, INDEX as DATABASE_INDEX, MAGIC as DATABASE_MAGIC, capture_database, database_of, is_database,
+        is_database_locked,
+    },
     error::AddError,
     feed::FileFeed,
     forwarded::{ForwardedTree, archive, forward_path},

@@ -33,7 +33,7 @@ use p2p_node_cluster::{
 };
 use p2p_node_net::{Keyring, Network};
 use p2p_node_store::Store;
-use p2p_node_util::{blocking::BlockingPool, boxed, progress::JobProgress};
+use p2p_node_util::{blocking::BlockingPool, boxed, progress::JobProgress, worker::TaskGroup};
 use p2p_protocol::{
     Cid, Codec,
     catalogue::ContentKind,
@@ -41,6 +41,7 @@ use p2p_protocol::{
     seal::RootKey,
 };
 use tokio::sync::watch::Sender;
+use tokio_util::task::AbortOnDropHandle;
 
 #[cfg(test)]
 pub(crate) use self::resolve::resolve_root;
@@ -55,6 +56,7 @@ pub use self::{
     pin::{ContentPathForm, Pinnable, WalkedDag},
     placement::{ChunkCopies, DagStat},
     resolve::ResolvedNode,
+    resolve::file_name,
     select::RestoreChoice,
 };
 
@@ -301,7 +303,37 @@ async fn entries<S: ChunkSource>(
     source: &S,
     reference: &str,
 ) -> Result<Vec<DirectoryEntry>> {
-    let mut walker = DirectoryWalker::new(directory).map_err(|why| dag_error(reference, why))?;
+    walk_entries(DirectoryWalker::new(directory).map_err(|why| dag_error(reference, why))?, source, reference).await
+}
+
+/// Returns all entries of a resolved directory, in no order. One of 100,000 entries has 30,000 shards, so several tasks
+/// read it. Cancel-safe.
+#[boxed]
+pub async fn entries_in_parallel(directory: &ResolvedNode, tasks: &TaskGroup) -> Result<Vec<DirectoryEntry>> {
+    const TASKS: usize = 4;
+    let reference = directory.label.clone();
+    let walker = DirectoryWalker::new(&directory.chunk).map_err(|why| dag_error(&reference, why))?;
+    let start = |part| {
+        let source = directory.source.clone();
+        let label = reference.clone();
+        AbortOnDropHandle::new(tasks.task(async move { walk_entries(part, &source, &label).await }))
+    };
+    let mut entries = Vec::new();
+    for part in Vec::from_iter(walker.split(TASKS).into_iter().map(start)) {
+        entries.extend(part.await.ok().flatten().ok_or_else(|| ReadError::Stopped(reference.clone()))??);
+    }
+    if entries.len() > MAX_LISTED {
+        Err(ReadError::TooManyEntries { reference, most: MAX_LISTED })
+    } else {
+        Ok(entries)
+    }
+}
+
+async fn walk_entries<S: ChunkSource>(
+    mut walker: DirectoryWalker,
+    source: &S,
+    reference: &str,
+) -> Result<Vec<DirectoryEntry>> {
     let mut entries = walker.take_entries();
     while !walker.is_done() {
         let shards = walker.next_requests().into_iter().map(|cid| source.chunk(cid, level_walk::NODE_BYTES));

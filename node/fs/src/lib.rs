@@ -6,6 +6,7 @@
 //! [`past`] of a name is read from its versions. A [`two_way`] name has no claim and needs no rebase, because its
 //! versions are merged.
 
+mod anchor;
 mod claim;
 mod commit;
 mod copies;
@@ -26,6 +27,7 @@ pub mod search;
 mod transaction;
 pub mod tree;
 pub mod two_way;
+pub mod upload;
 mod view;
 mod volume;
 mod what_if;
@@ -63,6 +65,7 @@ use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 
 pub use self::{
+    anchor::PathAnchor,
     claim::{Author, SyncedSource},
     commit::{CopyWait, Receipt, VersionRemark},
     error::FsError,
@@ -73,7 +76,7 @@ pub use self::{
     remove::RemovalTarget,
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
     transaction::{AddSource, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest},
-    view::{FsEntry, View},
+    view::{FsEntry, View, ViewedEntry},
     what_if::LossForecast,
 };
 use self::{journal::JournalTotals, search::SearchService, tree::UseCache, volume::VolumeShared};

@@ -80,7 +80,7 @@ impl Fs {
     /// Returns the current versions, in any Unicode form, that a whole tree under this name could continue. The peers
     /// are asked if there are none.
     #[boxed]
-    pub async fn currents(&self, name: &str) -> Vec<Publication> {
+    pub(crate) async fn currents(&self, name: &str) -> Vec<Publication> {
         self.publish_for_reader(&self.volume(name)).await;
         let currents = || -> Vec<_> {
             let names: Vec<_> = unicode_forms(name).iter().map(|form| self.writable(form)).collect();
@@ -94,7 +94,7 @@ impl Fs {
     }
 
     /// Returns whether this content is stored without a name, under this label, and is this machine's to keep.
-    pub fn has_unnamed(&self, root: &Cid, label: &str) -> bool {
+    pub(crate) fn has_unnamed(&self, root: &Cid, label: &str) -> bool {
         let is_kept = |entry: &Publication| {
             let shared = self.deps.catalogue.shared(&entry.subject());
             shared.active().any(|line| self.may_change(line.current()))

@@ -223,6 +223,11 @@ impl Transaction {
         self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: None, sent: Some(sent) });
     }
 
+    /// Makes a stored file or folder with the file name `label` the whole tree.
+    pub(crate) fn set_upload(&mut self, root: Cid, kind: ContentKind, label: String) {
+        self.change_whole(|whole| whole.root = NewRoot::Upload { root, kind, label });
+    }
+
     /// Gives a whole tree a time in Unix milliseconds, in place of that of its commit.
     pub fn set_time(&mut self, time: u64) {
         self.change_whole(|whole| whole.time = Some(time));

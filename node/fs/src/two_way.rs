@@ -27,10 +27,13 @@ use p2p_protocol::{
     two_way::{StateLayout, TwoWayState},
 };
 
-pub(crate) use self::merge::MergedState;
 pub use self::{
     commit::{PreparedCommit, TwoWayCommit, TwoWayWishes},
     content::{EntryReader, RepositoryMember, StoredMember},
+};
+pub(crate) use self::{
+    content::{DescribedLink, describe_root},
+    merge::MergedState,
 };
 use crate::{
     Fs, FsError, Result,

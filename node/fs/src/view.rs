@@ -2,6 +2,7 @@
 
 mod dates;
 mod entry;
+mod located;
 
 use std::{
     collections::HashMap,
@@ -15,7 +16,7 @@ use p2p_node_util::{boxed, lock};
 use p2p_protocol::{Cid, catalogue::WriterKind, dag::ChildLink};
 use tokio::time::timeout;
 
-pub use self::entry::FsEntry;
+pub use self::{entry::FsEntry, located::ViewedEntry};
 use crate::{
     Fs, FsError, Result,
     read::PUBLISH_TIMEOUT,

@@ -45,6 +45,8 @@ pub(crate) struct VolumeShared {
     pub(crate) queue: Mutex<Vec<QueuedEdits>>,
     /// The paths whose content is arriving, in composed form.
     pub(crate) uploads: Mutex<Vec<TreePath>>,
+    /// Held while uploads are compared with what the name has, and then added. It is taken before `publisher`.
+    pub(crate) placing: tokio::sync::Mutex<()>,
     /// Whether a task watches over unsettled versions.
     pub(crate) is_unsettled: AtomicBool,
 }

@@ -8,5 +8,6 @@ pub mod monitor;
 pub mod node;
 pub mod report;
 pub mod settings;
+pub mod shares;
 pub mod status;
 pub mod system_service;

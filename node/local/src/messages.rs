@@ -475,9 +475,8 @@ impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
         let message = error.to_string();
         match error {
-            StoreError::NoSpace { .. } => {
-                Self::refused(message).hint("free some space on this disk, or give the daemon a larger --capacity")
-            }
+            StoreError::NoSpace { reason, .. } => Self::refused(format!("this machine has no space left: {reason}"))
+                .hint("free some space on this disk, or give the daemon a larger --capacity"),
             StoreError::ReadOnly => Self::failed(message).hint(READ_ONLY),
             StoreError::Locked(_) => {
                 Self::failed(message).hint("use the running daemon, stop it first, or choose another --data-dir")

@@ -1,4 +1,4 @@
-//! Watches over the network while nobody looks (`docs/dev/monitor.md`).
+//! Watches over the network in the background (`docs/dev/monitor.md`).
 //!
 //! A [`review`] writes this machine's status on its [card](cards), which the [`exchange`] spreads. It then takes the
 //! verdict of `status` over all cards, and opens or closes [`alerts`], whose messages wait for their [`delivery`]. A
@@ -27,12 +27,15 @@ use tokio::{sync::watch, time::Instant};
 
 pub use self::delivery::AlertSender;
 use self::{alerts::AlertLedger, cards::CardBoard, review::FolderLag};
-pub(crate) use self::{cards::MachineCard, exchange::ask_for_verdict};
+pub(crate) use self::{
+    cards::MachineCard,
+    exchange::{ask_any, ask_for_verdict, tell_all},
+};
 use crate::{
     identity::write_secret,
     node::{LocalNode, Services},
     report::{Alert, DrillReport},
-    settings::Settings,
+    settings::{HttpOrigin, Settings},
 };
 
 /// In the data directory. Losing it repeats the open alerts once, and the cards come back from the peers.
@@ -108,7 +111,7 @@ impl Monitor {
     }
 
     /// Returns the date, which counts a sleep, in Unix seconds. It runs on if the clock is set back.
-    fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         unix_seconds().max(self.started.1 + self.started.0.elapsed().as_secs())
     }
 
@@ -132,6 +135,16 @@ impl Monitor {
         for (peer, ago) in self.record().others.absences(self.now()) {
             seen.entry(peer).and_modify(|known| *known = ago.min(*known)).or_insert(ago);
         }
+    }
+
+    /// Returns the public address for links of the other machine that has one and was seen last.
+    pub(crate) fn share_origin(&self, node: &LocalNode) -> Option<String> {
+        let record = self.record();
+        let members =
+            record.others.absences(self.now()).filter(|(peer, _)| !node.services().catalogue.is_excluded(peer));
+        let origins =
+            members.filter_map(|(peer, ago)| Some((ago, record.others.card(&peer.to_string())?.share_origin.clone()?)));
+        Some(origins.min()?.1.parse::<HttpOrigin>().ok()?.to_string())
     }
 
     pub(crate) fn sleeps(&self) -> bool {

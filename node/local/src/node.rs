@@ -73,9 +73,10 @@ pub use self::{
 };
 use crate::{
     identity,
-    identity::{IdentityError, network::SavedNetwork, web::ReplacedAccess},
+    identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
     monitor::{self, Monitor},
     settings::{DEFAULT_PORT, MachineRole, Settings},
+    shares::{self, Shares},
 };
 
 /// Key of the record that stores the port chosen when the default port was in use.
@@ -171,6 +172,8 @@ impl WeakNode {
 #[derive(Debug)]
 struct NodeInner {
     monitor: Arc<Monitor>,
+    shares: Shares,
+    logins: Arc<DeviceLogins>,
     /// As [`Settings::role_file`].
     role_file: Option<PathBuf>,
     requested_role: watch::Sender<Option<MachineRole>>,
@@ -406,6 +409,8 @@ impl LocalNode {
         let node = Self {
             inner: Arc::new(NodeInner {
                 monitor: Monitor::open(settings, &membership, &services).await,
+                shares: Shares::open(settings, membership.id()).await,
+                logins: Arc::new(DeviceLogins::open(&settings.data_dir).await),
                 role_file: settings.role_file.clone(),
                 requested_role: watch::Sender::default(),
                 exit: CancellationToken::new(),
@@ -429,11 +434,25 @@ impl LocalNode {
             }),
         };
         monitor::start(&node).await?;
+        drop(node.tasks().task(shares::end_abandoned(node.downgrade())));
         Ok(node)
     }
 
     pub(crate) fn downgrade(&self) -> WeakNode {
         WeakNode(Arc::downgrade(&self.inner))
+    }
+
+    pub(crate) fn shares(&self) -> &Shares {
+        &self.inner.shares
+    }
+
+    pub(crate) fn key_version(&self) -> usize {
+        self.inner.keyring.current().key_version()
+    }
+
+    /// Returns the devices that are logged in to the dashboard.
+    pub fn logins(&self) -> &Arc<DeviceLogins> {
+        &self.inner.logins
     }
 
     /// Returns what watches over the network, and has its alerts.

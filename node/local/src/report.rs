@@ -3,6 +3,7 @@
 //! The daemon sends these objects and `--json` prints them. Sizes are in bytes, durations in seconds, times in RFC 3339
 //! UTC, peer ids in base58, and CIDs are CIDv1 in base32. Fields may be added but are never renamed.
 
+mod access;
 mod got;
 mod household;
 mod names;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use self::ConfirmedCopies as Copies;
 pub(crate) use self::time::rfc3339_ago;
 pub use self::{
+    access::{LoginCode, LoginLine, ShareLine},
     household::{Alert, AlertChange, AlertEvent, AlertReceiverLine, DrillReport, MachineFolder, WhatIfReport},
     names::{OtherVersion, RemovedLine},
     network::{

@@ -108,6 +108,10 @@ pub struct Settings {
     pub gateway_timeout: Duration,
     /// Address of the Prometheus endpoint.
     pub metrics: ListenSetting,
+    /// Where the daemon serves share links, and nothing else.
+    pub share_listen: ListenSetting,
+    /// The address under which friends reach this machine's share links.
+    pub share_origin: Option<HttpOrigin>,
     /// Format of the log.
     pub log_format: LogFormat,
     /// Unix group whose members may also use the node.
@@ -241,6 +245,10 @@ pub struct PartialSettings {
     pub gateway_timeout: Option<Duration>,
     /// As [`Settings::metrics`].
     pub metrics: Option<ListenSetting>,
+    /// As [`Settings::share_listen`].
+    pub share_listen: Option<ListenSetting>,
+    /// As [`Settings::share_origin`].
+    pub share_origin: Option<HttpOrigin>,
     /// As [`Settings::log_format`].
     pub log_format: Option<LogFormat>,
     /// As [`Settings::group`].
@@ -289,6 +297,8 @@ impl PartialSettings {
             gateway: self.gateway.or(other.gateway),
             gateway_timeout: self.gateway_timeout.or(other.gateway_timeout),
             metrics: self.metrics.or(other.metrics),
+            share_listen: self.share_listen.or(other.share_listen),
+            share_origin: self.share_origin.or(other.share_origin),
             log_format: self.log_format.or(other.log_format),
             group: self.group.or(other.group),
             mount_check: self.mount_check.or(other.mount_check),
@@ -371,6 +381,8 @@ impl Settings {
             gateway: partial.gateway.unwrap_or(ListenSetting::Off),
             gateway_timeout: partial.gateway_timeout.unwrap_or(DEFAULT_GATEWAY_TIMEOUT),
             metrics: partial.metrics.unwrap_or(ListenSetting::Off),
+            share_listen: partial.share_listen.unwrap_or(ListenSetting::Off),
+            share_origin: partial.share_origin,
             log_format: partial.log_format.unwrap_or_default(),
             group: partial.group,
             mount_check: partial.mount_check,

@@ -23,7 +23,7 @@ use tokio::{
     sync::oneshot,
 };
 
-/// Query interval once a peer is found; before that it doubles from 0.5 s. Every node answers every query, so traffic
+/// Query interval once a peer is found. Until then it doubles from 0.5 s. Every node answers every query, so traffic
 /// is quadratic: with fifty nodes, each sends 1.5 MB a day.
 const QUERY_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// Lifetime of a record: it survives two lost responses.

@@ -24,6 +24,7 @@ use super::{
     pin::{PinArgs, UnpinArgs},
     rm::{RestoreArgs, RmArgs},
     service::ServiceArgs,
+    share::ShareArgs,
     space::{DuArgs, ForgetArgs},
     stat::StatArgs,
     status::StatusArgs,
@@ -185,6 +186,9 @@ pub enum CliCommand {
     /// Print the login link for the dashboard, or the password for WebDAV and restic
     #[command(after_help = exit_codes(), after_long_help = WEB)]
     Web(WebArgs),
+    /// Make a link that opens a file or folder in any browser
+    #[command(after_help = exit_codes(), after_long_help = SHARE)]
+    Share(ShareArgs),
     /// Print a completion script for a shell
     #[command(after_help = exit_codes(), after_long_help = COMPLETIONS)]
     Completions(CompletionsArgs),
@@ -246,6 +250,7 @@ opens nothing else.
 
 Examples:
   p2p-node web --open
+  p2p-node web --phone
   p2p-node web --password
   p2p-node web --password restic
   p2p-node web --new-token
@@ -262,7 +267,7 @@ Each option can be set by an environment variable: P2P_NODE_LISTEN and \
 P2P_NODE_BOOTSTRAP (comma-separated addresses), P2P_NODE_NO_MDNS, P2P_NODE_RELAY, P2P_NODE_REPLICAS, P2P_NODE_KEEP_GOING, P2P_NODE_APPEND_ONLY, \
 P2P_NODE_ROLE, P2P_NODE_UPLOAD_RATE, P2P_NODE_DOWNLOAD_RATE, P2P_NODE_ON_ALERT, P2P_NODE_ALERT_URL, P2P_NODE_DESKTOP_ALERTS, \
 P2P_NODE_CAPACITY, P2P_NODE_REPAIR_DELAY, P2P_NODE_REPAIR_RATE, P2P_NODE_AUDIT_INTERVAL, \
-P2P_NODE_TRASH_PERIOD, P2P_NODE_GC_GRACE, P2P_NODE_SCRUB_PERIOD, P2P_NODE_LABEL, P2P_NODE_HTTP, P2P_NODE_HTTP_ORIGIN, P2P_NODE_GATEWAY, P2P_NODE_GATEWAY_TIMEOUT, P2P_NODE_METRICS, P2P_NODE_LOG_FORMAT, P2P_NODE_GROUP, P2P_NODE_MOUNT_CHECK, P2P_NODE_CATALOGUE_ENTRIES, P2P_NODE_JOIN, \
+P2P_NODE_TRASH_PERIOD, P2P_NODE_GC_GRACE, P2P_NODE_SCRUB_PERIOD, P2P_NODE_LABEL, P2P_NODE_HTTP, P2P_NODE_HTTP_ORIGIN, P2P_NODE_GATEWAY, P2P_NODE_GATEWAY_TIMEOUT, P2P_NODE_METRICS, P2P_NODE_SHARE_LISTEN, P2P_NODE_SHARE_ORIGIN, P2P_NODE_LOG_FORMAT, P2P_NODE_GROUP, P2P_NODE_MOUNT_CHECK, P2P_NODE_CATALOGUE_ENTRIES, P2P_NODE_JOIN, \
 P2P_NODE_JOIN_FILE, P2P_NODE_NETWORK and P2P_NODE_CONFIG. Each option except --config is also a key in the settings file:
 
   listen = [\"/ip4/0.0.0.0/tcp/4242\"]
@@ -274,7 +279,7 @@ P2P_NODE_JOIN_FILE, P2P_NODE_NETWORK and P2P_NODE_CONFIG. Each option except --c
   join = \"p2p1...\"
   label = \"nas\"
 
-An unavailable --http, --gateway or --metrics address is an error on the command line. In the environment, the \
+An unavailable --http, --gateway, --metrics or --share-listen address is an error on the command line. In the environment, the \
 settings file or a system service it is a warning: the node starts and listens there as soon as it can.
 Options override environment variables, which override the file. A join code or network is needed only once: \
 the data directory remembers it.
@@ -353,6 +358,19 @@ Examples:
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 saved, but some copies were not confirmed; \
 6 out of space, the name is removed or has another writer, a first sync needs --yes, or the daemon runs as another \
 user; 7 saved, but some files could not be read or written.";
+
+const SHARE: &str = "\
+Whoever has the link can read that file or folder without a login, and nothing else. It shows later changes too, \
+unless REF has a version. With ?download=1 it gives the file itself, or a folder as ZIP.
+Every machine of the network serves it. For friends outside your home, give one daemon --share-listen and \
+--share-origin.
+
+Examples:
+  p2p-node share Photos/2026 --for 30d
+  p2p-node share
+  p2p-node share --stop 6437b3ac3846
+
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 no such file or link; 6 no listener, or too many links.";
 
 const CONFLICTS: &str = "\
 If two machines change the same file of a two-way folder, one content keeps the name, and the other becomes a conflict \

@@ -155,6 +155,13 @@ pub struct DaemonArgs {
     /// Address for Prometheus metrics (/metrics), or off; needs no token [default: off]
     #[arg(long, value_name = "ADDR|off")]
     pub metrics: Option<ListenSetting>,
+    /// Address that serves the links of `p2p-node share` and nothing else, or off; it may be public [default: off]
+    #[arg(long, value_name = "ADDR|off")]
+    pub share_listen: Option<ListenSetting>,
+    /// URL under which friends reach that address, such as `https://share.example.org`; all machines put it into their
+    /// links [default: that of another machine, or else this machine's address]
+    #[arg(long, value_name = "URL")]
+    pub share_origin: Option<HttpOrigin>,
     /// Log format: text, or json with one object per line [default: text]
     #[arg(long, value_name = "text|json")]
     pub log_format: Option<LogFormat>,
@@ -204,6 +211,8 @@ impl DaemonArgs {
             gateway: self.gateway,
             gateway_timeout: self.gateway_timeout,
             metrics: self.metrics,
+            share_listen: self.share_listen,
+            share_origin: self.share_origin.clone(),
             log_format: self.log_format,
             group: self.group.clone(),
             mount_check: self.mount_check.clone(),
@@ -238,6 +247,9 @@ struct ReadyLine<'a> {
     gateway: Option<String>,
     /// URL of the metrics, if they are served.
     metrics: Option<String>,
+    /// URL of the listener for share links. Omitted if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shares: Option<String>,
 }
 
 /// Returns the size limit of the blocking thread pool. Queuing is safe, because every blocking job finishes on its own.
@@ -261,7 +273,7 @@ pub(super) fn run(args: DaemonArgs, global: &GlobalOptions) -> Result<(), CliFai
 fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), CliFailure> {
     let data_dir = own_data_dir(global, args.join.is_some())?;
     system_service::refuse_root(&data_dir)?;
-    let interactive = listeners::given_interactively([args.http, args.gateway, args.metrics]);
+    let interactive = listeners::given_interactively([args.http, args.gateway, args.metrics, args.share_listen]);
     let settings = Settings::load(&data_dir, args.config.as_deref(), args.partial()?, |name| std::env::var_os(name))?;
     if let Some(marker) = &settings.mount_check {
         mount_check::check(marker, &settings.data_dir)?;
@@ -306,7 +318,7 @@ fn own_data_dir(global: &GlobalOptions, joins: bool) -> Result<PathBuf> {
 /// Runs the daemon until the first signal; a second one ends it at once.
 async fn supervise(
     settings: Settings,
-    interactive: [bool; 3],
+    interactive: [bool; 4],
     json: bool,
     recent: LogBuffer,
 ) -> Result<(), CliFailure> {
@@ -351,7 +363,7 @@ enum StopReason {
 /// Serves until `stop.stopping`, restarting the node when its network, identity or role changes.
 async fn daemon(
     mut settings: Settings,
-    interactive: [bool; 3],
+    interactive: [bool; 4],
     json: bool,
     recent: LogBuffer,
     stop: ServerShutdown,
@@ -379,7 +391,7 @@ async fn daemon(
 /// Starts a node, serves until `stop.stopping` or a restart request, then stops the node.
 async fn serve_node(
     settings: &Settings,
-    interactive: [bool; 3],
+    interactive: [bool; 4],
     json: bool,
     recent: &LogBuffer,
     stop: &ServerShutdown,
@@ -450,7 +462,7 @@ async fn start(settings: &Settings) -> Result<LocalNode, NodeError> {
     }
 }
 
-/// Serves the local API, the dashboard, the gateway and the metrics until `stop.stopping`.
+/// Serves all listeners until `stop.stopping`.
 async fn serve_all(
     listeners: DaemonListeners,
     settings: &Settings,
@@ -458,7 +470,7 @@ async fn serve_all(
     recent: &LogBuffer,
     stop: &ServerShutdown,
 ) {
-    let DaemonListeners { socket, dashboard, gateway, metrics } = listeners;
+    let DaemonListeners { socket, dashboard, gateway, metrics, shares } = listeners;
     let pages = async {
         let Some(dashboard) = wait_until_bound(dashboard, &stop.stopping).await else { return };
         let web = match listeners::save_dashboard_address(
@@ -470,8 +482,12 @@ async fn serve_all(
             Err(error) => return tracing::warn!("there is no dashboard: {error}"),
         };
         let names = DashboardNames::new([host_name().as_str(), settings.label.as_str()], settings.http_origin.clone());
-        let machine =
-            MachineInfo { settings: settings.shown(), log: recent.clone(), append_only: settings.append_only };
+        let machine = MachineInfo {
+            settings: settings.shown(),
+            log: recent.clone(),
+            append_only: settings.append_only,
+            has_guests: settings.group.is_some(),
+        };
         http::serve(dashboard, (&web, names), node.clone(), machine, stop.for_one_listener(), COMMANDS_GRACE).await;
     };
     let reading = async {
@@ -491,7 +507,18 @@ async fn serve_all(
             http::serve_metrics(metrics, node.clone(), stop.for_one_listener(), COMMANDS_GRACE).await;
         }
     };
-    tokio::join!(serve(socket, node.clone(), stop.for_one_listener(), COMMANDS_GRACE), pages, reading, watching);
+    let sharing = async {
+        if let Some(shares) = wait_until_bound(shares, &stop.stopping).await {
+            http::serve_shares(shares, node.clone(), stop.for_one_listener(), COMMANDS_GRACE).await;
+        }
+    };
+    tokio::join!(
+        serve(socket, node.clone(), stop.for_one_listener(), COMMANDS_GRACE),
+        pages,
+        reading,
+        watching,
+        sharing
+    );
 }
 
 /// Adds a `chown` hint to a permission error if the data directory contains another user's files, typically root's.
@@ -510,9 +537,9 @@ fn notify_systemd(state: NotifyState<'_>) {
 }
 
 /// Prints the `ready` line.
-fn print_ready(ready: &ReadyInfo, data_dir: &Path, served: [Option<SocketAddr>; 3], json: bool) {
+fn print_ready(ready: &ReadyInfo, data_dir: &Path, served: [Option<SocketAddr>; 4], json: bool) {
     let mut output = Printer::new(json);
-    let [http, gateway, metrics] = served.map(|at| at.map(|at| format!("http://{}", local_address(at))));
+    let [http, gateway, metrics, shares] = served.map(|at| at.map(|at| format!("http://{}", local_address(at))));
     let line = if json {
         let line = ReadyLine {
             event: "ready",
@@ -524,6 +551,7 @@ fn print_ready(ready: &ReadyInfo, data_dir: &Path, served: [Option<SocketAddr>; 
             http,
             gateway,
             metrics,
+            shares,
         };
         output.json(&line)
     } else {
@@ -575,6 +603,7 @@ mod tests {
             http: Some("http://127.0.0.1:4280".to_owned()),
             gateway: None,
             metrics: None,
+            shares: None,
         };
         assert_eq!(
             serde_json::to_string(&line).expect("it encodes"),

@@ -7,7 +7,10 @@ use super::args::CliCommand;
 
 /// The headings of the top-level help with their commands. All others come last, as advanced.
 const GROUPS: [(&str, &[&str]); 3] = [
-    ("Every day", &["status", "sync", "add", "get", "ls", "find", "cat", "mkdir", "mv", "rm", "pin", "unpin", "web"]),
+    (
+        "Every day",
+        &["status", "sync", "add", "get", "ls", "find", "cat", "mkdir", "mv", "rm", "pin", "unpin", "web", "share"],
+    ),
     ("Versions", &["history", "diff", "restore", "conflicts", "du", "forget"]),
     ("Machines", &["daemon", "service", "stop", "network", "peers", "what-if", "verify", "drain"]),
 ];

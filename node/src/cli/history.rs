@@ -28,7 +28,7 @@ pub struct HistoryArgs {
 
 /// Prints one line per version, newest first.
 pub(super) async fn run(args: HistoryArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let mut versions = client.call(&HistoryRequest { reference: args.reference }).await?;
+    let mut versions = client.call(&HistoryRequest { reference: args.reference, brief: false }).await?;
     warn_version_mismatch(versions.version_difference());
     let mut columns =
         Columns::new(if args.long { &['>', '>', '<', '<', '<', '<', '<'] } else { &['>', '>', '>', '<', '<'] });

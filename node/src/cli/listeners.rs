@@ -1,4 +1,4 @@
-//! The daemon's listeners: the local socket, the dashboard, the gateway and the metrics.
+//! The daemon's listeners: the local socket, the dashboard, the gateway, the metrics and the share links.
 
 use std::{net::SocketAddr, path::Path};
 
@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 /// Environment variable set by service managers that accept notifications (sd_notify(3)).
 const NOTIFY_SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// Returns which of `--http`, `--gateway` and `--metrics` were typed by a user, who can correct an unavailable address.
-pub(super) fn given_interactively(given: [Option<ListenSetting>; 3]) -> [bool; 3] {
+/// Returns which of the addresses were typed by a user, who can correct an unavailable address.
+pub(super) fn given_interactively(given: [Option<ListenSetting>; 4]) -> [bool; 4] {
     let managed = std::env::var_os(NOTIFY_SOCKET_VARIABLE).is_some();
     given.map(|address| address.is_some() && !managed)
 }
@@ -31,6 +31,8 @@ pub(super) struct DaemonListeners {
     pub(super) gateway: Option<HttpBinding>,
     /// The Prometheus listener, if enabled.
     pub(super) metrics: Option<HttpBinding>,
+    /// The listener for share links alone, if enabled.
+    pub(super) shares: Option<HttpBinding>,
 }
 
 impl DaemonListeners {
@@ -38,8 +40,8 @@ impl DaemonListeners {
     ///
     /// # Errors
     /// The socket cannot be created, or an address that was [`given_interactively`] is unavailable.
-    pub(super) async fn open(settings: &Settings, interactive: [bool; 3]) -> Result<Self> {
-        let (data_dir, [page_typed, gateway_typed, metrics_typed]) = (&settings.data_dir, interactive);
+    pub(super) async fn open(settings: &Settings, interactive: [bool; 4]) -> Result<Self> {
+        let (data_dir, [page_typed, gateway_typed, metrics_typed, shares_typed]) = (&settings.data_dir, interactive);
         let mut socket = ApiSocket::bind(data_dir).await?;
         let before = web::load(data_dir)?.and_then(|web| web.address);
         let dashboard = http::listen(settings.http, before, page_typed).await?;
@@ -50,15 +52,17 @@ impl DaemonListeners {
         };
         let gateway = open(settings.gateway, "gateway", gateway_typed).await?;
         let metrics = open(settings.metrics, "metrics", metrics_typed).await?;
+        let shares = open(settings.share_listen, "share-listen", shares_typed).await?;
         if let Some(group) = &settings.group {
             socket.share(data_dir, group)?;
         }
-        Ok(Self { socket, dashboard, gateway, metrics })
+        Ok(Self { socket, dashboard, gateway, metrics, shares })
     }
 
-    /// Returns the addresses of the dashboard, the gateway and the metrics, where currently bound.
-    pub(super) fn addresses(&self) -> [Option<SocketAddr>; 3] {
-        [&self.dashboard, &self.gateway, &self.metrics].map(|binding| binding.as_ref().and_then(HttpBinding::address))
+    /// Returns the addresses of the dashboard, the gateway, the metrics and the links, where currently bound.
+    pub(super) fn addresses(&self) -> [Option<SocketAddr>; 4] {
+        [&self.dashboard, &self.gateway, &self.metrics, &self.shares]
+            .map(|binding| binding.as_ref().and_then(HttpBinding::address))
     }
 }
 

@@ -25,7 +25,6 @@ use p2p_node_local::{
     system_service,
 };
 use p2p_protocol::admission::{Admission, RecoveryCode};
-use qrcode::{EcLevel, QrCode, render::unicode::Dense1x2};
 use rustix::{
     fs::FileType,
     termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr},
@@ -322,14 +321,7 @@ fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
 /// Prints the join code as a QR code if the output is a terminal.
 fn print_qr_code(code: &str) {
     // Upper case encodes more densely (ISO/IEC 18004, alphanumeric mode).
-    let picture = QrCode::with_error_correction_level(code.to_ascii_uppercase(), EcLevel::L);
-    if let Ok(picture) = picture
-        && is_interactive()
-    {
-        // The colours are inverted for a dark terminal.
-        let drawn = picture.render::<Dense1x2>().dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build();
-        eprintln!("{drawn}");
-    }
+    super::qr_code::print(&code.to_ascii_uppercase());
 }
 
 fn format_network(page: &NetworkReport, long: bool) -> String {

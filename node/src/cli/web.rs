@@ -1,18 +1,27 @@
-//! `web`: prints the dashboard's login link or a password, and replaces them.
+//! `web`: prints the dashboard's login link or a password, replaces them, and logs phones in and out.
 
 use std::process::{Command, Stdio};
 
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 use p2p_node_api::{
     client::ApiClient,
-    commands::web::{LinkRequest, NewTokenRequest},
+    commands::{
+        logins::{LoginCodeRequest, LoginEndRequest, LoginListRequest},
+        web::{LinkRequest, NewTokenRequest},
+    },
 };
 use p2p_node_local::{error::Error, report::DashboardLink};
 
-use super::output::{self, CliFailure, Printer, single_result};
+use super::{
+    columns::Columns,
+    local_time,
+    output::{self, CliFailure, Printer, single_result},
+    qr_code,
+};
 
 /// Arguments of `web`.
 #[derive(Args, Clone, Debug)]
+#[command(group = ArgGroup::new("devices").conflicts_with_all(["open", "password", "new_token"]))]
 pub struct WebArgs {
     /// Also open the link in a browser
     #[arg(long)]
@@ -23,6 +32,15 @@ pub struct WebArgs {
     /// First replace the token and all passwords; browsers, drives and restic clients then need the new ones
     #[arg(long)]
     pub new_token: bool,
+    /// Show a QR code that gives one phone a login of its own
+    #[arg(long, group = "devices")]
+    pub phone: bool,
+    /// List the phones that are logged in to this machine
+    #[arg(long, group = "devices")]
+    pub logins: bool,
+    /// Log one of them out
+    #[arg(long, value_name = "ID", group = "devices")]
+    pub end_login: Option<String>,
 }
 
 /// What a password opens.
@@ -39,6 +57,17 @@ pub enum PasswordScope {
 
 /// Prints the link.
 pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    if args.phone {
+        return invite_phone(client, output).await;
+    }
+    if args.logins {
+        return list_logins(client, output).await;
+    }
+    if let Some(id) = args.end_login.clone() {
+        let ended = single_result(client.call(&LoginEndRequest { id }).await?, |_| {}).await?;
+        output::note(&format!("{} is logged out.", ended.label));
+        return if output.is_json() { output.json(&ended) } else { Ok(()) };
+    }
     if args.new_token {
         let replaced = single_result(client.call(&NewTokenRequest {}).await?, |_| {}).await?;
         output::note(
@@ -72,4 +101,28 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
         output::note(&format!("from another machine: {url}"));
     }
     Ok(())
+}
+
+async fn invite_phone(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let code = single_result(client.call(&LoginCodeRequest {}).await?, |_| {}).await?;
+    if output.is_json() {
+        return output.json(&code);
+    }
+    qr_code::print(&code.url);
+    output::note(&format!("Open this on the phone. It works once, until {}.", local_time::format(&code.until)));
+    output.line(&code.url)
+}
+
+async fn list_logins(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let mut lines = client.call(&LoginListRequest {}).await?;
+    let mut columns = Columns::new(&['<'; 4]);
+    while let Some(line) = lines.next(|_| {}).await? {
+        if output.is_json() {
+            output.json(&line)?;
+        } else {
+            let [created, seen] = [line.created, line.last_seen].map(|time| local_time::format(&time));
+            columns.row(vec![line.id, line.label, format!("since {created}"), format!("last seen {seen}")], output)?;
+        }
+    }
+    columns.finish(output)
 }

@@ -71,6 +71,21 @@ impl Store {
         let found = self.read(*hash, move |shared, hash, mode| shared.read_range(hash, length, &range, mode)).await?;
         Ok(found.flatten())
     }
+
+    /// Reads up to `max_bytes` from the start of a chunk **without verifying them**. They may serve as a hint, and are
+    /// never to be stored or sent as content.
+    pub async fn peek(&self, hash: &Multihash, max_bytes: usize) -> Result<Option<Bytes>, StoreError> {
+        let start = move |shared: &StoreState, hash: &Multihash, mode| {
+            shared.read_with(hash, |indexed| {
+                Ok(Some(shared.source.payload(
+                    indexed.location,
+                    0..max_bytes.min(indexed.entry.length as usize),
+                    mode,
+                )?))
+            })
+        };
+        self.read(*hash, start).await
+    }
 }
 
 impl StoreState {

@@ -52,6 +52,16 @@ impl DirectoryWalker {
         Ok(walker)
     }
 
+    /// Divides the shards that are not requested yet among up to `count` walkers, which together list the same entries.
+    pub fn split(mut self, count: usize) -> Vec<Self> {
+        let share = self.pending.len().div_ceil(count.max(1));
+        let rest = self.pending.split_off(share);
+        let fanout = self.fanout;
+        let part =
+            |pending: &[_]| Self { fanout, pending: pending.to_vec(), in_flight: Vec::new(), entries: Vec::new() };
+        rest.chunks(share.max(1)).map(part).chain([self]).collect()
+    }
+
     /// Returns the shards to fetch and [`supply`](Self::supply) now, each only once. Keeps at most
     /// [`MAX_SHARD_REQUESTS`] in flight.
     pub fn next_requests(&mut self) -> Vec<Cid> {

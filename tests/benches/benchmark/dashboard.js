@@ -1,7 +1,7 @@
 // Times the first screen of a folder from within the page.
 /* exported timeFirstScreen */
 
-/** The order of photos may change while the daemon still reads their dates. Each of its answers takes 1.5 s at most. */
+/** The order of photos may change while the daemon still reads their dates. The page asks again twice a second. */
 const STABLE_MS = 3000;
 const POLL_MS = 10;
 

@@ -1,5 +1,8 @@
 //! The dashboard's HTTP server, which serves only clients that have the token.
 
+mod access;
+mod files;
+
 use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
@@ -218,6 +221,7 @@ fn upload_gives_the_same_cid_as_add() {
     for (what, sent) in [
         ("half", &sent[..sent.len() / 2]),
         ("outside", &archive(&[("../../out", b"out")])[..]),
+        ("twice", &archive(&[("a/b", b"1"), ("a/b/c", b"2")])[..]),
         ("nothing", &archive(&[])[..]),
     ] {
         let refused = client.request("POST", "/api/v1/upload?job=1", &tar, sent);
@@ -301,7 +305,7 @@ fn unanswered_question_keeps_both_even_if_the_page_is_closed() {
     assert_eq!(client.get("/content/image.jpg").text(), "one");
 }
 
-/// At most eight uploads run at once, however long they last, and their data is streamed to disk.
+/// At most eight uploads run at once, however long they last, and their data is streamed to the store.
 #[test]
 fn endless_uploads_fill_neither_memory_nor_scratch_directory() {
     const UPLOAD_BYTES: usize = 24 << 20;
@@ -329,13 +333,17 @@ fn endless_uploads_fill_neither_memory_nor_scratch_directory() {
     let mut held: Vec<TcpStream> = (0..12).map(begin).collect();
     let another = || client.request("POST", "/api/v1/upload?job=own", &[], &archive(&[("a", b"a")]));
     let scratch = || fs::read_dir(node.data_dir().join("tmp")).expect("read dir").count();
-    wait_until("all upload slots are taken", TIMEOUT, || check(scratch() == 8, format!("{} uploads", scratch())));
+    let mut events = BufReader::new(client.begin("GET /api/v1/live", b"")).lines();
+    wait_until("all upload slots are taken", TIMEOUT, || {
+        let line = events.next().expect("an event").expect("read");
+        check(line.matches("held-").count() == 8, line)
+    });
     let refused = another();
     assert!(refused.status == 403 && refused.text().contains("Too many uploads"), "{}", refused.text());
     let (before, piece) = (node.resident_memory(), vec![0; UPLOAD_BYTES]);
     let taken = held.iter_mut().filter_map(|stream| stream.write_all(&piece).ok()).count();
     // What the refused uploads still send is discarded.
-    assert!(taken >= 8 && scratch() == 8, "{taken} were taken");
+    assert!(taken >= 8 && scratch() == 0, "{taken} were taken");
     let grown = node.resident_memory().saturating_sub(before);
     assert!(
         grown < (8 * UPLOAD_BYTES / 4) as u64,

@@ -19,6 +19,7 @@ use p2p_node::{
             cat::CatRequest,
             history::HistoryRequest,
             ls::{LsInsideRequest, LsRequest},
+            share::ShareRequest,
             status::StatusRequest,
         },
         server::ServerShutdown,
@@ -75,6 +76,8 @@ pub enum Login {
     Dashboard,
     Drive,
     Restic,
+    /// None.
+    Friend,
 }
 
 #[derive(Clone)]
@@ -121,6 +124,7 @@ impl Client {
         let basic = |password: &str| format!("Basic {}", BASE64_STANDARD.encode(format!("me:{password}")));
         let authorization = match login {
             Login::Dashboard => format!("Bearer {}", *self.access.token),
+            Login::Friend => String::new(),
             Login::Drive => basic(&self.access.drive_password()),
             Login::Restic => basic(&self.access.restic_password()),
         };
@@ -129,6 +133,9 @@ impl Client {
         request = request.header(header::HOST, HOST).header(header::AUTHORIZATION, authorization);
         if let Some(destination) = words.get(2) {
             request = request.header("destination", *destination);
+        }
+        if words[1].starts_with("/api/") {
+            request = request.header(header::CONTENT_TYPE, "application/json");
         }
         if let Some(token) = lock {
             request = request.header("if", format!("(<{token}>)"));
@@ -149,14 +156,25 @@ impl Client {
         Ok(pieces.iter().map(|piece| text(&piece.0)).collect())
     }
 
+    /// Makes a link, and returns its path.
+    pub async fn share(&self, reference: &str) -> Answer<String> {
+        let url = self.command::<ShareRequest>(json!({ "reference": reference })).await?.remove(0).url;
+        Ok(url.replace(&format!("http://{HOST}"), ""))
+    }
+
+    pub async fn download(&self, link: &str) -> Answer<String> {
+        self.http(Login::Friend, &format!("GET {link}?download=1"), "").await
+    }
+
     /// Reads a file in every way, and returns each reader's answer. The drive is first, because it publishes nothing.
-    pub async fn read_everywhere(&self, file: &str) -> [(&'static str, Answer<String>); 4] {
+    pub async fn read_everywhere(&self, file: &str) -> [(&'static str, Answer<String>); 5] {
         let library = async { Ok(self.library.read(file).await?.map_ok(|piece| text(&piece)).try_collect().await?) };
         [
             ("the drive", self.http(Login::Drive, &format!("GET /dav/{file}"), "").await),
             ("the dashboard", self.http(Login::Dashboard, &format!("GET /content/{file}"), "").await),
             ("cat", self.cat(file).await),
             ("the library", library.await),
+            ("a link", async { self.download(&self.share(file).await?).await }.await),
         ]
     }
 

@@ -19,6 +19,7 @@ mod model;
 mod retention;
 mod retention_days;
 mod rollout;
+mod shares;
 mod simulation;
 mod snapshots;
 mod space;

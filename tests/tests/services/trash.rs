@@ -81,3 +81,19 @@ async fn a_history_leaves_the_trash_although_an_earlier_one_was_restored() {
     }
     home.wait_for_file("namesake/text", "kept").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn restored_database_gets_the_logs_that_it_had() {
+    let home = Household::found(1).await;
+    home.save(NAS, "app", "first").await;
+    home.put(NAS, "app/db", "SQLite format 3\0").await;
+    home.put(NAS, "app/db-wal", "earlier").await;
+    for path in ["app/db-wal", "app/db-journal", "app/text-journal"] {
+        home.put(NAS, path, "later").await;
+    }
+    home.restore(NAS, "app@3/db").await;
+    home.restore(NAS, "app@3/text").await;
+    let tree = home.on(NAS).tree("app").await.expect("it can be read");
+    assert_eq!(Vec::from_iter(tree.keys()), ["db", "db-wal", "text", "text-journal"]);
+    assert_eq!(tree["db-wal"], "earlier");
+}

@@ -21,7 +21,8 @@ use crate::record::FileStamp;
 pub(super) const LOGS: [&str; 2] = ["-journal", "-wal"];
 /// The ending of the log's index, which SQLite rebuilds.
 pub const INDEX: &str = "-shm";
-const MAGIC: &[u8] = b"SQLite format 3\0";
+/// The first bytes of a database that is not encrypted.
+pub const MAGIC: &[u8] = b"SQLite format 3\0";
 /// A database's header has its count of changes, and a log's the number that changes when the log starts over.
 const HEADER_BYTES: usize = 32;
 /// In the database: the byte that a writer locks to keep new readers out, and those that readers share.

@@ -392,7 +392,7 @@ fn attributes_of(version: &Publication, names: &impl CatalogueQueries) -> Option
 
 /// Returns the name under which a version is written. A file gets its original name back if the published name lacks
 /// its extension, without which programs would not open it.
-fn file_name(version: &Publication) -> &str {
+pub fn file_name(version: &Publication) -> &str {
     let Some(name) = &version.name else { return &version.label };
     let extension = |text: &str| Path::new(text).extension().map(OsStr::to_ascii_lowercase);
     let original = extension(&version.label).filter(|_| version.kind == ContentKind::File);

@@ -19,6 +19,7 @@ pub mod get;
 pub mod history;
 pub mod import;
 pub mod interpret;
+pub mod logins;
 pub mod ls;
 pub mod machine;
 pub mod names;
@@ -27,12 +28,13 @@ pub mod parent;
 pub mod peers;
 pub mod pin;
 pub mod previous_version;
-mod receipt;
+pub mod receipt;
 pub mod release;
 pub mod remote;
 pub mod removed;
 pub mod restore;
 pub mod rm;
+pub mod share;
 pub mod space;
 pub mod stat;
 pub mod status;
@@ -210,6 +212,12 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<network::JoinRequest>();
     registry.register::<web::LinkRequest>();
     registry.register::<web::NewTokenRequest>();
+    registry.register::<logins::LoginCodeRequest>();
+    registry.register::<logins::LoginListRequest>();
+    registry.register::<logins::LoginEndRequest>();
+    registry.register::<share::ShareRequest>();
+    registry.register::<share::ShareListRequest>();
+    registry.register::<share::ShareStopRequest>();
     registry.register::<network::NewIdentityRequest>();
 }
 

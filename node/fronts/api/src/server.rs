@@ -55,9 +55,9 @@ impl ServerShutdown {
 /// The privilege level of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Caller {
-    /// The user that runs the node, or a client with the dashboard token.
+    /// The user that runs the node, or a TCP client on this machine, which still needs the token.
     Owner,
-    /// Another local user, admitted by group. Guests may not make the node access files by path.
+    /// Another local user, admitted by group, or another machine. Guests may not make the node access files by path.
     Guest,
 }
 

@@ -46,7 +46,7 @@ pub(super) fn encode<T: Serialize>(event: &ApiEvent<T>, into: &mut Vec<u8>) -> s
 }
 
 /// A path in JSON: a string if it is UTF-8, otherwise an array of bytes.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct WirePath(pub PathBuf);
 
 impl Serialize for WirePath {

@@ -15,6 +15,8 @@ pub struct MachineInfo {
     pub log: LogBuffer,
     /// Whether restic may delete nothing but its locks.
     pub append_only: bool,
+    /// Whether other users of this machine can get the token. It then opens no path on the disk.
+    pub has_guests: bool,
 }
 
 pub(super) fn routes(machine: MachineInfo) -> Router {

@@ -13,9 +13,9 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::get,
 };
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use p2p_node_api::{
-    commands::{ApiCommand, CommandContext, peers::PeersRequest, status::StatusRequest, watch::WatchRequest},
+    commands::{CommandContext, peers::PeersRequest, status::StatusRequest, watch::WatchRequest},
     routes::{ApiState, start_command},
 };
 use p2p_node_local::{
@@ -30,7 +30,7 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::upload::UploadJobs;
+use super::{answer::collect_results, upload::UploadJobs};
 
 /// Interval between status snapshots.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,11 +113,6 @@ async fn take_snapshot(
         uploads: jobs.progress(),
         questions: jobs.questions(),
     })
-}
-
-async fn collect_results<V: ApiCommand>(api: &ApiState<LocalNode>, command: V) -> Result<Vec<V::Answer>> {
-    let call = CommandContext { progress: watch::channel(Default::default()).0, content: None };
-    start_command(api, command, call).try_collect().await
 }
 
 /// Caches the keyspace shares until the set of peers changes.

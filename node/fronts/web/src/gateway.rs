@@ -26,7 +26,7 @@ use p2p_node_api::{
     encoding::ContentPiece,
     http::{
         commands::{error_response, stream_response},
-        content::{SANDBOX, attachment, inline, safe_content_type},
+        content::{SANDBOX, attachment, content_policy, inline, safe_content_type},
         range::{HttpRange, parse_range},
     },
     routes::ApiState,
@@ -223,7 +223,7 @@ impl Gateway {
             headers.extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
         }
         if !public {
-            headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
+            headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(SANDBOX));
         }
         let cache_control = match (immutable, public) {
             // Plaintext stays out of the browser's cache on disk.
@@ -346,6 +346,7 @@ impl Gateway {
         headers.extend(HeaderValue::try_from(tag).ok().map(|value| (header::ETAG, value)));
         if self.audience == Audience::Owner {
             headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(safe_content_type(&name)));
+            headers.insert(header::CONTENT_SECURITY_POLICY, content_policy(&name));
         } else {
             headers.remove(header::CONTENT_TYPE);
             // Without a content type the browser sniffs the content, which suits unnamed files.

@@ -22,20 +22,35 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use p2p_node_api::http::files::{OwnerRights, ReceivedUri, failure};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_api::{
+    http::{
+        commands::error_response,
+        files::{HttpResult, OwnerRights, ReceivedUri, failure, header_text},
+    },
+    server::Caller,
+};
 use p2p_node_local::{
-    identity::web::{DashboardAccess, ReplacedAccess},
+    identity::{
+        logins::{DeviceLogins, LOGIN_SECONDS},
+        web::{DashboardAccess, ReplacedAccess},
+    },
     settings::HttpOrigin,
 };
 use serde::Deserialize;
 
+use crate::{
+    page::is_public,
+    session::{BrowserSession, device_label},
+};
+
 /// Content security policy: the page loads only its own files. Inline scripts are forbidden, so injected markup cannot
 /// run.
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; media-src 'self'; \
-                      connect-src 'self'; frame-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
-/// How long a browser stays logged in.
-const COOKIE_SECONDS: u32 = 180 * 24 * 3600;
+                      connect-src 'self'; frame-src 'self'; manifest-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
+/// Headers by which a proxy says that the browser is elsewhere.
+const PROXY_HEADERS: [&str; 5] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
 
 /// Host names under which the dashboard may be reached, besides its IP addresses.
 #[derive(Clone, Default, Debug)]
@@ -89,6 +104,9 @@ pub(super) struct DashboardGuard {
     /// Cookie name. It includes the port, because browsers share cookies across ports.
     cookie: String,
     listen_ip: IpAddr,
+    logins: Option<Arc<DeviceLogins>>,
+    /// As [`MachineInfo::has_guests`](crate::MachineInfo::has_guests).
+    has_guests: bool,
     names: DashboardNames,
 }
 
@@ -99,13 +117,24 @@ impl DashboardGuard {
         address: SocketAddr,
         names: DashboardNames,
     ) -> Self {
-        Self { first, replaced, cookie: format!("p2p-node-{}", address.port()), listen_ip: address.ip(), names }
+        Self {
+            first,
+            replaced,
+            cookie: format!("p2p-node-{}", address.port()),
+            listen_ip: address.ip(),
+            logins: None,
+            has_guests: true,
+            names,
+        }
+    }
+
+    pub(super) fn with_sessions(self, logins: Arc<DeviceLogins>, has_guests: bool) -> Self {
+        Self { logins: Some(logins), has_guests, ..self }
     }
 
     /// Says what `secret` is to a request for `front`, or for the dashboard.
     fn recognise(&self, secret: &[u8], front: Option<PasswordFront>) -> Option<Credential> {
-        let replaced = self.replaced.borrow();
-        let access = replaced.as_ref().unwrap_or(&self.first);
+        let access = self.access();
         // Hashes compare in constant time.
         let is = |known: &str| blake3::hash(known.as_bytes()) == blake3::hash(secret);
         if is(&access.token) {
@@ -129,11 +158,38 @@ impl DashboardGuard {
             let encoded = Some(value.trim()).filter(|_| front.is_some() && scheme.eq_ignore_ascii_case("basic"))?;
             self.recognise(BASE64_STANDARD.decode(encoded).ok()?.rsplit(|byte| *byte == b':').next()?, front)
         };
-        authorisation().or_else(|| {
-            let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-            let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-            self.recognise(cookies.find(|(name, _)| *name == self.cookie)?.1.as_bytes(), None)
-        })
+        authorisation().or_else(|| self.recognise(self.cookie(headers)?.as_bytes(), None))
+    }
+
+    fn cookie<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
+        let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+        Some(cookies.find(|(name, _)| *name == self.cookie)?.1)
+    }
+
+    fn access(&self) -> DashboardAccess {
+        self.replaced.borrow().as_ref().unwrap_or(&self.first).clone()
+    }
+
+    /// Returns the session of a request with this `credential`, or else that of the phone whose cookie it has.
+    fn session(&self, request: &Request, credential: Option<Credential>) -> Option<BrowserSession> {
+        if credential == Some(Credential::Token) {
+            return Some(if self.is_local(request) { BrowserSession::Local } else { BrowserSession::Owner });
+        }
+        let logins = self.logins.clone()?;
+        let (id, is_due) = logins.recognise(&self.access().token, self.cookie(request.headers())?)?;
+        if is_due {
+            drop(tokio::task::spawn_blocking(move || logins.save_or_warn()));
+        }
+        Some(BrowserSession::Device(id))
+    }
+
+    /// Whether only the daemon's user, on this machine, can have sent a request with the token. A proxy connects from
+    /// the loopback too, and need not say that it is one, so any configured origin rules that out.
+    fn is_local(&self, request: &Request) -> bool {
+        let has_proxy =
+            !self.names.origins.is_empty() || PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
+        request.extensions().get() == Some(&Caller::Owner) && !has_proxy && !self.has_guests
     }
 
     /// Whether `host` is this machine's address or a name that cannot resolve elsewhere. A listener on all addresses
@@ -172,15 +228,12 @@ impl DashboardGuard {
 }
 
 /// Rejects unauthorised requests and adds security headers to every response.
-pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, mut request: Request, next: Next) -> Response {
-    // Subscribed before the check, so that no replacement falls between the two.
-    let mut replaced = guard.replaced.subscribe();
+pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Request, next: Next) -> Response {
     let (headers, path) = (request.headers(), request.uri().path());
     let host = host(headers);
     let own_origin = |origin: &HeaderValue| guard.is_own_origin(origin.as_bytes(), host);
     // Health is not secret, and probes may use any Host.
     let probe = path.starts_with("/health/");
-    let front = PasswordFront::serving(path);
     let mut response = if !(probe || guard.is_own_host(host) || guard.is_configured_host(host)) {
         forbidden(
             "this is not an address of this node: open the one that `p2p-node web` prints, or start the daemon with \
@@ -191,16 +244,10 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, mut request:
     } else if request.method() == Method::OPTIONS && path == "/" {
         // Explorer asks this first, and without a password.
         p2p_node_dav::capabilities()
-    } else if probe || path == "/login" {
+    } else if probe || path == "/login" || is_public(path) {
         next.run(request).await
-    } else if let Some(credential) = guard.authenticate(headers, front) {
-        if credential == Credential::Token {
-            request.extensions_mut().insert(OwnerRights);
-        }
-        let revoked = async move { drop(replaced.changed().await) };
-        run_until(revoked, next.run(request)).await.unwrap_or_else(|| unauthorised(front))
     } else {
-        unauthorised(front)
+        serve_authorised(guard, request, next).await
     };
     let headers = response.headers_mut();
     for (name, value) in [
@@ -218,26 +265,54 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, mut request:
     response
 }
 
+/// Serves a request if it has a secret for its route, and for as long as that secret holds.
+async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next: Next) -> Response {
+    // Subscribed before the check, so that no replacement falls between the two.
+    let mut replaced = guard.replaced.subscribe();
+    let front = PasswordFront::serving(request.uri().path());
+    let credential = guard.authenticate(request.headers(), front);
+    let session = guard.session(&request, credential).filter(|_| front.is_none());
+    if let Some(session) = &session {
+        if let Err(refusal) = session.check(request.uri().path()) {
+            return error_response(&refusal);
+        }
+        request.extensions_mut().insert(session.clone());
+    } else if credential.is_none() {
+        return unauthorised(front);
+    }
+    if credential == Some(Credential::Token) {
+        request.extensions_mut().insert(OwnerRights);
+    }
+    let revoked = async move {
+        match (session, &guard.logins) {
+            (Some(BrowserSession::Device(id)), Some(logins)) => logins.ended(&id).await,
+            _ => drop(replaced.changed().await),
+        }
+    };
+    run_until(revoked, next.run(request).map(Ok)).await.map_or_else(|| unauthorised(front), HttpResult::into_response)
+}
+
 /// Ends a request, or breaks its answer off, when its secret is `revoked`. Live updates would go on for ever otherwise.
-async fn run_until(
+pub(super) async fn run_until(
     revoked: impl Future<Output = ()> + Send + 'static,
-    answering: impl Future<Output = Response>,
-) -> Option<Response> {
+    answering: impl Future<Output = HttpResult>,
+) -> Option<HttpResult> {
     let mut revoked = Box::pin(revoked);
     let response = tokio::select! {
         response = answering => response,
         () = &mut revoked => return None,
     };
-    if response.body().size_hint().exact().is_some() {
-        return Some(response);
-    }
-    Some(response.map(|body| {
+    let until_revoked = |body: Body| {
+        if body.size_hint().exact().is_some() {
+            return body;
+        }
         let mut pieces = body.into_data_stream().map_err(io::Error::other).take_until(revoked);
         Body::from_stream(stream::poll_fn(move |context| {
-            let broken_off = |()| Err(io::Error::other("the token was replaced"));
+            let broken_off = |()| Err(io::Error::other("the access has ended"));
             pieces.poll_next_unpin(context).map(|piece| piece.or_else(|| pieces.take_result().map(broken_off)))
         }))
-    }))
+    };
+    Some(response.map(|response| response.map(until_revoked)))
 }
 
 fn unauthorised(front: Option<PasswordFront>) -> Response {
@@ -247,7 +322,10 @@ fn unauthorised(front: Option<PasswordFront>) -> Response {
         Some(PasswordFront::Restic) => {
             (BASIC, "Any user name works. `p2p-node web --password restic` prints the password.")
         }
-        None => ("Bearer", "To log in, run `p2p-node web` on this machine and open the link that it prints."),
+        None => (
+            "Bearer",
+            "To log in, run `p2p-node web` on this machine and open the link that it prints. On a phone, scan the code of `p2p-node web --phone`.",
+        ),
     };
     ([(header::WWW_AUTHENTICATE, challenge)], failure(StatusCode::UNAUTHORIZED, why)).into_response()
 }
@@ -272,24 +350,38 @@ fn forbidden(why: &'static str) -> Response {
 }
 
 #[derive(Deserialize)]
-pub(super) struct LoginQuery {
-    token: String,
+#[serde(untagged)]
+pub(super) enum LoginQuery {
+    Owner { token: String },
+    Device { code: String },
 }
 
-/// Handles the login link: stores the token in a cookie and redirects, to keep it out of the address bar and history.
+/// Handles a login link: stores the secret in a cookie and redirects, to keep it out of the address bar and history.
 pub(super) async fn login(
     State(guard): State<Arc<DashboardGuard>>,
-    Query(LoginQuery { token }): Query<LoginQuery>,
+    Query(query): Query<LoginQuery>,
     headers: HeaderMap,
 ) -> Response {
-    if guard.recognise(token.as_bytes(), None).is_none() {
-        return forbidden("this link belongs to another node, or its token was replaced: run `p2p-node web` again");
-    }
+    let secret = match query {
+        LoginQuery::Owner { token } if guard.recognise(token.as_bytes(), None).is_some() => token,
+        LoginQuery::Owner { .. } => {
+            return forbidden("this link belongs to another node, or its token was replaced: run `p2p-node web` again");
+        }
+        LoginQuery::Device { code } => {
+            let label = device_label(header_text(&headers, "user-agent").unwrap_or_default());
+            let guard = guard.clone();
+            let redeem = move || guard.logins.as_ref()?.redeem(&guard.access().token, &code, label);
+            match tokio::task::spawn_blocking(redeem).await {
+                Ok(Some(secret)) => secret,
+                _ => return forbidden("this code was used already or has expired: scan a new one"),
+            }
+        }
+    };
     // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's own cookie.
     let forwarded = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
     let secure = if forwarded || guard.is_secure(host(&headers)) { "; Secure" } else { "" };
     let cookie =
-        format!("{}={token}; HttpOnly; SameSite=Strict; Path=/; Max-Age={COOKIE_SECONDS}{secure}", guard.cookie);
+        format!("{}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}", guard.cookie);
     (StatusCode::SEE_OTHER, [(header::SET_COOKIE, cookie.as_str()), (header::LOCATION, "/")]).into_response()
 }
 

@@ -1,21 +1,31 @@
 //! HTTP over TCP: the dashboard, the commands as plain JSON, and content.
 //!
-//! On the dashboard's listener, everything except `/health/live` and `/health/ready` needs the
-//! [token](p2p_node_local::identity::web); [`guard`] has the other checks. The commands are offered too, except those
-//! that access files by path: browsers send files through [`upload`]. [`gateway`] serves files and directories,
-//! [`events`] streams changes, and [`page`] serves the static files. WebDAV and restic share the listener.
+//! On the dashboard's listener, everything except the health probes, the icons and the links to [`share`] needs the
+//! [token](p2p_node_local::identity::web) or a phone's [`session`]; [`guard`] has the other checks. The commands are
+//! offered too, except those that access files by path: browsers send files through [`upload`]. [`gateway`] serves
+//! files, [`browse`] the rows of folders, [`events`] changes, and [`page`] the static files. WebDAV and restic share the
+//! listener.
 
+mod answer;
 mod archive;
+mod browse;
 mod diagnostics;
 mod entry;
 mod events;
+mod folders;
 mod gateway;
 mod guard;
-mod join_qr;
+mod html;
 mod listen;
 mod metrics;
 mod page;
+mod preview_cache;
+mod qr_code;
+mod session;
+mod share;
+mod thumbnails;
 mod upload;
+mod zip;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -54,6 +64,13 @@ pub async fn serve_gateway(
     accept_loop(listener, router, stop, grace).await;
 }
 
+/// Serves share links and nothing else, with shutdown as in [`serve`].
+#[boxed]
+pub async fn serve_shares(listener: BoundHttpListener, node: LocalNode, stop: ServerShutdown, grace: Duration) {
+    node.serve_shares_at(listener.address());
+    accept_loop(listener, share::routes(ApiState { node, stop: stop.clone() }), stop, grace).await;
+}
+
 /// Serves the Prometheus metrics, with shutdown as in [`serve`].
 #[boxed]
 pub async fn serve_metrics(listener: BoundHttpListener, node: LocalNode, stop: ServerShutdown, grace: Duration) {
@@ -82,7 +99,8 @@ pub fn router(
     machine: MachineInfo,
     stop: &ServerShutdown,
 ) -> Router {
-    let guard = Arc::new(DashboardGuard::new(web.clone(), node.replaced_access().clone(), address, names));
+    let guard = DashboardGuard::new(web.clone(), node.replaced_access().clone(), address, names);
+    let guard = Arc::new(guard.with_sessions(node.logins().clone(), machine.has_guests));
     let probed = node.clone();
     let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
     let routes = Router::new()
@@ -94,18 +112,23 @@ pub fn router(
         .merge(p2p_node_dav::routes(api.clone()))
         .merge(p2p_node_restic::routes(api.clone(), machine.append_only))
         .merge(diagnostics::routes(machine))
-        .merge(join_qr::routes(api.clone()))
+        .merge(qr_code::routes(api.clone()))
+        .merge(session::routes(api.clone()))
+        .merge(folders::routes(api.clone()))
+        .merge(browse::routes(api.node.clone()))
+        .merge(thumbnails::routes(api.node.clone()))
+        .merge(zip::routes(api.clone()))
         .merge(Gateway { api: api.clone(), audience: Audience::Owner, first_byte_timeout: FIRST_BYTE_TIMEOUT }.routes())
         .merge(entry::routes(api.clone()))
         .merge(events::routes(api.clone(), jobs.clone()))
         .merge(upload::routes(api.clone(), jobs))
-        .merge(p2p_node_api::http::commands::routes(api))
+        .merge(p2p_node_api::http::commands::routes(api.clone()))
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found\n") })
         .layer(middleware::from_fn_with_state(guard, guard::check));
     // The second routing comes before the guard, which thus sees the path that is served.
     let prefixed =
         Router::new().fallback_service(routes.clone()).layer(middleware::map_request(guard::strip_proxy_prefix));
-    routes.fallback_service(prefixed)
+    routes.merge(share::routes(api)).fallback_service(prefixed)
 }
 
 /// Answers the readiness probe. A node that cannot store new data is not ready, although it still serves reads.

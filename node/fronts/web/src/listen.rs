@@ -132,13 +132,14 @@ impl HttpListener for BoundHttpListener {
     type Stream = Pin<Box<TimeoutStream<TcpStream>>>;
 
     async fn accept(&self) -> io::Result<(Self::Stream, Caller)> {
-        let (stream, _) = self.listener.accept().await?;
+        let (stream, from) = self.listener.accept().await?;
         // Events are small and should arrive immediately.
         stream.set_nodelay(true)?;
         let mut stream = TimeoutStream::new(stream);
         stream.set_write_timeout(Some(WRITE_TIMEOUT));
         // The guard middleware handles authorisation.
-        Ok((Box::pin(stream), Caller::Owner))
+        let caller = if from.ip().to_canonical().is_loopback() { Caller::Owner } else { Caller::Guest };
+        Ok((Box::pin(stream), caller))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The dashboard's static files, embedded from `page/`. There is no build step and no external resource.
+//! The dashboard's static files, embedded from `page/` as they are. There is no external resource.
 
 use axum::{
     Router,
@@ -12,49 +12,57 @@ use sha2::{Digest as _, Sha256};
 
 use super::guard::POLICY;
 
+/// The name and the content of each file.
+const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/page_files.rs"));
 const HTML: &str = include_str!("page/index.html");
-const STYLE: &str = include_str!("page/style.css");
 const ICON: &str = include_str!("page/icon.svg");
-
-/// Path, content type and content of every file except the HTML page.
-const FILES: [(&str, &str, &str); 17] = [
-    ("/icon.svg", "image/svg+xml", ICON),
-    ("/start.js", SCRIPT, include_str!("page/start.js")),
-    ("/main.js", SCRIPT, include_str!("page/main.js")),
-    ("/node.js", SCRIPT, include_str!("page/node.js")),
-    ("/network.js", SCRIPT, include_str!("page/network.js")),
-    ("/machine.js", SCRIPT, include_str!("page/machine.js")),
-    ("/content.js", SCRIPT, include_str!("page/content.js")),
-    ("/entry.js", SCRIPT, include_str!("page/entry.js")),
-    ("/dialog.js", SCRIPT, include_str!("page/dialog.js")),
-    ("/folder.js", SCRIPT, include_str!("page/folder.js")),
-    ("/synced.js", SCRIPT, include_str!("page/synced.js")),
-    ("/tar.js", SCRIPT, include_str!("page/tar.js")),
-    ("/batch.js", SCRIPT, include_str!("page/batch.js")),
-    ("/trash.js", SCRIPT, include_str!("page/trash.js")),
-    ("/versions.js", SCRIPT, include_str!("page/versions.js")),
-    ("/route.js", SCRIPT, include_str!("page/route.js")),
-    ("/upload.js", SCRIPT, include_str!("page/upload.js")),
-];
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// Returns the page with its style sheet and icon inlined, which saves a fifth of the time to first paint.
-fn html() -> String {
-    HTML.replace("<link rel=\"stylesheet\" href=\"/style.css\">", &format!("<style>{STYLE}</style>"))
-        .replace("<img src=\"/icon.svg\" alt=\"\">", ICON)
+/// Returns whether a file needs no login. Phones ask for these without their cookie.
+pub(super) fn is_public(path: &str) -> bool {
+    matches!(path, "/manifest.webmanifest" | "/icon-180.png" | "/icon-192.png" | "/icon-512.png")
 }
 
-/// Returns the content security policy, extended to allow the inlined style sheet.
-fn policy() -> String {
-    let hash = BASE64_STANDARD.encode(Sha256::digest(STYLE));
-    POLICY.replace("style-src 'self'", &format!("style-src 'self' 'sha256-{hash}'"))
+/// Returns the page and its content security policy. Its style sheets and icon are inlined, which saves a fifth of the
+/// time to first paint, and its scripts are those in the folder `scripts`.
+fn html(scripts: &str) -> (String, String) {
+    let mut page = HTML.replace("<img src=\"/icon.svg\" alt=\"\">", ICON);
+    let mut styles = "style-src 'self'".to_owned();
+    for (name, content) in FILES {
+        if name.ends_with(".css") {
+            let style = format!("<style>{}</style>", String::from_utf8_lossy(content));
+            page = page.replace(&format!("<link rel=\"stylesheet\" href=\"/{name}\">"), &style);
+            styles += &format!(" 'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(content)));
+        } else if name.ends_with(".js") {
+            page = page.replace(&format!("\"/{name}\""), &format!("\"{scripts}/{name}\""));
+        }
+    }
+    (page, POLICY.replace("style-src 'self'", &styles))
 }
 
 pub(super) fn routes() -> Router {
-    let router = Router::new().route("/", static_route("text/html; charset=utf-8", html().into(), Some(policy())));
-    FILES
-        .into_iter()
-        .fold(router, |router, (path, kind, text)| router.route(path, static_route(kind, text.into(), None)))
+    // The folder changes with any file, so that a browser need not ask again for each of the many modules.
+    let mut hasher = blake3::Hasher::new();
+    FILES.iter().for_each(|(_, content)| _ = hasher.update(content));
+    let scripts = format!("/scripts/{}", &hasher.finalize().to_hex()[..16]);
+    let (page, policy) = html(&scripts);
+    let mut router = Router::new().route("/", static_route("text/html; charset=utf-8", page.into(), Some(policy)));
+    for &(name, content) in FILES {
+        let kind = match name.rsplit('.').next() {
+            Some("js") => SCRIPT,
+            Some("svg") => "image/svg+xml",
+            Some("png") => "image/png",
+            Some("webmanifest") => "application/manifest+json",
+            _ => continue,
+        };
+        router = router.route(&format!("/{name}"), static_route(kind, content.into(), None));
+        if kind == SCRIPT {
+            let headers =
+                [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "private, max-age=29030400, immutable")];
+            router = router.route(&format!("{scripts}/{name}"), get((headers, content)));
+        }
+    }
+    router
 }
 
 fn static_route(kind: &'static str, text: Bytes, policy: Option<String>) -> MethodRouter {
@@ -77,14 +85,14 @@ mod tests {
 
     #[test]
     fn dashboard_is_small_and_self_contained() {
-        let page = html();
-        let bytes: usize = FILES.iter().map(|(.., text)| text.len()).sum();
-        assert!(page.len() + bytes < 150_000, "{bytes}");
-        assert!(page.contains(STYLE) && page.contains(ICON) && policy().contains("sha256-"), "{page}");
-        for (path, _, text) in FILES.into_iter().chain([("/", "", &*page)]) {
-            let elsewhere = text.replace("http://www.w3.org/2000/svg", "");
-            assert!(!elsewhere.contains("http://") && !elsewhere.contains("https://"), "{path}");
-            assert!(path != "/" || !text.contains(" style=") && !text.contains(" onclick="), "the policy forbids it");
+        let bytes: usize = FILES.iter().map(|(_, content)| content.len()).sum();
+        assert!(bytes < 300_000, "{bytes}");
+        let (page, policy) = html("/scripts");
+        assert!(!page.contains("rel=\"stylesheet\"") && page.contains(ICON) && policy.contains("sha256-"), "{page}");
+        assert!(!page.contains(" style=") && !page.contains(" onclick="), "the policy forbids it");
+        for (name, content) in FILES {
+            let elsewhere = String::from_utf8_lossy(content).replace("http://www.w3.org/2000/svg", "");
+            assert!(!elsewhere.contains("http://") && !elsewhere.contains("https://"), "{name}");
         }
     }
 }

@@ -35,6 +35,8 @@ pub(crate) enum NewRoot {
     /// A stored folder. Only what it has beyond the version `old`, which has the same key, is examined, and
     /// confirmed unless it was `sent`.
     Folder { root: TreeRoots, old: Option<Box<EditableTree>>, sent: Option<SentCopies> },
+    /// A stored file or folder with the file name `label`.
+    Upload { root: Cid, kind: ContentKind, label: String },
     /// The content of a version of another name.
     Copy(Box<Publication>),
 }
@@ -114,6 +116,7 @@ impl Fs {
                 self.baseline(publication, wait).carry(&old.head, publication, report.min).await;
             }
             NewRoot::Folder { old: None, .. } => self.baseline(publication, wait).record(publication, report.min).await,
+            NewRoot::Upload { .. } => self.announce(publication.root),
             NewRoot::Empty | NewRoot::Copy(_) => {}
         }
         receipt.report = Some(report);
@@ -140,6 +143,14 @@ impl Fs {
                 );
                 draft.label = self.label_for(&draft, label);
                 return Ok((draft, content.report.clone()));
+            }
+            NewRoot::Upload { root, kind, label } => {
+                let nodes = self.new_nodes(label, whole.replicas, whole.key.clone());
+                let job = self.begin_job(wait.replication(whole.replicas)).await?;
+                let stored = self.store_tree(&nodes, None, (*root).into(), (&job, false)).await?;
+                let mut draft = self.draft(whole, (*root).into(), *kind, stored);
+                draft.label = self.label_for(&draft, label);
+                return Ok((draft, job.finish().await?));
             }
             NewRoot::Copy(source) => {
                 let source = self.open_version((**source).clone())?;
@@ -308,6 +319,7 @@ fn emptiness(root: &NewRoot, draft: &PublicationDraft) -> Option<String> {
         _ if draft.size > 0 => None,
         NewRoot::Listed { shown, .. } if shown == "-" => Some("Standard input".to_owned()),
         NewRoot::Listed { content, shown, .. } if content.kind != ContentKind::Symlink => Some(shown.clone()),
+        NewRoot::Upload { label, .. } => Some(label.clone()),
         NewRoot::Folder { .. } => Some("The folder".to_owned()),
         _ => None,
     }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeSet, HashSet};
 
 use futures::{StreamExt as _, stream};
-use p2p_node_content::{attributes::AttributePlace, inspect::ContentPathForm};
+use p2p_node_content::{attributes::AttributePlace, ingest::DATABASE_MAGIC, inspect::ContentPathForm};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{ContentKind, Publication, WriterKind},
     dag::{DiffDepth, PathChange},
+    two_way::DatabaseLog,
 };
 
 use super::CONCURRENT_VERSIONS;
@@ -95,8 +96,8 @@ impl Fs {
         }
         let absent =
             || if is_current { FsError::NeverHad(shown.clone()) } else { FsError::NotFound(reference.to_owned()) };
-        let (source, entry) = found.ok_or_else(absent)?;
-        let source = source.tree();
+        let (then, entry) = found.ok_or_else(absent)?;
+        let source = then.tree();
         let restored = join_path(&self.numbered_reference(&source.head), &path);
         if head.head.writer_kind() == Some(WriterKind::Sync) && self.check_claim(&head.head, None).is_err() {
             let above = path[..path.len() - 1].iter().collect::<std::path::PathBuf>();
@@ -104,24 +105,35 @@ impl Fs {
             let machine = self.machine_name(&head.head.publisher);
             return Err(FsError::RestoreIntoFolder { name: head.name, reference: restored, folder, machine });
         }
-        let current = self.view_of(&head.head)?.link(&path).await?;
-        if is_current && current.is_some() {
+        let now = self.view_of(&head.head)?;
+        if is_current && now.link(&path).await?.is_some() {
             return Err(FsError::NotRemoved(shown));
         }
         if source.content_key() != head.content_key() {
             return Err(FsError::OtherKey(restored));
         }
         let mut transaction = self.begin(head)?;
-        if current.is_some() {
-            transaction.remove(&path);
-        }
         transaction.mkdir(&path[..path.len() - 1], true);
-        transaction.put(&path, entry.link, WhenTaken::Refuse);
-        if let Some(root) = source.head.lineage.attributes {
-            let place = AttributePlace::find(&self.nodes(source).source, root, &path, &restored).await?;
-            place.link.into_iter().for_each(|link| transaction.put_attributes(&path, link));
+        for path in self.with_logs(&path, &entry).await {
+            if now.link(&path).await?.is_some() {
+                transaction.remove(&path);
+            }
+            let Some(link) = then.link(&path).await? else { continue };
+            transaction.put(&path, link, WhenTaken::Refuse);
+            if let Some(root) = source.head.lineage.attributes {
+                let place = AttributePlace::find(&self.nodes(source).source, root, &path, &restored).await?;
+                place.link.into_iter().for_each(|link| transaction.put_attributes(&path, link));
+            }
         }
         Ok((transaction.commit(Durability::Copies).await?, restored))
+    }
+
+    /// Returns `path`, after those of its logs if it is a database. SQLite would apply a later log to the earlier file.
+    async fn with_logs(&self, path: &[String], entry: &FsEntry) -> Vec<TreePath> {
+        let start = async { self.open(entry, 0, DATABASE_MAGIC.len() as u64).await.ok()?.next().await?.ok() };
+        let is_database = entry.kind == ContentKind::File && start.await.is_some_and(|start| start == DATABASE_MAGIC);
+        let logs = DatabaseLog::ALL.into_iter().filter(|_| is_database);
+        logs.map(|log| [&path[..path.len() - 1], &[log.beside(&entry.name)]].concat()).chain([path.to_vec()]).collect()
     }
 }
 

@@ -17,7 +17,7 @@ use p2p_node_util::{boxed, lock, progress::JobProgress};
 use p2p_protocol::{
     Cid,
     dag::{ChildLink, DagLink, DagProfile, FileAnnotation},
-    seal::{ContentKey, WrappedKey},
+    seal::ContentKey,
 };
 use tokio::{io::AsyncRead, sync::watch};
 
@@ -195,16 +195,6 @@ impl Transaction {
 }
 
 impl Fs {
-    /// Returns the root that the content at `path` would have in a name with this key. Nothing is stored.
-    ///
-    /// # Errors
-    /// Fails if it cannot be read.
-    #[boxed]
-    pub async fn root_of(&self, path: &Path, shown: &str, key: Option<WrappedKey>) -> Result<Cid> {
-        let key = key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
-        Ok(self.deps.ingest.root_of(path, shown, ReadOptions { key, ..ReadOptions::default() }).await?)
-    }
-
     /// Returns the service that verifies archives, which stores nothing.
     pub fn archives(&self) -> &p2p_node_content::import::ImportService {
         &self.deps.import

@@ -17,7 +17,7 @@ use p2p_protocol::{
 use crate::{Fs, FsError, Result, tree::DraftNodes};
 
 /// What a link of a tree leads to.
-pub(super) enum DescribedLink {
+pub(crate) enum DescribedLink {
     /// A directory with these permission bits.
     Directory(Option<u32>),
     Entry(EntryContent),
@@ -47,7 +47,7 @@ pub(super) async fn describe(
 }
 
 /// The id of a file or link is the hash of the root that it would have without its time and mode.
-async fn describe_root(nodes: &DraftNodes<FetchJob>, node: ChildLink) -> Result<DescribedLink> {
+pub(crate) async fn describe_root(nodes: &DraftNodes<FetchJob>, node: ChildLink) -> Result<DescribedLink> {
     let entry = |kind, plain: DagLink, mode| {
         let size = if kind == StateKind::File { plain.size } else { 0 };
         Ok(DescribedLink::Entry(EntryContent { kind, id: plain.cid.hash.digest, size, mode, node, logs: Vec::new() }))

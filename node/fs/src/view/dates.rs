@@ -37,6 +37,9 @@ impl View {
     /// says that the directory has no others.
     #[boxed]
     pub async fn date(&self, directory: &[String], entries: &mut [FsEntry], is_all: bool) {
+        if self.tree.head.name.is_none() {
+            return;
+        }
         // A disk that is full or failing must not end a listing. The dates are then found anew each time.
         if let Err(error) = self.record_dates(directory, entries, is_all).await {
             tracing::debug!(%error, "cannot record the dates of files");

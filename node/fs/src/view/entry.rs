@@ -8,11 +8,11 @@ use futures::{
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchJob};
 use p2p_node_content::{
     export::ExportError,
-    inspect::{ResolvedNode, dag_error, fetch_error},
+    inspect::{ReadError, ResolvedNode, dag_error, fetch_error},
 };
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
-    Codec,
+    Cid, Codec,
     catalogue::ContentKind,
     dag::{ChildLink, DagLink, DagNode, FileAnnotation, decode},
 };
@@ -98,14 +98,29 @@ impl View {
         Ok(None)
     }
 
-    async fn describe(&self, name: String, link: ChildLink) -> Result<FsEntry> {
+    pub(super) async fn describe(&self, name: String, link: ChildLink) -> Result<FsEntry> {
+        let is_unstored = lock(&self.draft).has_made(link.cid);
+        let published = (self.tree.head.time_milliseconds / 1000).cast_signed();
+        FsEntry::read(self.source.clone(), name, link, is_unstored, published).await
+    }
+}
+
+impl FsEntry {
+    /// Reads the root of its content.
+    pub(super) async fn resolve(&self) -> Result<ResolvedNode, ReadError> {
+        let root = ChunkSource::chunk(&self.source, self.content.cid, ROOT_BYTES).await;
+        let (root, from) = root.map_err(|why| fetch_error(&self.name, &why))?;
+        ResolvedNode::new(root, from, self.name.clone(), None, self.source.clone())
+            .map_err(|why| dag_error(&self.name, why))
+    }
+
+    async fn read(source: FetchJob, name: String, link: ChildLink, is_unstored: bool, published: i64) -> Result<Self> {
         let mut content = DagLink { cid: link.cid, size: link.tsize, tsize: link.tsize };
         let (mut kind, mut annotation) = (ContentKind::File, FileAnnotation::default());
-        let is_unstored = lock(&self.draft).has_made(link.cid);
         if is_unstored {
             kind = ContentKind::Directory;
         } else if link.cid.codec != Codec::Raw {
-            let read = ChunkSource::chunk(&self.source, link.cid, ROOT_BYTES).await;
+            let read = ChunkSource::chunk(&source, link.cid, ROOT_BYTES).await;
             let (root, _) = read.map_err(|why| fetch_error(&name, &why))?;
             let node = decode(&root).map_err(|why| dag_error(&name, why))?;
             annotation = FileAnnotation::of(&root).map_err(|why| dag_error(&name, why))?;
@@ -119,13 +134,35 @@ impl View {
                 DagNode::Symlink { .. } => kind = ContentKind::Symlink,
             }
         }
-        let published = (self.tree.head.time_milliseconds / 1000).cast_signed();
         let modified = annotation.metadata.mtime.map_or(published, |(seconds, _)| seconds);
-        Ok(FsEntry { name, kind, link, content, annotation, modified, source: self.source.clone() })
+        Ok(FsEntry { name, kind, link, content, annotation, modified, source })
     }
 }
 
 impl Fs {
+    /// Describes content that is not encrypted by its CID alone, wherever it is. Fails if it cannot be read.
+    #[boxed]
+    pub async fn entry_of(&self, cid: Cid) -> Result<FsEntry> {
+        let found = self.resolve(&cid.to_string(), false).await?;
+        FsEntry::read(found.source, found.label, ChildLink { cid, tsize: found.chunk.len() as u64 }, false, 0).await
+    }
+
+    /// Returns the first `length` bytes of a large file **unverified**, if this machine has them in the clear. That saves
+    /// reading a whole chunk for a hint, such as the date of a photo.
+    #[boxed]
+    pub async fn peek(&self, file: &FsEntry, length: usize) -> Option<Bytes> {
+        let mut first = file.content.cid;
+        if first.codec != Codec::Raw {
+            let root = file.resolve().await.ok()?;
+            let DagNode::File { parts, inline, .. } = root.node() else { return None };
+            first = parts.first().filter(|_| inline.is_empty())?.cid;
+        }
+        if first.codec != Codec::Raw || file.source.decrypts() {
+            return None;
+        }
+        self.deps.store.peek(&first.hash, length).await.ok()?.filter(|start| start.len() == length)
+    }
+
     /// Streams `length` bytes of a file from `offset`.
     ///
     /// # Errors
@@ -137,9 +174,6 @@ impl Fs {
         offset: u64,
         length: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ExportError>>, ExportError> {
-        let root = ChunkSource::chunk(&file.source, file.content.cid, ROOT_BYTES).await;
-        let (root, from) = root.map_err(|why| fetch_error(&file.name, &why))?;
-        let resolved = ResolvedNode::new(root, from, file.name.clone(), None, file.source.clone());
-        self.deps.export.read(resolved.map_err(|why| dag_error(&file.name, why))?, &file.name, offset, Some(length))
+        self.deps.export.read(file.resolve().await?, &file.name, offset, Some(length))
     }
 }

@@ -61,11 +61,16 @@ impl fmt::Debug for DashboardAccess {
 /// Returns the login links: first for this machine, then for others if the dashboard listens on all addresses or has
 /// configured origins.
 pub fn links(address: SocketAddr, web: &DashboardAccess) -> Vec<String> {
-    let elsewhere = address.ip().is_unspecified().then(own_ip).flatten().filter(|ip| !ip.is_loopback());
-    let addresses =
-        std::iter::once(local_address(address)).chain(elsewhere.map(|ip| SocketAddr::new(ip, address.port())));
+    let elsewhere = address_for_others(address).filter(|_| address.ip().is_unspecified());
+    let addresses = std::iter::once(local_address(address)).chain(elsewhere);
     let origins = addresses.map(|address| format!("http://{address}")).chain(web.origins.iter().cloned());
     origins.map(|origin| format!("{origin}/login?token={}", *web.token)).collect()
+}
+
+/// Returns the address under which other machines reach a listener, if they can.
+pub fn address_for_others(address: SocketAddr) -> Option<SocketAddr> {
+    let ip = if address.ip().is_unspecified() { own_ip()? } else { address.ip() };
+    (!ip.is_loopback()).then(|| SocketAddr::new(ip, address.port()))
 }
 
 /// Replaces an unspecified listen address with the loopback address.

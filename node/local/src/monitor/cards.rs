@@ -37,6 +37,8 @@ pub(crate) struct MachineCard {
     pub(crate) disk: DiskStatus,
     pub(crate) folders: Vec<MachineFolder>,
     pub(crate) problems: Vec<Finding>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) share_origin: Option<String>,
 }
 
 impl MachineCard {

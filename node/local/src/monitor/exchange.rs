@@ -1,4 +1,4 @@
-//! Spreads the cards: to each peer when it connects and when the own card changes, and to one peer every hour.
+//! Spreads the cards and the share links: to each peer when it connects and at each change, and to one peer every hour.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,10 +26,11 @@ use super::{
 use crate::{
     node::{LocalNode, WeakNode},
     report::{SafetyLevel, SafetyReport},
+    shares::ShareTable,
 };
 
-/// Fits all cards at their greatest size.
-const MAX_MESSAGE_BYTES: u64 = 9 << 20;
+/// Fits all cards and links at their greatest size.
+const MAX_MESSAGE_BYTES: u64 = 16 << 20;
 /// Inbound streams that are served at once, and that wait.
 const MAX_INBOUND: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +39,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(HOUR);
 /// A peer takes up to two seconds for its check.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Peers that are asked for a verdict at once, so that one that has just died delays nothing.
+/// How long a person waits for a peer to take or confirm a link.
+const LINK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Peers that are asked a question at once, so that one that has just died delays nothing.
 const JUDGES: usize = 3;
 
 /// A request or its response.
@@ -52,6 +55,12 @@ struct CardMessage {
     check: Option<[u8; 16]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     verdict: Option<SafetyReport>,
+    /// The digest of the sender's links. An earlier release sends none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    links_digest: Option<String>,
+    /// The sender's links, once it knows that the digests differ.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    links: Option<ShareTable>,
 }
 
 impl CardMessage {
@@ -65,7 +74,18 @@ impl CardMessage {
         }
         let mut known = record.others.digest(node.monitor().now());
         known.insert(local, (record.own.sequence, 0));
-        Self { known, cards, ..Self::default() }
+        Self { known, cards, links_digest: Some(node.shares().table.borrow().digest()), ..Self::default() }
+    }
+
+    /// Takes over the sender's links, and returns this node's if the sender lacks some of them.
+    async fn merge_links(&mut self, node: &LocalNode) -> Option<ShareTable> {
+        if let Some(links) = self.links.take()
+            && let Err(error) = node.take_shares(links).await
+        {
+            tracing::debug!(%error, "cannot save the links");
+        }
+        let own = node.shares().table.borrow();
+        (*self.links_digest.as_ref()? != own.digest()).then(|| own.clone())
     }
 
     fn merge_into(&mut self, node: &LocalNode, sender: PeerId) {
@@ -122,7 +142,8 @@ async fn serve(node: WeakNode, mut inbound: mpsc::Receiver<InboundStream>) {
 async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Result<()> {
     let mut request = CardMessage::read(&mut stream).await?;
     request.merge_into(node, peer);
-    let mut response = CardMessage::of(node, Some(&request.known));
+    let links = request.merge_links(node).await;
+    let mut response = CardMessage { links, ..CardMessage::of(node, Some(&request.known)) };
     // A verdict on another catalogue would leave the peer's newest files out.
     if request.check.is_some_and(|theirs| theirs == node.services().catalogue.fingerprint().0) {
         response.verdict = Some(node.status().verdict_on_copies().await);
@@ -132,17 +153,26 @@ async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Resu
 }
 
 async fn exchange(node: &LocalNode, peer: PeerId, check: Option<[u8; 16]>) -> io::Result<Option<SafetyReport>> {
+    let mut response = request(node, peer, CardMessage { check, ..CardMessage::of(node, None) }).await?;
+    if let links @ Some(_) = response.merge_links(node).await {
+        request(node, peer, CardMessage { links, ..CardMessage::of(node, None) }).await?;
+    }
+    Ok(response.verdict)
+}
+
+async fn request(node: &LocalNode, peer: PeerId, message: CardMessage) -> io::Result<CardMessage> {
     let protocol = node.monitor().protocol.clone().ok_or(io::ErrorKind::Unsupported)?;
     let mut stream = node.services().network.open_stream(peer, protocol).await.map_err(io::Error::other)?;
-    CardMessage { check, ..CardMessage::of(node, None) }.write(&mut stream).await?;
+    message.write(&mut stream).await?;
     let mut response = CardMessage::read(&mut stream).await?;
     response.merge_into(node, peer);
-    Ok(response.verdict)
+    Ok(response)
 }
 
 async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protocol: String) {
     let mut table = network.peers();
     let mut card = monitor.card_changed.subscribe();
+    let Some(mut links) = node.upgrade().map(|node| node.shares().table.subscribe()) else { return };
     // The peers that get the current card, each with the epoch of its connection.
     let mut told = BTreeMap::new();
     // A peer has one exchange at a time, so that an older card cannot overtake a newer one.
@@ -161,6 +191,7 @@ async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protoco
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return },
             Ok(()) = card.changed() => told.clear(),
+            Ok(()) = links.changed() => told.clear(),
             Some((peer, is_told)) = running.next() => {
                 busy.remove(&peer);
                 told.retain(|other, _| is_told || *other != peer);
@@ -183,6 +214,30 @@ async fn tell(node: WeakNode, peer: PeerId) -> (PeerId, bool) {
     }
     sleep(RETRY_DELAY).await;
     (peer, false)
+}
+
+/// Begins an exchange with up to `most` connected peers. Each yields its peer if it succeeds.
+fn exchanges(node: &LocalNode, most: usize) -> FuturesUnordered<impl Future<Output = Option<PeerId>>> {
+    let table = node.services().network.peers().borrow().clone();
+    let protocol = node.monitor().protocol.as_ref();
+    let peers =
+        table.peers.iter().filter(|(_, row)| row.connected && protocol.is_some_and(|own| row.protocols.contains(own)));
+    let with = |peer| async move { timeout(LINK_TIMEOUT, exchange(node, peer, None)).await.ok()?.ok().map(|_| peer) };
+    peers.take(most).map(|(peer, _)| with(*peer)).collect()
+}
+
+/// Gives all connected peers this node's links, and returns the machines that have not got them.
+pub(crate) async fn tell_all(node: &LocalNode) -> Vec<PeerId> {
+    let told: Vec<_> = exchanges(node, usize::MAX).collect().await;
+    let record = node.monitor().record();
+    let known = record.others.absences(0).map(|(peer, _)| peer);
+    known.filter(|peer| !told.contains(&Some(*peer)) && !node.services().catalogue.is_excluded(peer)).collect()
+}
+
+/// Takes over the links of the peer that answers first.
+pub(crate) async fn ask_any(node: &LocalNode) {
+    let mut answers = exchanges(node, JUDGES);
+    while let Some(None) = answers.next().await {}
 }
 
 /// Has machines that store copies check them, and returns the first clear verdict.

@@ -187,6 +187,7 @@ impl Reviewer {
             disk: status.disk.clone().unwrap_or_default(),
             folders: own.folders.iter().take(MAX_CARD_ROWS).cloned().collect(),
             problems,
+            share_origin: node.shares().origin(),
         };
         card.shorten();
         if !differs(&record.own, &card) {

@@ -55,6 +55,8 @@ impl Settings {
             ("gateway", text(self.gateway)),
             ("gateway-timeout", text(write_duration(self.gateway_timeout))),
             ("metrics", text(self.metrics)),
+            ("share-listen", text(self.share_listen)),
+            ("share-origin", self.share_origin.as_ref().and_then(text)),
             ("log-format", text(self.log_format)),
             ("group", self.group.clone()),
             ("mount-check", self.mount_check.as_ref().map(|path| path.display().to_string())),

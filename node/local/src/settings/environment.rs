@@ -50,6 +50,8 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
         gateway: value(variable, "P2P_NODE_GATEWAY", str::parse)?,
         gateway_timeout: value(variable, "P2P_NODE_GATEWAY_TIMEOUT", parse_duration)?,
         metrics: value(variable, "P2P_NODE_METRICS", str::parse)?,
+        share_listen: value(variable, "P2P_NODE_SHARE_LISTEN", str::parse)?,
+        share_origin: value(variable, "P2P_NODE_SHARE_ORIGIN", str::parse)?,
         log_format: value(variable, "P2P_NODE_LOG_FORMAT", str::parse)?,
         group: value(variable, "P2P_NODE_GROUP", |text| Ok(text.to_owned()))?,
         mount_check: value(variable, "P2P_NODE_MOUNT_CHECK", |text| Ok(text.into()))?,

@@ -65,6 +65,10 @@ struct SettingsFile {
     #[serde(alias = "gateway_timeout")]
     gateway_timeout: Option<String>,
     metrics: Option<String>,
+    #[serde(alias = "share_listen")]
+    share_listen: Option<String>,
+    #[serde(alias = "share_origin")]
+    share_origin: Option<String>,
     #[serde(alias = "log_format")]
     log_format: Option<String>,
     group: Option<String>,
@@ -209,6 +213,8 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         gateway: parsed("gateway", file.gateway)?,
         gateway_timeout: duration("gateway-timeout", file.gateway_timeout)?,
         metrics: parsed("metrics", file.metrics)?,
+        share_listen: parsed("share-listen", file.share_listen)?,
+        share_origin: parsed("share-origin", file.share_origin)?,
         log_format: parsed("log-format", file.log_format)?,
         group: file.group,
         mount_check: file.mount_check,

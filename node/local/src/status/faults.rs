@@ -122,7 +122,7 @@ impl FaultList<'_> {
     fn folder(&mut self, folder: &SyncLine, is_stale: bool) {
         let SyncLine { name, summary, .. } = folder;
         let place = &self.place;
-        let advice = format!("Run `p2p-node sync`{place} to see more.");
+        let advice = format!("The dashboard{place}, or `p2p-node sync` there, shows what to do.");
         let trouble = report(Warning, format!("The folder {name}{place} needs attention: {summary}"));
         let finding = if folder.needs_attention() && !folder.offline && folder.state != SyncState::Waiting {
             self.alarm(trouble.advise(advice), "folder", name, Brief)

@@ -19,7 +19,6 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::{
     io::AsyncWriteExt as _,
-    task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -323,25 +322,27 @@ pub async fn upload(world: &mut World, step: &Step) -> Verdict {
     world.attempt(step, intent, upload_file(&client, step.name, &content)).await.map(drop)
 }
 
-/// Uploads a file that is named after its content.
+/// Uploads a file that is named after its content. That also chooses the route.
 pub async fn upload_file(client: &Client, name: &str, content: &str) -> Answer<()> {
+    if Sha256::digest(content)[0].is_multiple_of(2) {
+        return upload_archive(client, name, content).await;
+    }
+    let address = format!("/api/v1/uploads/{content}?into={name}&path={content}&size={}", content.len());
+    for (offset, part) in [(0, &content[..1]), (1, &content[1..])] {
+        client.http(Login::Dashboard, &format!("PUT {address}&offset={offset}"), part.to_owned()).await?;
+    }
+    let batch = json!({ "into": name, "ids": [content] }).to_string();
+    let line = client.http(Login::Dashboard, "POST /api/v1/uploads", batch).await?;
+    if line.contains(r#""outcome":"added""#) { Ok(()) } else { Err(Failure::undecided(line)) }
+}
+
+async fn upload_archive(client: &Client, name: &str, content: &str) -> Answer<()> {
     let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
     header.set_size(content.len() as u64);
     header.set_mode(0o644);
     archive.append_data(&mut header, content, content.as_bytes()).expect("it is in memory");
     let line = format!("POST /api/v1/upload?job={content}&into={name}");
-    let request = client.http(Login::Dashboard, &line, archive.into_inner().expect("it is in memory"));
-    // An upload is unpacked on a thread of its own. The paused clock would race ahead while the request waits for it.
-    let brake = async {
-        loop {
-            spawn_blocking(|| std::thread::sleep(Duration::from_millis(1))).await.expect("it only sleeps");
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::select! {
-        answer = request => answer.map(drop),
-        never = brake => never,
-    }
+    client.http(Login::Dashboard, &line, archive.into_inner().expect("it is in memory")).await.map(drop)
 }
 
 pub async fn drive_put(world: &mut World, step: &Step) -> Verdict {

@@ -19,6 +19,9 @@ use super::{
 pub struct HistoryRequest {
     /// Reference to the entry.
     pub reference: String,
+    /// Whether the changes are left uncounted, which can save seconds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub brief: bool,
 }
 
 impl ApiCommand for HistoryRequest {
@@ -34,7 +37,8 @@ impl ApiCommand for HistoryRequest {
             }
             let versions = fs.history(&self.reference).await?;
             let current = versions.first().and_then(|newest| fs.current_of(newest));
-            let lines = versions.iter().zip(fs.count_changes(&versions).await).map(|(version, counts)| VersionLine {
+            let counts = if self.brief { vec![None; versions.len()] } else { fs.count_changes(&versions).await };
+            let lines = versions.iter().zip(counts).map(|(version, counts)| VersionLine {
                 current: current.as_ref() == Some(version),
                 changes: counts.map(|ChangeCounts { added, changed, removed, moved }| VersionChanges {
                     added,

@@ -61,12 +61,12 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
 }
 
 /// Like [`changed`], for a command without options about copies.
-pub(super) fn plain(fs: &Fs, receipt: &Receipt) -> Changed {
+pub fn plain(fs: &Fs, receipt: &Receipt) -> Changed {
     changed(fs, receipt, &AddOptions::default())
 }
 
 /// Says so if a whole tree began a namesake, or replaced a version of this machine that its folder never had.
-pub(super) fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
+pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
     let name = display_name(&receipt.publication);
     let note = |remark: &VersionRemark| match remark {
         VersionRemark::Namesake(other) => {

@@ -25,7 +25,7 @@ const BOTH_CHOICES: &str =
     "--two-way on both machines keeps the folders the same, and --name backs this one up under a name of its own";
 
 /// `sync DIR`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct SyncStartRequest {
     /// Absolute path of the folder.
     pub path: WirePath,

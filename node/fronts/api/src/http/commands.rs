@@ -72,7 +72,8 @@ async fn handle_post<V: ApiCommand>(State(api): State<ApiState<LocalNode>>, requ
     }
 }
 
-async fn run_command<V: ApiCommand>(api: ApiState<LocalNode>, command: V) -> Response {
+/// Answers with the lines of a command.
+pub async fn run_command<V: ApiCommand>(api: ApiState<LocalNode>, command: V) -> Response {
     let progress = watch::channel(JobProgress::default()).0;
     let items = start_command(&api, command, CommandContext { progress, content: None });
     stream_response(&api, items, V::UNTIL_STOPPED).await

@@ -5,6 +5,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Content security policy for untrusted content on the dashboard's origin: display and playback only.
 pub const SANDBOX: &str = "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; style-src 'unsafe-inline'";
+/// That for a PDF. Browsers do not start their viewer in a sandbox, and give it an origin of its own.
+const PDF_POLICY: &str = "default-src 'none'; object-src 'self'; style-src 'unsafe-inline'; frame-ancestors 'self'";
 /// Characters to percent-encode in a header value (RFC 8187, section 3.2.1).
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -19,6 +21,11 @@ pub fn safe_content_type(name: &str) -> &'static str {
         ("application", "json" | "javascript" | "xml" | "toml" | "x-sh" | "xhtml+xml") => "text/plain; charset=utf-8",
         _ => "application/octet-stream",
     }
+}
+
+/// Returns the content security policy for a file that is served with its [`safe_content_type`].
+pub fn content_policy(name: &str) -> HeaderValue {
+    HeaderValue::from_static(if safe_content_type(name) == "application/pdf" { PDF_POLICY } else { SANDBOX })
 }
 
 /// Returns the `Content-Disposition` for downloading a file as `name`.

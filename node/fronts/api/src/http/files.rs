@@ -27,7 +27,7 @@ use tokio_util::io::StreamReader;
 
 use super::{
     commands::stream_response,
-    content::{SANDBOX, safe_content_type},
+    content::{content_policy, safe_content_type},
     range::{HttpRange, parse_range},
 };
 use crate::{encoding::ContentPiece, routes::ApiState};
@@ -240,7 +240,7 @@ pub async fn file_response(
     headers.insert(header::CONTENT_LENGTH, length.into());
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(safe_content_type(&file.name)));
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
+    headers.insert(header::CONTENT_SECURITY_POLICY, content_policy(&file.name));
     if status == StatusCode::PARTIAL_CONTENT {
         let range = HeaderValue::try_from(format!("bytes {offset}-{}/{size}", offset + length - 1));
         headers.extend(range.map(|range| (header::CONTENT_RANGE, range)));

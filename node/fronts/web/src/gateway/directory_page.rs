@@ -11,12 +11,11 @@ use futures::stream;
 use p2p_node_api::wire::VERSION;
 use p2p_node_local::settings::units::human_size;
 use p2p_protocol::{Cid, dag::DirectoryEntry};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::html::{encode_segment, escape_html};
 
 /// Number of entries rendered per body piece.
 const BATCH_ENTRIES: usize = 1024;
-/// Characters to percent-encode in a path segment or query value.
-const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;margin:2rem auto;max-width:60rem;padding:0 1rem;color-scheme:light dark}\
                      table{width:100%;border-collapse:collapse}td{padding:.25rem .5rem;border-top:1px solid #8884;word-break:break-word}\
@@ -40,7 +39,7 @@ pub(super) fn page(path: &str, reference: &str, entries: Vec<DirectoryEntry>) ->
     let mut above = route.to_owned();
     let depth = names.clone().count();
     for name in names {
-        let _ = write!(above, "/{}", utf8_percent_encode(name, ENCODE_SET));
+        let _ = write!(above, "/{}", encode_segment(name));
         let _ = write!(head, "/<a href=\"{above}\">{}</a>", escape_html(name));
     }
     head.push_str("</p><table>");
@@ -58,7 +57,7 @@ pub(super) fn page(path: &str, reference: &str, entries: Vec<DirectoryEntry>) ->
 }
 
 fn row(path: &str, DirectoryEntry { name, cid, tsize }: &DirectoryEntry) -> String {
-    let encoded = utf8_percent_encode(name, ENCODE_SET);
+    let encoded = encode_segment(name);
     let (cid_text, shown) = (cid.to_string(), escape_html(name));
     format!(
         "<tr><td><a href=\"{path}/{encoded}\">{shown}</a><td><a class=\"ipfs-hash\" translate=\"no\" \
@@ -67,20 +66,4 @@ fn row(path: &str, DirectoryEntry { name, cid, tsize }: &DirectoryEntry) -> Stri
         &cid_text[cid_text.len() - 6..],
         human_size(*tsize)
     )
-}
-
-/// Escapes `text` for HTML.
-fn escape_html(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '"' => out.push_str("&quot;"),
-            '\'' => out.push_str("&#39;"),
-            c => out.push(c),
-        }
-    }
-    out
 }

@@ -91,7 +91,11 @@ export function historySection(entry, inside, item) {
   if (!entry.versions.length) return h('div');
   const isFolder = item.kind === 'directory';
   const load = async () => {
-    if (!inside.length) return versionList({ entry, inside, isFolder, lines: entry.versions, refusal: null });
+    if (!inside.length) {
+      // The entry's own versions lack the counts of their changes.
+      const versions = await get('history', { reference: entry.reference });
+      return versionList({ entry: { ...entry, versions }, inside, isFolder, lines: versions, refusal: null });
+    }
     const reference = exactReference(entry, inside);
     const [lines, refusal] = await Promise.all([get('history', { reference }), pathRefusal(entry)]);
     return versionList({ entry, inside, isFolder, lines, refusal });

@@ -39,7 +39,7 @@ export async function findEntry({ path: [name], query }, namesakes) {
   }
   if (!found) return undefined;
   const { reference, target, changeable, owner } = found;
-  const versions = await get('history', { reference });
+  const versions = await get('history', { reference, brief: true });
   const find = (publisher, number) => versions.find((line) => !line.removed && line.publisher.endsWith(publisher) && line.version === number);
   const heads = found.heads.flatMap((head) => find(head.publisher, head.version) ?? []);
   const line = version ? find(machine, Number(version)) : heads[0];

@@ -1,4 +1,4 @@
-//! Serves the join code as a QR code.
+//! Draws QR codes, and serves that of the join code.
 
 use std::fmt::Write as _;
 
@@ -29,7 +29,7 @@ async fn serve_qr_code(State(api): State<ApiState<LocalNode>>) -> Response {
 }
 
 /// Renders `text` as a QR code in SVG. Upper case and digits encode most densely.
-fn render_svg(text: &[u8]) -> Option<String> {
+pub(super) fn render_svg(text: &[u8]) -> Option<String> {
     let code = QrCode::with_error_correction_level(text, EcLevel::M).ok()?;
     let (width, mut dark) = (code.width(), String::new());
     for (at, color) in code.to_colors().into_iter().enumerate() {

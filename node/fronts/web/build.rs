@@ -1,0 +1,20 @@
+//! Lists the files of `src/page`, which the program embeds as they are.
+
+use std::{env, fs, io, path::PathBuf};
+
+fn main() -> io::Result<()> {
+    println!("cargo::rerun-if-changed=src/page");
+    let mut rows = Vec::new();
+    for entry in fs::read_dir("src/page")? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        // Editors leave such files.
+        if !name.starts_with(['.', '#']) && !name.ends_with('~') {
+            rows.push(format!(
+                "({name:?}, include_bytes!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/src/page/\", {name:?}))),"
+            ));
+        }
+    }
+    rows.sort();
+    let directory = PathBuf::from(env::var_os("OUT_DIR").ok_or(io::ErrorKind::NotFound)?);
+    fs::write(directory.join("page_files.rs"), format!("&[{}]", rows.concat()))
+}

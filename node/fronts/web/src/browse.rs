@@ -1,0 +1,99 @@
+//! `/api/v1/browse`: a file, or one page of a folder's rows, sorted and searched.
+
+mod listing;
+mod taken;
+
+use axum::{Router, extract::State, routing::get};
+use jiff::Timestamp;
+use p2p_node_fs::ViewedEntry;
+use p2p_node_local::{error::Error, node::LocalNode};
+use p2p_protocol::catalogue::ContentKind;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::listing::{FolderPage, FolderRow, OpenFolders, PageRequest, RowOrder};
+use crate::answer::{JsonAnswer, SentQuery, lines, query};
+
+const MAX_ROWS: usize = 1000;
+
+#[derive(Deserialize)]
+struct BrowseQuery {
+    reference: String,
+}
+
+#[derive(Serialize)]
+struct BrowsedRow {
+    name: String,
+    kind: &'static str,
+    cid: String,
+    size: u64,
+    modified: Option<String>,
+    /// By the camera's clock, which has no zone.
+    taken: Option<String>,
+    picture: bool,
+}
+
+#[derive(Serialize)]
+struct BrowsedEntry {
+    #[serde(flatten)]
+    own: BrowsedRow,
+    /// Why this machine may not change it.
+    refusal: Option<String>,
+    total: usize,
+    pictures: usize,
+    undated: usize,
+    index: Option<usize>,
+    entries: Vec<BrowsedRow>,
+}
+
+impl From<FolderRow> for BrowsedRow {
+    fn from(row: FolderRow) -> Self {
+        let time = |seconds| Some(Timestamp::from_second(seconds).ok()?.to_string());
+        Self {
+            picture: row.is_picture(),
+            kind: match row.kind {
+                ContentKind::Directory => "directory",
+                ContentKind::Symlink => "symlink",
+                ContentKind::File | ContentKind::Sealed => "file",
+            },
+            cid: row.link.cid.to_string(),
+            size: row.size,
+            modified: row.modified.and_then(time),
+            taken: row.taken.and_then(time).map(|time| time.replace('Z', "")),
+            name: row.name,
+        }
+    }
+}
+
+pub(crate) fn routes(node: LocalNode) -> Router {
+    Router::new().route("/api/v1/browse", get(browse)).with_state((node, OpenFolders::default()))
+}
+
+async fn browse(
+    State((node, folders)): State<(LocalNode, OpenFolders)>,
+    sent: SentQuery<BrowseQuery>,
+    request: SentQuery<PageRequest>,
+) -> JsonAnswer {
+    let request = query(request)?;
+    if request.limit > MAX_ROWS {
+        return Err(Error::usage(format!("A page has {MAX_ROWS} rows at most")).into());
+    }
+    let found = node.fs().view_entry(&query(sent)?.reference).await?;
+    let mut page = FolderPage::default();
+    if found.entry.kind == ContentKind::Directory && (request.limit > 0 || request.find.is_some()) {
+        page = folders.page(&node, &found, &request).await?;
+    }
+    let FolderPage { rows, total, pictures, undated, index } = page;
+    let refusal = found.refusal().map(|why| why.to_string());
+    let entries = rows.into_iter().map(BrowsedRow::from).collect();
+    Ok(lines([BrowsedEntry { own: own_row(found).await.into(), refusal, total, pictures, undated, index, entries }]))
+}
+
+/// Returns the row that an entry has in its folder.
+pub(crate) async fn own_row(ViewedEntry { view, path, mut entry }: ViewedEntry) -> FolderRow {
+    if let Some((_, above)) = path.split_last() {
+        view.date(above, std::slice::from_mut(&mut entry), false).await;
+    } else if entry.kind == ContentKind::Directory {
+        entry.link.tsize = view.tree().head.size;
+    }
+    FolderRow::of(entry)
+}

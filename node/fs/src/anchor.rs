@@ -1,0 +1,92 @@
+//! A reference that means the same on every machine and for a long time: no namesake can take it over.
+
+use p2p_node_content::inspect::ReadError;
+use p2p_node_util::boxed;
+use p2p_protocol::catalogue::{Publication, Timeline};
+use serde::{Deserialize, Serialize};
+
+use crate::{Fs, Result, ViewedEntry, tree::TreePath};
+
+/// A path in one timeline of a name, or in unnamed content (`SPEC.md`, "Share links").
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PathAnchor {
+    name: Option<String>,
+    /// Where the timeline began, each as `FOUNDER/GENERATION`.
+    origins: Vec<String>,
+    /// The number of the version in which the anchor was made.
+    since: u64,
+    /// The CID of the version, unless the anchor follows the current one.
+    root: Option<String>,
+    path: TreePath,
+}
+
+fn origins(version: &Publication) -> impl Iterator<Item = String> {
+    let origins = version.origins().into_iter();
+    origins.map(|origin| format!("{:016x}/{}", u64::from_be_bytes(origin.founder.0), origin.generation))
+}
+
+impl PathAnchor {
+    /// Returns whether this is its timeline, and not known only as it was before the anchor.
+    fn is_in(&self, line: &Timeline) -> bool {
+        let is_related = |version| origins(version).any(|origin| self.origins.contains(&origin));
+        line.versions().iter().any(|version| version.version >= self.since && is_related(version))
+    }
+}
+
+impl Fs {
+    /// Anchors a reference, and also returns its short form. One with a version, a time or a CID stays at that version.
+    ///
+    /// # Errors
+    /// As [`view_entry`](Self::view_entry).
+    #[boxed]
+    pub async fn anchor(&self, reference: &str) -> Result<(PathAnchor, String)> {
+        let ViewedEntry { view, path, .. } = self.view_entry(reference).await?;
+        let version = &view.tree().head;
+        let signs = |text: &str| text.matches('@').count();
+        let own_signs = signs(&view.tree().name) + signs(&path.concat()) + reference.matches("@latest").count();
+        let follows = self.find_version(reference).is_ok() && signs(reference) <= own_signs;
+        let top =
+            if follows || version.name.is_none() { view.tree().name.clone() } else { self.numbered_reference(version) };
+        let shown = crate::tree::join_path(&top, &path);
+        let anchor = PathAnchor {
+            name: version.name.clone(),
+            origins: origins(version).collect(),
+            since: version.version,
+            root: (!follows).then(|| version.root.to_string()),
+            path,
+        };
+        Ok((anchor, shown))
+    }
+
+    /// Returns what an anchor denotes now. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if that was removed or moved, or cannot be read.
+    #[boxed]
+    pub async fn view_anchor(&self, anchor: &PathAnchor) -> Result<ViewedEntry> {
+        if let Some(name) = &anchor.name {
+            self.publish_for_reader(&self.volume(name)).await;
+        }
+        if self.anchored_version(anchor).is_none() {
+            self.refresh(anchor.name.as_slice()).await;
+        }
+        let unknown = || ReadError::UnknownName(anchor.name.clone().unwrap_or_default());
+        self.view_in(self.anchored_version(anchor).ok_or_else(unknown)?, anchor.path.clone()).await
+    }
+
+    /// Returns whether an anchor's name was removed and has left the trash. Unrelated content may then get its origin.
+    pub fn is_abandoned(&self, anchor: &PathAnchor) -> bool {
+        let is_gone = |line: &Timeline| anchor.is_in(line) && !line.is_active() && !line.is_in_trash();
+        anchor.name.as_ref().is_some_and(|name| self.named(name).timelines().iter().any(is_gone))
+    }
+
+    fn anchored_version(&self, anchor: &PathAnchor) -> Option<Publication> {
+        let Some(name) = &anchor.name else { return self.version_with_root(&anchor.root.as_ref()?.parse().ok()?) };
+        let shared = self.named(name);
+        let line = shared.active().find(|line| anchor.is_in(line))?;
+        let Some(root) = &anchor.root else { return Some(line.current().clone()) };
+        let root = root.parse().ok()?;
+        let mut versions = line.versions().iter().cloned().chain(self.snapshots(line));
+        versions.find(|version| version.is_content() && version.root == root)
+    }
+}

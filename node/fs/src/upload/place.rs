@@ -1,0 +1,289 @@
+//! Gives uploads their names: the same content is not added twice, and other content is replaced only on request.
+
+use std::{collections::HashMap, sync::Arc};
+
+use p2p_node_content::inspect::ReadError;
+use p2p_node_util::{boxed, plain_text::composed};
+use p2p_protocol::{
+    catalogue::{ContentKind, Publication, check_name, label_from},
+    dag::ChildLink,
+};
+
+use super::{StagedUpload, UploadTarget};
+use crate::{
+    Author, Durability, Fs, FsError, Receipt, Result, TreeParent, TreeRequest, View,
+    tree::{EditableTree, TreePath, WhenTaken, composed_path, join_path, numbered_name},
+    two_way::{DescribedLink, describe_root},
+};
+
+/// What to do if an upload could be the next version of what has its name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UploadClash {
+    /// Nothing: the outcome is [`UploadOutcome::Taken`].
+    Ask,
+    /// Give it a numbered name. Within a folder, folders are merged.
+    KeepBoth,
+    /// Make it that version.
+    Replace,
+}
+
+/// What became of an upload.
+#[derive(Clone, Debug)]
+pub enum UploadOutcome {
+    /// It is in this version.
+    Added(Arc<Receipt>),
+    /// The same content was there.
+    Unchanged,
+    /// Other content has its name.
+    Taken,
+}
+
+/// Where an upload is.
+#[derive(Clone, Debug)]
+pub struct UploadPlace {
+    /// Its reference, if the target is the top or a folder.
+    pub reference: Option<String>,
+    /// Whether it was added.
+    pub outcome: UploadOutcome,
+}
+
+/// What has a name, compared with an upload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NameOccupant {
+    Nothing,
+    /// The same content, whatever its time and mode.
+    Same,
+    /// Other content, of which the upload may be the next version.
+    Earlier,
+    /// Several namesakes, which a next version would join, or a folder where a file arrives and the reverse.
+    Unrelated,
+}
+
+/// Where [`Fs::first_free`] looks.
+enum NameScope<'a> {
+    Top,
+    /// A directory, and the paths in composed form that earlier uploads of the batch take.
+    Folder(&'a View, &'a [String], &'a HashMap<TreePath, ChildLink>),
+}
+
+pub(super) fn name_for(file_name: &str) -> String {
+    label_from(&composed(file_name), "upload")
+}
+
+impl Fs {
+    /// Publishes uploads that were begun for `target`, and returns the outcome of each. Those for a folder make one
+    /// version, together with the `empty` directories.
+    ///
+    /// # Errors
+    /// Fails if the folder cannot be changed.
+    #[boxed]
+    pub async fn place_uploads(
+        &self,
+        target: &UploadTarget,
+        uploads: &[StagedUpload],
+        empty: &[TreePath],
+        clash: UploadClash,
+    ) -> Result<Vec<Result<UploadPlace>>> {
+        let name = match target {
+            UploadTarget::Folder(folder) => return self.place_in_folder(folder, uploads, empty, clash).await,
+            UploadTarget::Name(name) => Some(name),
+            UploadTarget::Unnamed | UploadTarget::Top => None,
+        };
+        let mut places = Vec::new();
+        for upload in uploads {
+            places.push(if *target == UploadTarget::Top {
+                self.place_at_top(upload, clash).await
+            } else {
+                let outcome = self.publish_upload(upload, name.cloned(), TreeParent::Recalled).await;
+                outcome.map(|outcome| UploadPlace { reference: None, outcome })
+            });
+        }
+        Ok(places)
+    }
+
+    /// Returns the current version of a folder's name, and its path. An upload may take long, and others publish
+    /// meanwhile, so the reference may be to any version.
+    pub(super) async fn upload_folder(&self, folder: &str) -> Result<(EditableTree, TreePath)> {
+        if self.find_version(folder).is_err() {
+            self.refresh(&[folder.to_owned()]).await;
+        }
+        let (tree, path) = match self.resolve_tree(folder).await {
+            Err(FsError::OldVersion { .. }) => {
+                let (version, path) = self.find_version(folder)?;
+                (self.open_version(self.follow(&version)?)?, path)
+            }
+            found => found?,
+        };
+        match self.locate_entry(&tree, &path).await {
+            Ok(entry) if !entry.is_directory => Err(FsError::NotFolder(join_path(&tree.name, &path))),
+            Ok(_) | Err(FsError::NotFound(_)) => Ok((tree, path)),
+            Err(why) => Err(why),
+        }
+    }
+
+    async fn place_at_top(&self, upload: &StagedUpload, clash: UploadClash) -> Result<UploadPlace> {
+        let wanted = name_for(&upload.path.concat());
+        let volume = self.volume(&wanted);
+        let _turn = volume.placing.lock().await;
+        let (name, occupant) = self.first_free(&NameScope::Top, &wanted, upload, clash).await?;
+        let outcome = match occupant {
+            NameOccupant::Same => UploadOutcome::Unchanged,
+            NameOccupant::Earlier if clash == UploadClash::Ask => UploadOutcome::Taken,
+            NameOccupant::Earlier => self.publish_upload(upload, Some(name.clone()), TreeParent::Everything).await?,
+            _ => self.publish_upload(upload, Some(name.clone()), TreeParent::Nothing).await?,
+        };
+        Ok(UploadPlace { reference: Some(name), outcome })
+    }
+
+    async fn publish_upload(
+        &self,
+        upload: &StagedUpload,
+        name: Option<String>,
+        parent: TreeParent,
+    ) -> Result<UploadOutcome> {
+        let request = TreeRequest { name, parent, ..TreeRequest::default() };
+        let mut transaction = self.begin_tree(request, Author::Command).await?;
+        transaction.take_key(upload.key.clone())?;
+        transaction.set_upload(upload.link.cid, upload.kind, upload.path.concat());
+        Ok(UploadOutcome::Added(Arc::new(transaction.commit(Durability::Copies).await?)))
+    }
+
+    async fn place_in_folder(
+        &self,
+        folder: &str,
+        uploads: &[StagedUpload],
+        empty: &[TreePath],
+        clash: UploadClash,
+    ) -> Result<Vec<Result<UploadPlace>>> {
+        let volume = self.volume(&self.upload_folder(folder).await?.0.name);
+        let _turn = volume.placing.lock().await;
+        let (tree, folder) = self.upload_folder(folder).await?;
+        let mut transaction = self.begin(tree.clone())?;
+        let top = self.short_reference(&tree.head);
+        let view = View::of(self, tree);
+        let mut batch = HashMap::new();
+        // `None` for an upload that has a group of edits.
+        let mut decided = Vec::new();
+        for upload in uploads {
+            transaction.take_key(upload.key.clone())?;
+            let mut above = [&folder[..], &upload.path].concat();
+            let wanted = above.pop().unwrap_or_default();
+            let scope = NameScope::Folder(&view, &above, &batch);
+            let (name, occupant) = self.first_free(&scope, &wanted, upload, clash).await?;
+            let path = [&above[..], &[name]].concat();
+            let outcome = match occupant {
+                NameOccupant::Same => Some(UploadOutcome::Unchanged),
+                NameOccupant::Earlier if clash == UploadClash::Ask => Some(UploadOutcome::Taken),
+                _ => None,
+            };
+            if outcome.is_none() {
+                // The commit numbers the name again if another edit has taken it meanwhile.
+                let replaces = occupant == NameOccupant::Earlier && clash == UploadClash::Replace;
+                transaction.mkdir(&above, true);
+                transaction.put(&path, upload.link, if replaces { WhenTaken::Merge } else { WhenTaken::KeepBoth });
+                transaction.next_group();
+                batch.insert(composed_path(&path), upload.link);
+            }
+            decided.push(outcome.map(|outcome| UploadPlace { reference: Some(join_path(&top, &path)), outcome }));
+        }
+        if batch.is_empty() && empty.is_empty() {
+            return Ok(decided.into_iter().flatten().map(Ok).collect());
+        }
+        empty.iter().for_each(|path| transaction.mkdir(&[&folder[..], path].concat(), true));
+        let receipt = Arc::new(transaction.commit(Durability::Copies).await?);
+        let top = self.short_reference(&receipt.publication);
+        let mut placed = receipt.placed.iter().cloned().map(|placed| {
+            let outcome = UploadOutcome::Added(receipt.clone());
+            Ok(UploadPlace { reference: Some(join_path(&top, &placed?.path)), outcome })
+        });
+        let places = decided.into_iter().filter_map(|decided| decided.map(Ok).or_else(|| placed.next())).collect();
+        placed.next().transpose()?;
+        Ok(places)
+    }
+
+    /// Returns the name for an upload, and what is there: `wanted` or the first numbered one that is free or the same.
+    async fn first_free(
+        &self,
+        scope: &NameScope<'_>,
+        wanted: &str,
+        upload: &StagedUpload,
+        clash: UploadClash,
+    ) -> Result<(String, NameOccupant)> {
+        let first = self.occupant(scope, wanted, upload).await?;
+        let merges = upload.kind == ContentKind::Directory && matches!(scope, NameScope::Folder(..));
+        let mut found = (wanted.to_owned(), first);
+        if first == NameOccupant::Earlier && (merges || clash == UploadClash::Replace) {
+            return Ok(found);
+        }
+        let mut number = 1;
+        while matches!(found.1, NameOccupant::Earlier | NameOccupant::Unrelated) {
+            number += 1;
+            let name = numbered_name(wanted, number);
+            found = (name.clone(), self.occupant(scope, &name, upload).await?);
+        }
+        let asks = first == NameOccupant::Earlier && clash == UploadClash::Ask && found.1 != NameOccupant::Same;
+        Ok(if asks { (wanted.to_owned(), first) } else { found })
+    }
+
+    async fn occupant(&self, scope: &NameScope<'_>, name: &str, upload: &StagedUpload) -> Result<NameOccupant> {
+        let NameScope::Folder(view, above, batch) = scope else { return self.occupant_of_name(name, upload).await };
+        let path = [above, &[name.to_owned()][..]].concat();
+        if let Some(link) = batch.get(&composed_path(&path)) {
+            // Two files of one batch never replace each other.
+            return Ok(match self.compare_upload(view.tree(), *link, upload).await? {
+                NameOccupant::Earlier if upload.kind == ContentKind::File => NameOccupant::Unrelated,
+                occupant => occupant,
+            });
+        }
+        let Some(link) = view.link(&path).await? else { return Ok(NameOccupant::Nothing) };
+        self.compare_upload(view.tree(), link, upload).await
+    }
+
+    async fn occupant_of_name(&self, name: &str, upload: &StagedUpload) -> Result<NameOccupant> {
+        if check_name(name).is_err() {
+            return Ok(NameOccupant::Unrelated);
+        }
+        let mut occupants = Vec::new();
+        for version in self.currents(name).await {
+            occupants.push(self.compare_with_version(version, upload).await?);
+        }
+        if occupants.contains(&NameOccupant::Same) || self.has_unnamed(&upload.link.cid, name) {
+            return Ok(NameOccupant::Same);
+        }
+        // A name in the trash stays encrypted.
+        let needs_key = || upload.key.is_none() && self.writable(name).versions().any(|old| old.wrapped_key.is_some());
+        Ok(match occupants[..] {
+            [] if !needs_key() => NameOccupant::Nothing,
+            [only] => only,
+            _ => NameOccupant::Unrelated,
+        })
+    }
+
+    async fn compare_with_version(&self, version: Publication, upload: &StagedUpload) -> Result<NameOccupant> {
+        let Ok(tree) = self.open_version(version) else { return Ok(NameOccupant::Unrelated) };
+        self.compare_upload(&tree, ChildLink { cid: tree.root(), tsize: tree.head.size }, upload).await
+    }
+
+    async fn compare_upload(
+        &self,
+        tree: &EditableTree,
+        link: ChildLink,
+        upload: &StagedUpload,
+    ) -> Result<NameOccupant> {
+        if link.cid == upload.link.cid {
+            return Ok(NameOccupant::Same);
+        }
+        let old = match describe_root(&self.nodes(tree), link).await {
+            Err(FsError::Read(ReadError::Missing { .. })) => return Ok(NameOccupant::Earlier),
+            old => old?,
+        };
+        let new = describe_root(&self.new_nodes(&tree.name, upload.replicas, upload.key.clone()), upload.link).await?;
+        Ok(match (old, new) {
+            (DescribedLink::Entry(old), DescribedLink::Entry(new)) if old.id == new.id => NameOccupant::Same,
+            (DescribedLink::Entry(_), DescribedLink::Entry(_))
+            | (DescribedLink::Directory(_), DescribedLink::Directory(_)) => NameOccupant::Earlier,
+            _ => NameOccupant::Unrelated,
+        })
+    }
+}

@@ -1,0 +1,122 @@
+//! An entry together with its version and path, from which a reader can go down and never up.
+
+use p2p_node_content::inspect::{ReadError, entries_in_parallel, file_name};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Cid,
+    catalogue::{ContentKind, Publication},
+    dag::{ChildLink, DagNode, decode},
+};
+
+use super::{FsEntry, View};
+use crate::{
+    Fs, FsError, Result,
+    tree::{EditableTree, TreePath, join_path},
+};
+
+/// A file, directory or symbolic link of a published version.
+#[derive(Clone, Debug)]
+pub struct ViewedEntry {
+    /// The version.
+    pub view: View,
+    /// The path in it.
+    pub path: TreePath,
+    /// What is there.
+    pub entry: FsEntry,
+}
+
+impl Fs {
+    /// Returns what a reference denotes in a name or in unnamed content. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if it is unknown, ambiguous or unavailable, or if its key is missing.
+    #[boxed]
+    pub async fn view_entry(&self, reference: &str) -> Result<ViewedEntry> {
+        self.prepare_read(reference, false).await?;
+        let reference = &self.deps.inspect.disambiguate(reference).await?;
+        let (version, path) = match self.find_after_catch_up(reference, || self.find_version(reference)).await {
+            Err(ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. }) => {
+                let found = self.deps.inspect.resolve(reference).await?;
+                let root = found.roots[0];
+                (self.version_with_root(&root).ok_or(ReadError::UnknownRoot(root))?, found.path)
+            }
+            found => found?,
+        };
+        self.view_in(version, path).await
+    }
+
+    /// Returns a version that has this root, is not encrypted, and is not in the trash.
+    pub(crate) fn version_with_root(&self, root: &Cid) -> Option<Publication> {
+        let is_readable =
+            |version: &Publication| version.kind != ContentKind::Sealed && self.current_of(version).is_some();
+        self.deps.catalogue.by_root(root).into_iter().find(is_readable)
+    }
+
+    pub(crate) async fn view_in(&self, version: Publication, path: TreePath) -> Result<ViewedEntry> {
+        let file_name = file_name(&version).to_owned();
+        let tree = match version.name {
+            Some(_) => self.open_version(version)?,
+            None => EditableTree { name: version.label.clone(), head: version, key: None },
+        };
+        let mut found = View::of(self, tree).entry_at(path).await?;
+        if found.path.is_empty() {
+            found.entry.name = file_name;
+        }
+        Ok(found)
+    }
+}
+
+impl View {
+    async fn entry_at(self, path: TreePath) -> Result<ViewedEntry> {
+        let entry = self.lookup(&path).await?.ok_or_else(|| FsError::NotFound(join_path(&self.tree.name, &path)))?;
+        Ok(ViewedEntry { view: self, path, entry })
+    }
+}
+
+impl ViewedEntry {
+    /// Returns what is at a path below this. Fails if there is nothing, or it cannot be read.
+    #[boxed]
+    pub async fn below(&self, inside: &[String]) -> Result<Self> {
+        if inside.is_empty() {
+            return Ok(self.clone());
+        }
+        self.view.clone().entry_at([&self.path, inside].concat()).await
+    }
+
+    /// Returns the names and links in this directory, in no order. Fails if it cannot be read.
+    #[boxed]
+    pub async fn links(&self) -> Result<Vec<(String, ChildLink)>> {
+        let directory = self.entry.resolve().await?;
+        let entries = entries_in_parallel(&directory, &self.view.fs.deps.tasks).await?;
+        Ok(entries.into_iter().map(|entry| (entry.name, ChildLink { cid: entry.cid, tsize: entry.tsize })).collect())
+    }
+
+    /// Returns the entry that one of its [`links`](Self::links) leads to. Fails if that cannot be read.
+    #[boxed]
+    pub async fn child(&self, name: String, link: ChildLink) -> Result<Self> {
+        let path = [&self.path, std::slice::from_ref(&name)].concat();
+        Ok(Self { view: self.view.clone(), path, entry: self.view.describe(name, link).await? })
+    }
+
+    /// Returns the target if this is a symbolic link. Fails if it cannot be read.
+    #[boxed]
+    pub async fn link_target(&self) -> Result<Option<Vec<u8>>> {
+        if self.entry.kind != ContentKind::Symlink {
+            return Ok(None);
+        }
+        let node = decode(&self.entry.resolve().await?.chunk);
+        Ok(if let Ok(DagNode::Symlink { target, .. }) = node { Some(target.to_vec()) } else { None })
+    }
+
+    /// Returns why a command could not change this, if so.
+    pub fn refusal(&self) -> Option<FsError> {
+        let View { fs, tree, .. } = &self.view;
+        match fs.follow(&tree.head) {
+            Err(why) => Some(why),
+            Ok(head) if head.root != tree.head.root => {
+                Some(FsError::OldVersion { reference: fs.numbered_reference(&tree.head), newest: tree.name.clone() })
+            }
+            Ok(head) => fs.begin(EditableTree { head, ..(**tree).clone() }).err(),
+        }
+    }
+}

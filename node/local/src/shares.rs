@@ -1,0 +1,231 @@
+//! Links that open one file or folder without a login (`protocol/SPEC.md`, "Share links").
+//!
+//! Every machine of a private network has the whole [`table`], which travels with the status cards.
+
+mod table;
+
+use std::{
+    net::SocketAddr,
+    sync::{Mutex, OnceLock},
+    time::Duration,
+};
+
+use p2p_node_cluster::peers::clock_check::unix_seconds;
+use p2p_node_fs::PathAnchor;
+use p2p_node_util::{boxed, lock};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+pub(crate) use self::table::ShareTable;
+use self::table::{MAX_LINKS, ShareLink, id_of};
+use crate::{
+    error::{Error, Result},
+    identity::{web, write_secret},
+    monitor::{self, DAY},
+    node::{LocalNode, WeakNode},
+    report::{ShareLine, rfc3339},
+    settings::Settings,
+};
+
+/// In the data directory. If it is lost, the links come back from the peers.
+const FILE: &str = "shares.json";
+const MAX_DAYS: u64 = 366;
+/// How long a link lasts unless its maker says otherwise.
+pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(7 * DAY);
+/// Seconds after which a visit makes this machine ask a peer again. It may have slept through a stop.
+const FRESH_SECONDS: u64 = 10;
+
+#[derive(Serialize, Deserialize)]
+struct SavedShares {
+    network: String,
+    links: ShareTable,
+}
+
+/// A node's links.
+#[derive(Debug)]
+pub(crate) struct Shares {
+    pub(crate) table: watch::Sender<ShareTable>,
+    /// As [`Settings::share_origin`].
+    origin: Option<String>,
+    listener: OnceLock<SocketAddr>,
+    /// The digest of the table on the disk.
+    saved: Mutex<String>,
+    /// When a peer was last asked for a visitor, in Unix seconds.
+    asked: tokio::sync::Mutex<u64>,
+}
+
+impl Shares {
+    pub(crate) async fn open(settings: &Settings, network: &str) -> Self {
+        let saved = tokio::fs::read(settings.data_dir.join(FILE)).await.ok().and_then(|bytes| {
+            let parsed = serde_json::from_slice::<SavedShares>(&bytes);
+            parsed.inspect_err(|_| tracing::warn!("{FILE} is damaged, so the links are taken from other machines")).ok()
+        });
+        let table = saved.filter(|saved| saved.network == network).map(|saved| saved.links).unwrap_or_default();
+        Self {
+            saved: Mutex::new(table.digest()),
+            table: watch::Sender::new(table),
+            origin: settings.share_origin.as_ref().map(ToString::to_string),
+            listener: OnceLock::new(),
+            asked: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Returns the address at which this machine serves links to the world, if it is set.
+    pub(crate) fn origin(&self) -> Option<String> {
+        self.origin.clone()
+    }
+}
+
+impl LocalNode {
+    /// Notes the address of the listener that serves links alone.
+    pub fn serve_shares_at(&self, address: SocketAddr) {
+        let _earlier = self.shares().listener.set(address);
+    }
+
+    /// Makes a link, and tells the machines that are connected.
+    ///
+    /// # Errors
+    /// Fails if the reference cannot be read, no listener serves links, or there are too many.
+    #[boxed]
+    pub async fn share(&self, reference: &str, lifetime: Duration) -> Result<ShareLine> {
+        if !(1..=MAX_DAYS * DAY).contains(&lifetime.as_secs()) {
+            return Err(Error::usage(format!("A link lasts from 1 second to {MAX_DAYS} days")));
+        }
+        let (origin, warning) = self.share_origin().ok_or_else(|| {
+            Error::refused("This machine serves no links")
+                .hint("start the daemon with --share-listen, or without `--http off`")
+        })?;
+        let (anchor, reference) = self.fs().anchor(reference).await?;
+        if self.shares().table.borrow().is_full(unix_seconds(), self.key_version()) {
+            return Err(Error::refused(format!("There are too many links: {MAX_LINKS} can be open"))
+                .hint("`p2p-node share` lists them, and `p2p-node share --stop` ends one"));
+        }
+        let secret = format!("{:032x}", rand::random::<u128>());
+        let link = ShareLink { secret, reference, anchor, key_version: self.key_version() };
+        let until = unix_seconds() + lifetime.as_secs();
+        let mut line = share_line(&origin, &link, until);
+        line.warnings.extend(warning);
+        if !self.fs().shares_names() {
+            line.warnings.push("In an open network only this machine serves the link.".to_owned());
+        }
+        line.warnings.extend(self.take_shares(ShareTable::of(link, until)).await.err().map(|why| why.message));
+        monitor::tell_all(self).await;
+        Ok(line)
+    }
+
+    /// Returns the open links of all machines, those that end first at the top.
+    #[boxed]
+    pub async fn list_shares(&self) -> Vec<ShareLine> {
+        self.refresh_shares().await;
+        let (origin, _) = self.share_origin().unwrap_or_default();
+        let table = self.shares().table.borrow();
+        let open = table.open(unix_seconds(), self.key_version());
+        let mut lines: Vec<_> = open.map(|(link, until)| share_line(&origin, link, until)).collect();
+        lines.sort_by(|a, b| a.until.cmp(&b.until));
+        lines
+    }
+
+    /// Ends the link with this id or address, and tells the machines that are connected.
+    ///
+    /// # Errors
+    /// Fails if there is no such link.
+    #[boxed]
+    pub async fn stop_share(&self, typed: &str) -> Result<ShareLine> {
+        let secret = typed.split_once("/s/").and_then(|(_, rest)| rest.trim().split(['/', '?', '#']).next());
+        let id = secret.map_or_else(|| typed.trim().to_ascii_lowercase(), id_of);
+        let line = self.list_shares().await.into_iter().find(|line| line.id == id);
+        let unknown = || Error::not_found(format!("{typed:.100} is no open link")).hint("`p2p-node share` lists them");
+        let mut line = line.ok_or_else(unknown)?;
+        let stopped = self.shares().table.borrow().stopping(|link| id_of(&link.secret) == id);
+        line.warnings.extend(self.take_shares(stopped).await.err().map(|why| why.message));
+        let untold: Vec<_> = monitor::tell_all(self).await.iter().map(|peer| self.fs().machine_name(peer)).collect();
+        if !untold.is_empty() {
+            line.warnings
+                .push(format!("Not reached: {}. The link ends there with the next contact.", untold.join(", ")));
+        }
+        Ok(ShareLine { until: rfc3339(unix_seconds() * 1000), ..line })
+    }
+
+    /// Returns what the link with this secret opens, and until which Unix second.
+    #[boxed]
+    pub async fn shared(&self, secret: &str) -> Option<(PathAnchor, u64)> {
+        self.refresh_shares().await;
+        let table = self.shares().table.borrow();
+        table.find(secret, unix_seconds(), self.key_version()).map(|(link, until)| (link.anchor.clone(), until))
+    }
+
+    /// Resolves within a second after the link with this secret has ended.
+    #[boxed]
+    pub async fn share_ended(&self, secret: &str) {
+        while self.shares().table.borrow().find(secret, unix_seconds(), self.key_version()).is_some() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Merges `news` into the table, and saves that. After an error the change holds until a restart.
+    pub(crate) async fn take_shares(&self, news: ShareTable) -> Result<()> {
+        self.shares().table.send_if_modified(|table| table.merge(news, unix_seconds()));
+        let node = self.clone();
+        let save = move || {
+            let mut saved = lock(&node.shares().saved);
+            let links = node.shares().table.borrow().clone();
+            let digest = links.digest();
+            if *saved != digest {
+                let bytes = serde_json::to_vec(&SavedShares { network: node.network_id().to_owned(), links });
+                write_secret(node.data_dir(), FILE, &bytes.unwrap_or_default())?;
+                *saved = digest;
+            }
+            Ok(())
+        };
+        tokio::task::spawn_blocking(save).await.map_err(|why| Error::failed(format!("Cannot save the links: {why}")))?
+    }
+
+    async fn refresh_shares(&self) {
+        let mut asked = self.shares().asked.lock().await;
+        if asked.abs_diff(self.monitor().now()) >= FRESH_SECONDS {
+            self.services().locate.discovered().await;
+            monitor::ask_any(self).await;
+            *asked = self.monitor().now();
+        }
+    }
+
+    /// Returns the address that friends most likely reach, with a warning unless it was configured.
+    fn share_origin(&self) -> Option<(String, Option<String>)> {
+        let dashboard = web::load(self.data_dir()).ok().flatten().filter(|web| web.served);
+        let listener = self.shares().listener.get().copied();
+        let proxy = || dashboard.as_ref().filter(|_| listener.is_none())?.origins.first().cloned();
+        if let Some(origin) = self.shares().origin().or_else(|| self.monitor().share_origin(self)).or_else(proxy) {
+            return Some((origin, None));
+        }
+        let address = listener.or_else(|| dashboard?.address)?;
+        let reached = web::address_for_others(address);
+        let reach = if reached.is_some() { "where this machine's address is reachable" } else { "on this machine" };
+        let warning =
+            format!("The link works only {reach}. For more, give one daemon --share-listen and --share-origin.");
+        Some((format!("http://{}", reached.unwrap_or(web::local_address(address))), Some(warning)))
+    }
+}
+
+fn share_line(origin: &str, link: &ShareLink, until: u64) -> ShareLine {
+    ShareLine {
+        id: id_of(&link.secret),
+        url: format!("{origin}/s/{}", link.secret),
+        reference: link.reference.clone(),
+        until: rfc3339(until.saturating_mul(1000)),
+        warnings: Vec::new(),
+    }
+}
+
+/// Ends the links to a name that is gone for good, so that they do not open what gets that name later.
+pub(crate) async fn end_abandoned(node: WeakNode) -> Option<()> {
+    let mut table = node.upgrade()?.shares().table.subscribe();
+    let fs = node.upgrade()?.fs().clone();
+    loop {
+        table.wait_for(|table| table.open(unix_seconds(), 0).next().is_some()).await.ok()?;
+        // Subscribed first, so that no removal falls between the two.
+        let mut changes = fs.watch(None).await.ok()?;
+        let abandoned = table.borrow().stopping(|link| fs.is_abandoned(&link.anchor));
+        let _kept_by_the_peers = node.upgrade()?.take_shares(abandoned).await;
+        while changes.next().await?.is_ok_and(|change| !change.publication.removed) {}
+    }
+}

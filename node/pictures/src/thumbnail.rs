@@ -1,0 +1,202 @@
+//! Makes a small, upright JPEG of a picture. It has the colour profile of the original, and no other metadata.
+
+use std::io::Cursor;
+
+use image::{
+    DynamicImage, ExtendedColorType, ImageDecoder, ImageEncoder as _, ImageError, ImageReader, Limits, Rgb, RgbImage,
+    codecs::jpeg::JpegEncoder, metadata::Orientation,
+};
+use zune_jpeg::{
+    JpegDecoder, JpegScale,
+    errors::DecodeErrors,
+    zune_core::{bytestream::ZCursor, colorspace::ColorSpace, options::DecoderOptions},
+};
+
+use crate::metadata::orientation;
+
+/// Covers phones with 108 megapixels.
+const MAX_PIXELS: u64 = 120_000_000;
+/// The most memory that the decoding of one picture may take.
+pub const MAX_DECODED_BYTES: u32 = 128 << 20;
+/// The profiles of phones and screens have under 4 KiB.
+const MAX_PROFILE_BYTES: usize = 8 * 1024;
+const JPEG_START: [u8; 3] = [0xff, 0xd8, 0xff];
+/// Coded data looks like the start of a JPEG once in 16 MiB.
+const MAX_PREVIEW_CANDIDATES: usize = 8;
+const QUALITY: u8 = 80;
+
+/// Why a picture has no thumbnail.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum PictureError {
+    /// It has too many pixels, or its decoding would take too much memory.
+    #[error("it has too many pixels")]
+    TooLarge,
+    /// No decoder knows it.
+    #[error("its format cannot be shown")]
+    UnknownFormat,
+    /// The decoder gave this reason.
+    #[error("it is damaged: {0}")]
+    Damaged(String),
+}
+
+impl From<DecodeErrors> for PictureError {
+    fn from(error: DecodeErrors) -> Self {
+        Self::Damaged(error.to_string().trim().to_owned())
+    }
+}
+
+impl From<ImageError> for PictureError {
+    fn from(error: ImageError) -> Self {
+        match error {
+            ImageError::Limits(_) => Self::TooLarge,
+            ImageError::Unsupported(_) => Self::UnknownFormat,
+            error => Self::Damaged(error.to_string()),
+        }
+    }
+}
+
+type Result<T> = std::result::Result<T, PictureError>;
+
+/// What a thumbnail is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ThumbnailSize {
+    /// A square tile, which shows the middle of it.
+    Small,
+    /// The whole screen.
+    Large,
+}
+
+impl ThumbnailSize {
+    /// Returns the greatest scale at which a picture fits.
+    fn scale(self, width: u32, height: u32) -> f64 {
+        let (max_short_side, max_long_side) = if self == Self::Small { (384.0, 1024.0) } else { (2048.0, 2048.0) };
+        let by_short_side: f64 = max_short_side / f64::from(width.min(height));
+        by_short_side.min(max_long_side / f64::from(width.max(height))).min(1.0)
+    }
+}
+
+/// How a thumbnail is made.
+#[derive(Clone, Copy, Debug)]
+pub struct ThumbnailPlan {
+    size: ThumbnailSize,
+    /// The offset of a JPEG in the file, and the scale at which it is decoded.
+    jpeg: Option<(usize, Option<JpegScale>)>,
+    /// An estimate of the bytes that the decoding takes: [`MAX_DECODED_BYTES`] at most.
+    pub memory: u32,
+}
+
+impl ThumbnailPlan {
+    /// Reads the headers of `file`.
+    ///
+    /// # Errors
+    /// Fails if they show that it can have no thumbnail.
+    pub fn new(file: &[u8], size: ThumbnailSize) -> Result<Self> {
+        if file.starts_with(&JPEG_START) {
+            return Self::of_jpeg(file, 0, size);
+        }
+        // HEIC and AVIF may have a JPEG as their preview, in the Exif block or as an item.
+        if file.get(4..8) == Some(b"ftyp") {
+            let starts = file.windows(JPEG_START.len()).enumerate().filter(|(_, bytes)| *bytes == JPEG_START);
+            let previews = starts.take(MAX_PREVIEW_CANDIDATES).filter_map(|(at, _)| Self::of_jpeg(file, at, size).ok());
+            return previews.max_by_key(|plan| plan.memory).ok_or(PictureError::UnknownFormat);
+        }
+        let decoder = other_decoder(file)?;
+        // Only PNG is decoded without a second copy of its pixels.
+        let copies = if file.starts_with(b"\x89PNG") { 1 } else { 2 };
+        let memory = check_limits(decoder.dimensions(), decoder.total_bytes().saturating_mul(copies))?;
+        Ok(Self { size, jpeg: None, memory })
+    }
+
+    fn of_jpeg(file: &[u8], offset: usize, size: ThumbnailSize) -> Result<Self> {
+        let mut decoder = jpeg_decoder(&file[offset..], None);
+        decoder.decode_headers()?;
+        let info = decoder.info().ok_or(PictureError::UnknownFormat)?;
+        let (width, height) = (info.width.into(), info.height.into());
+        // A thumbnail that is a little smaller saves three quarters of the pixels, and the resizing.
+        let least = size.scale(width, height) * 0.75;
+        let scales = [(8, JpegScale::Eighth), (4, JpegScale::Quarter), (2, JpegScale::Half)];
+        let scale = scales.into_iter().find(|(divisor, _)| 1.0 / f64::from(*divisor) >= least);
+        let pixels = u64::from(width) * u64::from(height);
+        let decoded_pixels = pixels / u64::from(scale.map_or(1_u32, |(divisor, _)| divisor * divisor));
+        // A pixel is held as planes and as RGB. A coefficient has two bytes.
+        let coefficients = if decoder.buffers_all_coefficients() == Some(true) { info.components } else { 0 };
+        let memory = check_limits((width, height), 7 * decoded_pixels + 2 * u64::from(coefficients) * pixels)?;
+        Ok(Self { size, jpeg: Some((offset, scale.map(|(_, scale)| scale))), memory })
+    }
+
+    /// Makes the thumbnail of the file that was planned.
+    ///
+    /// # Errors
+    /// Fails if the file is damaged.
+    pub fn render(self, file: &[u8]) -> Result<Vec<u8>> {
+        let (mut picture, profile) = self.decode(file)?;
+        let scale = self.size.scale(picture.width(), picture.height());
+        if scale < 1.0 {
+            let scaled = |side: u32| (f64::from(side) * scale).round().max(1.0) as u32;
+            picture = picture.thumbnail_exact(scaled(picture.width()), scaled(picture.height()));
+        }
+        picture.apply_orientation(orientation(file).unwrap_or(Orientation::NoTransforms));
+        let picture = on_white(picture);
+        let mut jpeg = Vec::new();
+        let mut encoder = JpegEncoder::new_with_quality(&mut jpeg, QUALITY);
+        // A profile names its colour space at byte 16 (ICC.1, 7.2.6).
+        let fits = |profile: &Vec<u8>| profile.len() <= MAX_PROFILE_BYTES && profile.get(16..20) == Some(b"RGB ");
+        if let Some(profile) = profile.filter(fits) {
+            encoder.set_icc_profile(profile).map_err(ImageError::Unsupported)?;
+        }
+        encoder.encode(&picture, picture.width(), picture.height(), ExtendedColorType::Rgb8)?;
+        Ok(jpeg)
+    }
+
+    /// Returns the pixels and their colour profile.
+    fn decode(self, file: &[u8]) -> Result<(DynamicImage, Option<Vec<u8>>)> {
+        let Some((offset, scale)) = self.jpeg else {
+            let mut decoder = other_decoder(file)?;
+            let profile = decoder.icc_profile().unwrap_or_default();
+            return Ok((DynamicImage::from_decoder(decoder)?, profile));
+        };
+        let mut decoder = jpeg_decoder(&file[offset..], scale);
+        // Cameras write odd headers, which do no harm. Broken data would be shown as grey.
+        decoder.decode_headers()?;
+        decoder.set_options(decoder.options().set_strict_mode(true));
+        let pixels = decoder.decode()?;
+        let (width, height) = decoder.output_dimensions().unwrap_or_default();
+        let picture = RgbImage::from_raw(width as u32, height as u32, pixels).ok_or(PictureError::UnknownFormat)?;
+        Ok((picture.into(), decoder.icc_profile()))
+    }
+}
+
+fn check_limits((width, height): (u32, u32), memory: u64) -> Result<u32> {
+    match u64::from(width) * u64::from(height) {
+        0 => Err(PictureError::Damaged("it has no pixels".to_owned())),
+        1..=MAX_PIXELS if memory <= MAX_DECODED_BYTES.into() => Ok(memory as u32),
+        _ => Err(PictureError::TooLarge),
+    }
+}
+
+fn jpeg_decoder(jpeg: &[u8], scale: Option<JpegScale>) -> JpegDecoder<ZCursor<&[u8]>> {
+    // The default limit would refuse panoramas.
+    let options = DecoderOptions::default().set_max_width(u16::MAX.into()).set_max_height(u16::MAX.into());
+    let options = options.jpeg_set_out_colorspace(ColorSpace::RGB).jpeg_set_scale(scale);
+    JpegDecoder::new_with_options(ZCursor::new(jpeg), options)
+}
+
+fn other_decoder(file: &[u8]) -> Result<impl ImageDecoder> {
+    let mut limits = Limits::default();
+    limits.max_alloc = Some(MAX_DECODED_BYTES.into());
+    let mut reader = ImageReader::with_format(Cursor::new(file), image::guess_format(file)?);
+    reader.limits(limits);
+    Ok(reader.into_decoder()?)
+}
+
+/// A JPEG has no transparency, and the colour of a transparent pixel is usually black.
+fn on_white(picture: DynamicImage) -> RgbImage {
+    if !picture.color().has_alpha() {
+        return picture.into_rgb8();
+    }
+    let picture = picture.into_rgba8();
+    RgbImage::from_fn(picture.width(), picture.height(), |x, y| {
+        let [colour @ .., alpha] = picture[(x, y)].0.map(u16::from);
+        Rgb(colour.map(|value| (255 - (255 - value) * alpha / 255) as u8))
+    })
+}

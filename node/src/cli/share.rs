@@ -1,0 +1,85 @@
+//! `share [REF]`.
+
+use std::time::Duration;
+
+use clap::Args;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::share::{ShareListRequest, ShareRequest, ShareStopRequest},
+};
+use p2p_node_local::settings::units::parse_duration;
+
+use super::{
+    columns::Columns,
+    global::GlobalOptions,
+    local_time,
+    output::{self, CliFailure, Printer, single_result},
+    text,
+};
+
+/// Arguments of `share`.
+#[derive(Args, Clone, Debug)]
+pub struct ShareArgs {
+    /// File or folder: NAME/path, NAME@VERSION/path, or a path in a synced folder [default: list the links]
+    #[arg(value_name = "REF")]
+    pub reference: Option<String>,
+    /// How long the link lasts, 366d at most [default: 7d]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration, requires = "reference")]
+    pub lifetime: Option<Duration>,
+    /// End the link with this id or address, on all machines
+    #[arg(long, value_name = "ID", conflicts_with_all = ["reference", "lifetime"])]
+    pub stop: Option<String>,
+}
+
+/// Makes or stops a link, or lists them.
+pub(super) async fn run(
+    args: ShareArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let is_stop = args.stop.is_some();
+    let seconds = args.lifetime.map(|lifetime| lifetime.as_secs());
+    let answer = match (args.reference, args.stop) {
+        (Some(reference), _) => client.call(&ShareRequest { reference, seconds }).await?,
+        (None, Some(id)) => client.call(&ShareStopRequest { id }).await?,
+        (None, None) => return list(client, global, output).await,
+    };
+    let line = single_result(answer, |_| {}).await?;
+    if output.is_json() {
+        return output.json(&line);
+    }
+    let reference = text::escape(&line.reference);
+    let note = if is_stop {
+        format!("The link to {reference} is stopped.")
+    } else {
+        output.line(&text::escape(&line.url))?;
+        output.flush()?;
+        let until = local_time::format(&line.until);
+        format!("It opens {reference} until {until}. To end it: p2p-node share --stop {}", line.id)
+    };
+    if global.quiet == 0 {
+        output::note(&note);
+    }
+    line.warnings.iter().for_each(|warning| output::warn(warning));
+    Ok(())
+}
+
+async fn list(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
+    let mut lines = client.call(&ShareListRequest {}).await?;
+    let mut columns = Columns::new(&['<'; 4]);
+    let mut is_empty = true;
+    while let Some(line) = lines.next(|_| {}).await? {
+        is_empty = false;
+        if output.is_json() {
+            output.json(&line)?;
+        } else {
+            let row = [line.id, line.reference, format!("until {}", local_time::format(&line.until)), line.url];
+            columns.row(row.iter().map(|cell| text::escape(cell).to_string()).collect(), output)?;
+        }
+    }
+    if is_empty && !output.is_json() && global.quiet == 0 {
+        output::note("There are no links. `p2p-node share NAME/path` makes one.");
+    }
+    columns.finish(output)
+}

@@ -1,0 +1,102 @@
+//! What a friend's link and a phone's login open, and what they do not.
+
+use std::{fs, io::Read as _, net::TcpStream};
+
+use p2p_tests::{
+    http::request,
+    process::{ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until},
+};
+use serde_json::json;
+
+use super::{DashboardClient, NODE, files::unzip};
+
+#[test]
+fn link_opens_what_was_shared_and_nothing_else() {
+    let node = NODE.daemon().arguments(["--share-listen", "127.0.0.1:0"]).start();
+    let client = DashboardClient::new(&node);
+    client.upload("job=1&named=true", "Private/secret.txt", "hidden");
+    let cid = text(&client.upload("job=1&into=Private/trip", "<b>.html", "<script>1</script>")["cid"]);
+    let made = node.json(["share", "Private/trip", "--for", "7d"]);
+    let url = text(&made["url"]);
+    let (public, link) = url.split_at(url.find("/s/").expect("a path"));
+    let public = public.trim_start_matches("http://").parse().expect("an address");
+    assert_eq!((&made["ref"], &node.json(["share"])["url"]), (&"Private/trip".into(), &made["url"]));
+    for address in [public, client.address] {
+        let visit = |rest: &str| request(address, "GET", &format!("{link}{rest}"), &[], b"");
+        let outside = ["/../secret.txt", "/%2e%2e/secret.txt", "/..%2fsecret.txt", "/secret.txt", "0"];
+        for rest in ["", ".", "/%3Cb%3E.html"].iter().chain(&outside) {
+            let page = visit(rest);
+            assert_eq!(page.status, if outside.contains(rest) { 404 } else { 200 }, "{rest}");
+            assert!(page.header("content-security-policy").starts_with("sandbox allow-downloads;"));
+            assert!(["Private", "<b>", "<script", &cid].iter().all(|text| !page.text().contains(text)), "{rest}");
+        }
+        assert_eq!(visit("/%3Cb%3E.html?raw=1").header("content-type"), "text/plain; charset=utf-8");
+        assert_eq!(visit("/%3Cb%3E.html?download=1").text(), "<script>1</script>");
+        assert_eq!(Vec::from_iter(unzip(&visit("?download=1").body).keys()), ["trip/", "trip/<b>.html"]);
+        assert_eq!(request(address, "PUT", &format!("{link}/new"), &[], b"new").status, 405);
+    }
+    let owner = DashboardClient { address: public, token: client.token.clone() };
+    for path in ["/", "/api/v1/status", "/dav/", "/content/Private/secret.txt", &format!("/ipfs/{cid}")] {
+        assert_eq!(owner.request("GET", path, &[], b"").status, 404, "{path}");
+    }
+
+    node.run(["share", "--stop", &text(&made["id"])]).ok();
+    assert_eq!(request(public, "GET", link, &[], b"").status, 404);
+    node.run(["share", "--stop", &text(&made["id"])]).expect_code(4);
+    node.run(["share", "Private/none"]).expect_code(4);
+    node.run(["share", "Private", "--for", "400d"]).expect_code(2);
+    node.run(["share", "Private", "--for", "1s"]).ok();
+    wait_until("the link expires", TIMEOUT, || check(node.json_lines(["share"]).is_empty(), "it is listed"));
+    assert!(!node.log().contains(link));
+}
+
+#[test]
+fn phone_has_a_login_of_its_own() {
+    let mut node = NODE.daemon().arguments(["--http-origin", "http://localhost"]).start();
+    let client = DashboardClient::new(&node);
+    let [first, second] = [0, 1].map(|_| {
+        let link = text(&node.json(["web", "--phone"])["url"]).replace("http://localhost", "");
+        let scan = || request(client.address, "GET", &link, &[("User-Agent", "(iPhone; like Mac) Safari")], b"");
+        let cookie = scan().header("set-cookie").split(';').next().expect("a cookie").to_owned();
+        assert_eq!(scan().status, 403, "a code works once");
+        cookie
+    });
+    let status = |cookie: &str, path: &str| request(client.address, "GET", path, &[("Cookie", cookie)], b"").status;
+    for path in ["/join.svg", "/api/v1/network/code", "/api/v1/login-code", "/api/v1/local-folders"] {
+        assert_eq!(status(&first, path), 403, "{path}");
+    }
+    assert_eq!([status(&first, "/api/v1/ls"), status(&first, "/dav/")], [200, 401]);
+    assert_eq!(client.request("GET", "/api/v1/local-folders", &[], b"").status, 403, "it may come through the proxy");
+
+    let logins = node.json_lines(["web", "--logins"]);
+    assert_eq!((logins.len(), &logins[0]["label"]), (2, &"Safari on iPhone".into()));
+    let mut live = TcpStream::connect(client.address).expect("connect");
+    let head = format!("GET /api/v1/live HTTP/1.1\r\nHost: localhost\r\nCookie: {first}\r\n\r\n");
+    std::io::Write::write_all(&mut live, head.as_bytes()).and_then(|()| live.read_exact(&mut [0; 99])).expect("events");
+    node.run(["web", "--end-login", &text(&logins[0]["id"])]).ok();
+    wait_until("its updates end", TIMEOUT, || check(!matches!(live.read(&mut [0; 65536]), Ok(1..)), "they go on"));
+    assert_eq!([status(&first, "/"), status(&second, "/")], [401, 200]);
+
+    node.terminate();
+    node.restart();
+    assert_eq!(node.json(["web", "--logins"])["id"], logins[1]["id"]);
+    node.run(["web", "--new-token"]).ok();
+    assert!(node.json_lines(["web", "--logins"]).is_empty());
+}
+
+#[test]
+fn only_a_browser_on_the_machine_syncs_its_folders() {
+    let node = NODE.daemon().start();
+    let client = DashboardClient::new(&node);
+    node.run(["web", "--phone"]).expect_code(6);
+    let work = ScratchDir::new("local");
+    fs::write(work.join("a"), "a").expect("write file");
+    let start = json!({ "path": format!(" \"{}/\" ", utf8(work.path())), "name": "work" });
+    let proxied = [("Content-Type", "application/json"), ("X-Forwarded-For", "127.0.0.9")];
+    assert_eq!(client.request("POST", "/api/v1/folder-start", &proxied, start.to_string().as_bytes()).status, 403);
+    assert_eq!(client.post("folder-start", &start)[0]["state"], "in_step");
+    assert!(text(&client.browse("work")["refusal"]).contains(utf8(work.path())));
+    assert_eq!(client.request("PUT", "/api/v1/uploads/1?into=work&path=b&size=1", &[], b"b").status, 403);
+    client.post("folder-stop", &json!({ "name": "work" }));
+    assert!(client.browse("work")["refusal"].is_null());
+}

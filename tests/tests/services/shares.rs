@@ -1,0 +1,78 @@
+//! Links for friends on machines that are off, cut off or restored, and on names that change.
+
+use p2p_node::{api::commands::share::ShareStopRequest, settings::MachineRole};
+use serde_json::json;
+
+use crate::{
+    client::Login,
+    household::{DESK, Household, NAS, PI, until},
+    machines::Machine,
+};
+
+impl Household {
+    async fn visit(&self, machine: Machine, link: &str) -> Result<String, u16> {
+        self.on(machine).download(link).await.map_err(|failure| failure.status.expect("an answer"))
+    }
+
+    async fn link(&self, reference: &str) -> String {
+        self.on(NAS).share(reference).await.expect("it is shared")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_outlasts_its_maker_and_a_stop_reaches_every_machine() {
+    let mut home = Household::found(3).await;
+    home.restart_with(PI, |settings| settings.role = MachineRole::Light).await;
+    home.write(NAS, "diary/text", "sealed");
+    home.add(NAS, "diary", json!({ "name": "diary", "encrypt": "random" })).await;
+    home.machines.kill(PI).await;
+    let link = home.link("diary/text").await;
+    home.machines.kill(NAS).await;
+    home.machines.start(PI).await;
+    assert_eq!(home.visit(PI, &link).await.as_deref(), Ok("sealed"), "it was off when the link was made");
+
+    let backup = home.machines.image(DESK);
+    let stopped = home.on(PI).command::<ShareStopRequest>(json!({ "id": link })).await.expect("it is stopped");
+    assert!(stopped[0].warnings[0].starts_with("Not reached: nas."), "{stopped:?}");
+    assert_eq!(home.visit(DESK, &link).await, Err(404));
+    home.machines.start(NAS).await;
+    assert_eq!(home.visit(NAS, &link).await, Err(404), "it was off at the stop");
+    home.machines.replace_disk(DESK, backup).await;
+    home.machines.start(DESK).await;
+    assert_eq!(home.visit(DESK, &link).await, Err(404), "its backup has the link");
+
+    let link = home.link("diary/text").await;
+    home.machines.move_to(PI, 1);
+    home.on(PI).command::<ShareStopRequest>(json!({ "id": link })).await.expect("it is stopped offline");
+    home.machines.move_to(PI, 0);
+    until("the stop arrives", async || home.visit(NAS, &link).await == Err(404)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_follows_its_name_and_never_a_namesake() {
+    let home = Household::found(3).await;
+    home.save(NAS, "me@work", "first").await;
+    let [following, fixed] = [home.link("me@work/text").await, home.link("me@work@1/text").await];
+    home.on(NAS).http(Login::Drive, "PUT /dav/me@work/text", "second").await.expect("it is saved");
+    assert_eq!(home.visit(NAS, &following).await.as_deref(), Ok("second"));
+    assert_eq!(home.visit(PI, &fixed).await.as_deref(), Ok("first"));
+
+    home.rm(NAS, "me@work").await;
+    assert_eq!([home.visit(NAS, &following).await, home.visit(NAS, &fixed).await], [Err(404), Err(404)]);
+    home.restore(NAS, "me@work").await;
+    home.save(DESK, "me@work", "a namesake").await;
+    assert_eq!(home.visit(DESK, &following).await.as_deref(), Ok("second"));
+
+    for (name, is_for_good) in [("trashed", false), ("purged", true)] {
+        home.save(NAS, name, "shared").await;
+        let link = home.link(&format!("{name}/text")).await;
+        if is_for_good {
+            home.rm_now(NAS, name).await
+        } else {
+            home.rm(NAS, name).await
+        }
+        home.write(NAS, &format!("other {name}/text"), "private");
+        home.add(NAS, &format!("other {name}"), json!({ "name": name })).await;
+        assert_eq!([home.visit(NAS, &link).await, home.visit(PI, &link).await], [Err(404), Err(404)], "{name}");
+    }
+}
