@@ -8,7 +8,6 @@ export const UNCHECKED = [
   'network.js',
   'node.js',
   'route.js',
-  'start.js',
   'trash.js',
   'versions.js',
 ].map((name) => `node/fronts/web/src/page/${name}`);

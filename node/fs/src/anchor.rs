@@ -5,7 +5,10 @@ use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{Publication, Timeline};
 use serde::{Deserialize, Serialize};
 
-use crate::{Fs, Result, ViewedEntry, tree::TreePath};
+use crate::{
+    Fs, Result, ViewedEntry,
+    tree::{TreePath, join_path},
+};
 
 /// A path in one timeline of a name, or in unnamed content (`SPEC.md`, "Share links").
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,12 +45,12 @@ impl Fs {
     pub async fn anchor(&self, reference: &str) -> Result<(PathAnchor, String)> {
         let ViewedEntry { view, path, .. } = self.view_entry(reference).await?;
         let version = &view.tree().head;
-        let signs = |text: &str| text.matches('@').count();
-        let own_signs = signs(&view.tree().name) + signs(&path.concat()) + reference.matches("@latest").count();
-        let follows = self.find_version(reference).is_ok() && signs(reference) <= own_signs;
-        let top =
-            if follows || version.name.is_none() { view.tree().name.clone() } else { self.numbered_reference(version) };
-        let shown = crate::tree::join_path(&top, &path);
+        // Names and paths may have an `@` of their own.
+        let signs = |text: &str| text.to_ascii_lowercase().replace("@latest", "").matches('@').count();
+        let plain = join_path(&view.tree().name, &path);
+        let follows = self.find_version(reference).is_ok() && signs(reference) <= signs(&plain);
+        let shown =
+            if follows || version.name.is_none() { plain } else { join_path(&self.numbered_reference(version), &path) };
         let anchor = PathAnchor {
             name: version.name.clone(),
             origins: origins(version).collect(),
@@ -80,7 +83,8 @@ impl Fs {
         anchor.name.as_ref().is_some_and(|name| self.named(name).timelines().iter().any(is_gone))
     }
 
-    fn anchored_version(&self, anchor: &PathAnchor) -> Option<Publication> {
+    /// Returns the version that an anchor reads from, unless that was removed.
+    pub fn anchored_version(&self, anchor: &PathAnchor) -> Option<Publication> {
         let Some(name) = &anchor.name else { return self.version_with_root(&anchor.root.as_ref()?.parse().ok()?) };
         let shared = self.named(name);
         let line = shared.active().find(|line| anchor.is_in(line))?;

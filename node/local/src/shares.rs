@@ -120,7 +120,14 @@ impl LocalNode {
         let (origin, _) = self.share_origin().unwrap_or_default();
         let table = self.shares().table.borrow();
         let open = table.open(unix_seconds(), self.key_version());
-        let mut lines: Vec<_> = open.map(|(link, until)| share_line(&origin, link, until)).collect();
+        let line = |(link, until): (&ShareLink, u64)| {
+            let is_removed = self.fs().anchored_version(&link.anchor).is_none();
+            let warnings = Vec::from_iter(
+                is_removed.then(|| format!("{} was removed, so its link shows nothing.", link.reference)),
+            );
+            ShareLine { warnings, ..share_line(&origin, link, until) }
+        };
+        let mut lines: Vec<_> = open.map(line).collect();
         lines.sort_by(|a, b| a.until.cmp(&b.until));
         lines
     }
@@ -135,7 +142,7 @@ impl LocalNode {
         let id = secret.map_or_else(|| typed.trim().to_ascii_lowercase(), id_of);
         let line = self.list_shares().await.into_iter().find(|line| line.id == id);
         let unknown = || Error::not_found(format!("{typed:.100} is no open link")).hint("`p2p-node share` lists them");
-        let mut line = line.ok_or_else(unknown)?;
+        let mut line = ShareLine { warnings: Vec::new(), ..line.ok_or_else(unknown)? };
         let stopped = self.shares().table.borrow().stopping(|link| id_of(&link.secret) == id);
         line.warnings.extend(self.take_shares(stopped).await.err().map(|why| why.message));
         let untold: Vec<_> = monitor::tell_all(self).await.iter().map(|peer| self.fs().machine_name(peer)).collect();

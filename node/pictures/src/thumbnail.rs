@@ -7,7 +7,7 @@ use image::{
     codecs::jpeg::JpegEncoder, metadata::Orientation,
 };
 use zune_jpeg::{
-    JpegDecoder, JpegScale,
+    JpegDecoder, JpegScale, SampleRatios,
     errors::DecodeErrors,
     zune_core::{bytestream::ZCursor, colorspace::ColorSpace, options::DecoderOptions},
 };
@@ -119,8 +119,13 @@ impl ThumbnailPlan {
         let pixels = u64::from(width) * u64::from(height);
         let decoded_pixels = pixels / u64::from(scale.map_or(1_u32, |(divisor, _)| divisor * divisor));
         // A pixel is held as planes and as RGB. A coefficient has two bytes.
-        let coefficients = if decoder.buffers_all_coefficients() == Some(true) { info.components } else { 0 };
-        let memory = check_limits((width, height), 7 * decoded_pixels + 2 * u64::from(coefficients) * pixels)?;
+        let coefficient_bytes = match (decoder.buffers_all_coefficients(), info.components, info.sample_ratio) {
+            (Some(false), ..) => 0,
+            // The two colour components have a quarter of the pixels each.
+            (_, 3, SampleRatios::HV) => 3,
+            (_, components, _) => 2 * u64::from(components),
+        };
+        let memory = check_limits((width, height), 7 * decoded_pixels + coefficient_bytes * pixels)?;
         Ok(Self { size, jpeg: Some((offset, scale.map(|(_, scale)| scale))), memory })
     }
 

@@ -172,7 +172,7 @@ pub(super) async fn run(
             }
             output.line(&format!("key {} of \"{}\"", rotated.key_version, text::escape(&rotated.name)))?;
             output::note(&format!(
-                "the new key is for {}; a machine that is away gets it when it is back; the join code has changed",
+                "the new key is for {}; a machine that is away gets it when it is back; the join code has changed, and links for friends have ended",
                 machines(rotated.members)
             ));
             for machine in &rotated.shut_out {

@@ -74,6 +74,7 @@ async fn list(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) 
         if output.is_json() {
             output.json(&line)?;
         } else {
+            line.warnings.iter().for_each(|warning| output::warn(&text::escape(warning)));
             let row = [line.id, line.reference, format!("until {}", local_time::format(&line.until)), line.url];
             columns.row(row.iter().map(|cell| text::escape(cell).to_string()).collect(), output)?;
         }

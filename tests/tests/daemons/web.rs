@@ -217,6 +217,11 @@ fn upload_gives_the_same_cid_as_add() {
     assert_eq!(added["cid"], expected["cid"], "the CID must match that of the command line");
     cluster[2].assert_serves(&text(&added["cid"]), &source);
 
+    let mut sparse = Builder::new(Vec::new());
+    sparse.append_pax_extensions([("GNU.sparse.major", &b"1"[..])]).expect("it is in memory");
+    let sparse = [&sparse.get_ref()[..], &archive(&[("GNUSparseFile.0/a", b"map")])].concat();
+    assert!(client.request("POST", "/api/v1/upload?job=1", &tar, &sparse).text().contains("without --sparse"));
+
     // Truncated, escaping and empty archives are refused.
     for (what, sent) in [
         ("half", &sent[..sent.len() / 2]),

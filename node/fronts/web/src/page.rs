@@ -35,6 +35,8 @@ fn html(scripts: &str) -> (String, String) {
             styles += &format!(" 'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(content)));
         } else if name.ends_with(".js") {
             page = page.replace(&format!("\"/{name}\""), &format!("\"{scripts}/{name}\""));
+            // A browser would find the modules in a round trip for each level of imports.
+            page = page.replace("</body>", &format!("<link rel=\"modulepreload\" href=\"{scripts}/{name}\"></body>"));
         }
     }
     (page, POLICY.replace("style-src 'self'", &styles))

@@ -113,7 +113,7 @@ impl ShareServer {
         if let Some(size) = asked.thumbnail {
             return match thumbnails::respond(&self.api.node, &found.entry, found.view.tree().content_key(), size).await
             {
-                Err(why) if why.status == StatusCode::UNSUPPORTED_MEDIA_TYPE => Ok(pages::file_icon()),
+                Err(why) if why.status == StatusCode::UNSUPPORTED_MEDIA_TYPE => Ok(pages::file_icon(&found.entry.name)),
                 thumbnail => thumbnail,
             };
         }

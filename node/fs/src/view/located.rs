@@ -116,6 +116,8 @@ impl ViewedEntry {
             Ok(head) if head.root != tree.head.root => {
                 Some(FsError::OldVersion { reference: fs.numbered_reference(&tree.head), newest: tree.name.clone() })
             }
+            // A two-way name takes every command, and gets a new key by itself.
+            Ok(head) if head.lineage.has_state => None,
             Ok(head) => fs.begin(EditableTree { head, ..(**tree).clone() }).err(),
         }
     }

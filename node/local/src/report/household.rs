@@ -15,6 +15,9 @@ pub struct MachineFolder {
     pub summary: String,
     /// Time of the version that has its content; `null` before the first.
     pub last_save: Option<String>,
+    /// Number of conflict copies in it.
+    #[serde(default)]
+    pub conflicts: u64,
 }
 
 /// Trouble that has lasted long enough to tell a person.

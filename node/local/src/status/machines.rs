@@ -95,7 +95,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     machines
 }
 
-fn folder(SyncLine { name, state, summary, last_save, .. }: SyncLine) -> MachineFolder {
+fn folder(SyncLine { name, state, summary, last_save, conflicts, .. }: SyncLine) -> MachineFolder {
     let summary = if state == SyncState::InStep { "up to date".to_owned() } else { summary };
-    MachineFolder { name, state, summary, last_save }
+    MachineFolder { name, state, summary, last_save, conflicts }
 }

@@ -91,14 +91,13 @@ export function historySection(entry, inside, item) {
   if (!entry.versions.length) return h('div');
   const isFolder = item.kind === 'directory';
   const load = async () => {
-    if (!inside.length) {
-      // The entry's own versions lack the counts of their changes.
-      const versions = await get('history', { reference: entry.reference });
-      return versionList({ entry: { ...entry, versions }, inside, isFolder, lines: versions, refusal: null });
-    }
+    // The entry's own versions lack the counts of their changes.
+    const versions = isFolder ? await get('history', { reference: entry.reference }) : entry.versions;
+    const past = { entry: { ...entry, versions }, inside, isFolder };
+    if (!inside.length) return versionList({ ...past, lines: versions, refusal: null });
     const reference = exactReference(entry, inside);
     const [lines, refusal] = await Promise.all([get('history', { reference }), pathRefusal(entry)]);
-    return versionList({ entry, inside, isFolder, lines, refusal });
+    return versionList({ ...past, lines, refusal });
   };
   // A folder's tab has the same title.
   const title = h('h3', { class: isFolder && 'visually-hidden' }, 'Versions');

@@ -31,7 +31,7 @@ export function copyField(url) {
 }
 
 /** @param {Link} link */
-function linkRow({ id, url, ref, until }) {
+function linkRow({ id, url, ref, until, warnings }) {
   // A machine's id tells namesakes apart, and means nothing to a reader.
   const title = ref.replace(/^12D3KooW\w{44}\//, '');
   const effect = `The link to ${title} stops working on all machines. This cannot be undone.`;
@@ -41,7 +41,7 @@ function linkRow({ id, url, ref, until }) {
   });
   return record({
     key: id,
-    text: [h('strong', {}, title), note(`Works until ${formatTime(until)}`)],
+    text: [h('strong', {}, title), note(warnings?.[0] ?? `Works until ${formatTime(until)}`)],
     actions: [
       copyField(url),
       actionButton('Stop sharing', stop, { class: 'quiet', 'aria-label': `Stop sharing ${title}` }),

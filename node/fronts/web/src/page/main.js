@@ -1,5 +1,5 @@
 // Switches between the views, receives live updates and shows the daemon's verdict.
-import { byId, formatTime, h, machineName, update } from './node.js';
+import { byId, formatTime, get, h, machineName, update } from './node.js';
 import { showNetwork } from './network.js';
 import { scheduleLoad, load, showContent } from './content.js';
 import { invalidateEntry } from './entry.js';
@@ -70,7 +70,11 @@ function connect() {
   events.addEventListener('glance', (event) => onSnapshot(JSON.parse(event.data)));
   events.addEventListener('update', scheduleLoad);
   events.addEventListener('open', load);
-  events.addEventListener('error', () => showVerdict('warning', 'This machine does not answer; trying again …'));
+  events.addEventListener('error', () => {
+    showVerdict('warning', 'This machine does not answer; trying again …');
+    // An event stream does not tell its status. This request leaves the page if the login has ended.
+    get('session').catch(() => {});
+  });
 }
 
 function disconnect() {

@@ -32,7 +32,14 @@
  * @property {string | null} refusal
  */
 
-/** @typedef {{ name: string, state: string, summary: string, last_save?: string | null }} FolderState */
+/**
+ * @typedef {object} FolderState
+ * @property {string} name
+ * @property {string} state
+ * @property {string} summary
+ * @property {string | null} [last_save]
+ * @property {number} [conflicts]
+ */
 
 /**
  * @typedef {object} FolderDetails

@@ -44,7 +44,8 @@ function headline(all) {
   const troubled = all.find(needsAttention);
   if (troubled) return [`On ${names([troubled])}: ${troubled.folder.summary}`, 'warning'];
   const local = all.find((place) => place.local)?.local;
-  if (local?.conflicts) return [plural(local.conflicts, 'conflict'), 'warning'];
+  const conflicts = (local ?? all.find((place) => !isOff(place))?.folder)?.conflicts;
+  if (conflicts) return [plural(conflicts, 'conflict'), 'warning'];
   if (local?.skipped.length) return [`Left out ${local.skipped[0].path}: ${local.skipped[0].reason}`, 'warning'];
   for (const [state, words] of Object.entries(CALM_STATES)) {
     const some = all.filter((place) => !isOff(place) && place.folder.state === state);

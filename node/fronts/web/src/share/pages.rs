@@ -95,13 +95,13 @@ impl SharePage<'_> {
         let own =
             self.rows(&folder, PageRequest { limit: 0, find: Some(name.clone()), ..PageRequest::default() }).await?;
         let index = own.index.unwrap_or_default();
-        let offset = index.saturating_sub(1);
-        let rows = self.rows(&folder, PageRequest { offset, limit: 3, ..PageRequest::default() }).await?.rows;
-        let address = |index: usize| {
-            let row = rows.get(index - offset).filter(|row| row.kind == ContentKind::File)?;
-            Some(format!("{}/{}", self.address(above), encode_segment(&row.name)))
+        let offset = index.saturating_sub(PAGE_ROWS / 2);
+        let rows = self.rows(&folder, PageRequest { offset, limit: PAGE_ROWS, ..PageRequest::default() }).await?.rows;
+        let address = |row: &FolderRow| {
+            (row.kind == ContentKind::File).then(|| format!("{}/{}", self.address(above), encode_segment(&row.name)))
         };
-        Ok(pager(index.checked_sub(1).and_then(address), address(index + 1)))
+        let previous = rows.iter().take(index - offset).rev().find_map(address);
+        Ok(pager(previous, rows.iter().skip(index - offset + 1).find_map(address)))
     }
 
     fn address(&self, inside: &[String]) -> String {
@@ -162,10 +162,13 @@ fn document(title: &str, body: &str) -> Response {
 }
 
 /// Stands in for a thumbnail that cannot be made.
-pub(super) fn file_icon() -> Response {
+pub(super) fn file_icon(name: &str) -> Response {
     let icon = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"-16 -16 48 48\">\
-         <path fill=\"none\" stroke=\"gray\" d=\"{FILE_SHAPE}\"/></svg>"
+         <path fill=\"none\" stroke=\"gray\" d=\"{FILE_SHAPE}\"/><g fill=\"gray\" font-size=\"3.6\" \
+         font-family=\"sans-serif\" text-anchor=\"middle\"><text x=\"8\" y=\"21\">{}</text>\
+         <text x=\"8\" y=\"26\">No preview</text></g></svg>",
+        escape_html(&format!("{name:.22}").replace(char::is_control, " "))
     );
     ([(header::CONTENT_TYPE, "image/svg+xml")], icon).into_response()
 }

@@ -138,7 +138,8 @@ async fn upload(
 }
 
 fn invalid(why: impl std::fmt::Display) -> Error {
-    Error::failed(format!("The upload is incomplete or invalid: {why}")).hint("send it again")
+    Error::failed(format!("The upload is incomplete or invalid: {why}"))
+        .hint("send it again, as a tar archive that is not compressed")
 }
 
 /// Stores the files and folders that lie `depth` folders deep in an archive, and returns them sorted by path.
@@ -154,15 +155,7 @@ async fn stage_archive(
     let mut stages = BTreeMap::new();
     let mut count = 0;
     while let Some(mut entry) = entries.try_next().await.map_err(invalid)? {
-        let is_directory = match entry.header().entry_type() {
-            EntryType::Regular => false,
-            EntryType::Directory => true,
-            // `git archive` begins with one.
-            EntryType::XGlobalHeader => continue,
-            _ => return Err(invalid("it contains an entry that is neither a file nor a folder")),
-        };
-        let path = String::from_utf8(entry.path_bytes().map_err(invalid)?.into_owned());
-        let path = split_path(&path.map_err(|_| invalid("it contains a name that is not valid UTF-8"))?);
+        let Some((path, is_directory)) = classify(&mut entry).await? else { continue };
         let (top, inside) = match path.split_at_checked(depth + 1) {
             Some(parts) => parts,
             None if is_directory => continue,
@@ -191,6 +184,25 @@ async fn stage_archive(
         uploads.push(stage.finish().await?);
     }
     if uploads.is_empty() { Err(Error::usage("Nothing was sent")) } else { Ok(uploads) }
+}
+
+/// Returns an entry's path and whether it is a directory, or nothing if it has no content.
+async fn classify(entry: &mut tokio_tar::Entry<impl AsyncRead + Unpin>) -> Result<Option<(Vec<String>, bool)>> {
+    let kind = entry.header().entry_type();
+    // `git archive` begins with one.
+    if kind == EntryType::XGlobalHeader {
+        return Ok(None);
+    }
+    let path = String::from_utf8(entry.path_bytes().map_err(invalid)?.into_owned());
+    let path = path.map_err(|_| invalid("it contains a name that is not valid UTF-8"))?;
+    // In the pax format a sparse file looks like a regular one, whose content is a map of its holes.
+    let mut extensions = entry.pax_extensions().await.map_err(invalid)?.into_iter().flatten().flatten();
+    let is_sparse = extensions.any(|extension| extension.key_bytes().starts_with(b"GNU.sparse."));
+    if is_sparse || !matches!(kind, EntryType::Regular | EntryType::Directory) {
+        return Err(Error::failed(format!("{path:.300} in the upload is neither a plain file nor a folder"))
+            .hint("make the archive without links and without --sparse"));
+    }
+    Ok(Some((split_path(&path), kind == EntryType::Directory)))
 }
 
 async fn stage_file(

@@ -1,2 +1,0 @@
-// Loads the scripts after the first paint.
-requestAnimationFrame(() => setTimeout(() => import('./main.js')));
