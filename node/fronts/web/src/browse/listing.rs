@@ -99,7 +99,7 @@ struct FolderRows {
     taken: Option<TimesTaken>,
 }
 
-struct OpenFolder {
+struct ListedFolder {
     /// The name, the path and the root.
     key: (String, Vec<String>, Cid),
     rows: Arc<tokio::sync::Mutex<FolderRows>>,
@@ -108,7 +108,7 @@ struct OpenFolder {
 
 /// The folders that were opened last, the latest first.
 #[derive(Clone, Default)]
-pub(crate) struct OpenFolders(Arc<Mutex<VecDeque<OpenFolder>>>);
+pub(crate) struct OpenFolders(Arc<Mutex<VecDeque<ListedFolder>>>);
 
 impl OpenFolders {
     pub(crate) async fn page(
@@ -171,7 +171,7 @@ impl OpenFolders {
             tokio::time::sleep(IDLE_TIME).await;
             lock(&folders.0).retain(|open| open.key != idle);
         });
-        open.push_front(OpenFolder { key, rows: rows.clone(), _closing: AbortOnDropHandle::new(closing) });
+        open.push_front(ListedFolder { key, rows: rows.clone(), _closing: AbortOnDropHandle::new(closing) });
         open.truncate(MAX_OPEN);
         rows
     }

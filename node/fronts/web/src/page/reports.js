@@ -21,7 +21,7 @@
 /** @typedef {{ change: ChangeKind, path: string, from: string | null }} Change */
 
 /** @typedef {{ source: string, versions: Version[], heads: Version[], changeable: boolean }} EntryFacts */
-/** @typedef {Version & EntryFacts} FoundEntry The result of `findEntry`. */
+/** @typedef {Version & EntryFacts & { reference: string }} FoundEntry The result of `findEntry`. */
 
 /**
  * @typedef {object} Item An answer of `browse`.
