@@ -260,7 +260,7 @@ const LARGE_CATALOGUE_SCRIPT: &str = "
         drawn = false;
         requestAnimationFrame(() => { drawn = true; });
     }, 20000);
-    import('/content.js').then(async ({ load }) => {
+    import(new URL('content.js', document.querySelector('script').src)).then(async ({ load }) => {
         await load();
         const list = document.getElementById('main');
         let last = performance.now();
