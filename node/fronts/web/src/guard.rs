@@ -324,7 +324,8 @@ fn unauthorised(front: Option<PasswordFront>) -> Response {
         }
         None => (
             "Bearer",
-            "This browser is not logged in. To log in, run `p2p-node web` on this machine and open the link that it prints. On a phone, scan the code of `p2p-node web --phone`.",
+            "This browser is not logged in. To log in, run `p2p-node web` on this machine and open the link that \
+             it prints. On a phone, scan the code of `p2p-node web --phone`.",
         ),
     };
     ([(header::WWW_AUTHENTICATE, challenge)], failure(StatusCode::UNAUTHORIZED, why)).into_response()

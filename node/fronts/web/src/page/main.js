@@ -96,6 +96,10 @@ byId('skip').addEventListener('click', (event) => {
 addEventListener('hashchange', showView);
 document.addEventListener('visibilitychange', onVisibilityChange);
 addEventListener('pageshow', onVisibilityChange);
+// A notice is about the view that is left. One that offers Undo stays.
+document.querySelector('nav').addEventListener('click', () => {
+  if (byId('notice').querySelectorAll('button').length < 2) byId('notice').replaceChildren();
+});
 addEventListener('pagehide', disconnect);
 showView();
 onVisibilityChange();
