@@ -118,8 +118,9 @@ fn field_rows(parent: &Declaration, path: &str, types: &DeclaredTypes) -> Vec<[S
     parent.assert_supported(&["default"]);
     let mut rows = Vec::new();
     for field in &parent.members {
-        field.assert_supported(&["default", "flatten", "skip_serializing_if"]);
+        field.assert_supported(&["default", "flatten", "rename", "skip_serializing_if"]);
         let (name, rust) = field.code.split_once(": ").expect("a named field");
+        let name = field.serde.get("rename").map_or(name, String::as_str);
         let (present, mut nested) = (type_argument(rust, "Option").unwrap_or(rust), Vec::new());
         if field.serde.contains_key("flatten") && rust.starts_with("BTreeMap<String, String") {
             rows.push([format!("`{path}.*`"), "string".to_owned(), field.doc.clone()]);
