@@ -169,7 +169,9 @@ fn background_scrub_finds_and_repairs_damage() {
             let (log, status) = (cluster[1].log(), cluster[1].status());
             let detected = log.matches("a chunk is damaged and was quarantined").count();
             let whole = status["damaged"] == 0 && status["replication"]["missing"] == 0;
-            check(detected >= 2 * round && whole, format!("{status}\n{log}"))
+            // A pass logs its count at its end. A needless further round would race with the segment's compaction.
+            let has_ended = log.rfind("finished checking all stored data") > log.rfind("a chunk is damaged");
+            check(detected >= 2 * round && whole && has_ended, format!("{status}\n{log}"))
         });
         let log = cluster[1].log();
         let passes = log.lines().filter(|line| line.contains("finished checking all stored data"));

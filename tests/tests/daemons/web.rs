@@ -218,9 +218,12 @@ fn upload_gives_the_same_cid_as_add() {
     cluster[2].assert_serves(&text(&added["cid"]), &source);
 
     let mut sparse = Builder::new(Vec::new());
-    sparse.append_pax_extensions([("GNU.sparse.major", &b"1"[..])]).expect("it is in memory");
-    let sparse = [&sparse.get_ref()[..], &archive(&[("GNUSparseFile.0/a", b"map")])].concat();
-    assert!(client.request("POST", "/api/v1/upload?job=1", &tar, &sparse).text().contains("without --sparse"));
+    sparse.append_pax_extensions([("GNU.sparse.major", &b"1"[..]), ("GNU.sparse.minor", b"0")]).expect("write archive");
+    let mut header = Header::new_ustar();
+    header.set_size(3);
+    sparse.append_data(&mut header, "GNUSparseFile.0/a", &b"map"[..]).expect("write archive");
+    let refusal = client.request("POST", "/api/v1/upload?job=1", &tar, sparse.get_ref()).text();
+    assert!(refusal.contains("without --sparse"), "{refusal}");
 
     // Truncated, escaping and empty archives are refused.
     for (what, sent) in [
