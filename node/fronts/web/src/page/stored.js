@@ -71,7 +71,7 @@ export function lastingReference({ entry, inside }) {
 }
 
 /**
- * Only a name gives the key and the original file name. A CID can be cached, and outlasts its version.
+ * The key and the original file name are found only by name. A CID can be cached, and outlasts its version.
  * @param {Stored} stored
  */
 export function contentReference({ entry, inside }) {
