@@ -85,12 +85,16 @@ impl Server {
 
     /// Waits until `find` returns something for a line of the output.
     pub fn wait_for(&mut self, find: impl Fn(&str) -> Option<String>) -> String {
+        // The last line may be incomplete.
+        self.wait_until(|log| log.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).find_map(&find))
+    }
+
+    /// Waits until `find`, which is given the output so far, returns something.
+    pub fn wait_until<T>(&mut self, find: impl Fn(&str) -> Option<T>) -> T {
         poll_until("the server is ready", TIMEOUT, Duration::from_millis(10), || {
             let log = fs::read_to_string(&self.log).unwrap_or_default();
             assert!(matches!(self.child.try_wait(), Ok(None)), "the server has ended: {log}");
-            // The last line may be incomplete.
-            let found = log.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).find_map(&find);
-            found.ok_or(log)
+            find(&log).ok_or(log)
         })
     }
 

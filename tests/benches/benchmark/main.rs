@@ -11,7 +11,9 @@ mod growth;
 mod heal;
 mod idle;
 mod input;
+mod mount;
 mod network;
+mod rclone_mount;
 mod syncthing;
 mod transfer;
 mod two_way;
@@ -56,6 +58,8 @@ enum Benchmark {
     Folders(folders::FoldersOptions),
     /// A two-way folder on three machines, beside Syncthing
     TwoWay(two_way::TwoWayOptions),
+    /// The mount of a light machine, beside `rclone mount`; needs FUSE
+    Mount(mount::MountOptions),
     /// The first screen of a folder of photos, and of a large folder; one run, in Chromium
     Dashboard(dashboard::DashboardOptions),
     /// The same transfers with rsync, sendme and Kubo, as far as they are installed
@@ -86,6 +90,7 @@ fn main() -> ExitCode {
         Benchmark::Writers(options) => writers::run(setup, &options),
         Benchmark::Folders(options) => folders::run(setup, &options),
         Benchmark::TwoWay(options) => two_way::run(setup, &options),
+        Benchmark::Mount(options) => mount::run(setup, &options),
         Benchmark::Dashboard(options) => dashboard::run(setup, &options),
         Benchmark::Compare(options) => compare::run(setup, &options),
         Benchmark::Growth(options) => growth::run(setup, &options),

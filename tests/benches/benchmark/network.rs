@@ -43,6 +43,13 @@ impl Network {
         reader
     }
 
+    /// Starts a light member with an empty cache of the default size.
+    pub fn start_light(&self) -> Daemon {
+        let light = self.member.clone().default_capacity().arguments(["--role", "light"]).start();
+        light.wait_for_peers(self.nodes.len());
+        light
+    }
+
     /// Adds a light member.
     pub fn add_light(&mut self) {
         let light = self.member.clone().arguments(["--role", "light"]).start();
