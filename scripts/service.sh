@@ -25,9 +25,10 @@ suite=${suite:-stable}
 prepare() {
     local tool groups=() code=0 hierarchy
     [[ $(id -u) == 0 ]] || skip "booting Debian needs root"
-    for tool in mmdebstrap systemd-nspawn unshare nsenter ip dpkg-deb; do
+    for tool in mmdebstrap systemd-nspawn unshare nsenter ip dpkg-deb fusermount3; do
         command -v "$tool" >/dev/null || skip "$tool is not installed"
     done
+    [[ -c /dev/fuse ]] || skip "the kernel has no FUSE"
     unshare --mount --net --pid --fork --mount-proc true 2>/dev/null || skip "cannot create namespaces"
 
     program=${P2P_NODE-}
@@ -83,7 +84,7 @@ boot() {
     (
         for group in "${groups[@]}"; do echo "$BASHPID" >"$group/cgroup.procs"; done
         exec systemd-nspawn --quiet --register=no --keep-unit --boot --directory="$root" \
-            --network-bridge=lan --bind="$work/disk:/mnt/disk"
+            --network-bridge=lan --bind="$work/disk:/mnt/disk" --bind=/dev/fuse
     ) </dev/null >>"$work/console" 2>&1 &
     nspawn=$!
     leader=
@@ -176,6 +177,7 @@ inside() {
     installation
     login_service
     network
+    mounting
     interruptions
     mistakes
     full_disk
@@ -252,6 +254,18 @@ network() {
     eventually "the machines connect" prints '"known_peers":1' as ann p2p-node --json status
     check "a folder is added" as ann p2p-node add --name letters letters
     eventually "the second machine gets it" has_letter laptop
+}
+
+mounting() {
+    # The mount needs nothing else of fuse3.
+    install -m 4755 "$(command -v fusermount3)" "$root/usr/bin"
+    as ann p2p-node mount Store >"$work/mounted" &
+    eventually "a member of the group mounts the store" test -s "$work/mounted"
+    check "and reads it" prints 'Dear all' as ann cat Store/letters/letter.txt
+    check "and writes to it" as ann sh -c 'mkdir Store/replies && echo "Dear Ann" >Store/replies/reply.txt'
+    check "the service has that file" prints 'Dear Ann' as ann p2p-node cat replies/reply.txt
+    check "the member unmounts it" as ann fusermount3 -u Store
+    check "which ends the command" wait $!
 }
 
 interruptions() {

@@ -7,6 +7,7 @@ pub mod chaos;
 pub mod contract;
 pub mod drive;
 pub mod http;
+pub mod mount;
 pub mod photos;
 pub mod process;
 pub mod sessions;

@@ -14,6 +14,7 @@ mod file_systems;
 mod folders;
 mod full_disks;
 mod idle;
+mod mount;
 mod namespaces;
 mod nat;
 mod rates;
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
     let trials = [
         idle::trials(),
         two_way::trials(),
+        mount::trials(),
         alerts::trials(),
         full_disks::trials(),
         disks::trials(),
