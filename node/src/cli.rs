@@ -38,6 +38,7 @@ mod history;
 mod joining;
 mod listeners;
 mod ls;
+mod mount;
 mod mount_check;
 mod network;
 mod peers;
@@ -178,6 +179,7 @@ fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result
             CliCommand::Service(arguments) => service::run(arguments, global, &mut output).await,
             CliCommand::Stop => Ok(stop::run(&client()?).await?),
             CliCommand::Share(arguments) => share::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Mount(arguments) => mount::run(arguments, &client()?, &mut output).await,
             CliCommand::Web(arguments) => web::run(&arguments, &client()?, &mut output).await,
             CliCommand::Daemon(_) | CliCommand::Completions(_) | CliCommand::Man(_) => Ok(()),
         };

@@ -115,6 +115,11 @@ impl DagProfile {
         Self { key: Some(key), ..self }
     }
 
+    /// Returns the number of links per node of a file.
+    pub fn width(&self) -> usize {
+        self.width
+    }
+
     /// Returns whether chunks are encrypted.
     pub fn is_sealed(&self) -> bool {
         self.key.is_some()

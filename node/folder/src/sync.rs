@@ -64,6 +64,8 @@ pub enum FolderSyncError {
     Unreadable { path: PathBuf, why: String },
     #[error("{} is not a folder", .0.display())]
     NotFolder(PathBuf),
+    #[error("{} is in the mounted store, so its files are stored already", .0.display())]
+    InMount(PathBuf),
     #[error("{} is not synced", .0.display())]
     Unknown(PathBuf),
     #[error("{} is synced as {name} already", path.display())]
@@ -363,6 +365,10 @@ impl SyncService {
             return Err(FolderSyncError::NotOneWay(name.to_owned()));
         }
         let target = canonical(path).await;
+        let owned = path.to_owned();
+        if tokio::task::spawn_blocking(move || p2p_node_platform::is_in_store_mount(&owned)).await.unwrap_or(false) {
+            return Err(FolderSyncError::InMount(path.to_owned()));
+        }
         if let Some(data_dir) = self.deps.ingest.data_dir().filter(|_| is_two_way)
             && target.starts_with(canonical(data_dir).await)
         {

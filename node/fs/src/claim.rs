@@ -19,8 +19,10 @@ pub enum Author {
     Sync(u64),
     /// A restic client.
     Restic,
-    /// A program that uses the store as a drive.
+    /// A program that uses the store as a drive, and may save a file in several requests.
     Drive,
+    /// A program that has the drive mounted. Each of its writes is a whole save.
+    Mount,
 }
 
 impl Author {
@@ -29,7 +31,7 @@ impl Author {
             Self::Command => None,
             Self::Sync(_) => Some(WriterKind::Sync),
             Self::Restic => Some(WriterKind::Restic),
-            Self::Drive => Some(WriterKind::Drive),
+            Self::Drive | Self::Mount => Some(WriterKind::Drive),
         }
     }
 }

@@ -83,6 +83,14 @@ pub enum FsError {
     Exists(String),
     #[error("{0} already exists, and only a file can replace a file")]
     Irreplaceable(String),
+    #[error("{0} is not empty")]
+    NotEmpty(String),
+    #[error("only folders can be made or changed at the top of the drive: put files into one")]
+    AtTop,
+    #[error("{0} is in an earlier version, which cannot be changed")]
+    InVersion(String),
+    #[error("cannot read {0}: the other machines do not answer")]
+    Unanswered(String),
     #[error("{0} cannot be moved into itself")]
     IntoItself(String),
     #[error("cannot make {path}: {why}")]

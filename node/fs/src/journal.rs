@@ -35,7 +35,19 @@ const MAX_UNPUBLISHED: usize = 1 << 16;
 pub(crate) struct JournalWrite {
     pub(crate) edits: Vec<TreeEdit>,
     /// See [`Transaction::has_read`](crate::Transaction::has_read).
-    pub(crate) read: Vec<(TreePath, Cid)>,
+    pub(crate) read: Vec<(TreePath, Option<Cid>)>,
+    pub(crate) step: WriteStep,
+}
+
+/// The place of a write in a program's save.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WriteStep {
+    /// It only puts an empty file, whose content may follow.
+    Placeholder,
+    /// More may follow over a network.
+    Any,
+    /// Any further step follows at once.
+    Last,
 }
 
 /// What one name's journal holds.
@@ -128,17 +140,10 @@ impl Volume {
         Ok(self.fs.deps.replicate.check_disk()?)
     }
 
-    /// Makes all edits of `write` or none, durably. `is_placeholder` says that they only put an empty file, whose
-    /// content may follow. Once begun, the write completes even if the caller is cancelled. After an error of the store
-    /// it may still be published.
-    pub(crate) async fn write(
-        &self,
-        seen: EditableTree,
-        kind: WriterKind,
-        write: JournalWrite,
-        is_placeholder: bool,
-    ) -> Result<Receipt> {
-        let written = self.fs.deps.tasks.graceful_task(self.clone().append(seen, kind, write, is_placeholder)).await;
+    /// Makes all edits of `write` or none, durably. Once begun, the write completes even if the caller is cancelled.
+    /// After an error of the store it may still be published.
+    pub(crate) async fn write(&self, seen: EditableTree, kind: WriterKind, write: JournalWrite) -> Result<Receipt> {
+        let written = self.fs.deps.tasks.graceful_task(self.clone().append(seen, kind, write)).await;
         written.ok().flatten().ok_or_else(|| ReadError::Stopped(self.name.clone()))?
     }
 
@@ -146,8 +151,7 @@ impl Volume {
         self,
         seen: EditableTree,
         kind: WriterKind,
-        JournalWrite { mut edits, read }: JournalWrite,
-        is_placeholder: bool,
+        JournalWrite { mut edits, read, step }: JournalWrite,
     ) -> Result<Receipt> {
         let mut state = self.state.lock().await;
         let view = self.view(&mut state).await?;
@@ -157,10 +161,11 @@ impl Volume {
         }
         self.check_journal(&state, &tree, kind)?;
         let is_two_way = tree.head.lineage.has_state;
-        let mut expects: Vec<_> =
-            read.into_iter().filter(|_| is_two_way).map(|(path, cid)| (path, Some(cid))).collect();
+        let mut expects = if is_two_way { read } else { Vec::new() };
         // A placeholder can be put twice, and replaces nothing that its content would not.
-        for path in edits.iter().filter(|_| !is_placeholder || is_two_way).filter_map(TreeEdit::overwrites) {
+        for path in
+            edits.iter().filter(|_| step != WriteStep::Placeholder || is_two_way).filter_map(TreeEdit::overwrites)
+        {
             expects.extend(view.published_cid(path).await?.map(|cid| (path.clone(), cid)));
         }
         // The view is changed in place unless a reader has it. It is dropped unless all edits succeed.
@@ -180,7 +185,7 @@ impl Volume {
             expects,
             edits,
             at: Instant::now(),
-            is_placeholder,
+            step,
         };
         // The record is queued under the lock, which keeps the order. The sync is awaited without it, and so is shared.
         let mut saving = pin!(maybe_done(self.fs.deps.store.put_record(entry.key(), entry.encode())));

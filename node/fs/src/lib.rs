@@ -4,13 +4,15 @@
 //! [`commit`], which checks the name's [`claim`], applies its [`retention`] and has the peers confirm the result.
 //! Writes that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a [`rebase`]. The
 //! [`past`] of a name is read from its versions. A [`two_way`] name has no claim and needs no rebase, because its
-//! versions are merged.
+//! versions are merged. The [`drive`] offers all names with the operations of POSIX.
 
 mod anchor;
 mod claim;
 mod commit;
 mod copies;
+pub mod drive;
 mod error;
+mod file;
 pub mod folder_base;
 mod journal;
 mod names;
@@ -18,6 +20,7 @@ mod notices;
 mod past;
 mod read;
 mod rebase;
+mod recent;
 mod records;
 mod reference;
 mod remove;

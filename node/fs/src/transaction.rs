@@ -4,6 +4,7 @@
 //! would refuse, so that no content is read in vain. Content is [`stage`]d with the name's key and copies.
 
 mod begin;
+mod patch;
 mod stage;
 
 use p2p_node_cluster::copies::replicate::ReplicationReport;
@@ -12,7 +13,7 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication, WriterKind},
-    dag::ChildLink,
+    dag::{ChildLink, FileMetadata},
     seal::ContentKey,
 };
 
@@ -23,7 +24,7 @@ pub use self::{
 use crate::{
     Author, CopyWait, Fs, FsError, Receipt, Result, View,
     commit::{NewRoot, WholeTree},
-    journal::JournalWrite,
+    journal::{JournalWrite, WriteStep},
     tree::{EditableTree, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
 };
 
@@ -51,6 +52,8 @@ pub enum If {
     Absent,
     /// The entry with this root.
     Is(Cid),
+    /// A directory without entries. That must still hold when the journal is published.
+    Empty,
 }
 
 #[derive(Debug)]
@@ -73,7 +76,7 @@ pub struct Transaction {
     /// The files that are put. They count as arriving until the commit has ended.
     files: Vec<StagedFile>,
     /// What the author read at paths that it overwrites, if that was before the transaction.
-    read: Vec<(TreePath, Cid)>,
+    read: Vec<(TreePath, Option<Cid>)>,
 }
 
 impl Transaction {
@@ -166,15 +169,19 @@ impl Transaction {
         self.groups.push(Vec::new());
     }
 
-    /// Makes the group fail with [`FsError::Changed`] unless `path` is as expected at the commit.
+    /// Makes the group fail with [`FsError::Changed`] or [`FsError::NotEmpty`] unless `path` is as expected.
     pub fn expect(&mut self, path: &[String], condition: If) {
-        let cid = if let If::Is(cid) = condition { Some(cid) } else { None };
-        self.push(TreeEdit::Expect { path: path.to_vec(), cid });
+        let path = path.to_vec();
+        self.push(match condition {
+            If::Absent => TreeEdit::Expect { path, cid: None },
+            If::Is(cid) => TreeEdit::Expect { path, cid: Some(cid) },
+            If::Empty => TreeEdit::ExpectEmpty { path },
+        });
     }
 
-    /// Says that a drive's program last read the file `root` at `path`. If another machine has changed that file of a
-    /// two-way name since, its content stays as a conflict copy.
-    pub fn has_read(&mut self, path: &[String], root: Cid) {
+    /// Says that a drive's program last found the file `root` at `path`, or none. If another machine has changed that
+    /// file of a two-way name since, its content stays as a conflict copy.
+    pub fn has_read(&mut self, path: &[String], root: Option<Cid>) {
         self.read.push((path.to_vec(), root));
     }
 
@@ -197,6 +204,11 @@ impl Transaction {
     /// Makes a directory. With `parents`, also those above it, and it may exist.
     pub fn mkdir(&mut self, path: &[String], parents: bool) {
         self.push(TreeEdit::MakeDirectory { path: path.to_vec(), parents });
+    }
+
+    /// Gives a directory the mode or time that `metadata` has. These edits must be the last of their group.
+    pub(crate) fn set_directory(&mut self, path: &[String], metadata: FileMetadata) {
+        self.push(TreeEdit::SetDirectory { path: path.to_vec(), metadata });
     }
 
     /// Gives an entry another path. With `replace`, a file may replace a file.
@@ -250,8 +262,14 @@ impl Transaction {
         let receipt = match (base, author.kind()) {
             (TransactionBase::Whole(whole), _) => fs.commit_whole(*whole, groups.concat(), author, wait).await?,
             (TransactionBase::Head(tree), Some(kind)) => {
+                let is_empty = !files.is_empty() && files.iter().all(|file| file.link.size == 0);
+                let step = match author {
+                    Author::Mount => WriteStep::Last,
+                    Author::Drive if is_empty => WriteStep::Placeholder,
+                    _ => WriteStep::Any,
+                };
                 return fs
-                    .commit_write(*tree, kind, JournalWrite { edits: groups.concat(), read }, &files, durability)
+                    .commit_write(*tree, kind, JournalWrite { edits: groups.concat(), read, step }, &files, durability)
                     .await;
             }
             (TransactionBase::Head(tree), None) => {
@@ -289,8 +307,7 @@ impl Fs {
         if write.edits.iter().any(|edit| matches!(edit, TreeEdit::Move { .. })) {
             self.check_moves(&self.view(&tree.name).await?, &write.edits).await?;
         }
-        let is_placeholder = !is_repository && !files.is_empty() && files.iter().all(|file| file.link.size == 0);
-        let written = volume.write(tree, kind, write, is_placeholder).await?;
+        let written = volume.write(tree, kind, write).await?;
         if durability == Durability::Journal && files.iter().all(|file| file.report.is_here) {
             return Ok(written);
         }

@@ -22,7 +22,7 @@ pub use p2p_protocol::dag::PathChange;
 use p2p_protocol::{
     Cid, Codec,
     catalogue::{ContentKind, MAX_NAME_BYTES, Publication, Timeline},
-    dag::{ChildLink, DagProfile, check_new_name},
+    dag::{ChildLink, DagProfile, FileMetadata, check_new_name},
     seal::{ContentKey, RootKey, WrappedKey},
 };
 
@@ -47,6 +47,10 @@ pub(crate) enum TreeEdit {
     Remove { path: TreePath },
     /// Changes nothing, and fails unless `path` has this root, or for `None` is absent.
     Expect { path: TreePath, cid: Option<Cid> },
+    /// Changes nothing, and fails unless `path` is an empty directory.
+    ExpectEmpty { path: TreePath },
+    /// Gives the directory at `path` the mode or time that `metadata` has.
+    SetDirectory { path: TreePath, metadata: FileMetadata },
     /// Makes a change that another tree has got. Fails if this tree has changed the path in another way.
     Swap(PathChange),
     /// Gives an entry another path. With `replace`, a file may replace a file.
@@ -58,13 +62,15 @@ pub(crate) enum TreeEdit {
 }
 
 impl TreeEdit {
-    /// Returns the paths that it changes.
+    /// Returns the paths at which it puts or removes an entry.
     pub(crate) fn paths(&self) -> impl Iterator<Item = &TreePath> {
         let paths = match self {
             Self::Move { from, to, .. } => [Some(from), Some(to)],
             Self::Put { path, .. } | Self::Remove { path } | Self::MakeDirectory { path, .. } => [Some(path), None],
             Self::Swap(change) => [Some(&change.path), None],
-            Self::Expect { .. } | Self::Attributes { .. } => [None, None],
+            Self::Expect { .. } | Self::ExpectEmpty { .. } | Self::SetDirectory { .. } | Self::Attributes { .. } => {
+                [None, None]
+            }
         };
         paths.into_iter().flatten()
     }

@@ -13,14 +13,18 @@ use std::{
 use futures::{FutureExt as _, future::try_join_all};
 use p2p_node_cluster::copies::fetch::{FetchJob, FetchPurpose};
 use p2p_node_util::{boxed, lock};
-use p2p_protocol::{Cid, catalogue::WriterKind, dag::ChildLink};
+use p2p_protocol::{
+    Cid,
+    catalogue::{ContentKind, WriterKind},
+    dag::{ChildLink, FileMetadata},
+};
 use tokio::time::timeout;
 
 pub use self::{entry::FsEntry, located::ViewedEntry};
 use crate::{
     Fs, FsError, Result,
     read::PUBLISH_TIMEOUT,
-    tree::{EditableTree, Placed, TreeDraft, TreeEdit, fetch_node},
+    tree::{EditableTree, Placed, TreeDraft, TreeEdit, fetch_node, join_path},
 };
 
 /// One state of a name, which never changes. It holds no lock while it waits for a peer. Cheap to clone, and all its
@@ -105,6 +109,11 @@ impl View {
         Self { fs: fs.clone(), tree: Arc::new(tree), source, draft }
     }
 
+    /// Makes this handle's reads give up when no peer is sending.
+    pub(crate) fn impatient(self) -> Self {
+        Self { source: self.source.impatient(), ..self }
+    }
+
     /// Returns the version, without the unpublished writes.
     pub fn tree(&self) -> &EditableTree {
         &self.tree
@@ -163,6 +172,26 @@ impl View {
     /// Returns the names and links in a directory, sorted by name.
     pub(crate) async fn links(&self, path: &[String]) -> Result<Vec<(String, ChildLink)>> {
         self.read(|draft| draft.list(path).now_or_never()).await
+    }
+
+    /// Returns the mode and time of a directory that unpublished writes have changed.
+    async fn edited_metadata(&self, path: &[String]) -> Result<Option<FileMetadata>> {
+        if !lock(&self.draft).has_edits() {
+            return Ok(None);
+        }
+        self.read(|draft| draft.edited_metadata(path).now_or_never()).await
+    }
+
+    /// Like [`links`](Self::links), for a walk of the whole tree: the view does not keep a directory for that.
+    pub(crate) async fn links_in_passing(&self, path: &[String]) -> Result<Vec<(String, ChildLink)>> {
+        let directory = self.lookup(path).await?.filter(|entry| entry.kind == ContentKind::Directory);
+        let Some(entry) = directory else { return Err(FsError::NoFolder(join_path(&self.tree.name, path))) };
+        if self.edited_metadata(path).await?.is_some() {
+            return self.links(path).await;
+        }
+        let mut links = ViewedEntry { view: self.clone(), path: path.to_vec(), entry }.links().await?;
+        links.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        Ok(links)
     }
 
     /// Returns whether it holds so many directories that it should be opened anew.

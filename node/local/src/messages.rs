@@ -156,6 +156,8 @@ impl From<FsError> for Error {
                 Self::failed(message).hint("choose another name, or remove it first")
             }
             FsError::NotFolder(_) => Self::failed(message),
+            FsError::NotEmpty(_) | FsError::AtTop | FsError::InVersion(_) => Self::refused(message),
+            FsError::Unanswered(_) => Self::not_found(message),
             FsError::IntoItself(_) | FsError::BadPath { .. } => Self::usage(message),
             FsError::Changed(_) | FsError::Busy => Self::failed(message).hint("try again"),
             FsError::Unavailable(_) => Self::not_found(message).hint("try again when a machine with a copy is back"),
@@ -212,6 +214,9 @@ impl From<FolderSyncError> for Error {
         match error {
             FolderSyncError::Unreadable { .. } | FolderSyncError::Stopped => Self::failed(message),
             FolderSyncError::NotFolder(_) => Self::usage(message).hint("sync the folder that it is in"),
+            FolderSyncError::InMount(_) => {
+                Self::refused(message).hint("sync a folder on a disk, or use `p2p-node pin`")
+            }
             FolderSyncError::Unknown(_) => Self::not_found(message).hint("`p2p-node sync` lists the folders"),
             FolderSyncError::Taken { .. } => Self::refused(message)
                 .hint("a folder has one name, and a name one folder; `p2p-node sync --stop` ends that"),

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
 use p2p_node_cluster::{
-    copies::locate::LocateService,
+    copies::{fetch::ReadCache, locate::LocateService},
     names::{
         catalogue::{Catalogue, CatalogueStartError},
         catch_up,
@@ -81,8 +81,6 @@ use crate::{
 
 /// Key of the record that stores the port chosen when the default port was in use.
 const PORT_RECORD: &[u8] = b"setting/port";
-/// Size of a light machine's cache, unless its capacity is set.
-const DEFAULT_CACHE_BYTES: u64 = 2 << 30;
 /// Shutdown timeouts for background work and then for the store's last writes. A whole stop may take 10 s.
 const WORKERS_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -357,7 +355,11 @@ impl LocalNode {
             limits: CatalogueLimits::with_total(settings.catalogue_entries.unwrap_or(default_entries)),
             keyring: Some(keyring.clone()),
             data_dir: Some(settings.data_dir.as_path()),
-            cache_bytes: if store.takes_copies() { 0 } else { settings.capacity_bytes.unwrap_or(DEFAULT_CACHE_BYTES) },
+            cache_bytes: if store.takes_copies() {
+                0
+            } else {
+                settings.capacity_bytes.unwrap_or(ReadCache::DEFAULT_BYTES)
+            },
             seed,
         };
         if new_identity::is_renewed(&store, &network.local())? {

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use self::ConfirmedCopies as Copies;
 pub(crate) use self::time::rfc3339_ago;
 pub use self::{
-    access::{LoginCode, LoginLine, ShareLine},
+    access::{LoginCode, LoginLine, MountReport, ShareLine},
     household::{Alert, AlertChange, AlertEvent, AlertReceiverLine, DrillReport, MachineFolder, WhatIfReport},
     names::{OtherVersion, RemovedLine},
     network::{

@@ -12,6 +12,7 @@ mod isolation;
 mod machines;
 mod members;
 mod peers;
+mod space;
 mod verdict;
 mod what_if;
 
@@ -48,7 +49,7 @@ pub struct NodeStatus<'a> {
     services: &'a Services,
 }
 
-/// This machine's space for copies.
+/// The space of this machine or of the network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreSpace {
     /// Bytes of the stored chunks.

@@ -7,6 +7,7 @@ mod dir;
 mod handle;
 mod lease;
 mod range_lock;
+mod store_mount;
 
 pub use std::os::unix::fs::FileExt as PositionedIo;
 use std::{
@@ -30,6 +31,7 @@ pub use self::{
     handle::{FileHandle, SYNCS_TREES, sync_file},
     lease::has_writer,
     range_lock::{is_locked, is_write_locked, lock_for_reading, unlock_range},
+    store_mount::{MOUNT_SUBTYPE, is_in_store_mount},
 };
 use crate::{FileId, FileKind, FileStatus, FileSystemSpace};
 

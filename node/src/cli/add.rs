@@ -244,7 +244,10 @@ pub(super) async fn run(
         let failed = match &client {
             Some(client) => {
                 let meter = ProgressMeter::new("add", &shown, global);
-                let outcome = if (remote || special_file::descriptor(path).is_some()) && !is_stdin(path) {
+                // A daemon that read its own mount could wait for itself.
+                let is_mounted =
+                    std::path::absolute(path).is_ok_and(|path| p2p_node_platform::is_in_store_mount(&path));
+                let outcome = if (remote || is_mounted || special_file::descriptor(path).is_some()) && !is_stdin(path) {
                     remote::add(client, path, &shown, &options, &meter).await
                 } else {
                     send_request(client, path, &shown, &options, &meter).await

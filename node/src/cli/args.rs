@@ -19,6 +19,7 @@ use super::{
     help::{exit_codes, grouped_template},
     history::HistoryArgs,
     ls::LsArgs,
+    mount::MountArgs,
     network::NetworkArgs,
     peers::PeersArgs,
     pin::{PinArgs, UnpinArgs},
@@ -189,6 +190,9 @@ pub enum CliCommand {
     /// Make a link that opens a file or folder in any browser
     #[command(after_help = exit_codes(), after_long_help = SHARE)]
     Share(ShareArgs),
+    /// Show the stored files in a directory, and fetch them when they are read
+    #[command(after_help = exit_codes(), after_long_help = MOUNT)]
+    Mount(MountArgs),
     /// Print a completion script for a shell
     #[command(after_help = exit_codes(), after_long_help = COMPLETIONS)]
     Completions(CompletionsArgs),
@@ -358,6 +362,18 @@ Examples:
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 saved, but some copies were not confirmed; \
 6 out of space, the name is removed or has another writer, a first sync needs --yes, or the daemon runs as another \
 user; 7 saved, but some files could not be read or written.";
+
+const MOUNT: &str = "\
+Every program can read and write there. A file is on this machine's disk once it is closed, and on the others seconds \
+later. The hidden folder .versions at the top of each name has its past.
+It needs Linux with the package fuse3, and runs until Ctrl-C or `fusermount3 -u DIR`.
+
+Examples:
+  p2p-node mount ~/Store --cache 20GiB
+  p2p-node mount ~/Films Films
+  p2p-node mount /tmp/then Documents@yesterday
+
+Exit codes: 0 unmounted; 1 failed; 2 usage; 3 no daemon; 4 no such folder; 6 DIR is not empty, or is mounted already.";
 
 const SHARE: &str = "\
 Whoever has the link can read that file or folder without a login, and nothing else. It shows later changes too, \

@@ -27,6 +27,7 @@ use p2p_node_local::{
     },
     system_service,
 };
+use p2p_node_mount::server::MountServer;
 use p2p_node_web as http;
 use p2p_node_web::{DashboardNames, MachineInfo};
 use sd_notify::NotifyState;
@@ -513,7 +514,7 @@ async fn serve_all(
         }
     };
     tokio::join!(
-        serve(socket, node.clone(), stop.for_one_listener(), COMMANDS_GRACE),
+        serve(socket, node.clone(), MountServer::new(node.clone()).router(), stop.for_one_listener(), COMMANDS_GRACE),
         pages,
         reading,
         watching,

@@ -85,7 +85,9 @@ pub(super) async fn run(
         })?;
     }
     let umask = Some(umask());
-    if client.is_remote().await? {
+    // A daemon that wrote into its own mount could wait for itself.
+    let is_mounted = p2p_node_platform::is_in_store_mount(output_path.as_ref().unwrap_or(&directory));
+    if is_mounted || client.is_remote().await? {
         let (existing, records) = (overwrite_policy(force, merge), remote::scan_directory());
         let options =
             GetOptions { reference, output: output_path, directory, existing, umask, records, synced: Vec::new() };

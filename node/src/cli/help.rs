@@ -9,7 +9,10 @@ use super::args::CliCommand;
 const GROUPS: [(&str, &[&str]); 3] = [
     (
         "Every day",
-        &["status", "sync", "add", "get", "ls", "find", "cat", "mkdir", "mv", "rm", "pin", "unpin", "web", "share"],
+        &[
+            "status", "sync", "mount", "add", "get", "ls", "find", "cat", "mkdir", "mv", "rm", "pin", "unpin", "web",
+            "share",
+        ],
     ),
     ("Versions", &["history", "diff", "restore", "conflicts", "du", "forget"]),
     ("Machines", &["daemon", "service", "stop", "network", "peers", "what-if", "verify", "drain"]),

@@ -23,6 +23,9 @@ pub(super) const BATCH_BYTES: u64 = 16 * 1024 * 1024;
 /// How long a batch waits for the callers of the previous batch. Shorter than a sync.
 const LINGER: Duration = Duration::from_millis(2);
 
+/// A batch of this size may be from one caller: the leaf and the root of a small file. Its next write must not linger.
+const LONE_WRITER_OPERATIONS: usize = 2;
+
 static ON_IDLE: OnceLock<fn()> = OnceLock::new();
 
 /// Has each writer thread of this process call `on_idle` now and then while it has no work, so that an allocator can
@@ -133,7 +136,7 @@ impl WriterThread {
             match self.receiver.try_recv() {
                 Ok(operation) => next = Some(operation),
                 // The previous batch's callers have just got their replies and are likely to send more.
-                Err(_) if batch.len() < last => {
+                Err(_) if batch.len() < last && last > LONE_WRITER_OPERATIONS => {
                     let left = deadline.saturating_duration_since(Instant::now());
                     match self.receiver.recv_timeout(left) {
                         Ok(operation) => next = Some(operation),

@@ -34,14 +34,33 @@ impl FileBuilder {
         self.add(0, link, out);
     }
 
+    /// Adds a stored node that has a full set of leaves, as if they were added one by one. Returns `false` and adds
+    /// nothing unless such a node begins here. At least one leaf must follow, or the layout is not the standard one.
+    #[must_use]
+    pub fn add_full_node(&mut self, link: DagLink, out: &mut Vec<Chunk>) -> bool {
+        match self.levels.first().map(Vec::len) {
+            None => self.levels.push(Vec::new()),
+            Some(0) => {}
+            Some(leaves) if leaves < self.profile.width => return false,
+            Some(_) => self.fold(0, out),
+        }
+        self.add(1, link, out);
+        true
+    }
+
+    /// Makes the links of a level one node of the next.
+    fn fold(&mut self, level: usize, out: &mut Vec<Chunk>) {
+        let links = std::mem::take(&mut self.levels[level]);
+        let node = self.emit_node(&links, FileMetadata::default(), out);
+        self.add(level + 1, node, out);
+    }
+
     fn add(&mut self, level: usize, link: DagLink, out: &mut Vec<Chunk>) {
         if level == self.levels.len() {
             self.levels.push(Vec::new());
         }
         if self.levels[level].len() == self.profile.width {
-            let full = std::mem::take(&mut self.levels[level]);
-            let node = self.emit_node(&full, FileMetadata::default(), out);
-            self.add(level + 1, node, out);
+            self.fold(level, out);
         }
         self.levels[level].push(link);
     }
@@ -52,9 +71,7 @@ impl FileBuilder {
         let metadata = self.metadata;
         let mut level = 0;
         while level + 1 < self.levels.len() {
-            let links = std::mem::take(&mut self.levels[level]);
-            let node = self.emit_node(&links, FileMetadata::default(), out);
-            self.add(level + 1, node, out);
+            self.fold(level, out);
             level += 1;
         }
         let links = self.levels.pop().unwrap_or_default();

@@ -13,7 +13,7 @@ use p2p_tests::{
 use crate::{NODE, trial_with};
 
 /// The starts of the lines that are not run. The command line's own tests parse those of `p2p-node`.
-const NOT_RUN: [&str; 9] = [
+const NOT_RUN: [&str; 10] = [
     // They build and test the project.
     "cargo ",
     "scripts/",
@@ -21,6 +21,7 @@ const NOT_RUN: [&str; 9] = [
     "p2p-node daemon",
     "p2p-node service",
     // They run until they are stopped.
+    "p2p-node mount",
     "p2p-node watch",
     "rclone mount",
     // They need a browser, spare machines, or a person with the recovery code.

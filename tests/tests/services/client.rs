@@ -31,6 +31,8 @@ use p2p_node::{
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use crate::mounted::Mounted;
+
 /// The address in the requests. Nothing listens on it.
 const HOST: &str = "127.0.0.1:4280";
 
@@ -166,11 +168,12 @@ impl Client {
         self.http(Login::Friend, &format!("GET {link}?download=1"), "").await
     }
 
-    /// Reads a file in every way, and returns each reader's answer. The drive is first, because it publishes nothing.
-    pub async fn read_everywhere(&self, file: &str) -> [(&'static str, Answer<String>); 5] {
+    /// Reads a file in every way, and returns each reader's answer. The first two publish nothing.
+    pub async fn read_everywhere(&self, file: &str) -> [(&'static str, Answer<String>); 6] {
         let library = async { Ok(self.library.read(file).await?.map_ok(|piece| text(&piece)).try_collect().await?) };
         [
             ("the drive", self.http(Login::Drive, &format!("GET /dav/{file}"), "").await),
+            ("the mount", Mounted::on(self).await.read(file).await.map_err(Failure::from)),
             ("the dashboard", self.http(Login::Dashboard, &format!("GET /content/{file}"), "").await),
             ("cat", self.cat(file).await),
             ("the library", library.await),

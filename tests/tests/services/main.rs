@@ -16,6 +16,8 @@ mod laws;
 mod lookups;
 mod machines;
 mod model;
+mod mounted;
+mod mounts;
 mod retention;
 mod retention_days;
 mod rollout;

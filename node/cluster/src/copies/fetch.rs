@@ -4,6 +4,7 @@
 //! requests of a reader, so that it can balance them across peers. The task starts at the first local miss and ends
 //! with the last clone of its job.
 
+mod asked;
 mod driver;
 mod manifest_diff;
 mod node_cache;
@@ -22,7 +23,7 @@ use std::{
 use bytes::Bytes;
 use p2p_node_net::Network;
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
+use p2p_node_util::{blocking::BlockingPool, boxed, worker::TaskGroup};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Multihash, PeerId,
     dag::DagNode,
@@ -31,6 +32,7 @@ use p2p_protocol::{
 use tokio::{sync::Mutex, time::Instant};
 
 use self::{
+    asked::AskedPeers,
     driver::{FetchPeers, FetchQueue, PeerFetchError, driver},
     node_cache::NodeCache,
 };
@@ -44,6 +46,11 @@ use super::{
 const PROVIDERS_TTL: Duration = Duration::from_secs(10);
 /// Timeout of a DHT provider lookup.
 const PROVIDERS_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// After this time an [impatient](FetchJob::impatient) reader gives up on a chunk as soon as its peers have been
+/// silent for [`SILENCE`]. The two leave a drive two of its ten seconds.
+const PATIENCE: Duration = Duration::from_secs(5);
+const SILENCE: Duration = Duration::from_secs(3);
 
 /// Failure to fetch a chunk.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -176,7 +183,7 @@ pub enum FetchPurpose {
     Work,
     /// Work that no user waits for, which does not activate the background throttle.
     Background,
-    /// A user's read, which a light machine caches.
+    /// A user's read, which goes into the cache.
     Read,
     /// A drill, which uses nothing that this machine has.
     Drill,
@@ -188,6 +195,7 @@ pub struct FetchJob {
     inner: Arc<FetchJobInner>,
     /// The decryption key and the pool on which decryption runs.
     key: Option<(ContentKey, BlockingPool)>,
+    is_impatient: bool,
 }
 
 /// State shared by the clones of a `FetchJob`.
@@ -199,6 +207,7 @@ struct FetchJobInner {
     replicas: u8,
     /// Request queue of the driver, once that has started.
     queue: OnceLock<FetchQueue>,
+    asked: AskedPeers,
 }
 
 impl FetchJobInner {
@@ -206,7 +215,13 @@ impl FetchJobInner {
     fn queue(&self) -> &FetchQueue {
         self.queue.get_or_init(|| {
             let (fetch, publishers) = (self.fetch.clone(), self.publishers.clone());
-            let deps = FetchDeps { fetch, root: self.root, publishers, providers: Mutex::new(None) };
+            let deps = FetchDeps {
+                fetch,
+                root: self.root,
+                publishers,
+                providers: Mutex::new(None),
+                asked: self.asked.clone(),
+            };
             let (queue, serving) = driver(Arc::new(deps), self.replicas);
             drop(self.fetch.workers.task(serving));
             queue
@@ -241,9 +256,17 @@ impl FetchService {
         Self { read_cache, ..self }
     }
 
-    /// Returns the cache of a light machine.
+    /// Returns the cache of a machine that is light or has had a mount.
     pub fn read_cache(&self) -> Option<Arc<ReadCache>> {
-        self.read_cache.clone()
+        self.read_cache.clone().filter(|cache| cache.is_on())
+    }
+
+    /// Turns the cache on, with a limit in bytes or else the usual one. That lasts until the next call.
+    #[boxed]
+    pub async fn size_read_cache(&self, max_bytes: Option<u64>) {
+        if let Some(cache) = &self.read_cache {
+            cache.resize(max_bytes).await;
+        }
     }
 
     /// Returns a handle whose fetches have another purpose.
@@ -254,8 +277,15 @@ impl FetchService {
 
     /// Starts a read of `root`. The `replicas` nearest peers are asked first; `publishers` are a fallback.
     pub fn begin(&self, root: Cid, publishers: Vec<PeerId>, replicas: u8) -> FetchJob {
-        let inner = FetchJobInner { fetch: self.clone(), root, publishers, replicas, queue: OnceLock::new() };
-        FetchJob { inner: Arc::new(inner), key: None }
+        let inner = FetchJobInner {
+            fetch: self.clone(),
+            root,
+            publishers,
+            replicas,
+            queue: OnceLock::new(),
+            asked: AskedPeers::default(),
+        };
+        FetchJob { inner: Arc::new(inner), key: None, is_impatient: false }
     }
 }
 
@@ -264,6 +294,25 @@ impl FetchJob {
     #[must_use]
     pub fn with_key(self, key: ContentKey, blocking: BlockingPool) -> Self {
         Self { key: Some((key, blocking)), ..self }
+    }
+
+    /// Makes a chunk count as not found after eight seconds, unless a peer that is being asked is still sending.
+    #[must_use]
+    pub fn impatient(self) -> Self {
+        Self { is_impatient: true, ..self }
+    }
+
+    /// Asks the peers for a chunk. Boxed, so that the futures of other readers stay small.
+    #[boxed]
+    async fn request_impatiently(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
+        let silence = async {
+            tokio::time::sleep(PATIENCE).await;
+            self.inner.asked.wait_for_silence(&self.inner.fetch.transfer, SILENCE).await
+        };
+        tokio::select! {
+            answer = self.inner.queue().request(cid, bytes) => answer,
+            asked = silence => Err(FetchError::NotFound { cid, asked }),
+        }
     }
 
     /// Returns a verified chunk and the peer that supplied it (this node for a local read). Callers must bound their
@@ -285,6 +334,7 @@ impl FetchJob {
             FetchPurpose::Background => {}
             FetchPurpose::Drill => return self.inner.queue().request(cid, bytes).await,
         }
+        let read_cache = read_cache.as_ref().filter(|cache| cache.is_on());
         let failure = match store.get(&cid.hash).await {
             Ok(Some(chunk)) => match with_cid(cid, chunk) {
                 Some(chunk) => return Ok((chunk, network.local())),
@@ -301,7 +351,11 @@ impl FetchJob {
         {
             return Ok((chunk, network.local()));
         }
-        let fetched = match self.inner.queue().request(cid, bytes).await {
+        let answer = match self.is_impatient {
+            true => self.request_impatiently(cid, bytes).await,
+            false => self.inner.queue().request(cid, bytes).await,
+        };
+        let fetched = match answer {
             Err(why @ FetchError::NotFound { .. }) => return Err(failure.unwrap_or(why)),
             answer => answer?,
         };
@@ -386,6 +440,7 @@ struct FetchDeps {
     publishers: Vec<PeerId>,
     /// Time and result of the last DHT provider lookup for the root.
     providers: Mutex<Option<(Instant, Vec<PeerId>)>>,
+    asked: AskedPeers,
 }
 
 impl FetchDeps {
@@ -441,6 +496,7 @@ impl FetchPeers for FetchDeps {
     }
 
     async fn ask(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, PeerFetchError> {
+        let _asking = self.asked.begin(peer);
         match self.fetch.transfer.fetch_all(peer, cids).await {
             Ok(chunks) => Ok(chunks),
             // The session has already banned the peer.

@@ -477,6 +477,11 @@ impl TransferService {
         }
     }
 
+    /// Returns when the last bytes of an answer came from `peer`, if it has an open session.
+    pub(crate) fn last_received(&self, peer: PeerId) -> Option<Instant> {
+        self.shared.slot(peer).usable_session(None).map(|session| session.last_received())
+    }
+
     /// Returns the bytes sent and received since startup, over all frames of inbound and outbound sessions.
     pub fn transferred(&self) -> (u64, u64) {
         let [direct, relayed] = self.transferred_by_path();

@@ -12,6 +12,7 @@ pub(super) struct WalkStats {
     pub(super) excluded: u64,
     pub(super) mounts: u64,
     pub(super) own_data: bool,
+    pub(super) store_mount: bool,
     pub(super) external_links: u64,
     /// Entries whose extended attributes are too large to be stored.
     pub(super) large_attributes: u64,
@@ -47,6 +48,9 @@ impl WalkStats {
         }
         if self.own_data {
             parts.push("this machine's own data directory".to_owned());
+        }
+        if self.store_mount {
+            parts.push("the mounted store".to_owned());
         }
         if self.excluded > 0 {
             parts.push(format!("{} excluded by patterns", self.excluded));

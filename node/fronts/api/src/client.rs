@@ -24,6 +24,7 @@ use super::{
     encoding::ContentPiece,
     frames::{self, DecodedFrame},
     socket,
+    upgrade::RawConnection,
     wire::{self, ApiEvent},
 };
 use crate::commands::ApiCommand;
@@ -94,7 +95,7 @@ impl ApiClient {
     ) -> Result<ApiResponse> {
         let options = ascii_json(command)?;
         let body = BodyExt::boxed_unsync(StreamBody::new(content.map_ok(Frame::data)));
-        let request = post::<V>().header(wire::OPTIONS_HEADER, options).body(body).map_err(request_error)?;
+        let request = post(V::PATH).header(wire::OPTIONS_HEADER, options).body(body).map_err(request_error)?;
         self.send(request).await
     }
 
@@ -104,10 +105,18 @@ impl ApiClient {
         Ok(ContentStream { answer, reader: frames::FrameDecoder::default() })
     }
 
+    /// Opens a connection that speaks `protocol`.
+    pub async fn upgrade(&self, protocol: &str) -> Result<RawConnection> {
+        let request = post(protocol).header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
+        let mut answer = self.send(request.body(RequestBody::default()).map_err(request_error)?).await?;
+        Ok(Box::new(TokioIo::new(hyper::upgrade::on(&mut answer.body).await.map_err(connection_error)?)))
+    }
+
     async fn request_json<V: ApiCommand>(&self, command: &V) -> Result<ApiResponse> {
         let body = serde_json::to_vec(command).map_err(request_error)?;
         let body = Full::new(Bytes::from(body)).map_err(|never| match never {}).boxed_unsync();
-        let request = post::<V>().header(header::CONTENT_TYPE, "application/json").body(body).map_err(request_error)?;
+        let request =
+            post(V::PATH).header(header::CONTENT_TYPE, "application/json").body(body).map_err(request_error)?;
         self.send(request).await
     }
 
@@ -115,7 +124,7 @@ impl ApiClient {
         let (stream, _) = socket::connect(&self.data_dir).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(connection_error)?;
         let connection = AbortOnDropHandle::new(tokio::spawn(async move {
-            if let Err(error) = connection.await {
+            if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "the connection to the daemon ended early");
             }
         }));
@@ -131,12 +140,13 @@ impl ApiClient {
             .unwrap_or("an unknown version")
             .to_owned();
         let answer = ApiResponse { body: response, version, _connection: connection };
-        if answer.body.status() == StatusCode::OK { Ok(answer) } else { Err(answer.into_error().await) }
+        let is_accepted = matches!(answer.body.status(), StatusCode::OK | StatusCode::SWITCHING_PROTOCOLS);
+        if is_accepted { Ok(answer) } else { Err(answer.into_error().await) }
     }
 }
 
-fn post<V: ApiCommand>() -> hyper::http::request::Builder {
-    Request::post([wire::PREFIX, V::PATH].concat())
+fn post(path: &str) -> hyper::http::request::Builder {
+    Request::post([wire::PREFIX, path].concat())
         .header(header::HOST, "localhost")
         .header(wire::VERSION_HEADER, wire::VERSION)
 }

@@ -17,6 +17,7 @@ pub mod request_tracing;
 pub mod routes;
 pub mod server;
 pub mod socket;
+pub mod upgrade;
 pub mod wire;
 
 #[cfg(test)]

@@ -81,9 +81,9 @@ impl HttpListener for ApiSocket {
     }
 }
 
-/// Serves the commands of `node` on `socket`; see [`accept_loop`].
-pub async fn serve<N: CommandHandler>(socket: ApiSocket, node: N, stop: ServerShutdown, grace: Duration) {
-    let router = routes::router(node, stop.clone());
+/// Serves the commands of `node` and `more` routes on `socket`; see [`accept_loop`].
+pub async fn serve<N: CommandHandler>(socket: ApiSocket, node: N, more: Router, stop: ServerShutdown, grace: Duration) {
+    let router = routes::router(node, stop.clone()).merge(more);
     accept_loop(socket, router, stop, grace).await;
 }
 
@@ -146,7 +146,8 @@ async fn serve_connection(
         .header_read_timeout(HEAD_TIMEOUT)
         .max_headers(MAX_HEADERS)
         .max_buf_size(BUFFER_BYTES)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
     let mut connection = std::pin::pin!(connection);
     let outcome = tokio::select! {
         outcome = connection.as_mut() => outcome,

@@ -298,7 +298,8 @@ impl ApiFixture {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
         let socket = ApiSocket::bind(dir.path()).await.expect("the socket binds in a fresh directory");
         let (fake, stop) = (FakeNode::default(), ServerShutdown::default());
-        let task = tokio::spawn(serve(socket, fake.clone(), stop.clone(), Duration::from_millis(100)));
+        let task =
+            tokio::spawn(serve(socket, fake.clone(), axum::Router::new(), stop.clone(), Duration::from_millis(100)));
         Self { fake, client: ApiClient::new(dir.path()), stop, task, dir }
     }
 

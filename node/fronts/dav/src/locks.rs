@@ -101,7 +101,7 @@ impl DavLocks {
     pub(super) fn tell(&self, transaction: &mut Transaction, path: &[String]) {
         let path = composed_path(path);
         if let Some(root) = self.live().iter().find(|lock| lock.path == path).and_then(|lock| lock.read) {
-            transaction.has_read(&path[1..], root);
+            transaction.has_read(&path[1..], Some(root));
         }
     }
 

@@ -209,8 +209,8 @@ impl ZipStreamer {
 
     async fn append_file(&mut self, path: &str, found: &ViewedEntry) -> Result<()> {
         let file = &found.entry;
-        let (mode, mut pieces) = match found.link_target().await? {
-            Some(target) => (0o120_777, stream::iter([Ok(target.into())]).boxed()),
+        let (mode, mut pieces) = match file.target.clone() {
+            Some(target) => (0o120_777, stream::iter([Ok(target)]).boxed()),
             None => {
                 let permissions = file.annotation.metadata.mode.unwrap_or(0o644) & 0o777;
                 (0o100_000 | permissions, self.fs.open(file, 0, file.content.size).await?)

@@ -7,7 +7,7 @@ use p2p_node_util::lock;
 use p2p_protocol::catalogue::SoleWriter;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::JournalEntry;
+use super::{JournalEntry, WriteStep};
 use crate::{
     CopyWait, FsError, Receipt, Result,
     commit::EditSource,
@@ -19,6 +19,10 @@ use crate::{
 const QUIET: Duration = Duration::from_secs(2);
 /// The same for a two-way name, whose saves are to be on the other disks within three seconds.
 const TWO_WAY_QUIET: Duration = Duration::from_secs(1);
+/// The same after the [last step](WriteStep::Last) of a save, which other mounts are to show within two seconds.
+const MOUNT_QUIET: Duration = Duration::from_millis(400);
+/// Least time from one version to the next that [`MOUNT_QUIET`] allows. Every version stays for a day.
+const MOUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// Age at which a write is published although others follow. That leaves 2 s of the promised ten for the copies.
 const MAX_AGE: Duration = Duration::from_secs(8);
 /// Writes per version, which bounds the directories that its draft holds.
@@ -63,6 +67,7 @@ impl Volume {
         let quiet = if self.fs.two_way_versions(&self.name).is_some() { TWO_WAY_QUIET } else { QUIET };
         let mut pause = MIN_PAUSE;
         loop {
+            let previous = self.publisher.lock().await.last.as_ref().map(|(_, at)| *at);
             let due = {
                 let mut state = self.state.lock().await;
                 let times = state.journal.iter().map(|entry| entry.at);
@@ -70,7 +75,11 @@ impl Volume {
                     state.has_publisher_task = false;
                     return;
                 };
-                (first + MAX_AGE).min(last + quiet)
+                let settled = match state.journal.iter().all(|entry| entry.step == WriteStep::Last) {
+                    true => (last + MOUNT_QUIET).max(previous.map_or(last, |at| at + MOUNT_INTERVAL)),
+                    false => last + quiet,
+                };
+                settled.min(first + MAX_AGE)
             };
             if due > Instant::now() {
                 sleep_until(due).await;
@@ -177,7 +186,7 @@ impl Volume {
                 (entry.at.elapsed() < MAX_AGE || uploads.contains(path))
                     && !(1..=path.len()).any(|end| changed_later.contains(&path[..end]))
             };
-            if entry.is_placeholder && entry.sequence > state.published && paths.iter().all(waits) {
+            if entry.step == WriteStep::Placeholder && entry.sequence > state.published && paths.iter().all(waits) {
                 held.push(entry.clone());
             } else {
                 changed_later.extend(paths);

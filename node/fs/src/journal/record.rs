@@ -3,11 +3,19 @@
 //! A move cannot be applied twice. So each version names the last entry that it contains, and a start skips those.
 
 use bytes::Bytes;
+use p2p_node_platform::FileTime;
 use p2p_node_store::{Store, StoreError};
-use p2p_protocol::{Cid, catalogue::WriterKind, dag::ChildLink, replication::LocalTime, seal::WrappedKey};
+use p2p_protocol::{
+    Cid,
+    catalogue::WriterKind,
+    dag::{ChildLink, FileMetadata},
+    replication::LocalTime,
+    seal::WrappedKey,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::WriteStep;
 use crate::{
     records::{self, JOURNAL},
     tree::{EditableTree, TreeEdit, TreePath, WhenTaken},
@@ -29,8 +37,8 @@ pub(crate) struct JournalEntry {
     pub(crate) edits: Vec<TreeEdit>,
     /// When this run made or loaded it.
     pub(crate) at: Instant,
-    /// Whether it only puts an empty file. This is not saved.
-    pub(crate) is_placeholder: bool,
+    /// This is not saved.
+    pub(crate) step: WriteStep,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,6 +52,12 @@ struct JournalRecord {
     edits: Vec<RecordedEdit>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     expects: Vec<(TreePath, Option<String>)>,
+    /// The directories that must be empty before the edits. An earlier release skips this field and the next.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    empty: Vec<TreePath>,
+    /// The modes and times that directories get after the edits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    directories: Vec<(TreePath, Option<u32>, Option<FileTime>)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -84,13 +98,24 @@ impl JournalEntry {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
+        let mut empty = Vec::new();
+        let mut directories = Vec::new();
         let recorded = |edit| match edit {
             TreeEdit::Put { path, link, .. } => Some(RecordedEdit::Put(path, link.cid.to_string(), link.tsize)),
             TreeEdit::Remove { path } => Some(RecordedEdit::Remove(path)),
             TreeEdit::Move { from, to, .. } => Some(RecordedEdit::Move(from, to)),
             TreeEdit::MakeDirectory { path, parents } => Some(RecordedEdit::Directory(path, parents)),
+            TreeEdit::ExpectEmpty { path } => {
+                empty.push(path);
+                None
+            }
+            TreeEdit::SetDirectory { path, metadata } => {
+                directories.push((path, metadata.mode, metadata.mtime));
+                None
+            }
             TreeEdit::Expect { .. } | TreeEdit::Swap(_) | TreeEdit::Attributes { .. } => None,
         };
+        let edits = self.edits.iter().cloned().filter_map(recorded).collect();
         let record = JournalRecord {
             name: self.name.clone(),
             sequence: self.sequence,
@@ -98,14 +123,18 @@ impl JournalEntry {
             key: self.wrapped_key.map(Vec::from),
             replicas: self.replicas,
             time: self.time.0,
-            edits: self.edits.iter().cloned().filter_map(recorded).collect(),
+            edits,
+            empty,
+            directories,
             expects: self.expects.iter().map(|(path, cid)| (path.clone(), cid.map(|cid| cid.to_string()))).collect(),
         };
         records::encode(&record)
     }
 
     fn decode(record: JournalRecord) -> Option<Self> {
-        let JournalRecord { name, sequence, kind, key, replicas, time, edits, expects } = record;
+        let JournalRecord { name, sequence, kind, key, replicas, time, edits, expects, empty, directories } = record;
+        let before = empty.into_iter().map(|path| Some(TreeEdit::ExpectEmpty { path }));
+        let set = |(path, mode, mtime)| Some(TreeEdit::SetDirectory { path, metadata: FileMetadata { mode, mtime } });
         let expect = |(path, cid): (_, Option<String>)| Some((path, cid.map(|cid| cid.parse()).transpose().ok()?));
         let edit = |recorded| {
             Some(match recorded {
@@ -125,9 +154,12 @@ impl JournalEntry {
             replicas,
             time: LocalTime(time),
             expects: expects.into_iter().map(expect).collect::<Option<_>>()?,
-            edits: edits.into_iter().map(edit).collect::<Option<_>>()?,
+            edits: before
+                .chain(edits.into_iter().map(edit))
+                .chain(directories.into_iter().map(set))
+                .collect::<Option<_>>()?,
             at: Instant::now(),
-            is_placeholder: false,
+            step: WriteStep::Any,
         })
     }
 }

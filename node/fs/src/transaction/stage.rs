@@ -13,17 +13,19 @@ use p2p_node_content::{
     ingest::{AddPlan, AnnotationMaker, CompleteDag, IngestOutcome, PreviousEntry, PreviousVersion, ReadOptions},
     inspect::Inspect,
 };
+use p2p_node_platform::FileTime;
 use p2p_node_util::{boxed, lock, progress::JobProgress};
 use p2p_protocol::{
-    Cid,
-    dag::{ChildLink, DagLink, DagProfile, FileAnnotation},
+    Chunk, Cid,
+    catalogue::WriterKind,
+    dag::{ChildLink, DagLink, DagProfile, FileAnnotation, FileMetadata, symlink_with_profile},
     seal::ContentKey,
 };
 use tokio::{io::AsyncRead, sync::watch};
 
 use super::{KeyChoice, Transaction, TransactionBase};
 use crate::{
-    Author, Fs, FsEntry, FsError, Result,
+    Fs, FsEntry, FsError, Result,
     commit::NewRoot,
     tree::{TreePath, check_new_path, composed_path, join_path},
     volume::Volume,
@@ -49,6 +51,12 @@ pub struct StagedFile {
     pub(super) report: ReplicationReport,
     /// Lasts until the file is put, so that its placeholder is not published just before.
     _upload: Option<UploadNote>,
+}
+
+impl StagedFile {
+    pub(super) fn new(link: DagLink, report: ReplicationReport) -> Self {
+        Self { link, report, _upload: None }
+    }
 }
 
 /// Lists a path among the uploads until it is dropped.
@@ -180,17 +188,34 @@ impl Transaction {
     /// Fails if the attributes are too long, or if the store does.
     #[boxed]
     pub async fn annotate(&self, file: &FsEntry, annotation: &FileAnnotation) -> Result<StagedFile> {
-        let profile = self.key().into_iter().fold(DagProfile::STANDARD, DagProfile::with_key);
         let (root, link) =
-            annotation.wrap(file.content, &profile).ok_or_else(|| FsError::TooLarge(file.name.clone()))?;
+            annotation.wrap(file.content, &self.profile()).ok_or_else(|| FsError::TooLarge(file.name.clone()))?;
+        self.stage_root(root, link).await
+    }
+
+    /// Stores a symbolic link.
+    pub(crate) async fn symlink(&self, target: &[u8], mtime: Option<FileTime>) -> Result<StagedFile> {
+        let made = symlink_with_profile(target, FileMetadata { mode: None, mtime }, &self.profile());
+        let (root, link) = made.map_err(|why| FsError::BadPath { path: "a link".to_owned(), why: why.to_string() })?;
+        self.stage_root(root, link).await
+    }
+
+    pub(super) fn profile(&self) -> DagProfile {
+        self.key().into_iter().fold(DagProfile::STANDARD, DagProfile::with_key)
+    }
+
+    async fn stage_root(&self, root: Chunk, link: DagLink) -> Result<StagedFile> {
         let job = self.fs.deps.replicate.begin_staging(self.staging()).await;
         job.submit(root).await?;
-        Ok(StagedFile { link, report: job.finish().await?, _upload: None })
+        Ok(StagedFile::new(link, job.finish().await?))
     }
 
     /// A drive answers as fast as a local disk, and its copies are made with the version.
-    fn staging(&self) -> ReplicationOptions {
-        ReplicationOptions { local: self.author == Author::Drive, ..self.wait.replication(self.replicas()) }
+    pub(super) fn staging(&self) -> ReplicationOptions {
+        ReplicationOptions {
+            local: self.author.kind() == Some(WriterKind::Drive),
+            ..self.wait.replication(self.replicas())
+        }
     }
 }
 

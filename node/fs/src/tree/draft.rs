@@ -11,7 +11,7 @@ use p2p_node_content::inspect::{ReadError, dag_error, fetch_error};
 use p2p_node_util::{lock, plain_text::unicode_forms};
 use p2p_protocol::{
     Chunk, Cid, Codec, Multihash,
-    dag::{ChildLink, DagError, DagProfile, DirectoryEditor, MAX_ENTRIES, decode, links},
+    dag::{ChildLink, DagError, DagProfile, DirectoryEditor, FileMetadata, MAX_ENTRIES, decode, links},
     seal::{ContentKey, OVERHEAD_BYTES},
 };
 
@@ -257,6 +257,25 @@ impl<S: ChunkSource> TreeDraft<S> {
         })
     }
 
+    /// Returns the mode and time of the directory at `path` if a stored root does not have them, or its entries.
+    pub(crate) async fn edited_metadata(&mut self, path: &[String]) -> Result<Option<FileMetadata>> {
+        let found = match path {
+            [] => Some((Vec::new(), self.root)),
+            _ => self.find(path).await?.map(|(path, link)| (path, link.cid)),
+        };
+        let Some((path, cid)) = found else { return Ok(None) };
+        if !self.has_made(cid) && !self.open.get(&path).is_some_and(|open| open.is_changed) {
+            return Ok(None);
+        }
+        let path = self.open_directory(&path, false).await?;
+        Ok(Some(self.open[&path].editor.metadata))
+    }
+
+    /// Returns whether any edit has been applied.
+    pub(crate) fn has_edits(&self) -> bool {
+        self.is_touched
+    }
+
     fn is_edited(&self, path: &[String]) -> bool {
         let mut inside = self.open.range(path.to_vec()..).take_while(|(open, _)| open.starts_with(path));
         inside.any(|(_, open)| open.is_changed)
@@ -311,6 +330,18 @@ impl<S: ChunkSource> TreeDraft<S> {
             }
             TreeEdit::Expect { path, cid } if self.exact_cid(path).await? == *cid => Ok(path.clone()),
             TreeEdit::Expect { path, .. } => Err(FsError::Changed(self.shown(path))),
+            TreeEdit::ExpectEmpty { path } => {
+                let path = self.open_directory(path, false).await?;
+                let editor = &self.open[&path].editor;
+                let is_empty = editor.entries().is_empty() && editor.unread_shards().is_empty();
+                if is_empty { Ok(path) } else { Err(FsError::NotEmpty(self.shown(&path))) }
+            }
+            TreeEdit::SetDirectory { path, metadata } => {
+                let path = self.open_directory(path, false).await?;
+                let old = &mut self.change(&path).metadata;
+                *old = FileMetadata { mode: metadata.mode.or(old.mode), mtime: metadata.mtime.or(old.mtime) };
+                Ok(path)
+            }
             TreeEdit::Attributes { path, .. } => Ok(path.clone()),
             TreeEdit::Swap(change) => self.swap(change.clone()).await.map(|()| change.path.clone()),
             TreeEdit::Move { from, to, replace } => self.rename(from, to, *replace).await,

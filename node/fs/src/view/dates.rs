@@ -3,12 +3,13 @@
 //! An entry's date is that of the oldest version that has it unchanged. Versions are thinned, so this machine records
 //! the date when it first shows it. The record ends with the entry.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
 use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{Cid, catalogue::Publication};
+use tokio::time::timeout;
 
 use super::{FsEntry, View};
 use crate::records::DATES;
@@ -17,6 +18,8 @@ use crate::records::DATES;
 const HASH_BYTES: usize = 8;
 /// The newest versions that are all examined. Older ones are sampled at doubling distances.
 const EXAMINED_VERSIONS: usize = 16;
+/// How long an older version is waited for. A pinned folder must open while the machines with its past are silent.
+const OLD_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn short_hash(text: &str) -> [u8; HASH_BYTES] {
     blake3::hash(composed(text).as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default()
@@ -94,9 +97,8 @@ impl View {
             let Some(tree) = self.fs.open_version(version).ok().filter(|_| !unchanged.is_empty()) else { return };
             let view = View::of(&self.fs, tree);
             for entry in std::mem::take(&mut unchanged) {
-                let Ok(link) = view.link(&[directory, std::slice::from_ref(&entry.name)].concat()).await else {
-                    return;
-                };
+                let path = [directory, std::slice::from_ref(&entry.name)].concat();
+                let Ok(Ok(link)) = timeout(OLD_VERSION_TIMEOUT, view.link(&path)).await else { return };
                 if link.is_some_and(|link| link.cid == entry.link.cid) {
                     entry.modified = entry.modified.min(seconds);
                     unchanged.push(entry);

@@ -40,6 +40,8 @@ pub struct FsEntry {
     pub annotation: FileAnnotation,
     /// Its time in Unix seconds. Without a stored one it is that of the version, until [`View::date`] has set it.
     pub modified: i64,
+    /// The target of a symbolic link.
+    pub target: Option<Bytes>,
     source: FetchJob,
 }
 
@@ -51,7 +53,23 @@ impl View {
     #[boxed]
     pub async fn lookup(&self, path: &[String]) -> Result<Option<FsEntry>> {
         let Some(link) = self.link(path).await? else { return Ok(None) };
-        self.describe(path.last().unwrap_or(&self.tree.name).clone(), link).await.map(Some)
+        self.describe_at(path.to_vec(), link).await.map(Some)
+    }
+
+    /// Like [`describe`](Self::describe), with the mode and time that unpublished writes have given a directory.
+    async fn describe_at(&self, path: TreePath, link: ChildLink) -> Result<FsEntry> {
+        let name = path.last().unwrap_or(&self.tree.name).clone();
+        let edited = if link.cid.codec == Codec::Raw { None } else { self.edited_metadata(&path).await? };
+        let mut entry = FsEntry::read(self.source.clone(), name, link, edited.is_some(), self.published()).await?;
+        if let Some(metadata) = edited {
+            entry.annotation.metadata = metadata;
+            entry.modified = metadata.mtime.map_or(entry.modified, |(seconds, _)| seconds);
+        }
+        Ok(entry)
+    }
+
+    fn published(&self) -> i64 {
+        (self.tree.head.time_milliseconds / 1000).cast_signed()
     }
 
     /// Returns all entries of a directory, sorted by name.
@@ -60,8 +78,13 @@ impl View {
     /// Fails if any of them cannot be read, because clients take a missing entry for a deleted one.
     #[boxed]
     pub async fn list(&self, path: &[String]) -> Result<Vec<FsEntry>> {
-        let links = stream::iter(self.links(path).await?);
-        links.map(|(name, link)| self.describe(name, link)).buffered(CONCURRENT_READS).try_collect().await
+        self.describe_all(path, self.links(path).await?).await
+    }
+
+    /// Describes some of the `links` of the directory at `path`.
+    pub(crate) async fn describe_all(&self, path: &[String], links: Vec<(String, ChildLink)>) -> Result<Vec<FsEntry>> {
+        let describe = |(name, link)| self.describe_at([path, &[name]].concat(), link);
+        stream::iter(links).map(describe).buffered(CONCURRENT_READS).try_collect().await
     }
 
     /// Returns a path below the directory `top` whose entry is `wanted`. Directories with long names are searched
@@ -100,8 +123,7 @@ impl View {
 
     pub(super) async fn describe(&self, name: String, link: ChildLink) -> Result<FsEntry> {
         let is_unstored = lock(&self.draft).has_made(link.cid);
-        let published = (self.tree.head.time_milliseconds / 1000).cast_signed();
-        FsEntry::read(self.source.clone(), name, link, is_unstored, published).await
+        FsEntry::read(self.source.clone(), name, link, is_unstored, self.published()).await
     }
 }
 
@@ -117,6 +139,7 @@ impl FsEntry {
     async fn read(source: FetchJob, name: String, link: ChildLink, is_unstored: bool, published: i64) -> Result<Self> {
         let mut content = DagLink { cid: link.cid, size: link.tsize, tsize: link.tsize };
         let (mut kind, mut annotation) = (ContentKind::File, FileAnnotation::default());
+        let mut target = None;
         if is_unstored {
             kind = ContentKind::Directory;
         } else if link.cid.codec != Codec::Raw {
@@ -131,11 +154,14 @@ impl FsEntry {
                 }
                 DagNode::File { .. } | DagNode::Leaf(_) => {}
                 DagNode::Directory { .. } | DagNode::Shard { .. } => kind = ContentKind::Directory,
-                DagNode::Symlink { .. } => kind = ContentKind::Symlink,
+                DagNode::Symlink { target: stored, .. } => {
+                    kind = ContentKind::Symlink;
+                    target = Some(stored);
+                }
             }
         }
         let modified = annotation.metadata.mtime.map_or(published, |(seconds, _)| seconds);
-        Ok(FsEntry { name, kind, link, content, annotation, modified, source })
+        Ok(FsEntry { name, kind, link, content, annotation, modified, target, source })
     }
 }
 

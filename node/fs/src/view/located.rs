@@ -5,7 +5,7 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication},
-    dag::{ChildLink, DagNode, decode},
+    dag::ChildLink,
 };
 
 use super::{FsEntry, View};
@@ -96,16 +96,6 @@ impl ViewedEntry {
     pub async fn child(&self, name: String, link: ChildLink) -> Result<Self> {
         let path = [&self.path, std::slice::from_ref(&name)].concat();
         Ok(Self { view: self.view.clone(), path, entry: self.view.describe(name, link).await? })
-    }
-
-    /// Returns the target if this is a symbolic link. Fails if it cannot be read.
-    #[boxed]
-    pub async fn link_target(&self) -> Result<Option<Vec<u8>>> {
-        if self.entry.kind != ContentKind::Symlink {
-            return Ok(None);
-        }
-        let node = decode(&self.entry.resolve().await?.chunk);
-        Ok(if let Ok(DagNode::Symlink { target, .. }) = node { Some(target.to_vec()) } else { None })
     }
 
     /// Returns why a command could not change this, if so.

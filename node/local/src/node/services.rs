@@ -189,7 +189,7 @@ impl Services {
         let mut cache = None;
         if let Some(data_dir) = data_dir {
             let opened = ReadCache::open(data_dir.join("cache"), cache_bytes, store.clone(), workers.group()).await;
-            cache = opened.map_err(StoreError::from)?;
+            cache = Some(opened.map_err(StoreError::from)?);
         }
         replicate.start_outbox(cache.clone(), keyring.as_ref().is_some_and(|keys| keys.current().is_private()));
         let fetch =

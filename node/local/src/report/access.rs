@@ -1,4 +1,4 @@
-//! The JSON about links for friends and the logins of phones.
+//! The JSON about links for friends, the logins of phones, and mounts.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,4 +39,15 @@ pub struct LoginLine {
     pub created: String,
     /// When it last used the dashboard.
     pub last_seen: String,
+}
+
+/// Output of `mount`, once the files are there.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MountReport {
+    /// The absolute path of the mount point.
+    pub directory: String,
+    /// What is mounted, or null for all names.
+    pub reference: Option<String>,
+    /// Whether changes are refused.
+    pub read_only: bool,
 }

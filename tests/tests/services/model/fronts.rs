@@ -32,6 +32,7 @@ use super::{
 use crate::{
     client::{Answer, Client, Failure, Login, Tree},
     machines::files_below,
+    mounted::Mounted,
 };
 
 /// How long the user waits for an operation before interrupting it.
@@ -365,6 +366,36 @@ pub async fn drive_put(world: &mut World, step: &Step) -> Verdict {
 pub async fn drive_delete(world: &mut World, step: &Step) -> Verdict {
     let (client, Some(path)) = (world.client(step), world.existing_path(step)) else { return Ok(()) };
     let call = async { client.http(Login::Drive, &format!("DELETE /dav/{}/{path}", step.name), "").await.map(drop) };
+    world.attempt(step, change(Way::Drive, [(&path, None)], true), call).await.map(drop)
+}
+
+pub async fn mount_write(world: &mut World, step: &Step) -> Verdict {
+    let mounted = Mounted::on(&world.client(step)).await;
+    let content = world.record.new_content();
+    let file = format!("{}/{}", step.name, step.path);
+    let intent = change(Way::Drive, [(step.path, Some(&content))], world.exists(step));
+    let call = async move {
+        match (mounted.write(&file, &content).await.map_err(Failure::from), file.rsplit_once('/')) {
+            (Err(Failure { status: Some(404), .. }), Some((folder, _))) if step.path.contains('/') => {
+                mounted.mkdir(folder).await?;
+                mounted.write(&file, &content).await.map_err(|fault| undecided(fault.into()))
+            }
+            (answer, _) => answer,
+        }
+    };
+    world.attempt(step, intent, call).await.map(drop)
+}
+
+pub async fn mount_move(world: &mut World, step: &Step) -> Verdict {
+    let send =
+        async |client: &Client, from: String, to: String| Ok(Mounted::on(client).await.rename(&from, &to).await?);
+    move_file(world, step, Way::Drive, send).await
+}
+
+pub async fn mount_delete(world: &mut World, step: &Step) -> Verdict {
+    let Some(path) = world.existing_path(step) else { return Ok(()) };
+    let client = world.client(step);
+    let call = async { Ok(Mounted::on(&client).await.remove(&format!("{}/{path}", step.name), false).await?) };
     world.attempt(step, change(Way::Drive, [(&path, None)], true), call).await.map(drop)
 }
 

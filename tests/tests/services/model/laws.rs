@@ -131,7 +131,7 @@ async fn one_way_out(world: &World, step: &Step, file: &str, content: Option<&st
     for (reader, answer) in world.machines.client(step.machine).read_everywhere(file).await {
         let holds = match &answer {
             Ok(read) => Some(&**read) == content,
-            Err(Failure { status: Some(404), .. }) if reader == "the drive" => content.is_none(),
+            Err(Failure { status: Some(404), .. }) if matches!(reader, "the drive" | "the mount") => content.is_none(),
             Err(_) => content.is_none() || may_fail,
         };
         require!(ONE_WAY_OUT, holds, "after `{step}`, {reader} gives {answer:?} for {file}, not {content:?}");

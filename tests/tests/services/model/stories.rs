@@ -23,6 +23,12 @@ stories! {
     offline_writes_of_a_light_machine_outlast_a_weekend:
         "laptop light; nas add docs/a; laptop drive-put docs/b; laptop offline; laptop drive-put docs/c;
          laptop add photos/a; laptop restart; nas wait-grace",
+    mount_writes_on_a_light_offline_full_and_restored_machine:
+        "laptop light; nas add docs/a; laptop mount-write docs/sub/d; desk mount-write docs/b; laptop image;
+         laptop offline; laptop mount-write docs/c killed-1000; nas wait-grace; nas heal; laptop mount-move docs/a;
+         laptop fill-disk; laptop mount-write docs/c; laptop put-back; laptop online; laptop mount-delete docs/b",
+    mount_and_folder_both_keep_their_save:
+        "desk save shared/a; nas mount-edit shared/a; pi mount-edit shared/b",
     add_across_an_absence_is_whole_or_fails:
         "laptop no-capacity; laptop add-slowly docs",
     claims_refuse_other_ways_in:

@@ -9,6 +9,7 @@ use p2p_node::{
     api::commands::{add::AddRequest, restore::RestoreRequest, rm::RmRequest, sync::SyncStartRequest},
     report::{SyncLine, SyncState},
 };
+use p2p_node_mount::OpenMode;
 use p2p_tests::process::two_way::files_in;
 use serde_json::json;
 
@@ -20,6 +21,7 @@ use super::{
 use crate::{
     client::{Answer, Login},
     machines::{LABELS, Machine},
+    mounted::Mounted,
 };
 
 pub const NAME: &str = "shared";
@@ -198,6 +200,22 @@ pub async fn drive_edit(world: &mut World, step: &Step) -> Verdict {
         world.two_way.saved.insert(content);
     }
     // It stays if it has become a conflict copy meanwhile.
+    world.two_way.may_stay.insert(old.clone());
+    world.two_way.ended.insert(old);
+    Ok(())
+}
+
+/// Opens or makes a file in a mount, and saves it after another machine has saved the same path.
+pub async fn mount_edit(world: &mut World, step: &Step) -> Verdict {
+    let mounted = Mounted::on(&world.machines.client(step.machine)).await;
+    let Ok(file) = mounted.open(&format!("{NAME}/{}", step.path), OpenMode::Write).await else { return Ok(()) };
+    let Ok(old) = mounted.text(file).await else { return Ok(()) };
+    save(world, &Step { machine: step.machine % (LABELS.len() - 1) + 1, pace: Pace::Settled, ..*step }).await?;
+    world.wait(SETTLE).await;
+    let content = world.record.new_content();
+    if mounted.rewrite(file, &content).await.is_ok() {
+        world.two_way.saved.insert(content);
+    }
     world.two_way.may_stay.insert(old.clone());
     world.two_way.ended.insert(old);
     Ok(())

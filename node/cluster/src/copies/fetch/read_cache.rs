@@ -1,4 +1,4 @@
-//! A light machine's cache of what it has read, so that it can be read again offline.
+//! The cache of what a light machine or a mount has read, so that it can be read again offline.
 //!
 //! Each chunk is a file named after its CID. The cache is apart from the store, because nothing may count on it: no
 //! write is synced, any file may be deleted, and a read checks the hash. The least recently used chunks leave first.
@@ -19,6 +19,10 @@ use p2p_node_util::{
     worker::TaskGroup,
 };
 use p2p_protocol::{Chunk, Cid, MAX_CHUNK_BYTES};
+use tokio::sync::watch;
+
+/// The file with the limit that a mount has set, in decimal bytes.
+const LIMIT_FILE: &str = "limit";
 
 /// Bounds the list in memory to 8 MiB.
 const MAX_FILES: usize = 100_000;
@@ -47,32 +51,61 @@ struct CacheContents {
 #[derive(Debug)]
 pub struct ReadCache {
     directory: PathBuf,
-    max_bytes: u64,
+    /// The limit that follows from the settings.
+    configured_bytes: u64,
+    max_bytes: watch::Sender<u64>,
     store: Store,
     blocking: BlockingPool,
     contents: Mutex<CacheContents>,
 }
 
 impl ReadCache {
-    /// Takes up what an earlier run left in `directory`. With a limit of 0 that is deleted, and there is no cache.
+    /// The limit where no setting gives one.
+    pub const DEFAULT_BYTES: u64 = 2 << 30;
+
+    /// Takes up what an earlier run left in `directory`. With a limit of 0 that is deleted, and the cache is off.
     ///
     /// # Errors
     /// Fails if the node stops.
     #[boxed]
     pub async fn open(
         directory: PathBuf,
-        max_bytes: u64,
+        configured_bytes: u64,
         store: Store,
         tasks: TaskGroup,
-    ) -> Result<Option<Arc<Self>>, BlockingError> {
+    ) -> Result<Arc<Self>, BlockingError> {
         let blocking = BlockingPool::new(tasks.clone());
-        let cache = Arc::new(Self { directory, max_bytes, store, blocking, contents: Mutex::default() });
+        let max_bytes = watch::Sender::new(configured_bytes);
+        let cache =
+            Arc::new(Self { directory, configured_bytes, max_bytes, store, blocking, contents: Mutex::default() });
         cache.on_disk(Self::load).await?;
-        if max_bytes == 0 {
-            return Ok(None);
-        }
         drop(tasks.task(cache.clone().yield_to_store()));
-        Ok(Some(cache))
+        Ok(cache)
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        *self.max_bytes.borrow() > 0
+    }
+
+    pub(super) async fn resize(self: &Arc<Self>, max_bytes: Option<u64>) {
+        let usual = if self.configured_bytes > 0 { self.configured_bytes } else { Self::DEFAULT_BYTES };
+        let max_bytes = max_bytes.unwrap_or(usual);
+        if self.max_bytes.send_replace(max_bytes) == max_bytes {
+            return;
+        }
+        let save = move |cache: &Self| {
+            cache.trim();
+            let file = cache.directory.join(LIMIT_FILE);
+            p2p_node_platform::create_private_directory(&cache.directory)?;
+            if max_bytes == cache.configured_bytes {
+                fs::remove_file(file)
+            } else {
+                fs::write(file, max_bytes.to_string())
+            }
+        };
+        if let Ok(Err(error)) = self.on_disk(save).await {
+            tracing::debug!(%error, "cannot save the limit of the cache");
+        }
     }
 
     /// Returns the space that it takes.
@@ -111,6 +144,7 @@ impl ReadCache {
     }
 
     async fn yield_to_store(self: Arc<Self>) {
+        let _never_closed = self.max_bytes.subscribe().wait_for(|bytes| *bytes > 0).await.map(drop);
         while self.bytes() <= self.limit() || self.on_disk(Self::trim).await.is_ok() {
             tokio::time::sleep(TRIM_INTERVAL).await;
         }
@@ -120,7 +154,7 @@ impl ReadCache {
         let usage = self.store.usage();
         // The disk's free space is less by the cache, and the capacity is not.
         let room = usage.capacity_bytes.saturating_sub(usage.bytes).min(usage.free_bytes.saturating_add(self.bytes()));
-        self.max_bytes.min(room / 100 * ROOM_PERCENT)
+        (*self.max_bytes.borrow()).min(room / 100 * ROOM_PERCENT)
     }
 
     fn path(&self, cid: Cid) -> PathBuf {
@@ -128,6 +162,9 @@ impl ReadCache {
     }
 
     fn load(&self) {
+        if let Ok(Ok(bytes)) = fs::read_to_string(self.directory.join(LIMIT_FILE)).map(|text| text.parse()) {
+            self.max_bytes.send_replace(bytes);
+        }
         for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
             if let Some(Ok(cid)) = entry.file_name().to_str().map(str::parse)
                 && let Ok(status) = entry.metadata()

@@ -184,7 +184,8 @@ impl Outbox {
             }
             if lacking == 0 {
                 // The next offline write to a drive needs the directories of the last.
-                if let Some(cache) = self.cache.clone().filter(|_| row.renewed_at() > self.started) {
+                if let Some(cache) = self.cache.clone().filter(|cache| cache.is_on() && row.renewed_at() > self.started)
+                {
                     cache.insert(chunk).await;
                 }
                 return Ok(Some(row.entry));

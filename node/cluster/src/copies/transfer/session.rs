@@ -147,6 +147,10 @@ impl TransferSession {
         self.state.activity.last()
     }
 
+    pub(super) fn last_received(&self) -> Instant {
+        self.state.activity.last_received()
+    }
+
     /// Returns the peer's latest greeting.
     pub(super) fn greeting(&self) -> Greeting {
         self.state.greeting.lock().unwrap_or_else(PoisonError::into_inner).clone()

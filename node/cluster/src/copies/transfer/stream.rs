@@ -67,12 +67,18 @@ pub(super) struct TransferTraffic {
 pub(super) struct StreamActivity {
     start: Instant,
     last_milliseconds: AtomicU64,
+    received_milliseconds: AtomicU64,
     traffic: Arc<TransferTraffic>,
 }
 
 impl StreamActivity {
     pub(super) fn new(traffic: Arc<TransferTraffic>) -> Arc<Self> {
-        Arc::new(Self { start: Instant::now(), last_milliseconds: AtomicU64::new(0), traffic })
+        Arc::new(Self {
+            start: Instant::now(),
+            last_milliseconds: AtomicU64::new(0),
+            received_milliseconds: AtomicU64::new(0),
+            traffic,
+        })
     }
 
     fn sent(&self, bytes: usize) {
@@ -83,6 +89,11 @@ impl StreamActivity {
     fn received(&self, bytes: usize) {
         self.traffic.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.touch();
+        self.received_milliseconds.store(self.last_milliseconds.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+
+    pub(super) fn last_received(&self) -> Instant {
+        self.start + Duration::from_millis(self.received_milliseconds.load(Ordering::Relaxed))
     }
 
     pub(super) fn touch(&self) {

@@ -77,6 +77,10 @@ impl TreeReader {
             self.unreadable.push(UnreadableEntry::new(name).or_read(entry));
             return Ok(());
         }
+        if self.directory()?.is_some_and(|parent| parent.has_store_mounted_on(&entry.raw)) {
+            self.stats.store_mount = true;
+            return Ok(());
+        }
         // The data directory of another user's node, or a mount point, is left out even if it cannot be opened.
         let directory = match self.directory()? {
             Some(parent) => parent.open_directory(&entry.raw),

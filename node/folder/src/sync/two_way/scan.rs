@@ -261,6 +261,7 @@ impl OpenFolder {
         let is_directory = kind == FileKind::Directory;
         if !matches!(kind, FileKind::File | FileKind::Directory | FileKind::Symlink)
             || self.filter.excludes(&scanned.path, name, is_directory)
+            || is_directory && directory.has_store_mounted_on(name)
             || is_directory && self.disk.is_reserved(name, &directory.status_of(name)?)
         {
             scanned.hidden.insert(name.to_owned());

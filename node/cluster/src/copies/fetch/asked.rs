@@ -1,0 +1,48 @@
+//! The peers that a reader is waiting for. Their traffic tells a slow link from a chunk that will not come.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use p2p_node_util::lock;
+use p2p_protocol::PeerId;
+
+use crate::copies::transfer::TransferService;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The peer of each request in flight. Clones share the list.
+#[derive(Clone, Default, Debug)]
+pub(super) struct AskedPeers(Arc<Mutex<Vec<PeerId>>>);
+
+/// Lists a peer until it is dropped.
+pub(super) struct AskedPeer<'a>(&'a AskedPeers, PeerId);
+
+impl AskedPeers {
+    pub(super) fn begin(&self, peer: PeerId) -> AskedPeer<'_> {
+        lock(&self.0).push(peer);
+        AskedPeer(self, peer)
+    }
+
+    /// Waits at least `time`, until no peer that is being asked has sent anything for that long. Returns their number.
+    pub(super) async fn wait_for_silence(&self, transfer: &TransferService, time: Duration) -> usize {
+        tokio::time::sleep(time).await;
+        loop {
+            let mut peers = lock(&self.0).clone();
+            peers.sort_unstable();
+            peers.dedup();
+            if peers.iter().filter_map(|peer| transfer.last_received(*peer)).all(|last| last.elapsed() >= time) {
+                return peers.len();
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+impl Drop for AskedPeer<'_> {
+    fn drop(&mut self) {
+        let mut peers = lock(&self.0.0);
+        peers.iter().position(|peer| *peer == self.1).map(|at| peers.swap_remove(at));
+    }
+}

@@ -1,0 +1,30 @@
+//! Connections of the local socket that leave HTTP for a protocol of their own (RFC 9110, section 7.8).
+
+use axum::{
+    Router,
+    extract::Request,
+    http::{StatusCode, header},
+    routing::post,
+};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::wire;
+
+/// A stream of bytes in both directions.
+pub trait RawStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> RawStream for T {}
+
+/// An upgraded connection.
+pub type RawConnection = Box<dyn RawStream>;
+
+/// Returns the route of `protocol`, which hands its connections to `accept`.
+pub fn router(protocol: &'static str, accept: impl Fn(RawConnection) + Clone + Send + Sync + 'static) -> Router {
+    let upgrade = move |request: Request| async move {
+        // It ends once the response is written, or the connection has closed.
+        tokio::spawn(async move { hyper::upgrade::on(request).await.map(|raw| accept(Box::new(TokioIo::new(raw)))) });
+        (StatusCode::SWITCHING_PROTOCOLS, [(header::CONNECTION, "upgrade"), (header::UPGRADE, protocol)])
+    };
+    Router::new().route(&[wire::PREFIX, protocol].concat(), post(upgrade))
+}

@@ -1,0 +1,169 @@
+//! All names as one tree with the operations of POSIX (`docs/dev/mount.md`).
+//!
+//! Each call stands alone: it takes paths and [tokens](FileToken), and leaves nothing open. So a caller in another
+//! process goes on after a restart of the node. [`read`] and [`mod@write`] work inside a name, and [`top`] on names.
+
+mod read;
+mod top;
+mod write;
+
+use std::sync::Arc;
+
+use p2p_node_platform::FileTime;
+use p2p_protocol::Cid;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+pub use crate::file::{FilePatch, FileToken, MAX_FILE_BYTES};
+use crate::{
+    Fs, Result, ViewedEntry,
+    file::{RecentNodes, StoredFile},
+    recent::RecentValues,
+    tree::TreePath,
+};
+
+/// The drive of a node. It only caches.
+#[derive(Debug)]
+pub struct Drive {
+    fs: Fs,
+    /// The time that the top shows.
+    started: FileTime,
+    /// Each knows how fast its peers have been.
+    files: RecentValues<FileToken, Arc<StoredFile>, 16>,
+    nodes: RecentNodes,
+    /// By reference, with the time at which that was resolved.
+    versions: RecentValues<String, (ViewedEntry, Instant), 4>,
+}
+
+/// A place in the drive.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct DrivePath {
+    /// The reference to a version, which cannot be changed. Without one, the path starts with a name.
+    pub version: Option<String>,
+    /// The components.
+    pub path: TreePath,
+}
+
+/// The type of an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[allow(missing_docs)] // The names document the variants.
+pub enum DriveKind {
+    File,
+    Directory,
+    Symlink,
+}
+
+/// What `stat` says of an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DriveStatus {
+    /// Its type.
+    pub kind: DriveKind,
+    /// The bytes of a file, or of a link's target.
+    pub size: u64,
+    /// Its permission bits.
+    pub mode: u32,
+    /// Its time.
+    pub modified: FileTime,
+    /// Differs if a file's content, mode or time does.
+    pub tag: u64,
+}
+
+/// An entry with the means to read it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DriveEntry {
+    /// Its attributes.
+    pub status: DriveStatus,
+    /// The content of a file.
+    pub content: Option<FileToken>,
+    /// The target of a symbolic link.
+    pub target: Option<Vec<u8>>,
+}
+
+/// The entries of a directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DriveListing {
+    /// The listing is exact while the directory has this [revision](Drive::revision). Without one, only the names and
+    /// kinds count.
+    pub revision: Option<u64>,
+    /// Sorted by name.
+    pub entries: Vec<(String, DriveStatus)>,
+}
+
+/// A file as a program has written it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FileDraft {
+    /// What was at its path when it was opened or last saved.
+    pub seen: Option<FileToken>,
+    /// What the patch applies to.
+    pub base: Option<FileToken>,
+    /// The writes.
+    pub patch: FilePatch,
+    /// Its permission bits.
+    pub mode: u32,
+    /// Its time.
+    pub modified: FileTime,
+}
+
+impl Drive {
+    /// Creates a drive with empty caches.
+    pub fn new(fs: Fs) -> Self {
+        Self {
+            fs,
+            started: file_time_now(),
+            files: RecentValues::default(),
+            nodes: Arc::default(),
+            versions: RecentValues::default(),
+        }
+    }
+
+    fn open(&self, token: &FileToken) -> Result<Arc<StoredFile>> {
+        if let Some(file) = self.files.get(token) {
+            return Ok(file);
+        }
+        let file = StoredFile::open(&self.fs, token.clone(), self.nodes.clone())?;
+        Ok(self.files.insert(token.clone(), Arc::new(file)))
+    }
+}
+
+impl DrivePath {
+    fn shown(&self) -> String {
+        Vec::from_iter(self.version.iter().chain(&self.path).map(String::as_str)).join("/")
+    }
+
+    fn is_top(&self) -> bool {
+        self.version.is_none() && self.path.is_empty()
+    }
+
+    /// Returns whether it is the current root of a name.
+    pub fn is_name(&self) -> bool {
+        self.version.is_none() && self.path.len() == 1
+    }
+}
+
+impl DriveStatus {
+    /// Returns the status of an empty entry with the usual mode.
+    pub fn plain(kind: DriveKind, modified: FileTime) -> Self {
+        let mode = match kind {
+            DriveKind::File => 0o644,
+            DriveKind::Directory => 0o755,
+            DriveKind::Symlink => 0o777,
+        };
+        Self { kind, size: 0, mode, modified, tag: 0 }
+    }
+}
+
+impl From<DriveStatus> for DriveEntry {
+    fn from(status: DriveStatus) -> Self {
+        Self { status, content: None, target: None }
+    }
+}
+
+/// Returns the date.
+pub fn file_time_now() -> FileTime {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    (now.as_secs().cast_signed(), now.subsec_nanos())
+}
+
+fn tag_of(root: Cid) -> u64 {
+    u64::from_le_bytes(root.hash.digest.first_chunk().copied().unwrap_or_default())
+}

@@ -1,0 +1,185 @@
+//! Looks entries up, lists directories and reads files. All of it is cancel-safe.
+
+use std::{ops::Range, time::Duration};
+
+use bytes::Bytes;
+use p2p_node_content::inspect::ReadError;
+use p2p_node_util::{boxed, plain_text::composed};
+use p2p_protocol::{catalogue::ContentKind, dag::DagLink};
+use tokio::time::{Instant, timeout};
+
+use super::{Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, FileToken, tag_of};
+use crate::{
+    FsEntry, FsError, Result, View,
+    tree::{TreePath, join_path},
+};
+
+/// How long a name may take to open. That waits for peers after a start, or to apply the journal to a new version.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a reference counts as resolved. One with today's date moves on.
+const VERSION_LIFETIME: Duration = Duration::from_secs(1);
+/// Entries of a directory that are described at once, at 300 bytes each.
+const PAGE_ENTRIES: usize = 16_384;
+
+pub(super) fn kind_of(kind: ContentKind) -> DriveKind {
+    match kind {
+        ContentKind::File => DriveKind::File,
+        ContentKind::Symlink => DriveKind::Symlink,
+        _ => DriveKind::Directory,
+    }
+}
+
+fn status_of(entry: &FsEntry) -> DriveStatus {
+    let stored = entry.annotation.metadata;
+    let plain = DriveStatus::plain(kind_of(entry.kind), stored.mtime.unwrap_or((entry.modified, 0)));
+    let size = entry.target.as_ref().map_or(entry.content.size, |target| target.len() as u64);
+    DriveStatus { size, mode: stored.mode.unwrap_or(plain.mode), tag: tag_of(entry.link.cid), ..plain }
+}
+
+/// Returns whether an error says that there is no such name or version.
+fn is_absent(why: &FsError) -> bool {
+    why.is_unused_name()
+        || matches!(
+            why,
+            FsError::NotFound(_)
+                | FsError::Read(
+                    ReadError::NoVersion { .. }
+                        | ReadError::Removal { .. }
+                        | ReadError::BeforeFirstVersion { .. }
+                        | ReadError::EmptyReference(_)
+                        | ReadError::BadCid { .. }
+                        | ReadError::OnlyPeer(_)
+                )
+        )
+}
+
+impl Drive {
+    /// Returns the folder that a reference denotes. It follows its name unless the reference has a version, or is not
+    /// what the plain name resolves to.
+    ///
+    /// # Errors
+    /// Fails if the reference is unknown or ambiguous, or is no folder.
+    #[boxed]
+    pub async fn locate(&self, reference: &str) -> Result<DrivePath> {
+        let found = self.fs.view_entry(reference).await?;
+        if found.entry.kind != ContentKind::Directory {
+            return Err(FsError::NotFolder(reference.to_owned()));
+        }
+        let tree = found.view.tree();
+        let has_version = reference.matches('@').count() > join_path(&tree.name, &found.path).matches('@').count();
+        let is_by_name = !has_version && self.fs.find_version(reference).is_ok();
+        if is_by_name && self.fs.view(&tree.name).await.is_ok_and(|current| current.tree().is_same(tree)) {
+            return Ok(DrivePath { version: None, path: [vec![tree.name.clone()], found.path].concat() });
+        }
+        Ok(DrivePath { version: Some(self.fs.exact_reference(&tree.head)), path: found.path })
+    }
+
+    /// Has this machine cache what is read, up to `bytes` or else the usual limit.
+    #[boxed]
+    pub async fn use_cache(&self, bytes: Option<u64>) {
+        self.fs.deps.fetch.size_read_cache(bytes).await;
+    }
+
+    /// Returns the view that `at` is in, and the path in it.
+    pub(super) async fn view(&self, at: &DrivePath) -> Result<(View, TreePath)> {
+        let opened = timeout(OPEN_TIMEOUT, self.open_view(at)).await;
+        let (view, path) = opened.map_err(|_| FsError::Unanswered(at.shown()))??;
+        Ok((view.impatient(), path.to_vec()))
+    }
+
+    async fn open_view<'a>(&self, at: &'a DrivePath) -> Result<(View, &'a [String])> {
+        if let Some(reference) = &at.version {
+            let (root, _) = match self.versions.get(reference) {
+                Some(known) if known.1.elapsed() < VERSION_LIFETIME => known,
+                _ => self.versions.insert(reference.clone(), (self.fs.view_entry(reference).await?, Instant::now())),
+            };
+            return Ok((root.view, &at.path));
+        }
+        let (name, path) = at.path.split_first().ok_or(FsError::AtTop)?;
+        let view = self.fs.view(name).await?;
+        // A reference has many spellings, and a file has one.
+        if composed(&view.tree().name) == composed(name) {
+            Ok((view, path))
+        } else {
+            Err(FsError::NotFound(at.shown()))
+        }
+    }
+
+    /// Returns what is at a path, with no more than its stored time.
+    pub(super) async fn find(&self, at: &DrivePath) -> Result<Option<FsEntry>> {
+        match self.view(at).await {
+            Ok((view, path)) => view.lookup(&path).await,
+            Err(why) if is_absent(&why) => Ok(None),
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Returns what is at a path. No content is fetched.
+    ///
+    /// # Errors
+    /// Fails if its root or a directory above it is unavailable.
+    #[boxed]
+    pub async fn lookup(&self, at: &DrivePath) -> Result<Option<DriveEntry>> {
+        let found = match at {
+            _ if at.is_top() => Ok(Some(self.top_status().into())),
+            _ if at.is_name() => self.lookup_name(at).await,
+            _ => self.describe(at).await,
+        };
+        found.or_else(|why| if is_absent(&why) { Ok(None) } else { Err(why) })
+    }
+
+    pub(super) async fn describe(&self, at: &DrivePath) -> Result<Option<DriveEntry>> {
+        let (view, path) = self.view(at).await?;
+        let Some(mut entry) = view.lookup(&path).await? else { return Ok(None) };
+        if let Some((_, above)) = path.split_last() {
+            view.date(above, std::slice::from_mut(&mut entry), false).await;
+        }
+        let link = DagLink { cid: entry.link.cid, size: entry.content.size, tsize: entry.link.tsize };
+        let content = (entry.kind == ContentKind::File).then(|| FileToken::new(&view.tree().head, at.shown(), link));
+        Ok(Some(DriveEntry { status: status_of(&entry), content, target: entry.target.map(Vec::from) }))
+    }
+
+    /// Returns a number that changes with anything in the name of a path. Fails if that is unknown.
+    #[boxed]
+    pub async fn revision(&self, at: &DrivePath) -> Result<u64> {
+        let tree = self.view(at).await?.0.tree().clone();
+        let last_write = if at.version.is_some() { 0 } else { self.fs.volume(&tree.name).state.lock().await.last };
+        Ok(tag_of(tree.head.root) ^ last_write)
+    }
+
+    /// Lists a directory. No content is fetched.
+    ///
+    /// # Errors
+    /// Fails if the root of any entry is unavailable, because programs take a missing entry for a deleted one.
+    #[boxed]
+    pub async fn list(&self, at: &DrivePath) -> Result<DriveListing> {
+        if at.is_top() {
+            let names = timeout(OPEN_TIMEOUT, self.list_names()).await;
+            return names.map_err(|_| FsError::Unanswered("the list of folders".to_owned()))?;
+        }
+        // It is taken first, so that it is never newer than the entries.
+        let revision = Some(self.revision(at).await?);
+        let (view, path) = self.view(at).await?;
+        let links = view.links_in_passing(&path).await?;
+        let mut entries = Vec::with_capacity(links.len());
+        for page in links.chunks(PAGE_ENTRIES) {
+            let mut page = view.describe_all(&path, page.to_vec()).await?;
+            view.date(&path, &mut page, links.len() <= PAGE_ENTRIES).await;
+            entries.extend(page.iter().map(|entry| (entry.name.clone(), status_of(entry))));
+        }
+        Ok(DriveListing { revision, entries })
+    }
+
+    /// Returns the Unix seconds of the versions and snapshots of a name. Fails if that is unknown or ambiguous.
+    #[boxed]
+    pub async fn version_times(&self, name: &str) -> Result<Vec<i64>> {
+        let versions = self.fs.history(name).await?.into_iter().filter(|version| version.is_content());
+        Ok(versions.map(|version| (version.time_milliseconds / 1000).cast_signed()).collect())
+    }
+
+    /// Returns the bytes of `range` that a file has, in pieces. Fails if they are unavailable.
+    #[boxed]
+    pub async fn read(&self, file: &FileToken, range: Range<u64>) -> Result<Vec<Bytes>> {
+        self.open(file)?.read_at(range).await
+    }
+}

@@ -1,0 +1,126 @@
+//! The top of the drive, whose entries are names, and moves from one name to another.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::TryStreamExt as _;
+use p2p_node_content::inspect::ReadError;
+use p2p_protocol::{
+    catalogue::{ContentKind, Publication},
+    dag::FileMetadata,
+};
+use tokio::time::timeout;
+
+use super::{Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, read::kind_of, write::make_room};
+use crate::{Durability, FsEntry, FsError, If, Result, View, tree::WhenTaken};
+
+/// How long the mode and time of a name's root are waited for. The catalogue has the rest.
+const ROOT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// An encrypted name counts as a directory, because only its root says what it is.
+fn status_in_catalogue(version: &Publication) -> DriveStatus {
+    DriveStatus::plain(kind_of(version.kind), ((version.time_milliseconds / 1000).cast_signed(), 0))
+}
+
+impl Drive {
+    pub(super) fn top_status(&self) -> DriveStatus {
+        DriveStatus::plain(DriveKind::Directory, self.started)
+    }
+
+    pub(super) async fn list_names(&self) -> Result<DriveListing> {
+        let mut names = BTreeMap::new();
+        let mut versions = self.fs.all_names().await;
+        while let Some(version) = versions.try_next().await? {
+            let Some(name) = version.name.clone() else { continue };
+            let mut status = status_in_catalogue(&version);
+            if version.kind == ContentKind::Sealed {
+                let at = DrivePath { version: None, path: vec![name.clone()] };
+                status = self.lookup_name(&at).await.ok().flatten().map_or(status, |root| root.status);
+            }
+            names.insert(name, status);
+        }
+        Ok(DriveListing { revision: None, entries: names.into_iter().collect() })
+    }
+
+    /// A folder that cannot be read is shown all the same, so that it holds up no listing of the names.
+    pub(super) async fn lookup_name(&self, at: &DrivePath) -> Result<Option<DriveEntry>> {
+        match timeout(ROOT_TIMEOUT, self.describe(at)).await {
+            Err(_)
+            | Ok(Err(FsError::NoKey(_) | FsError::Read(ReadError::Missing { .. } | ReadError::Ambiguous { .. }))) => {}
+            Ok(found) => return found,
+        }
+        let shared = self.fs.named(&self.fs.published_form(&at.shown()));
+        let status = shared.active().next().map(|line| status_in_catalogue(line.current()));
+        match status {
+            Some(status) if status.kind == DriveKind::Directory => Ok(Some(status.into())),
+            _ => self.describe(at).await,
+        }
+    }
+
+    pub(super) async fn make_name(&self, at: &DrivePath, metadata: FileMetadata) -> Result<()> {
+        if self.lookup(at).await?.is_some() {
+            return Err(FsError::Exists(at.shown()));
+        }
+        let mut transaction = self.fs.begin_new(&exact_name(at)?).await?;
+        transaction.set_directory(&[], metadata);
+        transaction.commit(Durability::Copies).await.map(drop)
+    }
+
+    /// Moves a name that is a file or an empty folder to the trash.
+    pub(super) async fn remove_name(&self, at: &DrivePath) -> Result<()> {
+        let tree = self.fs.published(&at.shown()).await?;
+        let view = View::of(&self.fs, tree.clone()).impatient();
+        if view.is_directory(&[]).await? && !view.links(&[]).await?.is_empty() {
+            return Err(FsError::NotEmpty(tree.name));
+        }
+        self.fs.remove_moved(&tree).await.map(drop)
+    }
+
+    /// Moves an entry in place of `old` without reading its content. It leaves only after a version of the other name
+    /// has it.
+    pub(super) async fn move_to_other_name(
+        &self,
+        from: &DrivePath,
+        to: &DrivePath,
+        old: Option<&FsEntry>,
+    ) -> Result<()> {
+        let (mut departure, source) = self.begin(from).await?;
+        let tree = self.fs.published(&from.path[0]).await?;
+        let entry = self.fs.locate_entry(&tree, source).await?;
+        View::of(&self.fs, tree.clone()).check_path_lengths(source, &to.path[0], &to.path[1..]).await?;
+        if from.is_name() {
+            self.fs.check_whole_move(&tree)?;
+        }
+        if !to.is_name() {
+            let (mut arrival, target) = self.begin(to).await?;
+            if arrival.key() != tree.content_key() {
+                return Err(FsError::OtherKey(from.shown()));
+            }
+            make_room(&mut arrival, target, old);
+            arrival.put(target, entry.link, WhenTaken::Replace);
+            arrival.touch_parent(target);
+            arrival.commit(Durability::Copies).await?;
+        } else if old.is_some() {
+            return Err(FsError::Exists(to.shown()));
+        } else if entry.is_directory || from.is_name() {
+            self.fs.begin_copy(&exact_name(to)?, &tree, source).await?.commit(Durability::Copies).await?;
+        } else {
+            return Err(FsError::AtTop);
+        }
+        if from.is_name() {
+            return self.fs.remove_moved(&tree).await.map(drop);
+        }
+        departure.expect(source, If::Is(entry.link.cid));
+        departure.remove(source);
+        departure.touch_parent(source);
+        departure.commit(Durability::Journal).await.map(drop)
+    }
+}
+
+/// Returns the name at `at`, unless a lookup would trim it.
+fn exact_name(at: &DrivePath) -> Result<String> {
+    let name = at.shown();
+    if name.trim() == name {
+        return Ok(name);
+    }
+    Err(FsError::BadPath { path: name, why: "a top folder cannot begin or end with a space".to_owned() })
+}

@@ -1,0 +1,261 @@
+//! Changes of the drive. Each is one transaction, which is in the journal when it returns.
+//!
+//! Each looks at its paths first. The commit then finds their directories open, and waits for no peer under its lock.
+
+use std::time::Duration;
+
+use p2p_node_platform::FileTime;
+use p2p_node_util::{boxed, plain_text::composed};
+use p2p_protocol::{
+    catalogue::ContentKind,
+    dag::{FileAnnotation, FileMetadata},
+};
+
+use super::{Drive, DriveEntry, DriveKind, DrivePath, DriveStatus, FileDraft, FileToken, file_time_now, tag_of};
+use crate::{
+    Author, Durability, FsEntry, FsError, If, Result, StagedFile, Transaction,
+    file::FileStanding,
+    tree::{check_new_path, composed_path},
+};
+
+/// A log that is never closed is saved this often. Most copies end sooner, so that no machine sees half of them.
+const MAX_WRITE_BACK: Duration = Duration::from_secs(600);
+
+/// Removes `old`, which is at `path`, unless it has changed or is a directory with entries.
+pub(super) fn make_room(transaction: &mut Transaction, path: &[String], old: Option<&FsEntry>) {
+    match old {
+        None => return transaction.expect(path, If::Absent),
+        Some(old) if old.kind == ContentKind::Directory => transaction.expect(path, If::Empty),
+        Some(old) => transaction.expect(path, If::Is(old.link.cid)),
+    }
+    transaction.remove(path);
+}
+
+fn check_kind(at: &DrivePath, entry: &FsEntry, wants_directory: bool) -> Result<()> {
+    match entry.kind == ContentKind::Directory {
+        true if !wants_directory => Err(FsError::Irreplaceable(at.shown())),
+        false if wants_directory => Err(FsError::NotFolder(at.shown())),
+        _ => Ok(()),
+    }
+}
+
+impl Transaction {
+    /// Dates the directory that has gained or lost `path`.
+    pub(super) fn touch_parent(&mut self, path: &[String]) {
+        let above = &path[..path.len().saturating_sub(1)];
+        self.set_directory(above, FileMetadata { mode: None, mtime: Some(file_time_now()) });
+    }
+}
+
+impl FileDraft {
+    fn metadata(&self) -> FileMetadata {
+        FileMetadata { mode: Some(self.mode), mtime: Some(self.modified) }
+    }
+
+    fn has_same_content(&self) -> bool {
+        self.base == self.seen && self.base.as_ref().is_some_and(|base| self.patch.leaves_unchanged(base.size()))
+    }
+}
+
+impl DrivePath {
+    /// Returns the name and the path in it, unless this is the top or in a version.
+    fn changeable(&self) -> Result<(&String, &[String])> {
+        if self.version.is_some() {
+            return Err(FsError::InVersion(self.shown()));
+        }
+        self.path.split_first().ok_or(FsError::AtTop)
+    }
+}
+
+impl Drive {
+    /// Begins a change at `at`, and returns the path in its name.
+    pub(super) async fn begin<'a>(&self, at: &'a DrivePath) -> Result<(Transaction, &'a [String])> {
+        let (name, path) = at.changeable()?;
+        loop {
+            match self.fs.begin_write(name, Author::Mount).await {
+                // A program that writes faster than the network has to wait.
+                Err(FsError::Busy) => self.fs.volume(name).publish_due().await?,
+                begun => return Ok((begun?, path)),
+            };
+        }
+    }
+
+    async fn begin_file<'a>(&self, at: &'a DrivePath) -> Result<(Transaction, &'a [String])> {
+        let (name, path) = at.changeable()?;
+        check_new_path(name, path)?;
+        if path.is_empty() { Err(FsError::AtTop) } else { self.begin(at).await }
+    }
+
+    async fn existing(&self, at: &DrivePath) -> Result<FsEntry> {
+        self.find(at).await?.ok_or_else(|| FsError::NotFound(at.shown()))
+    }
+
+    async fn check_absent(&self, at: &DrivePath) -> Result<()> {
+        if self.find(at).await?.is_some() { Err(FsError::Exists(at.shown())) } else { Ok(()) }
+    }
+
+    /// Like [`lookup`](Self::lookup), but fails if this machine may not write a file there.
+    #[boxed]
+    pub async fn lookup_to_write(&self, at: &DrivePath) -> Result<Option<DriveEntry>> {
+        self.begin_file(at).await?;
+        self.lookup(at).await
+    }
+
+    /// Stores a file that is still being written, as the base of further writes. No reader sees it.
+    ///
+    /// # Errors
+    /// Fails if the name cannot be written, a leaf that changes in part is unavailable, or there is no space.
+    #[boxed]
+    pub async fn stage(&self, at: &DrivePath, draft: &FileDraft) -> Result<FileToken> {
+        let (transaction, _) = self.begin_file(at).await?;
+        let base = draft.base.as_ref().filter(|_| draft.patch.kept() > 0).map(|base| self.open(base)).transpose()?;
+        let file = transaction.patch(base.as_deref(), &draft.patch, draft.metadata(), false).await?;
+        let mut token = self.token_of(&transaction, at, &file)?;
+        let shared = base.filter(|base| base.key == transaction.key());
+        token.standing = FileStanding::Staged(shared.and_then(|base| base.token.origin()));
+        Ok(token)
+    }
+
+    /// Returns the time after which the writes to an open file should be saved, although no program has asked. What is
+    /// [staged](Self::stage) lasts only for the grace period.
+    pub fn write_back_period(&self) -> Duration {
+        MAX_WRITE_BACK.min(self.fs.deps.grace_period / 4)
+    }
+
+    fn token_of(&self, transaction: &Transaction, at: &DrivePath, file: &StagedFile) -> Result<FileToken> {
+        let head = transaction.previous().ok_or_else(|| FsError::NotFound(at.shown()))?;
+        Ok(FileToken::new(head, at.shown(), file.link))
+    }
+
+    /// Puts a file at its path, and makes the folders above it again if they were removed. It may be repeated.
+    ///
+    /// # Errors
+    /// As [`stage`](Self::stage). A new mode or time alone fails if the file has changed since it was seen.
+    #[boxed]
+    pub async fn save(&self, at: &DrivePath, draft: &FileDraft) -> Result<DriveEntry> {
+        let (mut transaction, path) = self.begin_file(at).await?;
+        let seen = draft.seen.as_ref().map(FileToken::root).transpose()?;
+        let old = self.find(at).await?;
+        let is_annotated = |old: &&FsEntry| Some(old.link.cid) == seen && !old.annotation.attributes.is_empty();
+        // Other programs' attributes, such as checksums, hold for as long as the content.
+        let file = if let Some(old) = old.as_ref().filter(is_annotated).filter(|_| draft.has_same_content()) {
+            transaction.annotate(old, &FileAnnotation { metadata: draft.metadata(), ..old.annotation.clone() }).await?
+        } else {
+            let base =
+                draft.base.as_ref().filter(|_| draft.patch.kept() > 0).map(|base| self.open(base)).transpose()?;
+            transaction.patch(base.as_deref(), &draft.patch, draft.metadata(), true).await?
+        };
+        let root = file.link.cid;
+        let status = DriveStatus {
+            kind: DriveKind::File,
+            size: file.link.size,
+            mode: draft.mode,
+            modified: draft.modified,
+            tag: tag_of(root),
+        };
+        let content = Some(self.token_of(&transaction, at, &file)?);
+        match seen {
+            // The first attempt may have ended before its write was safe, so this one is committed too.
+            _ if old.as_ref().is_some_and(|old| old.link.cid == root) => {}
+            Some(seen) if draft.has_same_content() => transaction.expect(path, If::Is(seen)),
+            seen => transaction.has_read(path, seen),
+        }
+        if old.is_none() {
+            transaction.mkdir(&path[..path.len() - 1], true);
+        }
+        transaction.put_file(path, file);
+        if old.is_none() {
+            transaction.touch_parent(path);
+        }
+        transaction.commit(Durability::Journal).await?;
+        Ok(DriveEntry { status, content, target: None })
+    }
+
+    /// Makes a directory, which at the top is a name. Fails if the path is taken or cannot be written.
+    #[boxed]
+    pub async fn make_directory(&self, at: &DrivePath, mode: u32) -> Result<()> {
+        let metadata = FileMetadata { mode: Some(mode), mtime: Some(file_time_now()) };
+        if at.is_name() {
+            return self.make_name(at, metadata).await;
+        }
+        let (mut transaction, path) = self.begin(at).await?;
+        self.check_absent(at).await?;
+        transaction.mkdir(path, false);
+        transaction.set_directory(path, metadata);
+        transaction.touch_parent(path);
+        transaction.commit(Durability::Journal).await.map(drop)
+    }
+
+    /// Makes a symbolic link. Fails if the path is taken or cannot be written.
+    #[boxed]
+    pub async fn make_symlink(&self, at: &DrivePath, target: &[u8]) -> Result<()> {
+        let (mut transaction, path) = self.begin_file(at).await?;
+        self.check_absent(at).await?;
+        let link = transaction.symlink(target, Some(file_time_now())).await?;
+        transaction.expect(path, If::Absent);
+        transaction.put_file(path, link);
+        transaction.touch_parent(path);
+        transaction.commit(Durability::Journal).await.map(drop)
+    }
+
+    /// Sets the mode or time of a directory, or the time of a link. Those of a file are [saved](Self::save) with it.
+    ///
+    /// # Errors
+    /// Fails if there is no such entry, or it cannot be written.
+    #[boxed]
+    pub async fn set_attributes(&self, at: &DrivePath, mode: Option<u32>, mtime: Option<FileTime>) -> Result<()> {
+        let (mut transaction, path) = self.begin(at).await?;
+        let old = self.existing(at).await?;
+        if let Some(target) = &old.target {
+            let link = transaction.symlink(target, mtime.or(old.annotation.metadata.mtime)).await?;
+            transaction.expect(path, If::Is(old.link.cid));
+            transaction.put_file(path, link);
+        } else {
+            check_kind(at, &old, true)?;
+            transaction.set_directory(path, FileMetadata { mode, mtime });
+        }
+        transaction.commit(Durability::Journal).await.map(drop)
+    }
+
+    /// Removes an empty directory, or else a file or link. Fails if there is none, or it cannot be written.
+    #[boxed]
+    pub async fn remove(&self, at: &DrivePath, is_directory: bool) -> Result<()> {
+        let (mut transaction, path) = self.begin(at).await?;
+        let old = self.existing(at).await?;
+        check_kind(at, &old, is_directory)?;
+        if at.is_name() {
+            return self.remove_name(at).await;
+        }
+        make_room(&mut transaction, path, Some(&old));
+        transaction.touch_parent(path);
+        transaction.commit(Durability::Journal).await.map(drop)
+    }
+
+    /// Moves an entry. If it `replaces`, a file may take the place of a file, and a directory that of an empty one.
+    ///
+    /// # Errors
+    /// Fails if either path cannot be written. [`FsError::OtherKey`] says that the entry must be copied instead.
+    #[boxed]
+    pub async fn rename(&self, from: &DrivePath, to: &DrivePath, replaces: bool) -> Result<()> {
+        let (name, target) = to.changeable()?;
+        let (mut transaction, source) = self.begin(from).await?;
+        let entry = self.existing(from).await?;
+        if composed_path(&from.path) == composed_path(&to.path) {
+            return Ok(());
+        }
+        let old = self.find(to).await?;
+        match &old {
+            Some(_) if !replaces => return Err(FsError::Exists(to.shown())),
+            Some(old) => check_kind(to, old, entry.kind == ContentKind::Directory)?,
+            None => {}
+        }
+        if composed(name) != composed(&from.path[0]) {
+            return self.move_to_other_name(from, to, old.as_ref()).await;
+        }
+        make_room(&mut transaction, target, old.as_ref());
+        transaction.rename(source, target, false);
+        transaction.touch_parent(source);
+        transaction.touch_parent(target);
+        transaction.commit(Durability::Journal).await.map(drop)
+    }
+}

@@ -1,0 +1,184 @@
+//! A stored file that is read at any offset, whatever has become of its path.
+
+mod patch;
+
+use std::{ops::Range, sync::Arc};
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use p2p_node_cluster::copies::fetch::{ChunkSource, FetchJob, FetchPurpose};
+use p2p_node_content::inspect::{dag_error, fetch_error};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Cid, Codec, PeerId,
+    catalogue::Publication,
+    dag::{DagError, DagLink, DagNode, MAX_DEPTH, decode},
+    seal::{ContentKey, WrappedKey},
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::OnceCell;
+
+pub use self::patch::{FilePatch, MAX_FILE_BYTES};
+use crate::{Fs, FsError, Result, recent::RecentValues};
+
+/// Size hint for an inner node.
+const NODE_BYTES: u64 = 64 << 10;
+/// Parts of a node that are read at once.
+const CONCURRENT_PARTS: usize = 16;
+
+/// Inner nodes, and the leaves of which a read took only a part: at most 32 MiB.
+pub(crate) type RecentNodes = Arc<RecentValues<Cid, Arc<OnceCell<Arc<DagNode>>>, 16>>;
+
+/// All that it takes to read one content of a file. It stays valid when the node restarts.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FileToken {
+    /// Its path, for errors.
+    shown: String,
+    root: Vec<u8>,
+    size: u64,
+    tsize: u64,
+    wrapped_key: Option<Vec<u8>>,
+    /// The root and the publisher of a version, by which holders are found.
+    version: (Vec<u8>, Vec<u8>),
+    replicas: u8,
+    pub(crate) standing: FileStanding,
+}
+
+/// What protects the chunks of a file.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum FileStanding {
+    /// A version or the journal.
+    Committed,
+    /// Only their grace period, except for those of the committed root that it was made from.
+    Staged(Option<Vec<u8>>),
+}
+
+impl FileToken {
+    pub(crate) fn new(version: &Publication, shown: String, link: DagLink) -> Self {
+        Self {
+            shown,
+            root: link.cid.to_bytes().to_vec(),
+            size: link.size,
+            tsize: link.tsize,
+            wrapped_key: version.wrapped_key.map(Vec::from),
+            version: (version.root.to_bytes().to_vec(), version.publisher.to_bytes()),
+            replicas: version.replicas,
+            standing: FileStanding::Committed,
+        }
+    }
+
+    /// Returns the file's length in bytes.
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    pub(crate) fn root(&self) -> Result<Cid> {
+        self.parsed(Cid::from_bytes(&self.root))
+    }
+
+    /// Returns the committed root that this is, or was made from.
+    pub(crate) fn origin(&self) -> Option<Vec<u8>> {
+        match &self.standing {
+            FileStanding::Committed => Some(self.root.clone()),
+            FileStanding::Staged(origin) => origin.clone(),
+        }
+    }
+
+    fn parsed<T, E>(&self, field: Result<T, E>) -> Result<T> {
+        field.map_err(|_| FsError::NotFound(self.shown.clone()))
+    }
+}
+
+/// An open [`FileToken`]. Its reads are cancel-safe, and give up when no peer is sending.
+#[derive(Debug)]
+pub(crate) struct StoredFile {
+    pub(crate) token: FileToken,
+    pub(crate) link: DagLink,
+    pub(crate) key: Option<ContentKey>,
+    source: FetchJob,
+    nodes: RecentNodes,
+}
+
+impl StoredFile {
+    pub(crate) fn open(fs: &Fs, token: FileToken, nodes: RecentNodes) -> Result<Self> {
+        let version = token.parsed(Cid::from_bytes(&token.version.0))?;
+        let publisher = token.parsed(PeerId::from_bytes(&token.version.1))?;
+        let mut source = fs.deps.fetch.for_purpose(FetchPurpose::Read).begin(version, vec![publisher], token.replicas);
+        let mut key = None;
+        if let Some(wrapped) = token.wrapped_key.clone() {
+            let root = fs.unwrap_key(&token.parsed(WrappedKey::try_from(wrapped))?);
+            let root = root.ok_or_else(|| FsError::NoKey(token.shown.clone()))?;
+            source = source.with_key(root.key.clone(), fs.deps.blocking.clone());
+            key = Some(root.key);
+        }
+        let link = DagLink { cid: token.root()?, size: token.size, tsize: token.tsize };
+        Ok(Self { token, link, key, source: source.impatient(), nodes })
+    }
+
+    /// Returns the bytes of `range` that the file has, in pieces.
+    pub(crate) async fn read_at(&self, range: Range<u64>) -> Result<Vec<Bytes>> {
+        let range = within(&range, 0, self.link.size);
+        if range.is_empty() { Ok(Vec::new()) } else { self.read_part(self.link, range, 0).await }
+    }
+
+    #[boxed]
+    async fn read_part(&self, link: DagLink, range: Range<u64>, depth: usize) -> Result<Vec<Bytes>> {
+        if depth > MAX_DEPTH {
+            return Err(self.invalid(DagError::TooDeep(MAX_DEPTH)));
+        }
+        let is_used_up = link.cid.codec == Codec::Raw && range == (0..link.size);
+        let node = if is_used_up { self.checked(link, self.fetch(link).await?)? } else { self.node(link).await? };
+        let (inline, parts) = match &*node {
+            DagNode::Leaf(leaf) => (&leaf.bytes, &[][..]),
+            DagNode::File { inline, parts, .. } => (inline, &parts[..]),
+            _ => return Err(self.invalid(DagError::NotAFile(link.cid))),
+        };
+        let mut start = inline.len() as u64;
+        let own = within(&range, 0, start);
+        let mut pieces = vec![inline.slice(own.start as usize..own.end as usize)];
+        let mut wanted = Vec::new();
+        for part in parts {
+            let inside = within(&range, start, part.size);
+            if !inside.is_empty() {
+                wanted.push((DagLink { cid: part.cid, size: part.size, tsize: part.tsize }, inside));
+            }
+            start += part.size;
+        }
+        for batch in wanted.chunks(CONCURRENT_PARTS) {
+            let reads =
+                Vec::from_iter(batch.iter().map(|(part, inside)| self.read_part(*part, inside.clone(), depth + 1)));
+            pieces.extend(try_join_all(reads).await?.into_iter().flatten());
+        }
+        Ok(pieces)
+    }
+
+    /// Returns a node of the file, which has the size that `link` declares.
+    pub(crate) async fn node(&self, link: DagLink) -> Result<Arc<DagNode>> {
+        let cell = self.nodes.get(&link.cid).unwrap_or_else(|| self.nodes.insert(link.cid, Arc::default()));
+        self.checked(link, cell.get_or_try_init(|| self.fetch(link)).await?.clone())
+    }
+
+    async fn fetch(&self, link: DagLink) -> Result<Arc<DagNode>> {
+        let bytes = if link.cid.codec == Codec::Raw { link.size } else { NODE_BYTES };
+        let fetched = ChunkSource::chunk(&self.source, link.cid, bytes).await;
+        let (chunk, _) = fetched.map_err(|why| fetch_error(&self.token.shown, &why))?;
+        decode(&chunk).map(Arc::new).map_err(|why| self.invalid(why))
+    }
+
+    fn checked(&self, link: DagLink, node: Arc<DagNode>) -> Result<Arc<DagNode>> {
+        match node.file_size() {
+            Some(found) if found == link.size => Ok(node),
+            Some(found) => Err(self.invalid(DagError::Length { cid: link.cid, expected: link.size, found })),
+            None => Err(self.invalid(DagError::NotAFile(link.cid))),
+        }
+    }
+
+    fn invalid(&self, why: DagError) -> FsError {
+        dag_error(&self.token.shown, why).into()
+    }
+}
+
+/// Returns the part of `range` that lies in the `length` bytes from `start`, counted from there.
+fn within(range: &Range<u64>, start: u64, length: u64) -> Range<u64> {
+    range.start.saturating_sub(start).min(length)..range.end.saturating_sub(start).min(length)
+}

@@ -1,0 +1,181 @@
+//! The writes to a file that are not stored yet.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::within;
+
+/// The longest file that can be patched, as on ext4. Each save handles one link per GiB.
+pub const MAX_FILE_BYTES: u64 = 16 << 40;
+/// Memory that a write takes beside its bytes.
+const WRITE_OVERHEAD_BYTES: u64 = 128;
+
+/// A file as the start of a stored *base*, then zeros, with writes on top. A clone shares the bytes.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub struct FilePatch {
+    /// The bytes of the base that no truncation has cut off.
+    kept: u64,
+    size: u64,
+    /// By offset. None is empty, and none overlap.
+    writes: BTreeMap<u64, WrittenBytes>,
+    memory_bytes: u64,
+}
+
+/// Is serialised as one string of bytes, which is a plain copy.
+#[derive(Clone, Debug)]
+struct WrittenBytes(Bytes);
+
+impl Serialize for WrittenBytes {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for WrittenBytes {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| Self(Bytes::copy_from_slice(bytes)))
+    }
+}
+
+impl FilePatch {
+    /// Returns the patch that changes nothing in a base of `size` bytes.
+    pub fn new(size: u64) -> Self {
+        Self { kept: size, size, ..Self::default() }
+    }
+
+    /// Returns the length of the patched file.
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Returns an upper bound of the memory that it takes.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
+    pub(crate) fn kept(&self) -> u64 {
+        self.kept
+    }
+
+    pub(crate) fn leaves_unchanged(&self, base_bytes: u64) -> bool {
+        self.writes.is_empty() && self.kept == base_bytes && self.size == base_bytes
+    }
+
+    /// Writes `bytes`, which must end within [`MAX_FILE_BYTES`].
+    pub fn write_at(&mut self, offset: u64, bytes: Bytes) {
+        if bytes.is_empty() {
+            return;
+        }
+        let end = offset + bytes.len() as u64;
+        self.split_at(offset);
+        self.split_at(end);
+        self.writes.extract_if(offset..end, |_, _| true).for_each(drop);
+        self.size = self.size.max(end);
+        self.memory_bytes += bytes.len() as u64 + WRITE_OVERHEAD_BYTES;
+        self.writes.insert(offset, WrittenBytes(bytes));
+    }
+
+    /// Cuts the file off, or fills it up with zeros.
+    pub fn truncate(&mut self, size: u64) {
+        self.split_at(size);
+        self.writes.split_off(&size);
+        self.kept = self.kept.min(size);
+        self.size = size;
+    }
+
+    fn split_at(&mut self, offset: u64) {
+        if let Some((start, WrittenBytes(bytes))) = self.writes.range_mut(..offset).next_back()
+            && offset - start < bytes.len() as u64
+        {
+            let rest = bytes.split_off((offset - start) as usize);
+            self.writes.insert(offset, WrittenBytes(rest));
+        }
+    }
+
+    /// Returns what was written in `range`, with its offsets in the file, last first.
+    fn writes_in(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Bytes)> {
+        self.writes.range(..range.end).rev().map_while(move |(start, WrittenBytes(bytes))| {
+            let inside = within(&range, *start, bytes.len() as u64);
+            (!inside.is_empty())
+                .then(|| (start + inside.start, bytes.slice(inside.start as usize..inside.end as usize)))
+        })
+    }
+
+    pub(crate) fn has_writes_in(&self, range: Range<u64>) -> bool {
+        self.writes_in(range).next().is_some()
+    }
+
+    /// Returns a patch that reads like this one in `range`.
+    #[must_use]
+    pub fn only(&self, range: Range<u64>) -> Self {
+        let writes = self.writes_in(range).map(|(start, bytes)| (start, WrittenBytes(bytes))).collect();
+        Self { writes, ..*self }
+    }
+
+    /// Returns the bytes of the base that a read of `range` needs. They are its start, or none.
+    pub fn base_range(&self, range: &Range<u64>) -> Range<u64> {
+        let base = range.start..range.end.min(self.kept).max(range.start);
+        let written: u64 = self.writes_in(base.clone()).map(|(_, bytes)| bytes.len() as u64).sum();
+        if written == base.end - base.start { base.start..base.start } else { base }
+    }
+
+    /// Returns the patched file's bytes in `range`, given the pieces of its [`base_range`](Self::base_range).
+    pub fn read(&self, range: Range<u64>, base: &[Bytes]) -> Bytes {
+        let range = within(&range, 0, self.size);
+        let length = (range.end - range.start) as usize;
+        if let [only] = base
+            && only.len() == length
+            && !self.has_writes_in(range.clone())
+        {
+            return only.clone();
+        }
+        let mut bytes = vec![0; length];
+        let mut filled = 0;
+        for piece in base {
+            bytes[filled..][..piece.len()].copy_from_slice(piece);
+            filled += piece.len();
+        }
+        for (start, written) in self.writes_in(range.clone()) {
+            bytes[(start - range.start) as usize..][..written.len()].copy_from_slice(&written);
+        }
+        bytes.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
+    use super::*;
+
+    #[test]
+    fn patch_reads_like_a_vector_with_the_same_writes() {
+        let base = Bytes::from_iter(1..=60);
+        for seed in 0..300 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let mut patch = FilePatch::new(60);
+            let mut model = base.to_vec();
+            for step in 100..120 {
+                let offset = random.random_range(0..90);
+                let end = offset + random.random_range(1..30);
+                if random.random_ratio(1, 6) {
+                    patch.truncate(offset as u64);
+                    model.resize(offset, 0);
+                } else {
+                    patch.write_at(offset as u64, vec![step; end - offset].into());
+                    model.resize(model.len().max(end), 0);
+                    model[offset..end].fill(step);
+                }
+                let start = random.random_range(0..100);
+                let range = start..start + random.random_range(0..70);
+                let part = patch.only(range.clone());
+                let needed = within(&part.base_range(&range), 0, 60);
+                let read = part.read(range.clone(), &[base.slice(needed.start as usize..needed.end as usize)]);
+                let expected = within(&range, 0, model.len() as u64);
+                assert_eq!(read, model[expected.start as usize..expected.end as usize], "seed {seed}");
+            }
+        }
+    }
+}

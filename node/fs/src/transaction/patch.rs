@@ -1,0 +1,217 @@
+//! Stores a changed file. Only the leaves that its writes touch are read and stored again.
+//!
+//! Leaves keep their bounds, so a file in the standard layout gets the CID that an add with modes and times gives it.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_cluster::copies::replicate::ReplicationJob;
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Cid, Codec, HashCode,
+    chunker::STANDARD_CHUNK_BYTES,
+    dag::{DagLink, DagNode, DagProfile, FileBuilder, FileMetadata},
+    seal::MAX_CONTENT_BYTES,
+};
+use tokio::sync::OnceCell;
+
+use super::{StagedFile, Transaction};
+use crate::{
+    FsError, Result,
+    file::{FilePatch, FileStanding, MAX_FILE_BYTES, StoredFile},
+    tree::submit_all,
+};
+
+const LEAF_BYTES: u64 = STANDARD_CHUNK_BYTES as u64;
+/// Leaves that are read and hashed at once.
+const CONCURRENT_LEAVES: usize = 8;
+/// Links of the base that are examined, which bounds the plan to 130 MiB. The standard layout needs 1,024 for each GiB
+/// that is written to.
+const MAX_LINKS: usize = 1 << 21;
+/// A leaf up to this size is hashed in less time than it takes to wake a thread.
+const SMALL_LEAF_BYTES: usize = 32 << 10;
+
+/// A stretch of the new file.
+#[derive(Clone, Debug)]
+enum PatchPart {
+    OldLeaf(DagLink),
+    OldNode(DagLink),
+    NewLeaf(Range<u64>),
+    ZeroLeaf,
+    ZeroNode,
+}
+
+/// The parts of the new file, in order.
+struct PatchPlan<'a> {
+    patch: &'a FilePatch,
+    parts: Vec<PatchPart>,
+    /// The bytes and the leaves that they cover.
+    offset: u64,
+    leaves: usize,
+}
+
+fn node_bytes() -> u64 {
+    DagProfile::STANDARD.width() as u64 * LEAF_BYTES
+}
+
+impl PatchPlan<'_> {
+    fn push(&mut self, part: PatchPart, bytes: u64) {
+        let is_node = matches!(part, PatchPart::OldNode(_) | PatchPart::ZeroNode);
+        self.leaves += if is_node { DagProfile::STANDARD.width() } else { 1 };
+        self.offset += bytes;
+        self.parts.push(part);
+    }
+
+    /// Returns whether a full node of leaves begins here, and is not the last.
+    fn takes_node(&self) -> bool {
+        self.leaves.is_multiple_of(DagProfile::STANDARD.width()) && self.offset + node_bytes() < self.patch.size()
+    }
+
+    /// Takes the leaves of `base` up to the one that is cut off or grows.
+    async fn follow(&mut self, base: &StoredFile, name: &str) -> Result<()> {
+        let mut unread = vec![base.link];
+        for examined in 0..MAX_LINKS {
+            let Some(link) = unread.pop().filter(|_| self.offset < self.patch.kept()) else { return Ok(()) };
+            let end = self.offset + link.size;
+            let is_untouched = end <= self.patch.kept() && !self.patch.has_writes_in(self.offset..end);
+            let is_part = is_untouched && examined > 0;
+            // Other programs' leaves may look like inner nodes, and reading them would fetch the whole file.
+            let is_leaf = link.cid.codec == Codec::Raw || is_part && link.cid.hash.code != HashCode::Blake3;
+            if is_part && link.size == node_bytes() && self.takes_node() {
+                self.push(PatchPart::OldNode(link), link.size);
+            } else if !is_leaf
+                && let DagNode::File { inline, parts, .. } = &*base.node(link).await?
+                && inline.is_empty()
+            {
+                let parts = parts.iter().rev().filter(|part| part.size > 0);
+                unread.extend(parts.map(|part| DagLink { cid: part.cid, size: part.size, tsize: part.tsize }));
+            } else if end > self.patch.kept()
+                || end == base.link.size && end < self.patch.size() && link.size < LEAF_BYTES
+            {
+                return Ok(());
+            } else if is_leaf && is_untouched {
+                self.push(PatchPart::OldLeaf(link), link.size);
+            } else if link.size <= MAX_CONTENT_BYTES as u64 {
+                self.push(PatchPart::NewLeaf(self.offset..end), link.size);
+            } else {
+                self.cut_up_to(end);
+            }
+        }
+        Err(FsError::TooLarge(name.to_owned()))
+    }
+
+    /// Adds leaves of the standard size.
+    fn cut_up_to(&mut self, end: u64) {
+        while self.offset < end {
+            let Self { offset, patch, .. } = *self;
+            let is_hole =
+                |bytes| offset >= patch.kept() && offset + bytes <= end && !patch.has_writes_in(offset..offset + bytes);
+            if self.takes_node() && is_hole(node_bytes()) {
+                self.push(PatchPart::ZeroNode, node_bytes());
+            } else if is_hole(LEAF_BYTES) {
+                self.push(PatchPart::ZeroLeaf, LEAF_BYTES);
+            } else {
+                let bytes = LEAF_BYTES.min(end - offset);
+                self.push(PatchPart::NewLeaf(offset..offset + bytes), bytes);
+            }
+        }
+    }
+}
+
+/// Makes and stores the chunks of a plan.
+struct PatchWriter<'a> {
+    transaction: &'a Transaction,
+    job: &'a ReplicationJob,
+    base: Option<&'a StoredFile>,
+    patch: &'a FilePatch,
+    zero_leaf: OnceCell<DagLink>,
+    zero_node: OnceCell<DagLink>,
+}
+
+impl PatchWriter<'_> {
+    async fn write(&self, parts: Vec<PatchPart>, metadata: FileMetadata) -> Result<DagLink> {
+        let mut builder = FileBuilder::with_profile(metadata, self.transaction.profile());
+        let mut links = stream::iter(parts).map(|part| self.link_to(part)).buffered(CONCURRENT_LEAVES);
+        let mut nodes = Vec::new();
+        while let Some(link) = links.try_next().await? {
+            if link.size != node_bytes() || !builder.add_full_node(link, &mut nodes) {
+                builder.add_leaf(link, &mut nodes);
+            }
+        }
+        let root = builder.finish(&mut nodes);
+        submit_all(nodes, self.job).await?;
+        Ok(root)
+    }
+
+    #[boxed]
+    async fn link_to(&self, part: PatchPart) -> Result<DagLink> {
+        match part {
+            PatchPart::OldLeaf(link) | PatchPart::OldNode(link) => Ok(link),
+            PatchPart::NewLeaf(range) => {
+                let old = match self.base {
+                    Some(base) => base.read_at(self.patch.base_range(&range)).await?,
+                    None => Vec::new(),
+                };
+                self.store_leaf(self.patch.read(range, &old)).await
+            }
+            PatchPart::ZeroLeaf => {
+                self.zero_leaf.get_or_try_init(|| self.store_leaf(vec![0; LEAF_BYTES as usize].into())).await.copied()
+            }
+            PatchPart::ZeroNode => {
+                let write =
+                    || self.write(vec![PatchPart::ZeroLeaf; DagProfile::STANDARD.width()], FileMetadata::default());
+                self.zero_node.get_or_try_init(write).await.copied()
+            }
+        }
+    }
+
+    async fn store_leaf(&self, bytes: Bytes) -> Result<DagLink> {
+        let profile = self.transaction.profile();
+        let leaf = match bytes.len() {
+            ..=SMALL_LEAF_BYTES => profile.leaf(bytes),
+            _ => self.transaction.fs.deps.blocking.run(move || profile.leaf(bytes)).await?,
+        };
+        let (link, chunk) = leaf.ok_or_else(|| FsError::TooLarge(self.transaction.name().to_owned()))?;
+        self.job.submit(chunk).await?;
+        Ok(link)
+    }
+}
+
+impl Transaction {
+    /// Stores `base` with a patch. A base with another key than the name's is read and sealed anew. If the file
+    /// `is_final`, the chunks that earlier calls have staged for it are renewed, and count in its report.
+    pub(crate) async fn patch(
+        &self,
+        base: Option<&StoredFile>,
+        patch: &FilePatch,
+        metadata: FileMetadata,
+        is_final: bool,
+    ) -> Result<StagedFile> {
+        if patch.size() > MAX_FILE_BYTES {
+            return Err(FsError::TooLarge(self.name().to_owned()));
+        }
+        let job = self.fs.deps.replicate.begin_staging(self.staging()).await;
+        let mut plan = PatchPlan { patch, parts: Vec::new(), offset: 0, leaves: 0 };
+        if let Some(base) = base.filter(|base| base.key == self.key()) {
+            plan.follow(base, self.name()).await?;
+            if is_final && let FileStanding::Staged(origin) = &base.token.standing {
+                let origin = origin.as_ref().and_then(|origin| Cid::from_bytes(origin).ok());
+                let mut nodes = self.fs.new_nodes(self.name(), self.replicas(), self.key());
+                nodes.source = nodes.source.impatient();
+                self.fs.confirm_gained(&nodes, (origin.map(Into::into), base.link.cid.into()), (&job, false)).await?;
+            }
+        }
+        plan.cut_up_to(patch.size());
+        let writer = PatchWriter {
+            transaction: self,
+            job: &job,
+            base,
+            patch,
+            zero_leaf: OnceCell::new(),
+            zero_node: OnceCell::new(),
+        };
+        let link = writer.write(plan.parts, metadata).await?;
+        Ok(StagedFile::new(link, job.finish().await?))
+    }
+}

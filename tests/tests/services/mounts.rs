@@ -1,0 +1,152 @@
+//! Rules of the mount that need a simulated clock or network. `machines` tests it through the kernel.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
+
+use p2p_node::{
+    api::commands::{ls::LsInsideRequest, sync::SyncStartRequest},
+    settings::MachineRole,
+};
+use p2p_node_mount::{AttributeChanges, MountFaultKind, OpenMode};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    household::{DESK, Household, NAS, PI, until},
+    mounted::Mounted,
+};
+
+const MIB: usize = 1 << 20;
+
+async fn sync_both_ways(home: &Household, encrypt: bool) {
+    let request = json!({
+        "path": home.machines.home(NAS, "docs"), "options": { "encrypt": encrypt },
+        "two_way": true, "yes": true, "confirm": false, "replace": false,
+    });
+    home.on(NAS).command::<SyncStartRequest>(request).await.expect("it is synced");
+}
+
+/// Returns lines of 1 KiB that all differ.
+fn lines(bytes: usize) -> String {
+    (0..bytes / 1024).map(|line| format!("{line:08}").repeat(128)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn patched_file_has_its_bytes_in_any_layout_and_the_cid_of_an_add() {
+    let home = Household::found(1).await;
+    let mounted = Mounted::on(&home.on(NAS)).await;
+    let mut content = String::new();
+    for (name, chunker) in
+        [("small", json!({ "size": 2048 })), ("cut", json!("fastcdc")), ("usual", json!({ "size": MIB }))]
+    {
+        content = lines(5 * MIB / 2);
+        home.write(NAS, &format!("{name}/file"), &content);
+        home.add(NAS, name, json!({ "name": name, "chunker": chunker })).await;
+        let path = format!("{name}/file");
+        let file = mounted.open(&path, OpenMode::Write).await.unwrap();
+        for (offset, size) in [(MIB - 2, 5 * MIB / 2), (3, 2 * MIB + 7), (2 * MIB + 5, 5 * MIB + 1)] {
+            content.truncate(size);
+            content += &"\0".repeat(size - content.len());
+            content.replace_range(offset..offset + 5, "patch");
+            mounted.tree.write(file, offset as u64, "patch".into()).await.unwrap();
+            let changes = AttributeChanges { size: Some(size as u64), modified: Some((0, 0)), ..Default::default() };
+            mounted.tree.set_attributes(file, changes).await.unwrap();
+            mounted.tree.save(file).await.unwrap();
+        }
+        assert!(mounted.text(file).await.unwrap() == content, "{name}");
+        assert!(home.on(NAS).cat(&path).await.unwrap() == content, "{name}");
+    }
+    let copy = fs::File::open(home.write(NAS, "copy", &content)).unwrap();
+    copy.set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+    copy.set_modified(std::time::UNIX_EPOCH).unwrap();
+    let listed = home.on(NAS).command::<LsInsideRequest>(json!({ "reference": "usual" })).await.unwrap();
+    assert_eq!(listed[0].cid, home.add(NAS, "copy", json!({ "preserve": true })).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreachable_content_fails_in_time_and_a_save_arrives_in_time() {
+    let mut home = Household::found(3).await;
+    home.restart_with(PI, |settings| settings.role = MachineRole::Light).await;
+    home.save(NAS, "docs", "far away").await;
+    Mounted::on(&home.on(NAS)).await.write("docs/new", "news").await.unwrap();
+    // The kernel's cache adds up to 0.75 s.
+    sleep(Duration::from_millis(1250)).await;
+    let mounted = Mounted::on(&home.on(PI)).await;
+    assert_eq!(mounted.read("docs/new").await.unwrap(), "news");
+
+    home.machines.move_to(PI, 1);
+    let read = timeout(Duration::from_secs(10), mounted.read("docs/text")).await.expect("it ends in simulated time");
+    assert_eq!(read.unwrap_err().kind, MountFaultKind::Io);
+    assert_eq!(mounted.read("docs/new").await.unwrap(), "news");
+}
+
+#[tokio::test(start_paused = true)]
+async fn file_that_is_written_for_longer_than_the_grace_period_stays_whole() {
+    let mut home = Household::found(1).await;
+    home.save(NAS, "docs", "text").await;
+    let mounted = Mounted::on(&home.on(NAS)).await;
+    let file = mounted.open("docs/recording", OpenMode::Write).await.unwrap();
+    let staged = "s".repeat(16 * MIB);
+    mounted.tree.write(file, 0, staged.clone().into()).await.unwrap();
+    mounted.tree.write(file, staged.len() as u64, "end".into()).await.unwrap();
+    let waiting = async {
+        mounted.connect_to(None);
+        home.machines.kill(NAS).await;
+        home.machines.start(NAS).await;
+        mounted.connect_to(Some(&home.on(NAS)));
+        home.wait_for_gc_cycle().await;
+    };
+    tokio::select! {
+        () = waiting => {}
+        never = mounted.tree.write_back(&|_| {}) => match never {},
+    }
+    assert!(home.on(NAS).cat("docs/recording").await.unwrap() == staged + "end");
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_fails_if_staged_writes_were_freed() {
+    let home = Household::found(1).await;
+    home.save(NAS, "docs", "text").await;
+    let mounted = Mounted::on(&home.on(NAS)).await;
+    let file = mounted.open("docs/text", OpenMode::Truncate).await.unwrap();
+    mounted.tree.write(file, 0, vec![1; 16 * MIB].into()).await.unwrap();
+    mounted.tree.write(file, 16 * MIB as u64, "end".into()).await.unwrap();
+    mounted.tree.read(file, 0, 1).await.unwrap();
+    home.wait_for_gc_cycle().await;
+    assert_eq!(mounted.tree.close_file(file, true).await.unwrap_err().kind, MountFaultKind::Io);
+    assert_eq!(mounted.read("docs/text").await.unwrap(), "text");
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_file_is_saved_with_the_key_that_its_name_has_got() {
+    let home = Household::found(2).await;
+    let content = lines(2 * MIB);
+    home.write(NAS, "docs/text", &content);
+    sync_both_ways(&home, false).await;
+    let mounted = Mounted::on(&home.on(NAS)).await;
+    let file = mounted.open("docs/text", OpenMode::Write).await.unwrap();
+    sync_both_ways(&home, true).await;
+    mounted.tree.write(file, content.len() as u64, "end".into()).await.unwrap();
+    mounted.tree.close_file(file, true).await.unwrap();
+    let expected = content + "end";
+    let has_it =
+        async || home.on(DESK).tree("docs").await.is_ok_and(|tree| tree.values().any(|text| *text == expected));
+    until("the save has arrived", has_it).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn removing_a_folder_spares_a_file_that_arrives_before_the_version() {
+    let mut home = Household::found(3).await;
+    home.write(NAS, "docs/sub/old", "old");
+    sync_both_ways(&home, false).await;
+    home.wait_for_file("docs/sub/old", "old").await;
+    let mounted = Mounted::on(&home.on(DESK)).await;
+    mounted.write("docs/kept", "kept").await.unwrap();
+    mounted.remove("docs/sub/old", false).await.unwrap();
+    mounted.remove("docs/sub", true).await.unwrap();
+    drop(mounted);
+    home.machines.kill(DESK).await;
+    home.put(PI, "docs/sub/new", "new").await;
+    home.machines.start(DESK).await;
+    home.wait_for_file("docs/kept", "kept").await;
+    assert_eq!(Vec::from_iter(home.on(PI).tree("docs").await.unwrap().into_keys()), ["kept", "sub/new"]);
+}
