@@ -12,7 +12,7 @@ use rustix::fs::CWD;
 
 use super::Dir;
 
-/// A mounted store has the file system type `fuse.` followed by this.
+/// The source of a mounted store, and its subtype of FUSE.
 pub const MOUNT_SUBTYPE: &str = "p2p-node";
 
 /// Returns whether the absolute `path`, which need not exist, is in a mounted store or is its mount point.
@@ -49,9 +49,10 @@ fn is_store(directory: BorrowedFd, path: &Path, only_mount_point: bool) -> io::R
         }
     }
     let device = format!("{}:{}", device.0, device.1);
-    let kind = format!(" - fuse.{MOUNT_SUBTYPE} ");
+    // `fuser` sets no subtype if root mounts.
+    let kinds = [format!(" - fuse.{MOUNT_SUBTYPE} "), format!(" - fuse {MOUNT_SUBTYPE} ")];
     // Spaces in paths are escaped.
-    let is_it = |line: &str| line.split(' ').nth(2) == Some(&device) && line.contains(&kind);
+    let is_it = |line: &str| line.split(' ').nth(2) == Some(&device) && kinds.iter().any(|kind| line.contains(kind));
     Ok(String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo")?).lines().any(is_it))
 }
 

@@ -23,7 +23,7 @@ const USER: u32 = 65_534;
 
 fn is_mounted(directory: &Path) -> bool {
     let table = fs::read_to_string("/proc/self/mountinfo").expect("read file");
-    table.lines().any(|line| line.split(' ').nth(4) == directory.to_str() && line.contains(" - fuse.p2p-node "))
+    table.lines().any(|line| line.split(' ').nth(4) == directory.to_str() && line.contains(" p2p-node "))
 }
 
 pub fn life_cycle() -> Result<(), String> {
