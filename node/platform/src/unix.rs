@@ -58,6 +58,19 @@ pub fn open_private_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
+/// Writes a file whose pages leave the page cache once they are on the disk. Systems before Linux 6.14 keep them.
+pub fn write_uncached(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let file = File::create(path)?;
+    #[cfg(target_os = "linux")]
+    {
+        const DONTCACHE: rustix::io::ReadWriteFlags = rustix::io::ReadWriteFlags::from_bits_retain(0x80);
+        if rustix::io::pwritev2(&file, &[io::IoSlice::new(bytes)], 0, DONTCACHE) == Ok(bytes.len()) {
+            return Ok(());
+        }
+    }
+    file.write_all_at(bytes, 0)
+}
+
 /// Creates the missing directories of `path`, which only this user can read.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)

@@ -11,7 +11,6 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use bytes::Bytes;
 use fuser::{
     BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
     KernelConfig, LockOwner, Notifier, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
@@ -20,6 +19,7 @@ use fuser::{
 use futures::FutureExt as _;
 use p2p_node_fs::drive::{DriveKind, file_time_now};
 use p2p_node_platform::FileTime;
+use p2p_node_util::buffers::Buffer;
 use tokio::runtime::Handle;
 
 use crate::{
@@ -33,8 +33,10 @@ const TTL: Duration = Duration::from_millis(500);
 const MAX_NAME_BYTES: usize = 255;
 /// Read-aheads that may wait before the kernel holds back those of other files. It has a limit of its own for users.
 const MAX_BACKGROUND: u16 = 4096;
-/// The size in which programs should read and write.
+/// The size in which programs should read and write. With more, a buffered read of one byte would fetch several leaves.
 const IO_BYTES: u32 = 128 << 10;
+/// A file of this size is read past the page cache. That saves a copy, and pushes no other file out.
+const STREAMED_BYTES: u64 = 256 << 20;
 const BLOCK_BYTES: u32 = 4096;
 const PERMISSION_BITS: u32 = 0o7777;
 /// The state of a file is in its inode, so a handle only says whether it writes.
@@ -52,9 +54,11 @@ pub(crate) struct FuseContext {
 }
 
 pub(crate) struct FuseAdapter {
-    pub(crate) context: Arc<FuseContext>,
-    pub(crate) runtime: Handle,
-    pub(crate) directory_handles: AtomicU64,
+    context: Arc<FuseContext>,
+    runtime: Handle,
+    directory_handles: AtomicU64,
+    /// Whether a file that is read past the page cache can still be mapped, as of Linux 6.6.
+    may_stream: bool,
 }
 
 fn system_time((seconds, nanoseconds): FileTime) -> SystemTime {
@@ -178,6 +182,10 @@ impl FuseContext {
 }
 
 impl FuseAdapter {
+    pub(crate) fn new(context: Arc<FuseContext>) -> Self {
+        Self { context, runtime: Handle::current(), directory_handles: AtomicU64::new(0), may_stream: false }
+    }
+
     /// Answers a request on the thread that has read it, unless it has to wait.
     fn answer<F: Future<Output = ()> + Send + 'static>(&self, work: impl FnOnce(Arc<FuseContext>) -> F) {
         let _entered = self.runtime.enter();
@@ -200,6 +208,7 @@ impl Filesystem for FuseAdapter {
         let needed = InitFlags::FUSE_DO_READDIRPLUS | InitFlags::FUSE_ATOMIC_O_TRUNC;
         let wanted = needed | (InitFlags::FUSE_PARALLEL_DIROPS & config.capabilities());
         config.add_capabilities(wanted).map_err(|_| io::Error::other("this kernel's FUSE is too old"))?;
+        self.may_stream = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         let _only_zero_fails = config.set_max_background(MAX_BACKGROUND);
         Ok(())
     }
@@ -339,14 +348,17 @@ impl Filesystem for FuseAdapter {
             _ => (OpenMode::Write, WRITER),
         };
         let thread = request.pid();
+        let may_stream = self.may_stream && mode == OpenMode::Read;
         self.answer(async move |of| match interruptible(thread, of.tree.open_file(inode.0, mode, thread)).await {
-            Ok(PageState::Valid) => reply.opened(handle, FopenFlags::FOPEN_KEEP_CACHE),
-            Ok(pages) => {
+            Ok((pages, size)) => {
                 if let Some(notifier) = of.notifier.get().filter(|_| pages == PageState::Outdated) {
                     // A negative offset means the attributes alone, for which the kernel waits for no request.
                     let _unmounted = notifier.inval_inode(inode, -1, 0);
                 }
-                reply.opened(handle, FopenFlags::empty());
+                let mut flags = FopenFlags::empty();
+                flags.set(FopenFlags::FOPEN_KEEP_CACHE, pages == PageState::Valid);
+                flags.set(FopenFlags::FOPEN_DIRECT_IO, may_stream && size >= STREAMED_BYTES);
+                reply.opened(handle, flags);
             }
             Err(fault) => reply.error(of.errno(&fault)),
         });
@@ -406,7 +418,9 @@ impl Filesystem for FuseAdapter {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let bytes = Bytes::copy_from_slice(data);
+        let mut bytes = Buffer::new(data.len());
+        bytes.copy_from_slice(data);
+        let bytes = bytes.freeze();
         self.answer(async move |of| match of.tree.write(inode.0, offset, bytes.clone()).await {
             Ok(()) => reply.written(bytes.len() as u32),
             Err(fault) => reply.error(of.errno(&fault)),

@@ -9,14 +9,13 @@ use p2p_node_local::error::{Error, Kind};
 use p2p_node_util::{boxed, lock};
 use serde::de::DeserializeOwned;
 use tokio::{
-    io::BufReader,
     sync::Semaphore,
     time::{Instant, sleep, timeout},
 };
 
 use crate::{
     MountFault, MountFaultKind, Result,
-    wire::{FAULT, HEARTBEAT, MountRequest, ROUTE, VALUE, encode, read_frame, write_frame},
+    wire::{FAULT, HEARTBEAT, MountConnection, MountRequest, ROUTE, encode, read_frame, write_request},
 };
 
 /// How long the daemon may be away or silent. After that, calls fail quickly until it is back.
@@ -37,7 +36,7 @@ type Dialer = dyn Fn() -> BoxFuture<'static, Result<RawConnection, Error>> + Sen
 pub struct DaemonLink {
     dial: Box<Dialer>,
     permits: Semaphore,
-    idle: Mutex<Vec<BufReader<RawConnection>>>,
+    idle: Mutex<Vec<MountConnection>>,
     away_since: Mutex<Option<Instant>>,
     /// The reads that have just failed, by their encoded request.
     failed: Mutex<Vec<(Bytes, MountFault, Instant)>>,
@@ -87,7 +86,7 @@ impl DaemonLink {
         let _permit = self.permits.acquire().await;
         let began = Instant::now();
         let mut deliveries = 0;
-        let (kind, answer) = self.deliver(&encoded, &mut deliveries).await?;
+        let (kind, answer) = self.deliver(&request, &mut deliveries).await?;
         if kind != FAULT {
             return Ok(answer);
         }
@@ -111,7 +110,7 @@ impl DaemonLink {
     }
 
     /// Sends a request until it is answered, and counts how often the daemon may have got it.
-    async fn deliver(&self, request: &Bytes, deliveries: &mut u32) -> Result<(u8, Bytes)> {
+    async fn deliver(&self, request: &MountRequest, deliveries: &mut u32) -> Result<(u8, Bytes)> {
         loop {
             let mut heard = Instant::now();
             match self.exchange(request, deliveries, &mut heard).await {
@@ -127,7 +126,12 @@ impl DaemonLink {
         }
     }
 
-    async fn exchange(&self, request: &Bytes, deliveries: &mut u32, heard: &mut Instant) -> io::Result<(u8, Bytes)> {
+    async fn exchange(
+        &self,
+        request: &MountRequest,
+        deliveries: &mut u32,
+        heard: &mut Instant,
+    ) -> io::Result<(u8, Bytes)> {
         let patience = || {
             let away = lock(&self.away_since).map(|since| since.elapsed()).unwrap_or_default();
             PATIENCE.saturating_sub(away).max(SHORT_PATIENCE)
@@ -135,9 +139,9 @@ impl DaemonLink {
         let idle = lock(&self.idle).pop();
         let mut stream = match idle {
             Some(stream) => stream,
-            None => BufReader::new(timeout(patience(), (self.dial)()).await?.map_err(io::Error::other)?),
+            None => MountConnection::new(timeout(patience(), (self.dial)()).await?.map_err(io::Error::other)?),
         };
-        timeout(patience(), write_frame(&mut stream, VALUE, std::slice::from_ref(request))).await??;
+        timeout(patience(), write_request(&mut stream, request)).await??;
         *deliveries += 1;
         loop {
             let (kind, answer) = timeout(patience(), read_frame(&mut stream, MAX_ANSWER_BYTES)).await??;

@@ -12,15 +12,16 @@ use p2p_node_api::upgrade::{self, RawConnection};
 use p2p_node_fs::{FsError, drive::Drive};
 use p2p_node_local::node::LocalNode;
 use p2p_node_util::{boxed, lock};
-use tokio::{io::BufReader, time::timeout};
+use tokio::time::timeout;
 
 use crate::{
     MountFault,
-    wire::{FAULT, HEARTBEAT, HEARTBEAT_INTERVAL, MountRequest, ROUTE, VALUE, encode, read_frame, write_frame},
+    wire::{
+        FAULT, HEARTBEAT, HEARTBEAT_INTERVAL, MountConnection, MountRequest, ROUTE, VALUE, encode, read_request,
+        write_frame,
+    },
 };
 
-/// Several times the writes that a mount holds of one file.
-const MAX_REQUEST_BYTES: usize = 64 << 20;
 /// Several times what a mount asks for.
 const MAX_READ_BYTES: u64 = 4 << 20;
 
@@ -55,17 +56,15 @@ impl MountServer {
             tokio::select! {
                 biased;
                 () = stopping.cancelled() => {}
-                _closed = serve(&node, &drive, BufReader::new(connection)) => {}
+                _closed = serve(&node, &drive, MountConnection::new(connection)) => {}
             }
         }));
     }
 }
 
-async fn serve(node: &LocalNode, drive: &Drive, mut stream: BufReader<RawConnection>) -> io::Result<()> {
+async fn serve(node: &LocalNode, drive: &Drive, mut stream: MountConnection) -> io::Result<()> {
     loop {
-        let (_, frame) = read_frame(&mut stream, MAX_REQUEST_BYTES).await?;
-        let request = postcard::from_bytes(&frame).map_err(|_| io::ErrorKind::InvalidData)?;
-        drop(frame);
+        let request = read_request(&mut stream).await?;
         let mut work = pin!(answer(node, drive, request));
         let (kind, pieces) = loop {
             match timeout(HEARTBEAT_INTERVAL, &mut work).await {

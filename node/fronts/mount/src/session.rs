@@ -4,7 +4,7 @@ use std::{
     fmt, fs, io,
     path::{Path, PathBuf},
     process::Command,
-    sync::{Arc, OnceLock, atomic::AtomicU64},
+    sync::{Arc, OnceLock},
 };
 
 use fuser::{Config, MountOption, Session};
@@ -12,7 +12,7 @@ use p2p_node_local::error::{Error, Result};
 use p2p_node_platform::{MOUNT_SUBTYPE, is_in_store_mount};
 use p2p_node_util::{boxed, io_reason::reason};
 use rustix::process::{getegid, geteuid};
-use tokio::{runtime::Handle, task::JoinHandle};
+use tokio::task::JoinHandle;
 
 use crate::{
     MountedTree,
@@ -79,9 +79,7 @@ impl KernelMount {
         ];
         let owner = (geteuid().as_raw(), getegid().as_raw());
         let context = Arc::new(FuseContext { tree, owner, notifier: OnceLock::new(), report });
-        let adapter =
-            FuseAdapter { context: context.clone(), runtime: Handle::current(), directory_handles: AtomicU64::new(0) };
-        let session = Session::new(adapter, &directory, &config).map_err(|why| {
+        let session = Session::new(FuseAdapter::new(context.clone()), &directory, &config).map_err(|why| {
             Error::failed(format!("Cannot mount on {}: {}", directory.display(), why.to_string().trim()))
                 .hint("it takes the package fuse3, the device /dev/fuse and a directory of your own")
         })?;

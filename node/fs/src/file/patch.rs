@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::within;
 
@@ -13,30 +13,18 @@ pub const MAX_FILE_BYTES: u64 = 16 << 40;
 const WRITE_OVERHEAD_BYTES: u64 = 128;
 
 /// A file as the start of a stored *base*, then zeros, with writes on top. A clone shares the bytes.
+///
+/// It is serialised without its [`writes`](Self::writes), which a sender can thus pass on without a copy.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct FilePatch {
     /// The bytes of the base that no truncation has cut off.
     kept: u64,
     size: u64,
     /// By offset. None is empty, and none overlap.
-    writes: BTreeMap<u64, WrittenBytes>,
+    #[serde(skip)]
+    writes: BTreeMap<u64, Bytes>,
+    #[serde(skip)]
     memory_bytes: u64,
-}
-
-/// Is serialised as one string of bytes, which is a plain copy.
-#[derive(Clone, Debug)]
-struct WrittenBytes(Bytes);
-
-impl Serialize for WrittenBytes {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for WrittenBytes {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        <&[u8]>::deserialize(deserializer).map(|bytes| Self(Bytes::copy_from_slice(bytes)))
-    }
 }
 
 impl FilePatch {
@@ -53,6 +41,11 @@ impl FilePatch {
     /// Returns an upper bound of the memory that it takes.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes
+    }
+
+    /// Returns what was written, by offset.
+    pub fn writes(&self) -> impl Iterator<Item = (u64, &Bytes)> {
+        self.writes.iter().map(|(offset, bytes)| (*offset, bytes))
     }
 
     pub(crate) fn kept(&self) -> u64 {
@@ -74,7 +67,7 @@ impl FilePatch {
         self.writes.extract_if(offset..end, |_, _| true).for_each(drop);
         self.size = self.size.max(end);
         self.memory_bytes += bytes.len() as u64 + WRITE_OVERHEAD_BYTES;
-        self.writes.insert(offset, WrittenBytes(bytes));
+        self.writes.insert(offset, bytes);
     }
 
     /// Cuts the file off, or fills it up with zeros.
@@ -86,17 +79,17 @@ impl FilePatch {
     }
 
     fn split_at(&mut self, offset: u64) {
-        if let Some((start, WrittenBytes(bytes))) = self.writes.range_mut(..offset).next_back()
+        if let Some((start, bytes)) = self.writes.range_mut(..offset).next_back()
             && offset - start < bytes.len() as u64
         {
             let rest = bytes.split_off((offset - start) as usize);
-            self.writes.insert(offset, WrittenBytes(rest));
+            self.writes.insert(offset, rest);
         }
     }
 
     /// Returns what was written in `range`, with its offsets in the file, last first.
     fn writes_in(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Bytes)> {
-        self.writes.range(..range.end).rev().map_while(move |(start, WrittenBytes(bytes))| {
+        self.writes.range(..range.end).rev().map_while(move |(start, bytes)| {
             let inside = within(&range, *start, bytes.len() as u64);
             (!inside.is_empty())
                 .then(|| (start + inside.start, bytes.slice(inside.start as usize..inside.end as usize)))
@@ -110,7 +103,7 @@ impl FilePatch {
     /// Returns a patch that reads like this one in `range`.
     #[must_use]
     pub fn only(&self, range: Range<u64>) -> Self {
-        let writes = self.writes_in(range).map(|(start, bytes)| (start, WrittenBytes(bytes))).collect();
+        let writes = self.writes_in(range).collect();
         Self { writes, ..*self }
     }
 
@@ -125,11 +118,9 @@ impl FilePatch {
     pub fn read(&self, range: Range<u64>, base: &[Bytes]) -> Bytes {
         let range = within(&range, 0, self.size);
         let length = (range.end - range.start) as usize;
-        if let [only] = base
-            && only.len() == length
-            && !self.has_writes_in(range.clone())
-        {
-            return only.clone();
+        let topmost = self.writes_in(range.clone()).next().map(|(_, written)| written).or(base.first().cloned());
+        if let Some(whole) = topmost.filter(|piece| piece.len() == length) {
+            return whole;
         }
         let mut bytes = vec![0; length];
         let mut filled = 0;

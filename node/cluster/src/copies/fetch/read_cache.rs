@@ -26,6 +26,9 @@ const LIMIT_FILE: &str = "limit";
 
 /// Bounds the list in memory to 8 MiB.
 const MAX_FILES: usize = 100_000;
+/// A chunk of this size is a part of a large file, which is seldom read twice in a row. Keeping it in the page cache
+/// would triple the cost of writing it.
+const STREAMED_BYTES: usize = 512 << 10;
 /// A file takes whole blocks of the disk.
 const BLOCK_BYTES: u64 = 4096;
 /// The share of the store's free space that the cache may take. The rest is for pins and writes until the next trim.
@@ -188,7 +191,10 @@ impl ReadCache {
             return Ok(());
         }
         p2p_node_platform::create_private_directory(&self.directory)?;
-        fs::write(self.path(*chunk.cid()), chunk.bytes())?;
+        match chunk.len() {
+            ..STREAMED_BYTES => fs::write(self.path(*chunk.cid()), chunk.bytes())?,
+            _ => p2p_node_platform::write_uncached(&self.path(*chunk.cid()), chunk.bytes())?,
+        }
         self.note(*chunk.cid(), chunk.len() as u64, SystemTime::now());
         self.trim();
         Ok(())

@@ -154,8 +154,9 @@ fn check_size(size: u64) -> Result<()> {
 
 impl MountedTree {
     /// Opens the newest content of a file for the caller's `thread`, unless this mount has unsaved changes of it.
+    /// Also returns its size.
     #[boxed]
-    pub async fn open_file(&self, id: InodeId, mode: OpenMode, thread: u32) -> Result<PageState> {
+    pub async fn open_file(&self, id: InodeId, mode: OpenMode, thread: u32) -> Result<(PageState, u64)> {
         let _turn = self.turn_to_use(Inode(id)).await;
         let found = self.find_to_open(id, mode).await?;
         let mut state = self.state();
@@ -172,7 +173,7 @@ impl MountedTree {
         if mode == OpenMode::Truncate {
             file.edit().truncate(0);
         }
-        Ok(pages)
+        Ok((pages, file.patch.size()))
     }
 
     async fn find_to_open(&self, id: InodeId, mode: OpenMode) -> Result<Option<DriveEntry>> {
