@@ -7,10 +7,10 @@ mod read;
 mod top;
 mod write;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use p2p_node_platform::FileTime;
-use p2p_protocol::Cid;
+use p2p_protocol::{Cid, reconcile::Fingerprint};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -21,6 +21,9 @@ use crate::{
     recent::RecentValues,
     tree::TreePath,
 };
+
+/// How long a call waits for news from other machines. It then goes on as it does offline.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The drive of a node. It only caches.
 #[derive(Debug)]
@@ -33,6 +36,8 @@ pub struct Drive {
     nodes: RecentNodes,
     /// By reference, with the time at which that was resolved.
     versions: RecentValues<String, (ViewedEntry, Instant), 4>,
+    /// The state of the catalogue in which the heads of a two-way name were last merged.
+    merged: RecentValues<String, Fingerprint, 16>,
 }
 
 /// A place in the drive.
@@ -113,6 +118,7 @@ impl Drive {
             files: RecentValues::default(),
             nodes: Arc::default(),
             versions: RecentValues::default(),
+            merged: RecentValues::default(),
         }
     }
 

@@ -24,6 +24,7 @@ pub(crate) use self::record::{JournalEntry, load};
 use crate::{
     Fs, FsError, Receipt, Result,
     tree::{EditableTree, TreeEdit, TreePath},
+    two_way::repositories_in,
     volume::{Volume, VolumeState},
 };
 
@@ -162,6 +163,9 @@ impl Volume {
         self.check_journal(&state, &tree, kind)?;
         let is_two_way = tree.head.lineage.has_state;
         let mut expects = if is_two_way { read } else { Vec::new() };
+        for path in repositories_in(&edits).into_iter().filter(|_| is_two_way) {
+            expects.extend(view.published_cid(&path).await?.map(|cid| (path, cid)));
+        }
         // A placeholder can be put twice, and replaces nothing that its content would not.
         for path in
             edits.iter().filter(|_| step != WriteStep::Placeholder || is_two_way).filter_map(TreeEdit::overwrites)

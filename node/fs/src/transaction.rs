@@ -307,6 +307,13 @@ impl Fs {
         if write.edits.iter().any(|edit| matches!(edit, TreeEdit::Move { .. })) {
             self.check_moves(&self.view(&tree.name).await?, &write.edits).await?;
         }
+        for (path, read) in &write.read {
+            // What another program of this machine has saved since would be in no version otherwise.
+            let now = self.view(&tree.name).await?.link(path).await?;
+            if now.is_some_and(|now| Some(now.cid) != *read) {
+                self.publish_for_reader(&volume).await;
+            }
+        }
         let written = volume.write(tree, kind, write).await?;
         if durability == Durability::Journal && files.iter().all(|file| file.report.is_here) {
             return Ok(written);

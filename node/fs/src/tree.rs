@@ -51,6 +51,8 @@ pub(crate) enum TreeEdit {
     ExpectEmpty { path: TreePath },
     /// Gives the directory at `path` the mode or time that `metadata` has.
     SetDirectory { path: TreePath, metadata: FileMetadata },
+    /// Puts the stored root `cid` at `path`, or nothing, whatever is there.
+    Reset { path: TreePath, cid: Option<Cid> },
     /// Makes a change that another tree has got. Fails if this tree has changed the path in another way.
     Swap(PathChange),
     /// Gives an entry another path. With `replace`, a file may replace a file.
@@ -66,7 +68,10 @@ impl TreeEdit {
     pub(crate) fn paths(&self) -> impl Iterator<Item = &TreePath> {
         let paths = match self {
             Self::Move { from, to, .. } => [Some(from), Some(to)],
-            Self::Put { path, .. } | Self::Remove { path } | Self::MakeDirectory { path, .. } => [Some(path), None],
+            Self::Put { path, .. }
+            | Self::Remove { path }
+            | Self::Reset { path, .. }
+            | Self::MakeDirectory { path, .. } => [Some(path), None],
             Self::Swap(change) => [Some(&change.path), None],
             Self::Expect { .. } | Self::ExpectEmpty { .. } | Self::SetDirectory { .. } | Self::Attributes { .. } => {
                 [None, None]

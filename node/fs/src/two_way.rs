@@ -11,6 +11,7 @@ mod commit;
 mod content;
 mod draw;
 mod fronts;
+mod groups;
 mod merge;
 mod merger;
 mod reseal;
@@ -33,6 +34,8 @@ pub use self::{
 };
 pub(crate) use self::{
     content::{DescribedLink, describe_root},
+    fronts::acknowledged,
+    groups::{continue_repositories, repositories_in},
     merge::MergedState,
 };
 use crate::{
@@ -131,6 +134,17 @@ impl Fs {
     /// Returns the handle through which a folder is synced both ways.
     pub fn two_way(&self, name: &str) -> TwoWayName {
         TwoWayName(self.volume(name))
+    }
+
+    /// Returns `current`, or the head with this machine's writes while no version has merged the two.
+    pub(crate) fn head_with_own_writes(&self, current: Publication) -> Publication {
+        let Some(name) = current.name.as_ref().filter(|_| current.lineage.has_state) else { return current };
+        let shared = self.writable(name);
+        let own_head = shared.timeline_of(&current).and_then(|line| {
+            let own = line.newest_by(&self.local()).filter(|own| !current.contains(&own.publisher, own.version))?;
+            line.others().find(|head| head.lineage.has_state && head.contains(&own.publisher, own.version))
+        });
+        own_head.filter(|head| head.root != current.root).cloned().unwrap_or(current)
     }
 
     /// Returns whether `version` belongs to a two-way name, even if an older program has made it.

@@ -10,6 +10,7 @@ use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::{
+    Cid,
     catalogue::{Publication, Timeline, WriterKind},
     reconcile::Fingerprint,
 };
@@ -21,7 +22,7 @@ use crate::{
     journal::{self, JournalEntry},
     rebase::{self, UnsettledVersion},
     tree::{EditableTree, TreePath},
-    two_way::MergedState,
+    two_way::{MergedState, acknowledged},
 };
 
 /// Volumes that stay open although nothing uses them. Each holds the directories that were read last.
@@ -59,6 +60,8 @@ pub(crate) struct Publisher {
     /// This machine's edits that the real head may lack, oldest first.
     pub(crate) unsettled: Vec<UnsettledVersion>,
     pub(crate) two_way: MergedState,
+    /// The roots that the last version of the journal has given to git repositories.
+    pub(crate) repositories: Vec<(TreePath, Option<Cid>)>,
 }
 
 #[derive(Default, Debug)]
@@ -162,6 +165,9 @@ impl Volume {
     /// one that restic or a drive writes, whose clients cannot name a machine.
     fn find_version(&self) -> Result<Publication, ReadError> {
         match self.fs.deps.inspect.find_version(&self.name) {
+            Ok((version, _)) if version.name.as_ref().is_some_and(|name| composed(name) == self.name) => {
+                Ok(self.fs.head_with_own_writes(version))
+            }
             Ok((version, _)) => Ok(version),
             Err(why @ ReadError::Ambiguous { .. }) => {
                 let shared = self.fs.named(&self.published_name());
@@ -194,8 +200,8 @@ impl Volume {
             let mut view = View::of(&self.fs, tree.clone());
             for at in 0..entries.len() {
                 // In a two-way name, what a write did not expect becomes a conflict copy.
-                let edits =
-                    if tree.head.lineage.has_state { entries[at].edits.clone() } else { entries[at].checked_edits() };
+                let edits = entries[at].checked_edits();
+                let edits = if tree.head.lineage.has_state { acknowledged(&edits) } else { edits };
                 match view.with(&edits).await {
                     Ok((changed, _)) => view = changed,
                     Err(why @ (FsError::Read(_) | FsError::TooLarge(_))) => return Err(why),

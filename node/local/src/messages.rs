@@ -214,9 +214,8 @@ impl From<FolderSyncError> for Error {
         match error {
             FolderSyncError::Unreadable { .. } | FolderSyncError::Stopped => Self::failed(message),
             FolderSyncError::NotFolder(_) => Self::usage(message).hint("sync the folder that it is in"),
-            FolderSyncError::InMount(_) => {
-                Self::refused(message).hint("sync a folder on a disk, or use `p2p-node pin`")
-            }
+            FolderSyncError::InMount(_) => Self::refused(message)
+                .hint("sync a folder on a disk, or keep a whole copy here with `p2p-node pin NAME`"),
             FolderSyncError::Unknown(_) => Self::not_found(message).hint("`p2p-node sync` lists the folders"),
             FolderSyncError::Taken { .. } => Self::refused(message)
                 .hint("a folder has one name, and a name one folder; `p2p-node sync --stop` ends that"),

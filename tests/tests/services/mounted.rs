@@ -10,7 +10,7 @@ use p2p_node_mount::{
 
 use crate::client::{Client, Failure};
 
-type Outcome<T = ()> = Result<T, MountFault>;
+type MountResult<T = ()> = Result<T, MountFault>;
 
 impl From<MountFault> for Failure {
     fn from(fault: MountFault) -> Self {
@@ -46,7 +46,7 @@ impl Mounted {
             client.map(|client| MountServer::new(LocalNode::clone(&client.library)));
     }
 
-    pub async fn find(&self, path: &str) -> Outcome<InodeId> {
+    pub async fn find(&self, path: &str) -> MountResult<InodeId> {
         let mut id = ROOT_INODE;
         for name in path.split_terminator('/') {
             id = self.tree.lookup(id, name).await?.id;
@@ -54,13 +54,13 @@ impl Mounted {
         Ok(id)
     }
 
-    async fn parent<'a>(&self, path: &'a str) -> Outcome<(InodeId, &'a str)> {
+    async fn parent<'a>(&self, path: &'a str) -> MountResult<(InodeId, &'a str)> {
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
         Ok((self.find(above).await?, name))
     }
 
     /// Opens a file, which for a writer is made if it is missing.
-    pub async fn open(&self, path: &str, mode: OpenMode) -> Outcome<InodeId> {
+    pub async fn open(&self, path: &str, mode: OpenMode) -> MountResult<InodeId> {
         let attempt = async || {
             let (parent, name) = self.parent(path).await?;
             match self.tree.lookup(parent, name).await {
@@ -77,18 +77,18 @@ impl Mounted {
         }
     }
 
-    pub async fn text(&self, file: InodeId) -> Outcome<String> {
+    pub async fn text(&self, file: InodeId) -> MountResult<String> {
         Ok(String::from_utf8_lossy(&self.tree.read(file, 0, u64::MAX).await?).into_owned())
     }
 
-    pub async fn read(&self, path: &str) -> Outcome<String> {
+    pub async fn read(&self, path: &str) -> MountResult<String> {
         let file = self.open(path, OpenMode::Read).await?;
         let text = self.text(file).await;
         self.tree.close_file(file, false).await.and(text)
     }
 
     /// Gives an open file another content, its end first, and closes it.
-    pub async fn rewrite(&self, file: InodeId, content: &str) -> Outcome {
+    pub async fn rewrite(&self, file: InodeId, content: &str) -> MountResult {
         let size = Some(content.len() as u64);
         self.tree.write(file, 1, content[1..].to_owned().into()).await?;
         self.tree.set_attributes(file, p2p_node_mount::AttributeChanges { size, ..Default::default() }).await?;
@@ -96,22 +96,22 @@ impl Mounted {
         self.tree.close_file(file, true).await
     }
 
-    pub async fn write(&self, path: &str, content: &str) -> Outcome {
+    pub async fn write(&self, path: &str, content: &str) -> MountResult {
         self.rewrite(self.open(path, OpenMode::Write).await?, content).await
     }
 
-    pub async fn mkdir(&self, path: &str) -> Outcome {
+    pub async fn mkdir(&self, path: &str) -> MountResult {
         let (parent, name) = self.parent(path).await?;
         self.tree.make_directory(parent, name, 0o755).await.map(drop)
     }
 
-    pub async fn remove(&self, path: &str, is_directory: bool) -> Outcome {
+    pub async fn remove(&self, path: &str, is_directory: bool) -> MountResult {
         let (parent, name) = self.parent(path).await?;
         self.tree.lookup(parent, name).await?;
         self.tree.remove(parent, name, is_directory).await
     }
 
-    pub async fn rename(&self, from: &str, to: &str) -> Outcome {
+    pub async fn rename(&self, from: &str, to: &str) -> MountResult {
         let (old_parent, from) = self.parent(from).await?;
         let (new_parent, to) = self.parent(to).await?;
         self.tree.lookup(old_parent, from).await?;

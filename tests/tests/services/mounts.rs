@@ -7,10 +7,12 @@ use p2p_node::{
     settings::MachineRole,
 };
 use p2p_node_mount::{AttributeChanges, MountFaultKind, OpenMode};
+use p2p_tests::process::two_way::files_in;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::{
+    client::{Login, Tree},
     household::{DESK, Household, NAS, PI, until},
     mounted::Mounted,
 };
@@ -107,10 +109,9 @@ async fn close_fails_if_staged_writes_were_freed() {
     let home = Household::found(1).await;
     home.save(NAS, "docs", "text").await;
     let mounted = Mounted::on(&home.on(NAS)).await;
-    let file = mounted.open("docs/text", OpenMode::Truncate).await.unwrap();
+    let file = mounted.open("docs/text", OpenMode::Write).await.unwrap();
     mounted.tree.write(file, 0, vec![1; 16 * MIB].into()).await.unwrap();
     mounted.tree.write(file, 16 * MIB as u64, "end".into()).await.unwrap();
-    mounted.tree.read(file, 0, 1).await.unwrap();
     home.wait_for_gc_cycle().await;
     assert_eq!(mounted.tree.close_file(file, true).await.unwrap_err().kind, MountFaultKind::Io);
     assert_eq!(mounted.read("docs/text").await.unwrap(), "text");
@@ -149,4 +150,83 @@ async fn removing_a_folder_spares_a_file_that_arrives_before_the_version() {
     home.machines.start(DESK).await;
     home.wait_for_file("docs/kept", "kept").await;
     assert_eq!(Vec::from_iter(home.on(PI).tree("docs").await.unwrap().into_keys()), ["kept", "sub/new"]);
+}
+
+fn contents(tree: &Tree, ending: &str) -> Vec<String> {
+    let mut found =
+        Vec::from_iter(tree.iter().filter(|(path, _)| path.ends_with(ending)).map(|(_, text)| text.clone()));
+    found.sort();
+    found
+}
+
+#[tokio::test(start_paused = true)]
+async fn repository_that_two_mounts_change_in_steps_stays_twice_and_unmixed() {
+    let home = Household::found(3).await;
+    home.write(NAS, "docs/.git/HEAD", "base");
+    sync_both_ways(&home, false).await;
+    home.wait_for_file("docs/.git/HEAD", "base").await;
+    let slow = Mounted::on(&home.on(DESK)).await;
+    slow.write("docs/.git/HEAD.lock", "slow").await.unwrap();
+    Mounted::on(&home.on(PI)).await.write("docs/.git/HEAD", "fast").await.unwrap();
+    for _ in 0..10 {
+        sleep(Duration::from_millis(200)).await;
+        slow.write("docs/.git/log", "slow").await.unwrap();
+    }
+    assert_eq!(slow.read("docs/.git/HEAD").await.unwrap(), "base");
+    slow.rename("docs/.git/HEAD.lock", "docs/.git/HEAD").await.unwrap();
+    slow.write("docs/.git/index.lock", "held").await.unwrap();
+    let folder = home.machines.home(NAS, "docs");
+    until("the folder has both", async || contents(&files_in(&folder), "HEAD") == ["fast", "slow"]).await;
+    assert_eq!(contents(&files_in(&folder), "log"), ["slow"]);
+    assert_eq!(contents(&files_in(&folder), ".lock"), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drives_keep_their_own_writes_until_the_heads_are_merged() {
+    let mut home = Household::found(3).await;
+    home.write(NAS, "docs/text", "text");
+    sync_both_ways(&home, false).await;
+    home.wait_for_file("docs/text", "text").await;
+    home.machines.kill(NAS).await;
+    home.machines.move_to(PI, 1);
+    for machine in [DESK, PI] {
+        Mounted::on(&home.on(machine)).await.write(&format!("docs/{machine}"), "mine").await.unwrap();
+    }
+    sleep(Duration::from_secs(120)).await;
+    home.machines.move_to(PI, 0);
+    let read = async |on, of| home.on(on).http(Login::Drive, &format!("GET /dav/docs/{of}"), "").await;
+    let is_merged = async || {
+        for machine in [DESK, PI] {
+            assert_eq!(read(machine, machine).await.unwrap(), "mine");
+        }
+        read(DESK, PI).await.is_ok() && read(PI, DESK).await.is_ok()
+    };
+    until("the heads are merged", is_merged).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn save_that_an_open_file_overwrites_is_in_a_version() {
+    let home = Household::found(1).await;
+    home.save(NAS, "docs", "text").await;
+    let mounted = Mounted::on(&home.on(NAS)).await;
+    let file = mounted.open("docs/text", OpenMode::Write).await.unwrap();
+    home.on(NAS).http(Login::Drive, "PUT /dav/docs/text", "between").await.unwrap();
+    mounted.rewrite(file, "last").await.unwrap();
+    assert_eq!(home.on(NAS).cat("docs/text").await.unwrap(), "last");
+    assert_eq!(home.on(NAS).cat("docs@2/text").await.unwrap(), "between");
+}
+
+#[tokio::test(start_paused = true)]
+async fn machine_without_capacity_makes_a_name_offline_and_at_once() {
+    let mut home = Household::found(3).await;
+    home.restart_with(PI, |settings| settings.capacity_bytes = Some(0)).await;
+    let mounted = Mounted::on(&home.on(PI)).await;
+    home.machines.move_to(PI, 1);
+    for name in ["empty", "new"] {
+        timeout(Duration::from_secs(2), mounted.mkdir(name)).await.expect("it ends in simulated time").unwrap();
+    }
+    mounted.write("new/text", "text").await.unwrap();
+    home.machines.move_to(PI, 0);
+    home.wait_for_file("new/text", "text").await;
+    until("the empty name has its copies", async || home.stat(NAS, "empty").await.1 == 2).await;
 }

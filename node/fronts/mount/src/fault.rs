@@ -44,6 +44,12 @@ impl MountFault {
         Self { kind, cause: Some((cause.kind, cause.to_string())) }
     }
 
+    /// Says that this has cost the unsaved writes to the file `name`.
+    pub(crate) fn with_loss_of(self, name: &str) -> Self {
+        let cause = Error::from(self);
+        Self::new(MountFaultKind::Io, &Error::failed(format!("The last writes to {name} are not saved. {cause}")))
+    }
+
     /// Returns the cause, unless the kind says it all.
     pub fn explanation(&self) -> Option<&str> {
         use MountFaultKind::{Invalid, Io, NoDaemon, NoSpace, NotPermitted, ReadOnly};

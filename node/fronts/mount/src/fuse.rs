@@ -205,8 +205,8 @@ impl FuseAdapter {
 
 impl Filesystem for FuseAdapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let needed = InitFlags::FUSE_DO_READDIRPLUS | InitFlags::FUSE_ATOMIC_O_TRUNC;
-        let wanted = needed | (InitFlags::FUSE_PARALLEL_DIROPS & config.capabilities());
+        // With `FUSE_ATOMIC_O_TRUNC`, an open could empty a running program before the kernel refuses it.
+        let wanted = InitFlags::FUSE_DO_READDIRPLUS | (InitFlags::FUSE_PARALLEL_DIROPS & config.capabilities());
         config.add_capabilities(wanted).map_err(|_| io::Error::other("this kernel's FUSE is too old"))?;
         self.may_stream = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         let _only_zero_fails = config.set_max_background(MAX_BACKGROUND);
@@ -343,7 +343,6 @@ impl Filesystem for FuseAdapter {
 
     fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let (mode, handle) = match flags.acc_mode() {
-            _ if flags.0 & libc::O_TRUNC != 0 => (OpenMode::Truncate, WRITER),
             OpenAccMode::O_RDONLY => (OpenMode::Read, READER),
             _ => (OpenMode::Write, WRITER),
         };

@@ -15,7 +15,7 @@ use rustix::process::{getegid, geteuid};
 use tokio::task::JoinHandle;
 
 use crate::{
-    MountedTree,
+    MountFault, MountedTree,
     fuse::{FuseAdapter, FuseContext},
 };
 
@@ -49,7 +49,7 @@ impl KernelMount {
             return Err(Error::refused(format!("The store is mounted at or above {shown} already"))
                 .hint("choose another directory, or end that mount with `fusermount3 -u`"));
         }
-        if !directory.exists() {
+        if directory.symlink_metadata().is_err() {
             fs::create_dir_all(directory).map_err(failed)?;
         }
         if fs::read_dir(directory).map_err(failed)?.next().is_some() {
@@ -103,8 +103,7 @@ impl KernelMount {
     pub async fn stop(self) -> Result<()> {
         let is_mounted = !self.session.is_finished() && is_in_store_mount(&self.directory);
         let detached = if is_mounted { detach(&self.directory) } else { Ok(()) };
-        let unsaved =
-            |fault| Error::failed(format!("The last writes to an open file are lost. {}", Error::from(fault)));
+        let unsaved = |fault: MountFault| Error::from(fault.with_loss_of("an open file"));
         self.context.tree.save_all(None).await.map_err(unsaved).and(detached)
     }
 }

@@ -8,7 +8,7 @@ use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{catalogue::ContentKind, dag::DagLink};
 use tokio::time::{Instant, timeout};
 
-use super::{Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, FileToken, tag_of};
+use super::{Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, FileToken, PEER_TIMEOUT, tag_of};
 use crate::{
     FsEntry, FsError, Result, View,
     tree::{TreePath, join_path},
@@ -96,7 +96,13 @@ impl Drive {
             return Ok((root.view, &at.path));
         }
         let (name, path) = at.path.split_first().ok_or(FsError::AtTop)?;
-        let view = self.fs.view(name).await?;
+        let mut view = self.fs.view(name).await?;
+        // Left to itself, the merger would take longer than the two seconds in which a change is to show.
+        if view.tree().head.lineage.has_state && self.merged.get(name) != Some(self.fs.deps.catalogue.fingerprint()) {
+            self.merged.insert(name.clone(), self.fs.deps.catalogue.fingerprint());
+            let _goes_on = timeout(PEER_TIMEOUT, self.fs.prepare_two_way(&view.tree().head)).await;
+            view = self.fs.view(name).await?;
+        }
         // A reference has many spellings, and a file has one.
         if composed(&view.tree().name) == composed(name) {
             Ok((view, path))

@@ -1,6 +1,6 @@
 //! The top of the drive, whose entries are names, and moves from one name to another.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use futures::TryStreamExt as _;
 use p2p_node_content::inspect::ReadError;
@@ -10,11 +10,12 @@ use p2p_protocol::{
 };
 use tokio::time::timeout;
 
-use super::{Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, read::kind_of, write::make_room};
-use crate::{Durability, FsEntry, FsError, If, Result, View, tree::WhenTaken};
-
-/// How long the mode and time of a name's root are waited for. The catalogue has the rest.
-const ROOT_TIMEOUT: Duration = Duration::from_millis(500);
+use super::{
+    Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, PEER_TIMEOUT, read::kind_of, write::make_room,
+};
+use crate::{
+    Author, CopyWait, Durability, FsEntry, FsError, If, Result, TreeParent, TreeRequest, View, tree::WhenTaken,
+};
 
 /// An encrypted name counts as a directory, because only its root says what it is.
 fn status_in_catalogue(version: &Publication) -> DriveStatus {
@@ -43,7 +44,7 @@ impl Drive {
 
     /// A folder that cannot be read is shown all the same, so that it holds up no listing of the names.
     pub(super) async fn lookup_name(&self, at: &DrivePath) -> Result<Option<DriveEntry>> {
-        match timeout(ROOT_TIMEOUT, self.describe(at)).await {
+        match timeout(PEER_TIMEOUT, self.describe(at)).await {
             Err(_)
             | Ok(Err(FsError::NoKey(_) | FsError::Read(ReadError::Missing { .. } | ReadError::Ambiguous { .. }))) => {}
             Ok(found) => return found,
@@ -56,11 +57,17 @@ impl Drive {
         }
     }
 
+    /// It waits for no copies, because a kernel keeps other calls out of a directory in which one is made.
     pub(super) async fn make_name(&self, at: &DrivePath, metadata: FileMetadata) -> Result<()> {
+        let name = exact_name(at)?;
+        let _offline = timeout(PEER_TIMEOUT, self.fs.refresh(std::slice::from_ref(&name))).await;
         if self.lookup(at).await?.is_some() {
             return Err(FsError::Exists(at.shown()));
         }
-        let mut transaction = self.fs.begin_new(&exact_name(at)?).await?;
+        let wait = CopyWait { copies: None, local: true };
+        let request = TreeRequest { name: Some(name), parent: TreeParent::Nothing, wait, ..TreeRequest::default() };
+        let mut transaction = self.fs.begin_tree(request, Author::Command).await?;
+        transaction.stage_empty_directory(metadata).await?;
         transaction.set_directory(&[], metadata);
         transaction.commit(Durability::Copies).await.map(drop)
     }

@@ -12,6 +12,7 @@ use crate::{
     CopyWait, FsError, Receipt, Result,
     commit::EditSource,
     tree::{TreeEdit, TreePath, composed_path},
+    two_way::continue_repositories,
     volume::{Publisher, Volume, VolumeState},
 };
 
@@ -143,6 +144,7 @@ impl Volume {
         self.fs.deps.store.change_records(batch.iter().map(|entry| (entry.key(), None)).collect()).await?;
         let mut state = self.state.lock().await;
         state.journal.drain(..batch.len());
+        continue_repositories(state.journal.make_contiguous(), std::mem::take(&mut publisher.repositories));
         if !batch.is_empty() {
             state.view = None;
             publisher.last = version.clone().map(|receipt| (receipt, Instant::now())).or(publisher.last.take());

@@ -113,7 +113,7 @@ impl JournalEntry {
                 directories.push((path, metadata.mode, metadata.mtime));
                 None
             }
-            TreeEdit::Expect { .. } | TreeEdit::Swap(_) | TreeEdit::Attributes { .. } => None,
+            TreeEdit::Expect { .. } | TreeEdit::Reset { .. } | TreeEdit::Swap(_) | TreeEdit::Attributes { .. } => None,
         };
         let edits = self.edits.iter().cloned().filter_map(recorded).collect();
         let record = JournalRecord {

@@ -7,11 +7,13 @@ use p2p_protocol::{
     catalogue::{SharedName, VersionParent, check_name},
     seal::{ContentKey, WrappedKey},
 };
+use tokio::time::timeout;
 
 use super::{Durability, Transaction, TransactionBase};
 use crate::{
     Author, CopyWait, Fs, FsError, Receipt, Result,
     commit::{NewRoot, WholeTree},
+    drive::PEER_TIMEOUT,
     folder_base::{self, FolderId},
     tree::{EditableTree, LocatedEntry, TreeEdit, TreeRoots, last_key},
 };
@@ -97,9 +99,16 @@ impl Fs {
     /// Fails if the name is unknown or has another writer, or if this machine cannot store the write.
     #[boxed]
     pub async fn begin_write(&self, name: &str, author: Author) -> Result<Transaction> {
-        self.refresh_name(name).await;
-        let head = self.view(name).await?.tree().head.clone();
-        self.prepare_two_way(&head).await;
+        let catch_up = async {
+            self.refresh_name(name).await;
+            let head = self.view(name).await?.tree().head.clone();
+            self.prepare_two_way(&head).await;
+            Result::<()>::Ok(())
+        };
+        match author {
+            Author::Mount => timeout(PEER_TIMEOUT, catch_up).await.unwrap_or(Ok(()))?,
+            _ => catch_up.await?,
+        }
         let tree = self.view(name).await?.tree().clone();
         let volume = self.volume(name);
         if composed(&tree.name) != volume.name {

@@ -18,7 +18,7 @@ use p2p_node_util::{boxed, lock, progress::JobProgress};
 use p2p_protocol::{
     Chunk, Cid,
     catalogue::WriterKind,
-    dag::{ChildLink, DagLink, DagProfile, FileAnnotation, FileMetadata, symlink_with_profile},
+    dag::{ChildLink, DagLink, DagProfile, DirectoryBuilder, FileAnnotation, FileMetadata, symlink_with_profile},
     seal::ContentKey,
 };
 use tokio::{io::AsyncRead, sync::watch};
@@ -200,6 +200,14 @@ impl Transaction {
         self.stage_root(root, link).await
     }
 
+    /// Puts the root of a new name into the outbox, which is all the room that a machine without capacity has.
+    pub(crate) async fn stage_empty_directory(&self, metadata: FileMetadata) -> Result<()> {
+        let mut chunks = Vec::new();
+        let made = DirectoryBuilder::with_profile(metadata, self.profile()).finish(&mut |chunk| chunks.push(chunk));
+        let (root, link) = chunks.pop().zip(made.ok()).ok_or_else(|| FsError::NotFolder(self.name().to_owned()))?;
+        self.stage_root(root, link).await.map(drop)
+    }
+
     pub(super) fn profile(&self) -> DagProfile {
         self.key().into_iter().fold(DagProfile::STANDARD, DagProfile::with_key)
     }
@@ -213,7 +221,7 @@ impl Transaction {
     /// A drive answers as fast as a local disk, and its copies are made with the version.
     pub(super) fn staging(&self) -> ReplicationOptions {
         ReplicationOptions {
-            local: self.author.kind() == Some(WriterKind::Drive),
+            local: self.wait.local || self.author.kind() == Some(WriterKind::Drive),
             ..self.wait.replication(self.replicas())
         }
     }

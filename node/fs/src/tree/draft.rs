@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use futures::future::try_join_all;
+use futures::future::{OptionFuture, try_join_all};
 use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_node_content::inspect::{ReadError, dag_error, fetch_error};
 use p2p_node_util::{lock, plain_text::unicode_forms};
@@ -330,6 +330,11 @@ impl<S: ChunkSource> TreeDraft<S> {
             }
             TreeEdit::Expect { path, cid } if self.exact_cid(path).await? == *cid => Ok(path.clone()),
             TreeEdit::Expect { path, .. } => Err(FsError::Changed(self.shown(path))),
+            TreeEdit::Reset { path, cid } if self.exact_cid(path).await? == *cid => Ok(path.clone()),
+            TreeEdit::Reset { path, cid } => {
+                let link = OptionFuture::from(cid.map(|cid| self.nodes.link_to(cid, None))).await.transpose()?;
+                self.overwrite(path, link).await.map(|()| path.clone())
+            }
             TreeEdit::ExpectEmpty { path } => {
                 let path = self.open_directory(path, false).await?;
                 let editor = &self.open[&path].editor;
@@ -360,6 +365,13 @@ impl<S: ChunkSource> TreeDraft<S> {
         Ok(())
     }
 
+    /// Sets an entry, and makes the directories above it.
+    async fn overwrite(&mut self, path: &[String], link: Option<ChildLink>) -> Result<()> {
+        self.open_directory(&path[..path.len().saturating_sub(1)], true).await?;
+        let (path, _) = self.locate(path).await?;
+        self.replace(&path, link)
+    }
+
     async fn swap(&mut self, change: PathChange) -> Result<()> {
         let mut changes = vec![change];
         while let Some(PathChange { path, old, new }) = changes.pop() {
@@ -369,9 +381,7 @@ impl<S: ChunkSource> TreeDraft<S> {
             }
             // A file that was changed on one side and removed on the other stays.
             if here.is_none() || here == old.map(|old| old.cid) {
-                self.open_directory(&path[..path.len().saturating_sub(1)], true).await?;
-                let (path, _) = self.locate(&path).await?;
-                self.replace(&path, new)?;
+                self.overwrite(&path, new).await?;
                 continue;
             }
             // Both sides may have made a directory of this name.

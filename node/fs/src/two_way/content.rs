@@ -5,7 +5,10 @@ use std::{fmt, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_node_content::inspect::{MAX_PATH_BYTES, ResolvedNode};
+use p2p_node_content::{
+    ingest::is_temporary_in_repository,
+    inspect::{MAX_PATH_BYTES, ResolvedNode},
+};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Codec,
@@ -103,6 +106,10 @@ async fn list_repository(nodes: &DraftNodes<FetchJob>, root: ChildLink) -> Resul
         if path.len() > MAX_PATH_BYTES || members.len() + unread.len() > MAX_ENTRIES {
             return Err(FsError::TooLarge(nodes.name.clone()));
         }
+        // A drive stores them, because its git is still running. In a folder they would stop every command.
+        if is_temporary_in_repository(&Vec::from_iter(path.split('/'))) {
+            continue;
+        }
         let entries = if is_git_object(&path) { None } else { nodes.entries(link.cid).await? };
         let above = if path.is_empty() { String::new() } else { format!("{path}/") };
         members.push(RepositoryMember { path, link, is_directory: entries.is_some() });
@@ -138,7 +145,7 @@ impl EntryReader {
         self.nodes.key()
     }
 
-    /// Lists all that is in a repository.
+    /// Lists what is in a repository, without git's locks and unfinished objects.
     ///
     /// # Errors
     /// Fails if one of its directories is unavailable.

@@ -14,6 +14,7 @@ use super::{
     TwoWayCommit, TwoWayName, TwoWayWishes,
     absorb::{PathMoves, TreeAbsorber, TreeAuthor},
     draw::DrawnTree,
+    groups::{database_of, repositories_in, reset_for},
     reseal::Resealer,
 };
 use crate::{
@@ -54,7 +55,15 @@ impl Volume {
                 let changes = diff(&commit.nodes, seen.root(), root).await?;
                 self.fs.keep_before_deletion(tree, &deleted(&changes)).await?;
             }
-            EditSource::Journal(writer) => commit.sequence = commit.sequence.max(writer.sequence),
+            EditSource::Journal(writer) => {
+                commit.sequence = commit.sequence.max(writer.sequence);
+                let mut authored = TreeDraft::new(commit.nodes.clone(), root);
+                commit.publisher.repositories.clear();
+                for path in repositories_in(&groups.concat()) {
+                    let root = authored.link(&path).await?.map(|link| link.cid);
+                    commit.publisher.repositories.push((path, root));
+                }
+            }
             EditSource::Rebase(own) => commit.parents.extend(placed.iter().all(Result::is_ok).then(|| own.clone())),
         }
         let write = commit.write();
@@ -112,9 +121,9 @@ impl Volume {
 }
 
 /// Returns a write of the journal in the form that fits whatever other machines have done since.
-fn acknowledged(group: &[TreeEdit]) -> Vec<TreeEdit> {
+pub(crate) fn acknowledged(group: &[TreeEdit]) -> Vec<TreeEdit> {
     let fitted = |edit: &TreeEdit| match edit {
-        TreeEdit::Expect { .. } => Vec::new(),
+        TreeEdit::Expect { path, cid } => Vec::from_iter(reset_for(path, *cid)),
         TreeEdit::Put { path, .. } | TreeEdit::MakeDirectory { path, .. } | TreeEdit::Move { to: path, .. } => {
             let above = path[..path.len().saturating_sub(1)].to_vec();
             vec![TreeEdit::MakeDirectory { path: above, parents: true }, edit.clone()]
@@ -155,6 +164,7 @@ impl TwoWayCommit<'_> {
         let mut spared = HashSet::new();
         for (path, cid) in expected {
             if cid.is_some() && cid != Some(draft.link(&path).await?.map(|link| link.cid)) {
+                spared.extend(database_of(&path));
                 spared.insert(path);
             }
         }

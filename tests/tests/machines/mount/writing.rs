@@ -59,6 +59,12 @@ const LIMITS: &str = r"fails('EPERM', os.link, 'f', 'hard')
     for path in ['.', 'f', 'moved']:
         same((os.stat(path).st_nlink, os.stat(path).st_uid), (1, os.getuid()))
     fails('EFBIG', os.truncate, 'f', (16 << 40) + 1)
+    import shutil, subprocess
+    running = subprocess.Popen([shutil.copy(shutil.which('cat'), './cat')], stdin=subprocess.PIPE)
+    fails('ETXTBSY', os.open, 'cat', os.O_RDONLY | os.O_TRUNC)
+    running.communicate()
+    same(read('cat'), read(shutil.which('cat')))
+    os.remove('cat')
     write('n' * 255, b'')
     os.remove('n' * 255)
     fails('ENAMETOOLONG', write, 'n' * 256, b'')

@@ -15,11 +15,13 @@ use std::{
 use p2p_node_store::Store;
 use p2p_node_util::{
     blocking::{BlockingError, BlockingPool},
-    boxed, lock,
+    boxed,
+    buffers::Buffer,
+    lock,
     worker::TaskGroup,
 };
 use p2p_protocol::{Chunk, Cid, MAX_CHUNK_BYTES};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, oneshot, watch};
 
 /// The file with the limit that a mount has set, in decimal bytes.
 const LIMIT_FILE: &str = "limit";
@@ -27,8 +29,11 @@ const LIMIT_FILE: &str = "limit";
 /// Bounds the list in memory to 8 MiB.
 const MAX_FILES: usize = 100_000;
 /// A chunk of this size is a part of a large file, which is seldom read twice in a row. Keeping it in the page cache
-/// would triple the cost of writing it.
+/// would take several times the computing.
 const STREAMED_BYTES: usize = 512 << 10;
+/// Such chunks that may wait for the disk while their readers go on, and those of them that take a thread.
+const MAX_WAITING: u32 = 16;
+const MAX_WRITING: usize = 3;
 /// A file takes whole blocks of the disk.
 const BLOCK_BYTES: u64 = 4096;
 /// The share of the store's free space that the cache may take. The rest is for pins and writes until the next trim.
@@ -47,6 +52,7 @@ struct CacheFile {
 #[derive(Default, Debug)]
 struct CacheContents {
     files: HashMap<Cid, CacheFile>,
+    waiting: HashMap<Cid, Chunk>,
     bytes: u64,
 }
 
@@ -60,6 +66,9 @@ pub struct ReadCache {
     store: Store,
     blocking: BlockingPool,
     contents: Mutex<CacheContents>,
+    tasks: TaskGroup,
+    waiting_permits: Semaphore,
+    writing_permits: Semaphore,
 }
 
 impl ReadCache {
@@ -79,8 +88,17 @@ impl ReadCache {
     ) -> Result<Arc<Self>, BlockingError> {
         let blocking = BlockingPool::new(tasks.clone());
         let max_bytes = watch::Sender::new(configured_bytes);
-        let cache =
-            Arc::new(Self { directory, configured_bytes, max_bytes, store, blocking, contents: Mutex::default() });
+        let cache = Arc::new(Self {
+            directory,
+            configured_bytes,
+            max_bytes,
+            store,
+            blocking,
+            contents: Mutex::default(),
+            tasks: tasks.clone(),
+            waiting_permits: Semaphore::new(MAX_WAITING as usize),
+            writing_permits: Semaphore::new(MAX_WRITING),
+        });
         cache.on_disk(Self::load).await?;
         drop(tasks.task(cache.clone().yield_to_store()));
         Ok(cache)
@@ -119,6 +137,7 @@ impl ReadCache {
     /// Deletes all chunks, and returns the space that they took.
     #[boxed]
     pub async fn clear(self: Arc<Self>) -> u64 {
+        let _all_written = self.waiting_permits.acquire_many(MAX_WAITING).await;
         let bytes = self.bytes();
         self.on_disk(|cache| cache.shrink_to(0)).await.map_or(0, |()| bytes)
     }
@@ -126,12 +145,34 @@ impl ReadCache {
     /// Boxed, like `insert`, so that the futures of readers without a cache stay small.
     #[boxed]
     pub(super) async fn get(self: Arc<Self>, cid: Cid) -> Option<Chunk> {
+        if let Some(chunk) = lock(&self.contents).waiting.get(&cid) {
+            return Some(chunk.clone());
+        }
         lock(&self.contents).files.get_mut(&cid)?.used = SystemTime::now();
         self.on_disk(move |cache| cache.read(cid).inspect_err(|_| cache.remove(cid))).await.ok()?.ok()
     }
 
     #[boxed]
     pub(crate) async fn insert(self: Arc<Self>, chunk: Chunk) {
+        if chunk.len() < STREAMED_BYTES {
+            return self.save(chunk).await;
+        }
+        // A task queues for the permit, because a reader that has paused would keep it from all others.
+        let (admit, admitted) = oneshot::channel();
+        drop(self.tasks.clone().graceful_task(async move {
+            let cid = *chunk.cid();
+            let _waiting = self.waiting_permits.acquire().await;
+            lock(&self.contents).waiting.insert(cid, chunk.clone());
+            if admit.send(()).is_ok() {
+                let _writing = self.writing_permits.acquire().await;
+                self.save(chunk).await;
+            }
+            lock(&self.contents).waiting.remove(&cid);
+        }));
+        let _stopped = admitted.await;
+    }
+
+    async fn save(self: &Arc<Self>, chunk: Chunk) {
         let write = move |cache: &Self| cache.write(&chunk).inspect_err(|_| cache.remove(*chunk.cid()));
         if let Ok(Err(error)) = self.on_disk(write).await {
             tracing::debug!(%error, "cannot cache a chunk");
@@ -193,7 +234,7 @@ impl ReadCache {
         p2p_node_platform::create_private_directory(&self.directory)?;
         match chunk.len() {
             ..STREAMED_BYTES => fs::write(self.path(*chunk.cid()), chunk.bytes())?,
-            _ => p2p_node_platform::write_uncached(&self.path(*chunk.cid()), chunk.bytes())?,
+            _ => p2p_node_platform::write_uncached(&self.path(*chunk.cid()), chunk.bytes(), Buffer::new)?,
         }
         self.note(*chunk.cid(), chunk.len() as u64, SystemTime::now());
         self.trim();

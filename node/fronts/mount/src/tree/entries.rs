@@ -1,6 +1,7 @@
 //! Looks entries up, and makes, changes, moves and removes them.
 
 use p2p_node_fs::drive::{DriveEntry, DriveKind, DriveStatus, file_time_now};
+use p2p_node_local::error::Error;
 use p2p_node_platform::FileTime;
 use p2p_node_util::boxed;
 
@@ -10,7 +11,7 @@ use super::{
     paths::VERSIONS,
     turns::MountPlace::{self, Entry, Inode},
 };
-use crate::{InodeId, MountFaultKind, ROOT_INODE, Result, inodes::InodeStanding, wire::MountRequest};
+use crate::{InodeId, MountFault, MountFaultKind, ROOT_INODE, Result, inodes::InodeStanding, wire::MountRequest};
 
 /// What `chmod`, `truncate` and `utimensat` set.
 #[derive(Clone, Copy, Default, Debug)]
@@ -105,7 +106,11 @@ impl MountedTree {
         let _turn = self.turn_to_use(Inode(id)).await;
         match self.stored_status(Inode(id)).await?.filter(|found| found.kind == kind) {
             Some(found) => self.state().show(id, found),
-            None if id == ROOT_INODE => Err(MountFaultKind::NotFound.into()),
+            None if id == ROOT_INODE => {
+                let gone =
+                    Error::not_found("The mounted folder was removed or renamed").hint("restore it, or mount another");
+                Err(MountFault::new(MountFaultKind::Io, &gone))
+            }
             None => Err(MountFaultKind::Stale.into()),
         }
     }

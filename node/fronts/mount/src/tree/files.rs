@@ -35,7 +35,6 @@ const DAEMON_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub enum OpenMode {
     Read,
     Write,
-    Truncate,
 }
 
 /// What the kernel may keep of a file that is opened.
@@ -169,10 +168,7 @@ impl MountedTree {
             false => PageState::Outdated,
         };
         state.check_unchanged(id, thread, pages == PageState::Outdated)?;
-        let file = state.add_handle(id, found, mode != OpenMode::Read)?;
-        if mode == OpenMode::Truncate {
-            file.edit().truncate(0);
-        }
+        let file = state.add_handle(id, found, mode == OpenMode::Write)?;
         Ok((pages, file.patch.size()))
     }
 
@@ -183,7 +179,7 @@ impl MountedTree {
         }
         match mode {
             OpenMode::Read => self.ask(Inode(id)).await,
-            _ => self.link.call(MountRequest::LookupToWrite(self.path(Inode(id))?)).await,
+            OpenMode::Write => self.link.call(MountRequest::LookupToWrite(self.path(Inode(id))?)).await,
         }
     }
 
@@ -327,7 +323,8 @@ impl MountedTree {
             let saved = if is_last { self.save_in_turn(id).await } else { Ok(()) };
             if !saved.as_ref().is_err_and(|fault| fault.kind == MountFaultKind::NoDaemon) {
                 self.state().inodes.get_mut(id)?.has_valid_pages = saved.is_ok();
-                return self.drop_handle(id, writes).and(saved);
+                let name = self.state().inodes.get(id)?.name.clone();
+                return self.drop_handle(id, writes).and(saved.map_err(|fault| fault.with_loss_of(&name)));
             }
             drop(turn);
             sleep(DAEMON_POLL_INTERVAL).await;

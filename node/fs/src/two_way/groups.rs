@@ -1,0 +1,53 @@
+//! A drive's writes to files that are one entry: a git repository, or a database and its logs.
+//!
+//! git changes a repository in many steps. If another machine's version arrives between two, the rest must not go into
+//! that. So the first unpublished write *expects* the repository's root, and all are applied to that root. The other
+//! machine's repository is then not what the author saw, and stays as a conflict copy.
+
+use std::collections::BTreeSet;
+
+use p2p_protocol::{
+    Cid,
+    two_way::{DatabaseLog, is_repository_name},
+};
+
+use crate::{
+    journal::JournalEntry,
+    tree::{TreeEdit, TreePath},
+};
+
+fn repository_of(path: &[String]) -> Option<&[String]> {
+    path.iter().position(|name| is_repository_name(name)).map(|at| &path[..=at])
+}
+
+/// Returns the repositories that `edits` change.
+pub(crate) fn repositories_in(edits: &[TreeEdit]) -> BTreeSet<TreePath> {
+    let dated =
+        edits.iter().filter_map(|edit| if let TreeEdit::SetDirectory { path, .. } = edit { Some(path) } else { None });
+    let paths = edits.iter().flat_map(TreeEdit::paths).chain(dated);
+    paths.filter_map(|path| repository_of(path)).map(Vec::from).collect()
+}
+
+/// Returns the edit that gives a repository the root that a write expects.
+pub(super) fn reset_for(path: &[String], cid: Option<Cid>) -> Option<TreeEdit> {
+    (repository_of(path) == Some(path)).then(|| TreeEdit::Reset { path: path.to_vec(), cid })
+}
+
+/// Has the writes that a version has `left` in the journal go on from the roots that the published ones have led to.
+pub(crate) fn continue_repositories(left: &mut [JournalEntry], roots: Vec<(TreePath, Option<Cid>)>) {
+    for (path, root) in roots {
+        let is_moved = |edit: &TreeEdit| edit.paths().any(|above| path.starts_with(above));
+        let first =
+            left.iter_mut().find(|of| of.edits.iter().any(is_moved) || repositories_in(&of.edits).contains(&path));
+        if let Some(first) = first.filter(|first| first.expects.iter().all(|(expected, _)| *expected != path)) {
+            first.expects.insert(0, (path, root));
+        }
+    }
+}
+
+/// Returns the database that `path` would be a log of.
+pub(super) fn database_of(path: &[String]) -> Option<TreePath> {
+    let (name, above) = path.split_last()?;
+    let database = DatabaseLog::ALL.iter().find_map(|log| name.strip_suffix(log.ending()))?;
+    Some([above, &[database.to_owned()]].concat())
+}
