@@ -192,7 +192,7 @@ impl Volume {
             step,
         };
         // The record is queued under the lock, which keeps the order. The sync is awaited without it, and so is shared.
-        let mut saving = pin!(maybe_done(self.fs.deps.store.put_record(entry.key(), entry.encode())));
+        let mut saving = pin!(maybe_done(self.fs.deps.store.log_record(entry.key(), entry.encode())));
         let _queued = poll!(unconstrained(saving.as_mut()));
         self.fs.count_write(&entry);
         state.view = Some(view);

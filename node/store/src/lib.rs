@@ -409,6 +409,12 @@ impl Store {
         self.change_records(vec![(key, Some(value))]).await
     }
 
+    /// Like [`put_record`](Self::put_record) in half the time, but earlier changes of the key table do not become
+    /// durable with it.
+    pub async fn log_record(&self, key: Bytes, value: Bytes) -> Result<(), StoreError> {
+        self.submit_records(vec![(key, Some(value))], WriteRequest::LoggedValues).await
+    }
+
     /// Removes a record durably, if it exists.
     pub async fn remove_record(&self, key: Bytes) -> Result<(), StoreError> {
         self.change_records(vec![(key, None)]).await
@@ -417,6 +423,14 @@ impl Store {
     /// Sets (`Some`) or removes (`None`) records durably, sharing syncs. Keys must be distinct. Not atomic: an error, a
     /// crash or cancellation may leave any subset applied.
     pub async fn change_records(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), StoreError> {
+        self.submit_records(changes, WriteRequest::Values).await
+    }
+
+    async fn submit_records(
+        &self,
+        changes: Vec<(Bytes, Option<Bytes>)>,
+        kind: impl Fn(Vec<(Bytes, Option<Bytes>)>) -> WriteRequest,
+    ) -> Result<(), StoreError> {
         let long = |(key, value): &(Bytes, Option<Bytes>)| {
             key.len() > MAX_KEY_BYTES || value.as_ref().is_some_and(|value| value.len() > MAX_VALUE_BYTES)
         };
@@ -427,7 +441,7 @@ impl Store {
         let request = |part: Vec<(Bytes, Option<Bytes>)>| {
             let bytes = part.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum::<usize>();
             // The cast is safe: at most 64 records of 65 KiB.
-            (WriteRequest::Values(part), bytes as u32)
+            (kind(part), bytes as u32)
         };
         self.submit_split(&changes, RECORD_OPS_IN_FLIGHT, request).await.map(drop)
     }

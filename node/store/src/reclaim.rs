@@ -73,6 +73,8 @@ impl StoreWriter {
         if self.live.get(&number).is_some_and(|live| *live > 0) {
             return Err(StoreError::Index(format!("segment {number} still has live records")));
         }
+        // After logged values, the index on the disk may still point into the segment.
+        self.shared.with_index(|table| table.index().sync())?;
         segments.remove(number)?;
         self.live.remove(&number);
         self.deletions.remove(&number);

@@ -67,6 +67,8 @@ pub(super) enum WriteRequest {
     Remove(Vec<Multihash>),
     /// Set (`Some`) or remove (`None`) values.
     Values(Vec<(Bytes, Option<Bytes>)>),
+    /// The same, without waiting for the index's sync. After a power cut they are replayed from the log's tail.
+    LoggedValues(Vec<(Bytes, Option<Bytes>)>),
     /// Mark a chunk as damaged, if it is still at this location.
     Damaged(Multihash, LogLocation),
     /// Drop a damaged value, if it is still at this location.
@@ -91,7 +93,7 @@ impl WriteRequest {
     fn bytes(&self) -> u64 {
         match self {
             Self::Put(chunk) | Self::PutWith(chunk, ..) => chunk.len() as u64,
-            Self::Values(values) => {
+            Self::Values(values) | Self::LoggedValues(values) => {
                 let length = |(key, value): &(Bytes, Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
                 values.iter().map(length).sum::<usize>() as u64
             }
@@ -314,8 +316,10 @@ impl StoreWriter {
         for (answer, applied) in answers.into_iter().zip(table.keys().apply(changes)?) {
             *answer = applied;
         }
-        table.index().sync()?;
-        self.shared.health().on_synced(Instant::now());
+        if !operations.iter().all(|operation| matches!(operation.request, WriteRequest::LoggedValues(_))) {
+            table.index().sync()?;
+            self.shared.health().on_synced(Instant::now());
+        }
         self.shared.batches.fetch_add(1, Ordering::Relaxed);
         *self.shared.counters() = counters;
         self.update_segment_stats(&records, &locations, &deltas);
@@ -364,7 +368,7 @@ impl StoreWriter {
                 }
                 return Ok(WriteReply::Removed(removed));
             }
-            WriteRequest::Values(changes) => {
+            WriteRequest::Values(changes) | WriteRequest::LoggedValues(changes) => {
                 for (key, value) in changes {
                     match value {
                         Some(value) => {

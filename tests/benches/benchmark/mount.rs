@@ -24,7 +24,7 @@ use crate::{
     Setup,
     commands::{command, output, peak_memory, require, seconds, sync_disk, timed},
     figures::{Figures, MIB, mebibytes, row, row_with_goal},
-    input::{compare_and_remove, make_file, make_tree, warm},
+    input::{compare_and_remove, make_file, make_tree},
     network::Network,
     rclone_mount::RcloneMount,
 };
@@ -149,9 +149,13 @@ impl<'a> MountTrial<'a> {
     }
 
     fn start_laptop(&self) -> Laptop {
+        self.start_laptop_with(&[])
+    }
+
+    fn start_laptop_with(&self, arguments: &[&str]) -> Laptop {
         let daemon = self.start_light();
         let directory = ScratchDir::new("laptop");
-        let mount = Mount::start(&daemon, &directory.join("mount"), &[]);
+        let mount = Mount::start(&daemon, &directory.join("mount"), arguments);
         Laptop { mount, daemon, _directory: directory }
     }
 
@@ -176,23 +180,26 @@ impl<'a> MountTrial<'a> {
         if !modes.contains(&options.vfs_cache_mode.as_str()) {
             modes.push(&options.vfs_cache_mode);
         }
-        let read_whole = |mount: &Path| {
+        let stored = Vec::from_iter((0..FULL_MACHINES).map(|at| self.network[at].data_dir().join("segments")));
+        let read_whole = |mount: &Path, served: &[PathBuf]| {
             let mounted = mount.join(FILM);
-            warm(&film);
+            read_into_page_cache(served);
             let seconds = timed(command("cat", [&mounted]));
             output(command("cmp", [&film, &mounted]));
             seconds
         };
         for _ in 0..self.rounds {
             self.first_bytes(FILM);
-            let ours = read_whole(self.start_laptop().mount.path());
+            let ours = read_whole(self.start_laptop().mount.path(), &stored);
             self.record("read, mount", ours);
+            let ours = read_whole(self.start_laptop_with(&["--cache", "0"]).mount.path(), &stored);
+            self.record("read, mount without cache", ours);
             let light = self.start_light();
-            warm(&film);
+            read_into_page_cache(&stored);
             self.record("read, cat", timed(light.command(["cat", FILM])));
             drop(light);
             for mode in &modes {
-                let theirs = read_whole(self.start_rclone(mode).path());
+                let theirs = read_whole(self.start_rclone(mode).path(), std::slice::from_ref(&film));
                 self.record(&format!("read, rclone {mode}"), theirs);
             }
         }
@@ -207,6 +214,8 @@ impl<'a> MountTrial<'a> {
             let ratio = self.figures.ratio("read, mount", &format!("read, rclone {mode}"));
             row_with_goal(&format!("the same / rclone mount with cache mode {mode}"), ratio, "1.2");
         }
+        let ratio = self.figures.ratio("read, mount without cache", "read, rclone writes");
+        row_with_goal("with --cache 0 / rclone mount with cache mode writes", ratio, "1.2");
     }
 
     /// The time of the file's first byte includes looking it up and opening it.
@@ -326,6 +335,12 @@ impl Archive {
         fs::create_dir(folder).expect("a writable mount");
         // As root, tar would also set each file's owner.
         timed(command("tar", ["--no-same-owner", "-xf", utf8(&self.file), "-C", utf8(folder)]))
+    }
+}
+
+fn read_into_page_cache(paths: &[PathBuf]) {
+    for path in paths {
+        timed(command("find", [utf8(path), "-type", "f", "-exec", "cat", "{}", "+"]));
     }
 }
 

@@ -149,6 +149,9 @@ impl WorkloadOp {
         match self {
             Self::Put(name) => WriteRequest::Put(named(*name)),
             Self::Remove(name) => WriteRequest::Remove(vec![hash(name)]),
+            Self::Value(name, value) if value % 2 == 1 => {
+                WriteRequest::LoggedValues(vec![(value_key(*name), Some(vec![*value; 40].into()))])
+            }
             Self::Value(name, value) => WriteRequest::Values(vec![(value_key(*name), Some(vec![*value; 40].into()))]),
             Self::Unset(name) => WriteRequest::Values(vec![(value_key(*name), None)]),
         }
