@@ -38,7 +38,7 @@ pub fn trials() -> Vec<Trial> {
         trial("calls_behave_as_on_a_local_disk_within_the_limits", BASIC, writing::calls),
         trial("names_and_their_versions_are_folders", BASIC, names::names_and_versions),
         trial("the_command_mounts_refuses_and_ends", BASIC, command::life_cycle),
-        trial("an_ordinary_user_mounts_and_nobody_else_enters", &["fusermount3", "setpriv"], command::ordinary_user),
+        trial("an_ordinary_user_mounts_and_no_other_enters", &["fusermount3", "setpriv"], command::ordinary_user),
     ]
 }
 
