@@ -83,7 +83,8 @@ impl HttpListener for ApiSocket {
 
 /// Serves the commands of `node` and `more` routes on `socket`; see [`accept_loop`].
 pub async fn serve<N: CommandHandler>(socket: ApiSocket, node: N, more: Router, stop: ServerShutdown, grace: Duration) {
-    let router = routes::router(node, stop.clone()).merge(more);
+    // The later router answers unknown paths, and only that adds the version.
+    let router = more.merge(routes::router(node, stop.clone()));
     accept_loop(socket, router, stop, grace).await;
 }
 
