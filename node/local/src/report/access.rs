@@ -41,7 +41,7 @@ pub struct LoginLine {
     pub last_seen: String,
 }
 
-/// Output of `mount`, once the files are there.
+/// Output of `mount --json`, once the files are there.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MountReport {
     /// The absolute path of the mount point.
