@@ -70,7 +70,7 @@ utimensat = {}
 [settings]
 naptime = 0.02
 [dummy_auth]
-entries = [["nobody", "$(id -gn nobody)"], ["daemon", "$(id -gn daemon)"]]
+entries = [["bin", "$(id -gn bin)"], ["daemon", "$(id -gn daemon)"]]
 TOML
     NO_COLOR=1 RUST_BACKTRACE=0 pjdfstest -c "$work/pjdfstest.toml" -p "$1" >"$report" 2>&1 || true
     grep -q '^Summary' "$report" || fail "pjdfstest did not finish: $(tail "$report")"

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::{lone_home, mount_store};
 use crate::NODE;
 
-/// The id of `nobody`, because fusermount3 wants a user with a name.
+/// The id of the standard unprivileged account, because fusermount3 wants a user with a name.
 const USER: u32 = 65_534;
 
 fn is_mounted(directory: &Path) -> bool {
