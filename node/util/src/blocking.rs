@@ -1,15 +1,21 @@
 //! Runs blocking work off the async tasks, with bounded concurrency.
 
-use std::sync::Arc;
+use std::{any::Any, sync::Arc};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::JoinError,
+};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::worker::TaskGroup;
+use super::{boxed, worker::TaskGroup};
 
 /// Concurrent blocking jobs across all adds and gets of a node; more than any disk can use. The runtime's thread limit
 /// decides how many actually run (`cli/daemon.rs`).
 const MAX_CONCURRENT: usize = 16;
+
+type ErasedJob = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
+type JobResult = Result<Box<dyn Any + Send>, BlockingError>;
 
 /// A blocking job panicked, or the runtime is shutting down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -35,41 +41,44 @@ impl BlockingPool {
     /// permits even to futures that are not polled, so queueing here could deadlock the caller and all later jobs. A
     /// job that has started always runs to completion.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, BlockingError> {
-        let done = match self.permits.clone().try_acquire_owned() {
-            Ok(permit) => tokio::task::spawn_blocking(with_permit(Some(permit), work)).await,
-            Err(_) => {
-                let permits = self.permits.clone();
-                let queued = self.tasks.task(async move {
-                    // The semaphore is never closed. If it were, the job would run without a limit.
-                    let permit = permits.acquire_owned().await.ok();
-                    tokio::task::spawn_blocking(with_permit(permit, work)).await
-                });
-                match AbortOnDropHandle::new(queued).await {
-                    Ok(Some(done)) => done,
-                    Ok(None) => return Err(BlockingError),
-                    Err(why) => Err(why),
-                }
-            }
-        };
-        done.map_err(|why| {
-            if why.is_panic() {
-                tracing::error!("a blocking step panicked: {why}");
-            }
-            BlockingError
-        })
+        let output = self.run_erased(Box::new(move || Box::new(work()))).await?;
+        Ok(*output.downcast().expect("the job returns a T"))
+    }
+
+    /// Runs a job without its types, so that the runtime's task code is not compiled for each caller.
+    #[boxed]
+    async fn run_erased(&self, work: ErasedJob) -> JobResult {
+        match self.permits.clone().try_acquire_owned() {
+            Ok(permit) => run_with_permit(Some(permit), work).await,
+            Err(_) => self.queue(work).await,
+        }
+    }
+
+    async fn queue(&self, work: ErasedJob) -> JobResult {
+        let permits = self.permits.clone();
+        let queued = self.tasks.task(async move {
+            // The semaphore is never closed. If it were, the job would run without a limit.
+            let permit = permits.acquire_owned().await.ok();
+            run_with_permit(permit, work).await
+        });
+        AbortOnDropHandle::new(queued).await.map_err(report_failure)?.ok_or(BlockingError)?
     }
 }
 
-/// Wraps `work` so that it holds `permit` until it returns. With the type erased, the runtime's task code is compiled
-/// once per result type, not once per caller.
-fn with_permit<T>(
-    permit: Option<OwnedSemaphorePermit>,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Box<dyn FnOnce() -> T + Send> {
-    Box::new(move || {
+/// Runs `work` on a blocking thread, which holds `permit` until `work` returns.
+async fn run_with_permit(permit: Option<OwnedSemaphorePermit>, work: ErasedJob) -> JobResult {
+    let running = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         work()
-    })
+    });
+    running.await.map_err(report_failure)
+}
+
+fn report_failure(why: JoinError) -> BlockingError {
+    if why.is_panic() {
+        tracing::error!("a blocking step panicked: {why}");
+    }
+    BlockingError
 }
 
 #[cfg(test)]
@@ -93,5 +102,14 @@ mod tests {
         rest.extend(first.flatten().map(|done| done.expect("it ends")));
         rest.sort_unstable();
         assert_eq!(rest, (0..200).collect::<Vec<_>>());
+    }
+
+    #[tokio::test]
+    async fn panicked_jobs_fail_and_return_their_permits() {
+        let blocking = BlockingPool::new(TaskGroup::detached());
+        let jobs = (0..2 * MAX_CONCURRENT).map(|_| blocking.run::<()>(|| panic!("deliberate test panic")));
+        let results = futures::future::join_all(jobs).await;
+        assert_eq!(results, [Err(BlockingError); 2 * MAX_CONCURRENT]);
+        assert_eq!(blocking.run(|| "done").await, Ok("done"));
     }
 }

@@ -1,6 +1,7 @@
 //! Dispatches requests to commands and streams their results as events.
 
 use std::{
+    any::Any,
     panic::{AssertUnwindSafe, resume_unwind},
     task::{Context, Poll, Waker},
     time::Duration,
@@ -15,7 +16,9 @@ use axum::{
     routing::post,
 };
 use futures::{
-    FutureExt as _, Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, future::ready, poll, stream,
+    FutureExt as _, Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _,
+    future::{BoxFuture, ready},
+    poll, stream,
 };
 use p2p_node_local::{
     error::{Error, Kind, Result},
@@ -48,6 +51,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const KEEP_ALIVE_TICKS: u32 = 25;
 /// How long the connection of a failed `add -` stays open, so that a client still sending can read the error.
 const LINGER: Duration = Duration::from_secs(5);
+
+/// A [`ResponseStream`] without its type, so that the runtime's task code is not compiled for each command.
+type ErasedStream = Box<dyn Any + Send>;
 
 /// State shared by the routes: the command handler and the shutdown signals.
 #[derive(Clone)]
@@ -133,25 +139,36 @@ pub fn start_command<V: ApiCommand, N: CommandHandler>(
     command: V,
     call: CommandContext,
 ) -> ResponseStream<V::Answer> {
-    let mut answering = AssertUnwindSafe(api.node.handle_command(command, call)).catch_unwind().boxed();
-    // A command that needs only local data completes on the first poll, which saves spawning a task.
-    let work = match answering.poll_unpin(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(done) => ready(Ok(Some(done))).left_future(),
-        // The command needs its own task: if its client stopped reading (Ctrl-Z), it would no longer be polled and
-        // would block the queues that it shares with other commands.
-        Poll::Pending => AbortOnDropHandle::new(api.tasks().task(answering)).right_future(),
-    };
-    let work = work.map(|done| match done {
-        Ok(Some(Ok(done))) => done,
-        Ok(Some(Err(panic))) => resume_unwind(panic),
-        Ok(None) | Err(_) => Err(stopped_error()),
-    });
+    let answering = api.node.handle_command(command, call).map_ok(|items| Box::new(items) as ErasedStream);
+    let work = run_eagerly(api.tasks(), answering.boxed())
+        .map_ok(|items| *items.downcast::<ResponseStream<V::Answer>>().expect("the command returns its own answers"));
     let items: ResponseStream<V::Answer> = catch_panics(work.try_flatten_stream()).boxed();
     if !V::UNTIL_STOPPED {
         return items;
     }
     let end = stream::once(ready(Err(Error::new(Kind::NoDaemon, "The daemon was stopped"))));
     items.take_until(api.stop.stopping.clone().cancelled_owned()).chain(end).boxed()
+}
+
+/// Runs `answering` whether or not the result is polled. A panic in it is resumed in the result.
+fn run_eagerly(
+    tasks: &TaskGroup,
+    answering: BoxFuture<'static, Result<ErasedStream>>,
+) -> BoxFuture<'static, Result<ErasedStream>> {
+    let mut answering = AssertUnwindSafe(answering).catch_unwind();
+    // A command that needs only local data completes on the first poll, which saves spawning a task.
+    let work = match answering.poll_unpin(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(done) => ready(Ok(Some(done))).left_future(),
+        // The command needs its own task: if its client stopped reading (Ctrl-Z), it would no longer be polled and
+        // would block the queues that it shares with other commands.
+        Poll::Pending => AbortOnDropHandle::new(tasks.task(answering)).right_future(),
+    };
+    let work = work.map(|done| match done {
+        Ok(Some(Ok(done))) => done,
+        Ok(Some(Err(panic))) => resume_unwind(panic),
+        Ok(None) | Err(_) => Err(stopped_error()),
+    });
+    work.boxed()
 }
 
 fn reject_request(status: StatusCode, why: &str) -> Response {
