@@ -23,8 +23,8 @@ use libp2p::{
     },
 };
 use p2p_protocol::admission::{
-    ANSWER_BYTES, HELLO_BYTES, HandshakeAcceptor, HandshakeError, HandshakeOpener, HandshakeParties, InvalidRotation,
-    MAX_ROTATIONS_BYTES, Membership, PROOF_BYTES,
+    ANSWER_BYTES, AdmissionKey, HELLO_BYTES, HandshakeAcceptor, HandshakeError, HandshakeOpener, HandshakeParties,
+    InvalidRotation, MAX_ROTATIONS_BYTES, Membership, PROOF_BYTES, Secret,
 };
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -37,17 +37,26 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of peers whose rejections are counted: as many as are dialled.
 const MAX_REJECTING_PEERS: usize = 1024;
 
+/// Number of remembered proofs at which all are forgotten: eight times the most members. That costs reconnections.
+const MAX_PROOFS: usize = 8192;
+
 /// The membership used to admit connections. A rotation can change its key at run time. Clones share state.
 #[derive(Clone, Debug)]
 pub struct Keyring {
     membership: watch::Sender<Arc<Membership>>,
     /// How often each peer has rejected this node. Such a peer may have another key of the same network.
     rejections: Arc<Mutex<HashMap<PeerId, usize>>>,
+    /// The secret with which each peer was last admitted.
+    proofs: Arc<Mutex<HashMap<PeerId, Secret>>>,
 }
 
 impl From<Membership> for Keyring {
     fn from(membership: Membership) -> Self {
-        Self { membership: watch::Sender::new(Arc::new(membership)), rejections: Arc::default() }
+        Self {
+            membership: watch::Sender::new(Arc::new(membership)),
+            rejections: Arc::default(),
+            proofs: Arc::default(),
+        }
     }
 }
 
@@ -75,12 +84,52 @@ impl Keyring {
         outcome
     }
 
+    /// Returns whether a connected peer may have the key of `membership`. Its admission does not say so: a node that had
+    /// missed a rotation admits an excluded machine that comes with the old key and a new identity.
+    pub fn is_entitled(&self, membership: &Membership, peer: &PeerId) -> bool {
+        if membership.is_excluded(peer) {
+            return false;
+        }
+        membership.key_version() == 1 || membership.is_retained(peer) || self.proofs().get(peer) == membership.secret()
+    }
+
+    fn proofs(&self) -> MutexGuard<'_, HashMap<PeerId, Secret>> {
+        // Nothing under this lock panics.
+        self.proofs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record_proof(&self, peer: PeerId, membership: &Membership) {
+        let Some(secret) = membership.secret() else { return };
+        let mut proofs = self.proofs();
+        if proofs.len() >= MAX_PROOFS {
+            proofs.clear();
+        }
+        proofs.insert(peer, secret.clone());
+    }
+
     /// Sends all rotations to a member and merges the member's rotations. Returns whether any was new.
     ///
     /// # Errors
-    /// Fails if the stream ends early or the received data is invalid.
-    pub async fn exchange(&self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<bool> {
-        let own = self.current().rotations();
+    /// Fails if the peer is not [entitled](Self::is_entitled), the stream ends early or the received data is invalid.
+    pub async fn exchange(
+        &self,
+        peer: &PeerId,
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    ) -> io::Result<bool> {
+        let membership = self.current();
+        if !self.is_entitled(&membership, peer) {
+            return Err(io::Error::other("the network's new key is not for this peer"));
+        }
+        self.exchange_as(&membership, stream).await
+    }
+
+    /// Exchanges the rotations of the `membership` against which the peer was checked. A later one may exclude it.
+    async fn exchange_as(
+        &self,
+        membership: &Membership,
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    ) -> io::Result<bool> {
+        let own = membership.rotations();
         let (mut reader, mut writer) = stream.split();
         let send = async {
             // Bounded by `MAX_ROTATIONS_BYTES`.
@@ -182,25 +231,41 @@ where
     }
     // In hole punching both sides dial, and `role_override` decides which acts as the dialler.
     let opens = matches!(point, ConnectedPoint::Dialer { role_override: Endpoint::Dialer, .. });
+    let membership = keyring.current();
     let proof = async {
         if !opens {
-            accept(&mut muxer, &keyring, local, peer).await
-        } else if keyring.current().is_excluded(&peer) {
+            accept(&mut muxer, &keyring, &membership, local, peer).await
+        } else if membership.is_excluded(&peer) {
             Err(AdmissionFailure::Refused(HandshakeError::Key))
         } else {
-            open(&mut muxer, &keyring, local, peer).await
+            open(&mut muxer, &keyring, &membership, local, peer).await
         }
     };
     match tokio::time::timeout(ADMISSION_TIMEOUT, proof).await {
-        Ok(Ok(false)) => Ok((peer, muxer)),
+        Ok(Ok(false)) => {
+            keyring.record_proof(peer, &membership);
+            Ok((peer, muxer))
+        }
         Ok(Ok(true)) => Err(NotAdmitted(AdmissionFailure::RotationsExchanged)),
         Ok(Err(failure)) => Err(NotAdmitted(failure)),
         Err(_) => Err(NotAdmitted(AdmissionFailure::Timeout)),
     }
 }
 
+/// Returns the older keys for which `peer` gets the new one, whichever side dials. An excluded machine has those keys
+/// too, and can take any new identity, so only the members that a rotation lists may use them.
+fn older_keys_for<'a>(membership: &'a Membership, peer: &PeerId) -> &'a [AdmissionKey] {
+    if membership.is_retained(peer) { membership.other_keys() } else { &[] }
+}
+
 /// Runs the dialler's side. Like [`accept`], returns whether it ended in an exchange of rotations.
-async fn open<M>(muxer: &mut M, keyring: &Keyring, local: PeerId, peer: PeerId) -> Result<bool, AdmissionFailure>
+async fn open<M>(
+    muxer: &mut M,
+    keyring: &Keyring,
+    membership: &Membership,
+    local: PeerId,
+    peer: PeerId,
+) -> Result<bool, AdmissionFailure>
 where
     M: StreamMuxer + Unpin,
     M::Substream: Unpin,
@@ -211,8 +276,7 @@ where
     })
     .await
     .map_err(|()| AdmissionFailure::Closed)?;
-    let membership = keyring.current();
-    let others = membership.other_keys();
+    let others = older_keys_for(membership, &peer);
     let older = keyring.next_key_index(&peer, others.len()).and_then(|index| others.get(index));
     let key = older.unwrap_or(membership.key()).clone();
     let parties = HandshakeParties { opener: local, acceptor: peer };
@@ -228,7 +292,7 @@ where
         };
         stream.write_all(&proof).await?;
         if exchange {
-            keyring.exchange(&mut stream).await?;
+            keyring.exchange_as(membership, &mut stream).await?;
         }
         // The proof is flushed with the connection's next write, followed by the end of the stream.
         stream.close().await?;
@@ -242,7 +306,13 @@ where
     opened
 }
 
-async fn accept<M>(muxer: &mut M, keyring: &Keyring, local: PeerId, peer: PeerId) -> Result<bool, AdmissionFailure>
+async fn accept<M>(
+    muxer: &mut M,
+    keyring: &Keyring,
+    membership: &Membership,
+    local: PeerId,
+    peer: PeerId,
+) -> Result<bool, AdmissionFailure>
 where
     M: StreamMuxer + Unpin,
     M::Substream: Unpin,
@@ -257,17 +327,15 @@ where
     run_with_muxer(muxer, async {
         let mut hello = [0; HELLO_BYTES];
         stream.read_exact(&mut hello).await?;
-        let membership = keyring.current();
         // An excluded peer that obtained the current join code is not admitted. It learns of its exclusion from the
         // rotations.
         let excluded = membership.is_excluded(&peer);
         let mut answered = HandshakeAcceptor::on_hello(membership.key(), &parties, &hello, rand::random(), excluded);
-        // A retained member may have missed a rotation.
-        if answered.is_err() && membership.is_retained(&peer) {
-            let mut others = membership.other_keys().iter();
+        if let Err(refused) = answered {
+            let mut others = older_keys_for(membership, &peer).iter();
             let older =
                 others.find_map(|key| HandshakeAcceptor::on_hello(key, &parties, &hello, rand::random(), true).ok());
-            answered = older.ok_or(HandshakeError::Key);
+            answered = older.ok_or(refused);
         }
         let (acceptor, answer) = match answered {
             Ok(answered) => answered,
@@ -279,7 +347,7 @@ where
         stream.read_exact(&mut proof).await?;
         let proven = acceptor.on_proof(&proof);
         if proven == Ok(true) {
-            keyring.exchange(&mut stream).await?;
+            keyring.exchange_as(membership, &mut stream).await?;
         }
         Ok(proven)
     })

@@ -265,7 +265,12 @@ fn rotation_excludes_a_lost_machine_but_not_an_offline_one() {
         for member in [&first, &second] {
             node.run(["connect", &member.listen()[0]]).failure(1, "failed");
         }
+        // A member that is rejected tries another key at its next attempt.
+        for _ in 0..3 {
+            first.run(["connect", &node.listen()[0]]).failure(1, "failed");
+        }
         assert_eq!(node.status()["peers"], 0);
+        assert_eq!(node.json(["network", "show"])["key_version"], 1);
     }
     // The offline member receives the new key, and the new join code contains it.
     offline.restart();
@@ -287,6 +292,26 @@ fn rotation_excludes_a_lost_machine_but_not_an_offline_one() {
             check(node.run(["stat", "theirs"]).code == 4, "still present")
         });
     }
+}
+
+#[test]
+fn member_that_missed_a_rotation_passes_the_key_to_no_unlisted_machine() {
+    let mut first = without_join_code().start();
+    let old_code = code(&first);
+    let mut late = start_member(&old_code, &[&first]);
+    first.wait_for_peers(1);
+    late.terminate();
+    first.run(["network", "rotate", "--recovery-file", utf8(&first.data_dir().join("recovery.txt"))]).ok();
+    first.terminate();
+    late.restart();
+    let unlisted = start_member(&old_code, &[&late]);
+    unlisted.wait_for_peers(1);
+
+    first.restart();
+    wait_until("the members meet", TIMEOUT, || check(late.run(["connect", &first.listen()[0]]).code == 0, "not yet"));
+    unlisted.wait_for_peers(0);
+    assert_eq!(late.json(["network", "show"])["key_version"], 2);
+    assert_eq!(unlisted.json(["network", "show"])["key_version"], 1);
 }
 
 #[test]

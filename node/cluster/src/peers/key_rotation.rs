@@ -59,22 +59,20 @@ impl RotationService {
         let mut previous_version = changes.borrow().key_version();
         loop {
             let membership = Arc::clone(&changes.borrow_and_update());
-            let connected: Vec<_> = {
-                let table = peers.borrow_and_update();
-                let mut listed = Vec::new();
-                for (peer, row) in &table.peers {
-                    if row.connected && row.protocols.contains(&self.protocol) {
-                        listed.push(*peer);
-                    }
+            let table = Arc::clone(&peers.borrow_and_update());
+            let mut connected = Vec::new();
+            for (peer, row) in table.peers.iter().filter(|(_, row)| row.connected) {
+                if membership.is_excluded(peer) {
+                    self.network.ban(*peer, BAN_DURATION, "it was excluded from the network").await;
+                } else if !self.keyring.is_entitled(&membership, peer) {
+                    // The ban is short, because the machine may come back with the new join code.
+                    self.network.ban(*peer, RETRY_DELAY, "it joined with a key that has been replaced").await;
+                } else if row.protocols.contains(&self.protocol) {
+                    connected.push(*peer);
                 }
-                listed
-            };
+            }
             self.peer_versions.retain(|peer, _| connected.contains(peer));
             for peer in connected {
-                if membership.is_excluded(&peer) {
-                    self.network.ban(peer, BAN_DURATION, "it was excluded from the network").await;
-                    continue;
-                }
                 // A peer admitted with the then-current key is assumed to have its rotations. If this node joined with
                 // a post-rotation code, it lacks them and must ask.
                 let assumed_version = if membership.lacks_rotations() { 0 } else { previous_version };
@@ -111,7 +109,7 @@ impl RotationService {
 async fn exchange_outbound(network: Network, keyring: Keyring, protocol: String, peer: PeerId) -> (PeerId, usize) {
     let exchange = async {
         let mut stream = network.open_stream(peer, protocol).await.map_err(io::Error::other)?;
-        keyring.exchange(&mut stream).await
+        keyring.exchange(&peer, &mut stream).await
     };
     match timeout(EXCHANGE_TIMEOUT, exchange).await {
         // Both sides now have the same rotations.
@@ -127,7 +125,7 @@ async fn exchange_outbound(network: Network, keyring: Keyring, protocol: String,
 /// Serves an exchange started by `peer`.
 async fn exchange_inbound(keyring: Keyring, peer: PeerId, mut stream: Stream) -> (PeerId, usize) {
     // The peer retries after a failure.
-    let result = timeout(EXCHANGE_TIMEOUT, keyring.exchange(&mut stream)).await;
+    let result = timeout(EXCHANGE_TIMEOUT, keyring.exchange(&peer, &mut stream)).await;
     tracing::debug!(%peer, ?result, "inbound exchange of key rotations ended");
     (peer, keyring.current().key_version())
 }
