@@ -46,6 +46,14 @@ pub enum IdentityError {
         /// The parse error.
         why: String,
     },
+    /// The file of the network's key rotations is invalid.
+    #[error("the network's earlier keys in {} cannot be read: {why}", path.display())]
+    Rotations {
+        /// The file.
+        path: PathBuf,
+        /// The parse error.
+        why: String,
+    },
     /// A key or secret file cannot be serialised.
     #[error("a secret file cannot be encoded: {0}")]
     Encoding(String),

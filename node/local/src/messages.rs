@@ -432,6 +432,16 @@ impl From<NodeError> for Error {
                  where it is, give the other network another --data-dir",
                 p2p_node_platform::shell::quote(&path)
             )),
+            NodeError::UnknownNetwork { path, .. } => Self::failed(message).hint(format!(
+                "run `p2p-node --data-dir {} network join CODE` with a join code of that network, or with its recovery \
+                 code (for an open network, start with --network NAME); if you have neither, `network create \
+                 --keep-content` takes the files into a new network",
+                p2p_node_platform::shell::quote(&path)
+            )),
+            NodeError::SealedName(_) => Self::refused(message).hint(
+                "nothing was changed: run `p2p-node network join CODE` with its join code or recovery code, or give \
+                 the encrypted files up with --allow-incomplete",
+            ),
             NodeError::Incomplete { .. } => Self::refused(message).hint(
                 "nothing was changed: fetch each with `p2p-node pin REF` while the daemon runs in the old network, leave \
                  out the entries of other machines with --keep-content=own, or move without the missing parts with \
@@ -458,9 +468,10 @@ impl From<IdentityError> for Error {
             }
             IdentityError::DamagedDashboard(_) => Self::failed(message)
                 .hint("remove it and start the daemon again; `p2p-node web` then prints a new link"),
-            IdentityError::Network { .. } => {
-                Self::failed(message).hint("restore it from a backup, or remove it and start with --join and a code")
-            }
+            IdentityError::Network { .. } => Self::failed(message)
+                .hint("move it away, and run `p2p-node network join CODE` with this network's code"),
+            IdentityError::Rotations { .. } => Self::failed(message)
+                .hint("restore that file from a backup, or move it away; another machine then sends the keys again"),
             IdentityError::Encoding(_) => Self::failed(message),
             IdentityError::Io { .. } => {
                 Self::failed(message).hint("check that the data directory belongs to you and that its disk is healthy")

@@ -6,6 +6,7 @@
 mod change_log;
 mod journal;
 mod membership;
+mod network_file;
 mod network_move;
 mod new_identity;
 mod role;
@@ -107,6 +108,19 @@ pub enum NodeError {
         /// Description of the requested network.
         wanted: String,
     },
+    /// The data directory was in a network, and no longer says in which.
+    #[error("This machine does not know its network, because {} {why}. Its files are untouched", path.join(identity::network::FILE).display())]
+    UnknownNetwork {
+        /// The directory.
+        path: PathBuf,
+        /// What is wrong with the network's file.
+        why: String,
+    },
+    /// Content of an unknown network is to be migrated, and only that network's key opens this name.
+    #[error(
+        "{0} is encrypted, and could never be read again if this machine left its network without that network's key"
+    )]
+    SealedName(String),
     /// Part of the content to migrate to another network is missing on this machine.
     #[error(
         "This machine lacks parts of the content, which the other network could not read: {} (incomplete versions: {versions})",

@@ -4,12 +4,14 @@ use std::{fs, path::Path};
 
 use p2p_node_local::{
     error::{Error, Result},
-    identity::network,
+    identity::{self, network},
 };
 
-/// Fails if `marker` shows that the daemon has run before but `data_dir` has no network file.
+/// Fails if `marker` shows that the daemon has run before but `data_dir` is no data directory.
 pub(super) fn check(marker: &Path, data_dir: &Path) -> Result<()> {
-    if !marker.exists() || data_dir.join(network::FILE).exists() {
+    // A disk that has lost one of the two is mounted, and needs other advice.
+    let is_mounted = [network::FILE, identity::FILE].iter().any(|file| data_dir.join(file).exists());
+    if !marker.exists() || is_mounted {
         return Ok(());
     }
     // A usage error keeps the service manager from retrying, as with invalid settings.

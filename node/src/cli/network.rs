@@ -16,7 +16,7 @@ use p2p_node_api::{
 };
 use p2p_node_local::{
     error::{Error, Kind, Result},
-    identity::network::{FIRST_NAME, SavedNetwork},
+    identity::network::{self, FIRST_NAME, SavedNetwork},
     messages::machines,
     node,
     report::{JoinCodeReport, LabelledPeer, MigratedContent, NetworkReport, NewIdentity, RotatedKey, StatusReport},
@@ -59,7 +59,8 @@ pub enum NetworkCommand {
     },
     /// Join a private network (stop your own daemon first; a system service can keep running)
     Join {
-        /// Join code, as printed by `p2p-node network code` on one of its machines; - reads standard input
+        /// Join code, as printed by `p2p-node network code` on one of its machines, or the recovery code if this
+        /// machine has lost its network.toml; - reads standard input
         #[arg(value_name = "CODE")]
         code: String,
         /// Options for migrating existing content.
@@ -222,7 +223,10 @@ async fn join(
         code = read_code(std::io::stdin())
             .map_err(|error| Error::usage(format!("No join code can be read from standard input: {error}")))?;
     }
-    let admission = settings::admission(None, Some(&code)).map_err(Error::usage)?;
+    let admission = match network::recover(&daemon_dir(global)?, &code) {
+        Some(recovered) => Some(recovered),
+        None => settings::admission(None, Some(&code)).map_err(Error::usage)?,
+    };
     let admission = admission.ok_or_else(|| Error::usage("There is no join code"))?;
     let name = admission.name().to_owned();
     let content = target.join(SavedNetwork { admission, founded: false }, content).await?;

@@ -28,6 +28,7 @@ mod io_counters;
 mod isolation;
 mod journal;
 mod large_catalogue;
+mod last_disk;
 mod laws;
 mod messages;
 mod metrics;

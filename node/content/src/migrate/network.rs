@@ -11,7 +11,7 @@ use libp2p::identity::Keypair;
 use p2p_node_cluster::{
     copies::repair::{pins, pins::PinTarget},
     names::catalogue::migrate::{
-        NETWORK_RECORDS, RecordSigner, entry_prefix, is_removal, stored_displaced, stored_entries,
+        NETWORK_RECORDS, RecordSigner, StoredNetwork, entry_prefix, is_removal, stored_displaced, stored_entries,
     },
     peers::peer_cache,
 };
@@ -56,7 +56,8 @@ pub async fn stage(
 ) -> Result<(), MigrateError> {
     discard(store).await?;
     let local = keypair.public().to_peer_id();
-    let filter = EntryFilter::new(store, from.id(), local, keep)?;
+    let stored = StoredNetwork::find(store, from.id())?;
+    let filter = EntryFilter::new(store, stored, local, keep)?;
     let known = peer_cache::load(store, from.id())?;
     let labels: BTreeMap<_, _> = known.into_iter().filter_map(|known| Some((known.peer, known.label?))).collect();
     let rewrapped = |publication: Publication| Publication {
@@ -71,7 +72,7 @@ pub async fn stage(
     let mut batch = RecordBatch::new(store, STAGED);
     // This node's own entries are staged first, so that they keep their names.
     for own in [true, false] {
-        for versions in stored_entries(store, from.id()) {
+        for versions in stored_entries(store, stored) {
             let versions = versions?;
             let Some(current) = versions.last() else { continue };
             if (current.publisher == local) != own || !filter.includes(current) {
@@ -98,7 +99,7 @@ pub async fn stage(
             }
         }
     }
-    for displaced in stored_displaced(store, from.id()) {
+    for displaced in stored_displaced(store, stored) {
         let DisplacedPublication { publication, order } = displaced?;
         if let Some(record) = signer.displaced(&DisplacedPublication { publication: rewrapped(publication), order }) {
             batch.push(record).await?;

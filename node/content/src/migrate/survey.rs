@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use p2p_node_cluster::{
     copies::repair::pins,
-    names::catalogue::migrate::{stored_displaced, stored_entries},
+    names::catalogue::migrate::{StoredNetwork, stored_displaced, stored_entries},
 };
 use p2p_node_store as store;
 use p2p_node_store::{Store, StoreError};
@@ -61,7 +61,12 @@ pub(super) struct EntryFilter {
 }
 
 impl EntryFilter {
-    pub(super) fn new(store: &Store, network: &str, local: PeerId, keep: KeepContent) -> Result<Self, StoreError> {
+    pub(super) fn new(
+        store: &Store,
+        network: StoredNetwork,
+        local: PeerId,
+        keep: KeepContent,
+    ) -> Result<Self, StoreError> {
         let mut former = BTreeSet::new();
         for displaced in stored_displaced(store, network) {
             former.insert(displaced?.publication.publisher);
@@ -89,6 +94,7 @@ pub async fn survey(
     local: PeerId,
     keep: KeepContent,
 ) -> Result<MigratedContent, StoreError> {
+    let network = StoredNetwork::find(store, network)?;
     let filter = EntryFilter::new(store, network, local, keep)?;
     let mut content = MigratedContent::default();
     for versions in stored_entries(store, network) {

@@ -54,6 +54,16 @@ impl SavedNetwork {
     }
 }
 
+/// Returns the network of the recovery code `text`, if a node has run in `directory` and its file is lost. That is the
+/// first key; the saved rotations lead from it to the current one.
+pub fn recover(directory: &Path, text: &str) -> Option<Admission> {
+    if !directory.join(super::FILE).exists() || matches!(load(directory), Ok(Some(_))) {
+        return None;
+    }
+    let recovery = RecoveryCode::parse(text).ok()?;
+    JoinCode::new(recovery.first_secret(), FIRST_NAME, &[]).map(Admission::Invited)
+}
+
 /// Loads the network of `directory`, or returns `None` if none was saved.
 ///
 /// # Errors

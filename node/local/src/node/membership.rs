@@ -14,7 +14,11 @@ use p2p_node_store::{Store, StoreError, format_1};
 use p2p_node_util::boxed;
 use p2p_protocol::admission::{Admission, Membership};
 
-use super::{LocalNode, NodeError, Result, network_move, upgrade};
+use super::{
+    LocalNode, NodeError, Result,
+    network_file::{self, NetworkFileState},
+    network_move, upgrade,
+};
 use crate::{
     identity,
     identity::{
@@ -72,12 +76,12 @@ impl LocalNode {
 ///
 /// # Errors
 /// Fails if the rotations file is damaged or readable by other users.
-pub(super) fn load_membership(directory: &Path, admission: &Admission) -> Result<Membership> {
+fn load_membership(directory: &Path, admission: &Admission) -> Result<Membership> {
     let (membership, rotations) = (admission.membership(), network::load_rotations(directory)?);
     if rotations.is_empty() {
         return Ok(membership);
     }
-    let merged = membership.merged(&rotations).map_err(|why| IdentityError::Network {
+    let merged = membership.merged(&rotations).map_err(|why| IdentityError::Rotations {
         path: directory.join(network::ROTATIONS_FILE),
         why: why.to_string(),
     })?;
@@ -127,10 +131,12 @@ fn is_empty(store: &Store) -> Result<bool> {
     Ok(store.usage().chunks == 0 && has_none(PUBLICATIONS)? && has_none(format_1::PUBLICATIONS)?)
 }
 
-/// Returns the network for which the publications in `directory` are signed.
-pub(super) fn current_network(directory: &Path) -> Result<SavedNetwork> {
-    let before = || SavedNetwork { admission: Admission::Open(upgrade::DEFAULT_NETWORK.to_owned()), founded: false };
-    Ok(network::load(directory)?.unwrap_or_else(before))
+/// Returns the keys of the network that `directory` is to leave. If it names none, these open nothing.
+pub(super) fn current_membership(directory: &Path, store: &Store) -> Result<Membership> {
+    match network_file::examine(directory, store)? {
+        NetworkFileState::Valid(saved) => load_membership(directory, &saved.admission),
+        _ => Ok(Admission::Open(upgrade::DEFAULT_NETWORK.to_owned()).membership()),
+    }
 }
 
 /// Builds the error for a directory with content. It gives more than the networks' names, because most are "home".
@@ -164,6 +170,26 @@ fn other_network_error(directory: &Path, store: &Store, wanted: &SavedNetwork) -
     Ok(NodeError::OtherNetwork { path: directory.to_owned(), kept: saved, wanted })
 }
 
+/// Writes a lost network file again, if the `requested` network is that of the content. `why` says how it was lost.
+fn restore_network(
+    directory: &Path,
+    store: &Store,
+    requested: Option<SavedNetwork>,
+    why: String,
+) -> Result<SavedNetwork> {
+    let path = directory.to_owned();
+    let Some(requested) = requested else { return Err(NodeError::UnknownNetwork { path, why }) };
+    if !network_file::fits(store, &requested)? {
+        let why = format!("{why}, and the stored files are not of the network that was given");
+        return Err(NodeError::UnknownNetwork { path, why });
+    }
+    // A read-only disk can still be read with the code among the settings.
+    if let Err(error) = network::save(directory, &requested) {
+        tracing::warn!(%error, "cannot save the join code");
+    }
+    Ok(requested)
+}
+
 /// Selects and saves the network. Also returns whether it was just created and whether the node is new to it.
 fn select_network(
     directory: &Path,
@@ -171,7 +197,13 @@ fn select_network(
     requested: Option<SavedNetwork>,
 ) -> Result<(SavedNetwork, bool, bool)> {
     let empty = is_empty(store)?;
-    let saved = network::load(directory)?;
+    let saved = match network_file::examine(directory, store)? {
+        NetworkFileState::Valid(saved) => Some(saved),
+        NetworkFileState::NeverWritten => None,
+        // There is nothing to lose, so the user may choose any network.
+        NetworkFileState::Lost(_) if empty && requested.is_some() => None,
+        NetworkFileState::Lost(why) => return Ok((restore_network(directory, store, requested, why)?, false, false)),
+    };
     let same =
         |one: &SavedNetwork, other: &SavedNetwork| one.admission.membership().id() == other.admission.membership().id();
     let is_earlier = saved.is_none() && requested.is_none() && (!empty || upgrade::is_unstarted(store)?);

@@ -16,7 +16,8 @@ use p2p_node_util::boxed;
 
 use super::{
     LocalNode, NodeError, Result, enter_network,
-    membership::{current_network, load_membership},
+    membership::current_membership,
+    network_file::{self, NetworkFileState},
 };
 use crate::{
     identity,
@@ -61,8 +62,12 @@ pub async fn move_into(
     if directory.join(identity::FILE).exists() {
         let store = open_store(directory, None).await?;
         let moved = async {
-            let from = current_network(directory)?.admission.membership();
-            if from.id() != network.admission.membership().id() {
+            let from = current_membership(directory, &store)?;
+            let stays = match network_file::examine(directory, &store)? {
+                NetworkFileState::Lost(_) => network_file::fits(&store, &network)?,
+                _ => from.id() == network.admission.membership().id(),
+            };
+            if !stays {
                 let local = identity::load_or_create(directory)?.public().to_peer_id();
                 content = Some(prepare(directory, &store, (from.id(), local), &network, options).await?);
                 finish(directory, &store).await?;
@@ -105,6 +110,11 @@ async fn prepare(
     options: MoveOptions,
 ) -> Result<MigratedContent> {
     store.check_writable()?;
+    if !options.allow_incomplete
+        && let Some(name) = network_file::find_sealed_name(store, from)?
+    {
+        return Err(NodeError::SealedName(name));
+    }
     let content = survey(store, from, local, options.keep).await?;
     if content.incomplete > 0 && !options.allow_incomplete {
         return Err(NodeError::Incomplete { versions: content.incomplete, examples: content.incomplete_examples });
@@ -120,7 +130,7 @@ async fn finish(directory: &Path, store: &Store) -> Result<()> {
     if let Some((next, only_own)) = network::load_next(directory)? {
         let keypair = identity::load_or_create(directory)?;
         if !migrate::network::is_staged(store)? {
-            let from = load_membership(directory, &current_network(directory)?.admission)?;
+            let from = current_membership(directory, store)?;
             let keep = if only_own { KeepContent::Own } else { KeepContent::All };
             if let Err(error) =
                 migrate::network::stage(store, &keypair, (&from, &next.admission.membership()), keep).await

@@ -93,6 +93,11 @@ pub(super) async fn activate_pending(directory: &Path, store: &Store, keypair: K
     Ok(next)
 }
 
+/// Returns whether a node has run on this store, and so has saved its network.
+pub(super) fn has_started(store: &Store) -> Result<bool> {
+    Ok(store.record(LOCATION_RECORD)?.is_some())
+}
+
 /// Returns whether the last start used another identity than `peer`. Must precede [`has_moved`], which overwrites the
 /// record.
 pub(super) fn is_renewed(store: &Store, peer: &PeerId) -> Result<bool> {

@@ -49,12 +49,39 @@ fn sign(keypair: &Keypair, network: &str, publication: &Publication) -> Result<S
         .map_err(|why| PublishError::invalid(publication, why.to_string()))
 }
 
+/// The network for which a store's publications are signed. The records have only a hash of its id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoredNetwork(NetworkTag);
+
+impl StoredNetwork {
+    /// Returns the `expected` network, unless the store has publications and all of them are another's. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the store fails.
+    pub fn find(store: &Store, expected: &str) -> Result<Self, StoreError> {
+        let expected = records::network_tag(expected);
+        let mut found = expected;
+        for record in store.each_record(records::PREFIX) {
+            let Some(value) = PublicationRecord::decode(&record?.1) else { continue };
+            found = value.network;
+            if found == expected {
+                break;
+            }
+        }
+        Ok(Self(found))
+    }
+
+    /// Returns whether it is the network with this id.
+    pub fn is(self, network: &str) -> bool {
+        self.0 == records::network_tag(network)
+    }
+}
+
 /// Reads the stored entries of `network`, each as its retained versions, oldest first. Blocks.
 pub fn stored_entries<'a>(
     store: &'a Store,
-    network: &str,
+    StoredNetwork(network): StoredNetwork,
 ) -> impl Iterator<Item = Result<Vec<Publication>, StoreError>> + use<'a> {
-    let network = records::network_tag(network);
     let decode = move |(_, value): (Bytes, Bytes)| {
         let value = PublicationRecord::decode(&value).filter(|value| value.network == network)?;
         Some(SignedPublication::decode_trusted(&value.signed_bytes).ok()?.into_parts().0)
@@ -78,9 +105,8 @@ pub fn stored_entries<'a>(
 /// Reads the displaced publications that this node acknowledged in `network` and has yet to republish. Blocks.
 pub fn stored_displaced<'a>(
     store: &'a Store,
-    network: &str,
+    StoredNetwork(network): StoredNetwork,
 ) -> impl Iterator<Item = Result<DisplacedPublication, StoreError>> + use<'a> {
-    let network = records::network_tag(network);
     let decode = move |(_, value): (Bytes, Bytes)| records::decode_displaced(network, &value);
     store.each_record(records::DISPLACED).filter_map(move |record| record.map(decode).transpose())
 }

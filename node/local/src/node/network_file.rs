@@ -1,0 +1,56 @@
+//! Checks the network's file against the store (law 14).
+//!
+//! A node reads only the publications of its own network. In any other it would take all its chunks for garbage, and
+//! serve them to that network's members until they are freed.
+
+use std::path::Path;
+
+use p2p_node_cluster::names::catalogue::migrate::{StoredNetwork, stored_entries};
+use p2p_node_store::Store;
+
+use super::{Result, new_identity};
+use crate::identity::{IdentityError, network, network::SavedNetwork};
+
+/// What a data directory says of its network.
+pub(super) enum NetworkFileState {
+    Valid(SavedNetwork),
+    /// The directory is new, or has format 1.
+    NeverWritten,
+    /// With what is wrong, as the predicate of a sentence about the file.
+    Lost(String),
+}
+
+pub(super) fn examine(directory: &Path, store: &Store) -> Result<NetworkFileState> {
+    Ok(match network::load(directory) {
+        Ok(Some(saved)) if fits(store, &saved)? => NetworkFileState::Valid(saved),
+        Ok(Some(_)) => NetworkFileState::Lost("names another network than that of the stored files".to_owned()),
+        Ok(None) if has_been_in_a_network(store)? => NetworkFileState::Lost("is missing".to_owned()),
+        Ok(None) => NetworkFileState::NeverWritten,
+        Err(IdentityError::Network { why, .. }) => NetworkFileState::Lost(format!("is damaged ({why})")),
+        Err(error) => return Err(error.into()),
+    })
+}
+
+fn has_been_in_a_network(store: &Store) -> Result<bool> {
+    Ok(new_identity::has_started(store)? || !store.records(p2p_node_store::PUBLICATION_PREFIX, None, 1)?.is_empty())
+}
+
+/// Returns whether the store's publications, if it has any, are those of `network`.
+pub(super) fn fits(store: &Store, network: &SavedNetwork) -> Result<bool> {
+    let membership = network.admission.membership();
+    Ok(StoredNetwork::find(store, membership.id())?.is(membership.id()))
+}
+
+/// Returns an encrypted name whose key the network `assumed` cannot open, because the content is another's.
+pub(super) fn find_sealed_name(store: &Store, assumed: &str) -> Result<Option<String>> {
+    let stored = StoredNetwork::find(store, assumed)?;
+    if stored.is(assumed) {
+        return Ok(None);
+    }
+    for versions in stored_entries(store, stored) {
+        if let Some(sealed) = versions?.into_iter().find(|version| version.wrapped_key.is_some() && !version.removed) {
+            return Ok(Some(sealed.name.unwrap_or(sealed.label)));
+        }
+    }
+    Ok(None)
+}
