@@ -99,6 +99,13 @@ impl Client {
         Self { library: node.into(), router, access }
     }
 
+    /// Returns the routes of the dashboard's listener. A router lists them only in its debug output.
+    pub fn routes(&self) -> std::collections::BTreeSet<String> {
+        let described = format!("{:?}", self.router);
+        let quoted = described.split('"').filter(|text| text.starts_with('/') && !text.contains("__private__axum"));
+        quoted.map(str::to_owned).collect()
+    }
+
     /// Runs a command, given as the JSON that the command line would send.
     pub async fn command<V: ApiCommand>(&self, request: Value) -> Answer<Vec<V::Answer>> {
         let request: V = serde_json::from_value(request).expect("a valid request");

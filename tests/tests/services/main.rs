@@ -20,6 +20,7 @@ mod mounted;
 mod mounts;
 mod retention;
 mod retention_days;
+mod rights;
 mod rollout;
 mod shares;
 mod simulation;

@@ -86,6 +86,11 @@ pub trait ApiCommand: Serialize + DeserializeOwned + Send + 'static {
     /// The item type of the response.
     type Answer: ResponseItem;
 
+    /// Returns whether this request needs the token, although a phone's login may use the command in other ways.
+    fn needs_owner(&self) -> bool {
+        false
+    }
+
     /// Executes the command. Any setup that must precede the response is done before this returns.
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Self::Answer>;
 }

@@ -16,7 +16,7 @@ use std::{
 
 use axum::{
     body::{Body, HttpBody as _},
-    extract::{Query, Request, State},
+    extract::{MatchedPath, Query, Request, State},
     http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, uri::Authority},
     middleware::Next,
     response::{IntoResponse as _, Response},
@@ -25,12 +25,13 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_api::{
     http::{
-        commands::error_response,
+        commands::{error_response, owner_only},
         files::{HttpResult, OwnerRights, ReceivedUri, failure, header_text},
     },
     server::Caller,
 };
 use p2p_node_local::{
+    error::Error,
     identity::{
         logins::{DeviceLogins, LOGIN_SECONDS},
         web::{DashboardAccess, ReplacedAccess},
@@ -40,7 +41,7 @@ use p2p_node_local::{
 use serde::Deserialize;
 
 use crate::{
-    page::is_public,
+    rights::{Credential, credentials_for},
     session::{BrowserSession, device_label},
 };
 
@@ -88,14 +89,6 @@ impl PasswordFront {
     }
 }
 
-/// What a request has shown.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Credential {
-    Token,
-    /// The password of the front that it asks.
-    Password,
-}
-
 /// Checks the token, Host and Origin of dashboard requests.
 pub(super) struct DashboardGuard {
     /// The token at the start, which counts until `replaced` has another.
@@ -140,11 +133,11 @@ impl DashboardGuard {
         if is(&access.token) {
             return Some(Credential::Token);
         }
-        let password = match front? {
-            PasswordFront::Drive => access.drive_password(),
-            PasswordFront::Restic => access.restic_password(),
+        let (password, credential) = match front? {
+            PasswordFront::Drive => (access.drive_password(), Credential::DrivePassword),
+            PasswordFront::Restic => (access.restic_password(), Credential::ResticPassword),
         };
-        is(&password).then_some(Credential::Password)
+        is(&password).then_some(credential)
     }
 
     /// Looks for a secret in `Authorization` and in the cookie. Browsers send a Basic password (RFC 7617) by
@@ -244,7 +237,7 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
     } else if request.method() == Method::OPTIONS && path == "/" {
         // Explorer asks this first, and without a password.
         p2p_node_dav::capabilities()
-    } else if probe || path == "/login" || is_public(path) {
+    } else if accepted_credentials(&request).contains(&Credential::Nothing) {
         next.run(request).await
     } else {
         serve_authorised(guard, request, next).await
@@ -265,6 +258,21 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
     response
 }
 
+fn accepted_credentials(request: &Request) -> &'static [Credential] {
+    request.extensions().get::<MatchedPath>().map_or(&[], |route| credentials_for(route.as_str()))
+}
+
+/// Answers a request whose credential is valid, but not among the `accepted` ones.
+fn refusal(accepted: &[Credential]) -> Response {
+    match accepted {
+        [] => (StatusCode::NOT_FOUND, "not found\n").into_response(),
+        [Credential::LocalToken] => error_response(
+            &Error::refused("Folders are synced only from the machine itself").hint("use `p2p-node sync` there"),
+        ),
+        _ => error_response(&owner_only()),
+    }
+}
+
 /// Serves a request if it has a secret for its route, and for as long as that secret holds.
 async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next: Next) -> Response {
     // Subscribed before the check, so that no replacement falls between the two.
@@ -272,13 +280,15 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
     let front = PasswordFront::serving(request.uri().path());
     let credential = guard.authenticate(request.headers(), front);
     let session = guard.session(&request, credential).filter(|_| front.is_none());
-    if let Some(session) = &session {
-        if let Err(refusal) = session.check(request.uri().path()) {
-            return error_response(&refusal);
-        }
-        request.extensions_mut().insert(session.clone());
-    } else if credential.is_none() {
+    let Some(shown) = session.as_ref().map(BrowserSession::credential).or(credential) else {
         return unauthorised(front);
+    };
+    let accepted = accepted_credentials(&request);
+    if !accepted.contains(&shown) {
+        return refusal(accepted);
+    }
+    if let Some(session) = &session {
+        request.extensions_mut().insert(session.clone());
     }
     if credential == Some(Credential::Token) {
         request.extensions_mut().insert(OwnerRights);

@@ -1,7 +1,7 @@
 //! HTTP over TCP: the dashboard, the commands as plain JSON, and content.
 //!
-//! On the dashboard's listener, everything except the health probes, the icons and the links to [`share`] needs the
-//! [token](p2p_node_local::identity::web) or a phone's [`session`]; [`guard`] has the other checks. The commands are
+//! On the dashboard's listener, [`rights`] says what needs the [token](p2p_node_local::identity::web), a password or a
+//! phone's [`session`]; [`guard`] has the other checks. The commands are
 //! offered too, except those that access files by path: browsers send files through [`upload`]. [`gateway`] serves
 //! files, [`browse`] the rows of folders, [`events`] changes, and [`page`] the static files. WebDAV and restic share the
 //! listener.
@@ -21,6 +21,7 @@ mod metrics;
 mod page;
 mod preview_cache;
 mod qr_code;
+pub mod rights;
 mod session;
 mod share;
 mod thumbnails;

@@ -18,9 +18,10 @@ const HTML: &str = include_str!("page/index.html");
 const ICON: &str = include_str!("page/icon.svg");
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// Returns whether a file needs no login. Phones ask for these without their cookie.
-pub(super) fn is_public(path: &str) -> bool {
-    matches!(path, "/manifest.webmanifest" | "/icon-180.png" | "/icon-192.png" | "/icon-512.png")
+/// Returns whether `route` is that of one of these files.
+pub(super) fn is_file(route: &str) -> bool {
+    let Some((folder, file)) = route.rsplit_once('/') else { return false };
+    (folder.is_empty() || folder.starts_with("/scripts/")) && FILES.iter().any(|(name, _)| *name == file)
 }
 
 /// Returns the page and its content security policy. Its style sheets and icon are inlined, which saves a fifth of the

@@ -1,4 +1,4 @@
-//! What a browser that is logged in may do, and the logins of phones.
+//! Which browser is logged in, and the logins of phones.
 
 use axum::{
     Extension, Router,
@@ -8,16 +8,17 @@ use axum::{
 };
 use p2p_node_api::{
     commands::logins::{LoginCodeRequest, LoginEndRequest},
-    http::commands::run_command,
+    http::commands::{owner_only, run_command},
     routes::ApiState,
 };
-use p2p_node_local::{error::Error, node::LocalNode, report::LoginLine};
+use p2p_node_local::{node::LocalNode, report::LoginLine};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
 use crate::{
     answer::{JsonAnswer, SentJson, collect_results, json, lines},
     qr_code::render_svg,
+    rights::Credential,
 };
 
 /// Who has sent a request to the dashboard.
@@ -32,22 +33,13 @@ pub(crate) enum BrowserSession {
 }
 
 impl BrowserSession {
-    /// Checks that it may use the route `path`.
-    pub(crate) fn check(&self, path: &str) -> Result<(), Error> {
-        let command = path.strip_prefix("/api/v1/").unwrap_or(path);
-        if *self != Self::Local && (command == "local-folders" || command.starts_with("folder-")) {
-            return Err(
-                Error::refused("Folders are synced only from the machine itself").hint("use `p2p-node sync` there")
-            );
+    pub(crate) fn credential(&self) -> Credential {
+        match self {
+            Self::Local => Credential::LocalToken,
+            Self::Owner => Credential::Token,
+            Self::Device(_) => Credential::PhoneLogin,
         }
-        // With these a device would keep its access after its login has ended.
-        let gives_access = matches!(command, "/join.svg" | "login-code") || command.starts_with("network/");
-        if gives_access && matches!(self, Self::Device(_)) { Err(needs_owner()) } else { Ok(()) }
     }
-}
-
-fn needs_owner() -> Error {
-    Error::refused("A phone's login cannot manage machines or other logins").hint("use the link of `p2p-node web`")
 }
 
 #[derive(Serialize)]
@@ -92,7 +84,7 @@ async fn end(
 ) -> JsonAnswer {
     let request = json(sent)?;
     if matches!(session, BrowserSession::Device(own) if own != request.id) {
-        return Err(needs_owner().into());
+        return Err(owner_only().into());
     }
     Ok(run_command(api, request).await)
 }

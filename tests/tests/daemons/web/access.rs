@@ -65,6 +65,16 @@ fn phone_has_a_login_of_its_own() {
     for path in ["/join.svg", "/api/v1/network/code", "/api/v1/login-code", "/api/v1/local-folders"] {
         assert_eq!(status(&first, path), 403, "{path}");
     }
+    let post = |command: &str, body: serde_json::Value| {
+        let headers = [("Cookie", first.as_str()), ("Content-Type", "application/json")];
+        request(client.address, "POST", &format!("/api/v1/{command}"), &headers, body.to_string().as_bytes()).status
+    };
+    for command in ["drain", "role", "forget", "gc", "unpin", "release", "dismiss", "connect", "settings"] {
+        assert_eq!(post(command, json!({})), 403, "{command}");
+    }
+    assert_eq!(post("mkdir", json!({ "references": ["Photos"] })), 200);
+    assert_eq!(post("rm", json!({ "references": ["Photos"], "now": true })), 403);
+    assert_eq!(post("rm", json!({ "references": ["Photos"] })), 200);
     assert_eq!([status(&first, "/api/v1/ls"), status(&first, "/dav/")], [200, 401]);
     assert_eq!(client.request("GET", "/api/v1/local-folders", &[], b"").status, 403, "it may come through the proxy");
 

@@ -57,6 +57,10 @@ impl ApiCommand for RmRequest {
     const PATH: &'static str = "rm";
     type Answer = RmResponse;
 
+    fn needs_owner(&self) -> bool {
+        self.now
+    }
+
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RmResponse> {
         async move {
             let fs = node.fs();

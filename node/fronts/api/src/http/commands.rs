@@ -27,6 +27,7 @@ use crate::{
     commands,
     commands::{ApiCommand, CommandContext, CommandRegistry, ResponseStream},
     encoding::ResponseItem,
+    http::files::OwnerRights,
     routes::{ApiState, MAX_REQUEST_BYTES, start_command},
 };
 
@@ -65,11 +66,19 @@ async fn handle_get<V: ApiCommand>(State(api): State<ApiState<LocalNode>>, reque
 }
 
 async fn handle_post<V: ApiCommand>(State(api): State<ApiState<LocalNode>>, request: Request) -> Response {
+    let is_owner = request.extensions().get::<OwnerRights>().is_some();
     // The JSON content type is required, which a cross-site form cannot send.
     match Json::<V>::from_request(request, &()).await {
+        Ok(Json(command)) if command.needs_owner() && !is_owner => error_response(&owner_only()),
         Ok(Json(command)) => run_command(api, command).await,
         Err(rejection) => error_response(&Error::usage(rejection.body_text())),
     }
+}
+
+/// Returns the refusal of what only the token may do.
+pub fn owner_only() -> Error {
+    Error::refused("A phone's login cannot manage machines or other logins, or remove files past the trash")
+        .hint("use the link of `p2p-node web`")
 }
 
 /// Answers with the lines of a command.

@@ -2,6 +2,7 @@
 import { actionButton, notify } from './dialog.js';
 import { move, rename } from './edits.js';
 import { contentUrl, h, post } from './node.js';
+import { session } from './permissions.js';
 import { shareButton } from './share.js';
 import { contentReference, exactReference, lastingReference, nameOf } from './stored.js';
 import { removeEntry, removeInside } from './trash.js';
@@ -40,7 +41,7 @@ export function shareAction(stored) {
 export function pinAction({ entry, inside }) {
   const pin = async () => notify(`Pinned ${entry.name}.`, await post('pin', { reference: entry.cid }));
   const title = 'Keep a whole copy on the machine that serves this page';
-  return !inside.length && actionButton('Pin', pin, { title });
+  return !inside.length && session.owner === true && actionButton('Pin', pin, { title });
 }
 
 /**

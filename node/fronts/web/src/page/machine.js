@@ -1,6 +1,7 @@
 // This machine's role, settings and recent log lines.
 import { actionButton, openDialog } from './dialog.js';
 import { byId, h, post, update } from './node.js';
+import { session } from './permissions.js';
 
 const REFRESH_MS = 2000;
 let timer;
@@ -20,7 +21,8 @@ async function refreshLog() {
 /** Loads the view, and polls the log while the view is visible. */
 export async function showMachine(visible) {
   clearInterval(timer);
-  if (!visible) return;
+  byId('diagnostics').hidden = !session.owner;
+  if (!visible || !session.owner) return;
   timer = setInterval(() => refreshLog().catch(() => {}), REFRESH_MS);
   refreshLog().catch(() => {});
   const settings = await (await fetch('/api/v1/settings')).json();
@@ -42,5 +44,5 @@ export function showRole(role) {
     openDialog(`Make this machine ${other}?`, h('p', {}, effect), 'Change the role', () => post('role', { role: other, apply: true }));
   };
   const holds = role === 'full' ? 'copies for the others' : 'only its pins, its unsent writes and a cache';
-  update(byId('role'), [`This machine is ${role}: it holds ${holds}. `, actionButton(`Make it ${other}`, offer)]);
+  update(byId('role'), [`This machine is ${role}: it holds ${holds}. `, session.owner ? actionButton(`Make it ${other}`, offer) : '']);
 }
