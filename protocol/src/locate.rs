@@ -8,7 +8,7 @@ pub mod greeter;
 mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -66,6 +66,8 @@ pub struct LocateTable {
     draining: bool,
     regions: RegionCache,
     lookup_failed: Option<Instant>,
+    /// The peers that a rotation has locked out. None of them counts as storing.
+    excluded: BTreeSet<PeerId>,
 }
 
 impl LocateTable {
@@ -75,7 +77,16 @@ impl LocateTable {
         let ranking = Arc::new(Ranking::new(local));
         let sources = ranking.clone();
         let (known, regions) = (BTreeMap::new(), RegionCache::default());
-        Self { local, known, ranking, sources, draining: false, regions, lookup_failed: None }
+        Self {
+            local,
+            known,
+            ranking,
+            sources,
+            draining: false,
+            regions,
+            lookup_failed: None,
+            excluded: BTreeSet::new(),
+        }
     }
 
     /// Records a greeting received on connection `epoch`. Returns whether a storing peer appeared, changed its status
@@ -89,6 +100,7 @@ impl LocateTable {
         status: PeerFlags,
     ) -> bool {
         let key = Key::from(&peer);
+        let status = PeerFlags { storing: status.storing && !self.excluded.contains(&peer), ..status };
         let known = GreetedPeer { key, status, label, epoch: Some(epoch), connected, last_seen: now };
         let before = self.known.insert(peer, known);
         let same = |before: &GreetedPeer| before.epoch == Some(epoch) && before.status == status;
@@ -137,11 +149,21 @@ impl LocateTable {
         for (peer, ago) in storing.into_iter().filter(|(_, ago)| *ago < SEEN_WINDOW).take(MAX_KNOWN_PEERS) {
             // The monotonic clock may not reach back that far after a reboot.
             let last_seen = now.checked_sub(ago).unwrap_or(now);
-            let status = PeerFlags { storing: true, full: false, draining: false };
+            let status = PeerFlags { storing: !self.excluded.contains(&peer), full: false, draining: false };
             let (key, label) = (Key::from(&peer), Label::default());
             let known = GreetedPeer { key, status, label, epoch: None, connected: false, last_seen };
             self.known.entry(peer).or_insert(known);
         }
+    }
+
+    /// Stops counting the `excluded` peers as storing, and so waiting for them. Returns whether any had counted.
+    pub fn exclude(&mut self, excluded: BTreeSet<PeerId>) -> bool {
+        let mut changed = false;
+        for (_, known) in self.known.iter_mut().filter(|(peer, _)| excluded.contains(peer)) {
+            changed |= std::mem::take(&mut known.status.storing);
+        }
+        self.excluded = excluded;
+        self.update_rankings() || changed
     }
 
     /// Sets whether this node is draining. Returns whether the value changed.

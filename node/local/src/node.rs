@@ -397,7 +397,14 @@ impl LocalNode {
         )
         .await?;
         if membership.is_private() {
-            key_rotation::start(network.clone(), keyring.clone(), &services.top_tasks).await?;
+            key_rotation::start(
+                network.clone(),
+                keyring.clone(),
+                locate.clone(),
+                services.catch_up.clone(),
+                &services.top_tasks,
+            )
+            .await?;
             let (directory, name) = (settings.data_dir.clone(), admission.name().to_owned());
             let local = network.local();
             services.top_tasks.spawn("writing keys", |work| {

@@ -52,6 +52,8 @@ pub struct QuorumMembers {
     has_met_founder: bool,
     /// The peers that have said that they store nothing, whatever others still report. At most `MAX_MEMBERS`.
     light: BTreeSet<PeerId>,
+    /// The peers that a rotation has locked out, whatever others still report.
+    excluded: BTreeSet<PeerId>,
 }
 
 impl QuorumMembers {
@@ -72,6 +74,7 @@ impl QuorumMembers {
             founding_delay_passed: false,
             has_met_founder: false,
             light: BTreeSet::new(),
+            excluded: BTreeSet::new(),
         };
         for (peer, row) in rows {
             members.was_complete |= peer == local && row.complete;
@@ -99,7 +102,7 @@ impl QuorumMembers {
 
     /// Returns another member's record, creating it if the limit allows.
     fn row(&mut self, peer: PeerId) -> Option<&mut MemberRecord> {
-        if peer == self.local || self.light.contains(&peer) {
+        if peer == self.local || self.light.contains(&peer) || self.excluded.contains(&peer) {
             return None;
         }
         if !self.rows.contains_key(&peer) && self.rows.len() >= MAX_MEMBERS {
@@ -117,6 +120,12 @@ impl QuorumMembers {
         self.rows.retain(|_, row| row.last_seen >= oldest);
         self.overflowed &= expired.is_empty();
         expired
+    }
+
+    /// Takes the `excluded` peers out of every quorum, and returns those that were members.
+    pub fn exclude(&mut self, excluded: BTreeSet<PeerId>) -> ChangedMembers {
+        self.excluded = excluded;
+        self.rows.extract_if(.., |peer, _| self.excluded.contains(peer)).map(|(peer, _)| peer).collect()
     }
 
     /// Merges the members reported by another node.
@@ -182,9 +191,9 @@ impl QuorumMembers {
         self.rows.keys().copied()
     }
 
-    /// Returns the peers that are known to store nothing.
+    /// Returns the peers that are known to store nothing for this network.
     pub(super) fn light(&self) -> impl Iterator<Item = PeerId> + '_ {
-        self.light.iter().copied()
+        self.light.union(&self.excluded).copied()
     }
 
     /// Returns the number of members, including this node if it stores.

@@ -315,6 +315,27 @@ fn member_that_missed_a_rotation_passes_the_key_to_no_unlisted_machine() {
 }
 
 #[test]
+fn excluded_machine_is_not_waited_for() {
+    let mut first = without_join_code().start();
+    let mut lost = start_member(&code(&first), &[&first]);
+    first.wait_for_peers(1);
+    let work = ScratchDir::new("not-waited-for");
+    let file = work.join("file");
+    fs::write(&file, "before").expect("write file");
+    first.run(["add", "--name", "note", utf8(&file)]).ok();
+    lost.kill();
+    let recovery = first.data_dir().join("recovery.txt");
+    first.run(["network", "rotate", "--without", lost.peer_id(), "--recovery-file", utf8(&recovery)]).ok();
+    for content in ["at once", "after a restart"] {
+        fs::write(&file, content).expect("write file");
+        let added = first.run(["add", "--name", "note", utf8(&file)]).ok();
+        assert!(!added.stderr.contains("away"), "{}", added.stderr);
+        assert_eq!(first.run(["cat", "--fresh", "note"]).ok().text(), content);
+        first.restart();
+    }
+}
+
+#[test]
 fn concurrent_rotations_converge() {
     let work = ScratchDir::new("sides");
     let created = NODE.run_on(&work.join("first"), ["network", "create", "--json"]).ok().json();

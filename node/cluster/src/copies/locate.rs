@@ -5,7 +5,7 @@
 //! relevant peers, which are dialled and greeted before ranking.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -390,6 +390,12 @@ impl LocateService {
     pub fn set_draining(&self, draining: bool) {
         self.shared.transfer.set_draining(draining);
         let changed = self.shared.table().set_draining(draining);
+        self.shared.notify_if(changed);
+    }
+
+    /// Stops counting the machines that are locked out as storing peers.
+    pub(crate) fn exclude(&self, excluded: BTreeSet<PeerId>) {
+        let changed = self.shared.table().exclude(excluded);
         self.shared.notify_if(changed);
     }
 

@@ -1,5 +1,5 @@
-//! Propagates key rotations to connected members, and bans excluded peers. Offline members receive the rotations when
-//! they reconnect (`net/admission.rs`).
+//! Propagates key rotations to connected members, bans excluded peers and takes them out of the quorums. Offline
+//! members receive the rotations when they reconnect (`net/admission.rs`).
 
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
@@ -15,6 +15,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use crate::{copies::locate::LocateService, names::catch_up::CatchUpService};
+
 /// Maximum queued inbound streams.
 const INBOUND_QUEUE_LEN: usize = 64;
 /// Number of concurrent exchanges at which no more are started. Inbound exchanges are accepted up to twice this.
@@ -29,12 +31,20 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// # Errors
 /// Fails if the network has stopped.
 #[boxed]
-pub async fn start(network: Network, keyring: Keyring, tasks: &TaskGroup) -> Result<(), NetError> {
+pub async fn start(
+    network: Network,
+    keyring: Keyring,
+    locate: LocateService,
+    catch_up: CatchUpService,
+    tasks: &TaskGroup,
+) -> Result<(), NetError> {
     let protocol = protocol_name(keyring.current().id(), "keys", 1);
     let inbound = network.accept_streams(&*protocol, INBOUND_QUEUE_LEN).await?;
     let service = RotationService {
         network,
         keyring,
+        locate,
+        catch_up,
         protocol,
         peer_versions: HashMap::new(),
         exchanges: FuturesUnordered::new(),
@@ -46,6 +56,8 @@ pub async fn start(network: Network, keyring: Keyring, tasks: &TaskGroup) -> Res
 struct RotationService {
     network: Network,
     keyring: Keyring,
+    locate: LocateService,
+    catch_up: CatchUpService,
     protocol: String,
     /// The key version that each connected peer is assumed to have.
     peer_versions: HashMap<PeerId, usize>,
@@ -57,6 +69,8 @@ impl RotationService {
     async fn run(mut self, mut inbound: mpsc::Receiver<InboundStream>, worker: WorkerHandle) {
         let (mut changes, mut peers) = (self.keyring.changes(), self.network.peers());
         let mut previous_version = changes.borrow().key_version();
+        // The first key excludes no peer.
+        let mut applied_version = 1;
         loop {
             let membership = Arc::clone(&changes.borrow_and_update());
             let table = Arc::clone(&peers.borrow_and_update());
@@ -84,6 +98,11 @@ impl RotationService {
                             .boxed(),
                     );
                 }
+            }
+            if applied_version != membership.key_version() {
+                applied_version = membership.key_version();
+                self.locate.exclude(membership.excluded_peers());
+                self.catch_up.exclude(membership.excluded_peers()).await;
             }
             previous_version = membership.key_version();
             worker.idle();

@@ -161,8 +161,8 @@ impl<'a> RepairDriver<'a> {
             if *connected {
                 self.pending.push_back(RepairInput::Left(*peer, now()));
             }
-            // It has become light, so waiting for its return is of no use.
-            if self.deps.locate.connected().contains(peer) {
+            // It has become light or is locked out, so waiting for its return is of no use.
+            if self.deps.locate.connected().contains(peer) || self.deps.catalogue.is_excluded(peer) {
                 self.pending.push_back(RepairInput::Flags(*peer, PeerFlags { storing: false, ..*flags }));
             }
         }

@@ -4,7 +4,7 @@
 //! Members are saved in the same log as the catalogue that they vouch for, so a node loses both or neither.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -335,6 +335,13 @@ impl CatchUpService {
     /// Returns the storing peers that any node saw within 30 days, as far as this node has learned.
     pub fn members(&self) -> Vec<PeerId> {
         self.member_store.members().others().collect()
+    }
+
+    /// Takes the machines that are locked out from every quorum.
+    pub(crate) async fn exclude(&self, excluded: BTreeSet<PeerId>) {
+        if let Err(error) = self.member_store.update(|members| members.exclude(excluded)).await {
+            tracing::debug!(%error, "the records of excluded members stay until the next start");
+        }
     }
 
     /// Returns the members that earlier runs saved.
