@@ -119,6 +119,19 @@ fn unmounted_data_directory_is_not_treated_as_a_first_start() {
 }
 
 #[test]
+fn closing_the_terminal_stops_the_daemon_cleanly_except_under_nohup() {
+    let hangup = rustix::process::Signal::HUP;
+    let mut in_terminal = NODE.daemon().prefix(["env", "--default-signal=HUP"]).start();
+    in_terminal.signal(hangup);
+    assert!(in_terminal.stop(hangup).0.success(), "{}", in_terminal.log());
+
+    let detached = NODE.daemon().prefix(["env", "--ignore-signal=HUP"]).start();
+    detached.signal(hangup);
+    detached.status();
+    assert!(!detached.log().contains("is stopping"), "{}", detached.log());
+}
+
+#[test]
 fn json_log_includes_the_request_span() {
     let mut node = NODE.daemon().arguments(["--log-format", "json", "-v"]).start();
     node.status();

@@ -11,16 +11,19 @@ pub fn run_main(main: fn() -> ExitCode) -> ExitCode {
     main()
 }
 
-/// The requests to stop: SIGINT and SIGTERM.
+/// The requests to stop: SIGINT, SIGTERM, and the SIGHUP of a terminal that is closed.
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
+    /// `None` under `nohup`, and after the first request.
+    hangup: Option<Signal>,
 }
 
 impl StopSignals {
     /// Installs the handlers.
     pub fn install() -> io::Result<Self> {
-        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
+        let hangup = if is_hangup_ignored() { None } else { Some(signal(SignalKind::hangup())?) };
+        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())?, hangup })
     }
 
     /// Waits for the next request. Cancel-safe.
@@ -28,7 +31,22 @@ impl StopSignals {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
+            Some(()) = async { self.hangup.as_mut()?.recv().await } => {}
         }
+        // Both the shell and the kernel send it, which must not count as an impatient user's second request. tokio
+        // leaves its handler installed.
+        self.hangup = None;
+    }
+}
+
+#[allow(unsafe_code)] // Neither nix nor rustix reads a disposition without changing it.
+fn is_hangup_ignored() -> bool {
+    use nix::libc;
+
+    // SAFETY: zeroes are a valid `sigaction`, and without a new action the call only writes to `current`.
+    unsafe {
+        let mut current: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut current) == 0 && current.sa_sigaction == libc::SIG_IGN
     }
 }
 

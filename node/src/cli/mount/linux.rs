@@ -5,12 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::{FutureExt as _, future::select_all};
 use p2p_node_api::client::ApiClient;
 use p2p_node_local::{error::Error, report::MountReport};
 use p2p_node_mount::{DaemonLink, KernelMount, MountedTree};
+use p2p_node_platform::process::StopSignals;
 use p2p_node_util::lock;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::MountArgs;
 use crate::cli::{
@@ -32,14 +31,13 @@ pub(in crate::cli) async fn run(args: MountArgs, client: &ApiClient, output: &mu
     tree.use_cache(cache).await.map_err(Error::from)?;
     let read_only = read_only || tree.is_version();
     let report = MountReport { directory: point.to_string_lossy().into_owned(), reference, read_only };
-    let signals = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().map(signal);
-    let mut signals = signals.collect::<Result<Vec<_>, _>>().map_err(failed)?;
+    let mut signals = StopSignals::install().map_err(failed)?;
     let mut mount = KernelMount::start(tree, point, read_only, Box::new(warn_sparingly()))?;
     // The mount is of use even if its output is closed.
     let _unread = print(&report, output).and_then(|()| output.flush());
     let ended = tokio::select! {
         ended = mount.run() => ended,
-        _ = select_all(signals.iter_mut().map(|signal| signal.recv().boxed())) => Ok(()),
+        () = signals.wait() => Ok(()),
     };
     Ok(mount.stop().await.and(ended)?)
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, Permissions},
-    io::ErrorKind,
+    io::{ErrorKind, Write as _},
     os::unix::fs::{PermissionsExt as _, chown},
     path::Path,
 };
@@ -41,6 +41,18 @@ pub fn life_cycle() -> Result<(), String> {
         assert_eq!(mount.stop(signal).code(), Some(0));
         assert!(!is_mounted(mount.path()));
     }
+
+    // The tests themselves may run under `nohup`.
+    let mut in_terminal = local_command("env", &home.path(""));
+    in_terminal.args(["--default-signal=HUP", NODE.0, "--data-dir", utf8(home.node.data_dir()), "mount"]);
+    in_terminal.arg(home.path("Store"));
+    let mut mount = Mount::spawn(in_terminal, &home.path("Store"));
+    let mut open = fs::File::create(home.path("Store/docs/log")).expect("create file");
+    open.write_all(b"unclosed").expect("write file");
+    assert_eq!(mount.stop(Signal::HUP).code(), Some(0));
+    assert!(!is_mounted(mount.path()));
+    assert_eq!(home.text("cat docs/log"), "unclosed");
+    drop(open);
 
     let mut mount = Mount::start(&home.node, &home.path("above/Store"), &[]);
     home.run("mount above/Store").expect_code(6);
