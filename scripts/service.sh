@@ -236,6 +236,9 @@ login_service() {
     check "with its options" prints '"label":"air".*"factor":2.*"role":"light"' own status --json
     check "stop ends it" own stop
     check "until the next login" exits_with 3 '' own status
+    nas mv /home/cy/.local/share/p2p-node /home/cy/unmounted
+    check "it founds no network on an unmounted disk" exits_with 2 'not mounted' own service install
+    nas mv /home/cy/unmounted /home/cy/.local/share/p2p-node
     log_in_again
     eventually "which starts it" own status
     check "service uninstall ends that" own service uninstall

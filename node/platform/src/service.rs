@@ -18,6 +18,8 @@ pub use self::windows::*;
 use crate::error::{PlatformError, Result};
 
 const NAME: &str = "p2p-node";
+/// The folder of the mount markers. On macOS, [`NAME`] in the same place is the data directory.
+const MARKERS: &str = "p2p-node-service";
 
 /// What a daemon tells its service manager.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +47,20 @@ impl StartedService {
         }
         PlatformError::failed("The service is installed, but its daemon did not start")
             .hint(format!("the end of {} shows the cause", log.display()))
+    }
+}
+
+impl ServiceManager {
+    /// Returns the file by which the service's daemon knows that it has run on `data_dir`. It lies among the user's
+    /// settings, because nothing on an unmounted disk can say that.
+    pub fn mount_marker(&self, data_dir: &Path) -> PathBuf {
+        let hash = blake3::hash(data_dir.as_os_str().as_encoded_bytes());
+        self.markers.join(format!("started-{}", &hash.to_hex()[..16]))
+    }
+
+    /// Lets a later service begin on an empty directory.
+    fn remove_markers(&self) {
+        let _absent = std::fs::remove_dir_all(&self.markers);
     }
 }
 

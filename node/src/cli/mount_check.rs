@@ -22,7 +22,10 @@ pub(super) fn check(marker: &Path, data_dir: &Path) -> Result<()> {
 
 /// Creates `marker` to record that the daemon has run on this machine.
 pub(super) fn mark(marker: &Path) -> Result<()> {
-    fs::write(marker, "")
+    marker
+        .parent()
+        .map_or(Ok(()), fs::create_dir_all)
+        .and_then(|()| fs::write(marker, ""))
         .map_err(|error| Error::failed(format!("The file {} cannot be written: {error}", marker.display())))
 }
 

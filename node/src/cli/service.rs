@@ -25,6 +25,7 @@ use super::{
     args::Cli,
     daemon::make_private,
     global::{GlobalOptions, daemon_dir, data_dir},
+    mount_check,
     output::{CliFailure, Printer, note, single_result},
     restart, status, stop, text,
 };
@@ -92,6 +93,7 @@ async fn install(
     global: &GlobalOptions,
 ) -> Result<String> {
     system_service::refuse_root(directory)?;
+    mount_check::check(&manager.mount_marker(directory), directory)?;
     make_private(directory)?;
     // The service gets no variable of this shell.
     let saved = Settings::load(directory, None, PartialSettings::default(), |_| None)?;
@@ -135,7 +137,8 @@ async fn stop_unsupervised(directory: Option<PathBuf>) -> Result<()> {
     if client.check().await.is_ok() { stop::run(&client).await } else { Ok(()) }
 }
 
-/// Returns the options on the running daemon's command line, apart from the network, which it remembers by itself.
+/// Returns the options on the running daemon's command line, apart from the network, which it remembers by itself,
+/// and the mount check, which the service sets.
 async fn running_options(client: &ApiClient) -> Result<Vec<(String, Vec<String>)>> {
     let words = client.call(&CommandLineRequest {}).await?.next(|_| {}).await?.unwrap_or_default();
     let program = Cli::command();
@@ -146,7 +149,7 @@ async fn running_options(client: &ApiClient) -> Result<Vec<(String, Vec<String>)
     let mut options = Vec::new();
     for argument in daemon.get_arguments() {
         match argument.get_long().zip(given.get_raw(argument.get_id().as_str())) {
-            None | Some(("join" | "join-file" | "network", _)) => {}
+            None | Some(("join" | "join-file" | "network" | "mount-check", _)) => {}
             Some(("config", _)) => {
                 let refusal = Error::refused("The daemon runs with --config, which a service does not read");
                 return Err(refusal.hint("stop it, and move that file to config.toml in the data directory"));

@@ -10,7 +10,7 @@ use std::{
 
 use sd_notify::NotifyState;
 
-use super::{NAME, ServiceState, StartedService, as_text, this_program};
+use super::{MARKERS, NAME, ServiceState, StartedService, as_text, this_program};
 use crate::{
     desktop::escape_markup,
     error::{PlatformError, Result},
@@ -37,6 +37,7 @@ pub fn report_state(state: ServiceState<'_>) {
 pub struct ServiceManager {
     /// The unit, or the property list.
     file: PathBuf,
+    pub(super) markers: PathBuf,
 }
 
 impl ServiceManager {
@@ -46,7 +47,7 @@ impl ServiceManager {
             true => home.join(format!("Library/LaunchAgents/{NAME}.plist")),
             false => config.join(format!("systemd/user/{NAME}.service")),
         };
-        Self { file }
+        Self { file, markers: config.join(MARKERS) }
     }
 
     /// Where the service is defined.
@@ -67,7 +68,9 @@ impl ServiceManager {
     /// Has this program started on `data_dir` at each login.
     pub fn register(&self, data_dir: &Path) -> Result<()> {
         let program = this_program()?;
-        let definition = if IS_LAUNCHD { property_list } else { unit }(as_text(&program)?, as_text(data_dir)?);
+        let marker = self.mount_marker(data_dir);
+        let define = if IS_LAUNCHD { property_list } else { unit };
+        let definition = define(as_text(&program)?, as_text(data_dir)?, as_text(&marker)?);
         if !IS_LAUNCHD {
             systemctl(&["daemon-reload"]).map_err(|why| {
                 why.hint("this needs systemd and a login of your own, not su or sudo; else have `p2p-node daemon` started in another way")
@@ -98,6 +101,7 @@ impl ServiceManager {
         } else {
             systemctl(&["disable", "--now", NAME])?
         }
+        self.remove_markers();
         fs::remove_file(&self.file)
             .map_err(|why| PlatformError::failed(format!("{} cannot be removed: {why}", self.file.display())))?;
         if IS_LAUNCHD { Ok(()) } else { systemctl(&["daemon-reload"]) }
@@ -126,9 +130,9 @@ fn manage(program: &str, arguments: &[&str]) -> Result<()> {
 }
 
 /// It has no sandbox, which the program of `--on-alert` would inherit.
-fn unit(program: &str, data_dir: &str) -> String {
-    let [program, data_dir] =
-        [program, data_dir].map(|path| path.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%"));
+fn unit(program: &str, data_dir: &str, marker: &str) -> String {
+    let [program, data_dir, marker] =
+        [program, data_dir, marker].map(|path| path.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%"));
     // The colon turns variables off. Exit code 2 is a bad setting, which no restart mends.
     format!(
         r#"[Unit]
@@ -136,7 +140,7 @@ Description=p2p-node, a peer-to-peer store
 
 [Service]
 Type=notify
-ExecStart=:"{program}" daemon --data-dir "{data_dir}"
+ExecStart=:"{program}" daemon --data-dir "{data_dir}" --mount-check "{marker}"
 Restart=on-failure
 RestartSec=5
 RestartPreventExitStatus=2
@@ -148,15 +152,19 @@ WantedBy=default.target
     )
 }
 
-fn property_list(program: &str, data_dir: &str) -> String {
-    let [program, data_dir] = [program, data_dir].map(escape_markup);
+fn property_list(program: &str, data_dir: &str, marker: &str) -> String {
+    let [program, data_dir, marker] = [program, data_dir, marker].map(escape_markup);
     format!(
         r#"<?xml version="1.0" encoding="UTF-8"?>
 <plist version="1.0">
 <dict>
   <key>Label</key><string>{NAME}</string>
   <key>ProgramArguments</key>
-  <array><string>{program}</string><string>daemon</string><string>--data-dir</string><string>{data_dir}</string></array>
+  <array>
+    <string>{program}</string><string>daemon</string>
+    <string>--data-dir</string><string>{data_dir}</string>
+    <string>--mount-check</string><string>{marker}</string>
+  </array>
   <key>RunAtLoad</key><true/>
   <key>KeepAlive</key><dict><key>SuccessfulExit</key><false/></dict>
   <key>StandardErrorPath</key><string>{data_dir}/daemon.log</string>
@@ -172,8 +180,8 @@ mod tests {
 
     #[test]
     fn paths_stay_text() {
-        assert!(unit("/bin/p", r#"/a "b" 5%\"#).contains(r#" --data-dir "/a \"b\" 5%%\\""#));
-        assert!(property_list("/bin/p", "/a&<b>").contains("<string>/a&amp;&lt;b&gt;</string>"));
+        assert!(unit("/bin/p", r#"/a "b" 5%\"#, "/m").contains(r#" --data-dir "/a \"b\" 5%%\\""#));
+        assert!(property_list("/bin/p", "/a&<b>", "/m").contains("<string>/a&amp;&lt;b&gt;</string>"));
         assert!(as_text(Path::new("/a\nExecStop=b")).is_err());
     }
 }

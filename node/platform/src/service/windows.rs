@@ -20,7 +20,7 @@ use windows_sys::Win32::{
     System::Threading::{CREATE_BREAKAWAY_FROM_JOB, DETACHED_PROCESS},
 };
 
-use super::{NAME, ServiceState, StartedService, as_text, this_program};
+use super::{MARKERS, NAME, ServiceState, StartedService, as_text, this_program};
 use crate::error::{PlatformError, Result};
 
 const RUN_KEY: &str = r"Software\Microsoft\Windows\CurrentVersion\Run";
@@ -39,12 +39,13 @@ pub fn report_state(_state: ServiceState<'_>) {}
 pub struct ServiceManager {
     /// The daemon's working directory. The caller's could not be deleted while the daemon runs.
     home: PathBuf,
+    pub(super) markers: PathBuf,
 }
 
 impl ServiceManager {
     /// Takes this user's home and settings directories.
-    pub fn new(home: &Path, _config: &Path) -> Self {
-        Self { home: home.to_owned() }
+    pub fn new(home: &Path, config: &Path) -> Self {
+        Self { home: home.to_owned(), markers: config.join(MARKERS) }
     }
 
     /// Where the service is defined.
@@ -78,6 +79,7 @@ impl ServiceManager {
         let data_dir = self.unsupervised_dir().ok_or_else(|| PlatformError::failed("No service is installed"))?;
         let mut daemon = Command::new(this_program()?);
         daemon.args(["daemon", "--data-dir"]).arg(&data_dir).current_dir(&self.home).env_remove("RUST_LOG");
+        daemon.arg("--mount-check").arg(self.mount_marker(&data_dir));
         // The service takes its settings from its file alone.
         for (name, _) in env::vars_os() {
             if name.to_ascii_uppercase().as_encoded_bytes().starts_with(b"P2P_NODE_") {
@@ -94,6 +96,7 @@ impl ServiceManager {
     pub fn uninstall(&self) -> Result<()> {
         let removed = CURRENT_USER.create(RUN_KEY).and_then(|key| key.remove_value(NAME));
         removed.map_err(|why| PlatformError::failed(format!("{} cannot be removed: {why}", self.location())))?;
+        self.remove_markers();
         let _absent = CURRENT_USER.remove_tree(OWN_KEY);
         Ok(())
     }
