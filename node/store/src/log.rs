@@ -21,6 +21,9 @@ use super::{
 /// Smaller payloads are copied next to their header, because an extra I/O slice costs more than the copy.
 const COPY_BELOW_BYTES: usize = 16 * 1024;
 
+/// Sealed segments that one disk check looks for, so that an idle node costs the same whatever it stores.
+const SEGMENTS_PER_CHECK: usize = 256;
+
 /// An append-only log of records.
 pub(super) trait RecordLog: Send {
     /// Recovers from an earlier failure. Must be called before any request is acknowledged.
@@ -125,6 +128,22 @@ impl SegmentLog {
     pub(super) fn all(&self) -> Vec<(u32, Option<SegmentSalt>, u64)> {
         let sealed = self.sealed.iter().map(|(number, sealed)| (*number, sealed.salt, sealed.length));
         sealed.chain([(self.active.number, Some(self.active.salt), self.active.end)]).collect()
+    }
+
+    /// Returns the path of a segment that another program has deleted; open files go on working until a restart. It
+    /// looks at the active one, and at some sealed ones from `cursor` on. The cursor stays at a deleted one.
+    pub(super) fn find_deleted(&self, cursor: &mut u32) -> Option<PathBuf> {
+        let SegmentDirectory { disk, directory } = &self.files;
+        let mut sealed = self.sealed.range(*cursor..).map(|(number, _)| *number);
+        for number in sealed.by_ref().take(SEGMENTS_PER_CHECK).chain([self.active.number]) {
+            let path = segment::path(directory, number);
+            // Only an open tells a missing file from a failing disk.
+            if !disk.exists(&path) && disk.open(&path, false).is_err_and(|why| why.kind() == io::ErrorKind::NotFound) {
+                return Some(path);
+            }
+        }
+        *cursor = sealed.next().unwrap_or(0);
+        None
     }
 
     /// Returns whether a segment older than `number` exists.

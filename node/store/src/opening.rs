@@ -39,6 +39,8 @@ pub(super) struct DiskBackend {
     pub(super) capacity_bytes: Option<u64>,
     /// The most recently logged disk state.
     pub(super) logged_state: DiskState,
+    /// Where [`SegmentLog::find_deleted`] goes on.
+    pub(super) segment_cursor: u32,
 }
 
 /// The disk and the data directory of a store.
@@ -201,6 +203,15 @@ impl StoreWriter {
     /// Checks the disk, reopens the store if the disk is writable again, and updates the capacity.
     pub(super) fn check_disk(&mut self) {
         let Some(backend) = &mut self.backend else { return };
+        if backend.read_only.is_none()
+            && let Some(path) = self.log.segments().and_then(|log| log.find_deleted(&mut backend.segment_cursor))
+        {
+            let reason = format!("{} was deleted: put it back, or restart the daemon", path.display());
+            self.shared.health().on_write_end(Instant::now(), Some(WriteFault::Failing(reason)));
+            backend.had_fault = true;
+            // A probe would succeed, and clear the fault.
+            return self.log_health();
+        }
         let fault = backend.storage.check_health(&self.shared.health, false);
         backend.had_fault |= fault.is_some();
         let due = backend.retry_at.is_none_or(|again| Instant::now() >= again);

@@ -158,6 +158,7 @@ pub(super) fn open(
         had_fault: false,
         retry_at: None,
         capacity_bytes,
+        segment_cursor: 0,
         logged_state: DiskState::Ok,
     };
     let shared = Arc::new(StoreState {

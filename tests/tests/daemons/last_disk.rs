@@ -1,8 +1,11 @@
-//! A machine that has lost the file of its network keeps its content, and the advice brings it back.
+//! A data directory that has lost files says so, frees nothing, and gives advice that works.
 
 use std::fs;
 
-use p2p_tests::process::{CommandOutput, Daemon, ScratchDir, placement::wait_for_gc_cycle, text, utf8};
+use p2p_tests::process::{
+    Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT, placement::wait_for_gc_cycle, text, utf8, wait::check,
+    wait_until,
+};
 
 use super::NODE;
 
@@ -58,4 +61,19 @@ fn without_any_code_the_files_move_into_a_new_network() {
     node.restart();
     wait_for_gc_cycle([&node], 1);
     assert_eq!(node.run(["cat", "plain"]).ok().text(), "content");
+}
+
+#[test]
+fn deleted_data_files_end_the_safe_verdict_of_another_machine() {
+    let cluster = Cluster::start_with(NODE, 2, |_, daemon| daemon.arguments(["--replicas", "2"]));
+    let work = ScratchDir::new("deleted");
+    cluster[0].add_random(&work.join("file"), 1, 1000);
+    let level = || cluster[0].json(["status", "--check"])["safety"]["level"].clone();
+    wait_until("it is safe", TIMEOUT, || check(level() == "safe", level()));
+    fs::remove_dir_all(cluster[1].data_dir().join("segments")).expect("remove dir");
+    wait_until("the other machine knows why", TIMEOUT, || {
+        let status = cluster[0].status_text();
+        check(status.contains("was deleted"), status)
+    });
+    assert_ne!(level(), "safe");
 }
