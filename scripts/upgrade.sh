@@ -13,7 +13,7 @@
 
 set -euo pipefail
 
-readonly last_release=5a17eaa last_of_format_2=3fe97ad stamp=tests/fixtures/upgrade.passed
+readonly last_release=8fe7affe last_without_two_way=5a17eaa last_of_format_2=3fe97ad stamp=tests/fixtures/upgrade.passed
 
 if_changed=false
 revision=$last_release
@@ -73,7 +73,9 @@ trap 'rm -rf "$work"' EXIT
 # A failed build must end the function that runs inside $(…).
 shopt -s inherit_errexit
 before=${P2P_NODE_BEFORE:-$(earlier_program "$revision")}
+one_way=$(earlier_program "$last_without_two_way")
 format_2=$(earlier_program "$last_of_format_2")
 
-P2P_NODE_BEFORE=$before P2P_NODE_FORMAT_2=$format_2 cargo test --locked --workspace --test daemons upgrade:: -- --ignored
+P2P_NODE_BEFORE=$before P2P_NODE_ONE_WAY=$one_way P2P_NODE_FORMAT_2=$format_2 \
+    cargo test --locked --workspace --test daemons upgrade:: -- --ignored
 if [[ $revision == "$last_release" && -z ${P2P_NODE_BEFORE-} ]]; then echo "$hash" >"$stamp"; fi

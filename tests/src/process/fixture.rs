@@ -1,13 +1,15 @@
 //! Data directories written by earlier versions (`tests/fixtures`), with those versions' recorded output.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use serde_json::Value;
 
-use super::{Daemon, ScratchDir, text, utf8};
+use super::{CommandOutput, Daemon, ScratchDir, text, utf8};
 
 /// The fixture for one on-disk format version.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +72,23 @@ impl FormatFixture {
             node.run(["verify", &text(&entry["cid"])]).ok();
         }
     }
+}
+
+/// Unpacks the fixture `name`, which was in use, into `parent`. Returns the lines that each command printed then.
+///
+/// # Panics
+/// If there is no such fixture.
+pub fn unpack_used(name: &str, parent: &Path) -> BTreeMap<String, Vec<String>> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
+    let mut unpack = Command::new("tar");
+    unpack.arg("--no-same-owner").arg("-xzf").arg(directory.join(format!("{name}.tar.gz"))).arg("-C").arg(parent);
+    CommandOutput::run(unpack).ok();
+    let recorded = fs::read_to_string(directory.join(format!("{name}.answers"))).expect("read");
+    let sections = recorded.strip_prefix("# ").expect("a command").split("\n# ").map(|section| {
+        let mut lines = section.lines().map(str::to_owned);
+        (lines.next().expect("a command"), lines.collect())
+    });
+    sections.collect()
 }
 
 /// Compares only the recorded fields, because later versions may add more.

@@ -33,6 +33,11 @@ fn last_release() -> Program {
     earlier_program("P2P_NODE_BEFORE")
 }
 
+/// Returns the last version without two-way folders and stored attributes.
+fn one_way_release() -> Program {
+    earlier_program("P2P_NODE_ONE_WAY")
+}
+
 /// Returns the last version without prefix trees, sync and drives.
 fn format_2_release() -> Program {
     earlier_program("P2P_NODE_FORMAT_2")
@@ -188,7 +193,7 @@ fn files_read(folders: [&str; 2], work: impl FnOnce()) -> Vec<String> {
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
 fn an_upgrade_reads_no_folder_again_and_older_machines_keep_attributes() {
-    let mut cluster = Cluster::start_with(last_release(), 2, |_, daemon| daemon.arguments(["--gc-grace", "5s"]));
+    let mut cluster = Cluster::start_with(one_way_release(), 2, |_, daemon| daemon.arguments(["--gc-grace", "5s"]));
     cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
     let work = ScratchDir::new("records");
     let [folder, copy] = ["docs", "copy"].map(|name| utf8(&work.join(name)).to_owned());
@@ -380,7 +385,7 @@ fn older_machine_goes_on_reading_names_that_others_share() {
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
 fn a_version_of_an_older_program_changes_no_two_way_folder() {
-    let old = UserHome::new(last_release().daemon().start(), "");
+    let old = UserHome::new(one_way_release().daemon().start(), "");
     let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), "mkdir docs; echo 1 >docs/a; echo 2 >docs/b");
     new.node.wait_for_peers(1);
     new.run("sync --two-way docs").ok();
@@ -393,4 +398,25 @@ fn a_version_of_an_older_program_changes_no_two_way_folder() {
     DriveClient::of(&old.node.json(["web"])).dav("PUT docs/c", &[], "3", 403);
     assert_eq!(new.fields("sync --confirm docs", &["state"]), ["in_step"]);
     new.wait_for_docs("a=1 b=2");
+}
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
+fn both_releases_share_a_two_way_folder_and_their_status() {
+    let old = UserHome::new(last_release().daemon().start(), "mkdir docs; echo 1 >docs/a; echo 2 >docs/b");
+    let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), "mkdir docs");
+    new.node.wait_for_peers(1);
+    old.run("sync --two-way docs").ok();
+    new.run("sync --two-way docs").ok();
+    new.wait_for_docs("a=1 b=2");
+    new.shell("rm docs/a");
+    old.shell("echo 3 >docs/c");
+    for home in [&old, &new] {
+        home.wait_for_docs("b=2 c=3");
+        assert_eq!(home.fields("ls", &["name"]), ["docs"]);
+        wait_until("it reads the other's status card", TIMEOUT, || {
+            let other = &home.node.json(["status", "--check"])["machines"][1];
+            check(other["folders"][0]["name"] == "docs", other)
+        });
+    }
 }

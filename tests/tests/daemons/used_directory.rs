@@ -1,7 +1,7 @@
 //! A data directory of format 3 that was in use when its daemon was killed: with a synced folder and its snapshots, a
 //! restic repository, an overflowed row, and a write that is only in the journal (`tests/fixtures/README.md`).
 
-use std::{collections::BTreeMap, fs, path::Path, process::Command};
+use std::collections::BTreeMap;
 
 use p2p_node::store::{PUBLICATION_PREFIX, Store};
 use p2p_protocol::catalogue::SignedPublication;
@@ -9,7 +9,7 @@ use p2p_tests::{
     drive::{DriveClient, missing_program},
     process::{
         CommandOutput, Daemon, ScratchDir, TIMEOUT,
-        fixture::assert_lines,
+        fixture::{assert_lines, unpack_used},
         placement::{chunks, stored_chunks, wait_for_gc_cycle},
         text, tree,
         wait::check,
@@ -29,20 +29,11 @@ struct UsedDirectory {
 
 impl UsedDirectory {
     fn start() -> Self {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
-        let archive = directory.join("used-format-3.tar.gz");
         let work = ScratchDir::new("used-directory");
-        let mut unpack = Command::new("tar");
-        unpack.arg("--no-same-owner").arg("-xzf").arg(&archive).arg("-C").arg(work.path());
-        CommandOutput::run(unpack).ok();
-        let recorded = fs::read_to_string(directory.join("used-format-3.answers")).expect("read");
-        let sections = recorded.strip_prefix("# ").expect("a command").split("\n# ").map(|section| {
-            let mut lines = section.lines().map(str::to_owned);
-            (lines.next().expect("a command"), lines.collect())
-        });
+        let answers = unpack_used("used-format-3", work.path());
         let options = NODE.daemon().data_dir(work.join("format-3")).environment("P2P_NODE_JOIN", "");
         let node = options.arguments(["--label", "fixture", "--gc-grace", "2s", "--http", "127.0.0.1:0"]).start();
-        Self { node, answers: sections.collect(), work }
+        Self { node, answers, work }
     }
 
     fn recorded(&self, command: &str) -> Vec<Value> {

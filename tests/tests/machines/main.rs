@@ -14,6 +14,7 @@ mod file_systems;
 mod folders;
 mod full_disks;
 mod idle;
+mod last_release;
 mod mount;
 mod namespaces;
 mod nat;
@@ -62,6 +63,7 @@ fn main() -> ExitCode {
         clients::trials(),
         docs::trials(),
         writer_faults::trials(),
+        last_release::trials(),
         sync::trials(),
         folders::trials(),
         namespaces::trials(),
