@@ -2,6 +2,7 @@
 //! [`peers`]. Nothing here knows a file or a folder.
 
 pub mod copies;
+pub mod date;
 #[cfg(any(test, feature = "simulated"))]
 pub mod fixture;
 pub mod names;

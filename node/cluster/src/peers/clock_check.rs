@@ -3,13 +3,7 @@
 //! A machine without a clock battery starts in 1970, when libp2p's TLS certificates are not yet valid, so it reaches no
 //! peer. Other wrong dates give versions wrong timestamps. The result is only displayed; no decision depends on it.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    ops::Range,
-    sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, io, ops::Range, sync::Arc, time::Duration};
 
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _, future::join_all, stream};
 use libp2p::PeerId;
@@ -71,7 +65,7 @@ pub async fn start(
 
 /// Returns the system time in seconds since 1970, or 0 if it is earlier.
 pub fn unix_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    crate::date::since_epoch().as_secs()
 }
 
 async fn serve(mut inbound: mpsc::Receiver<InboundStream>) {

@@ -1,6 +1,6 @@
 //! Publishes and removes this node's entries.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use p2p_node_store::StoreError;
 use p2p_node_util::boxed;
@@ -268,7 +268,7 @@ pub(super) fn removal_of(current: Option<Publication>) -> Result<Publication> {
 
 /// Returns the Unix time in milliseconds, clamped to the representable years 1970 to 9999.
 pub fn now_milliseconds() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let now = crate::date::since_epoch().as_millis();
     u64::try_from(now).unwrap_or(u64::MAX).min(MAX_TIME_MILLISECONDS)
 }
 
