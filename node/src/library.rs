@@ -106,6 +106,7 @@ impl Node {
             directory,
             force: false,
             merge: false,
+            keep_going: false,
             umask: None,
             fresh: false,
         };

@@ -105,6 +105,8 @@ pub struct GetOptions {
     pub directory: PathBuf,
     /// How to treat an existing target.
     pub existing: OverwritePolicy,
+    /// Whether a tree is written without the files that no reachable machine has.
+    pub keep_going: bool,
     /// The caller's umask; `None`: that of this process.
     pub umask: Option<u32>,
     /// Directory for the records of what was written. Without it, a later `get` cannot update the target.
@@ -127,7 +129,7 @@ pub struct ExportOutcome {
     pub chunks: u64,
     /// Bytes received from each peer. Local reads count under this node's id.
     pub from: BTreeMap<PeerId, u64>,
-    /// Entries that the file system rejected or that were renamed.
+    /// Entries that are lost, that the file system rejected, or that were renamed.
     pub skipped: Vec<SkippedEntry>,
     /// Lines for the user about what the destination could not hold.
     pub notes: Vec<String>,
@@ -292,6 +294,7 @@ async fn write<S: ChunkSource>(
     let total_bytes = resolved.node().file_size().or(resolved.stated_bytes);
     let (reference, modes) = (options.reference.clone(), ModePolicy { umask: options.umask });
     let (existing, synced) = (options.existing, options.synced.clone());
+    let keep_going = options.keep_going;
     let target = blocking.run(move || ExportTarget::open(&spec, &options)).await??;
     progress.send_modify(|progress| progress.total_bytes = total_bytes);
     let job = Arc::new(ExportJob {
@@ -303,8 +306,10 @@ async fn write<S: ChunkSource>(
             distinct: DistinctChunks::new(scratch),
             from: BTreeMap::new(),
             skipped: SkippedList::default(),
+            lost: 0,
         }),
         modes,
+        keep_going,
         keeps_private: existing != OverwritePolicy::Refuse,
         extras: (existing == OverwritePolicy::Replace).then(Mutex::default),
         unrestored: Arc::default(),
@@ -358,20 +363,14 @@ async fn write<S: ChunkSource>(
     };
     let (path, aside) = blocking.run(finish).await??;
     let job = Arc::into_inner(job).ok_or(BlockingError)?;
-    let ExportStats { distinct, from, skipped } = job.stats.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let ExportStats { distinct, from, skipped, lost } = job.stats.into_inner().unwrap_or_else(PoisonError::into_inner);
     let chunks = blocking.run(move || distinct.count()).await?.map_err(|why| job_scratch_error(&why))?;
     let base = resolved.base.filter(|_| skipped.entries.is_empty());
-    Ok(ExportOutcome {
-        root,
-        path,
-        size,
-        chunks,
-        from,
-        skipped: skipped.entries,
-        notes: job.unrestored.notes(),
-        aside,
-        base,
-    })
+    let mut notes = job.unrestored.notes();
+    if lost > skipped.entries.len() {
+        notes.push(format!("{lost} files or folders could not be read; only the first are listed"));
+    }
+    Ok(ExportOutcome { root, path, size, chunks, from, skipped: skipped.entries, notes, aside, base })
 }
 
 /// Returns the target's entry as far as it is what an earlier `get` wrote. Fails if an update would lose a change.
@@ -477,6 +476,8 @@ struct ExportJob<S> {
     chunks: Semaphore,
     stats: Mutex<ExportStats>,
     modes: ModePolicy,
+    /// See [`GetOptions::keep_going`].
+    keep_going: bool,
     /// Whether what only its owner can use in the destination stays so.
     keeps_private: bool,
     /// Collects what the destination has beyond the version, if that is to go.
@@ -496,6 +497,8 @@ struct ExportStats {
     distinct: DistinctChunks,
     from: BTreeMap<PeerId, u64>,
     skipped: SkippedList,
+    /// The entries that could not be read, including those for which `skipped` has no room.
+    lost: usize,
 }
 
 /// Permit for one chunk in flight.

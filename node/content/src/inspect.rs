@@ -7,6 +7,7 @@ mod label;
 mod lengths;
 mod level_walk;
 mod listing;
+mod lost;
 mod moment;
 mod normalise;
 mod pin;
@@ -52,6 +53,7 @@ pub use self::{
     lengths::{MAX_PATH_BYTES, check_lengths},
     level_walk::measure_dag,
     listing::PublicationChunks,
+    lost::LostFiles,
     moment::{DATE_FORMS, Moment, MomentError},
     pin::{ContentPathForm, Pinnable, WalkedDag},
     placement::{ChunkCopies, DagStat},

@@ -267,6 +267,10 @@ impl From<ExportError> for Error {
                 "try again when a machine with a copy is back; the partial download is kept in {partial} and will \
                  be resumed"
             )),
+            ExportError::LostEntry { partial, .. } => Self::not_found(message).hint(format!(
+                "use --keep-going to get all other files, or try again when a machine with a copy is back; the \
+                 partial download is kept in {partial} and will be resumed"
+            )),
             ExportError::AlreadyExists(_) | ExportError::Changed { .. } => Self::failed(message).hint(
                 "choose another path with -o, use --merge to write into the folder and keep its other files, \
                  or use --force to replace it and move its other files aside",

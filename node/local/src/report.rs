@@ -303,6 +303,12 @@ pub struct VerifyDagReport {
     pub unlisted: u64,
     /// Number of chunks in a published list that are not part of the content.
     pub surplus: u64,
+    /// Number of files that cannot be read. A folder whose list of files is lost counts as one.
+    #[serde(default)]
+    pub lost_files: u64,
+    /// The first 512 KiB of their paths inside the content, which itself is `.`. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
 }
 
 /// Result of comparing content with its published list of chunks.

@@ -49,6 +49,9 @@ pub struct GetArgs {
     /// Merge into an existing folder, keeping its other files; replaced files are moved aside
     #[arg(long, conflicts_with = "force")]
     pub merge: bool,
+    /// Write every file that can be read, and name the others (exit code 7)
+    #[arg(long)]
+    pub keep_going: bool,
     /// Make the folders above DEST if they are missing, and DEST itself if it ends in a slash
     #[arg(long)]
     pub parents: bool,
@@ -68,7 +71,7 @@ pub(super) async fn run(
 ) -> Result<(), CliFailure> {
     let directory = std::env::current_dir()
         .map_err(|error| Error::failed(format!("The current directory cannot be used: {error}")))?;
-    let GetArgs { reference, destination, output: named, force, merge, parents, fresh, .. } = args;
+    let GetArgs { reference, destination, output: named, force, merge, keep_going, parents, fresh, .. } = args;
     let named = named.or(destination);
     if let Some(path) = &named
         && let Some(special) = special_file::open(path)?
@@ -92,11 +95,19 @@ pub(super) async fn run(
     let is_mounted = p2p_node_platform::is_in_store_mount(output_path.as_ref().unwrap_or(&directory));
     if is_mounted || client.is_remote().await? {
         let (existing, records) = (overwrite_policy(force, merge), remote::scan_directory());
-        let options =
-            GetOptions { reference, output: output_path, directory, existing, umask, records, synced: Vec::new() };
+        let options = GetOptions {
+            reference,
+            output: output_path,
+            directory,
+            existing,
+            keep_going,
+            umask,
+            records,
+            synced: Vec::new(),
+        };
         let got = remote::get(client, options, fresh, &meter).await;
         meter.finish();
-        return print_result(&got?, output);
+        return print_result(&got?, keep_going, output);
     }
     let request = GetRequest {
         output: output_path.map(WirePath),
@@ -104,6 +115,7 @@ pub(super) async fn run(
         reference,
         force,
         merge,
+        keep_going,
         umask,
         fresh,
     };
@@ -111,7 +123,7 @@ pub(super) async fn run(
     warn_version_mismatch(answer.version_difference());
     let got: Result<Got, _> = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
-    print_result(&got?, output)
+    print_result(&got?, keep_going, output)
 }
 
 /// Streams a file to standard output, a pipe or a device.
@@ -157,7 +169,7 @@ struct StreamedGetReport<'a> {
     seconds: f64,
 }
 
-fn print_result(got: &Got, output: &mut Printer) -> Result<(), CliFailure> {
+fn print_result(got: &Got, keep_going: bool, output: &mut Printer) -> Result<(), CliFailure> {
     if output.is_json() {
         output.json(got)?;
     } else {
@@ -172,8 +184,13 @@ fn print_result(got: &Got, output: &mut Printer) -> Result<(), CliFailure> {
     if got.skipped.is_empty() {
         return Ok(());
     }
-    let message =
-        format!("Some files could not be written unchanged; the rest was written:{}", format_skipped(&got.skipped));
+    let message = if keep_going {
+        // The user must look for each of these elsewhere, so none is left out.
+        let lines: String = got.skipped.chunks(1).map(format_skipped).collect();
+        format!("Some files could not be read or written unchanged; the rest was written:{lines}")
+    } else {
+        format!("Some files could not be written unchanged; the rest was written:{}", format_skipped(&got.skipped))
+    };
     output.print_error_to_stderr(&Error::new(Kind::Incomplete, message));
     Err(CliFailure::Reported(Kind::Incomplete))
 }

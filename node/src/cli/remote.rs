@@ -20,7 +20,7 @@ use p2p_node_api::{
         add::read_options,
         parent::RememberRequest,
         previous_version::{PreviousVersionRequest, PreviousVersionResponse},
-        remote::{ForwardedAddRequest, OpenRequest, OpenResponse, ServedChunk, encode_chunk_request},
+        remote::{ForwardedAddRequest, MissingChunk, OpenRequest, OpenResponse, ServedChunk, encode_chunk_request},
     },
 };
 use p2p_node_content::{
@@ -184,7 +184,7 @@ fn receiver_stream<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl futur
 pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, meter: &ProgressMeter) -> Result<Got> {
     let began = Instant::now();
     let (requests, asked) = mpsc::channel::<Bytes>(QUEUE_CAPACITY);
-    let request = OpenRequest { reference: options.reference.clone(), fresh };
+    let request = OpenRequest { reference: options.reference.clone(), fresh, takes_missing: true };
     let content = client.content_with(&request, receiver_stream(asked).map(Ok)).await?;
     warn_version_mismatch(content.version_difference());
     let mut records = DaemonRecordReader { content, buffer: BytesMut::new() };
@@ -269,7 +269,7 @@ struct DaemonSession {
 #[derive(Default)]
 struct DaemonSessionState {
     last_request: u32,
-    pending: HashMap<u32, oneshot::Sender<ServedChunk>>,
+    pending: HashMap<u32, oneshot::Sender<Result<ServedChunk, MissingChunk>>>,
     ended: bool,
     failed: Option<Error>,
 }
@@ -285,9 +285,14 @@ async fn dispatch_responses(mut records: DaemonRecordReader, shared: Arc<DaemonS
     let failed = loop {
         match records.next().await {
             Ok(Some(record)) => {
-                if let Some(response) = ServedChunk::decode(&record)
-                    && let Some(waiter) = shared.state().pending.remove(&response.number)
-                {
+                let (number, response) = if let Some(missing) = MissingChunk::decode(&record) {
+                    (missing.number, Err(missing))
+                } else if let Some(served) = ServedChunk::decode(&record) {
+                    (served.number, Ok(served))
+                } else {
+                    continue;
+                };
+                if let Some(waiter) = shared.state().pending.remove(&number) {
                     // The request may have been cancelled.
                     let _ = waiter.send(response);
                 }
@@ -334,7 +339,10 @@ impl ChunkSource for DaemonChunkSource {
             permit.send(encode_chunk_request(&cid, bytes));
             response
         };
-        verify_response(response.await.map_err(|_| FetchError::Stopped)?, self.decrypts)
+        match response.await.map_err(|_| FetchError::Stopped)? {
+            Ok(served) => verify_response(served, self.decrypts),
+            Err(missing) => Err(FetchError::NotFound { cid, asked: missing.asked as usize }),
+        }
     }
 
     fn stored_cid(&self, cid: Cid) -> Cid {

@@ -42,7 +42,7 @@ pub(super) async fn run(
         return drill(client, global, output).await;
     }
     let meter = ProgressMeter::new("verify", args.reference.as_deref().unwrap_or("this machine"), global);
-    let answer = match args.reference {
+    let answer = match args.reference.clone() {
         Some(reference) => client.call(&VerifyReferenceRequest { reference }).await?,
         None => client.call(&VerifyRequest {}).await?,
     };
@@ -53,7 +53,10 @@ pub(super) async fn run(
     if output.is_json() {
         output.json(&found)?
     } else {
-        output.text(&format_summary(&found))?
+        output.text(&format_summary(&found))?;
+        if let (Some(dag), Some(reference)) = (&found.dag, &args.reference) {
+            output.text(&format_lost(dag, reference))?;
+        }
     }
     output.flush()?;
     let Some(failure) = verification_error(&found) else { return Ok(()) };
@@ -128,9 +131,32 @@ fn format_summary(found: &VerifyReport) -> String {
     text::table(&rows)
 }
 
+fn format_lost(dag: &VerifyDagReport, reference: &str) -> String {
+    if dag.lost_files == 0 {
+        return String::new();
+    }
+    let mut lines = "\nThese cannot be read:\n".to_owned();
+    for path in &dag.lost {
+        let shown =
+            if path == "." { reference.to_owned() } else { format!("{}/{path}", reference.trim_end_matches('/')) };
+        lines += &format!("  {}\n", text::escape(&shown));
+    }
+    let unlisted = dag.lost_files.saturating_sub(dag.lost.len() as u64);
+    if unlisted > 0 {
+        lines += &format!("  and {unlisted} more\n");
+    }
+    lines
+}
+
 fn verification_error(found: &VerifyReport) -> Option<Error> {
     let unrepaired = found.damaged.saturating_sub(found.repaired);
     let mut problems = Vec::new();
+    let lost_files = found.dag.as_ref().map_or(0, |dag| dag.lost_files);
+    match lost_files {
+        0 => {}
+        1 => problems.push("1 file or folder cannot be read".to_owned()),
+        _ => problems.push(format!("{lost_files} files or folders cannot be read")),
+    }
     if unrepaired > 0 {
         problems.push(format!("{} damaged here", chunks_are(unrepaired)));
     }
@@ -148,12 +174,17 @@ fn verification_error(found: &VerifyReport) -> Option<Error> {
         return None;
     }
     let error = Error::failed(problems.join("; "));
-    Some(if unrepaired == 0 && found.missing == 0 {
+    Some(if lost_files > 0 {
+        error.hint(
+            "start the machines that have copies (`p2p-node peers` shows which are connected), or add the \
+             original files again; `p2p-node get --keep-going` gets all other files",
+        )
+    } else if unrepaired == 0 && found.missing == 0 {
         error.hint("add it again from the original files to publish a correct list")
     } else {
         error.hint(
             "start the machines that have copies (`p2p-node peers` shows which are connected), or add the \
-             original files again; repair is automatic, and `p2p-node verify` confirms it",
+             original files again; repair is automatic, and `p2p-node verify NAME` names the files that are lost",
         )
     })
 }
@@ -178,8 +209,18 @@ mod tests {
         let holders = BTreeMap::from([("12D3".to_owned(), 3)]);
         let labels = BTreeMap::from([("12D3".to_owned(), "nas".to_owned())]);
         let (cid, unlisted) = ("bafk".to_owned(), u64::from(manifest == ManifestCheck::Differs));
-        let dag =
-            VerifyDagReport { cid, under_replicated: 2, wanted: 3, holders, labels, manifest, unlisted, surplus: 0 };
+        let dag = VerifyDagReport {
+            cid,
+            under_replicated: 2,
+            wanted: 3,
+            holders,
+            labels,
+            manifest,
+            unlisted,
+            surplus: 0,
+            lost_files: 0,
+            lost: Vec::new(),
+        };
         VerifyReport { dag: Some(dag), ..found(0, 0, missing) }
     }
 

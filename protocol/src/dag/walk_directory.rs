@@ -93,6 +93,13 @@ impl DirectoryWalker {
         self.push_links(fanout, links, position)
     }
 
+    /// Goes on without a requested shard that cannot be had. The entries in and below it are not listed.
+    pub fn skip(&mut self, cid: Cid) {
+        if let Some(index) = self.in_flight.iter().position(|(requested, _)| *requested == cid) {
+            self.in_flight.swap_remove(index);
+        }
+    }
+
     /// Returns the entries found since the last call. Call after each [`supply`](Self::supply) to bound memory.
     pub fn take_entries(&mut self) -> Vec<DirectoryEntry> {
         std::mem::take(&mut self.entries)

@@ -13,6 +13,9 @@ pub enum ExportError {
     /// A chunk is unavailable. Data fetched so far remains in the partial.
     #[error("{why}")]
     Incomplete { why: ReadError, partial: String },
+    /// The same for one file or folder of a tree, whose other files may be whole.
+    #[error("{why}")]
+    LostEntry { why: ReadError, partial: String },
     #[error("cannot write {0}: it already exists")]
     AlreadyExists(String),
     /// An earlier `get` wrote the target. `change` describes the first path that differs from what it wrote.

@@ -272,7 +272,7 @@ async fn unavailable_content_leaves_no_partial() {
     let tree = fixture.add("tree", ReadOptions::default());
     fixture.memory.lose(Cid::of(Codec::Raw, b"a"));
     let error = fixture.get(tree, "x").await.expect_err("its file is lost");
-    assert!(matches!(error, ExportError::Incomplete { .. }), "{error:?}");
+    assert!(matches!(error, ExportError::LostEntry { .. }), "{error:?}");
     assert!(fixture.names().is_empty(), "{:?}", fixture.names());
 }
 
@@ -329,7 +329,7 @@ async fn tree_round_trips_and_resumes() {
     let all = leaves(fixture.memory.cids());
     fixture.memory.fail_after(900);
     let error = fixture.get(root, "copy").await.expect_err("not all of it came");
-    assert!(matches!(error, ExportError::Incomplete { .. }), "{error:?}");
+    assert!(matches!(error, ExportError::LostEntry { .. }), "{error:?}");
     assert_eq!(fixture.names().len(), 1, "nothing but the partial");
     fixture.memory.clear_faults();
     fixture.memory.take_requested();

@@ -5,6 +5,7 @@
 
 mod entry;
 mod hard_links;
+mod lost;
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -79,10 +80,12 @@ struct OutputContents {
     /// The directory's own entry.
     summary: RecordedEntry,
     block: RecordedBlock,
-    /// Number of entries that are in the destination only.
+    /// Number of entries that are not in the partial.
     kept: usize,
-    /// The [keys](NameRules::key) of all its names, if the destination is to have no others.
+    /// The [keys](NameRules::key) of all its names, if the destination is to have no others or shards may be skipped.
     names: HashSet<String>,
+    /// Whether a shard is lost, so that the directory has entries beyond `names`.
+    has_unknown_entries: bool,
 }
 
 impl OutputContents {
@@ -121,6 +124,7 @@ impl OutputDir {
                 block: RecordedBlock::default(),
                 kept: 0,
                 names: HashSet::new(),
+                has_unknown_entries: false,
             }),
         }
     }
@@ -215,6 +219,8 @@ enum TreeWriteEvent {
     Entered { dir: Arc<OutputDir>, frame: Box<WriteFrame> },
     /// A shard arrived for the frame with this id.
     Shard(u64, Chunk),
+    /// That frame goes on without this shard.
+    LostShard(u64, Cid),
 }
 
 struct TreeWriter<'a, S> {
@@ -356,7 +362,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
                 link_conflicts: self.names.link_conflicts(&entries),
             });
         }
-        if self.job.extras.is_some() && frame.dir.destination.is_some() {
+        if self.job.keep_going || (self.job.extras.is_some() && frame.dir.destination.is_some()) {
             frame.dir.contents().names.extend(entries.iter().map(|entry| self.names.key(&entry.name)));
         }
         // Entries are popped from the end, so reversing preserves their order.
@@ -412,9 +418,16 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
             }
             if let Some(cid) = frame.shards.pop() {
                 let job = self.job;
+                let dir = frame.dir.clone();
                 let shard = async move {
                     let _permit = job.permit(NODE_BYTES).await?;
-                    Ok(TreeWriteEvent::Shard(id, job.chunk(cid, NODE_BYTES).await?))
+                    match job.chunk(cid, NODE_BYTES).await {
+                        Ok(chunk) => Ok(TreeWriteEvent::Shard(id, chunk)),
+                        Err(why) => {
+                            lost::skip_shard(job, &dir, why)?;
+                            Ok(TreeWriteEvent::LostShard(id, cid))
+                        }
+                    }
                 };
                 return Ok(Some(shard.boxed()));
             }
@@ -444,6 +457,14 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
                 let Some(mut frame) = self.frames.remove(&id) else { return Ok(()) };
                 frame.dir.contents().summary.pieces.push(RecordedPiece::node(*chunk.cid()));
                 frame.walker.supply(&chunk).map_err(|why| self.job.dag_error(why))?;
+                let added = self.queue_entries(&mut frame);
+                self.frames.insert(id, frame);
+                self.add_queued(added)
+            }
+            TreeWriteEvent::LostShard(id, cid) => {
+                let Some(mut frame) = self.frames.remove(&id) else { return Ok(()) };
+                frame.walker.skip(cid);
+                // Entries may have waited for the last shard.
                 let added = self.queue_entries(&mut frame);
                 self.frames.insert(id, frame);
                 self.add_queued(added)
@@ -478,7 +499,11 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
         while let Some(mut last) = dir.and_then(Arc::into_inner) {
             self.check_distinct(&last).map_err(|why| self.job.io_error(&display_path(self.job, &last, ""), &why))?;
             let failed = |why| self.job.io_error(&last.path(""), &why);
-            self.note_extras(&last).map_err(failed)?;
+            if last.contents().has_unknown_entries {
+                lost::spare_unknown_entries(&last, self.names).map_err(failed)?;
+            } else {
+                self.note_extras(&last).map_err(failed)?;
+            }
             if !last.wanted.metadata.is_empty() && last.parent.is_some() {
                 last.open().and_then(|open| last.wanted.apply(&*open, None, &self.job.unrestored)).map_err(failed)?;
             }

@@ -24,6 +24,7 @@ use super::{
     FETCH_CONCURRENCY, Inspect, ReadError, ResolvedNode, Result, dag_error, fetch_error,
     level_walk::{MAX_LEVEL_WIDTH, MAX_LEVELS, NODE_BYTES},
     listing::ListingCursor,
+    lost::{self, LostFiles, MissingChunks},
 };
 use crate::distinct_chunks::{DistinctChunks, SortedChunks};
 
@@ -51,6 +52,8 @@ pub struct DagCheck {
     pub damaged_hashes: Vec<Multihash>,
     /// Number of linked or listed chunks that neither this node nor a responding peer has.
     pub missing: u64,
+    /// The files that cannot be read for lack of them.
+    pub lost: LostFiles,
     /// Number of chunks with at least one copy but fewer than wanted.
     pub under_replicated: u64,
     /// Number of wanted copies.
@@ -116,19 +119,24 @@ pub(super) async fn check(
         damaged: 0,
         damaged_hashes: Vec::new(),
         missing: 0,
+        lost: LostFiles::default(),
         under_replicated: 0,
         wanted,
         holders: BTreeMap::new(),
         listing,
     };
     let holders = HolderFinder::new(inspect.transfer.clone(), inspect.locate.clone());
-    let mut checker = DagChecker { inspect, reference, progress, holders, report };
+    let mut checker = DagChecker { inspect, reference, progress, holders, missing: MissingChunks::default(), report };
     checker.check_all(sorted, &listings, &found.source).await?;
     if let Some(diff) = &mut checker.report.listing
         && !complete
     {
         // The surplus chunks may all be descendants of an unavailable node.
         diff.surplus = 0;
+    }
+    if checker.report.missing > 0 || !complete {
+        checker.report.lost =
+            lost::find(&found.source, root, checker.report.chunks, &checker.missing, reference).await?;
     }
     Ok(checker.report)
 }
@@ -138,6 +146,7 @@ struct DagChecker<'a> {
     reference: &'a str,
     progress: &'a Sender<JobProgress>,
     holders: HolderFinder,
+    missing: MissingChunks,
     report: DagCheck,
 }
 
@@ -250,7 +259,10 @@ impl DagChecker<'_> {
                 copies += 1;
             }
             match copies {
-                0 => report.missing += 1,
+                0 => {
+                    report.missing += 1;
+                    self.missing.insert(hash);
+                }
                 some if some < usize::from(report.wanted) => report.under_replicated += 1,
                 _ => {}
             }

@@ -96,10 +96,12 @@ fn verify() {
         manifest: ManifestCheck::Differs,
         unlisted: 8,
         surplus: 9,
+        lost_files: 0,
+        lost: Vec::new(),
     };
     golden(
         &VerifyReport { chunks: 1, bytes: 2, damaged: 3, repaired: 4, missing: 5, seconds: 0.5, dag: Some(dag) },
-        r#"{"chunks":1,"bytes":2,"damaged":3,"repaired":4,"missing":5,"seconds":0.5,"cid":"c","under_replicated":6,"wanted":3,"holders":{"12D3":7},"labels":{"12D3":"nas"},"manifest":"differs","unlisted":8,"surplus":9}"#,
+        r#"{"chunks":1,"bytes":2,"damaged":3,"repaired":4,"missing":5,"seconds":0.5,"cid":"c","under_replicated":6,"wanted":3,"holders":{"12D3":7},"labels":{"12D3":"nas"},"manifest":"differs","unlisted":8,"surplus":9,"lost_files":0}"#,
     );
 }
 
@@ -388,6 +390,7 @@ fn events_requests_and_failures() {
             directory: WirePath("/d".into()),
             force: false,
             merge: false,
+            keep_going: false,
             umask: None,
             fresh: true,
         },

@@ -353,6 +353,7 @@ async fn paths_that_are_not_utf8_arrive() {
         directory: WirePath("/plain".into()),
         force: true,
         merge: false,
+        keep_going: false,
         umask: None,
         fresh: true,
     };

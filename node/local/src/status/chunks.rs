@@ -187,6 +187,8 @@ fn dag_report(
         manifest,
         unlisted,
         surplus,
+        lost_files: found.lost.count,
+        lost: found.lost.paths.into_iter().map(|path| if path.is_empty() { ".".to_owned() } else { path }).collect(),
     };
     VerifyReport {
         chunks,

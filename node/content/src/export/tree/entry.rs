@@ -10,7 +10,7 @@ use p2p_protocol::{
     dag::{DagNode, DirectoryEntry, DirectoryWalker, decode},
 };
 
-use super::{NODE_BYTES, OutputDir, TreeWriteEvent, WriteFrame, display_path, hard_links};
+use super::{NODE_BYTES, OutputDir, TreeWriteEvent, WriteFrame, display_path, hard_links, lost};
 use crate::{
     attributes::AttributeNode,
     export::{
@@ -70,7 +70,7 @@ pub(super) async fn write<S: ChunkSource>(
 ) -> Result<TreeWriteEvent> {
     let (id, node) = (dir.id.child(name.as_bytes()), cid.codec != Codec::Raw);
     let attributes = dir.attributes.as_ref().map(|above| above.child(&name).key());
-    let writer = EntryWriter {
+    let mut writer = EntryWriter {
         job,
         dir: dir.clone(),
         name: name.into(),
@@ -82,7 +82,14 @@ pub(super) async fn write<S: ChunkSource>(
         begun: false,
         attributes,
     };
-    let (id, entry, in_partial, size) = match writer.run().await? {
+    let outcome = match writer.run().await {
+        Ok(outcome) => outcome,
+        Err(why) => {
+            Box::pin(lost::skip_entry(&writer, why)).await?;
+            return Ok(TreeWriteEvent::Written { dir, size: 0, node });
+        }
+    };
+    let (id, entry, in_partial, size) = match outcome {
         EntryOutcome::Entered(frame) => return Ok(TreeWriteEvent::Entered { dir, frame }),
         EntryOutcome::Written { id, entry, bytes } => (id, entry, true, bytes),
         EntryOutcome::Kept { entry, in_partial } => {
@@ -105,7 +112,7 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
         done.map_err(|why| self.job.io_error(&display_path(self.job, &self.dir, &self.name), &why))
     }
 
-    async fn run(mut self) -> Result<EntryOutcome> {
+    async fn run(&mut self) -> Result<EntryOutcome> {
         let (job, cid) = (self.job, self.cid);
         if !self.fresh {
             let (source, finished) = (job.source.clone(), &mut None);
@@ -122,7 +129,7 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
         let attributes = job.attributes(place, || self.dir.path(&self.name)).await?;
         let is_linked = attributes.as_ref().is_some_and(|node| node.own.hard_link.is_some());
         match place.and_then(|place| place.link).filter(|_| is_linked) {
-            Some(link) => Box::pin(hard_links::write(&self, link.cid, self.write(recorded, attributes))).await,
+            Some(link) => Box::pin(hard_links::write(self, link.cid, self.write(recorded, attributes))).await,
             None => self.write(recorded, attributes).await,
         }
     }

@@ -23,6 +23,9 @@ pub struct GetRequest {
     /// Whether to merge into an existing directory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub merge: bool,
+    /// Whether to leave out the files that cannot be read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_going: bool,
     /// The caller's umask.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub umask: Option<u32>,
@@ -43,6 +46,7 @@ impl ApiCommand for GetRequest {
             output: self.output.map(|path| path.0),
             directory: self.directory.0,
             existing: overwrite_policy(self.force, self.merge),
+            keep_going: self.keep_going,
             umask: self.umask,
             records: node.fs().get_records(),
             synced: Vec::new(),

@@ -6,7 +6,7 @@ use std::io;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::{FutureExt as _, StreamExt as _, future::ready, stream};
 use p2p_node_content::inspect::fetch_error;
-use p2p_node_fs::{AddSource, ChunkSource, folder_base::FolderId};
+use p2p_node_fs::{AddSource, ChunkSource, FetchError, folder_base::FolderId};
 use p2p_node_local::{
     error::Error,
     node::LocalNode,
@@ -63,6 +63,9 @@ pub struct OpenRequest {
     pub reference: String,
     /// Whether to ask a quorum for the newest version of the name.
     pub fresh: bool,
+    /// Whether the client understands a [`MissingChunk`]. Otherwise such a chunk ends the response with an error.
+    #[serde(default)]
+    pub takes_missing: bool,
 }
 
 /// The first record of the response, as JSON. Each later record is a [`ServedChunk`], starting with the root.
@@ -133,6 +136,30 @@ impl ServedChunk {
     }
 }
 
+/// The response for a chunk that no reachable machine has: `[number u32 LE][asked u32 LE]`, which is shorter than any
+/// [`ServedChunk`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MissingChunk {
+    /// Sequence number of the request.
+    pub number: u32,
+    /// How many peers were asked.
+    pub asked: u32,
+}
+
+impl MissingChunk {
+    fn encode(self) -> [ContentPiece; 2] {
+        let record = [self.number.to_le_bytes(), self.asked.to_le_bytes()].concat();
+        let length = (record.len() as u32).to_le_bytes();
+        [ContentPiece(Bytes::copy_from_slice(&length)), ContentPiece(record.into())]
+    }
+
+    /// Decodes a record; `None` if it is of another kind.
+    pub fn decode(record: &[u8]) -> Option<Self> {
+        let (number, asked) = record.split_first_chunk()?;
+        Some(Self { number: u32::from_le_bytes(*number), asked: u32::from_le_bytes(asked.try_into().ok()?) })
+    }
+}
+
 /// Encodes a request for a chunk.
 pub fn encode_chunk_request(cid: &Cid, bytes: u64) -> Bytes {
     let cid = cid.to_bytes();
@@ -159,7 +186,7 @@ impl ApiCommand for OpenRequest {
     type Answer = ContentPiece;
 
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<ContentPiece> {
-        let Self { reference, fresh } = self;
+        let Self { reference, fresh, takes_missing } = self;
         let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
         async move {
             let found = node.fs().resolve(&reference, fresh).await?;
@@ -195,9 +222,14 @@ impl ApiCommand for OpenRequest {
                 async move {
                     let (cid, bytes) = request?;
                     let _lease = window.acquire(bytes).await;
-                    let fetched = ChunkSource::chunk(&source, cid, bytes).await;
-                    let (chunk, from) = fetched.map_err(|why| Error::from(fetch_error(&reference, &why)))?;
-                    Ok(ServedChunk::encode(at as u32 + 1, &chunk, from))
+                    let number = at as u32 + 1;
+                    match ChunkSource::chunk(&source, cid, bytes).await {
+                        Ok((chunk, from)) => Ok(ServedChunk::encode(number, &chunk, from)),
+                        Err(FetchError::NotFound { asked, .. }) if takes_missing => {
+                            Ok(MissingChunk { number, asked: asked as u32 }.encode())
+                        }
+                        Err(why) => Err(Error::from(fetch_error(&reference, &why))),
+                    }
                 }
             });
             let answers = answers.buffer_unordered(MAX_IN_FLIGHT).flat_map(|answer| match answer {
