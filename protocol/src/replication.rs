@@ -191,6 +191,8 @@ pub enum AuditOutcome {
 pub enum RepairInput {
     /// A storing peer connected or sent something. Occasional reports are enough.
     Seen(PeerId),
+    /// A peer has connected that may have the chunks which could not be fetched. It need not be a storing peer.
+    SourceArrived,
     /// A peer is known from an earlier run but not connected.
     Remembered(PeerId),
     /// A peer announced these flags in its greeting.

@@ -180,11 +180,19 @@ pub struct IngestOutcome {
 pub trait ChunkSink: Sync {
     /// Stores a chunk and returns whether it was new to this node. Waits while too much is in flight. Cancel-safe.
     fn submit(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send;
+    /// Does the same with a chunk that has no file content.
+    fn submit_node(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send {
+        self.submit(chunk)
+    }
     /// Copies that other peers acknowledged so far.
     fn copies(&self) -> u64;
 }
 
 impl ChunkSink for ReplicationJob {
+    fn submit_node(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send {
+        self.submit_node(chunk)
+    }
+
     fn submit(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send {
         self.submit(chunk)
     }
@@ -554,7 +562,10 @@ async fn submit_content<R: BatchReader, S: ChunkSink>(
                 for chunk in batch.chunks {
                     let bytes = chunk.len();
                     in_flight_bytes += bytes;
-                    in_flight.push(async move { (bytes, sink.submit(chunk).await) });
+                    let is_node = batch.nodes.contains(chunk.cid());
+                    in_flight.push(async move {
+                        (bytes, if is_node { sink.submit_node(chunk).await } else { sink.submit(chunk).await })
+                    });
                 }
             }
             Some((bytes, put)) = in_flight.next(), if !in_flight.is_empty() => {

@@ -2,8 +2,9 @@
 //!
 //! Such a write has its chunks and a [`record`] on this machine's disk, and views show it on top of the newest version.
 //! The [`publish`] task turns the journal into a version, which claims the name for this machine. Until then no chunk
-//! is freed whose grace period was running at the time of the write.
+//! is freed that the write [`needs`].
 
+mod needs;
 mod publish;
 mod record;
 
@@ -78,7 +79,7 @@ pub struct UnpublishedWrites {
 /// # Errors
 /// Fails if the store cannot be read.
 pub fn protect_unpublished(store: &Store, references: &ReferenceTable) -> Result<(), StoreError> {
-    references.freeze_grace(load(store)?.iter().map(|entry| entry.time).min());
+    references.set_oldest_waiting(load(store)?.iter().map(|entry| entry.time).min());
     Ok(())
 }
 
@@ -104,7 +105,7 @@ impl Fs {
             }
             None => journals.remove(name),
         };
-        self.deps.references.freeze_grace(journals.values().map(|totals| totals.since).min());
+        self.deps.references.set_oldest_waiting(journals.values().map(|totals| totals.since).min());
     }
 
     fn count_write(&self, entry: &JournalEntry) {
@@ -114,7 +115,7 @@ impl Fs {
         totals.writes += 1;
         totals.bytes = totals.bytes.saturating_add(entry.bytes());
         if totals.writes == 1 {
-            self.deps.references.freeze_grace(journals.values().map(|totals| totals.since).min());
+            self.deps.references.set_oldest_waiting(journals.values().map(|totals| totals.since).min());
         }
     }
 }

@@ -158,6 +158,7 @@ impl Fs {
         };
         let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared) };
         fs.resume_volumes()?;
+        drop(fs.deps.tasks.task(fs.clone().report_needed_chunks()));
         drop(fs.deps.tasks.task(fs.clone().run_retention()));
         if fs.shares_names() {
             drop(fs.deps.tasks.task(fs.clone().run_merger()));

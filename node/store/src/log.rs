@@ -40,6 +40,10 @@ pub(super) trait RecordLog: Send {
     fn release(&mut self, location: LogLocation);
     /// Returns the free disk space above the reserve.
     fn free_bytes(&self) -> u64;
+    /// Returns the free disk space above half of the reserve. The other half is for records, index and compaction.
+    fn free_bytes_for_removals(&self) -> u64 {
+        self.free_bytes()
+    }
     /// Returns the on-disk log, or `None` in memory.
     fn segments(&mut self) -> Option<&mut SegmentLog>;
 }
@@ -379,6 +383,11 @@ impl RecordLog for SegmentLog {
             .disk
             .space(&self.files.directory)
             .map_or(u64::MAX, |space| space.free_bytes.saturating_sub(self.reserve_bytes))
+    }
+
+    fn free_bytes_for_removals(&self) -> u64 {
+        let space = self.files.disk.space(&self.files.directory);
+        space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(self.reserve_bytes / 2))
     }
 
     fn segments(&mut self) -> Option<&mut SegmentLog> {

@@ -18,6 +18,9 @@ pub enum PutTarget {
     /// The capacity, or [`OUTBOX_BYTES`] if the store has none. A power cut within the next seconds may take the
     /// entries that the put has added to the key table.
     Outbox,
+    /// Also the space beyond the capacity, down to half of what is left free on the disk. It is for the directories and
+    /// manifests of removals, without which a full store could not be emptied. A store without capacity has none.
+    Reserve,
 }
 
 /// Result of a read with a size limit.

@@ -186,8 +186,10 @@ pub(super) fn open(
 struct BatchPlan<'a> {
     changes: IndexChangeSet<'a>,
     records: Vec<LogRecord>,
-    /// Disk space still available to this batch's puts.
+    /// Disk space available to this batch's ordinary puts.
     disk_bytes: u64,
+    /// Disk space that its puts take so far.
+    planned_bytes: u64,
     capacity_bytes: u64,
 }
 
@@ -272,6 +274,7 @@ impl StoreWriter {
             changes: IndexChangeSet::new(table, *self.shared.counters()),
             records: Vec::new(),
             disk_bytes: self.log.free_bytes(),
+            planned_bytes: 0,
             capacity_bytes: self.shared.capacity_bytes.load(Ordering::Relaxed),
         };
         let mut outcomes = Vec::with_capacity(operations.len());
@@ -355,9 +358,15 @@ impl StoreWriter {
 
     fn plan(&mut self, plan: &mut BatchPlan<'_>, request: &WriteRequest) -> WriteResult {
         match request {
-            WriteRequest::Put(chunk) => return plan_put(plan, chunk, PutTarget::Copies).map(WriteReply::Put),
+            WriteRequest::Put(chunk) => {
+                return plan_put(plan, chunk, PutTarget::Copies, plan.disk_bytes).map(WriteReply::Put);
+            }
             WriteRequest::PutWith(chunk, _, target) => {
-                return plan_put(plan, chunk, *target).map(|put| WriteReply::PutWith(put, false));
+                let disk_bytes = match target {
+                    PutTarget::Reserve => self.log.free_bytes_for_removals(),
+                    PutTarget::Copies | PutTarget::Outbox => plan.disk_bytes,
+                };
+                return plan_put(plan, chunk, *target, disk_bytes).map(|put| WriteReply::PutWith(put, false));
             }
             WriteRequest::Table(_) => return Ok(WriteReply::Table(false)),
             WriteRequest::Remove(hashes) => {
@@ -525,7 +534,12 @@ pub(super) fn map_full_disk(error: StoreError, needed: u64, free_bytes: u64) -> 
     }
 }
 
-fn plan_put(plan: &mut BatchPlan<'_>, chunk: &Chunk, target: PutTarget) -> Result<PutOutcome, StoreError> {
+fn plan_put(
+    plan: &mut BatchPlan<'_>,
+    chunk: &Chunk,
+    target: PutTarget,
+    disk_bytes: u64,
+) -> Result<PutOutcome, StoreError> {
     let key = Key::from(&chunk.cid().hash);
     // The caller's lookup may predate another put or a removal. Only the writer sees them in order.
     if plan.changes.chunk(&key)?.is_some() {
@@ -534,15 +548,19 @@ fn plan_put(plan: &mut BatchPlan<'_>, chunk: &Chunk, target: PutTarget) -> Resul
     let entry = chunk.to_ref();
     let needed = stored_bytes(&entry);
     let no_space = |reason: &str| Err(StoreError::NoSpace { needed, reason: reason.into() });
-    let is_for_outbox = plan.capacity_bytes == 0 && target == PutTarget::Outbox;
-    let limit = if is_for_outbox { OUTBOX_BYTES } else { plan.capacity_bytes };
+    let limit = match (target, plan.capacity_bytes) {
+        (PutTarget::Outbox, 0) => OUTBOX_BYTES,
+        // A fixed margin would be of no use to a store whose capacity was lowered.
+        (PutTarget::Reserve, 1..) => u64::MAX,
+        (_, capacity_bytes) => capacity_bytes,
+    };
     if plan.changes.counters().used_bytes() + needed > limit {
         return no_space("the store's capacity is reached");
     }
-    if plan.disk_bytes < needed {
+    if disk_bytes < plan.planned_bytes + needed {
         return no_space("the disk is nearly full");
     }
-    plan.disk_bytes -= needed;
+    plan.planned_bytes += needed;
     plan.changes.put_chunk(key, entry, RecordRef::Batch(plan.records.len()))?;
     plan.records.push(LogRecord::Chunk(entry, chunk.bytes().clone()));
     Ok(PutOutcome::New)

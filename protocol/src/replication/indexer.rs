@@ -410,9 +410,10 @@ impl ManifestIndexer {
         }
     }
 
-    fn advance(&mut self, now: Instant) {
+    /// Ends the backoffs that last until `time` at most.
+    fn end_backoffs(&mut self, time: Instant) {
         while let Some(&(retry_at, id)) = self.waiting.first()
-            && retry_at <= now
+            && retry_at <= time
         {
             self.waiting.pop_first();
             if let Some(task) = self.tasks.get_mut(&id) {
@@ -420,6 +421,10 @@ impl ManifestIndexer {
                 self.ready.insert(id);
             }
         }
+    }
+
+    fn advance(&mut self, now: Instant) {
+        self.end_backoffs(now);
         while self.ranges.has_rank()
             && self.reading < MAX_IN_FLIGHT
             && self.slow_reads < MAX_SLOW_READS
@@ -545,6 +550,7 @@ impl StateMachine for ManifestIndexer {
             IndexerInput::Gone { publication, source } => self.on_gone(now, publication, source),
             // Two rounds collide only if the 65,535 between them were aborted.
             IndexerInput::ReplayStart => self.round = self.round.wrapping_add(1),
+            IndexerInput::SourceArrived => self.end_backoffs(now + MAX_BACKOFF),
             IndexerInput::ReplayEnd => self.on_replay_end(now),
             IndexerInput::ListLive => {
                 let live = self.tasks.iter().filter(|(_, task)| !task.gone).map(|(id, _)| *id);

@@ -462,6 +462,7 @@ impl StateMachine for RepairLoop {
                     self.queue.retry_now(now);
                 }
             }
+            RepairInput::SourceArrived => self.queue.retry_now(now),
             RepairInput::Remembered(peer) => {
                 let changed = self.view.on_seen(now, peer, false);
                 self.on_view_change(now, &changed);

@@ -44,6 +44,8 @@ const REFUSED: u8 = 0x35;
 const RENEW: u8 = 0x36;
 const RENEWED: u8 = 0x37;
 const TAKE: u8 = 0x38;
+const GIVE_UP: u8 = 0x39;
+const PUT_IN_RESERVE: u8 = 0x3a;
 
 /// Size of a HOLDINGS row, including three reserved bytes.
 const HELD_BYTES: usize = 8;
@@ -116,6 +118,15 @@ pub enum TransferMessage {
     /// Asks the receiver to fetch a chunk from the given peer and store it; answered like `Put`, or by `Missing` if the
     /// fetch fails.
     Take(PeerId, ChunkRef),
+    /// Hands back one acknowledgement of each chunk, because its write has failed; answered by a `Greeting`.
+    GiveUp {
+        /// Time since the oldest of these acknowledgements.
+        age_seconds: u32,
+        /// 1 to [`MAX_RENEWALS`] chunks.
+        hashes: Vec<Multihash>,
+    },
+    /// Like `Put`, for a chunk that a removal needs and that no machine had room for.
+    PutInReserve(Cid, Bytes),
     /// The frame starting at this request id was not understood, and none of it was processed.
     Unsupported,
 }
@@ -130,7 +141,8 @@ pub const fn limit(kind: u8) -> Option<u32> {
         HAVE => MAX_HAVES * MULTIHASH_BYTES,
         HOLDINGS => MAX_HAVES * HELD_BYTES,
         OFFER => MAX_OFFERS * OFFER_BYTES,
-        PUT => CID_BYTES + MAX_CHUNK_BYTES,
+        GIVE_UP => 4 + MAX_RENEWALS * MULTIHASH_BYTES,
+        PUT | PUT_IN_RESERVE => CID_BYTES + MAX_CHUNK_BYTES,
         REFUSED => MAX_REASON_BYTES,
         RENEW => MAX_RENEWALS * MULTIHASH_BYTES,
         RENEWED => MAX_RENEWALS,
@@ -143,12 +155,12 @@ pub const fn limit(kind: u8) -> Option<u32> {
 
 /// Returns whether a frame of `kind` carries a chunk's bytes.
 pub const fn carries_chunk(kind: u8) -> bool {
-    matches!(kind, CHUNK | PUT)
+    matches!(kind, CHUNK | PUT | PUT_IN_RESERVE)
 }
 
 /// Returns whether the opener of a stream may send a frame of `kind` after its greeting.
 pub const fn is_request(kind: u8) -> bool {
-    matches!(kind, GREETING | GREET | WANT | HAVE | OFFER | PUT | RENEW | TAKE)
+    matches!(kind, GREETING | GREET | WANT | HAVE | OFFER | PUT | RENEW | TAKE | GIVE_UP | PUT_IN_RESERVE)
 }
 
 /// Returns whether the acceptor of a stream may send a frame of `kind`.
@@ -176,6 +188,8 @@ impl TransferMessage {
             Self::Renew(_) => RENEW,
             Self::Renewed(_) => RENEWED,
             Self::Take(..) => TAKE,
+            Self::GiveUp { .. } => GIVE_UP,
+            Self::PutInReserve(..) => PUT_IN_RESERVE,
             Self::Unsupported => UNSUPPORTED,
         }
     }
@@ -211,7 +225,13 @@ impl TransferMessage {
                 out.extend_from_slice(&peer.to_bytes());
                 encode_offer(offer, out);
             }
-            Self::Put(cid, bytes) => {
+            Self::GiveUp { age_seconds, hashes } => {
+                out.put_u32(*age_seconds);
+                for hash in hashes {
+                    out.extend_from_slice(&hash.to_bytes());
+                }
+            }
+            Self::Put(cid, bytes) | Self::PutInReserve(cid, bytes) => {
                 out.extend_from_slice(&cid.to_bytes());
                 payload = bytes.clone();
             }
@@ -241,7 +261,9 @@ impl TransferMessage {
             HAVE => Self::Have(decode_hashes(&body)?),
             HOLDINGS => Self::Holdings(decode_holdings(&body)?),
             OFFER => Self::Offer(decode_offers(&body)?),
-            PUT => decode_put(body)?,
+            PUT => decode_put(body, Self::Put)?,
+            PUT_IN_RESERVE => decode_put(body, Self::PutInReserve)?,
+            GIVE_UP => decode_give_up(&body)?,
             KEPT => Self::Kept,
             SEND => Self::Send,
             NO_SPACE => Self::NoSpace,
@@ -348,12 +370,17 @@ fn decode_take(mut body: &[u8]) -> Result<TransferMessage, WireError> {
     Ok(TransferMessage::Take(source, decode_offer(offer)?))
 }
 
-fn decode_put(mut body: Bytes) -> Result<TransferMessage, WireError> {
+fn decode_give_up(mut body: &[u8]) -> Result<TransferMessage, WireError> {
+    let age_seconds = u32::from_be_bytes(take(&mut body)?);
+    Ok(TransferMessage::GiveUp { age_seconds, hashes: decode_hashes(body)? })
+}
+
+fn decode_put(mut body: Bytes, message: fn(Cid, Bytes) -> TransferMessage) -> Result<TransferMessage, WireError> {
     let mut rest = &body[..];
     let cid = take_cid(&mut rest)?;
     // The frame limit bounds the chunk's size.
     let payload = body.split_off(body.len() - rest.len());
-    Ok(TransferMessage::Put(cid, payload))
+    Ok(message(cid, payload))
 }
 
 /// Decodes a refusal reason, replacing control characters because users see it.

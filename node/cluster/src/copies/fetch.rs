@@ -251,9 +251,12 @@ impl FetchService {
         }
     }
 
-    /// Gives the service a cache, or none.
+    /// Gives the service a cache, or none. Peers can read from it too.
     #[must_use]
     pub fn with_read_cache(self, read_cache: Option<Arc<ReadCache>>) -> Self {
+        if let Some(cache) = &read_cache {
+            self.transfer.serve_cache(cache.clone());
+        }
         Self { read_cache, ..self }
     }
 
@@ -501,6 +504,8 @@ impl FetchPeers for FetchDeps {
         others.extend(self.providers().await);
         // More peers may have connected since the first lookup.
         others.extend(self.fetch.locate.sources(&hash, usize::MAX).await);
+        // Law 18: a light machine is in no ranking, and its pin, outbox or cache may have the last copy.
+        others.extend(self.fetch.locate.connected());
         others.retain(|peer| *peer != self.fetch.network.local());
         others
     }

@@ -9,8 +9,10 @@ mod checkpoint;
 mod coverage;
 mod histories;
 mod quotas;
+mod remains;
 mod spill;
 mod sums;
+mod waiting;
 
 use std::{
     sync::{
@@ -31,18 +33,20 @@ use p2p_protocol::{
         references::{RowChange, merge},
     },
 };
-use tokio::sync::{Notify, RwLock};
+use tokio::sync::{Notify, RwLock, mpsc};
 
 pub(crate) use self::histories::HistoryEpoch;
 use self::{
     checkpoint::CheckpointCache,
     coverage::{covered_name, covered_note},
     quotas::UploadQuotas,
+    remains::{PromiseCounts, THIS_MACHINE},
     sums::SumCache,
 };
 pub use self::{
     checkpoint::IndexerCheckpoint,
     sums::{RowFilter, RowSet},
+    waiting::{NeededChunks, NeededChunksReply},
 };
 
 /// Name of the note that holds the local clock: eight bytes, in seconds.
@@ -96,8 +100,11 @@ struct ReferenceTableState {
     checkpoint: CheckpointCache,
     /// Held while a note with an epoch is read and replaced.
     epochs: Mutex<()>,
-    /// The local time at which grace periods stand still, or `u64::MAX`.
-    frozen_at: AtomicU64,
+    /// The local time of the oldest write that is [`waiting`], or `u64::MAX`.
+    oldest_waiting: AtomicU64,
+    /// Asks what such writes need.
+    writer: Mutex<Option<mpsc::Sender<NeededChunksReply>>>,
+    promises: Mutex<PromiseCounts>,
     /// Held while references change, because a row and its notes are read before they are written.
     spill_lock: Mutex<()>,
     /// Whether it is known that no reference was dropped.
@@ -146,7 +153,9 @@ impl ReferenceTable {
             new_chunks,
             checkpoint,
             epochs: Mutex::default(),
-            frozen_at: AtomicU64::new(u64::MAX),
+            oldest_waiting: AtomicU64::new(u64::MAX),
+            writer: Mutex::default(),
+            promises: Mutex::default(),
             spill_lock: Mutex::default(),
             is_whole,
         };
@@ -157,17 +166,6 @@ impl ReferenceTable {
     pub fn local_time(&self) -> LocalTime {
         let (started, time) = self.inner.started;
         LocalTime(time.0 + running(now()).saturating_duration_since(started).as_secs())
-    }
-
-    /// Keeps every chunk whose grace period had not ended at `time`, until the next call. This protects acknowledged
-    /// writes that wait for their publication, however long that takes.
-    pub fn freeze_grace(&self, time: Option<LocalTime>) {
-        self.inner.frozen_at.store(time.map_or(u64::MAX, |time| time.0), Ordering::Release);
-    }
-
-    /// Returns whether acknowledged writes wait for their publication.
-    pub(crate) fn is_frozen(&self) -> bool {
-        self.inner.frozen_at.load(Ordering::Acquire) != u64::MAX
     }
 
     /// Returns whether the table exists.
@@ -181,6 +179,8 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the index cannot be read or written.
     pub fn rebuild(&self) -> Result<bool, StoreError> {
+        // The new rows will not say which chunks a version once had.
+        *self.promises() = PromiseCounts::default();
         let mut rebuild = self.inner.keys.rebuild()?;
         let (time, generation) = (self.local_time(), rebuild.generation());
         let mut after = None;
@@ -215,6 +215,7 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the store fails or is full.
     pub async fn put(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        self.make_room().await;
         self.put_hinted(chunk, false, PutTarget::Copies).await
     }
 
@@ -225,13 +226,20 @@ impl ReferenceTable {
         missing: bool,
         target: PutTarget,
     ) -> Result<PutOutcome, StoreError> {
+        if missing {
+            self.make_room().await;
+        }
         let _guard = self.inner.gc_lock.read().await;
         if !self.is_built() {
             return Ok(self.inner.store.put_with(chunk, TableChange::default(), missing, target).await?.0);
         }
         let entry = chunk.to_ref();
+        if missing {
+            self.promises().expect(&entry, self.local_time(), self.inner.grace);
+        }
         let (change, clock) = self.build_change(vec![self.renewal(&entry)], Vec::new());
         let (put, saved) = self.inner.store.put_with(chunk, change, missing, target).await?;
+        self.promises().promise(&entry.key(), THIS_MACHINE, put);
         self.after_change(clock, saved);
         if put == PutOutcome::New {
             self.inner.new_chunks.store(true, Ordering::Relaxed);
@@ -253,6 +261,9 @@ impl ReferenceTable {
         let _guard = self.inner.gc_lock.read().await;
         let held = hashes.iter().map(|hash| self.inner.store.lookup(hash)).collect::<Result<Vec<_>, _>>()?;
         let stored: Vec<_> = held.iter().flatten().collect();
+        for entry in &stored {
+            self.promises().promise(&entry.key(), THIS_MACHINE, PutOutcome::Existing);
+        }
         if self.is_built() {
             for batch in stored.chunks(MAX_EDITS) {
                 let edits = batch.iter().map(|entry| self.renewal(entry)).collect();
@@ -406,28 +417,56 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the index or the log cannot be read or written. Chunks already deleted stay deleted.
     pub async fn free(&self, entries: &[ChunkRef], grace: Duration) -> Result<u64, StoreError> {
-        // Publications of format 1 reference no chunks until they are published again.
-        if self.inner.store.record(p2p_node_store::format_1::CONVERTED)?.is_some() {
-            return Ok(0);
+        // A write that is missing from the answer began after this time, and so needs no chunk that had expired by then.
+        let time = self.local_time();
+        let mut needed = None;
+        if self.may_be_needed(entries, grace)? {
+            needed = self.needed_by_waiting().await;
         }
         // The lock blocks acknowledgements during the deletion.
         let _exclusive = self.inner.gc_lock.write().await;
-        let time = self.local_time().min(LocalTime(self.inner.frozen_at.load(Ordering::Acquire)));
-        let (mut to_delete, mut edits) = (Vec::new(), Vec::new());
+        let oldest_waiting = self.oldest_waiting();
+        let mut rows = Vec::new();
         for entry in entries {
-            let key = entry.key();
-            let Some(row) = self.row(&key)? else { continue };
-            if row.grace_ends(grace).is_some_and(|ends| ends <= time) {
-                to_delete.push(entry.cid.hash);
-                edits.push((key, TableEdit::Merge(merge, RowChange::DeleteIfEqual(row.to_bytes()).to_bytes().into())));
+            let Some(row) = self.row(&entry.key())? else { continue };
+            let Some(ends) = row.grace_ends(grace).filter(|ends| *ends <= time) else { continue };
+            let is_held = oldest_waiting.is_some_and(|oldest| oldest < ends)
+                && needed.as_ref().is_none_or(|needed| needed.contains(&entry.cid.hash));
+            if is_held {
+                // This plans another scan, which finds the chunk once the writes are published.
+                self.inner.new_chunks.store(true, Ordering::Relaxed);
+            } else {
+                rows.push(row);
             }
         }
-        let freed = to_delete.len() as u64;
-        self.inner.store.remove(to_delete).await?;
-        for batch in edits.chunks(MAX_EDITS) {
-            self.apply(batch.to_vec(), Vec::new())?;
+        Ok(self.delete_unreferenced(rows).await?.len() as u64)
+    }
+
+    /// Returns whether a write waits that began within the grace period of one of the `entries`.
+    fn may_be_needed(&self, entries: &[ChunkRef], grace: Duration) -> Result<bool, StoreError> {
+        let Some(oldest) = self.oldest_waiting() else { return Ok(false) };
+        for entry in entries {
+            if self.row(&entry.key())?.and_then(|row| row.grace_ends(grace)).is_some_and(|ends| oldest < ends) {
+                return Ok(true);
+            }
         }
-        Ok(freed)
+        Ok(false)
+    }
+
+    /// Deletes chunks with their rows, and returns them. The caller has read the rows under the exclusive `gc_lock`.
+    async fn delete_unreferenced(&self, rows: Vec<ReferenceRow>) -> Result<Vec<ChunkRef>, StoreError> {
+        // Publications of format 1 reference no chunks until they are published again.
+        if !self.is_built() || self.inner.store.record(p2p_node_store::format_1::CONVERTED)?.is_some() {
+            return Ok(Vec::new());
+        }
+        self.inner.store.remove(rows.iter().map(|row| row.entry.cid.hash).collect()).await?;
+        for batch in rows.chunks(MAX_EDITS) {
+            let edits: Vec<_> =
+                batch.iter().map(|row| edit(&row.entry, RowChange::DeleteIfEqual(row.to_bytes()))).collect();
+            self.promises().forget(edits.iter().map(|(key, _)| key));
+            self.apply(edits, Vec::new())?;
+        }
+        Ok(rows.iter().map(|row| row.entry).collect())
     }
 
     /// Evicts the `entries` that are published, not pinned, and accepted by `may_evict` (given the key and wanted

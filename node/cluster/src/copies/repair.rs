@@ -4,6 +4,7 @@
 //! indexer (`indexer_driver.rs`) reads manifests so that the rows match the catalogue. The repair loop (`driver.rs`)
 //! compares rows, store and peers. If the table is lost, it is rebuilt and both restart.
 
+mod arrivals;
 mod diff_cache;
 pub mod drain;
 mod driver;

@@ -6,10 +6,12 @@
 mod chain;
 #[cfg(test)]
 mod chain_tests;
+mod give_up;
 mod job;
 mod outbox;
 mod renew;
 mod renewal_queue;
+mod reserve;
 #[cfg(test)]
 mod tests;
 
@@ -331,11 +333,13 @@ impl ReplicateService {
     #[boxed]
     pub async fn begin_renewal(&self, wanted: u8) -> ReplicationJob {
         self.shared.locate.discovered().await;
-        ReplicationJob::new(
+        let job = ReplicationJob::new(
             self.shared.clone(),
             ReplicationOptions { wanted, wait: None, local: false },
             LocalCopies::Assigned,
-        )
+        );
+        // Its chunks belong to a version, even if their holders do not know that yet.
+        job.never_giving_up()
     }
 
     /// Returns the number of copies that adds are currently sending.

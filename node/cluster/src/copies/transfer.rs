@@ -18,7 +18,7 @@ mod want_batch;
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -45,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::session::OfferReply;
 use self::{presence::LocalPresence, serve::TransferBudget, session::TransferSession, stream::TransferTraffic};
-use super::{references::ReferenceTable, throttle::BackgroundThrottle};
+use super::{fetch::ReadCache, references::ReferenceTable, throttle::BackgroundThrottle};
 
 /// Bytes per permit of the semaphores that limit chunks in flight.
 pub(crate) const UNIT_BYTES: u64 = 1024;
@@ -135,6 +135,8 @@ struct TransferInner {
     store: Store,
     /// Records when each chunk was acknowledged.
     references: ReferenceTable,
+    /// Answers wants that the store cannot. It is in no holdings, because it is no copy to count on.
+    read_cache: OnceLock<Arc<ReadCache>>,
     protocol: ProtocolNames,
     storing: bool,
     presence: Mutex<LocalPresence>,
@@ -335,6 +337,7 @@ impl TransferService {
             network,
             store,
             references,
+            read_cache: OnceLock::new(),
             protocol,
             storing,
             presence: Mutex::default(),
@@ -429,6 +432,28 @@ impl TransferService {
     /// Uploads a chunk without an offer and waits until the peer has synced it. Cancel-safe.
     pub async fn put(&self, peer: PeerId, chunk: Chunk) -> Result<(), TransferError> {
         self.scaled_session(peer).await?.put(chunk).await
+    }
+
+    /// Like [`put`](Self::put), into the space that the peer keeps for removals.
+    pub(crate) async fn put_in_reserve(&self, peer: PeerId, chunk: Chunk) -> Result<(), TransferError> {
+        self.shared.session(peer).await?.put_in_reserve(chunk).await
+    }
+
+    /// Hands back one acknowledgement of each chunk, the oldest of which has this `age`. It must not be repeated after
+    /// an error, or it could take the acknowledgement of another write.
+    pub(crate) async fn give_up(&self, peer: PeerId, hashes: &[Multihash], age: Duration) -> Result<(), TransferError> {
+        let session = self.shared.session(peer).await?;
+        let age_seconds = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
+        for batch in hashes.chunks(MAX_RENEWALS) {
+            let greeting = session.give_up(batch.to_vec(), age_seconds).await?;
+            self.shared.on_greeting(peer, greeting).await;
+        }
+        Ok(())
+    }
+
+    /// Lets peers read from `cache`. Only the first call has an effect.
+    pub(crate) fn serve_cache(&self, cache: Arc<ReadCache>) {
+        self.shared.read_cache.get_or_init(|| cache);
     }
 
     /// Returns the measured properties of the link to `peer`.

@@ -1,6 +1,8 @@
 //! The chunks that one read step of an add produces.
 
-use p2p_protocol::{Chunk, ChunkRef};
+use std::collections::HashSet;
+
+use p2p_protocol::{Chunk, ChunkRef, Cid};
 
 use super::chunk_set::IngestMarker;
 
@@ -22,6 +24,8 @@ pub(super) struct BatchPosition {
 #[derive(Debug, Default)]
 pub(super) struct IngestBatch {
     pub(super) chunks: Vec<Chunk>,
+    /// Those that describe directories. An encrypted chunk does not show that.
+    pub(super) nodes: HashSet<Cid>,
     /// Payload bytes of the chunks that were pushed.
     pub(super) chunk_bytes: usize,
     /// Every chunk in order, including discarded and [unsent](super::scan) ones, which are not in `chunks`.
@@ -39,6 +43,11 @@ impl IngestBatch {
         self.chunks.push(chunk);
     }
 
+    pub(super) fn push_node(&mut self, chunk: Chunk) {
+        self.nodes.insert(*chunk.cid());
+        self.push(chunk);
+    }
+
     pub(super) fn position(&self) -> BatchPosition {
         BatchPosition { chunks: self.chunks.len(), marks: self.marks.len() }
     }
@@ -54,6 +63,7 @@ impl IngestBatch {
         self.chunk_bytes += other.chunk_bytes;
         self.bytes += other.bytes;
         self.chunks.extend(other.chunks);
+        self.nodes.extend(other.nodes);
         self.seen.extend(other.seen);
         self.marks.extend(other.marks.into_iter().map(|(at, mark)| (before + at, mark)));
     }

@@ -116,6 +116,8 @@ impl IngestService {
         }
         tree.guide = Some(guide);
         let (reader, job) = (FallbackReader::new(tree, previous), self.replicate.begin(replication).await);
+        // Whether the folder has shrunk is known only after the walk. New files fail it all the same.
+        job.allow_reserve();
         let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
         let read = submit_content(reader, &job, IngestChunkSet::unused(), context, progress, &self.blocking).await?;
         let report = job.finish().await.map_err(|why| store_error(shown, &why))?;

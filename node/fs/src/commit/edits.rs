@@ -42,6 +42,12 @@ pub(crate) struct QueuedEdits {
     reply: oneshot::Sender<Result<Receipt>>,
 }
 
+impl QueuedEdits {
+    pub(crate) fn edits(&self) -> impl Iterator<Item = &TreeEdit> {
+        self.groups.iter().flatten()
+    }
+}
+
 impl Volume {
     /// Applies a command's `groups` in order, each wholly or not at all, and publishes one version of them and of
     /// concurrent commands. Once they have left the queue, that completes even if the caller is cancelled.

@@ -94,6 +94,9 @@ impl Fs {
         let (empty, disk) = (DistinctChunks::new(&self.deps.scratch), (&*self.deps.scratch, &self.deps.blocking));
         let is_lost = |why: &FsError, uses: i64| uses < 0 && self.is_lost(why);
         let (difference, growth) = add_difference(nodes, roots, empty, disk, is_lost).await?;
+        if growth < 0 || self.has_waiting_removal(&nodes.name).await {
+            job.allow_reserve();
+        }
         let (difference, mut gained) = self.on_disk(difference, DistinctChunks::snapshot).await?;
         loop {
             let mut batch;
@@ -193,7 +196,7 @@ async fn edit_manifest(
 }
 
 pub(crate) async fn submit_all(chunks: Vec<Chunk>, job: &ReplicationJob) -> Result<()> {
-    try_join_all(chunks.into_iter().map(|chunk| job.submit(chunk))).await?;
+    try_join_all(chunks.into_iter().map(|chunk| job.submit_node(chunk))).await?;
     Ok(())
 }
 

@@ -171,6 +171,10 @@ impl Services {
         let scratch = ingest::scratch(data_dir);
         let references = ReferenceTable::open_with(store.clone(), replication.grace)?;
         protect_unpublished(&store, &references)?;
+        let is_private = keyring.as_ref().is_some_and(|keys| keys.current().is_private());
+        if is_private {
+            references.trust_members();
+        }
         let tasks = workers.group();
         let transfer =
             TransferService::start(network.clone(), store.clone(), references.clone(), network_name, storing, &tasks)
@@ -191,7 +195,7 @@ impl Services {
             let opened = ReadCache::open(data_dir.join("cache"), cache_bytes, store.clone(), workers.group()).await;
             cache = Some(opened.map_err(StoreError::from)?);
         }
-        replicate.start_outbox(cache.clone(), keyring.as_ref().is_some_and(|keys| keys.current().is_private()));
+        replicate.start_outbox(cache.clone(), is_private);
         let fetch =
             FetchService::new(network.clone(), store.clone(), locate.clone(), transfer.clone(), workers.group())
                 .with_read_cache(cache);

@@ -58,6 +58,8 @@ pub enum IndexerInput {
         /// Its listing, if known.
         source: Option<IndexerSource>,
     },
+    /// A peer has connected that may have the manifests which could not be read.
+    SourceArrived,
     /// A replay of all live publications starts.
     ReplayStart,
     /// The replay is complete. Publications not reported since [`ReplayStart`](Self::ReplayStart) are no longer live.

@@ -86,6 +86,11 @@ fn golden_vectors() {
         (TransferMessage::Send, "330000000700000000".into()),
         (TransferMessage::NoSpace, "340000000700000000".into()),
         (TransferMessage::Refused("no".into()), "3500000007000000026e6f".into()),
+        (
+            TransferMessage::GiveUp { age_seconds: 5, hashes: vec![cid.hash] },
+            format!("39000000070000002600000005{hash}"),
+        ),
+        (TransferMessage::PutInReserve(cid, Bytes::new()), format!("3a00000007000000240155{hash}")),
         (TransferMessage::Renew(vec![cid.hash, root.hash]), format!("360000000700000044{hash}{empty}")),
         (TransferMessage::Renewed(vec![true, false]), "3700000007000000020100".into()),
         (
@@ -124,6 +129,7 @@ fn every_kind_has_a_limit_that_its_longest_message_meets() {
         TransferMessage::Offer(vec![ChunkRef { cid, length: 0 }; MAX_OFFERS]),
         TransferMessage::Holdings(vec![None; MAX_HAVES]),
         TransferMessage::Renew(vec![cid.hash; MAX_RENEWALS]),
+        TransferMessage::GiveUp { age_seconds: 0, hashes: vec![cid.hash; MAX_RENEWALS] },
         TransferMessage::Renewed(vec![true; MAX_RENEWALS]),
         TransferMessage::Take(peer(2), ChunkRef { cid, length: 1 }),
     ] {

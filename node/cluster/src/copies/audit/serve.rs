@@ -171,6 +171,8 @@ async fn handle_prove(
     budget: &AuditBudget,
     node: &Mutex<TokenBucket>,
 ) -> Result<Vec<Option<[u8; PROOF_BYTES]>>, SessionError> {
+    // The auditor may evict its own copy on a proof.
+    shared.references.keep_whole_grace(hashes).await;
     let (mut proofs, mut bytes) = (Vec::new(), 0);
     for hash in hashes {
         let length = shared.store.lookup(hash)?.map(|entry| entry.length);

@@ -18,7 +18,7 @@ use p2p_node_util::{
     boxed, lock,
     worker::TaskGroup,
 };
-use p2p_protocol::{Chunk, Cid, MAX_CHUNK_BYTES};
+use p2p_protocol::{Chunk, Cid, Codec, MAX_CHUNK_BYTES, Multihash};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 /// The file with the limit that a mount has set, in decimal bytes.
@@ -147,9 +147,16 @@ impl ReadCache {
         self.on_disk(|cache| cache.shrink_to(0)).await.map_or(0, |()| bytes)
     }
 
+    /// Returns the CID under which a chunk is cached, if it is.
+    pub(crate) fn find(&self, hash: Multihash) -> Option<Cid> {
+        let contents = lock(&self.contents);
+        let cids = [Codec::Raw, Codec::DagPb].map(|codec| Cid { codec, hash });
+        cids.into_iter().find(|cid| contents.files.contains_key(cid) || contents.waiting.contains_key(cid))
+    }
+
     /// Boxed, like `insert`, so that the futures of readers without a cache stay small.
     #[boxed]
-    pub(super) async fn get(self: Arc<Self>, cid: Cid) -> Option<Chunk> {
+    pub(crate) async fn get(self: Arc<Self>, cid: Cid) -> Option<Chunk> {
         if let Some(chunk) = lock(&self.contents).waiting.get(&cid) {
             return Some(chunk.clone());
         }

@@ -6,6 +6,8 @@
 //!
 //! Identities cost nothing, so all new peers share one quota. Each established peer has its own, which an attacker with
 //! many identities cannot use up.
+//!
+//! The members of a private network have no quota (law 17). Each of them could as well fill the store by publishing.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -57,6 +59,8 @@ struct QuotaUsage {
     established_at: HashMap<UploaderId, Instant>,
     /// Peers that were established in an earlier run.
     restored: HashSet<UploaderId>,
+    /// Whether every peer has proved that it knows the key of a private network.
+    are_all_members: bool,
 }
 
 impl QuotaUsage {
@@ -74,7 +78,9 @@ impl QuotaUsage {
     }
 
     fn is_established(&self, uploader: &UploaderId, at: Instant) -> bool {
-        self.restored.contains(uploader) || self.established_at.get(uploader).is_some_and(|from| *from <= at)
+        self.are_all_members
+            || self.restored.contains(uploader)
+            || self.established_at.get(uploader).is_some_and(|from| *from <= at)
     }
 
     /// Returns how many more bytes `uploader` may upload, given `free` bytes in the store.
@@ -182,6 +188,18 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the quota or the store is full, or the store fails.
     pub async fn put_from(&self, peer: &PeerId, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        self.put_from_into(peer, chunk, PutTarget::Copies).await
+    }
+
+    /// Like [`put_from`](Self::put_from). Only a member may choose the `target`.
+    pub(crate) async fn put_from_into(
+        &self,
+        peer: &PeerId,
+        chunk: Chunk,
+        target: PutTarget,
+    ) -> Result<PutOutcome, StoreError> {
+        let target = if self.are_all_members() { target } else { PutTarget::Copies };
+        self.make_room().await;
         let _guard = self.inner.gc_lock.read().await;
         if !self.is_built() {
             return self.inner.store.put(chunk).await;
@@ -190,6 +208,9 @@ impl ReferenceTable {
         let entry = chunk.to_ref();
         // Both decide the charge. An offer's lookups cannot be reused, because they were made without the lock.
         let (row, stored) = (self.row(&entry.key())?, self.inner.store.lookup(&entry.cid.hash)?.is_some());
+        if !stored && row.is_none() {
+            self.promises().expect(&entry, self.local_time(), self.inner.grace);
+        }
         let (change, charge) = if row.as_ref().is_some_and(ReferenceRow::is_referenced) {
             (RowChange::Renew(entry, self.local_time()), None)
         } else {
@@ -204,7 +225,8 @@ impl ReferenceTable {
             )
         };
         let (change, clock) = self.build_change(vec![edit(&entry, change)], Vec::new());
-        let (put, made) = self.inner.store.put_with(chunk, change, !stored, PutTarget::Copies).await?;
+        let (put, made) = self.inner.store.put_with(chunk, change, !stored, target).await?;
+        self.promises().promise(&entry.key(), uploader, put);
         self.after_change(clock, made);
         // If a concurrent put stored the chunk first, that put accounts for it.
         if let Some(charge) = charge.filter(|_| put == PutOutcome::New || stored) {
@@ -249,6 +271,7 @@ impl ReferenceTable {
                 }
             }
             edits.push(edit(&entry, RowChange::RenewFor(entry, uploader, now)));
+            self.promises().promise(&entry.key(), uploader, PutOutcome::Existing);
             renewed.push(true);
         }
         if made {
@@ -259,6 +282,15 @@ impl ReferenceTable {
         }
         charges.into_iter().for_each(QuotaCharge::commit);
         Ok(renewed)
+    }
+
+    /// Says that the network is private, so that no peer is a stranger.
+    pub fn trust_members(&self) {
+        self.inner.quotas.usage().are_all_members = true;
+    }
+
+    fn are_all_members(&self) -> bool {
+        self.inner.quotas.usage().are_all_members
     }
 
     /// Sets the time from which each storing peer counts as established. Peers restored from earlier runs are
@@ -273,7 +305,7 @@ impl ReferenceTable {
             peers.into_iter().take(MAX_ESTABLISHED).map(|peer| UploaderId::from(&peer)).collect();
     }
 
-    /// Returns whether `peer` is a long-standing storing peer.
+    /// Returns whether `peer` is a long-standing storing peer, or a member of a private network.
     pub fn is_established(&self, peer: &PeerId) -> bool {
         self.inner.quotas.usage().is_established(&UploaderId::from(peer), now())
     }
@@ -284,8 +316,12 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the index cannot be read.
     pub async fn space_for(&self, peer: &PeerId, hash: &Multihash) -> Result<u64, StoreError> {
+        self.make_room().await;
         let free = || self.inner.store.usage().free_bytes;
-        if !self.is_built() || self.row(&Key::from(hash))?.is_some_and(|row| row.is_referenced()) {
+        if !self.is_built()
+            || self.are_all_members()
+            || self.row(&Key::from(hash))?.is_some_and(|row| row.is_referenced())
+        {
             return Ok(free());
         }
         let uploader = UploaderId::from(peer);
@@ -304,6 +340,9 @@ impl ReferenceTable {
         length: u32,
         stored: ChargeState,
     ) -> Result<QuotaCharge<'_>, StoreError> {
+        if self.are_all_members() {
+            return Ok(QuotaCharge { quotas: &self.inner.quotas, taken: None, before: None });
+        }
         self.count_earlier_usage().await?;
         let charge = || self.inner.quotas.try_charge(uploader, length, stored, self.inner.store.usage().free_bytes);
         let mut charged = charge();

@@ -31,6 +31,7 @@ impl ReferenceTable {
     /// Applies at most [`MAX_EDITS`] changes in order. Most need only the row, and share one write. Blocks.
     pub(super) fn apply_changes(&self, changes: &[(Key, RowChange)]) -> Result<(), StoreError> {
         let _alone = lock(&self.inner.spill_lock);
+        self.promises().forget(changes.iter().map(|(key, _)| key));
         let (mut left, mut deleted) = (Vec::new(), Vec::new());
         let edits = changes.iter().map(|(key, change)| row_edit(*key, change)).collect();
         self.apply_observed(edits, Vec::new(), |at, before, after| match after {

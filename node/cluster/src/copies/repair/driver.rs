@@ -34,7 +34,7 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-use super::{RepairDeps, RepairHealth, query::RepairQuery};
+use super::{RepairDeps, RepairHealth, arrivals::PeerArrivals, query::RepairQuery};
 use crate::{copies::audit::ViewSnapshot, names::catch_up::CompletedCatchUp};
 
 /// Interval at which the local clock is saved.
@@ -67,6 +67,7 @@ pub(super) struct RepairDriver<'a> {
     reserved: Arc<AtomicU64>,
     /// Bytes fetched by repair since the node started.
     repaired: Arc<AtomicU64>,
+    arrivals: PeerArrivals,
     clock_timer: Interval,
     poll_timer: Interval,
     /// The first discovery round, while it runs. This node's rank is unknown until it ends.
@@ -119,6 +120,7 @@ impl<'a> RepairDriver<'a> {
             running: FuturesUnordered::new(),
             reserved: Arc::default(),
             repaired: Arc::new(AtomicU64::new(repaired)),
+            arrivals: PeerArrivals::new(),
             clock_timer,
             poll_timer,
             discovering: Some(discovering),
@@ -265,6 +267,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                     // The pending inputs reach the state machine before the results of these outputs.
                     std::mem::take(&mut self.deferred).into_iter().for_each(|output| self.execute(output));
                 }
+                () = self.arrivals.next(&self.deps) => return Some(RepairInput::SourceArrived),
                 _ = self.clock_timer.tick() => self.save_clock(),
                 _ = self.poll_timer.tick() => self.poll_store(),
             }
@@ -399,8 +402,7 @@ async fn pull(
     let row = deps.references.row(&key).ok().flatten();
     if found.is_none() {
         let copies = row.as_ref().map_or(0, ReferenceRow::copies);
-        // A light machine is in no ranking, and its pin may hold the only copy of what it wrote offline.
-        let job = deps.fetch.begin(entry.cid, deps.locate.connected(), copies.max(1));
+        let job = deps.fetch.begin(entry.cid, Vec::new(), copies.max(1));
         found = job.entry_chunk(entry).await.ok();
     }
     let Some(chunk) = found else { return Some(RepairInput::Pulled(key, PullOutcome::Failed)) };

@@ -48,7 +48,8 @@ impl RepairService {
         self.settings.grace
     }
 
-    /// Deletes unreferenced chunks whose grace period has expired. Cancel-safe: deleted chunks stay deleted.
+    /// Deletes unreferenced chunks whose grace period has expired, and the remains of failed writes. Cancel-safe:
+    /// deleted chunks stay deleted.
     ///
     /// # Errors
     /// Fails if the store fails or the table is being rebuilt.
@@ -56,7 +57,8 @@ impl RepairService {
     pub async fn collect_garbage(&self, progress: &watch::Sender<JobProgress>) -> Result<GcOutcome, RepairError> {
         let (deps, grace) = (&self.deps, self.settings.grace);
         let barrier = self.barrier().await?;
-        let mut collected = GcOutcome::default();
+        let remains = deps.references.free_remains().await?;
+        let mut collected = GcOutcome { chunks: remains.chunks, bytes: remains.bytes, ..GcOutcome::default() };
         let (mut checked, mut next) = (0, Some(KeyRange::ALL));
         while let Some(range) = next {
             let RowPage { rows, rest } = deps.rows(range).await?;
@@ -82,7 +84,7 @@ impl RepairService {
                 deps.references.free(&entries, grace).await?;
                 for entry in &entries {
                     if deps.references.holds(entry)? {
-                        // The chunk was acknowledged or referenced since the scan.
+                        // The chunk was acknowledged or referenced since the scan, or a waiting write needs it.
                         collected.kept += 1;
                     } else {
                         collected.chunks += 1;

@@ -34,6 +34,7 @@ use tokio::{
 
 use super::{
     RepairDeps,
+    arrivals::PeerArrivals,
     diff_cache::DiffCache,
     index_job::{IndexMode, IndexerJob, InlineJob, TouchedKeys},
     index_source::{index_source, is_still_live, reference_id},
@@ -80,6 +81,7 @@ pub(super) struct IndexerDriver {
     repair_tx: mpsc::Sender<replication::RepairInput>,
     receivers: IndexerReceivers,
     inputs: VecDeque<IndexerInput>,
+    arrivals: PeerArrivals,
     pins: PinTracker,
     /// Publications that are re-indexed only to verify their rows.
     verifying: BTreeSet<u64>,
@@ -146,6 +148,7 @@ impl IndexerDriver {
             repair_tx,
             receivers,
             inputs: VecDeque::new(),
+            arrivals: PeerArrivals::new(),
             pins: PinTracker::default(),
             verifying: BTreeSet::new(),
             replay: None,
@@ -506,6 +509,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                     self.drifted |= matches!(&input, IndexerInput::Stale(stale) if stale.len() >= table_check::MAX_STALE);
                     return Some(input);
                 },
+                () = self.arrivals.next(&self.deps), if replayed => return Some(IndexerInput::SourceArrived),
                 () = &mut self.sweeper, if replayed => return None,
                 result = batch_done(&mut self.batch), if replayed => {
                     self.batch = None;

@@ -1,7 +1,7 @@
 //! Replicates the chunks of one add: stores them locally, sends them to their replica sets and counts acknowledgements.
 //!
 //! This node stores each chunk even outside its replica set, to serve reads before the copies exist. If the job is
-//! dropped unfinished, nothing is published and its chunks are deleted after the grace period. A long add renews its
+//! dropped unfinished, nothing is published and it gives its chunks up (`give_up.rs`). A long add renews its
 //! chunks (`renew.rs`), so that the first do not expire before it ends.
 
 use std::{
@@ -28,12 +28,13 @@ use p2p_protocol::{
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
-    time::Instant,
+    time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
     HEDGE_DELAY, ReplicateInner, ReplicationOptions, ReplicationReport,
+    give_up::ReceivedPromises,
     renew::{CONCURRENT_RESENDS, Renewer, ResendCounts},
     renewal_queue::RenewalQueue,
 };
@@ -45,6 +46,8 @@ const JOB_UNITS: usize = 32 * 1024;
 const MIN_UNITS: u32 = 16;
 /// Recent hashes kept to skip duplicate chunks (3 MiB). An older duplicate costs an offer.
 const DEDUP_WINDOW: usize = 65_536;
+/// How long a job that has run out of room waits for its chunks in flight: [`JOB_UNITS`] at 10 Mbit/s.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The chunks of a job that this node stores itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,6 +67,9 @@ pub struct ReplicationJob {
     /// The start on the running clock, and on the wall clock, which also counts a suspend.
     pub(super) began: (Instant, SystemTime),
     finished: bool,
+    /// Whether it gives its chunks up if it ends unfinished.
+    gives_up: bool,
+    has_reserve: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -77,6 +83,7 @@ pub(super) struct ReplicationJobState {
     began_locally: LocalTime,
     /// Chunks to renew if the add takes long.
     pub(super) renewal_queue: RenewalQueue,
+    pub(super) promises: ReceivedPromises,
     /// Locked for the duration of a renewal round.
     pub(super) renewer: tokio::sync::Mutex<Renewer>,
     /// Counts under-replicated chunks that are being resent alongside the renewals.
@@ -162,7 +169,11 @@ impl ReplicationJobState {
                 self.is_all_here.store(false, Ordering::Release);
                 Ok(false)
             }
-            stored => stored.map(|_| true),
+            Err(error) => Err(error),
+            Ok(_) => {
+                self.note_promise(self.shared.locate.local(), chunk.to_ref()).await;
+                Ok(true)
+            }
         }
     }
 
@@ -176,8 +187,12 @@ impl ReplicationJobState {
     }
 
     /// Stores a chunk that no peer took. On a light machine it then waits in the outbox.
-    async fn put_as_last_copy(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
-        let mut stored = self.shared.references.put(chunk).await;
+    async fn put_as_last_copy(&self, chunk: Chunk, missing: bool) -> Result<PutOutcome, StoreError> {
+        let entry = chunk.to_ref();
+        let mut stored = self.shared.references.put_hinted(chunk, missing, PutTarget::Copies).await;
+        if stored.is_ok() {
+            self.note_promise(self.shared.locate.local(), entry).await;
+        }
         if let Err(StoreError::NoSpace { reason, .. }) = &mut stored {
             match self.shared.locate.reachable() {
                 0 if self.shared.takes_copies() => {}
@@ -196,6 +211,7 @@ impl ReplicationJobState {
         self: Arc<Self>,
         chunk: Chunk,
         missing: bool,
+        last_resort: PutTarget,
         permits: (OwnedSemaphorePermit, OwnedSemaphorePermit),
         pending: PendingChunkGuard,
     ) {
@@ -204,7 +220,7 @@ impl ReplicationJobState {
             // Cancellation is checked first, so that an aborted job starts no new work.
             biased;
             () = aborted.cancelled() => {}
-            placed = self.replicate_chunk(chunk, missing, pending) => if let Err(error) = placed {
+            placed = self.replicate_chunk(chunk, missing, last_resort, pending) => if let Err(error) = placed {
                 self.progress().failed.get_or_insert(error);
             },
         }
@@ -215,6 +231,7 @@ impl ReplicationJobState {
         self: &Arc<Self>,
         chunk: Chunk,
         missing: bool,
+        last_resort: PutTarget,
         pending: PendingChunkGuard,
     ) -> Result<(), StoreError> {
         let (shared, wanted, hash) = (&self.shared, self.options.wanted, chunk.cid().hash);
@@ -257,13 +274,17 @@ impl ReplicationJobState {
             }
         })
         .await;
-        if !is_here && plan.copies() == 0 {
-            self.put_as_last_copy(chunk).await.inspect_err(|error| {
+        let mut copies = plan.copies();
+        if !is_here && copies == 0 && last_resort == PutTarget::Reserve {
+            copies = self.store_in_reserves(&chunk, missing).await;
+        }
+        if !is_here && copies == 0 {
+            self.put_as_last_copy(chunk, missing).await.inspect_err(|error| {
                 self.progress().failed.get_or_insert(error.clone());
             })?;
         }
         if let Some(pending) = pending {
-            pending.complete(plan.copies());
+            pending.complete(copies);
         }
         Ok(())
     }
@@ -301,7 +322,12 @@ impl ReplicationJobState {
             for (peer, position) in shared.build_chain(asked) {
                 let (chunk, (timeout_tx, timeout_rx)) = (chunk.clone(), watch::channel(Some(HEDGE_DELAY)));
                 uploads.push(async move {
-                    (peer, shared.store_on_peer(peer, (chunk, may_exist), position, timeout_tx).await)
+                    let entry = chunk.to_ref();
+                    let answer = shared.store_on_peer(peer, (chunk, may_exist), position, timeout_tx).await;
+                    if answer.is_ok() {
+                        self.note_promise(peer, entry).await;
+                    }
+                    (peer, answer)
                 });
                 idle_timers.push(async move {
                     shared.wait_until_idle(peer, Duration::MAX, timeout_rx).await;
@@ -355,6 +381,7 @@ impl ReplicationJob {
             is_all_here: AtomicBool::new(local_copies != LocalCopies::Assigned),
             began_locally,
             renewal_queue,
+            promises: ReceivedPromises::default(),
             renewer: tokio::sync::Mutex::default(),
             resends: watch::Sender::new(ResendCounts::default()),
             resend_permits: Semaphore::new(CONCURRENT_RESENDS),
@@ -367,13 +394,39 @@ impl ReplicationJob {
         };
         let state = Arc::new(state);
         drop(state.shared.workers.task(state.clone().run_renewals()));
-        Self { state, began: (Instant::now(), SystemTime::now()), finished: false }
+        Self {
+            state,
+            began: (Instant::now(), SystemTime::now()),
+            finished: false,
+            gives_up: true,
+            has_reserve: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn never_giving_up(mut self) -> Self {
+        self.gives_up = false;
+        self
+    }
+
+    /// Says that the write may be a removal, whose [nodes](Self::submit_node) are stored even if all machines are full.
+    pub fn allow_reserve(&self) {
+        self.has_reserve.store(true, Ordering::Relaxed);
     }
 
     /// Queues a chunk for local storage and replication, and returns whether it is new to this node. A store error
     /// surfaces in a later call, at the latest in [`finish`](Self::finish). Waits while too many bytes are in flight.
     /// Cancel-safe: nothing starts until it returns.
     pub async fn submit(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        self.submit_with(chunk, PutTarget::Copies).await
+    }
+
+    /// Like [`submit`](Self::submit), for a chunk without file content, such as a directory or a part of a manifest.
+    pub async fn submit_node(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+        let last_resort = if self.has_reserve.load(Ordering::Relaxed) { PutTarget::Reserve } else { PutTarget::Copies };
+        self.submit_with(chunk, last_resort).await
+    }
+
+    async fn submit_with(&self, chunk: Chunk, last_resort: PutTarget) -> Result<PutOutcome, StoreError> {
         let state = &self.state;
         state.shared.transfer.throttle().record_activity();
         let units = u32::try_from((chunk.len() as u64).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
@@ -394,7 +447,13 @@ impl ReplicationJob {
             }
         }
         // The chunk is counted before its task runs, because `finish` may check first.
-        drop(state.shared.workers.task(state.clone().run(chunk, missing, (own, all), PendingChunkGuard::new(state))));
+        drop(state.shared.workers.task(state.clone().run(
+            chunk,
+            missing,
+            last_resort,
+            (own, all),
+            PendingChunkGuard::new(state),
+        )));
         Ok(if missing { PutOutcome::New } else { PutOutcome::Existing })
     }
 
@@ -472,8 +531,22 @@ impl Drop for ReplicationJob {
         }
         shared.outbox.wake();
         self.state.ended.cancel();
-        if !self.finished {
+        if self.finished {
+            return;
+        }
+        // A chunk in flight may still be stored, and can be given up only once it is acknowledged.
+        let settles = self.gives_up && matches!(self.state.failed(), Some(StoreError::NoSpace { .. }));
+        if !settles {
             self.state.aborted.cancel();
+        }
+        if self.gives_up {
+            let state = self.state.clone();
+            let began = self.began;
+            drop(shared.workers.task(async move {
+                let _too_slow = timeout(SETTLE_TIMEOUT, state.units.acquire_many(JOB_UNITS as u32)).await;
+                state.aborted.cancel();
+                state.give_up(began).await;
+            }));
         }
     }
 }

@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{ReplicateInner, ReplicateService, renew::CONCURRENT_RESENDS};
-use crate::copies::fetch::ReadCache;
+use crate::copies::{fetch::ReadCache, references::NeededChunks};
 
 /// Bounds of the pause between two passes. It doubles while nothing is written and nothing leaves.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
@@ -31,8 +31,10 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// A pass that frees nothing, as over large pins, is followed by a rest this many times as long, up to a limit.
 const IDLE_FACTOR: u32 = 100;
 const MAX_IDLE: Duration = Duration::from_secs(600);
-/// Seconds that a writer has between the end of its job and the record that freezes the grace periods.
+/// Seconds that a writer has between the end of its job and the record of its waiting write.
 const HANDOVER_SECONDS: u64 = 2;
+/// A write that has waited this long is asked what it needs, so that the other chunks can leave.
+const LONG_WAIT: Duration = Duration::from_secs(60);
 /// Chunks listed and evicted per step.
 const PAGE: usize = 1024;
 
@@ -103,13 +105,19 @@ impl Outbox {
         shared.locate.discovered().await;
         while !shared.takes_copies() || self.surplus() > 0 {
             sleep(MIN_PAUSE).await;
-            // The jobs are read first, because a write passes from its job to the frozen grace periods.
+            // The jobs are read first, because a write passes from its job to the waiting writes.
             let oldest = shared.outbox.oldest(shared.references.local_time());
-            if !shared.references.is_frozen() {
-                settled = oldest;
+            let mut needed = None;
+            match shared.references.oldest_waiting() {
+                None => settled = oldest,
+                Some(since) if since.plus(LONG_WAIT) < oldest && shared.locate.reachable() > 0 => {
+                    needed = shared.references.needed_by_waiting().await
+                }
+                Some(_) => {}
             }
+            let before = if needed.is_some() { oldest } else { settled };
             let began = Instant::now();
-            let evicted = self.evict_published(settled).await.unwrap_or_else(|error| {
+            let evicted = self.evict_published(before, &needed.unwrap_or_default()).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot empty the outbox");
                 0
             });
@@ -125,11 +133,16 @@ impl Outbox {
         }
     }
 
-    /// Evicts the published chunks that were last written before `settled`, and returns their number. A later chunk may
-    /// belong to a write that still waits, even if another name has published it.
-    async fn evict_published(&self, settled: LocalTime) -> Result<u64, StoreError> {
+    /// Evicts the published chunks that were last written before `settled` and are not `needed`, and returns their
+    /// number. A later chunk may belong to a write that still waits, even if another name has published it.
+    async fn evict_published(&self, settled: LocalTime, needed: &NeededChunks) -> Result<u64, StoreError> {
         let ReplicateInner { references, locate, store, .. } = &*self.shared;
-        let is_due = |row: &ReferenceRow| row.is_published() && !row.is_pinned() && row.renewed_at() < settled;
+        let is_due = |row: &ReferenceRow| {
+            row.is_published()
+                && !row.is_pinned()
+                && row.renewed_at() < settled
+                && !needed.contains(&row.entry.cid.hash)
+        };
         let due_row = |key: &Key| references.row(key).ok().flatten().filter(is_due);
         let (mut after, mut evicted) = (None, 0);
         while locate.reachable() > 0 {

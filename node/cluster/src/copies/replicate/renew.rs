@@ -297,6 +297,7 @@ impl ReplicationJobState {
             ranked.push((peers, known));
         }
         let renewed = renewer.ask(&shared.transfer, by_peer, timeout).await;
+        self.note_renewals(entries, &here, &renewed).await;
         let late = renewer.late();
         let mut progress = self.progress();
         late.iter()
@@ -321,6 +322,30 @@ impl ReplicationJobState {
             None
         });
         Ok(short.collect())
+    }
+
+    /// Lists the acknowledgements that a renewal of `entries` has got `here` and from the peers.
+    async fn note_renewals(
+        &self,
+        entries: &[ChunkRef],
+        here: &[bool],
+        renewed: &BTreeMap<PeerId, BTreeSet<Multihash>>,
+    ) {
+        // A peer's answer is a set, which cannot tell whether it has renewed a repeated chunk twice.
+        let mut seen = BTreeSet::new();
+        for (entry, is_here) in entries.iter().zip(here) {
+            if !seen.insert(entry.cid.hash) {
+                continue;
+            }
+            if *is_here {
+                self.note_promise(self.shared.locate.local(), *entry).await;
+            }
+            for (peer, hashes) in renewed {
+                if hashes.contains(&entry.cid.hash) {
+                    self.note_promise(*peer, *entry).await;
+                }
+            }
+        }
     }
 
     /// Resends a chunk in its own task. If the queue is still full at `deadline`, the chunk is left for a later round.

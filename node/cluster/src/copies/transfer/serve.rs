@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, StreamExt as _, stream::FuturesUnordered};
 use p2p_node_net::Stream;
-use p2p_node_store::{BoundedRead, StoreError};
+use p2p_node_store::{BoundedRead, PutTarget, StoreError};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
     Chunk, ChunkError, ChunkRef, Cid, MAX_CHUNK_BYTES, Multihash, PeerId,
@@ -193,6 +193,10 @@ async fn read_requests<R: AsyncRead + Unpin>(
         if matches!(message, TransferMessage::Want(_) | TransferMessage::Put(..) | TransferMessage::Take(..)) {
             shared.throttle.record_activity();
         }
+        let target = match message {
+            TransferMessage::PutInReserve(..) => PutTarget::Reserve,
+            _ => PutTarget::Copies,
+        };
         match message {
             TransferMessage::Unsupported => {
                 send(&replies, QueuedReply::new(request, TransferMessage::Unsupported)).await
@@ -228,12 +232,23 @@ async fn read_requests<R: AsyncRead + Unpin>(
                     drop(slot);
                 }));
             }
-            TransferMessage::Put(cid, bytes) => {
+            TransferMessage::GiveUp { age_seconds, hashes } => {
+                shared.references.give_up(Some(&peer), &hashes, Duration::from_secs(age_seconds.into()));
+                let slot = permit(&open, 1).await;
+                let inner = shared.clone();
+                let replies = replies.clone();
+                drop(shared.workers.task(async move {
+                    inner.references.make_room().await;
+                    send(&replies, QueuedReply::new(request, TransferMessage::Greeting(inner.own_greeting()))).await;
+                    drop(slot);
+                }));
+            }
+            TransferMessage::Put(cid, bytes) | TransferMessage::PutInReserve(cid, bytes) => {
                 let slot = permit(&open, 1).await;
                 let (inner, replies, violation) = (shared.clone(), replies.clone(), violation.clone());
                 let reservations = reservations.clone();
                 drop(shared.workers.task(async move {
-                    let answer = handle_put(&inner, &peer, cid, bytes, &violation).await;
+                    let answer = handle_put(&inner, &peer, cid, bytes, target, &violation).await;
                     reservations.release(&cid.hash);
                     drop(permits);
                     if let Some(answer) = answer {
@@ -276,7 +291,7 @@ fn cost(message: &TransferMessage) -> u32 {
     let count = match message {
         TransferMessage::Want(hashes) => hashes.len(),
         TransferMessage::Offer(offers) => offers.len(),
-        TransferMessage::Renew(hashes) => hashes.len(),
+        TransferMessage::Renew(hashes) | TransferMessage::GiveUp { hashes, .. } => hashes.len(),
         TransferMessage::Have(hashes) => hashes.len().div_ceil(8),
         _ => 1,
     };
@@ -398,6 +413,7 @@ async fn handle_put(
     peer: &PeerId,
     cid: Cid,
     bytes: Bytes,
+    target: PutTarget,
     violation: &ViolationSignal,
 ) -> Option<TransferMessage> {
     if !shared.storing {
@@ -411,7 +427,7 @@ async fn handle_put(
             None
         }
         Ok(None) => Some(TransferMessage::Refused("it is stopping".into())),
-        Ok(Some(chunk)) => Some(match shared.references.put_from(peer, chunk).await {
+        Ok(Some(chunk)) => Some(match shared.references.put_from_into(peer, chunk, target).await {
             Ok(_) => TransferMessage::Kept,
             Err(error) => refusal(&error),
         }),
@@ -507,7 +523,19 @@ async fn read_one(
             Ok(Some(BoundedRead::Chunk(chunk))) => break (TransferMessage::Chunk(chunk.into_bytes()), Some(permits)),
             // The read is retried with enough permits for the chunk.
             Ok(Some(BoundedRead::TooLarge(length))) => bytes = length,
-            Ok(None) => break (TransferMessage::Missing, None),
+            Ok(None) => {
+                let cached = shared.read_cache.get().and_then(|cache| Some((cache.clone(), cache.find(hash)?)));
+                let Some((cache, cid)) = cached else { break (TransferMessage::Missing, None) };
+                // The cache does not tell a chunk's length before it is read.
+                if bytes < MAX_CHUNK_BYTES as u32 {
+                    bytes = MAX_CHUNK_BYTES as u32;
+                    continue;
+                }
+                match cache.get(cid).await {
+                    Some(chunk) => break (TransferMessage::Chunk(chunk.into_bytes()), Some(permits)),
+                    None => break (TransferMessage::Missing, None),
+                }
+            }
             Err(error) => {
                 tracing::warn!(%error, "cannot read data that another machine requested");
                 break (TransferMessage::Missing, None);

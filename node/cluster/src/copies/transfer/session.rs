@@ -61,10 +61,11 @@ pub enum OfferReply {
 enum TransferRequest {
     Want(Vec<Cid>, Arc<WantBatch>),
     Offer { offer: ChunkRef, answer: TransferReplySender<OfferReply>, permit: OwnedSemaphorePermit },
-    Put { cid: Cid, bytes: Bytes, answer: TransferReplySender<()>, permit: OwnedSemaphorePermit },
+    Put { message: TransferMessage, answer: TransferReplySender<()>, permit: OwnedSemaphorePermit },
     Take { source: PeerId, offer: ChunkRef, answer: TransferReplySender<bool>, permit: OwnedSemaphorePermit },
     Have { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<Option<HeldChunk>>> },
     Renew { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<bool>> },
+    GiveUp { hashes: Vec<Multihash>, age_seconds: u32, answer: TransferReplySender<Greeting> },
     Greet { answer: TransferReplySender<Greeting> },
     Announce(Box<Greeting>),
 }
@@ -192,11 +193,22 @@ impl TransferSession {
         let (cid, length, is_large) = (*chunk.cid(), chunk.len(), is_offered_first(&chunk));
         // Small chunks are not measured, because the disk limits them and not the link.
         let upload = is_large.then(|| self.throughput.start_upload());
-        let kept = self.call(|answer| TransferRequest::Put { cid, bytes: chunk.into_bytes(), answer, permit }).await;
+        let message = TransferMessage::Put(cid, chunk.into_bytes());
+        let kept = self.call(|answer| TransferRequest::Put { message, answer, permit }).await;
         if let Some(upload) = upload.filter(|_| kept.is_ok()) {
             upload.complete(length);
         }
         kept
+    }
+
+    pub(super) async fn put_in_reserve(&self, chunk: Chunk) -> Result<(), TransferError> {
+        let permit = self.permit(&self.state.puts, units(chunk.len())).await?;
+        let message = TransferMessage::PutInReserve(*chunk.cid(), chunk.into_bytes());
+        self.call(|answer| TransferRequest::Put { message, answer, permit }).await
+    }
+
+    pub(super) async fn give_up(&self, hashes: Vec<Multihash>, age_seconds: u32) -> Result<Greeting, TransferError> {
+        self.call(|answer| TransferRequest::GiveUp { hashes, age_seconds, answer }).await
     }
 
     /// Returns the upload rate in chunk bytes per second, if measured.
@@ -291,8 +303,8 @@ async fn write<W: AsyncWrite + Unpin>(
                     offers.push((offer, answer, permit));
                     continue;
                 }
-                TransferRequest::Put { cid, bytes, answer, permit } if !answer.is_closed() => {
-                    (PendingTransfer::Kept { answer, _permit: permit }, TransferMessage::Put(cid, bytes))
+                TransferRequest::Put { message, answer, permit } if !answer.is_closed() => {
+                    (PendingTransfer::Kept { answer, _permit: permit }, message)
                 }
                 TransferRequest::Take { source, offer, answer, permit } if !answer.is_closed() => {
                     (PendingTransfer::Taken { answer, _permit: permit }, TransferMessage::Take(source, offer))
@@ -302,6 +314,9 @@ async fn write<W: AsyncWrite + Unpin>(
                 }
                 TransferRequest::Renew { hashes, answer } if !answer.is_closed() => {
                     (PendingTransfer::Renewed(hashes.len(), answer), TransferMessage::Renew(hashes))
+                }
+                TransferRequest::GiveUp { hashes, age_seconds, answer } => {
+                    (PendingTransfer::Greeting(answer), TransferMessage::GiveUp { age_seconds, hashes })
                 }
                 TransferRequest::Greet { answer } if !answer.is_closed() => {
                     (PendingTransfer::Greeting(answer), TransferMessage::Greet)

@@ -61,7 +61,7 @@ impl TreeReader {
         let mut builder = DirectoryBuilder::with_profile(FileMetadata::default(), self.profile.clone());
         let make = |batch: &mut IngestBatch| {
             let leaf = leaf.map(|(link, chunk)| {
-                batch.push(chunk);
+                batch.push_node(chunk);
                 link
             });
             let Some(entries) = entries else { return leaf.ok_or(()) };
@@ -71,7 +71,7 @@ impl TreeReader {
                 // Only a name of the greatest length, which is longer than any disk's, does not fit.
                 let _too_long = builder.add_entry(name, link);
             }
-            builder.finish(&mut |chunk| batch.push(chunk)).map_err(drop)
+            builder.finish(&mut |chunk| batch.push_node(chunk)).map_err(drop)
         };
         let link = self.emit((&recorded_name(name), FileKind::Directory), batch, make).ok()?;
         Some(ChildLink { cid: link.cid, tsize: link.tsize })

@@ -182,7 +182,9 @@ impl TreeReader {
             return;
         }
         let ReadFrame { name, builder, own_attributes, attributes, .. } = frame;
-        match self.emit((&name, FileKind::Directory), batch, |batch| builder.finish(&mut |chunk| batch.push(chunk))) {
+        match self
+            .emit((&name, FileKind::Directory), batch, |batch| builder.finish(&mut |chunk| batch.push_node(chunk)))
+        {
             Ok(link) => {
                 let attributes = self.emit_attributes(&name, own_attributes, Some(attributes), batch);
                 self.finish_entry(name, link, ContentKind::Directory, attributes);

@@ -248,7 +248,7 @@ async fn the_outbox_holds_a_write_until_it_is_published_and_has_its_copies() {
     fabric.take_offline(peer(3));
     let report = submit_all(laptop.replicate.begin_staging(LOCAL).await, &chunks).await.finish().await;
     assert!(report.is_ok_and(|report| report.is_here && report.min == 0));
-    laptop.references.freeze_grace(Some(laptop.references.local_time()));
+    laptop.references.set_oldest_waiting(Some(laptop.references.local_time()));
     fabric.bring_online(peer(3));
 
     // Another name has the same chunks, and may be removed before the write is published.
@@ -261,7 +261,7 @@ async fn the_outbox_holds_a_write_until_it_is_published_and_has_its_copies() {
     let commit = laptop.replicate.begin(TWO).await;
     assert!(commit.confirm_unsent(chunks[..3].iter().map(Chunk::to_ref).collect()).await.expect("it reads"));
     assert!(commit.finish().await.is_ok_and(|report| report.min == 2 && !report.is_here));
-    laptop.references.freeze_grace(None);
+    laptop.references.set_oldest_waiting(None);
     eventually("the outbox is empty", TIMEOUT, || laptop.store.usage().chunks == 0).await;
     assert!(holders.iter().all(|holder| holder.store.usage().chunks == 5));
 }

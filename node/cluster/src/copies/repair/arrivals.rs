@@ -1,0 +1,34 @@
+//! Notices machines that connect. A laptop with the last copy may be gone again before a backoff of an hour ends.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use p2p_protocol::PeerId;
+use tokio::time::{Instant, sleep_until};
+
+use super::RepairDeps;
+
+/// Also the least time between two retries that arrivals cause.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) struct PeerArrivals {
+    connected: BTreeSet<PeerId>,
+    next_check: Instant,
+}
+
+impl PeerArrivals {
+    pub(super) fn new() -> Self {
+        Self { connected: BTreeSet::new(), next_check: Instant::now() + CHECK_INTERVAL }
+    }
+
+    /// Waits until a peer has connected. Strangers do not count, because they could defeat every backoff. Cancel-safe.
+    pub(super) async fn next(&mut self, deps: &RepairDeps) {
+        loop {
+            sleep_until(self.next_check).await;
+            self.next_check = Instant::now() + CHECK_INTERVAL;
+            let before = std::mem::replace(&mut self.connected, deps.locate.connected().into_iter().collect());
+            if self.connected.difference(&before).any(|peer| deps.references.is_established(peer)) {
+                return;
+            }
+        }
+    }
+}
