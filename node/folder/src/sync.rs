@@ -7,6 +7,7 @@
 
 mod changes;
 mod guide;
+mod loss_watch;
 mod plan;
 mod record;
 mod round;

@@ -12,6 +12,7 @@ mod content;
 mod draw;
 mod fronts;
 mod groups;
+mod mend;
 mod merge;
 mod merger;
 mod reseal;

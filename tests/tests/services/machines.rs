@@ -102,6 +102,10 @@ impl Machines {
         self.hosts[machine].running.as_ref().expect("the machine runs").0.clone()
     }
 
+    pub fn store(&self, machine: Machine) -> &Store {
+        &self.hosts[machine].running.as_ref().expect("the machine runs").1
+    }
+
     pub fn is_running(&self, machine: Machine) -> bool {
         self.hosts[machine].running.is_some()
     }

@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::{
-    fetch::{ChunkSource, FetchError, FetchJob},
+    fetch::{ChunkSource, FetchError, FetchJob, FetchPurpose},
     holders::HolderFinder,
 };
 use p2p_node_store::StoreError;
-use p2p_node_util::progress::JobProgress;
+use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Key, Multihash, PeerId,
+    catalogue::Publication,
     dag::{DagNode, decode, links},
     manifest::ChunkListing,
 };
@@ -23,7 +24,7 @@ use tokio::sync::watch::Sender;
 use super::{
     FETCH_CONCURRENCY, Inspect, ReadError, ResolvedNode, Result, dag_error, fetch_error,
     level_walk::{MAX_LEVEL_WIDTH, MAX_LEVELS, NODE_BYTES},
-    listing::ListingCursor,
+    listing::{ListingCursor, PublicationChunks},
     lost::{self, LostFiles, MissingChunks},
 };
 use crate::distinct_chunks::{DistinctChunks, SortedChunks};
@@ -73,6 +74,34 @@ pub struct ListingDiff {
     pub surplus: u64,
     /// Whether part of a listing is malformed or unavailable.
     pub unreadable: bool,
+}
+
+impl Inspect {
+    /// Returns whether the connected machines hold every chunk of a version. This reads only its manifest.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    #[boxed]
+    pub async fn is_whole(&self, version: &Publication) -> Result<bool> {
+        let fetch = self.fetch.for_purpose(FetchPurpose::Background);
+        let job = fetch.begin(version.root, vec![version.publisher], version.replicas);
+        let mut chunks = PublicationChunks::new(version, &version.label, &job);
+        let mut holders = HolderFinder::new(self.transfer.clone(), self.locate.clone());
+        loop {
+            let batch = match chunks.next(BATCH).await {
+                Ok(batch) if batch.is_empty() => return Ok(true),
+                Err(ReadError::Missing { .. }) => return Ok(false),
+                batch => batch?,
+            };
+            let mut elsewhere: Vec<_> = batch.iter().map(|entry| entry.cid.hash).collect();
+            elsewhere.retain(|hash| !matches!(self.store.lookup(hash), Ok(Some(_))));
+            let found = holders.find(&elsewhere, version.replicas).await;
+            if found.iter().any(Vec::is_empty) {
+                return Ok(false);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
 }
 
 /// Checks the DAG rooted at `found`.

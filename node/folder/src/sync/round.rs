@@ -26,6 +26,7 @@ use super::{
     check_folder,
     guide::{GuideFindings, PreviousLinks, RoundGuide, UNMOUNTED},
     lock,
+    loss_watch::LossSigns,
     plan::{self, DeletionPlan, LocalChanges, RoundRights, is_unusual},
     standing::{FolderStanding, NameDispute},
     worker::SyncWorker,
@@ -165,7 +166,7 @@ impl SyncWorker {
     }
 
     /// Returns the `previous` version if it is a folder with the key of the next, and can be read. Fails if a part of it
-    /// must be sent again. A whole scan checks that if a user waits for it, or if a machine has come or gone.
+    /// must be sent again. A whole scan checks that if a user waits for it, or if there are new [`LossSigns`].
     async fn usable(
         &mut self,
         previous: Option<Publication>,
@@ -180,13 +181,14 @@ impl SyncWorker {
             let read = View::of(fs, tree.clone()).is_directory(&[]).await;
             return Ok(Some(tree).filter(|_| !read.is_err_and(|why| self.is_beyond_reach(&why))));
         }
-        let peer_changes = Some(*self.deps.locate.changes().borrow());
-        let is_due = order.decision.is_some() || order.changed.is_everything() && self.copies_checked != peer_changes;
+        let signs = LossSigns::now(&self.deps);
+        let is_due = order.decision.is_some()
+            || order.changed.is_everything() && signs.are_new_since(self.copies_checked.as_ref());
         if is_due && self.deps.locate.reachable() > 0 {
             if !fs.has_copies(&tree.head).await? {
                 return Err(FsError::Unavailable(tree.name).into());
             }
-            self.copies_checked = peer_changes;
+            self.copies_checked = Some(signs);
         }
         Ok(Some(tree))
     }

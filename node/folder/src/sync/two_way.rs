@@ -14,6 +14,7 @@ mod plan;
 mod read;
 mod receive;
 mod record;
+mod resend;
 mod round;
 mod scan;
 mod stored_names;

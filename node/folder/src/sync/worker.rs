@@ -19,6 +19,7 @@ use super::{
     FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps,
     changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
     lock,
+    loss_watch::LossSigns,
     record::SyncRecord,
     round::RoundOrder,
     view::WorkerView,
@@ -83,8 +84,8 @@ pub(super) struct SyncWorker {
     pub(super) has_changed_link: bool,
     /// Whether all files were read since the last success. Another reading would not help.
     has_reread: bool,
-    /// The count of changes among the peers when the copies were last found whole.
-    pub(super) copies_checked: Option<u64>,
+    /// The signs of loss when the copies were last found whole.
+    pub(super) copies_checked: Option<LossSigns>,
 }
 
 impl SyncWorker {

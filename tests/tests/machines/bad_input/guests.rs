@@ -16,7 +16,7 @@ use std::{
 
 use libtest_mimic::{Completion, Failed};
 use p2p_tests::process::{
-    CommandOutput, Program, ScratchDir, TIMEOUT, isolate, reaper, text, tree, utf8, wait::check, wait_until,
+    CommandOutput, Program, ScratchDir, TIMEOUT, isolate, reaper, segments, text, tree, utf8, wait::check, wait_until,
 };
 
 use super::NODE;
@@ -125,6 +125,23 @@ pub fn test() -> Result<Completion, Failed> {
     wait_until("the tree is freed", TIMEOUT, || check(node.status()["chunks"] == 0, "chunks are left"));
     assert_eq!(add_again()["chunks_new"], added["chunks"]);
     node.run(["verify", "film"]).ok();
+
+    // A lost file is named, and stops no other.
+    let photos = work.join("photos");
+    fs::create_dir(&photos).expect("create dir");
+    tree::write_random(&photos.join("lost"), 78, 5000);
+    tree::write_random(&photos.join("whole"), 79, 5000);
+    node.run(["add", "--name", "photos", utf8(&photos)]).ok();
+    segments::corrupt(&node, &photos.join("lost"), &[100]);
+    let rescued = home.join("rescued");
+    let stopped =
+        run_as(guest, &program, &data_dir, ["get", "--json", "photos", utf8(&rescued)]).failure(4, "not_found");
+    assert!(stopped.contains("photos/lost") && stopped.contains("--keep-going"), "{stopped}");
+    let got = run_as(guest, &program, &data_dir, ["get", "--json", "--keep-going", "photos", utf8(&rescued)]);
+    assert_eq!(got.expect_code(7).json()["skipped"][0]["path"], "lost");
+    fs::remove_file(photos.join("lost")).expect("remove file");
+    tree::assert_same(&photos, &rescued);
+    assert!(node.run(["verify", "photos"]).expect_code(1).text().contains("photos/lost"));
 
     // Encrypted content works too.
     let file = private.join("over");

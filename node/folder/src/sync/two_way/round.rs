@@ -62,6 +62,8 @@ pub(super) struct TwoWayOrder {
     pub(super) closed: HashSet<TreePath>,
     /// Whether programs were still writing when the round was due.
     pub(super) is_hurried: bool,
+    /// Whether a user has asked for the round.
+    pub(super) is_command: bool,
     pub(super) wishes: TwoWayWishes,
     pub(super) answer: Option<UserAnswer>,
     /// Whether a folder without a record gets one, and whether it may then differ from the name.
@@ -184,6 +186,7 @@ impl TwoWayRound<'_> {
         self.folder.with(|folder| folder.flush(HashSet::new())).await?;
         self.worker.save().await?;
 
+        self.resend_lost(&found.scan).await;
         let unsent = self.store(&mut found, changed, displaced).await?;
         tracing::debug!(unsent, "stored the files");
         outcome.has_more = found.has_more;
@@ -335,7 +338,7 @@ impl TwoWayRound<'_> {
         Some(members.into_iter().filter(|member| is_git_object(&member.path)).map(|of| (of.path, of.link)).collect())
     }
 
-    async fn read(
+    pub(super) async fn read(
         &self,
         scan: &FolderScan,
         jobs: Vec<EntryToRead>,

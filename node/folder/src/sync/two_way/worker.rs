@@ -32,6 +32,7 @@ use super::{
 use crate::sync::{
     FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand, SyncDecision, SyncDeps, SyncOptions,
     changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
+    loss_watch::LossSigns,
     record::SyncRecord,
     view::WorkerView,
     worker::{MAX_PAUSE, MAX_RETRY_PAUSE, RoundRequest, VERSION_INTERVAL, pause_after_scan},
@@ -77,6 +78,8 @@ pub(in crate::sync) struct TwoWayWorker {
     /// The number of files that the last scan missed.
     pub(super) vanished: u64,
     pub(super) read_time: Duration,
+    /// The signs of loss when the folder last looked for lost files.
+    pub(super) losses_checked: Option<LossSigns>,
     /// The chunks that the name had at the last warm-up.
     warm_chunks: u64,
     scan_at: Instant,
@@ -108,6 +111,7 @@ impl TwoWayWorker {
             deleted: Vec::new(),
             vanished: 0,
             read_time: MIN_READ_TIME,
+            losses_checked: None,
             warm_chunks: 0,
             scan_at: Instant::now(),
             rested_at: Instant::now(),
@@ -184,6 +188,7 @@ impl TwoWayWorker {
         if !self.record.is_saved() && self.deps.fs.named(&self.record.name).active().next().is_none() {
             report.notes.push(format!("{} is a new name: no other machine that was reached has it", self.record.name));
         }
+        self.losses_checked = None;
         let mut repeats = 0;
         loop {
             self.failed.clear();
@@ -212,6 +217,7 @@ impl TwoWayWorker {
             changed: ChangedPaths::everything(),
             wishes: TwoWayWishes { replicas: command.options.replicas, ..TwoWayWishes::default() },
             may_begin: !self.record.is_saved(),
+            is_command: true,
             has_consent: command.yes,
             answer: (command.decision == SyncDecision::Undo).then_some(UserAnswer::Undo),
             ..TwoWayOrder::default()

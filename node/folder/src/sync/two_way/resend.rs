@@ -1,0 +1,84 @@
+//! Law 18: a folder sends the files again that the store has lost.
+
+use std::collections::{BTreeMap, HashSet};
+
+use p2p_node_content::inspect::LostFiles;
+use p2p_node_fs::tree::composed_path;
+use p2p_node_util::{lock, plain_text::composed};
+use p2p_protocol::catalogue::Publication;
+
+use super::{
+    child_path,
+    entry::companion_endings,
+    read::{EntryToRead, ReadPlace},
+    round::TwoWayRound,
+    scan::FolderScan,
+};
+use crate::sync::{Result, loss_watch::LossSigns};
+
+impl TwoWayRound<'_> {
+    /// Looks for losses if that is due, and mends them with the files of a whole `scan`. A failure stops no other work.
+    pub(super) async fn resend_lost(&mut self, scan: &FolderScan) {
+        let deps = &self.worker.deps;
+        // Offline, all that the other machines have would look lost.
+        let is_offline = deps.locate.reachable() == 0
+            || (deps.locate.connected().is_empty() && !self.order.is_command && !deps.fs.is_all_connected());
+        if !self.order.changed.is_everything() || is_offline || !lock(&self.folder.0).record.is_joined {
+            return;
+        }
+        let signs = LossSigns::now(deps);
+        if !signs.are_new_since(self.worker.losses_checked.as_ref()) {
+            return;
+        }
+        let Some(versions) = deps.fs.two_way_versions(&self.worker.record.name) else { return };
+        self.worker.losses_checked = Some(signs);
+        if let Err(error) = self.mend(versions.current(), scan).await {
+            tracing::warn!("Cannot send the lost files of {} again: {error}", self.worker.record.name);
+        }
+    }
+
+    async fn mend(&self, version: &Publication, scan: &FolderScan) -> Result<()> {
+        let name = &self.worker.name;
+        if name.is_whole(version).await? {
+            return Ok(());
+        }
+        let entries = entries_with(&name.mend_directories(version).await?, scan);
+        let to_read = |(index, name): &(usize, String)| EntryToRead {
+            place: ReadPlace::Scanned(*index),
+            name: name.clone(),
+            objects: BTreeMap::new(),
+        };
+        // Each reading ends after a while, with at least one entry.
+        let mut done = 0;
+        while done < entries.len() {
+            let (read, _) = self.read(scan, entries[done..].iter().map(to_read).collect(), true).await?;
+            done += read.len();
+        }
+        if !name.is_whole(version).await? {
+            name.mend_manifest(version).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the scanned entries that have a lost file, or all if the list of those is cut short.
+fn entries_with(lost: &LostFiles, scan: &FolderScan) -> Vec<(usize, String)> {
+    let mut paths = HashSet::new();
+    for path in &lost.paths {
+        let path = composed(path);
+        // A repository is one entry with all that is in it, and so is a database with its logs.
+        paths.extend(path.match_indices('/').map(|(end, _)| path[..end].to_owned()));
+        paths.extend(companion_endings().filter_map(|ending| path.strip_suffix(ending)).map(str::to_owned));
+        paths.insert(path.into_owned());
+    }
+    let is_cut_short = lost.count > lost.paths.len() as u64;
+    let mut entries = Vec::new();
+    for (index, directory) in scan.directories.iter().enumerate() {
+        for name in directory.files.keys() {
+            if is_cut_short || paths.contains(&composed_path(&child_path(&directory.path, name)).join("/")) {
+                entries.push((index, name.clone()));
+            }
+        }
+    }
+    entries
+}
